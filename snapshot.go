@@ -25,7 +25,7 @@ type Codec interface {
 	Unmarshal(data []byte, v any) error
 }
 
-// jsonCodec writes JSON as the Python library harel does: compact, and without escaping <, > and &.
+// jsonCodec writes compact JSON without escaping <, > or &, for compatibility with the Python library harel.
 type jsonCodec struct{}
 
 func (jsonCodec) Marshal(v any) ([]byte, error) {
@@ -73,7 +73,7 @@ func (s *Store) encodeWithCodec(id, field string, v any) ([]byte, error) {
 	return data, s.validateEncodedJSON(id, field, data, v)
 }
 
-// validateEncodedJSON returns an error if text, the JSON of v, has lost data or cannot be decoded.
+// validateEncodedJSON returns an error if encoding v as JSON lost data or produced undecodable text.
 func (s *Store) validateEncodedJSON(id, field string, text []byte, v any) error {
 	switch reason := codec.JSONTextProblem(text, v); reason {
 	case "":
@@ -110,8 +110,8 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 	return data, nil
 }
 
-// keepUnknownJSONMembers prevents a commit from erasing stored JSON fields that the caller's struct lacks. It
-// copies those fields, and their search labels, into the new commit.
+// keepUnknownJSONMembers stops an older release of a program from erasing JSON fields that a newer release
+// stored. Stored fields that the caller's struct lacks are copied into the commit, with their search labels.
 func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.cachedSnapshot() == nil && h.Version > 0 {
 		if err := s.loadDocumentCache(ctx, h); err != nil {
@@ -145,12 +145,12 @@ func (s *Store) decodeSnapshot(data []byte, isJSONText bool, exe Execution) erro
 	return s.cfg.Codec.Unmarshal(data, exe)
 }
 
-// snapshotText is the JSON of a stored snapshot. A Header holds it by pointer, so that Headers stay
-// comparable and printing one omits the JSON. It is immutable, because copies of a Header share it.
+// snapshotText is the JSON of a stored snapshot. Header points to it because a []byte field would prevent
+// comparing Headers with ==, and would be printed. Copies of a Header share the text, so never modify it.
 type snapshotText struct{ text []byte }
 
-// cachedSnapshot returns the cached snapshot, or nil if none is cached for the header's ID and version.
-// Version 0 usually means "not stored yet", but another writer may have stored a snapshot at version 0.
+// cachedSnapshot returns the JSON that is stored for the header's ID and version, or nil if it is not cached.
+// Even version 0 can have stored JSON, if another program wrote the document.
 func (h *Header) cachedSnapshot() *snapshotText {
 	if h.cache.Version != h.Version || h.cache.executionID != h.ID {
 		return nil
@@ -158,12 +158,10 @@ func (h *Header) cachedSnapshot() *snapshotText {
 	return h.cache.snapshot
 }
 
-// loadDocumentCache reads the stored document into the header's cache. Commit needs it for an execution that
-// did not come from Load, to find the stored JSON fields that must be kept. A repeated commit reuses the
-// cache, so it builds the same snapshot as the first try.
-//
-// Nothing is cached if the document is missing, damaged or at another version. The commit's write then
-// reports the problem.
+// loadDocumentCache reads the stored document and caches it in the header, as Load would have done. Commit
+// needs the stored JSON to preserve fields that the caller's struct lacks. A retried commit reuses the cache,
+// and so writes the same snapshot. A document that is missing, damaged or at another version is not cached;
+// the commit fails later with the proper error.
 func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
 	doc, err := s.readFields(ctx, "commit", h.ID, document.LoadFields)
 	if errors.Is(err, ErrNotFound) {
@@ -221,15 +219,15 @@ func decodeJSONSnapshot(text []byte, exe Execution) error {
 
 var errNotJSONObject = errors.New("is not a JSON object")
 
-// isJSONObjectOrHasUnmarshaler reports whether text is a JSON object, or exe has its own UnmarshalJSON.
-// Without this check, JSON null would silently decode to a zero value.
+// isJSONObjectOrHasUnmarshaler reports whether text is a JSON object, or the execution's type has its own
+// UnmarshalJSON. Callers reject all other text, because JSON null would silently decode to a zero value.
 func isJSONObjectOrHasUnmarshaler(exe Execution, text []byte) bool {
 	_, hasUnmarshaler := exe.(json.Unmarshaler)
 	return hasUnmarshaler || bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'})
 }
 
-// newDecodeError returns the error for a stored field that cannot be decoded into v. If the data is
-// well-formed, the message blames the Go type and not the document.
+// newDecodeError returns the error for a stored field that cannot be decoded into v. If the field is valid
+// JSON or BSON, the message names v's type, because that type is then the likely cause.
 func newDecodeError(id, field string, v any, wellFormed bool, err error) *DamagedError {
 	e := &DamagedError{ExecutionID: id, Field: field, Reason: "cannot be decoded: " + err.Error(), cause: err}
 	if errors.Is(err, errNotJSONObject) {

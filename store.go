@@ -26,9 +26,9 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Store keeps executions in one collection, one document per execution. It is safe for concurrent use, and
-// owns only the client that Connect opened. It runs no goroutines between calls, except for a few
-// milliseconds after a commit that notifies other processes.
+// Store keeps executions in one collection, one document per execution. It is safe for concurrent use. It
+// owns its MongoDB client only if Connect created the client. It runs no goroutines between calls, except for
+// a few milliseconds after a commit that notifies other processes.
 type Store struct {
 	cfg        Config
 	client     *mongo.Client
@@ -42,8 +42,8 @@ type Store struct {
 	seqAllocator        *sequence.Allocator      // allocates sequence numbers for events and spawns
 	relays              relaySet                 // the relays running on this store
 	notifier            *notify.Notifier         // wakes relays in other processes
-	entriesPerDocByKind [3]entriesPerDocEstimate // one estimate each for PendingOutbox, PendingSpawns and DueTimers, indexed by document.Kind
-	claimPosition       claimQueuePosition       // where the next Claim without a definition filter resumes reading due executions
+	entriesPerDocByKind [3]entriesPerDocEstimate // sizes the queries of PendingOutbox, PendingSpawns and DueTimers; indexed by document.Kind
+	claimPosition       claimQueuePosition       // where Claim resumes in the queue of due executions; unused if Claim filters by definition
 	crashSuspects       runner.Suspects          // executions whose handler may have crashed a process; shared by the store's relays
 	rateLimitedLog      *slog.Logger             // for warnings that could occur on every commit
 
@@ -81,8 +81,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// readConcern returns majority only if writes use majority too. A weaker write returns before a majority read
-// can see it (for about 100 ms), so the store would miss its own writes.
+// readConcern returns read concern majority if writes use majority, and local otherwise. A majority read can
+// lag a non-majority write by about 100 ms, so the store would not see its own writes.
 func readConcern(cfg Config) *readconcern.ReadConcern {
 	if cfg.WriteConcern.W == "majority" {
 		return readconcern.Majority()
@@ -126,7 +126,7 @@ func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.Can
 // now returns the time of Config.Clock in Unix seconds, as documents store it.
 func (s *Store) now() float64 { return document.Seconds(s.cfg.Clock.Now()) }
 
-// nowOrRangeError is like now, but returns ErrInvalid if a document cannot store the time.
+// nowOrRangeError returns Config.Clock's Unix time, or ErrInvalid if it is outside the years 1 to 9999.
 func (s *Store) nowOrRangeError() (float64, error) {
 	now := s.now()
 	if !document.FitsSeconds(now) {
@@ -135,9 +135,9 @@ func (s *Store) nowOrRangeError() (float64, error) {
 	return now, nil
 }
 
-// isStandalone reports whether the server is known to be a standalone, where reads are never stale and the
-// driver does not retry writes. The result is not cached, because a server may be restarted as a replica set
-// member.
+// isStandalone reports whether the server is known to be a standalone and not a replica set member. On a
+// standalone, reads are never stale and the driver does not retry writes. The result is not cached, because
+// the server may be restarted as a replica set member.
 func (s *Store) isStandalone(ctx context.Context) bool {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
@@ -214,8 +214,8 @@ func joinsTransaction(ctx context.Context) (bool, error) {
 // withoutSession strips the session from ctx, for commands that must not join a transaction.
 func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// rejectTransaction returns ErrInvalid if ctx carries a transaction. It guards writes that cannot join a
-// transaction. Such a write would survive the transaction's abort, or block on its locks.
+// rejectTransaction returns ErrInvalid if ctx carries a transaction. It is for writes that always run outside
+// transactions: an abort would not undo them, and they could block on the transaction's locks.
 func rejectTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
@@ -279,7 +279,7 @@ func (s *Store) awaitServer(ctx context.Context) error {
 		defer cancel()
 	}
 	var loggedAt time.Time
-	var serverErr error // the last server error, which a later timeout must not hide
+	var serverErr error // the server's last error reply, reported even if a later ping only times out
 	for rejections, timeout := 0, firstPingTimeout; ; timeout = pingTimeout {
 		err := s.ping(ctx, timeout)
 		if err == nil {

@@ -17,10 +17,10 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// PendingOutbox, PendingSpawns and DueTimers are called sweeps. They and their ack methods are for callers
-// that write their own relay. A sweep reads pending entries oldest first, at a cost proportional to its
-// result. Sweeps take no leases, so using them alongside a Relay breaks its guarantee of one handler at a
-// time per execution.
+// This file is for callers that deliver events, spawns and timers themselves instead of running a Relay.
+// PendingOutbox, PendingSpawns and DueTimers (the "sweeps") read the oldest pending entries, at a cost
+// proportional to the result. They take no leases, so do not use them beside a Relay: two handlers could then
+// work on one execution at once.
 
 // PendingOutbox returns up to limit events awaiting delivery, lowest sequence numbers first. A limit of 0
 // means 100. Damaged documents are skipped and reported to Config.OnDamaged.
@@ -34,8 +34,8 @@ func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, er
 	return readOldestPendingEntries(ctx, s, document.Outbox, limit, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
 }
 
-// PendingSpawns returns up to limit spawns awaiting creation, lowest sequence numbers first. A limit of 0
-// means 100. Damaged documents and round trips are as in PendingOutbox.
+// PendingSpawns returns up to limit pending requests to create a child execution, lowest sequence numbers
+// first. A limit of 0 means 100. It skips damaged documents and waits for the journal as PendingOutbox does.
 //
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingSpawns(ctx context.Context, limit int) ([]SpawnEntry, error) {
@@ -89,8 +89,8 @@ func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind documen
 	}
 }
 
-// awaitEntriesDurable returns the entries once they are on disk, so that a server crash cannot undo an entry
-// after its delivery. A read-only user lacks the privilege to wait, and gets the entries at once.
+// awaitEntriesDurable returns the entries once they are on disk. Otherwise a server crash could roll back an
+// entry that was already delivered. For a read-only user it cannot wait, because waiting takes a write.
 func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E, error) {
 	if len(entries) == 0 {
 		return entries, nil
@@ -111,10 +111,10 @@ func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E
 // lowest sequence number.
 type foundEntries[E any] struct {
 	entries                []E
-	minSeqOfUnfetchedDocs  int64   // documents that sort after this batch have no entry with a lower sequence number
+	minSeqOfUnfetchedDocs  int64   // the documents not yet fetched contain no sequence number below this value
 	unreadableDocCount     int     // number of documents without a readable entry
 	undamagedDocCount      int     // number of documents without damage
-	needsMoreEntriesPerDoc bool    // malformed entries counted towards a document's entry limit, so valid ones may be missing
+	needsMoreEntriesPerDoc bool    // valid entries may be missing, because malformed ones used up the query's per-document limit
 	damageErrors           []error // errors for the malformed entries and damaged documents that were skipped
 }
 
@@ -139,7 +139,7 @@ func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntrie
 		switch {
 		case len(f.entries) == before:
 			f.unreadableDocCount++
-		case !damaged: // a malformed entry can distort a document's sort position, so damaged documents are ignored here
+		case !damaged: // only an undamaged document is sure to be sorted by its lowest valid sequence number
 			f.minSeqOfUnfetchedDocs = max(f.minSeqOfUnfetchedDocs, lowest)
 			f.undamagedDocCount++
 		}
@@ -159,7 +159,7 @@ func (s *Store) AckOutbox(ctx context.Context, entries ...OutboxEntry) error {
 	return validateAndAckEntries(ctx, s, document.Outbox, entries)
 }
 
-// AckSpawn is like AckOutbox, for spawn entries whose child has been created.
+// AckSpawn removes requests to create a child execution, once the child exists. It works like AckOutbox.
 //
 // Returns ErrLeaseLost with the affected executions, or ErrInvalid if an entry has no ParentID.
 func (s *Store) AckSpawn(ctx context.Context, entries ...SpawnEntry) error {
@@ -216,16 +216,16 @@ func groupAcks(keys []entryKey) (all []*ackGroup) {
 	return all
 }
 
-// sendAcks sends the acks, and returns the IDs of the executions whose lease was lost. If a damaged
-// document's entry list is not an array, there is nothing to remove, so the server's error is ignored. In a
-// transaction that error is returned, because it aborts the transaction.
+// sendAcks removes the acknowledged entries, and returns the IDs of the executions whose lease was lost.
 func (s *Store) sendAcks(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
+	// BadValue means that a damaged document has no array of entries, so there is nothing to remove. In a
+	// transaction the error must still be returned, because the server has aborted the transaction.
 	isIgnorable := func(err error) bool {
 		return mongox.HasCode(err, mongox.CodeBadValue) && !isOutcomeUnknown(err) && !inTransaction
 	}
-	var plain []mongo.WriteModel // acks without a lease token; sent in bulk, as none needs a lost-lease check
+	var plain []mongo.WriteModel // acks without a lease token cannot lose a lease, so one bulk write sends them all
 	for _, a := range groups {
 		filter, update := a.firstEntryKey.executionFilter(), any(document.PullUpdate(a.keys))
 		if a.firstEntryKey.leaseToken != "" {
@@ -276,7 +276,7 @@ func addAcksToCommit(c *document.Contents, acks []Entry) error {
 	return nil
 }
 
-// addTimerAck makes a commit remove a fired timer, unless the commit already re-arms or cancels that timer.
+// addTimerAck makes a commit remove a fired timer, unless the commit itself reschedules or cancels the timer.
 func addTimerAck(c *document.Contents, key entryKey) {
 	acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried, Leased: key.Leased}
 	if len(key.Names) > 1 {
@@ -298,8 +298,8 @@ func addTimerAck(c *document.Contents, key entryKey) {
 }
 
 // DueTimers returns up to limit timers that fire at or before now, earliest first. A limit of 0 means 100.
-// Damaged documents are skipped and reported to Config.OnDamaged. Timers armed by the Python library harel
-// are found only after Adopt. Round trips are as in PendingOutbox.
+// Damaged documents are skipped and reported to Config.OnDamaged. Timers written by the Python library harel
+// are found only after Adopt has run. DueTimers waits for the journal as PendingOutbox does.
 //
 // DueTimers removes nothing. After delivering a timer, either call DeleteTimer or ack the timer in a commit.
 // Do not do both: DeleteTimer would remove a timer that the commit has armed for the same time.
@@ -329,7 +329,7 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 			s.entriesPerDocByKind[document.Timers].updateAverage(len(found.due), valid)
 			return awaitEntriesDurable(ctx, s, due)
 		}
-		if !canRepair { // documents with an outdated timer_at still match the query, so fetch extra ones
+		if !canRepair { // documents whose timer_at could not be corrected will match again, so fetch more to get past them
 			found.unreadableDocCount += len(found.staleDocIDs)
 		}
 		from, documents = found.minFireTimeOfUnfetchedDocs, limit+1+2*found.unreadableDocCount // resume at the last fire time seen, inclusive
@@ -340,7 +340,7 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 // their earliest timer.
 type foundTimers struct {
 	due                        []Timer
-	minFireTimeOfUnfetchedDocs float64         // documents that sort after this batch have no timer that fires earlier
+	minFireTimeOfUnfetchedDocs float64         // the documents not yet fetched contain no timer that fires before this time
 	staleDocIDs                []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
 	unreadableDocCount         int             // number of documents with an invalid _id
 }
@@ -369,8 +369,8 @@ func (s *Store) readDueTimers(docs []bson.Raw, from float64) foundTimers {
 	return found
 }
 
-// earliestTimers returns the first limit timers by fire time, without duplicates. A document can be read
-// twice if its timer_at was recomputed between two queries.
+// earliestTimers returns up to limit timers, earliest first. It removes duplicates, because the input
+// combines several queries, which may have returned the same document.
 func earliestTimers(timers []Timer, limit int) []Timer {
 	slices.SortFunc(timers, func(a, b Timer) int {
 		return cmp.Or(a.FireAt.Compare(b.FireAt), cmp.Compare(a.ExecutionID, b.ExecutionID), cmp.Compare(a.Path, b.Path))
@@ -379,8 +379,8 @@ func earliestTimers(timers []Timer, limit int) []Timer {
 	return timers[:min(limit, len(timers))]
 }
 
-// recomputeTimerAt corrects timer_at, a document's earliest fire time, after a timer was removed. It forces
-// the _id index, because with the timer_at index each batch would scan every due document.
+// recomputeTimerAt corrects the timer_at field (a document's earliest fire time) after a timer was removed.
+// It forces the _id index, because with the timer_at index each batch would scan every due document.
 func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now float64) error {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

@@ -18,12 +18,12 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// AppendTrace appends a step to an execution's timeline outside a commit, keeping the latest Config.TraceMax
-// steps. The step is any value that encodes as a BSON document. If it has no index field, it gets the next
-// index. AppendTrace takes one round trip and does not retry after a lost reply.
+// AppendTrace adds a step to an execution's trace (its recorded history) without a commit. The trace keeps
+// the latest Config.TraceMax steps. A step is any value that encodes as a BSON document; one without an
+// "index" field gets the next index. AppendTrace takes one round trip and does not retry after a lost reply.
 //
-// Steps of an execution that has not been committed yet are kept for its first commit. Until then Load does
-// not find the execution, and Purge deletes the steps once the newest is old enough.
+// The execution need not exist yet: its first commit keeps the steps. Until that commit, Load does not find
+// the execution, and Purge deletes the steps once the newest is old enough.
 //
 // Returns ErrInvalid if id or step is invalid, Config.Clock returns a time outside the years 1 to 9999, or
 // ctx has an open transaction.
@@ -74,8 +74,8 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	return wrapErr("append trace to", id, err)
 }
 
-// mayHaveAppendedStep reports whether the execution's trace contains a step equal to step. An append can
-// succeed despite an error, because the driver retries after a lost reply and reports only the last result.
+// mayHaveAppendedStep reports whether the trace contains the step although appending it returned an error.
+// That happens if the driver resends an applied write after a lost reply, and the resend fails.
 func (s *Store) mayHaveAppendedStep(ctx context.Context, id string, step bson.Raw) bool {
 	var steps []bson.Raw
 	if err := s.ReadTrace(ctx, id, &steps); err != nil {

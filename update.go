@@ -16,10 +16,10 @@ import (
 
 // UpdateOptions configures Update.
 type UpdateOptions struct {
-	// EventID identifies the event that fn handles. If the execution has already processed it, fn does not
-	// run; otherwise it is recorded as Changes.Processed. Empty disables deduplication.
+	// EventID identifies the event that Update's callback handles. If the execution has already processed the
+	// event, the callback is skipped. Otherwise the commit records the ID. Empty disables deduplication.
 	EventID string
-	// Create creates the execution if it does not exist: fn gets a zero exe with its ID set.
+	// Create makes Update start from a zero execution with only its ID set, if none is stored.
 	Create bool
 }
 
@@ -61,8 +61,8 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 	}
 }
 
-// updateOnce loads the execution, runs fn and commits. again is true if the commit failed and Update should
-// start over.
+// updateOnce makes one attempt to load, modify and commit the execution. The bool result is true if the
+// commit failed and Update should start over.
 func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (res CommitResult, again bool, err error) {
 	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).loadCachedExecution(exe)
 	if !cached {
@@ -110,9 +110,9 @@ func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *
 	return res, err
 }
 
-// shouldRerunUpdate reports whether Update should start over after a commit failed with err. It avoids
-// errors.As, which could mistake a conflict wrapped in a codec's error for a conflict of this commit.
+// shouldRerunUpdate reports whether Update should start over after a commit failed with err.
 func (s *Store) shouldRerunUpdate(err error, opts UpdateOptions) bool {
+	// Do not use errors.As: a user's Codec may return an error that wraps an unrelated ConflictError.
 	switch e := err.(type) {
 	case *ConflictError:
 		return e.Actual != 0 || opts.Create // Actual is 0 if the execution was deleted
@@ -128,7 +128,7 @@ func (s *Store) loadOrCreate(ctx context.Context, id string, exe Execution, opts
 	} else {
 		seen, err = s.LoadForEvent(ctx, id, opts.EventID, exe)
 	}
-	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // a decoding error from a custom codec may wrap ErrNotFound although the execution exists
+	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // ErrDamaged means that the execution exists, even if a user's Codec wrapped ErrNotFound
 		return false, resetExecution(exe, id)
 	}
 	return seen, err
@@ -145,24 +145,24 @@ func resetExecution(exe Execution, id string) error {
 	return nil
 }
 
-// isResolvableUnknownOutcome reports whether err is an unknown commit outcome that a resend can still
-// resolve.
+// isResolvableUnknownOutcome reports whether a commit that failed with err may have been applied, and
+// resending the commit can reveal whether it was.
 func isResolvableUnknownOutcome(err error) bool {
 	unknown, ok := err.(*unknownOutcomeError)
 	return ok && !unknown.unresolvable
 }
 
-// canDeduplicateRerun reports whether Update can start over without handling the event twice. That is safe
-// while the execution still remembers the event's ID. If the commit's outcome can no longer be determined,
-// many commits may have followed, and only a large Config.ProcessedMax keeps the ID that long.
+// canDeduplicateRerun reports whether Update can start over without handling the event twice, after a commit
+// that may have been applied. That requires the execution to still remember the event's ID.
 func (s *Store) canDeduplicateRerun(unknown *unknownOutcomeError) bool {
+	// An unresolvable commit may be many commits old, and only the last ProcessedMax event IDs are kept.
 	return !unknown.unresolvable || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 
 func randomRetryDelay() time.Duration { return time.Duration(1+rand.IntN(100)) * time.Millisecond }
 
-// CreateChild makes the first commit of the child execution that e requests. It sets ID and ParentID in the
-// child's Header, so the caller must not rely on those fields when it builds ch.
+// CreateChild creates the child execution that a parent requested with the spawn entry e. It sets ID and
+// ParentID in the child's Header, so the caller must not rely on those fields when it builds ch.
 //
 // CreateChild is idempotent, so a relay that crashed before AckSpawn can repeat it. If a child of the same
 // parent already exists, at any version, it is left unchanged and the result has Deduplicated set; load the
@@ -201,8 +201,8 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	return CommitResult{Version: version, Deduplicated: true}, nil
 }
 
-// readParent returns the parent ID and version of an execution. For a document written by the Python library
-// harel, the parent ID comes from the snapshot.
+// readParent returns an execution's parent ID and its own version. The Python library harel stores the parent
+// ID only inside the snapshot, so for its documents the ID is read from there.
 func (s *Store) readParent(ctx context.Context, id string) (parent string, version int64, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.RowFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {

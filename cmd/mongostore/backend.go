@@ -32,13 +32,13 @@ type backend interface {
 // listRow is one line of the list subcommand's output. With -json, the row itself is encoded as JSON.
 type listRow interface{ tableCells(a *app) []string }
 
-// entry is a pending or dead-lettered unit of work, in the form that the command prints. An entry is either
-// an outbox delivery, or an event, child or timer of an execution. Scripts depend on its JSON field names.
+// entry is a pending or dead-lettered unit of work, as the command prints it. It is an outbox delivery, or an
+// execution's event, timer or request for a child. Scripts depend on its JSON field names.
 type entry struct {
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`                // "event", "child", "timer" or "delivery"; "execution" if the entry was removed while its handler is still running
+	Kind      string `json:"kind"`                // "event", "child", "timer" or "delivery"; "execution" if only the execution is known
 	Execution string `json:"execution,omitempty"` // ID of the execution that holds the entry
-	Target    string `json:"target,omitempty"`    // the event's target ID, the child's ID or the timer's path
+	Target    string `json:"target,omitempty"`    // the ID of the event's recipient, the ID of the child, or the timer's path
 	Handler   string `json:"handler,omitempty"`   // Handler, Type, Key and Status are set only for outbox deliveries
 	Type      string `json:"type,omitempty"`
 	Key       string `json:"key,omitempty"`
@@ -56,7 +56,7 @@ type entry struct {
 	storeEntry mongostore.Entry
 }
 
-// withoutPayload returns e without its event, input and error text, to save memory in a large requeue.
+// withoutPayload drops the entry's payload and error text, to save memory when many entries are requeued.
 func (e entry) withoutPayload() entry {
 	switch source := e.storeEntry.(type) {
 	case mongostore.OutboxEntry:

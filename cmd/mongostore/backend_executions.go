@@ -127,6 +127,7 @@ func toExtendedJSON(doc bson.Raw) json.RawMessage {
 func entryFromStuck(s mongostore.Stuck) entry {
 	e := newEntry(s.Entry, s.Attempts)
 	if s.EntryGone {
+		// The entry was removed while its handler was running, so only the execution can be shown.
 		e.ID, e.Kind = e.Execution, "execution"
 	}
 	e.Error, e.FailingSince, e.DueAt = s.LastError, s.Since, s.RetryAt
@@ -206,8 +207,8 @@ func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (ent
 	return entry{}, notFoundError("entry", id, "stuck")
 }
 
-// pendingEntries returns an execution's undelivered entries in delivery order. Only a stuck entry has its
-// attempt count and last error filled in.
+// pendingEntries returns an execution's undelivered entries in delivery order. Attempts and errors are known
+// only for the entry that the execution is stuck on, if any.
 func pendingEntries(inspection *mongostore.Inspection) (all []entry) {
 	for _, e := range inspection.Spawns {
 		all = append(all, newEntry(e, 0))
@@ -237,7 +238,7 @@ func executionIDOf(id string) string {
 	parts := strings.Split(rest, ":")
 	suffixParts := 1 // an event or spawn ID ends with a sequence number
 	if kind == "timeout" {
-		suffixParts = 2 // a timer ID ends with ":PATH:FIRE_TIME", and FIRE_TIME never parses as an integer
+		suffixParts = 2 // a timer ID ends with ":PATH:FIRE_TIME"; Atoi fails on FIRE_TIME, which is never an integer
 		if colons, err := strconv.Atoi(parts[len(parts)-1]); err == nil && colons > 0 {
 			suffixParts = 3 + colons // if PATH contains N colons, the ID ends with ":PATH:FIRE_TIME:N"
 		}

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// plannedChange is a requeue, bury or purge that the user asked for. The command always prints what the
-// change would do, but performs the change only if -yes is set.
+// plannedChange is a change that the user requested with the requeue, bury or purge subcommand. The change is
+// always previewed, but is performed only if -yes is set.
 type plannedChange struct {
 	commandName              string // name of the subcommand, such as "requeue"
 	affectedCount            int64

@@ -39,21 +39,20 @@ func (a *app) connect() error {
 	return nil
 }
 
-// clientOptions returns the driver options. The connection string overrides the command's defaults.
-// Heartbeats are frequent, so that the driver notices an available server before server selection times out.
+// clientOptions returns the driver options. The connection string overrides the command's defaults. The
+// driver checks the servers every second, so that it notices a recovered server before the command times out.
 func (a *app) clientOptions() *options.ClientOptions {
 	return options.Client().SetServerSelectionTimeout(serverSelectionTimeout).SetHeartbeatInterval(time.Second).
 		ApplyURI(a.uri).SetAppName(driverAppName).SetMonitor(a.deleteCounter.commandMonitor())
 }
 
-// disconnect closes the store and the client. Closing the store sends any queued notifications, which tell
-// the application's relays about requeued entries. disconnect waits only briefly for an unavailable server.
+// disconnect closes the store and the client, and waits only briefly if the server is unavailable.
 func (a *app) disconnect() {
 	if a.client == nil {
 		return
 	}
 	if a.executionStore != nil {
-		_ = a.executionStore.Close(context.Background()) // Close times out by itself, and a lost notification only delays delivery
+		_ = a.executionStore.Close(context.Background()) // Close notifies the application of requeued entries; if that fails, they are only delivered later
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

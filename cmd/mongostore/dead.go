@@ -19,9 +19,8 @@ func (s *deadLetterFilter) addFlags(flags *flag.FlagSet) {
 	flags.StringVar(&s.handlerName, "handler", "", "with -outbox: only dead letters of handler `NAME`")
 }
 
-// filterByCause yields the entries whose error text contains the value of -cause. It also searches the error
-// text as the command prints it (escaped and truncated), because the user may have copied the value from
-// there.
+// filterByCause yields the entries whose error text contains the value of the -cause flag. The value may be
+// pasted from the command's output, so it may contain escapes or end in "...".
 func (s deadLetterFilter) filterByCause(all iter.Seq2[entry, error]) iter.Seq2[entry, error] {
 	text := strings.TrimSuffix(s.causeSubstring, "...")
 	return func(yield func(entry, error) bool) {
@@ -149,8 +148,8 @@ func findDeadLetters(ctx context.Context, store backend, ids []string, filter de
 	return found, nil
 }
 
-// uniqueIDs removes duplicates from ids and keeps their order. The order matters because outbox deliveries
-// that share a key must be dead-lettered oldest first.
+// uniqueIDs removes duplicates from ids. It keeps the order, because outbox deliveries with the same key form
+// a queue, and only the head of a queue can be dead-lettered.
 func uniqueIDs(ids []string) (all []string) {
 	for _, id := range ids {
 		if !slices.Contains(all, id) {
@@ -160,8 +159,7 @@ func uniqueIDs(ids []string) (all []string) {
 	return all
 }
 
-// requeueInBatches requeues 100 entries at a time. After each batch, it adds the number of requeued entries
-// to done, for the progress display.
+// requeueInBatches requeues 100 entries at a time, and updates the progress counter after each batch.
 func requeueInBatches(ctx context.Context, store backend, all []entry, done *atomic.Int64) error {
 	for batch := range slices.Chunk(all, 100) {
 		n, err := store.requeue(ctx, batch)

@@ -36,7 +36,8 @@ func checkServerVersion(ctx context.Context, x *doctorRun) error {
 	return err
 }
 
-// maxClockSkew is the tolerated difference between two clocks: a quarter of the default lease duration.
+// maxClockSkew is the largest clock difference that doctor accepts. Skew makes leases seem to expire early,
+// so the limit is a quarter of the default lease duration.
 const maxClockSkew = 7500 * time.Millisecond
 
 const clockSkewAdvice = "synchronize all machines with NTP: leases depend on the clocks, so two relays may process one execution at once"
@@ -72,7 +73,7 @@ func checkPrivileges(ctx context.Context, x *doctorRun) error {
 		} `bson:"authInfo"`
 	}
 	if err := bson.Unmarshal(reply, &status); err != nil || len(status.Login.Users) == 0 {
-		return err // without a logged-in user there is nothing to check; if a login is required, other checks fail
+		return err // nobody is logged in, so there are no privileges to check; other checks report a missing login
 	}
 	var lacking []string
 	canRead, canWrite := true, false

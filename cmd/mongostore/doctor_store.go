@@ -19,7 +19,7 @@ import (
 func checkDatabase(ctx context.Context, x *doctorRun) error {
 	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
 	if err != nil {
-		x.skipRemainingChecks = !mongox.IsRejection(err) // without the list of collections, later checks would find nothing to check and wrongly pass
+		x.skipRemainingChecks = !mongox.IsRejection(err) // if only listing is forbidden, the other checks can still run
 		return err
 	}
 	x.collections = map[string]*mongo.CollectionSpecification{}
@@ -37,8 +37,8 @@ func checkDatabase(ctx context.Context, x *doctorRun) error {
 	return x.missingCollectionError(ctx, name)
 }
 
-// hasExecutionsCollection reports whether the executions collection exists. If the collections could not be
-// listed, it assumes that the collection exists.
+// hasExecutionsCollection reports whether the executions collection exists, or may exist because the
+// collections could not be listed.
 func (x *doctorRun) hasExecutionsCollection() bool {
 	return x.collections == nil || x.collections[x.collectionPrefix+"executions"] != nil
 }
@@ -78,8 +78,8 @@ func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
 	return x.checkCollections(ctx, x.outboxPrefix, "deliveries", indexes.Deliveries, "events", "keys")
 }
 
-// checkCollections reports collections that have a collation, which can make different IDs compare as equal.
-// It also compares the indexes of indexedCollection with wantIndexes. It adds prefix to each collection name.
+// checkCollections reports problems with one store's collections: missing or wrong indexes, an unusable
+// notification collection, or a collation (which can make different IDs compare as equal).
 func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexedCollection string, wantIndexes []indexes.Spec, otherCollections ...string) error {
 	for _, name := range append(otherCollections, indexedCollection) {
 		if spec := x.collections[prefix+name]; spec != nil && indexes.HasCollation(spec.Options) {

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// overdueThreshold is how long due work may wait before doctor reports it. Relays poll every few seconds.
+// overdueThreshold is how late a delivery must be for doctor to report it. A few seconds are normal.
 const overdueThreshold = time.Minute
 
 func checkExecutionBacklog(ctx context.Context, x *doctorRun) error {
@@ -36,9 +36,8 @@ func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
 	return x.checkBacklog(ctx, store, " -outbox", "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`")
 }
 
-// checkBacklog reports overdue, long-running, dead-lettered and failing work. The last two parameters go into
-// the suggested fixes. storeFlag (" -outbox" or "") is appended to suggested commands. workerHint tells the
-// operator what to check if work is overdue and no worker is active.
+// checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix. The
+// fixes quote storeFlag (" -outbox" or "") and workerHint (what to check if no worker is active).
 func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, workerHint string) error {
 	s, err := store.readStats(ctx)
 	if err != nil {
@@ -76,11 +75,9 @@ func (s storeStats) valueOfCounter(name string) int64 {
 	return 0
 }
 
-// checkUnscheduledEntries finds pending entries that will never be delivered. Relays find work by an
-// execution's due_at field, so they miss an execution that lacks the field. The Python library harel does not
-// write due_at. A process with different Config.RelayKinds may also omit it.
-//
-// Only the oldest entries are read, because an entry that is never delivered ends up among the oldest.
+// checkUnscheduledEntries finds pending entries that no relay will deliver. Relays find work by an
+// execution's due_at field. The Python library harel never writes that field, and a process with different
+// Config.RelayKinds may omit it. Only the oldest entries are read, because undelivered ones end up there.
 func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
 	if !x.hasExecutionsCollection() {
 		return nil
@@ -108,8 +105,8 @@ func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
 	return nil
 }
 
-// findAmongOldest returns the ID of an execution that matches filter, or "" if it finds none. To limit the
-// cost, it searches only the first 1,000 executions that match indexFilter, in ascending order of sortField.
+// findAmongOldest returns the ID of an execution that matches filter, or "". To stay cheap, it examines only
+// 1,000 executions: those that match indexFilter and have the lowest values of sortField.
 func (x *doctorRun) findAmongOldest(ctx context.Context, indexFilter bson.D, sortField string, filter bson.D) (id string, err error) {
 	const maxScanned = 1000
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }

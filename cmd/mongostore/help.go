@@ -83,5 +83,5 @@ func (a *app) printHelp(args []string) error {
 	return nil
 }
 
-// joinWords joins words with spaces and trims the result, so an empty first or last word adds no space.
+// joinWords joins words with spaces, and trims leading and trailing white space.
 func joinWords(words []string) string { return strings.TrimSpace(strings.Join(words, " ")) }

@@ -41,9 +41,9 @@ func readSettings(ctx context.Context, counters *mongo.Collection) (*storedSetti
 	return &s, nil
 }
 
-// applyTo copies the application's RelayKinds and write concern into cfg, so that the command writes
-// documents the same way as the application. For example, RelayKinds decides whether a requeued timer is
-// scheduled for delivery by a relay.
+// applyTo copies the application's stored settings into cfg, so that the command writes documents as the
+// application would. Otherwise the command might, for example, schedule a timer for a relay although the
+// application delivers timers itself.
 func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 	if s == nil {
 		return

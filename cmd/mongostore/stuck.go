@@ -27,9 +27,8 @@ func stuckCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// labelLongRunning sets the error text "(the handler is still running)" on long-running entries that have no
-// error. The -causes flag groups entries by error text. Without the label, these entries would be grouped
-// with entries whose process crashed, which also have no error text.
+// labelLongRunning sets a placeholder error text on entries whose handler is still running. Otherwise
+// -causes, which groups by error text, would count them with entries whose process crashed and left no error.
 func labelLongRunning(entries iter.Seq2[entry, error]) iter.Seq2[entry, error] {
 	return func(yield func(entry, error) bool) {
 		for e, err := range entries {
@@ -54,8 +53,8 @@ type causeCount struct {
 	Last  time.Time `json:"last,omitzero"` // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
 }
 
-// printCauseCounts groups the entries by error text. For each group, it prints the number of entries and the
-// time of the latest failure. failedAt returns the time at which an entry failed.
+// printCauseCounts prints each distinct error text, with the number of entries that have it and the time of
+// their latest failure.
 func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2[entry, error], failedAt func(entry) time.Time) error {
 	byCause := map[string]*causeCount{}
 	var read atomic.Int64

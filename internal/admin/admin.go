@@ -9,11 +9,11 @@ import (
 )
 
 type (
-	// Pending is an execution with pending entries, or a pending delivery.
+	// Pending identifies an execution or an outbox delivery that has undelivered work.
 	Pending = hook.Pending
 	// ActiveCounts counts one handler's claimable and claimed deliveries.
 	ActiveCounts = hook.ActiveCounts
-	// NameCount is the number of executions with a status or definition.
+	// NameCount is a status or a workflow definition, with the number of executions that have it.
 	NameCount = hook.NameCount
 	// Queries are the admin queries that both stores have.
 	Queries = hook.Queries[mongostore.Clock]
@@ -39,7 +39,7 @@ type Deliveries struct {
 	deliveryQueries
 }
 
-// ForStore adds the admin queries to store. It returns nil if store is nil.
+// ForStore wraps an execution store to expose its internal queries. It returns nil if store is nil.
 func ForStore(store *mongostore.Store) *Executions {
 	if store == nil {
 		return nil
@@ -53,7 +53,7 @@ func ForRelay(relay *mongostore.Relay) *Executions {
 	return &Executions{store, queries}
 }
 
-// ForOutbox adds the admin queries to store. It returns nil if store is nil.
+// ForOutbox wraps an outbox store to expose its internal queries. It returns nil if store is nil.
 func ForOutbox(store *outbox.Store) *Deliveries {
 	if store == nil {
 		return nil
@@ -61,7 +61,7 @@ func ForOutbox(store *outbox.Store) *Deliveries {
 	return &Deliveries{store, deliveryQueryProvider.OfStore(store)}
 }
 
-// ForBus returns the store of bus with its admin queries, including those that need the bus's handlers.
+// ForBus wraps the store of an outbox bus to expose internal queries, including those that need the handlers.
 func ForBus(bus *outbox.Bus) *Deliveries {
 	store, queries := deliveryQueryProvider.OfRunner(bus)
 	return &Deliveries{store, queries}

@@ -10,16 +10,15 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// bsonTagOptions lists the options that the BSON driver recognises in a struct tag.
-//
-// The driver mistakes a JSON field name in this list for the option: it inlines a field tagged json:"inline".
-// To prevent this, the field is renamed for the driver ("json:inline"), but is stored under its real name.
+// bsonTagOptions lists the struct tag options of the BSON driver. The driver mistakes a JSON field name in
+// this list for the option: it would flatten a field tagged json:"inline" into its parent. This file
+// therefore shows the driver an escaped name ("json:inline"), and stores the field under its real name.
 var bsonTagOptions = []string{"inline", "omitempty", "minsize", "truncate"}
 
 const escapedKeyPrefix = "json:"
 
-// escapeKeysNamedLikeTagOptions renames fields such as json:"inline", whose name the BSON driver would
-// mistake for a tag option. It sets s.typeWithEscapedKeys and s.keysToEscape.
+// escapeKeysNamedLikeTagOptions builds a copy of the struct type in which JSON names such as "inline" get a
+// prefix, so that the BSON driver does not mistake them for tag options.
 func (s *structShape) escapeKeysNamedLikeTagOptions(fields []reflect.StructField) {
 	for i, f := range fields {
 		tag := strings.Split(bsonOrJSONTag(f), ",")
@@ -31,8 +30,7 @@ func (s *structShape) escapeKeysNamedLikeTagOptions(fields []reflect.StructField
 			tag[0] = escapedKeyPrefix + tag[0]
 			fields[i].Tag = reflect.StructTag("bson:" + strconv.Quote(strings.Join(tag, ",")))
 		}
-		// Rename the fields of an inlined struct now, because the driver encodes them without calling this
-		// package.
+		// Escape an inlined struct's names now: the driver encodes that struct without calling this package.
 		if inner.Kind() != reflect.Struct || !slices.Contains(tag, "inline") {
 			continue
 		}
@@ -70,8 +68,8 @@ func canInline(t reflect.Type, levels int) bool {
 	return true
 }
 
-// decodeWithEscapedKeys decodes a struct with a field such as json:"inline", whose name is also a BSON tag
-// option. It also accepts the driver's default encoding, which flattens such a field into its parent.
+// decodeWithEscapedKeys decodes a struct with a field tagged json:"inline" or similar, a name that the driver
+// would mistake for a tag option. It also reads documents that the driver wrote with that mistake.
 func (c structCodec) decodeWithEscapedKeys(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s structShape) error {
 	if s.hasFieldNamedInline && (vr.Type() == 0 || vr.Type() == bson.TypeEmbeddedDocument) {
 		raw, err := readRawValue(dc, vr)
@@ -86,9 +84,8 @@ func (c structCodec) decodeWithEscapedKeys(dc bson.DecodeContext, vr bson.ValueR
 	return c.ValueDecoder.DecodeValue(dc, keyEscapingReader{vr, s.keysToEscape}, reinterpretAs(v, s.typeWithEscapedKeys))
 }
 
-// tryDecodeInlined decodes doc on the guess that the driver's default encoder flattened the field tagged
-// json:"inline" into its parent. It reports whether decoding succeeded. On failure v is unchanged, so the
-// caller can still decode doc normally.
+// tryDecodeInlined decodes a document in which the driver flattened a field tagged json:"inline" into its
+// parent. If decoding fails, it returns false and leaves v unchanged.
 func (c structCodec) tryDecodeInlined(dc bson.DecodeContext, doc []byte, v reflect.Value, s structShape) bool {
 	trial := reflect.New(v.Type()).Elem()
 	trial.Set(v)

@@ -11,11 +11,11 @@ import (
 // MayFailToDecode reports whether the JSON of v may fail to decode into a new value of the same type. For
 // example, encoding/json can encode a field of type io.Reader, but cannot decode it.
 //
-// A true result is not certain, because JSON may skip the offending field (if another field shadows it). The
-// caller should decode to confirm. For most types, the value is not inspected.
+// The result can be a false alarm, so the caller should decode to confirm it. The check is cheap, because for
+// most values the type alone decides.
 func MayFailToDecode(v reflect.Value) bool { return valueMayFailToDecode(v, 0) }
 
-// maxValueWalkDepth limits recursion, because fields that JSON omits may form cycles.
+// maxValueWalkDepth stops the search of a cyclic value, which can still be valid if JSON omits the cycle.
 const maxValueWalkDepth = 1000
 
 func valueMayFailToDecode(v reflect.Value, depth int) bool {
@@ -120,7 +120,7 @@ func marshalingSupportOf(t reflect.Type) marshalingSupport {
 		return symmetricMarshaling
 	case p.Implements(jsonMarshalerType):
 		return asymmetricMarshaling
-	case t.Implements(textMarshalerType) && readsText: // t, not *t: encoding/json does not call pointer methods on map values
+	case t.Implements(textMarshalerType) && readsText: // MarshalText must have a value receiver, or encoding/json ignores it for map values
 		return symmetricMarshaling
 	case writesText || readsText:
 		return asymmetricMarshaling

@@ -56,9 +56,8 @@ func newEncodeError(err error) error {
 	return encodeErr
 }
 
-// documentProblem returns why the server or another driver could not read doc, or "" if doc is readable. It
-// checks that doc is nested at most levels deep. It also checks for invalid UTF-8, because the encoder does
-// not.
+// documentProblem returns why the server or another driver could not read doc, or "". The possible problems
+// are nesting beyond the given number of levels, and invalid UTF-8, which the Go driver lets through.
 func documentProblem(doc bson.Raw, levels int) string {
 	if levels == 0 {
 		return errTooDeep.Error()

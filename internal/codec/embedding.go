@@ -12,9 +12,9 @@ import (
 
 // EmbeddingProblem returns why type t cannot be used as a mongostore.Execution, or "" if it can.
 //
-// The type must embed Header exactly once. No other field may shadow a Header field, in Go or in JSON, or
-// listings would miss the execution. The type must not be Header itself or inherit a marshaling method from
-// an embedded type, because only part of the snapshot would be stored.
+// The type must embed Header exactly once. No field may hide a Header field, in Go or in JSON, because
+// executions are listed by those fields. The type must not be Header itself or inherit a marshaling method
+// from an embedded type, because only part of the struct would then be stored.
 func EmbeddingProblem(t, headerType reflect.Type) string {
 	if t.Kind() != reflect.Pointer || t.Elem().Kind() != reflect.Struct {
 		return t.String() + " is not a pointer to a struct"
@@ -62,7 +62,7 @@ func embeddedHeaderIndexPaths(st, headerType reflect.Type, indexPrefix []int, se
 	return found
 }
 
-// hiddenFieldProblem describes a field of st that hides a Header field in Go or in JSON, or returns "".
+// hiddenFieldProblem describes a struct field whose Go or JSON name hides a field of Header, or returns "".
 func hiddenFieldProblem(st, headerType reflect.Type, header []int) string {
 	keys := jsonFields(st)
 	for i := range headerType.NumField() {
@@ -110,8 +110,8 @@ func JSONKey(f reflect.StructField) string {
 	return cmp.Or(name, f.Name)
 }
 
-// inheritedMarshalMethod returns the name of a marshaling method that st inherits from an embedded type, or "".
-// Such a method would encode or decode only the embedded value.
+// inheritedMarshalMethod returns the name of a marshaling method that the struct gets from an embedded type,
+// or "". Such a method would ignore the struct's other fields.
 func inheritedMarshalMethod(st reflect.Type) string {
 	for _, m := range []struct {
 		name string

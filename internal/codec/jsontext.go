@@ -15,9 +15,9 @@ const (
 	minJSONBytesAtMaxDepth = 2 * maxJSONDepth
 )
 
-// escapesInvalidUTF8 is true if JSON output shows where encoding/json replaced an invalid UTF-8 byte.
-// Normally the replacement is written as the escape \ufffd, while a real U+FFFD character is not escaped.
-// With GOEXPERIMENT=jsonv2, neither is escaped.
+// escapesInvalidUTF8 is true if encoding/json writes an invalid UTF-8 byte as the escape \ufffd. The escape
+// then reveals lost data, because a real U+FFFD character is written unescaped. It is false with
+// GOEXPERIMENT=jsonv2.
 var escapesInvalidUTF8 = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'
@@ -28,11 +28,9 @@ var escapesInvalidUTF8 = func() bool {
 // languages reject it.
 const LoneSurrogateReason = "contains half of a surrogate pair"
 
-// JSONTextProblem checks text, which encoding/json produced from v. It returns why the JSON lost data or
-// cannot be decoded, or "" if there is no problem. The reason is worded to follow a field name in an error
-// message. LoneSurrogateReason is returned only if there is no other problem.
-//
-// The encoder silently replaces invalid UTF-8 with U+FFFD, so finding U+FFFD triggers a check of v's strings.
+// JSONTextProblem returns why text, the JSON encoding of v, has lost data or cannot be decoded, or "" if text
+// is fine. The reason is worded to follow a field name in an error message. LoneSurrogateReason is returned
+// only if there is no other problem.
 func JSONTextProblem(text []byte, v any) (reason string) {
 	if !utf8.Valid(text) {
 		return invalidUTF8Reason
@@ -41,6 +39,7 @@ func JSONTextProblem(text []byte, v any) (reason string) {
 		return "is nested too deeply to be decoded"
 	}
 	lone, replaced := scanUnicodeEscapes(text)
+	// encoding/json silently replaces invalid UTF-8 with U+FFFD. But v may hold a real U+FFFD, so check v.
 	if replaced && containsInvalidUTF8(v) {
 		return invalidUTF8Reason
 	}
@@ -149,7 +148,7 @@ func (w utf8Checker) markVisited(v reflect.Value, length int) bool {
 
 func (w utf8Checker) hasInvalidElement(list reflect.Value) bool {
 	if list.Type().Elem().Kind() == reflect.Uint8 {
-		return false // bytes are written as base64, or are raw JSON that was already checked
+		return false // a byte slice becomes base64, or is raw JSON that JSONTextProblem has already checked
 	}
 	for i := range list.Len() {
 		if w.hasInvalidUTF8(list.Index(i)) {
@@ -168,8 +167,8 @@ func (w utf8Checker) hasInvalidMapEntry(m reflect.Value) bool {
 	return false
 }
 
-// hasInvalidField reports whether a field that JSON encodes contains invalid UTF-8. If the struct has a
-// MarshalJSON method, all fields are checked.
+// hasInvalidField reports whether a struct field that JSON encodes contains invalid UTF-8. A custom
+// MarshalJSON could write any field, so in that case all fields are checked.
 func (w utf8Checker) hasInvalidField(v reflect.Value) bool {
 	writesOwn := reflect.PointerTo(v.Type()).Implements(jsonMarshalerType)
 	for i := range v.NumField() {
@@ -182,9 +181,8 @@ func (w utf8Checker) hasInvalidField(v reflect.Value) bool {
 	return false
 }
 
-// marshalsLosslessly reports whether v has its own MarshalJSON, and no invalid UTF-8 was replaced in that
-// method's output. If so, binary strings inside v are harmless: the method may write them as hex, for
-// example.
+// marshalsLosslessly reports whether v has a MarshalJSON method that loses no data to invalid UTF-8. Such a
+// method may write binary strings as hex, for example, so the strings inside v need no check.
 func marshalsLosslessly(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()

@@ -17,13 +17,13 @@ type textRoundTripper interface {
 	encoding.TextUnmarshaler
 }
 
-// marshalCustom calls v's own marshaling method and returns a value that BSON can encode. ok is false if v
-// has no such method. MarshalText is preferred to MarshalJSON if v also has UnmarshalText. If v has no
-// marshaler but is an error, the result is the error's message.
+// marshalCustom converts v to a value that BSON can encode, by calling v's own BSON, JSON or text marshaler.
+// If v has no marshaler, ok is false, except that an error value is converted to its message.
 func marshalCustom(v reflect.Value) (marshaled any, ok bool, err error) {
 	switch m := v.Addr().Interface().(type) {
 	case bson.ValueMarshaler, bson.Marshaler: // the driver misses these methods if they have pointer receivers
 		return m, true, nil
+	// Prefer text to JSON if the type can also parse the text.
 	case textRoundTripper:
 		text, err := m.MarshalText()
 		return string(text), true, err
@@ -117,9 +117,7 @@ func hasUnmarshaler(v reflect.Value) bool {
 	return false
 }
 
-// decodeCustom decodes into v with v's own UnmarshalJSON or UnmarshalText method. It ignores the method's
-// error for null or an empty document. The driver's default encoder stores those for a struct without
-// exported fields, and such documents must still load.
+// decodeCustom decodes into v with v's own UnmarshalJSON or UnmarshalText method.
 func decodeCustom(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	raw, err := readRawValue(dc, vr)
 	if err != nil {
@@ -127,6 +125,8 @@ func decodeCustom(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) e
 	}
 	v.SetZero()
 	err = unmarshalCustom(raw, v.Addr().Interface())
+	// The driver's default encoder stores null or {} for a struct without exported fields. Such documents
+	// must still load, even if the method rejects them.
 	if raw.Type == bson.TypeNull || raw.Type == bson.TypeEmbeddedDocument && len(raw.Value) == len(rawbson.Empty) {
 		return nil
 	}

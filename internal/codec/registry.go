@@ -57,8 +57,8 @@ func defaultCodec(r *bson.Registry, t reflect.Type) (c driverCodec) {
 // structCodec encodes and decodes structs that are not driver types and have no BSON marshaler.
 type structCodec struct{ driverCodec }
 
-// EncodeValue encodes a struct field by field. If data in unexported fields would be lost, it uses the
-// struct's own marshaling method instead, or returns a dataLossError.
+// EncodeValue encodes a struct field by field. If that would lose data in unexported fields, it calls the
+// struct's own marshaler instead. If no suitable marshaler exists, it returns a dataLossError.
 func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
 	s := structShapeOf(v.Type())
 	switch {
@@ -127,7 +127,7 @@ func (c numberCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 		return vw.WriteDecimal128(d)
 	}
 	if floatErr == nil && (math.IsNaN(f) || math.IsInf(f, 0) || equalNumbers(n.String(), strconv.FormatFloat(f, 'x', -1, 64))) {
-		return vw.WriteDouble(f) // the double is exact; only its shortest decimal form, compared above, differs
+		return vw.WriteDouble(f) // a double holds the number exactly, although it prints with fewer digits
 	}
 	return &dataLossError{reason: "is not a number that BSON can represent exactly"}
 }

@@ -15,15 +15,15 @@ type structShape struct {
 	hasEncodedFields         bool         // the driver encodes at least one field
 	skippedFieldIndexes      []int        // indexes of data fields that the driver skips
 	embeddedPointerIndexes   []int        // indexes of the skipped fields that are embedded struct pointers
-	typeWithEmbeddedExported reflect.Type // the result of typeForDriver; nil if the struct has no unexported embedded struct
+	typeWithEmbeddedExported reflect.Type // a copy of the type in which unexported embedded structs are exported; nil if it has none
 	hasLockFields            bool
 
-	typeWithEscapedKeys reflect.Type // the struct type with fields such as json:"inline" renamed (see bsonTagOptions); nil if none
+	typeWithEscapedKeys reflect.Type // a copy of the type that renames fields tagged json:"inline" or similar; nil if it has none
 	keysToEscape        []string     // the original JSON names of the fields that typeWithEscapedKeys renames
-	hasFieldNamedInline bool         // a struct or map field is tagged json:"inline", so the driver would flatten it by default
+	hasFieldNamedInline bool         // a field is tagged json:"inline", which the driver mistakes for the option to flatten it
 }
 
-var structShapeCache sync.Map // reflect.Type -> structShape
+var structShapeCache sync.Map // keyed by reflect.Type
 
 func structShapeOf(t reflect.Type) structShape {
 	s, ok := structShapeCache.Load(t)
@@ -73,8 +73,8 @@ func computeStructShape(t reflect.Type) (s structShape) {
 
 func isFuncOrChan(t reflect.Type) bool { return t.Kind() == reflect.Func || t.Kind() == reflect.Chan }
 
-// withDataFieldsOnly returns a copy of the struct type t whose func and channel fields are tagged as omitted,
-// because the driver rejects them.
+// withDataFieldsOnly returns a copy of the struct type t that omits func and channel fields from BSON,
+// because the driver cannot encode them.
 func withDataFieldsOnly(t reflect.Type) reflect.Type {
 	fields := make([]reflect.StructField, t.NumField())
 	for i := range fields {
@@ -96,7 +96,7 @@ func (s structShape) typeForDriver(t reflect.Type) reflect.Type {
 	return t
 }
 
-// reinterpretAs returns the memory of v as type t, which may differ only in field names and tags.
+// reinterpretAs casts v to type t without copying. The two types may differ only in field names and tags.
 func reinterpretAs(v reflect.Value, t reflect.Type) reflect.Value {
 	return reflect.NewAt(t, v.Addr().UnsafePointer()).Elem()
 }
@@ -128,19 +128,18 @@ func anyFieldNonZero(v reflect.Value, fields []int) bool {
 	return false
 }
 
-// skippedFieldsHoldData reports whether the BSON driver would lose data by skipping v's unexported fields. An
-// embedded pointer counts as data if it is set and its struct has fields to encode. Other fields count if
-// clearing them in a copy of v changes the output of v's own marshaler, so caches do not count. A struct with
-// a lock is not tested this way, because a held lock must not be copied.
+// skippedFieldsHoldData reports whether the BSON driver would lose data by skipping v's unexported fields.
 func (s structShape) skippedFieldsHoldData(v reflect.Value) bool {
 	for _, i := range s.embeddedPointerIndexes {
 		if p := v.Field(i); !p.IsNil() && structShapeOf(p.Type().Elem()).hasEncodedFields {
 			return true
 		}
 	}
+	// The check below copies the struct, which is unsafe if the struct contains a lock.
 	if s.hasLockFields || !anyFieldNonZero(v, s.skippedFieldIndexes) {
 		return false
 	}
+	// The fields hold data, and not just a cache, if clearing them changes the output of v's own marshaler.
 	v = ensureAddressable(v)
 	shown := reflect.New(v.Type()).Elem()
 	shown.Set(v)

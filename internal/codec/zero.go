@@ -9,9 +9,9 @@ import (
 // ZeroExceptLocks zeroes the addressable struct v, including its unexported fields, but leaves its locks
 // unchanged. Zeroing a held lock would crash the process when the lock is released.
 //
-// A lock is a non-pointer field, at any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup. A type that
-// has Lock and Unlock methods and no exported fields is a lock too. A sync.Once is not: it is reset even
-// while it is running, so that its result is computed again.
+// Locks are non-pointer fields, at any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup, or of a type
+// with Lock and Unlock methods and no exported fields. A sync.Once is not a lock. It is reset even while it
+// runs, because the value that it initialized is zeroed too.
 func ZeroExceptLocks(v reflect.Value) {
 	if !containsLock(v.Type()) {
 		v.SetZero()

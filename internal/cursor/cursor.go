@@ -11,15 +11,15 @@ import (
 	"unicode/utf8"
 )
 
-// cursorPayload is the decoded form of a cursor: the last ID of a page and the digest of its filter.
+// cursorPayload is the content of a pagination cursor: a page's last ID and a hash of the query filter.
 type cursorPayload struct {
 	After  string `json:"a"`
 	Bytes  []byte `json:"b,omitempty"` // replaces After if the ID is not valid UTF-8
 	Filter []byte `json:"f"`
 }
 
-// Encode returns a URL-safe cursor for the next page. after is the last ID of the current page and must not
-// be empty; filter is the result of Digest.
+// Encode returns a URL-safe cursor for the page that follows the given ID, which must not be empty. The
+// cursor is valid only for the same query filter, which the caller passes as a hash from Digest.
 func Encode(after string, filter []byte) string {
 	p := cursorPayload{After: after, Filter: filter}
 	if !utf8.ValidString(after) { // another program stored this ID, and JSON would alter it
@@ -29,9 +29,9 @@ func Encode(after string, filter []byte) string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-// Decode returns the last ID of the previous page, or "" for an empty cursor, which requests the first page.
-// filter is the result of Digest. If the cursor is invalid, reason says why. The ID is untrusted input, so
-// the caller must validate it.
+// Decode returns the ID after which the next page starts, or "" for an empty cursor (the first page). If the
+// cursor is malformed or was made for another filter (a hash from Digest), Decode returns a reason instead.
+// The ID is untrusted input, so the caller must validate it.
 func Decode(text string, filter []byte) (after, reason string) {
 	if text == "" {
 		return "", ""

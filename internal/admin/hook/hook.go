@@ -1,11 +1,11 @@
-// Package hook passes the unexported admin queries of packages mongostore and outbox to package admin.
-// Those two packages import hook, so hook cannot name their types and takes them as type parameters.
+// Package hook lets package admin call unexported queries of packages mongostore and outbox, which register
+// them here. Importing those packages would be a cycle, so hook takes their types as type parameters.
 package hook
 
 import "reflect"
 
-// Provider gives access to a store's admin queries. OfStore takes the store. OfRunner takes a relay or an
-// outbox bus, and also returns the store that it uses.
+// Provider holds the functions that return a store's internal queries for the monitor and other tools. They
+// start from either the store or its Runner, the mongostore.Relay or outbox.Bus that delivers its work.
 type Provider[Store, Runner, Queries any] struct {
 	OfStore  func(*Store) Queries
 	OfRunner func(*Runner) (*Store, Queries)

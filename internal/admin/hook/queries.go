@@ -48,14 +48,15 @@ type Pending struct {
 	Next time.Time // the earliest time at which a worker can claim the work
 }
 
-// ActiveCounts counts a handler's deliveries that are not queued behind another delivery with the same key.
+// ActiveCounts counts one outbox handler's deliveries by state. Deliveries with the same key run in order,
+// and only the first of each key is counted.
 type ActiveCounts struct {
 	Due, Claimed, Later int
 	LongRunning         int       // a subset of Claimed
 	OldestDue           time.Time // the earliest due time among the Due deliveries; zero if Due is 0
 }
 
-// NameCount is the number of executions with a status or definition, capped at the query's limit.
+// NameCount is a status or a workflow definition, with the number of executions that have it, up to a limit.
 type NameCount struct {
 	Name  string
 	Count int
