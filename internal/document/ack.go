@@ -9,11 +9,11 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// ackedTimersField lists the paths of the timers that were acked under the current lease. A new timer can
-// reuse an acked timer's path and time, and the list keeps a repeated ack from removing that new timer.
+// ackedTimersField lists the timers acked under the current lease. A handler may set such a timer again, with
+// the same path and time. If the old ack is then repeated, the list keeps it from removing the new timer.
 const ackedTimersField = "lease.acked_timers"
 
-// HasAckedTimerPath reports whether the document's lease records an ack for the path of any timer in keys.
+// HasAckedTimerPath reports whether a timer with the path of any of keys was acked under the current lease.
 func HasAckedTimerPath(doc bson.Raw, keys []Key) bool {
 	return slices.ContainsFunc(keys, func(k Key) bool { return k.Kind == Timers && isAckedTimer(doc, k.Names[0]) })
 }
@@ -23,8 +23,8 @@ func isAckedTimer(doc bson.Raw, name string) bool {
 	return acked
 }
 
-// timerNotYetAckedExpr returns an expression that is false if timer k was already acked under the current
-// lease. After such an ack, any timer stored under k's path is a new timer and must be kept.
+// timerNotYetAckedExpr tests that timer k has not been acked under the current lease. Once the timer is
+// acked, a timer stored under the same path must have been set again, so it must be kept.
 func (k Key) timerNotYetAckedExpr() any {
 	if !k.Leased {
 		return true
@@ -32,8 +32,8 @@ func (k Key) timerNotYetAckedExpr() any {
 	return compare("$"+ackedTimersField+"."+k.Names[0], "$ne", true)
 }
 
-// AckUpdate returns the update that removes delivered entries and keeps the lease. If record is true, it also
-// records the acked timer paths in the lease, which takes space in the document.
+// AckUpdate returns the update that removes delivered entries and keeps the lease. If record is true, the
+// lease also lists the acked timers, so that a repeated ack cannot remove a timer that was set again.
 func AckUpdate(keys []Key, record bool) bson.A {
 	last := slices.Clone(removeDeadLetterFieldsIfEmpty)
 	for _, name := range leasedTimerNames(keys) {
@@ -53,8 +53,9 @@ func leasedTimerNames(keys []Key) (names []string) {
 	return names
 }
 
-// removeAckedEntries returns $set fields that remove the acked entries, even those that another caller has
-// dead-lettered since the claim. If it returns any, the next stage must apply removeDeadLetterFieldsIfEmpty.
+// removeAckedEntries returns $set fields that remove delivered entries from the document. An entry that
+// another caller dead-lettered during its delivery is removed from the dead letters. Unless the result is
+// empty, the next stage must set removeDeadLetterFieldsIfEmpty.
 func removeAckedEntries(acked *EntrySet) (set bson.D) {
 	for _, kind := range SequencedKinds {
 		if seqs := acked.seqNumbersExpr(kind); seqs != nil {
@@ -79,8 +80,8 @@ func removeEntriesBySeq(kind Kind, seqs any) bson.E {
 	return e(kind.Field(), cond(op("$isArray", path), rest, path))
 }
 
-// removeTimersFrom returns a $set field that removes timers from the subdocument named field. timePath is
-// where each {k, v} pair holds its time, such as "$$this.v". A timer that has been rescheduled is kept.
+// removeTimersFrom returns a $set field that removes the given timers from a subdocument, unless they have
+// been rescheduled. timePath locates the fire time in each $objectToArray element, for example "$$this.v".
 func removeTimersFrom(field, timePath string, timers []Key) bson.E {
 	latest := math.Inf(-1)
 	var matches bson.A
@@ -95,6 +96,5 @@ func removeTimersFrom(field, timePath string, timers []Key) bson.E {
 	return e(field, cond(isDocument("$"+field), rest, "$"+field))
 }
 
-// matchesTimerNameExpr tests whether the current element ("$$this") of a timer array is stored under one of
-// the receiver's Names. The element is a {k: name, v: value} pair.
+// matchesTimerNameExpr tests whether "$$this", a stored timer as listed by $objectToArray, has k's name.
 func (k Key) matchesTimerNameExpr() bson.D { return op("$in", bson.A{"$$this.k", literal(k.Names)}) }

@@ -2,9 +2,8 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// adoptProjection selects the fields that Adopt needs to validate a document. The snapshot is fetched only if
-// its top-level copies, such as status, may need repair: they are damaged, or another library made the last
-// commit.
+// adoptProjection selects the fields that Adopt needs to validate and repair a document. The snapshot is
+// fetched only if the fields copied from it, such as status, are damaged or may be out of date.
 var adoptProjection = bson.D{
 	e("version", 1), e("commits", 1), e("outbox", 1), e("spawns", 1), e("timers", 1),
 	e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
@@ -19,16 +18,14 @@ var hasValidSnapshotFieldTypesExpr = and(
 	or(hasType("$finished_at", "missing"), isTimeExpr("$finished_at")),
 )
 
-// validLabelsExpr is the labels array with its non-string elements dropped. Such elements cannot be repaired,
-// because the snapshot holds no copy of the labels.
+// validLabelsExpr is the labels array without its damaged (non-string) elements, which cannot be repaired.
 var validLabelsExpr = cond(op("$isArray", "$labels"), filterExpr("$labels", hasType("$$this", "string")), removeField)
 
-// lastCommitByThisLibraryExpr tests whether mongostore made the document's last commit, rather than the
-// Python library harel. Only mongostore stores commit IDs, so it looks for an ID that holds the current
-// version.
+// lastCommitByThisLibraryExpr tests whether mongostore, not the Python library harel, made the last commit.
+// Only mongostore stores commit IDs, so the expression looks for a commit ID for the current version.
 var lastCommitByThisLibraryExpr = func() bson.D {
 	slots := cond(isDocument("$commits"), op("$objectToArray", "$commits"), bson.A{})
-	version := op("$divide", bson.A{op("$toLong", op("$toDate", "$$this.v")), 1000}) // a commit ID stores its version where an ObjectID stores its timestamp
+	version := op("$divide", bson.A{op("$toLong", op("$toDate", "$$this.v")), 1000}) // a commit ID begins with its version, which $toDate reads as an ObjectID's timestamp
 	matches := and(compare(op("$type", "$$this.v"), "$eq", "objectId"), compare(version, "$eq", "$version"))
 	return op("$anyElementTrue", mapExpr(slots, matches))
 }()
@@ -57,8 +54,8 @@ func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	return filter, bson.A{op("$set", set), recomputeStuckAtStage}
 }
 
-// copyFieldsFromSnapshot returns $set fields that copy the status, parent and other values of a snapshot to
-// the top level. A time missing from the snapshot falls back to the stored value, and then to now.
+// copyFieldsFromSnapshot returns $set fields that copy a snapshot's status, parent and times to the top level
+// of the document. If the snapshot lacks a time, the stored time is kept, or else now is used.
 func (r *Rules) copyFieldsFromSnapshot(row Row, now float64) bson.D {
 	parent := any(nil)
 	if row.ParentID != "" {

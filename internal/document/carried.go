@@ -7,10 +7,11 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Propagated metadata, such as a trace context, travels from a commit to the handlers of its entries. Events
-// and spawns store it in their "carried" field, and timers in the separate timers_carried field. The Python
-// library harel and earlier releases reschedule timers without updating timers_carried. The metadata
-// therefore includes the timer's fire time, and is ignored if the timer now has a different time.
+// A commit can pass metadata, such as a trace context, to the handlers of its entries. Events and spawns
+// store the metadata in their "carried" field. Timers store it in the separate field timers_carried.
+//
+// The Python library harel and earlier releases reschedule a timer but leave its old metadata in place. To
+// detect this, the metadata includes the timer's fire time, and is ignored if that time no longer matches.
 
 func (c *Commit) appendPropagatedMetadata(dst []byte) []byte {
 	if c.Carried == "" {
@@ -54,9 +55,8 @@ func (k Key) timerMetadataExpr() bson.D {
 	return cond(compare(path+".at", "$eq", "$timers."+k.Names[0]), path+".carried", removeField)
 }
 
-// restoreTimerMetadata returns a $set field that restores the propagated metadata of a requeued timer. It
-// copies the metadata from the timer's dead letters to timers_carried. Nothing is copied if pathInUse is
-// true, which means that a new timer has taken the same path.
+// restoreTimerMetadata returns a $set field that gives a dead-lettered timer its metadata back when the timer
+// is requeued. It changes nothing if pathInUse is true, because a new timer has then taken the same path.
 func (k Key) restoreTimerMetadata(letters, pathInUse bson.D) bson.E {
 	kept := filterExpr(letters, hasType("$$this.carried", "string"))
 	restored := mapExpr(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})

@@ -4,19 +4,17 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// longLeaseThresholdSeconds is the duration above which a lease or backoff must also postpone due_at.
+// longLeaseThresholdSeconds is the duration above which a lease or backoff counts as long; see IsLongLease.
 const longLeaseThresholdSeconds = 60
 
 // IsLongLease reports whether a lease from now to until is long enough that due_at must be postponed to
 // until. Otherwise every claim query would have to scan past the document for the whole lease.
 func IsLongLease(now, until float64) bool { return until > now+longLeaseThresholdSeconds }
 
-// excludeLeasesEndingBetween returns a condition that excludes documents whose lease or backoff ends in the
-// open interval (after, before). A document with a malformed lease.until is not excluded.
-//
-// Query operators cost half as much as an $expr. However, they also match the elements of an array, so the
-// condition checks explicitly that neither field is an array.
+// excludeLeasesEndingBetween returns a condition that excludes documents whose lease or backoff ends strictly
+// between the two times. A document with a malformed lease is not excluded.
 func excludeLeasesEndingBetween(after, before float64) bson.E {
+	// Query operators cost half as much as an $expr, but they also match inside arrays, so rule arrays out.
 	return e("$nor", bson.A{bson.D{
 		e("lease", op("$not", op("$type", "array"))),
 		e("lease.until", bson.D{
@@ -29,7 +27,7 @@ func excludeLeasesEndingBetween(after, before float64) bson.E {
 type ClaimParams struct {
 	Until       float64  // expiry time of the new leases
 	Definitions []string // definition IDs to claim; empty means all
-	Relay       bool     // the caller is a Relay, whose leases store extra fields such as a limit on entries to read
+	Relay       bool     // the caller is a Relay, so the lease also stores relay settings, such as how many entries to read
 	Queued      bool     // the claimed executions may have to wait for a free worker
 	TimersPass  bool     // due timers may be delivered while a failed event waits for its retry
 }
@@ -70,8 +68,8 @@ func dueIndexHint(definitions []string) any {
 }
 
 // DueQuery returns a query for executions to claim, with their pending entries, in due_at order. It skips
-// executions under a short lease or backoff, whose due_at may still be in the past. Those under a long one
-// (see IsLongLease) are returned, so that the caller can postpone their due_at.
+// executions whose lease or backoff ends within a minute. It does return those that are blocked for longer,
+// so that the caller can postpone their due_at and later queries need not scan them.
 func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	bounds, order := bson.D{e("$lte", now)}, 1
 	if dueRange.From > 0 {
@@ -94,9 +92,9 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	return Query{Filter: filter, Fields: fields, Sort: op("due_at", order), Hint: dueIndexHint(definitions), Skip: dueRange.Skip, Limit: dueRange.Limit}
 }
 
-// FastClaim returns the filter and update that lease executions whose pending entries have all been read. The
-// filter matches only if those entries are unchanged. The update needs no pipeline and changes no index, so
-// it costs half as much as ClaimUpdate.
+// FastClaim returns the filter and update that lease executions at half the cost of ClaimUpdate, because the
+// update needs no pipeline and changes no index. The caller must already have read all their pending entries.
+// The filter matches only if those entries are unchanged.
 func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token string) (filter, update bson.D) {
 	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(claim.Definitions, e("lease", nil), e("due_at", op("$lte", now)))...)
 	lease := bson.D{e("token", token), e("until", claim.Until), e("attempts", 1)}
@@ -106,8 +104,8 @@ func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token 
 	return append(filter, r.pendingSeqsFilter("$eq", read)...), op("$set", op("lease", lease))
 }
 
-// ClaimUpdate returns the general claim pipeline. It stores a lease if an entry is due, and otherwise
-// corrects due_at. It checks field types, because one damaged document would fail the whole batch.
+// ClaimUpdate returns the update that leases an execution if one of its entries is due, and otherwise
+// corrects due_at. It checks field types, so that one damaged document cannot fail a batch of claims.
 func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size LeaseSize) bson.A {
 	if claim.TimersPass {
 		return r.WithSplitLeases().claimTimerOrEventUpdate(now, claim, token, size)
@@ -120,8 +118,8 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
 	round, head := and(isDocument("$lease.round"), not(leaseExpiredExpr)), any("$$head")
-	// A relay that continues the previous holder's unfinished work may skip the first pending entry. The
-	// lease then names no entry, so that a crash is not blamed on an entry that was never tried.
+	// If the previous relay ran out of time, this relay delivers the leftover entries, and may skip the first
+	// pending entry. Store a placeholder instead of that entry's name, so that it is not blamed for a crash.
 	if claim.Relay {
 		head = cond(round, removedEntryPlaceholder, head)
 	}
@@ -135,13 +133,13 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 		return lease
 	}
 	limit := leaseEntryLimitExpr(now)
-	if r.separateTimerBackoff { // a timer's handler must see all the events that wait behind a failure, so set no limit
+	if r.separateTimerBackoff { // no limit if a timer is delivered ahead of a failed event: the timer's handler must see all waiting events
 		limit = cond(isDocument(waitingEventRetryStatePath), removeField, limit)
 	}
 	return append(lease,
 		e("queued", cond(or(claim.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
-		// Save due_at, so that releasing the lease restores the execution's place in the claim order. Do not
-		// save it after a crash, or an entry that crashes relays could stay at the front.
+		// Save due_at, so that a released execution keeps its place in the line of executions to claim. Skip
+		// this after a crash, or an execution that crashes relays could always be claimed first.
 		e("due", cond(and(claim.Queued, not(claimFollowsCrashExpr)), "$due_at", removeField)),
 	)
 }
@@ -168,7 +166,7 @@ func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, s
 // "spawn:3" or "timer:<time>:<key>". The lease stores the name to tie its attempt count to that entry.
 func (r *Rules) firstEntryNameExpr() any {
 	head := firstTimerNameExpr
-	for _, kind := range SequencedKinds { // the last kind in this loop takes priority, and spawns must be delivered before events
+	for _, kind := range SequencedKinds { // a later kind overrides an earlier one, so spawns are delivered before events
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
 			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
 			if r.separateTimerBackoff {
@@ -203,12 +201,12 @@ func timerNameExpr(at, key any) bson.D {
 	return op("$concat", bson.A{entryNameExpr(Timers, at), ":", key})
 }
 
-// lease.head names the entry whose attempts are counted. When that entry is removed, removedEntryPlaceholder
-// takes its place. The placeholder matches no entry, so the next entry does not inherit the count.
+// removedEntryPlaceholder is stored in lease.head instead of an entry's name when the lease's attempt count
+// no longer applies. It matches no entry, so the next entry to be delivered starts with a count of zero.
 const removedEntryPlaceholder = "acked"
 
-// attemptsBelongToEntryExpr tests whether the lease's attempt count belongs to the named entry. It is also
-// true if the lease names no entry, as after FastClaim.
+// attemptsBelongToEntryExpr tests whether the attempts counted in the lease were made for the named entry. A
+// lease that does not record an entry's name matches every entry.
 func attemptsBelongToEntryExpr(entryName any) bson.D {
 	return or(isUnset("$lease.head"), compare("$lease.head", "$eq", entryName))
 }
@@ -220,16 +218,16 @@ func (r *Rules) RecomputeDueAt(now float64) bson.A {
 
 // Every claim counts one attempt. If the previous lease expired, the claim also counts one crash.
 //
-// The exception is a lease marked as waiting for a worker (lease.queued): its expiry is counted in
-// lease.excused instead. After one expiry, relays take care to remove the mark before they call a handler. An
-// entry that crashes its handler therefore escapes the crash count at most once.
+// The exception is a lease marked as waiting for a free worker (lease.queued). A relay may call the handler
+// without removing that mark, so a real crash can go uncounted. This happens at most once per entry: after a
+// lease has expired, relays always remove the mark first.
 
 var (
 	leaseExpiredExpr   = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired
 	leaseWasQueuedExpr = compare("$lease.queued", "$eq", true)
 
-	// claimFollowsCrashExpr tests whether this claim follows a crash. It is true if the previous lease
-	// expired, or if an earlier lease expired and no handler has returned an error since.
+	// claimFollowsCrashExpr tests whether the last delivery attempt may have crashed. An expired lease is the
+	// sign of a crash. The result stays true for later claims of the entry, until a handler returns an error.
 	claimFollowsCrashExpr = or(leaseExpiredExpr, and("$$tried", not(isUnset("$lease.deaths"))))
 
 	// crashCountExpr is the new value of lease.deaths: the number of consecutive lease holders that crashed

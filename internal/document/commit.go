@@ -44,7 +44,7 @@ type Spawn struct {
 
 // Timer is a timer that a commit sets or cancels.
 type Timer struct {
-	Field, HarelField string // key in the timers subdocument; HarelField is set only if the Python library harel uses another key
+	Field, HarelField string // the timer's key in the document, and the key that the Python library harel uses if that differs
 	At                float64
 	Cancel            bool
 }
@@ -54,16 +54,16 @@ type Acks struct {
 	Keys             []Key      // acked entries of all kinds
 	Seqs             [2][]int64 // acked sequence numbers, indexed by Kind
 	Timers           []AckedTimer
-	Ambiguous        bool   // one timer is acked with two different fire times, so the document must be read to see which time is stored
+	Ambiguous        bool   // a timer is acked twice with different fire times; only reading the document shows which ack applies
 	Token            string // lease token that must still be stored; empty if no lease is required
-	CoversAllPending bool   // the acked entries are all events, and they were the only pending entries when the lease was taken
+	CoversAllPending bool   // the commit acks every entry that was pending when the lease was taken, and all of them are events
 
-	Unrecorded bool // skip noting the acks in the lease, because the document has no space left
+	Unrecorded bool // the acks leave the lease unchanged, because the document has no space to record them there
 }
 
 // AckedTimer is a timer that a commit removes if its stored time is unchanged.
 type AckedTimer struct {
-	Field, HarelField string // key in the timers subdocument; HarelField is set only if the Python library harel uses another key
+	Field, HarelField string // the timer's key in the document, and the key that the Python library harel uses if that differs
 	At                float64
 	Carried           bool // the timer has propagated metadata
 	Leased            bool // the timer was claimed under the current lease
@@ -112,7 +112,7 @@ type Mode int
 const (
 	ModeUpdate   Mode = iota // update a document at the expected version
 	ModeInsert               // insert a new document
-	ModeFillStub             // first commit to a document that so far holds only trace steps
+	ModeFillStub             // first commit to a document that AppendTrace created before the execution existed
 )
 
 // Commit is one attempt to write Contents to the database. Resending a Commit is safe: its update is applied
@@ -146,7 +146,7 @@ func NewCommit(c *Contents, base KnownState) Commit {
 	return commit
 }
 
-// Count returns how many sequence numbers of a kind the commit needs.
+// Count returns how many events or spawns, depending on kind, the commit adds.
 func (c *Commit) Count(kind Kind) int64 {
 	if kind == Outbox {
 		return int64(len(c.Emits))
@@ -154,7 +154,7 @@ func (c *Commit) Count(kind Kind) int64 {
 	return int64(len(c.Spawns))
 }
 
-// LastSeq returns the highest sequence number of a kind that the commit assigns, or 0 if it assigns none.
+// LastSeq returns the sequence number of the commit's last event or spawn, or 0 if it adds none of that kind.
 func (c *Commit) LastSeq(kind Kind) int64 {
 	if c.Count(kind) == 0 {
 		return 0
@@ -162,7 +162,7 @@ func (c *Commit) LastSeq(kind Kind) int64 {
 	return c.FirstSeq[kind] + c.Count(kind) - 1
 }
 
-// Seqs returns the sequence numbers of a kind that the commit assigns.
+// Seqs returns the sequence numbers of the commit's events or spawns, depending on kind.
 func (c *Commit) Seqs(kind Kind) []int64 {
 	if c.Count(kind) == 0 {
 		return nil
@@ -193,9 +193,9 @@ func (c *Commit) StateAfter() KnownState {
 // field commits.<version mod CommitSlots>.
 const CommitSlots = 8
 
-// CommitID identifies a commit within its document: 4 bytes of the version that the commit creates (modulo
-// 2^32), then 8 random bytes. Some writers commit without storing an ID, so a stored ID may be left over from
-// an older commit. The version in the ID reveals this.
+// CommitID is stored by each commit, so that the caller can find out later whether the commit was applied. It
+// holds 4 bytes of the new version (modulo 2^32), then 8 random bytes. The version exposes an outdated ID,
+// which stays in the document when another library commits without storing an ID.
 type CommitID [12]byte
 
 // NewCommitID returns a random ID for a commit that creates version.

@@ -18,12 +18,11 @@ type BuryParams struct {
 	ByHolder bool // the caller is the lease holder or its handler
 }
 
-// Bury returns the update that moves entry k to the dead letters. If k is leased, due_at is left unchanged.
-//
-// If the caller does not hold the lease, the holder may be delivering the entry right now. The dead letter
-// then stores the lease token in in_flight, so that the holder's ack can remove it if the delivery succeeds.
+// Bury returns the update that moves entry k to the dead letters. It recomputes due_at unless k is leased.
 func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(params.Cause)), e("attempts", max(params.Attempts, 0)), e("at", now)}
+	// The lease holder may be delivering the entry right now. Store the lease token, so that the holder's ack
+	// can remove the dead letter if that delivery succeeds.
 	if !params.ByHolder {
 		letter = append(letter, e("in_flight", "$lease.token"))
 	}
@@ -41,8 +40,8 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 		set = bson.D{addDeadLetters(mapExpr(matches, letter)), removeEntriesBySeq(k.Kind, bson.A{k.Seq})}
 	}
 	stages := bson.A{op("$set", set), recomputeDeadAtStage(now)}
-	// If another caller dead-lettered the entry first, a later ack could still remove that dead letter.
-	// Clearing in_flight makes the dead letter permanent.
+	// Another caller may have dead-lettered the entry first, and marked it in_flight so that the lease
+	// holder's ack would undo this. The holder has now given up on the entry too, so remove the mark.
 	if params.ByHolder {
 		permanent := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
 		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isDocument("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
@@ -53,14 +52,14 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	return stages
 }
 
-// updateBackoffAndDueAtStages returns the stages to run after a pending entry was added or removed by a
-// caller that does not hold the lease.
+// updateBackoffAndDueAtStages returns the stages that correct the retry delay and due_at after an entry was
+// dead-lettered or requeued by a caller that does not hold the lease.
 func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
 	return bson.A{r.dropStaleRetryStateStage(now, isUnset("$lease.token")), r.endStaleBackoffStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// recordAttemptedEntryStage returns a stage that notes in lease.head which entry the attempt count belongs
-// to, unless the claim already did. Run it before entries change, or another entry would inherit the count.
+// recordAttemptedEntryStage returns a stage that stores the first pending entry's name in the lease, if no
+// name is stored. Run it before adding or removing entries, or another entry could inherit the attempt count.
 func (r *Rules) recordAttemptedEntryStage() bson.D {
 	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.firstEntryNameExpr())})
 	return op("$set", op("lease", cond(and(isDocument("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
@@ -106,10 +105,10 @@ func BuryInvalidID(id bson.RawValue, cause string, now float64) (filter bson.D, 
 	return bson.D{e("_id", id), e("due_at", op("$exists", true))}, bson.A{op("$set", bson.D{addDeadLetters(bson.A{letter}), e("due_at", removeField)}), recomputeDeadAtStage(now)}
 }
 
-// addDeadLetters returns a $set field that appends letters to the dead array. If the stored dead field is not
-// an array, its damaged value is preserved as one more dead letter. The next stage must be
+// addDeadLetters returns a $set field that appends dead letters to the document. The next stage must be
 // recomputeDeadAtStage.
 func addDeadLetters(letters any) bson.E {
+	// If the stored field is not an array, keep its damaged value as one more dead letter.
 	damaged := bson.D{e("kind", "damaged"), e("field", "dead"), e("cause", "is not an array"), e("value", "$dead")}
 	return e("dead", concatArrays(cond(op("$isArray", "$dead"), "$dead", cond(isNull("$dead"), bson.A{}, bson.A{damaged})), letters))
 }
@@ -146,10 +145,8 @@ var removeDeadLetterFieldsIfEmpty = bson.D{
 
 // Requeue returns the conditions and update that turn the dead letter of entry k back into a pending entry.
 // The entry's attempt count restarts. An event or spawn is inserted in sequence order. A timer is not
-// restored if a new timer has taken its path.
-//
-// The conditions require that the dead letter exists, and that the field that receives the entry is
-// undamaged.
+// restored if a new timer has taken its path. The conditions fail if the dead letter is missing or if the
+// field that receives the entry is damaged.
 func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	match := bson.D{e("kind", k.Kind.Name()), e("damaged", nil), e("seq", k.Seq), e("entry", op("$type", "object"))}
 	matches := and(compare("$$this.kind", "$eq", k.Kind.Name()), compare("$$this.seq", "$eq", k.Seq), compare("$$this.damaged", "$ne", true))
@@ -198,12 +195,12 @@ func Discard(k Key) (condition bson.E, update bson.A) {
 	return e("$expr", found), bson.A{op("$set", bson.D{removeDeadLetters(matches)}), op("$set", removeDeadLetterFieldsIfEmpty)}
 }
 
-// matchesDeadLetterLenientlyExpr tests whether "$$this" is the dead letter that listings show with key k.
-// Listings show unreadable fields as zero values, so this comparison treats them as zero too.
+// matchesDeadLetterLenientlyExpr tests whether "$$this" is the dead letter of entry k, even if it is damaged.
+// Keys come from listings, which show unreadable fields as zero, so such fields are compared as zero here.
 func (k Key) matchesDeadLetterLenientlyExpr() bson.D {
 	if k.Kind == Timers {
 		path := any(compare(cond(hasType("$$this.path", "string"), "$$this.path", ""), "$eq", literal(k.Path)))
-		if strings.ContainsRune(k.Path, utf8.RuneError) { // invalid UTF-8 was replaced in k.Path, which may no longer equal the stored path, so accept any malformed timer
+		if strings.ContainsRune(k.Path, utf8.RuneError) { // listings replace invalid UTF-8, so this path may differ from the stored one; accept any damaged timer
 			path = or(path, compare("$$this.damaged", "$eq", true))
 		}
 		at := cond(isTimeExpr("$$this.fire_at"), "$$this.fire_at", float64(minUnixSeconds))

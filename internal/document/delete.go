@@ -56,8 +56,9 @@ func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 
 // mustNotPurgeExpr tests whether a document must be kept although it has a finished_at.
 func mustNotPurgeExpr(now float64) bson.D {
-	// A document that AppendTrace creates gets a finished_at, so that it is purged if no commit follows. A
-	// commit by the Python library harel does not clear that field, so the execution may still be running.
+	// AppendTrace sets finished_at on a document that it creates, so that the document is purged if no commit
+	// follows. The Python library harel does not clear that field when it commits, so its executions can look
+	// finished while they still run. They are recognized by their missing status.
 	createdByHarel := and(not(neverCommittedExpr), isNull("$status"))
 	return or(
 		createdByHarel,
@@ -66,15 +67,15 @@ func mustNotPurgeExpr(now float64) bson.D {
 	)
 }
 
-// HasPendingWork reports whether a document found by FinishedQuery must be kept.
+// HasPendingWork reports whether a finished execution, found by FinishedQuery, must not be purged yet.
 func HasPendingWork(doc bson.Raw) bool {
 	pending, _ := doc.Lookup("keep").BooleanOK()
 	return pending
 }
 
-// ActiveParentsQuery returns a query for the parent executions of docs that may still need their children. A
-// parent qualifies if it is unfinished or has pending work. A parent that was never committed does not count
-// as unfinished. Pass each result to ChildIDs. ok is false if none of docs has a parent.
+// ActiveParentsQuery returns a query for the parents of docs that are still running or have pending work.
+// Such a parent may still need its children, so a purge checks it first. A parent that was never committed
+// does not count as running. ok is false if none of docs has a parent.
 func ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bool) {
 	var parents []bson.RawValue
 	for _, doc := range docs {

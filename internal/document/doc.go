@@ -39,5 +39,5 @@ type Rules struct {
 	ProcessedMax  int             // number of processed event IDs to keep; negative keeps all
 	TraceMax      int             // number of trace steps to keep; negative keeps all
 
-	separateTimerBackoff bool // events and timers may each have their own backoff in the lease; see lease_split.go
+	separateTimerBackoff bool // a failed event and a failed timer each have their own retry delay; see lease_split.go
 }

@@ -60,9 +60,8 @@ func dueAtKeepingQueuePositionExpr(now float64) bson.D {
 	return cond(due, op("$min", bson.A{"$$next", timeOrNullExpr("$due_at")}), "$$next")
 }
 
-// setDueTimeFields returns the $set fields that recompute timer_at and due_at. If nothing is pending, due_at
-// is removed. Otherwise it is set to dueAtExpr, which can read the next delivery time from the variable
-// $$next.
+// setDueTimeFields returns the $set fields that recompute timer_at and due_at. due_at is removed if nothing
+// is pending, and is otherwise set to dueAtExpr. That expression can read the next delivery time as $$next.
 func (r *Rules) setDueTimeFields(now float64, dueAtExpr bson.D) bson.D {
 	return bson.D{
 		e("timer_at", recomputedTimerAtExpr),
@@ -103,7 +102,7 @@ func (r *Rules) CountPending(now float64) mongo.Pipeline {
 		op("$group", bson.D{
 			e("_id", nil), e("pending", count(pending)), e("due", count(due)), e("leased", count("$leased")),
 			e("backing", count(and(or("$held", and("$passable", not(due))), not("$leased"), pending))), e("running", count(and("$leased", "$marked"))),
-			e("oldest", op("$min", cond(due, op("$max", bson.A{"$since", "$due_at"}), nil))), // a timer that backed off is due from the end of its backoff
+			e("oldest", op("$min", cond(due, op("$max", bson.A{"$since", "$due_at"}), nil))), // a failed timer is due when its retry delay ends, not at its fire time
 		}),
 	}
 }

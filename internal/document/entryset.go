@@ -42,9 +42,8 @@ func newEntrySet(keys ...Key) *EntrySet {
 	return &EntrySet{executionIDs: []string{""}, keysPerExecution: [][]Key{keys}}
 }
 
-// seqNumbersExpr returns an expression for the set's sequence numbers of the given kind. For each document,
-// the expression yields only the numbers of that execution. The result is nil if the set has no entry of the
-// kind.
+// seqNumbersExpr returns an expression for the sequence numbers of the events or spawns in the set. Each
+// document sees only its own numbers. The result is nil if the set has no entry of the given kind.
 func (s *EntrySet) seqNumbersExpr(kind Kind) bson.D {
 	found := false
 	appendSeqs := func(dst []byte, keys []Key) []byte {
@@ -85,8 +84,8 @@ func (s *EntrySet) timerKeys() (timers []Key) {
 	return timers
 }
 
-// pendingSeqsFilter returns conditions on the sequence numbers of a document's pending events and spawns.
-// With operator "$eq", they must equal the numbers in s. With "$setIsSubset", they must all be in s. Entry
+// pendingSeqsFilter returns conditions that compare a document's pending events and spawns with the given
+// set, by sequence number. With "$eq" they must be the same. With "$setIsSubset" the set may hold more. Entry
 // kinds that relays do not deliver are ignored.
 func (r *Rules) pendingSeqsFilter(operator string, s *EntrySet) (conditions bson.D) {
 	var all bson.A

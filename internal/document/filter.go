@@ -59,8 +59,8 @@ func (c *Commit) appendAckConditions(dst []byte) []byte {
 	if c.RemovesDeadLetters {
 		return dst
 	}
-	// An unrelated dead letter with the same sequence number or fire time also makes the filter fail. That is
-	// harmless: the commit is retried as a slower pipeline update.
+	// This check is approximate: an unrelated dead letter can have the same sequence number or fire time. The
+	// commit then matches nothing, and is retried with a slower update that compares exactly.
 	var seqs, times []bsoncore.Value
 	for _, k := range c.Acks.Keys {
 		if k.Kind == Timers {
@@ -100,11 +100,11 @@ func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
 	return bsoncore.AppendNullElement(dst, "trace_next")
 }
 
-// appendSeqOrderConditions appends filter conditions that the commit's sequence numbers are higher than all
-// stored numbers. They are omitted if the highest stored number is known from the last load or commit: any
-// later write that raised it would already fail the version and commit ID check.
+// appendSeqOrderConditions appends filter conditions that keep an execution's events and spawns in order: the
+// commit's sequence numbers must be higher than all stored numbers.
 func (c *Commit) appendSeqOrderConditions(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
+		// Skip if the highest stored number is known: changing it would fail the version and commit ID check.
 		if c.Count(kind) == 0 || c.Base.Version != 0 && c.Base.SeqHigh[kind] != 0 {
 			continue
 		}

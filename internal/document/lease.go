@@ -63,22 +63,21 @@ func ExtendUpdate(until float64) bson.D {
 	return op("$max", bson.D{e("lease.until", until), e("due_at", until)})
 }
 
-// LeasedQuery returns a query for the executions in ids that are leased with token. ReadWork and
-// StillCommittedFilter read the results.
+// LeasedQuery returns a query for the executions in ids that are leased with token.
 func LeasedQuery(ids []string, token string) Query {
 	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: LeasedFields}
 }
 
-// IntactLeaseQuery is like LeasedQuery for a single execution. It finds nothing if another caller has
-// dead-lettered an entry during this lease, unless the lease holder has since acked that entry.
+// IntactLeaseQuery returns a query for an execution whose lease is still held with token and can be reused. A
+// lease cannot be reused while an entry that someone else dead-lettered during the lease remains unacked.
 func IntactLeaseQuery(id, token string) Query {
 	q := LeasedQuery([]string{id}, token)
 	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))
 	return q
 }
 
-// StillCommittedFilter returns a filter that checks that the last commit seen in doc is still stored. A
-// standalone server can lose recent commits when it crashes. doc must be a result of LeasedQuery.
+// StillCommittedFilter matches the execution if its last commit, as read by LeasedQuery into doc, is still
+// stored. The check is needed because a standalone server can lose recent commits when it crashes.
 func StillCommittedFilter(doc bson.Raw) bson.D {
 	filter := bson.D{e("_id", doc.Lookup("_id"))}
 	version, ok := rawbson.WholeNumber(doc.Lookup("version"))

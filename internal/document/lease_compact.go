@@ -15,7 +15,7 @@ const (
 	MinimalLease           // token and expiry only; also removes updated_at
 )
 
-// shrinkLeaseStage returns a claim's last stage for a nearly full document. It removes optional fields.
+// shrinkLeaseStage returns a stage that removes optional fields, so that a nearly full document fits a lease.
 func shrinkLeaseStage(size LeaseSize) bson.D {
 	lease := bson.D{e("token", "$lease.token"), e("until", "$lease.until")}
 	set := append(bson.D{e("stuck_at", removeField)}, removeDefaultValuedFields...)
@@ -44,9 +44,9 @@ var removeDefaultValuedFields = func() (set bson.D) {
 // count, the delay cannot increase from one failure to the next.
 const fallbackBackoffSeconds = 5
 
-// CompactRetryLease is like RetryLease, for a nearly full document. It omits details such as the error text,
-// so the lease never grows. Pass acked as true if any entry was acked under this lease. The attempt count
-// then restarts, because it may belong to an entry that is now gone.
+// CompactRetryLease returns an expression for the lease that delays a retry in a nearly full document. It
+// omits details such as the error text, so the lease never grows. Pass acked as true if any entry was acked
+// under this lease. The attempt count then restarts, because it may belong to an entry that is now gone.
 func CompactRetryLease(now, until float64, acked bool) bson.D {
 	attempts, since := any("$lease.attempts"), any(op("$min", bson.A{timeOrNullExpr("$lease.since"), now}))
 	if acked {

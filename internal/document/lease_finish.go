@@ -29,16 +29,16 @@ func (k Key) Is(other Key) bool {
 // NoLease is the expression that removes a document's lease, including its attempt count.
 const NoLease = removeField
 
-// FinishLease returns the update that removes the acked entries and replaces the stored lease with the given
-// expression. The execution is next due no earlier than the end of the new lease. With keepPosition, it keeps
-// its place in the claim order instead. The update checks the type of every field it reads.
+// FinishLease returns the update that ends a delivery: it removes the acked entries and replaces the lease.
+// The execution becomes due again no earlier than the end of the new lease. If keepPosition is true, it
+// instead keeps its place among the executions waiting to be claimed. Field types are checked before use.
 func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPosition bool) bson.A {
 	var stages bson.A
 	var last bson.D
 	if set := removeAckedEntries(acked); len(set) > 0 {
 		stages, last = bson.A{op("$set", set)}, slices.Clone(removeDeadLetterFieldsIfEmpty)
 	}
-	if r.separateTimerBackoff { // the new lease depends on which entry is first after the acks, so set it in later stages
+	if r.separateTimerBackoff { // the new lease depends on which entries the acks leave, so it needs stages of its own
 		stages = append(stages, r.replaceAttemptedRetryStateStages(lease, now)...)
 	} else {
 		last = append(last, e("lease", lease))
@@ -66,18 +66,16 @@ func (r *Rules) ReleasedLease(now float64) bson.D {
 		NoLease)
 }
 
-// RetryLease returns an expression for a backoff: a lease without a holder that lasts until the given time.
-// No claim can take the execution before then, even if a commit adds entries. The lease also records when the
-// first pending entry began to fail.
-//
-// failed lists the entries whose delivery failed. The attempt counts against the first pending entry only if
-// failed includes that entry or is empty. The reason is that a handler may ack its entry and then return an
-// error, and the next entry must not be blamed.
+// RetryLease returns an expression for the lease to store after a failed delivery. The lease has no holder,
+// and blocks all claims until the retry time, even if a commit adds entries. failed lists the entries whose
+// delivery failed; an empty list means the first pending entry.
 func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {
 		names = append(names, k.possibleEntryNameExprs()...)
 	}
+	// A handler may ack its entry and then return an error. The next entry must not be blamed for that, so
+	// count the attempt only if the first pending entry is among those that failed.
 	counts := or(len(names) == 0, op("$in", bson.A{r.firstEntryNameExpr(), names}))
 	tried := letExpr("tried", r.firstEntryWasAttemptedExpr(), bson.D{
 		e("attempts", cond("$$tried", "$lease.attempts", 1)), e("excused", cond("$$tried", "$lease.excused", removeField)),

@@ -21,7 +21,7 @@ const (
 	eventRetryAtPath           = "$lease.retry_at"       // when the failed event may be retried; kept apart from lease.until, which blocks timers too
 	waitingEventRetryStatePath = "$lease.passed"         // holds the failed event's attempt count and backoff while a timer is being delivered
 	timerRetryStatePath        = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
-	lastAttemptWasTimerPath    = "$lease.timer_was_last" // true if the last attempt was for a timer, so that the event gets the next turn
+	lastAttemptWasTimerPath    = "$lease.timer_was_last" // a timer was tried last, so the failed event goes first if both are due
 )
 
 // WithSplitLeases returns a copy of r whose updates handle leases that store separate backoffs for events and
@@ -32,8 +32,8 @@ func (r *Rules) WithSplitLeases() *Rules {
 	return &split
 }
 
-// PassableRetryLease is like RetryLease, but timers can still be delivered while the failed event waits for
-// its retry.
+// PassableRetryLease returns an expression for a lease that delays the retry of a failed event. Unlike
+// RetryLease, it lets due timers be delivered in the meantime.
 func (r *Rules) PassableRetryLease(now, until float64, cause string, failed []Key) bson.D {
 	return mergeObjects(r.RetryLease(now, now, cause, failed), op("retry_at", until))
 }
@@ -61,9 +61,9 @@ func nextEventDeliveryExpr(now any) bson.D {
 // retry. If the document is nearly full (size is not FullLease), it always claims the event, because there is
 // no space to store a second attempt count.
 func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token string, size LeaseSize) bson.A {
-	// A claim detects a crash by finding a token left in the lease. So if a timer's delivery crashed, save a
-	// token with the timer's retry state. Use a dummy: the timer's next attempt restores that state, and the
-	// real token would then give the lease back to its old holder.
+	// If the last attempt was a timer's and it crashed, the timer's next attempt must count the crash. A
+	// claim recognizes a crash by a leftover lease token, so save a token with the timer's attempt count.
+	// Save a dummy, because the real token would let the old holder use the lease again.
 	crashed := mergeObjects("$lease", op("token", cond(leaseExpiredExpr, "expired", removeField)))
 	stages := bson.A{restoreEventRetryStateStage(now, crashed), r.dropStaleRetryStateStage(now, true), op("$set", r.setDueTimeFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
 	if size == FullLease {
@@ -82,25 +82,25 @@ func chooseTimerOrEventStage(now float64) bson.D {
 	return setLeaseStage(cond(timerIsNext, mergeObjects(subdocumentOrRemoveExpr(timerRetryStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
 }
 
-// replaceAttemptedRetryStateStages returns the stages that store a new lease after a delivery attempt. If a
-// timer was attempted, they keep a failed event's attempt count and backoff, and vice versa.
+// replaceAttemptedRetryStateStages returns the stages that store a new lease after a delivery attempt. Events
+// and timers have separate attempt counts and backoffs, and only those of the attempted entry are replaced.
 func (r *Rules) replaceAttemptedRetryStateStages(next any, now float64) bson.A {
 	kept := cond(isDocument(waitingEventRetryStatePath), mergeObjects("$$next", op("passed", waitingEventRetryStatePath)),
 		cond(isDocument(timerRetryStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerRetryStatePath)), "$$next"))
 	return bson.A{setLeaseStage(letExpr("next", next, kept)), restoreEventRetryStateStage(now, "$lease"), r.dropStaleRetryStateStage(now, true)}
 }
 
-// restoreEventRetryStateStage returns a stage that runs after a timer was attempted ahead of a failed event.
-// The stage moves the event's attempt count and backoff from lease.passed back to the top level of the lease.
-// The expression timer is saved in lease.timer as the timer's own retry state.
+// restoreEventRetryStateStage returns a stage that ends a timer's attempt, if the timer was delivered while a
+// failed event waited for its retry. The lease goes back to describing that event. The timer argument holds
+// the timer's attempt count and backoff, which are saved in lease.timer.
 func restoreEventRetryStateStage(now float64, timer any) bson.D {
 	restored := mergeObjects(waitingEventRetryStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
 	return setLeaseStage(cond(isDocument(waitingEventRetryStatePath), restored, "$lease"))
 }
 
-// dropStaleRetryStateStage returns a stage that forgets the attempt count and backoff of an event or timer
-// that is no longer first in line. It affects only leases that track events and timers separately, and only
-// if the given condition is true.
+// dropStaleRetryStateStage returns a stage that forgets the attempt count and backoff of a failed event or
+// timer once that entry is no longer the next to deliver. The stage does nothing if the condition is false,
+// or if the lease does not count the failures of events and timers separately.
 func (r *Rules) dropStaleRetryStateStage(now float64, when any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {
@@ -115,8 +115,8 @@ func (r *Rules) dropStaleRetryStateStage(now float64, when any) bson.D {
 	return setLeaseStage(cond(split, letExpr("timer", cond(current, timerRetryStatePath, removeField), cond(op("$or", pending), both, "$$timer")), "$lease"))
 }
 
-// resetNestedAttemptCountStage returns a stage that restarts the attempt count of entry k, if the lease keeps
-// that count in a subdocument: lease.passed for an event, or lease.timer for a timer.
+// resetNestedAttemptCountStage returns a stage that restarts the attempt count of a requeued entry. It covers
+// the second count that a lease stores, in a subdocument, when both an event and a timer have been attempted.
 func resetNestedAttemptCountStage(k Key) bson.D {
 	field := "passed"
 	if k.Kind == Timers {
@@ -146,8 +146,8 @@ func PassedLease(doc bson.Raw) (l Lease, ok bool) {
 	return readLease(passed), passed.Type == bson.TypeEmbeddedDocument
 }
 
-// ReadWork returns the entries to deliver now. For a document read after a claim (with LeasedFields), these
-// are the entries that the lease covers. Otherwise they are the due entries that are not waiting for a retry.
+// ReadWork returns the entries to deliver now. If doc was read after a claim (with LeasedFields), these are
+// the entries that the lease covers. Otherwise they are the due entries that are not waiting for a retry.
 func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	lease := doc.Lookup("lease")
 	if lease.Type != bson.TypeEmbeddedDocument {
@@ -159,8 +159,8 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	case !claimed:
 		return r.limitedToEntryKinds(!isFutureTime(rawbson.Field(lease, "retry_at"), now), !isFutureTime(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
-		// Deliver only one timer, because its handler may remove the failed event. That would unblock the
-		// events behind the failed event, and they must be delivered before the next timer.
+		// A timer is being delivered while a failed event waits for its retry. Deliver only one timer: its
+		// handler may remove the failed event, and the later events must then come before the next timer.
 		w := r.OnlyTimers().ReadPending(doc, now)
 		passed := r.limitedToEntryKinds(true, false).ReadPending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed

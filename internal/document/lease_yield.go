@@ -21,21 +21,22 @@ import (
 // have no space for a dead letter.
 const nearlyFullDocumentBytes = 16<<20 - 64<<10
 
-// leaseEntryLimitExpr returns an expression for how many events and spawns a new lease may read:
-//   - After a crash: all, because any entry may have caused the crash.
-//   - After a handler error: one. In a nearly full document: all, because acks may be the only way to free
-//     space.
-//   - Otherwise: the limit that the previous holder stored in lease.carry. If a timer is due: all, because
-//     timers are delivered last, and a limit would keep the relay from reaching the timer.
+// leaseEntryLimitExpr returns an expression for the maximum number of events and spawns that a relay reads
+// under a new lease. The first rule that applies decides:
+//   - After a crash there is no limit, because any entry may have caused the crash.
+//   - After a handler error the limit is one. A nearly full document has no limit, since it needs acks to
+//     shrink.
+//   - If a timer is due there is no limit, because the timer is delivered only after all events.
+//   - Otherwise the limit is the one that the previous relay stored, if it ran out of time.
 func leaseEntryLimitExpr(now float64) bson.D {
 	retry := cond(compare(op("$bsonSize", "$$ROOT"), "$lt", nearlyFullDocumentBytes), 1, removeField)
 	hint := cond(compare(ifNull("$timer_at", float64(maxUnixSeconds)), "$lte", now), removeField, "$lease.carry")
 	return cond(claimFollowsCrashExpr, removeField, cond(and("$$tried", compare("$lease.attempts", "$gt", 0)), retry, hint))
 }
 
-// YieldedLease returns an expression for the lease that a relay stores when it runs out of time for an
-// execution. The lease has no holder, and puts the execution last in the claim order. deliveredCount is the
-// number of entries that the relay delivered. undelivered lists the rest and must not be empty.
+// YieldedLease returns an expression for the lease that a relay stores when its time for one execution is up,
+// so that other executions get a turn. The lease has no holder, and sends the execution to the back of the
+// line. undelivered lists the entries that the relay did not reach, and must not be empty.
 func YieldedLease(now float64, deliveredCount int, undelivered []Key) bson.D {
 	lease := op("until", now)
 	if first, last := undelivered[0], undelivered[len(undelivered)-1]; first.Kind == Outbox && last.Kind == Outbox {
@@ -60,12 +61,12 @@ func lastEntryOfEachKind(undelivered []Key) (round bson.D) {
 }
 
 // readEntriesLeftByPreviousLease returns the entries that the previous lease holder had no time to deliver,
-// or all due entries if none are left over. lastOfEachKind identifies the last leftover spawn, event and
-// timer. Each kind is read separately, so that many new spawns cannot crowd out the leftover events.
+// or all due entries if none are left. lastOfEachKind identifies the last leftover spawn, event and timer.
 func (r *Rules) readEntriesLeftByPreviousLease(doc bson.Raw, now float64, lastOfEachKind bson.RawValue) Work {
 	if lastOfEachKind.Type != bson.TypeEmbeddedDocument {
 		return r.ReadPending(doc, now)
 	}
+	// Read each kind separately, or many new spawns could use up the read limit and hide leftover events.
 	var byKind [3]Work
 	for kind := range byKind {
 		single := *r

@@ -39,8 +39,8 @@ func (l Listing) pageFilter(afterID string) bson.D {
 	if l.RootsOnly {
 		filter = append(filter, e("parent_id", nil))
 	}
-	// Documents without a status keep their parent ID only in the snapshot, so the second branch returns them
-	// all. Matching a missing parent_id instead would also return every root execution.
+	// Documents of the Python library harel have no status or parent_id field, so return them all for the
+	// caller to check. Select them by the missing status, because root executions have no parent_id either.
 	if l.ParentID != "" {
 		byParent := bson.D{e("parent_id", l.ParentID)}
 		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.timeFilter()), slices.Concat(filter, missingStatusFilter)})

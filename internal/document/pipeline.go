@@ -9,20 +9,18 @@ import (
 )
 
 // needsPipelineUpdate reports whether the commit must be sent as an aggregation pipeline. A pipeline costs
-// about twice as much as update operators, so it is used only in these cases:
-//   - The commit removes from and appends to the same array. The server rejects $pull and $push on one field
-//     (error 40).
-//   - The commit appends to the processed IDs or the trace, and another library may have let that list grow
-//     far past its limit. Trimming with $push and $slice takes quadratic time: 60,000 IDs exceed any timeout.
-//   - The server must choose the index of the commit's trace step, because concurrent AppendTrace calls keep
-//     taking the index that the commit chose.
-//   - The commit removes the dead letters of acked entries. The new dead_at depends on whether any remain.
+// about twice as much as update operators, so it is used only for what they cannot do well.
 func (c *Commit) needsPipelineUpdate() bool {
+	// Another library made the last commit, and may not have trimmed the processed event IDs or the trace.
+	// Trimming a long list with $push and $slice takes quadratic time: 60,000 IDs exceed any timeout.
 	trims := c.Mode == ModeUpdate && !c.Base.StoredIsCurrent && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
+	// The server rejects $pull and $push on the same array (error 40).
 	pulls := false
 	for _, kind := range SequencedKinds {
 		pulls = pulls || c.Mode != ModeFillStub && len(c.Acks.Seqs[kind]) > 0 && c.Count(kind) > 0 && !(kind == Outbox && c.MayReplaceEvents)
 	}
+	// Only a pipeline can compute values on the server. It picks the trace step's position if concurrent
+	// AppendTrace calls keep taking the chosen one. It also removes dead_at if no dead letters remain.
 	return trims || c.ServerTraceIndex || pulls || c.RemovesDeadLetters
 }
 

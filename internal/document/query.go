@@ -65,8 +65,8 @@ func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Que
 	}
 }
 
-// LowestIDsQuery returns a query for the documents with the lowest IDs. If IDs increase over time, these are
-// the oldest documents. Pass each result to MayHaveSeqs.
+// LowestIDsQuery returns a query that samples executions, to find out with MayHaveSeqs whether sequence
+// numbers have ever been used. It reads the lowest IDs, which often belong to the oldest executions.
 func LowestIDsQuery(limit int) Query {
 	return Query{Filter: bson.D{}, Fields: bson.D{e("version", 1), e("seq_hi", 1)}, Sort: ascendingSort("_id"), Limit: limit}
 }

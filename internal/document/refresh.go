@@ -22,7 +22,7 @@ func (c *Commit) DiagnosticFields() bson.D {
 		fields = append(fields, e(ackedTimersField, 1), e("has_dead", not(isUnset("$dead"))))
 	}
 	for _, t := range c.Acks.Timers {
-		if t.HarelField != "" || c.Acks.Ambiguous { // a projection rejects duplicate names and names that begin with "$"
+		if t.HarelField != "" || c.Acks.Ambiguous { // read all timers: listing them could repeat a name or use a "$" name, which projections reject
 			return append(fields, e("timers", 1))
 		}
 	}
@@ -32,9 +32,9 @@ func (c *Commit) DiagnosticFields() bson.D {
 	return fields
 }
 
-// Refresh prepares the commit for a retry, by updating what it assumes about the stored document. doc must
-// have been read with DiagnosticFields. leaseLost is true if the commit requires a lease that is no longer
-// held. needsNewSeqs is true if the commit's sequence numbers are no longer higher than all stored numbers.
+// Refresh prepares a failed commit for a retry, using doc as read with DiagnosticFields. leaseLost is true if
+// the commit requires a lease that is no longer held. needsNewSeqs is true if the commit must allocate new
+// sequence numbers, because the document already has a number that is at least as high.
 func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
@@ -86,8 +86,8 @@ func (c *Commit) RefreshAckedTimers(doc bson.Raw) {
 	}
 }
 
-// highestSeq returns the highest sequence number of a kind in doc. It also scans the entries and dead
-// letters, because older writers do not record that number in seq_hi.
+// highestSeq returns the highest sequence number that doc has used for events or for spawns. Older writers do
+// not record that number in seq_hi, so the pending entries and dead letters are scanned too.
 func highestSeq(doc bson.Raw, kind Kind) int64 {
 	highest, _ := rawbson.WholeNumber(rawbson.LookupNested(doc, "seq_hi", kind.Name()))
 	for _, field := range []string{kind.Field(), "dead"} {
@@ -148,8 +148,8 @@ func RepairNull(id, field string) (filter, update bson.D) {
 	return append(ByID(id), e(field, op("$type", bson.A{"null", "undefined"}))), update
 }
 
-// CheckGuardFields looks for damage that would make every commit to the given version of doc fail. It checks
-// the fields that a commit's filter compares, and returns the first damaged field or nil.
+// CheckGuardFields returns the first damaged field among those that a commit's filter compares, or nil. Such
+// damage would make every commit to this version of the document fail.
 func CheckGuardFields(doc bson.Raw, version int64) *Damage {
 	slot := SlotKey(version)
 	for _, f := range []struct {

@@ -24,14 +24,14 @@ func stuckSinceExpr(now float64) bson.D {
 	return op("$min", bson.A{"$lease.stuck", "$lease.since", "$lease.until", now})
 }
 
-// recomputeStuckAtStage recomputes stuck_at, and removes it if nothing is pending. The exception is a
-// long-running handler: it occupies a worker even after its entry is gone, so the execution stays stuck.
+// recomputeStuckAtStage sets stuck_at to when deliveries began to fail, and removes it if nothing is pending.
+// A long-running handler also counts as stuck, even after its entry is gone, because it occupies a worker.
 var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSinceField),
 	op("$min", bson.A{firstEntryStuckSinceExpr, "$" + runningSinceField}),
 	cond(isUnset("$due_at"), removeField, firstEntryStuckSinceExpr))))
 
-// firstEntryStuckSinceExpr is the time at which the first pending entry began to fail. While a timer is being
-// delivered ahead of a failed event, the event's time is in lease.passed.
+// firstEntryStuckSinceExpr is the time at which the first pending entry began to fail. If a timer is being
+// delivered while a failed event waits for its retry, it is the event's time.
 var firstEntryStuckSinceExpr = ifNull(waitingEventRetryStatePath+".stuck", "$lease.stuck")
 
 // StuckQuery returns a query for executions that may be stuck, with only their first event and spawn, ordered
@@ -80,19 +80,19 @@ func (l Lease) countsAttemptsOf(k Key) bool {
 	return err == nil && kind == k.Kind.Name() && math.Abs(headAt-k.At) <= relativeError*math.Abs(k.At) && (!keyed || slices.Contains(k.Names, key))
 }
 
-// runningSinceField holds the start time of a long-running attempt. The field needs no cleanup: every release
-// of this library replaces the whole lease when a lease is finished or taken over.
+// runningSinceField holds the start time of a handler call that has been running for a long time. No code
+// needs to clear the field, because the whole lease is replaced when it is finished or claimed again.
 const runningSinceField = "lease.running_since"
 
-// MarkLongRunning returns the update that acks the handled entries and records the start time of the running
-// attempt. If compact is true, it also removes redundant fields to free space in a nearly full document.
+// MarkLongRunning returns the update that records the start time of a slow handler call, so that monitoring
+// can report it. It also acks the handled entries. compact frees space in a nearly full document.
 func MarkLongRunning(handled []Key, since float64, compact bool) bson.A {
 	var stages bson.A
 	if len(handled) > 0 {
 		stages = AckUpdate(handled, true)
 	}
-	// Stats counts only leases of documents that have a due_at. Restore due_at in case it was removed when
-	// the handler acked the last entry.
+	// Stats finds running handlers through the due_at index. Set due_at again, because it may have been
+	// removed when the handler acked the last entry.
 	set := bson.D{e(runningSinceField, since), e("due_at", ifNull("$due_at", "$lease.until"))}
 	if compact {
 		set = slices.Concat(set, removeDefaultValuedFields)
