@@ -24,8 +24,8 @@ var firstTimerExpr = rawbson.MustMarshal(op("$min", mapExpr(filterExpr(timersArr
 
 var recomputedTimerAtExpr = rawbson.MustMarshal(ifNull(earliestTimerOrNullExpr, removeField))
 
-// RecomputeTimerAt returns the filter and update that correct timer_at, the time of the earliest timer.
-// Cancelling or deleting a timer can leave that field too early, but it is never too late.
+// RecomputeTimerAt returns the filter and update that reset timer_at to the time of the earliest timer. After
+// a timer is cancelled or deleted, that field may still hold its time, and so be too early.
 func RecomputeTimerAt(ids []bson.RawValue, now float64) (filter bson.D, update bson.A) {
 	return append(AnyID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", recomputedTimerAtExpr))}
 }
@@ -39,9 +39,8 @@ func (k Key) DeleteTimer(name string) (condition bson.E, update bson.D) {
 	return e("timers."+name, timeWithinToleranceFilter(k.At)), op("$unset", unset)
 }
 
-// projectDueTimers selects up to limit due timers, earliest first, as {k: name, v: time} pairs. So that the
-// caller can report damage, it adds the first malformed timer. If the timers field is not a subdocument, it
-// yields the name of the field's BSON type instead.
+// projectDueTimers selects up to limit due timers, earliest first, as {k: name, v: time} pairs. The result
+// also shows damage: it includes one malformed timer, or is a BSON type name if timers has the wrong type.
 func projectDueTimers(now float64, limit int) bson.D {
 	first := func(n int, array bson.D) bson.D { return op("$slice", bson.A{array, n}) }
 	due := filterExpr(timersArrayExpr, and(isTimeExpr("$$this.v"), compare("$$this.v", "$lte", now)))

@@ -9,8 +9,8 @@ import (
 // TraceOnly projects only the trace.
 var TraceOnly = op("trace", 1)
 
-// AppendStep returns the update that appends a step to the trace. Unless the step has an index, the server
-// assigns one, which saves a round trip. If trace is not an array, the update changes nothing.
+// AppendStep returns the update that appends a step to an execution's trace. The server numbers a step that
+// has no index, which saves a read. If the stored trace is not an array, the update changes nothing.
 func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 	numbered, after := any(traceStepWithIndexExpr(step)), any(incrementedTraceIndexExpr)
 	if given, err := step.LookupErr("index"); err == nil {
@@ -28,8 +28,8 @@ func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 	}
 }
 
-// neverCommittedExpr tests whether a document has only trace steps and no commit. Such a document keeps the
-// time of its latest step in finished_at, so that Purge can delete it if no commit ever follows.
+// neverCommittedExpr tests whether an execution has trace steps but was never committed. Such a document may
+// have been abandoned, so each step sets its finished_at, which lets Purge delete it eventually.
 var neverCommittedExpr = and(isNull("$version"), isNull("$data"))
 
 func isNull(path string) bson.D { return compare(ifNull(path, nil), "$eq", nil) }

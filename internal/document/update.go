@@ -17,7 +17,7 @@ func (r *Rules) CommitUpdate(c *Commit) any {
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 512+c.Size()+64*len(c.Timers)))
 	dst = rawbson.AppendDocument(dst, "$set", func(dst []byte) []byte { return r.appendSetFields(dst, c) })
 	dst = rawbson.AppendNonEmptyDocument(dst, "$push", func(dst []byte) []byte { return r.appendPushFields(dst, c) })
-	if c.Mode != ModeFillStub { // a document that was never committed has no entries to ack
+	if c.Mode != ModeFillStub { // a first commit has no delivered events or spawns to remove
 		dst = rawbson.AppendNonEmptyDocument(dst, "$pull", func(dst []byte) []byte { return c.appendPullFields(dst) })
 	}
 	dst = rawbson.AppendNonEmptyDocument(dst, "$unset", func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })
@@ -48,7 +48,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 			dst = rawbson.AppendInt(dst, "seq_hi."+kind.Name(), c.LastSeq(kind))
 		}
 	}
-	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the next entry must not inherit the acked entry's attempt count
+	if c.Acks.Token != "" && !c.Acks.Unrecorded { // restart the lease's attempt count, because the entry that it counted is acked
 		dst = bsoncore.AppendStringElement(dst, "lease.head", removedEntryPlaceholder)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
 			dst = bsoncore.AppendBooleanElement(dst, ackedTimersField+"."+name, true)
@@ -96,7 +96,7 @@ func (c *Commit) appendChangedSummaryFields(dst []byte) []byte {
 	return dst
 }
 
-// appendEmptyDefaultFields sets fields such as outbox to empty, because a trace-only document lacks them.
+// appendEmptyDefaultFields adds empty fields, such as outbox, to a document that holds only a trace.
 func (c *Commit) appendEmptyDefaultFields(dst []byte) []byte {
 	if len(c.Emits) == 0 {
 		dst = rawbson.AppendEmptyArray(dst, "outbox")
@@ -224,7 +224,7 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 		if t.Cancel {
 			dst = bsoncore.AppendStringElement(dst, "timers."+t.Field, "")
 		}
-		if c.CarryEnabled && (t.Cancel || c.Carried == "") { // new metadata overwrites the timer's old metadata, so it needs no $unset
+		if c.CarryEnabled && (t.Cancel || c.Carried == "") { // remove the timer's propagated metadata, unless this commit overwrites it
 			dst = bsoncore.AppendStringElement(dst, "timers_carried."+t.Field, "")
 		}
 		if t.HarelField != "" {
@@ -240,7 +240,7 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 	return dst
 }
 
-// appendDecreaseOnlyTimeFields appends the fields that a commit may only lower: due_at, timer_at and finished_at.
+// appendDecreaseOnlyTimeFields appends due_at, timer_at and finished_at, which a commit may only lower.
 func (r *Rules) appendDecreaseOnlyTimeFields(dst []byte, c *Commit) []byte {
 	if due, ok := r.DueAt(c); ok {
 		dst = bsoncore.AppendDoubleElement(dst, "due_at", due)
@@ -254,7 +254,7 @@ func (r *Rules) appendDecreaseOnlyTimeFields(dst []byte, c *Commit) []byte {
 	return dst
 }
 
-// DueAt returns the time at which the commit's new entries need a relay. ok is false if none of them does.
+// DueAt returns when a relay must first deliver one of the commit's events, spawns or timers, if ever.
 func (r *Rules) DueAt(c *Commit) (at float64, ok bool) {
 	if r.Relayed.Has(Timers) {
 		at, ok = c.EarliestTimer()

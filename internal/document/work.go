@@ -11,14 +11,14 @@ import (
 )
 
 const (
-	// MaxLeaseEntries is the maximum number of entries of each kind in one lease.
+	// MaxLeaseEntries limits the events, the spawns and the timers in one lease, each counted separately.
 	MaxLeaseEntries = 100
-	// MaxFastPathEntries is the most entries that FastClaim and AckAll handle. Their filters list every
-	// entry, so with more entries the general pipeline updates are cheaper.
+	// MaxFastPathEntries is the most events and spawns that are claimed or acknowledged with a plain update.
+	// Such an update lists every entry in its filter, so for more entries a pipeline update is cheaper.
 	MaxFastPathEntries = 20
 )
 
-// pendingEntriesProjection selects the fields that ReadWork reads, with maxEntries events and spawns at most.
+// pendingEntriesProjection selects an execution's lease, timers, and first maxEntries events and spawns.
 func pendingEntriesProjection(maxEntries any) bson.D {
 	fields := bson.D{e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1)}
 	for _, kind := range SequencedKinds {
@@ -28,22 +28,22 @@ func pendingEntriesProjection(maxEntries any) bson.D {
 	return fields
 }
 
-// claimCandidateProjection fetches pending entries before a claim. It fetches one more than FastClaim
-// accepts, to detect that there are too many. If the document has a lease field, FastClaim cannot be used, so
-// one event and one spawn are enough to show whether anything is pending.
+// claimCandidateProjection fetches an execution's pending events and spawns before it is claimed. One more
+// than MaxFastPathEntries is fetched, to detect that the limit is exceeded. An execution with a lease field
+// is read again when it is claimed, so one event and one spawn are enough.
 var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
-// ShallowEntries is how many events, and how many spawns, cheapClaimCandidateProjection fetches.
+// ShallowEntries is how many events and spawns (each) the cheap search for claimable executions fetches.
 const ShallowEntries = 2
 
-// cheapClaimCandidateProjection is like claimCandidateProjection, but faster because it has no expressions.
-// It fetches very few entries, so it suits only executions with a single pending entry.
+// cheapClaimCandidateProjection fetches only an execution's first few events and spawns before it is claimed.
+// It has no expressions and is therefore fast, but suits only executions with a single pending entry.
 var cheapClaimCandidateProjection = rawbson.MustMarshal(bson.D{
 	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
 })
 
-// LeasedFields projects the leased entries, the commit IDs, and whether more events or spawns are pending.
+// LeasedFields is the projection for reading an execution and its entries after it has been claimed.
 var LeasedFields = func() bson.Raw {
 	n := cond(and(hasType("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", MaxLeaseEntries}), MaxLeaseEntries)
 	fields := append(pendingEntriesProjection(n), e("commits", 1), e("claimed", literal(true)))
@@ -62,8 +62,8 @@ type Work struct {
 	More           bool          // further entries may be pending
 	NoTimers       bool          // the document has no timers, due or not
 	Malformed      []MalformedEntry
-	Split          bool  // only the events or only the timers are included, because they are retried separately
-	Passed         *Work // events and spawns that wait for a retry while this Work's timer is delivered; otherwise nil
+	Split          bool  // the lease covers only events or only timers, because a failure gave them different retry times
+	Passed         *Work // failed events and spawns that are set aside so that a due timer can be delivered; usually nil
 }
 
 // MalformedEntry is a stored value that cannot be decoded as an entry.
@@ -75,9 +75,9 @@ type MalformedEntry struct {
 	Value      bson.RawValue // value of a malformed event or spawn
 }
 
-// ReadPending returns the entries that are due at now, ignoring backoffs. Delivery order is spawns, events,
-// timers, so that a child exists before any event for it. If not all entries of one kind fit in a lease, the
-// later kinds are omitted.
+// ReadPending returns an execution's due spawns, events and timers, even those that await a retry. They must
+// be delivered in that order, so that a child exists before it gets an event. So if the spawns do not all fit
+// in one lease, no events are returned, and likewise for events and timers.
 func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	for _, target := range []struct {
 		kind Kind
@@ -107,8 +107,7 @@ func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	return w
 }
 
-// readDueTimers adds the due timers to w. It also adds the first malformed timer; later claims find any
-// others.
+// readDueTimers adds the due timers to w, and at most one malformed timer.
 func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	armed, ok := timers.DocumentOK()
 	if !ok {
@@ -130,7 +129,7 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	}
 	slices.SortFunc(w.Timers, func(a, b StoredTimer) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), MaxLeaseEntries)]
-	const copiesPerName = 8 // how often a timer's name appears in the FinishLease update, which must fit in one command
+	const copiesPerName = 8 // the update that finishes a lease repeats each timer name, and must fit in one command
 	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return copiesPerName * len(t.Field) }); len(batches) > 1 {
 		w.Timers, w.More = batches[0], true
 	}

@@ -20,7 +20,7 @@ type Result struct {
 	Err      error // set if the outcome of the batch is unknown
 }
 
-// sendBatch sends the updates as one bulk write and passes each caller its result. It then releases slot.
+// sendBatch sends the updates as one bulk write and passes each caller its result.
 func (g *Group) sendBatch(batch []*queuedUpdate, slot inFlightSlot) {
 	models := make([]mongo.WriteModel, len(batch))
 	for i, req := range batch {
@@ -50,9 +50,7 @@ func (req *queuedUpdate) toBulkWriteModel() mongo.WriteModel {
 	return mongo.NewUpdateOneModel().SetFilter(req.filter).SetUpdate(rawbson.EndDocument(update, start)).SetUpsert(true)
 }
 
-// splitBulkResult turns the reply to a bulk write into one Result per update. An ImmutableField error means
-// that the update matched no document (see toBulkWriteModel). A MongoDB emulator may insert a document
-// instead of returning that error, and the update is then reported as Rejected.
+// splitBulkResult turns the reply to a bulk write into one Result per update.
 func splitBulkResult(updateCount int, res *mongo.BulkWriteResult, err error) []Result {
 	results := slices.Repeat([]Result{{Matched: true}}, updateCount)
 	var failed mongo.BulkWriteException
@@ -64,11 +62,13 @@ func splitBulkResult(updateCount int, res *mongo.BulkWriteResult, err error) []R
 		return slices.Repeat([]Result{{Rejected: true}}, updateCount)
 	}
 	if res != nil {
+		// MongoDB fails these upserts, but an emulator may insert a document instead.
 		for i := range res.UpsertedIDs {
 			results[i] = Result{Rejected: true}
 		}
 	}
 	for _, e := range failed.WriteErrors {
+		// toBulkWriteModel makes an update that matches no document fail with ImmutableField.
 		results[e.Index] = Result{Rejected: e.Code != mongox.CodeImmutableField}
 	}
 	return results

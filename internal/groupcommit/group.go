@@ -31,8 +31,8 @@ type Config struct {
 	// SlotTimeout is how long a command counts towards MaxInFlight. A slower command is waiting for a lock or
 	// the disk, not for a CPU, so another command may start. Defaults to 100 ms.
 	SlotTimeout time.Duration
-	// MinBatchTimeout is the lower bound of the batch timeout, which limits how long a queued update waits
-	// for its result and grows with the server's latency. Defaults to 250 ms.
+	// MinBatchTimeout is how long a queued update waits for its batch before it times out. The wait is
+	// extended if the server is slow. Defaults to 250 ms.
 	MinBatchTimeout time.Duration
 	// NewTimer starts the batch timeout. Defaults to time.NewTimer.
 	NewTimer func(time.Duration) *time.Timer
@@ -144,8 +144,8 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			if g.dequeue(req) {
 				return g.sendUnbatched(ctx, filter, update)
 			}
-			// Stop waiting, because a transaction may have locked one of the batch's documents. A standalone
-			// server has no transactions and is merely slow, so keep waiting there: resending would add load.
+			// A transaction that locks one document blocks the whole batch, so stop waiting. The exception is
+			// a standalone server: it has no transactions, so it is only slow, and a resend would add load.
 			if !g.IsStandalone(ctx) {
 				return false, &PendingError{resultCh: req.resultCh, cause: errBatchTimeout}
 			}
@@ -164,9 +164,8 @@ func (g *Group) batchTimeout() time.Duration {
 	return max(g.MinBatchTimeout, 4*g.medianLatency)
 }
 
-// acquireSlotOrEnqueue asks for permission to send req immediately. It takes a slot that is free, or that has
-// been held for longer than SlotTimeout. If there is no such slot, it queues req for a batch and returns
-// false.
+// acquireSlotOrEnqueue returns a permit to send the update immediately. If MaxInFlight recent commands are
+// still running, it queues the update for a batch instead and returns false.
 func (g *Group) acquireSlotOrEnqueue(req *queuedUpdate) (slot inFlightSlot, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -196,15 +195,15 @@ func (g *Group) dequeue(req *queuedUpdate) bool {
 	return i >= 0
 }
 
-// markUpdatesDone subtracts n from outstandingUpdates, and wakes WaitIdle at zero. The caller must hold g.mu.
+// markUpdatesDone counts n queued updates as done, and wakes WaitIdle after the last. g.mu must be held.
 func (g *Group) markUpdatesDone(n int) {
 	if g.outstandingUpdates -= n; g.outstandingUpdates == 0 {
 		close(g.idleCh)
 	}
 }
 
-// releaseSlot is called when a command finishes. It records the command's latency and frees the command's
-// slot. If updates are queued, it keeps the slot and sends them as a batch.
+// releaseSlot records the latency of a finished command and lets another command start. If updates are
+// queued, it sends them as a batch.
 func (g *Group) releaseSlot(slot inFlightSlot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -214,7 +213,7 @@ func (g *Group) releaseSlot(slot inFlightSlot) {
 		g.medianLatency -= g.medianLatency / 8
 	}
 	if g.slotAcquiredAt[slot.index] != slot.acquiredAt {
-		return // the command exceeded SlotTimeout, and another command has taken its slot
+		return // this command ran so long that another command has already taken its place
 	}
 	n := min(len(g.queuedUpdates), maxBatchSize)
 	if n == 0 {

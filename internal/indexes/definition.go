@@ -11,9 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// describeDifference returns how an existing index differs from the spec, or "" if they are equivalent.
-// Options are compared by meaning, so 1 equals true. The sparse argument is the expected sparse option. The
-// bool result is true if the existing index, whatever its name, prevents creating the required index.
+// describeDifference returns how an existing index differs from the spec, or "" if they are equivalent. The
+// sparse argument says whether the index should be sparse. conflicts is true if MongoDB would refuse to
+// create the required index alongside the existing one, even under another name.
 func (want Spec) describeDifference(index bson.Raw, sparse bool) (reason string, conflicts bool) {
 	if keys, _ := index.Lookup("key").DocumentOK(); !equalKeyPatterns(keys, rawbson.MustMarshal(want.Keys)) {
 		return fmt.Sprintf("has the keys %s, expected %v", keys, rawbson.MustMarshal(want.Keys)), false

@@ -25,8 +25,7 @@ type Spec struct {
 	Keys bson.D
 	// PartialField, if set, restricts the index to documents that have this field.
 	PartialField string
-	// Replaces optionally names an obsolete index to drop. Earlier releases created it with the same keys,
-	// but as a sparse index.
+	// Replaces optionally names the sparse index that earlier releases used instead. Create drops it.
 	Replaces string
 }
 
@@ -123,10 +122,10 @@ func planIndexChanges(coll string, specs []Spec, have []bson.Raw) (models []mong
 	return models, replaced, nil
 }
 
-// dropIndexes drops the named indexes one at a time. Dropping them in one command could abort another
-// process's build of the same indexes. A leftover index is harmless. It is therefore not an error if an index
-// is missing or still being built, or if the user lacks the privilege to drop it.
+// dropIndexes drops the named indexes. A leftover index is harmless, so it is not an error if an index is
+// missing or still being built, or if the user may not drop it.
 func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, names []string) error {
+	// Use one command per index. A combined drop could abort another process's build of the same indexes.
 	for _, name := range names {
 		dropCtx, cancel := withTimeout(ctx)
 		err := coll.Indexes().DropOne(dropCtx, name)
@@ -138,9 +137,9 @@ func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context
 	return nil
 }
 
-// MissingNames returns the names of the required indexes that coll lacks. A sparse index from an earlier
-// release counts as present. The result is empty but not nil if the user may not list indexes, or if an
-// existing index conflicts with a spec. A nil result means that the check failed and can be retried.
+// MissingNames returns the names of the required indexes that coll lacks, or nil if the check failed and can
+// be retried. The result is empty if the user may not list indexes, or if an existing index conflicts with a
+// spec. An index does not count as missing if earlier releases created a sparse version of it.
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Inspect(ctx, coll, specs)
 	switch {
@@ -156,8 +155,7 @@ func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []s
 type State struct {
 	// Exists is true if the collection exists.
 	Exists bool
-	// Missing names the required indexes that do not exist. A sparse index from an earlier release counts as
-	// existing.
+	// Missing names the required indexes that do not exist, not even in the sparse form of earlier releases.
 	Missing []string
 	// Mismatches lists the existing indexes that prevent a required index from being created.
 	Mismatches []*MismatchError
@@ -207,8 +205,8 @@ func (want Spec) partialFilter() bson.Raw {
 	return rawbson.MustMarshal(bson.D{{Key: want.PartialField, Value: bson.D{{Key: "$exists", Value: true}}}})
 }
 
-// findEquivalentIndex returns the name of an index in have that satisfies the spec, or "" if there is none.
-// In the latter case, it returns a *MismatchError if an index in have prevents creating the required index.
+// findEquivalentIndex returns the name of an existing index that satisfies the spec, or "" if there is none.
+// It returns a *MismatchError if the required index is missing and an existing index prevents creating it.
 func (want Spec) findEquivalentIndex(coll string, have []bson.Raw) (string, error) {
 	var problem error
 	for _, index := range have {

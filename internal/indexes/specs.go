@@ -2,8 +2,8 @@ package indexes
 
 import "slices"
 
-// Executions lists the indexes of the executions collection. Several are partial, so that an execution costs
-// nothing in an index that does not apply to it.
+// Executions lists the indexes of the executions collection. Several are partial, so that they omit the
+// executions that lack the indexed field.
 //
 // Earlier releases used sparse indexes instead, which the query planner ignores for strict Stable API
 // clients. The partial indexes have new names, because Setup in those releases fails if an old name has a

@@ -5,8 +5,8 @@ import "bytes"
 // Most commits have no unknown JSON data to preserve, because the same Go type wrote the stored text. The
 // fast path in this file detects that case while decoding as little as possible.
 
-// differsOnlyInScalarKeys reports whether the stored and the new JSON text are identical, apart from the
-// values of the keys listed in typ.ScalarKeys.
+// differsOnlyInScalarKeys reports whether the stored and the new JSON differ only in simple top-level values
+// that are known to be safe to overwrite (typ.ScalarKeys).
 func (typ Type) differsOnlyInScalarKeys(stored, new []byte) bool {
 	storedScan, _ := newScanner(stored, '{')
 	newScan, _ := newScanner(new, '{')
@@ -25,8 +25,8 @@ func (typ Type) differsOnlyInScalarKeys(stored, new []byte) bool {
 	}
 }
 
-// isLosslessScalar reports whether overwriting a stored JSON member cannot lose data. The name must be listed
-// in typ.ScalarKeys, and neither the stored nor the new value may be an object or an array.
+// isLosslessScalar reports whether a stored JSON member can be overwritten without losing data that the Go
+// struct does not know. That holds for the keys in typ.ScalarKeys, unless a value is an object or an array.
 func (typ Type) isLosslessScalar(name []byte, storedMember, newMember member) bool {
 	for _, key := range typ.ScalarKeys {
 		if key == string(name) {
@@ -102,8 +102,7 @@ func appendMember(dst, key, value []byte) []byte {
 	return append(append(append(dst, key...), ':'), value...)
 }
 
-// containsMembers reports whether the object has all the given members, byte for byte. A member that survives
-// decoding and encoding in this way holds no data that is unknown to the Go type.
+// containsMembers reports whether the JSON object has all the given members, byte for byte.
 func (o *parsedObject) containsMembers(members []member) bool {
 	for _, m := range members {
 		if same := o.findMember(m.name); same == nil || !bytes.Equal(same.quotedName, m.quotedName) || !bytes.Equal(same.value, m.partToRoundTrip) {

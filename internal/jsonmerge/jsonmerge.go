@@ -10,13 +10,13 @@
 //
 // A merge has three steps:
 //
-//  1. Compare the three texts to find the candidates for restoring. A candidate is a stored member or value that
-//     the new text lacks, although the program did not change it (merge.go, lists.go).
-//  2. Test each candidate: remove or alter it in the stored text, and decode again. A different result shows that
-//     the type reads the candidate and writes it in another form. Such a candidate is dropped (probe.go).
-//  3. Copy the remaining candidates into the new text, unless they would change its decoded value (verify.go).
+//  1. Compare the three texts to find stored data that the new text lacks, although the program did not change
+//     it (merge.go, lists.go).
+//  2. Discard the data that the Go type does read but writes in another form, such as a renamed field. Such data
+//     is recognized because altering it changes the decoded value (probe.go).
+//  3. Restore the rest: copy it into the new text, unless that would change the decoded value (verify.go).
 //
-// If a test is inconclusive, the candidate is dropped: a wrong or stale value is worse than a lost one.
+// In case of doubt, stored data is not copied: a wrong or stale value is worse than a lost one.
 package jsonmerge
 
 import "reflect"
@@ -63,6 +63,7 @@ func Merge(storedText, new []byte, typ Type) []byte {
 		part = encodeObject(changed)
 	}
 	fastPathResult, ok := typ.roundTrip(part)
+	// A member that is unchanged by decoding and encoding holds no data that is unknown to the Go type.
 	if ok && parseObject(fastPathResult.reencodedText, nil).containsMembers(changed) {
 		return new
 	}

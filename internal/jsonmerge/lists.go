@@ -13,16 +13,16 @@ import (
 const noMatchIndex = -1
 
 // diffList pairs the items of a stored JSON list with those of the new list, and records the stored data that
-// may be copied to the new list. It returns false if the caller must keep or replace the list as a whole.
-// That happens if the program did not change the list, but the Go type itself drops or adds items.
+// may be copied to each new item. It returns false if the list can only be copied as a whole.
 func (m *merger) diffList(storedList, reencodedList, newList *node) bool {
 	if storedList.equals(reencodedList) || m.isChangedListWithNothingToRestore(storedList, reencodedList, newList) {
 		return true
 	}
 	origins, inOrder := m.findStoredOrigins(storedList.elements(), reencodedList.elements())
 	if !inOrder {
-		// If the result is false, the caller may restore the whole stored list. That would discard any value
-		// that the encoder added, such as ciphertext, so return false only if the encoder added none.
+		// If the program did not change the list but the Go type drops or adds items, copy the whole stored
+		// list. The exception is a list to which the encoder added a value, such as ciphertext, that would be
+		// lost.
 		if reencodedList.equals(newList) && (len(origins) != len(storedList.elements()) || slices.Contains(origins, nil)) && !hasExtraOccurrences(sortedLeaves(reencodedList), sortedLeaves(storedList)) {
 			return false
 		}
@@ -44,14 +44,15 @@ func (m *merger) diffList(storedList, reencodedList, newList *node) bool {
 	return true
 }
 
-// isChangedListWithNothingToRestore reports whether a list that the program changed needs no merging, because
-// the stored list differs from its re-encoded form only in random output, such as ciphertext.
+// isChangedListWithNothingToRestore reports whether the program changed a JSON list whose stored version has
+// no data that the Go type would lose. It detects this only for types with random output, such as ciphertext.
 func (m *merger) isChangedListWithNothingToRestore(storedList, reencodedList, newList *node) bool {
 	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomParts(reencodedList, reencodedList.counterpartIn(m.storedRoundTrip.secondEncoding), storedList)
 }
 
-// findStoredOrigins returns the stored item that each re-encoded item came from, or nil where the origin is
-// unknown. inOrder is false if decoding or encoding may have sorted or filtered the list.
+// findStoredOrigins maps the items of a JSON list that was decoded and encoded again back to the stored
+// items. An untraceable item maps to nil. inOrder is false if the Go type may have sorted or filtered the
+// list.
 func (m *merger) findStoredOrigins(storedItems, reencodedItems []*node) (origins []*node, inOrder bool) {
 	if len(storedItems) == len(reencodedItems) && m.isOrderPreserved(storedItems, reencodedItems) {
 		return storedItems, true
@@ -71,8 +72,8 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 	if moved || len(rewritten) == 0 {
 		return !moved
 	}
-	// Some items changed when encoded, for example by encryption. Check that each is still at its index:
-	// first by its unchanged values, and otherwise by decoding and encoding the stored item alone.
+	// Some items were rewritten, for example encrypted, which could hide a move. Recognize each such item by
+	// the values that it kept. Failing that, test whether the stored item at its index encodes the same way.
 	identified := matchUniqueStrings(sharedLeafSignatures(storedItems, reencodedItems))
 	return !slices.ContainsFunc(rewritten, func(i int) bool {
 		if identified[i] == i {
@@ -83,9 +84,8 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 	})
 }
 
-// compareLeaves compares the scalar values (leaves) inside the items of two JSON lists, index by index. It
-// reports whether any value moved to another item. If none did, it also returns the indexes of the objects
-// and arrays that both lost and gained values.
+// compareLeaves reports whether decoding and encoding a JSON list moved any value from one item to another.
+// If not, it also returns the indexes of the items in which some values were replaced.
 func compareLeaves(storedItems, reencodedItems []*node) (moved bool, rewritten []int) {
 	lost, gained := map[string]bool{}, map[string]bool{}
 	for i := range storedItems {
@@ -106,7 +106,8 @@ func compareLeaves(storedItems, reencodedItems []*node) (moved bool, rewritten [
 	return false, rewritten
 }
 
-// addMissingLeaves adds to the set each leaf that the sorted slice lacks, and reports whether there was any.
+// addMissingLeaves adds to the set each string that the sorted slice lacks, and reports whether there was
+// any.
 func addMissingLeaves(set map[string]bool, leaves, sorted []string) (missing bool) {
 	for _, leaf := range leaves {
 		if _, found := slices.BinarySearch(sorted, leaf); !found {
@@ -155,9 +156,8 @@ func sharedLeafSignatures(a, b []*node) (ofA, ofB []string) {
 	return joined[0], joined[1]
 }
 
-// itemIdentifiers returns a string that identifies each JSON list item. The string is the item's "id" member
-// if there is one. Otherwise it joins the members with names such as "key", "sku" or "user_id". Other members
-// are ignored, because they cannot show whether an item was edited or replaced.
+// itemIdentifiers returns an ID for each JSON list item, so that an item is recognized after an edit. The ID
+// is the item's "id" member, or else a combination of members such as "key", "sku" or "user_id".
 func itemIdentifiers(items []*node) []string {
 	all := make([]string, len(items))
 	for i, item := range items {
@@ -228,9 +228,9 @@ func matchEqualItems(oldKeys, newKeys []string, storedItems []*node) []int {
 	return matches
 }
 
-// dropAmbiguousMoves unmatches the list items that seem to have moved, if the list both lost and gained
-// items. Such a move may really be an edit: [{"n":1},{"n":2}] can become [{"n":2},{"n":3}] by moving one item
-// or by editing both.
+// dropAmbiguousMoves undoes the pairing of old and new list items that seem to have moved but may have been
+// edited instead. For example, [{"n":1},{"n":2}] can become [{"n":2},{"n":3}] by moving one item or by
+// editing both. The doubt arises only if the list both lost and gained items.
 func dropAmbiguousMoves(matches []int, oldKeys, newKeys []string, newItems []*node) {
 	if !hasExtraOccurrences(oldKeys, newKeys) || !hasExtraOccurrences(newKeys, oldKeys) {
 		return
@@ -265,7 +265,7 @@ func commonPrefixSuffixLengths(a, b []string) (head, tail int) {
 	return head, tail
 }
 
-// maxComparisonsPerItem keeps the cost of matching list items by decoded value linear in the list's length.
+// maxComparisonsPerItem limits how many other list items an item is compared with, to avoid quadratic time.
 const maxComparisonsPerItem = 256
 
 // itemEqualityKeys returns a comparison key for each item of the two lists. Equal items get the same key.
@@ -307,8 +307,8 @@ func hasValuePrefix(values, prefix []any) bool {
 		slices.EqualFunc(values[:len(prefix)], prefix, func(a, b any) bool { return a != nil && reflect.DeepEqual(a, b) })
 }
 
-// shareKeysAmongEqualValues assigns the same comparison key to list items that decode to equal Go values. The
-// slices have one element per item. For speed, only items with the same signature (fingerprint) are compared.
+// shareKeysAmongEqualValues gives list items the same key if they decode to equal Go values. The slices have
+// one element per item. For speed, only items with the same signature (a cheap fingerprint) are compared.
 func shareKeysAmongEqualValues(keys, signatures []string, values []any) {
 	distinct := map[string][]int{}
 	for i, signature := range signatures {

@@ -18,9 +18,9 @@ const (
 	kindStoredSpelling     candidateKind = iota // a value or name that is only spelled differently in the stored JSON, such as 1.0 for 1
 	kindMemberNotWritten                        // a stored JSON member that the Go struct does not write
 	kindEncodedDifferently                      // a value that the program did not change, but that the Go struct writes as different JSON
-	kindUnchangedContainer                      // an unchanged object or array, restored to keep its stored order and whitespace
-	kindOmittedZero                             // a stored zero value that the struct reads but does not write; without it the decoder may apply a default
-	kindHeldInOtherForm                         // stored data that is not restored, because the new JSON has it in another form
+	kindUnchangedContainer                      // an unchanged object or array; copying it keeps its stored member order and whitespace
+	kindOmittedZero                             // a stored zero that the struct omits when encoding; if it is lost, decoding may apply a default
+	kindHeldInOtherForm                         // stored data that is not copied, because the new JSON has it in another form, such as encrypted
 	numCandidateKinds
 )
 
@@ -28,10 +28,10 @@ const (
 type merger struct {
 	storedRoundTrip   roundTrip
 	candidates        []*restoreCandidate
-	decodeRetryBudget *decodeBudget // limits the work spent on retrying failed decodes with more of the surrounding JSON
+	decodeRetryBudget *decodeBudget // limits retries when a JSON excerpt fails to decode and a larger one is tried
 }
 
-// mergeSlowPath fully merges the stored and the new JSON. It reuses what the fast path already decoded.
+// mergeSlowPath copies the stored data that the Go type cannot represent into the new JSON.
 func (typ Type) mergeSlowPath(storedText, new []byte, fastPathResult roundTrip) []byte {
 	storedRoot, newRoot := newTree(storedText), newTree(new)
 	stored, ok := typ.roundTripChangedMembers(storedRoot, newRoot, fastPathResult)
@@ -77,8 +77,8 @@ func (m *merger) addCandidate(kind candidateKind, stored *node, restore *patch) 
 	m.candidates = append(m.candidates, &restoreCandidate{restorePatch: restore, storedNode: stored, kind: kind})
 }
 
-// diffValue compares a stored JSON value with the new value, and records the stored parts that may be
-// restored. reencodedValue is the stored value after decoding and encoding. It may be nil.
+// diffValue finds the parts of a stored JSON value that the new value lacks, and records them for copying.
+// reencodedValue is the stored value after decoding and encoding. It may be nil.
 func (m *merger) diffValue(storedValue, reencodedValue, newValue *node) {
 	if storedValue.equals(newValue) {
 		return
@@ -107,9 +107,8 @@ func (m *merger) diffValue(storedValue, reencodedValue, newValue *node) {
 	}
 }
 
-// diffObject compares the members of a stored JSON object with those of the new object, and records the
-// stored parts that may be restored. If the new JSON omits the object, newObject is null or an empty
-// placeholder.
+// diffObject finds the parts of a stored JSON object that the new object lacks, and records them for copying.
+// If the new JSON omits the object, newObject is null or an empty placeholder.
 func (m *merger) diffObject(storedObject, reencodedObject, newObject *node) {
 	names, count := make([][]byte, len(storedObject.elements())), map[string]int{}
 	for i, child := range storedObject.elements() {
@@ -134,8 +133,8 @@ func (m *merger) diffObject(storedObject, reencodedObject, newObject *node) {
 	}
 }
 
-// diffMember records the parts of one stored JSON member that may be restored. The member must be one that
-// the Go struct writes. newMember is nil if the new JSON object, newParent, does not have the member.
+// diffMember compares the stored and the new version of a JSON member that the Go struct writes, and records
+// the stored parts that may be copied. newMember is nil if the new JSON omits the member.
 func (m *merger) diffMember(storedMember, reencodedMember, newMember, newParent *node) {
 	if newMember != nil && !bytes.Equal(storedMember.quotedName, newMember.quotedName) {
 		m.addCandidate(kindStoredSpelling, storedMember, &patch{target: newMember, newKey: storedMember.quotedName})
@@ -145,7 +144,7 @@ func (m *merger) diffMember(storedMember, reencodedMember, newMember, newParent 
 	case newMember != nil:
 		m.diffValue(storedMember, reencodedMember, newMember)
 	case storedMember.startsWith('{') && !storedMember.equals(reencodedMember):
-		// If the new JSON omits this object only because of omitzero, its unknown members can be kept.
+		// The encoder omitted this object, perhaps just because of omitzero. Try to keep its unknown members.
 		m.diffObject(storedMember, reencodedMember, newParent.addPlaceholder(storedMember.quotedName))
 	}
 }

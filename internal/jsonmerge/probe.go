@@ -9,9 +9,9 @@ import (
 	"unicode/utf8"
 )
 
-// markCandidatesHeldInOtherForm marks the stored data that must not be restored, because the Go struct already
-// holds it in another form. Examples are a plaintext value that the struct now encrypts, and a renamed member
-// that the struct still reads under its old name.
+// markCandidatesHeldInOtherForm excludes stored JSON data from the merge if the Go struct reads the data and
+// writes it in another form. Examples are a plaintext value that the struct now encrypts, and a renamed
+// member that the struct still reads under its old name.
 func (m *merger) markCandidatesHeldInOtherForm(storedRoot *node) {
 	for _, c := range slices.Concat(m.findMembersReadButNotWritten(storedRoot), m.findLosslesslyConvertedValues(storedRoot)) {
 		c.storedNode.markCannotCopyVerbatim()
@@ -27,9 +27,8 @@ func (m *merger) candidatesOfKind(k candidateKind) []*restoreCandidate {
 	return slices.DeleteFunc(slices.Clone(m.candidates), func(c *restoreCandidate) bool { return c.kind != k })
 }
 
-// findMembersReadButNotWritten returns the stored JSON members that the Go struct reads but does not write. A member
-// that is only partly read is included, because restoring it would leave a stale copy of the part that was
-// read.
+// findMembersReadButNotWritten returns the stored JSON members that the Go struct reads, even in part, but
+// does not write, such as a field's old name. Keeping such a member would leave a stale copy of the data.
 func (m *merger) findMembersReadButNotWritten(storedRoot *node) []*restoreCandidate {
 	members := m.candidatesOfKind(kindMemberNotWritten)
 	removals := make([]*patch, len(members))
@@ -50,8 +49,8 @@ func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restoreCandi
 	for alterationIndex := range maxAlterationsPerScalar {
 		candidates = m.filterFullyDecoded(storedRoot, candidates, alterationIndex)
 	}
-	// Test the values one at a time, because two changes can cancel out. For example, a changed schema
-	// version may alter how another changed value is decoded.
+	// If the new value looks like a rounded copy of the stored one and decodes the same, data was lost. Test
+	// each value alone, because two changes can cancel out, such as a schema version and a value it affects.
 	return slices.DeleteFunc(candidates, func(c *restoreCandidate) bool {
 		written := c.restorePatch.target
 		return looksLikeLossyCopy(c.storedNode, written) &&
@@ -59,9 +58,9 @@ func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restoreCandi
 	})
 }
 
-// filterFullyDecoded returns the stored values that the decoder reads without loss. It changes each scalar
-// slightly and decodes again: a decoder that misses the change loses data. A scalar can be changed in several
-// ways, and alterationIndex selects one.
+// filterFullyDecoded returns the stored JSON values that the Go type decodes without losing detail. It
+// changes a digit or letter of each value and decodes again: if the result is the same, that detail is lost.
+// alterationIndex selects which of several possible changes is tried.
 func (m *merger) filterFullyDecoded(storedRoot *node, candidates []*restoreCandidate, alterationIndex int) []*restoreCandidate {
 	var patches []*patch
 	owners := map[*patch]*restoreCandidate{}
@@ -92,8 +91,8 @@ func appendScalars(dst []*node, n *node) []*node {
 
 const maxAlterationsPerScalar = 2
 
-// slightlyAlteredValues returns JSON values that differ from scalar only in the last digit or letter. They reveal a
-// lossy decoder: a decoder that rounds, truncates or replaces unknown values cannot tell them from scalar.
+// slightlyAlteredValues returns copies of a JSON scalar with the last digit or letter changed. If a copy
+// decodes to the same Go value as the original, the decoder loses data, for example by rounding.
 func slightlyAlteredValues(scalar []byte) [][]byte {
 	switch scalar[0] {
 	case 'n':
@@ -115,8 +114,8 @@ func isNumber(text []byte) bool {
 	return (text[0] == '-' || text[0] >= '0' && text[0] <= '9') && json.Valid(text)
 }
 
-// slightlyAlteredNumbers returns number with its last significant digit raised and lowered by one: 1.26 and 1.24
-// for 1.25. Both are needed, because only one of them may round to the same value as number.
+// slightlyAlteredNumbers raises and lowers the last significant digit of a number: 1.26 and 1.24 for 1.25.
+// They test whether a decoder rounds. Both are needed, because one may fall across a rounding boundary.
 func slightlyAlteredNumbers(number []byte) (others [][]byte) {
 	digits := bytes.TrimSuffix(number, []byte{'"'})
 	if exponent := bytes.IndexAny(digits, "eE"); exponent >= 0 {
@@ -134,8 +133,8 @@ func slightlyAlteredNumbers(number []byte) (others [][]byte) {
 	return others
 }
 
-// slightlyAlteredStrings returns up to two JSON variants of a string, with its last digit or its last letter
-// replaced. The new character is very different, because base64 ignores small changes to the last character.
+// slightlyAlteredStrings returns up to two JSON copies of s, with the last digit or the last letter replaced.
+// The new character is very different, because base64 decoding ignores the low bits of the last character.
 func slightlyAlteredStrings(s string) (others [][]byte) {
 	add := func(other string) {
 		text, _ := json.Marshal(other) // a string always encodes

@@ -50,15 +50,14 @@ func (r *roundTrip) isEncodingRandomised() bool {
 	return !bytes.Equal(bytes.TrimSpace(r.reencodedText), r.secondEncoding.value)
 }
 
-// equivalenceFunc reports whether a JSON text means the same as the round trip's input, once both are
-// decoded.
+// equivalenceFunc reports whether two JSON texts, r.inputText and other, mean the same to the Go type.
 type equivalenceFunc func(r *roundTrip, other []byte) bool
 
-// hasSameEncoding reports whether a JSON text and the round trip's input re-encode to the same JSON.
+// hasSameEncoding reports whether two JSON texts, r.inputText and other, re-encode to the same JSON.
 func hasSameEncoding(r *roundTrip, other []byte) bool { return r.isEquivalent(other, true) }
 
-// decodesToSameValue reports whether a JSON text and the round trip's input decode to the same Go value.
-// Unlike hasSameEncoding, it also notices differences in data that the encoder omits or redacts.
+// decodesToSameValue reports whether two JSON texts, r.inputText and other, decode to the same Go value.
+// Comparing Go values also reveals differences in data that the encoder omits or redacts.
 func decodesToSameValue(r *roundTrip, other []byte) bool { return r.isEquivalent(other, false) }
 
 func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
@@ -77,9 +76,9 @@ func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
 	if !equal && (!r.isEncodingRandomised() || !equalIgnoringRandomParts(newTree(r.reencodedText), r.secondEncoding, newTree(encoded))) {
 		return false
 	}
-	// Ignore fields that differ on every decoding, such as the current time or a copy of the raw JSON. To
-	// find them, decode the original text again with different whitespace. Do this last, so that any clock
-	// change between the earlier decodings also shows in this one.
+	// Some fields differ on every decoding, such as the current time or a copy of the raw JSON, and must be
+	// ignored. Decoding the same JSON again, with other whitespace, reveals them. This decoding comes last,
+	// so that it sees any clock tick that separated the first two.
 	control, ok := r.typ.Load(addSpaceAfterOpenBrackets(r.inputText))
 	if !ok {
 		control = r.decodedValue
@@ -87,9 +86,8 @@ func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
 	return equalIgnoringNondeterministicFields(r.decodedValue, control, v)
 }
 
-// equalIgnoringRandomParts compares the first and third JSON values, ignoring random parts such as
-// ciphertext. The first two must encode the same Go value, so that their differences show which parts are
-// random.
+// equalIgnoringRandomParts reports whether the JSON values first and other are equal, apart from random parts
+// such as ciphertext. To reveal those parts, second must be another encoding of the same Go value as first.
 func equalIgnoringRandomParts(first, second, other *node) bool {
 	switch {
 	case first.equals(second):

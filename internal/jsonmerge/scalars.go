@@ -38,9 +38,8 @@ func parseTime(n *node) (at time.Time, ok bool) {
 	return at, ok
 }
 
-// looksLikeLossyCopy reports whether the written JSON value could be a rounded or truncated copy of the
-// stored value. That is assumed for two numbers, for two times, and for a string that has only some of the
-// stored string's words.
+// looksLikeLossyCopy guesses whether the written JSON value is a rounded or truncated copy of the stored one.
+// It returns true for any two numbers, any two times, and a string that only lost words.
 func looksLikeLossyCopy(stored, written *node) bool {
 	if !stored.startsWith('"') || !written.startsWith('"') {
 		return isNumber(stored.value) && isNumber(written.value)
@@ -74,11 +73,10 @@ func isZeroJSON(n *node) bool {
 	return err == nil && f == 0
 }
 
-// Kept describes the stored members and values that Merge added to the new text.
+// Kept describes the stored JSON data that Merge preserved because the Go type cannot represent it.
 type Kept struct{ countByName, countByValue map[string]int }
 
-// KeptIn returns the stored data that Merge preserved, by comparing Merge's result with the new JSON it was
-// given.
+// KeptIn returns the stored data that Merge preserved. merged is Merge's result, and new was its input.
 func KeptIn(merged, new []byte) Kept {
 	k := Kept{countByName: map[string]int{}, countByValue: map[string]int{}}
 	k.countNamesAndValues(newTree(merged), 1)

@@ -28,14 +28,13 @@ type member struct {
 	name            []byte // the name without quotes or escapes
 	quotedName      []byte // raw JSON of the name, including quotes
 	value           []byte
-	partToRoundTrip []byte // the part of value to decode when checking for unknown data: all of it, or only the changed items of an array
+	partToRoundTrip []byte // the whole value or, for an array, only the changed items; it is decoded to look for unknown data
 }
 
 // nextMember returns the next object member, or the next array item if inObject is false. It returns false at
 // the end.
 //
-// similar is an optional, already parsed object that speeds up scanning. If it has an identical member, the
-// end of the value is found by comparing bytes.
+// similar is an optional, already parsed object. A member that is identical there is skipped faster.
 func (s *scanner) nextMember(inObject bool, similar *parsedObject) (m member, ok bool) {
 	s.skipSpace()
 	if s.text[s.pos] == ',' {
@@ -158,8 +157,7 @@ func unquote(quoted []byte) []byte {
 	return []byte(name)
 }
 
-// smallCollectionSize is the largest number of JSON members or patches that counts as small. Small
-// collections skip optimizations such as building an index.
+// smallCollectionSize is the number of JSON members or edits up to which a simple loop is fast enough.
 const smallCollectionSize = 16
 
 func (o *parsedObject) findMember(name []byte) *member {

@@ -2,12 +2,12 @@ package jsonmerge
 
 import "slices"
 
-// decodeBudget is the number of JSON bytes that may still be decoded while testing patches. Some Go types
-// must decode the whole text for every patch, which would take quadratic time without this limit.
+// decodeBudget limits how many JSON bytes a merge may decode to test whether its edits are safe. Each test
+// may decode the whole text, so without a limit a merge could take quadratic time.
 type decodeBudget int
 
 const (
-	decodeBudgetPerInputByte = 128     // enough for a binary search to find a few patches that change the decoded value
+	decodeBudgetPerInputByte = 128     // enough to find a few unsafe JSON edits among many by binary search
 	minDecodeBudgetBytes     = 1 << 20 // enough to test every patch of a small text
 )
 
@@ -16,25 +16,24 @@ func newDecodeBudget(text []byte) *decodeBudget {
 	return &b
 }
 
-// chargeForProbe deducts the cost of testing one patched JSON text. A test decodes the text twice.
+// chargeForProbe deducts the cost of testing one edited JSON text, which is decoded twice.
 func (b *decodeBudget) chargeForProbe(text []byte) { *b -= decodeBudget(2 * len(text)) }
 
 func (b *decodeBudget) isExhausted() bool { return *b <= 0 }
 
-// appendValuePreservingPatches extends the accepted list with the patches that, applied together, leave the
-// decoded Go value unchanged. The root node must be the parsed r.inputText. If the decoding budget runs out,
-// the untested patches are rejected.
+// appendValuePreservingPatches appends to accepted the JSON edits that together leave the decoded Go value
+// unchanged. root must be the parsed r.inputText. To bound the cost, some edits may be rejected untested.
 func (r *roundTrip) appendValuePreservingPatches(root *node, accepted, patches []*patch, same equivalenceFunc) []*patch {
 	if len(patches) > smallCollectionSize {
 		if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
 			return all
 		}
-		// Finding a patch that changes the decoded value is costly with the binary search below, which
-		// decodes the whole text. So first test each patch on a small excerpt, and drop those that fail.
+		// At least one edit changes the decoded value. The binary search below decodes the whole text at each
+		// step, so first reject the edits that fail a cheap test on a small excerpt.
 		retries := newDecodeBudget(r.inputText)
 		patches = slices.DeleteFunc(slices.Clone(patches), func(p *patch) bool { return r.typ.hasEffectInIsolation(p, same, retries) })
-		// Test deeply nested patches last. Otherwise the items of one long list could use up the decoding
-		// budget before the members next to the list are tested.
+		// Only a limited number of edits can be tested, so test the least deeply nested first. Otherwise the
+		// items of one long list could crowd out all other members.
 		slices.SortStableFunc(patches, func(a, b *patch) int { return a.target.depth() - b.target.depth() })
 	}
 	return r.acceptPatchesByBisection(root, accepted, patches, same, newDecodeBudget(r.inputText))
@@ -55,9 +54,8 @@ func (r *roundTrip) acceptPatchesByBisection(root *node, accepted, patches []*pa
 	return r.acceptPatchesByBisection(root, r.acceptPatchesByBisection(root, accepted, patches[:half], same, budget), patches[half:], same, budget)
 }
 
-// hasEffectInIsolation reports whether the patch p changes the decoded value. For speed, it tests p on a
-// minimal JSON text that has little more than the patched node. It returns false if no such text can be
-// decoded.
+// hasEffectInIsolation reports whether one JSON edit changes the decoded Go value. For speed, it decodes only
+// a small excerpt around the edit. It returns false if no excerpt can be decoded.
 func (typ Type) hasEffectInIsolation(p *patch, same equivalenceFunc, retries *decodeBudget) bool {
 	r, fullLevels, ok := typ.roundTripIsolated(p.target, retries)
 	if !ok {
@@ -70,8 +68,7 @@ func (typ Type) hasEffectInIsolation(p *patch, same equivalenceFunc, retries *de
 }
 
 // roundTripIsolated decodes and re-encodes a small excerpt of the JSON text around a node. If decoding fails,
-// it widens the excerpt to all members of the parent, then of the grandparent, and so on. It also returns the
-// number of levels by which it widened the excerpt.
+// it retries with more of the enclosing objects. fullLevels is how many nesting levels it included in full.
 func (typ Type) roundTripIsolated(n *node, retries *decodeBudget) (r roundTrip, fullLevels int, ok bool) {
 	r, ok = typ.roundTrip(buildIsolatedText(n, n.quotedName, n.value, 0))
 	for p := n.parent; !ok && p != nil && !retries.isExhausted(); p = p.parent {
@@ -84,14 +81,13 @@ func (typ Type) roundTripIsolated(n *node, retries *decodeBudget) (r roundTrip, 
 	return r, fullLevels, ok
 }
 
-// maxSiblingBytes is the size of the largest sibling member that buildIsolatedText keeps. A short sibling may
-// be a type tag or a schema version that the decoder needs.
+// maxSiblingBytes is the largest size of a neighbouring member that is kept in an excerpt of a JSON text.
+// Short members are kept because the decoder may need them, such as a type tag or a schema version.
 const maxSiblingBytes = 64
 
-// buildIsolatedText returns a small excerpt of the JSON text around a node, with the node's key and value
-// replaced. Excerpts avoid decoding a whole list to test each item. Enclosing arrays lose their other items.
-// Enclosing objects keep only a few short members, except in the nearest fullLevels levels, where they keep
-// all.
+// buildIsolatedText returns a small JSON text that is cheap to decode, with key and value at the path of n.
+// Enclosing arrays lose their other items, and enclosing objects keep only a few short members. Objects up to
+// fullLevels levels above n keep all their members.
 func buildIsolatedText(n *node, key, value []byte, fullLevels int) []byte {
 	for p := n.parent; p != nil; n, p, key, fullLevels = p, p.parent, p.quotedName, fullLevels-1 {
 		if value == nil && !p.isContainer() {

@@ -7,15 +7,15 @@ import (
 
 // node is a value in a JSON text. Its children are parsed on first use. A nil node has no children.
 type node struct {
-	member        // the root and array items have no name; a node created by addPlaceholder has no value
+	member        // the JSON name and value; the root and array items have no name, and a placeholder has no value
 	parent        *node
 	indexInParent int
 
 	memberIndex        *parsedObject
 	children           []*node
-	placeholderMembers []*node // members that the object lacks, and that a patch may add
+	placeholderMembers []*node // members that the JSON object lacks, but that the merge may add
 
-	omitFromDecoding   bool // true for a top-level member that is left out when the text is decoded: it is irrelevant to the merge or fails to decode
+	omitFromDecoding   bool // skip this top-level member when decoding, because the merge does not need it or it fails to decode
 	cannotCopyVerbatim bool // true if this stored value cannot be copied to the merged JSON byte for byte
 }
 
@@ -63,8 +63,8 @@ func (n *node) findMemberWith(indexOf func(*parsedObject, []byte) int, name []by
 	return nil
 }
 
-// addPlaceholder adds a member without a value to n. The member appears in the output only if a patch sets
-// its value or the value of a descendant.
+// addPlaceholder adds a member without a value to a JSON object, as a target for later edits. The member is
+// left out of the output unless an edit gives it content.
 func (n *node) addPlaceholder(key []byte) *node {
 	p := &node{member: member{quotedName: key, name: unquote(key)}, parent: n}
 	n.placeholderMembers = append(n.placeholderMembers, p)
@@ -182,8 +182,7 @@ func (n *node) brackets() (opening, closing byte) {
 	return '{', '}'
 }
 
-// appendElement appends an object member to dst, or an array item if key is nil. It appends nothing if value
-// is nil.
+// appendElement appends a JSON object member to dst, or an array item if key is nil. A nil value is skipped.
 func appendElement(dst, key, value []byte) []byte {
 	switch {
 	case value == nil:

@@ -16,9 +16,9 @@ type visitedPair struct {
 	sliceLen     int
 }
 
-// equalIgnoringNondeterministicFields compares two decoded values, ignoring fields that differ on every
-// decoding, such as the current time or a copy of the raw JSON. The control value reveals those fields: it
-// must be a second decoding of the JSON that produced the first value.
+// equalIgnoringNondeterministicFields reports whether two values decoded from JSON are equal, apart from
+// fields that differ on every decoding, such as the current time. To reveal those fields, control must be
+// decoded from the same JSON as the first value.
 func equalIgnoringNondeterministicFields(a, control, b any) bool {
 	return valueComparer{seen: map[visitedPair]bool{}}.equal(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
 }
@@ -53,9 +53,9 @@ func (c valueComparer) equal(a, control, b reflect.Value) bool {
 	return equal
 }
 
-// skipVisited reports whether comparing a and b can be skipped, and records the pair as visited. A pair is
-// skipped if it was compared before, or if a and b point to the same memory. Shared memory must not be read,
-// because other goroutines may be writing to it.
+// skipVisited reports whether two pointers, maps or slices need no comparison, because they were compared
+// before or share memory. It marks them as compared. Shared memory must not be read, because other goroutines
+// may be writing to it.
 func (c valueComparer) skipVisited(a, b reflect.Value) bool {
 	if kind := a.Kind(); kind != reflect.Pointer && kind != reflect.Map && kind != reflect.Slice {
 		return false

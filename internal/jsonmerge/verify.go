@@ -25,12 +25,11 @@ func (m *merger) selectSafePatches(newRoot *node, byKind *[numCandidateKinds][]*
 		return slices.DeleteFunc(patches, func(p *patch) bool { return p.target.isInOmittedMember() })
 	}
 	accepted := want.appendValuePreservingPatches(newRoot, nil, verifiable(content), decodesToSameValue)
-	// Spelling patches are compared by their re-encoded JSON, not by Go value. For example, a decimal type
-	// may hold 1.0 and 1 differently in memory, but encode both as 1.
+	// Edits that only change spelling, such as 1 to 1.0, are safe if the JSON re-encodes the same. Comparing
+	// Go values would be too strict, because a decimal type may hold 1 and 1.0 differently in memory.
 	accepted = want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[kindStoredSpelling]), hasSameEncoding)
-	// Finally, try to restore unchanged objects and arrays byte for byte. Usually that changes only member
-	// order and whitespace. It must still be tested, because it could bring back data that was rejected
-	// above.
+	// Finally, copy unchanged objects and arrays from the stored JSON, to keep their order and whitespace.
+	// Test these copies too, because they could include data that was rejected above.
 	return want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[kindUnchangedContainer]), decodesToSameValue)
 }
 
@@ -56,8 +55,8 @@ func (m *merger) patchesKeepValue(newRoot *node, patches []*patch) bool {
 	return ok && reflect.DeepEqual(want, got)
 }
 
-// renderKeepingNeededZeros returns the new JSON with the patches applied. It also restores an omitted zero
-// value if the decoder would otherwise use a default, such as 3 for a missing "retries":0.
+// renderKeepingNeededZeros returns the new JSON with the patches applied. It also keeps a stored zero that
+// the encoder omits, such as "retries":0, if the decoder would otherwise apply a default.
 func (typ Type) renderKeepingNeededZeros(newRoot *node, patches, zeros []*patch) []byte {
 	merged := render(newRoot, patches, true)
 	if len(zeros) == 0 {
@@ -67,15 +66,15 @@ func (typ Type) renderKeepingNeededZeros(newRoot *node, patches, zeros []*patch)
 	if !ok || bytes.Equal(r.reencodedText, newRoot.value) {
 		return merged
 	}
-	// Restore each omitted member that reappears after decoding and encoding, because the decoder gave it a
-	// default. Check members singly, because output such as ciphertext makes whole texts always differ.
+	// If an omitted zero member reappears after decoding and encoding, the decoder gave it a default, so keep
+	// the stored zero. Comparing whole texts would not work, because ciphertext differs every time.
 	reencoded := newTree(r.reencodedText)
 	defaults := slices.DeleteFunc(slices.Clone(zeros), func(p *patch) bool { return p.target.counterpartIn(reencoded) == nil })
 	withOverrides := render(newRoot, slices.Concat(patches, defaults), true)
 	if r, ok = typ.roundTrip(withOverrides); ok {
 		merged = withOverrides
 	}
-	// Omitting one zero value may also trigger the default of another member, so try restoring all of them.
+	// A decoder may also apply a default to one member because another is missing, so try keeping all zeros.
 	if all := render(newRoot, slices.Concat(patches, zeros), true); !bytes.Equal(r.reencodedText, newRoot.value) && typ.roundTripsTo(all, newRoot.value) {
 		return all
 	}

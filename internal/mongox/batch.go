@@ -1,7 +1,6 @@
 package mongox
 
-// maxBatchBytes is a quarter of the server's 16 MiB command limit, which leaves space for items that appear
-// in a command more than once.
+// maxBatchBytes is only a quarter of the server's 16 MiB limit, because a command may repeat each item.
 const maxBatchBytes = 4 << 20
 
 // SplitBatches splits items into consecutive, non-empty batches of at most 4 MiB, so that no command exceeds

@@ -106,8 +106,8 @@ func IsWriteConcernUnsatisfiable(err error) bool {
 var ErrNotSent = errors.New("write was not sent")
 
 // IsNotSent reports whether err means that a command never reached a server, for example because no
-// connection was available. If only the driver's retry was not sent, the driver returns the first attempt's
-// error, so a command that was sent once is never reported as unsent.
+// connection was available. An unsent retry by the driver does not count, because the driver then returns the
+// error of the first attempt.
 func IsNotSent(err error) bool {
 	var sel topology.ServerSelectionError
 	var full topology.WaitQueueTimeoutError

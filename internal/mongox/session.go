@@ -14,9 +14,9 @@ func WithoutSession(ctx context.Context) context.Context {
 	return mongo.NewSessionContext(ctx, nil)
 }
 
-// RejectTransaction returns a reason to refuse a write if ctx has an open transaction, and otherwise ctx
-// without its session. It is for writes that cannot join the caller's transaction: they would commit even if
-// the transaction aborts, or would block on its locks.
+// RejectTransaction guards a write that cannot join the caller's transaction. If ctx has an open transaction,
+// it returns a reason to refuse the write, which would otherwise survive an abort or block on the
+// transaction's locks. If not, it returns ctx without its session.
 func RejectTransaction(ctx context.Context) (_ context.Context, reason string) {
 	if sess := mongo.SessionFromContext(ctx); sess != nil && sess.TransactionRunning() {
 		return nil, "has an open transaction that this call cannot join; pass mongo.NewSessionContext(ctx, nil) to run outside it"

@@ -49,9 +49,9 @@ func IsStandalone(ctx context.Context, client *mongo.Client) (bool, error) {
 	return server.Standalone, err
 }
 
-// topologyTTL is how long the server's topology is cached. A standalone may be restarted as a replica set
-// member, which needs a different write concern. Restarting and becoming primary takes longer than this TTL,
-// so no write uses the outdated write concern.
+// topologyTTL is how long the client remembers whether the server is a standalone, which decides the write
+// concern. A standalone needs longer than this to restart as a replica set primary, so no write uses an
+// outdated answer.
 const topologyTTL = time.Second
 
 type topologyCache struct {
@@ -71,8 +71,8 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 	if last != nil && time.Since(last.sentAt) < topologyTTL {
 		return last.isStandalone, nil
 	}
-	// If the server was a replica set, one caller refreshes the cache. The others can use the expired answer
-	// without waiting, because it only makes them keep the majority write concern.
+	// If the server was a replica set, only one caller asks again, and the others do not wait. An outdated
+	// "replica set" answer merely keeps the configured majority write concern.
 	if last != nil && !last.isStandalone {
 		if !c.refreshing.CompareAndSwap(false, true) {
 			return false, nil
@@ -89,7 +89,7 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 			return reply.isStandalone, nil
 		case last != nil && !last.isStandalone: // assume it is still a replica set, rather than fail a write that the driver could retry
 			return false, nil
-		case IsRejection(err): // the server does not support hello, or will reject the write too
+		case IsRejection(err): // the server either lacks the hello command, or will reject the caller's write with the same error
 			return false, nil
 		case !IsOutcomeUnknown(err) || !wait.For(ctx, 50*time.Millisecond):
 			return false, fmt.Errorf("%w: cannot determine the server topology: %w", ErrNotSent, err)

@@ -31,8 +31,8 @@ type subscriber struct{ onNotify func(due float64) }
 // calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed.
 // onNotify must not block.
 //
-// All listeners share one cursor. When the last listener calls leave, the call waits for the cursor to close.
-// It waits no longer than grace or maxCursorCloseWait, whichever is shorter.
+// All listeners share one cursor. The last listener's call to leave waits for that cursor to close, for at
+// most the shorter of grace and maxCursorCloseWait.
 func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify func(due float64)) (leave func()) {
 	e := &subscriber{onNotify}
 	n.mu.Lock()
@@ -112,8 +112,8 @@ func (n *Notifier) logPollingFallback(err error) {
 
 var errCollectionEmpty = errors.New("notification collection is empty or missing")
 
-// tailCollection passes notifications to the subscribers until the cursor closes or ctx is done. Cancelling a
-// command in flight would leak the server's cursor, so commands use graceCtx, which outlives ctx.
+// tailCollection passes notifications to the subscribers until the cursor closes or ctx is done. Commands use
+// the longer-lived graceCtx, because cancelling a command would leave its cursor open on the server.
 func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	cursor, err := n.openCursor(graceCtx)
 	if err != nil {
@@ -166,15 +166,15 @@ func (n *Notifier) openCursor(ctx context.Context) (*mongo.Cursor, error) {
 
 // markListeningInterrupted clears the listening flag and wakes the subscribers, so that they poll instead.
 func (n *Notifier) markListeningInterrupted(ctx context.Context) {
-	if ctx.Err() != nil { // all subscribers have left, and a new listenLoop may already be running
+	if ctx.Err() != nil { // listening was stopped on purpose, and a newer listenLoop may now own the listening flag
 		return
 	}
 	n.listening.Store(false)
 	n.notifySubscribers(0)
 }
 
-// unblockCursor ends the cursor's pending getMore by sending a dummy notification. The server would otherwise
-// keep waiting, even after the client disconnects or the cursor is killed.
+// unblockCursor sends a dummy notification to end the server's wait for new documents (getMore). The server
+// would otherwise keep waiting, even after the client disconnects or the cursor is killed.
 func (n *Notifier) unblockCursor(ctx context.Context) {
 	for n.insertNotification(ctx, neverDue) != nil && wait.For(ctx, cursorCloseRetryInterval) {
 	}

@@ -80,10 +80,9 @@ func (n *Notifier) CreateCollection(ctx context.Context) error {
 }
 
 // insertFirstDocument inserts a document, because a tailable cursor on an empty collection closes at once.
-//
-// The insert waits for a majority because it also updates the server's record of its session. A transaction
-// that reuses the session would fail with a write conflict if its snapshot did not include that update yet.
 func (n *Notifier) insertFirstDocument(ctx context.Context) error {
+	// The insert also updates the server's record of the driver's pooled session. Wait for a majority, or
+	// else a later transaction on that session could miss the update and fail with a write conflict.
 	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
 	return err
 }
@@ -110,8 +109,7 @@ func (n *Notifier) Notify(due float64) {
 	go n.sendLoop(throttle)
 }
 
-// sendLoop sends notifications until none is pending. It waits minSendInterval between them, unless throttle
-// is cancelled.
+// sendLoop sends pending notifications, minSendInterval apart. Cancelling throttle removes the pauses.
 func (n *Notifier) sendLoop(throttle context.Context) {
 	for pending := true; pending; pending = n.continueSending() {
 		wait.For(throttle, time.Until(n.lastSentAt.Add(minSendInterval)))
@@ -145,8 +143,8 @@ func (n *Notifier) continueSending() bool {
 	return false
 }
 
-// isCollectionUncapped reports whether the collection is too large to still be capped, as can happen after a
-// database is copied document by document. To save commands, most calls skip the check and return false.
+// isCollectionUncapped reports whether the notification collection has outgrown its size cap. Copying a
+// database document by document loses the cap. To save commands, most calls return false without checking.
 func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 	if n.sentCount++; n.sentCount%sendsPerSizeCheck != 1 {
 		return false
