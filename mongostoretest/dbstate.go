@@ -7,7 +7,7 @@ import (
 
 // sharedTestState is the in-memory state that [Twice] and [RequireEmitted] share for one test database.
 type sharedTestState struct {
-	handlerMu       sync.Mutex // held during both calls of a handler, so that no other handler writes to the database meanwhile
+	handlerMu       sync.Mutex // lets one handler run at a time, so that database changes can be attributed to it
 	deliveredEvents sync.Map   // every mongostore.OutboxEntry passed to a handler, by entry ID
 	refCount        int
 }
@@ -27,8 +27,8 @@ func sharedTestStateOf(database string) *sharedTestState {
 	return new(sharedTestState)
 }
 
-// retainSharedTestState returns the state for the named database. The state is kept until all tests that
-// retained it have ended, so a parent test can assert on events that a subtest delivered.
+// retainSharedTestState returns the record of delivered events for the named database. The record is kept
+// until every test that asked for it has ended, so a parent test can check events that a subtest delivered.
 func retainSharedTestState(tb testing.TB, database string) *sharedTestState {
 	statesByDatabaseMu.Lock()
 	defer statesByDatabaseMu.Unlock()

@@ -51,10 +51,9 @@ func dumpDatabase(ctx context.Context, store adminStore) (databaseDump, error) {
 
 // documentFlattenerFor returns the function that converts the collection's documents to field paths and
 // values. It returns nil for system collections and for those that this library updates in the background.
-//
-// An application may have its own collection named "counters", for example. That name is therefore treated as
-// the library's only if the database also has an "executions" collection.
 func documentFlattenerFor(collection string, allCollections []string) func(map[string]any) fieldValues {
+	// An application may have its own "counters" collection, for example. So a collection counts as the
+	// library's only if related collections, such as "executions", exist too.
 	hasSiblings := func(name string, siblings ...string) bool {
 		prefix, ok := strings.CutSuffix(collection, name)
 		return ok && !slices.ContainsFunc(siblings, func(other string) bool { return !slices.Contains(allCollections, prefix+other) })
@@ -76,9 +75,9 @@ func flattenDocument(doc map[string]any) fieldValues {
 	return f
 }
 
-// flattenExecution returns the snapshot fields and the pending events, spawns and timers of an execution. It
-// omits the fields that a relay changes. It also omits the version, because a repeated commit that changes
-// only the version is harmless.
+// flattenExecution converts an execution document to field paths and values, so that [Twice] can detect
+// changes. It keeps only the snapshot and the pending events, spawns and timers. It omits the version,
+// because a repeated commit that changes nothing else is harmless.
 func flattenExecution(doc map[string]any) fieldValues {
 	if doc["data"] == nil && doc["trace"] == nil { // not an execution: the application has its own collection named "executions"
 		return flattenDocument(doc)
@@ -111,8 +110,8 @@ func flattenExecution(doc map[string]any) fieldValues {
 	return f
 }
 
-// pendingEntryPathPrefix marks the fields of a database dump that hold pending events, spawns and timers. A
-// comparison of dumps ignores the removal of these fields, because the relay removes delivered entries.
+// pendingEntryPathPrefix starts the names under which a database dump lists undelivered events, spawns and
+// timers. [Twice] does not report it if these disappear, because the relay deletes them after delivery.
 const pendingEntryPathPrefix = "new "
 
 const maxReportedDifferences = 12

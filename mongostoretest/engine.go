@@ -70,8 +70,8 @@ func TestEngine(t *testing.T, engine func(t testing.TB, client *mongo.Client, da
 	run("CancelledTimers", (*faultScenario).deliverCancelledTimers)
 }
 
-// redeliveryTimeout is how long a failing event is redelivered. The lease of a killed worker must expire
-// within this time.
+// redeliveryTimeout is how long TestEngine retries an event that the engine rejects. It must be longer than
+// the engine's leases, because a killed worker's lease blocks the event until it expires.
 const redeliveryTimeout = 15 * time.Second
 
 // faultScenario runs a workflow with one kind of fault. Its methods identify an event by a number: 0 is the

@@ -9,8 +9,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// deliverEachEventTwice delivers each event twice in a row. After the last event, it delivers every event a
-// third time.
+// deliverEachEventTwice checks that duplicate events change nothing. It delivers each event twice in a row,
+// and all of them once more at the end.
 func (s *faultScenario) deliverEachEventTwice() {
 	s.useNewDatabase()
 	w := s.newWorker()
@@ -25,15 +25,15 @@ func (s *faultScenario) deliverEachEventTwice() {
 	}
 }
 
-// maxFaultedWritesPerEvent limits the runs of a fault scenario. Run 1 injects the fault at the first write of
-// each event, run 2 at the second write, and so on. Without a limit, an engine that keeps writing would never
-// finish the test.
+// maxFaultedWritesPerEvent is how many of an event's database writes are tested with a fault, one per run of
+// the workflow. Without a limit, the test would never end for an engine that keeps writing.
 const maxFaultedWritesPerEvent = 10
 
 // killWorkerAfterEachWrite runs the workflow repeatedly. In run n, the worker that handles an event is killed
 // after its n-th write. The event is then redelivered to a new worker.
 func (s *faultScenario) killWorkerAfterEachWrite() {
-	s.t.Cleanup(s.killedWorkers.Wait) // registered first, so that it runs after the workers' clients are disconnected
+	// Cleanups run in reverse order, so this wait begins after the workers' clients are disconnected.
+	s.t.Cleanup(s.killedWorkers.Wait)
 	for n, more := 1, true; more && n <= maxFaultedWritesPerEvent; n++ {
 		s.useNewDatabase()
 		more = false
@@ -101,7 +101,7 @@ func (s *faultScenario) dropReplyToEachWrite() {
 	}
 }
 
-// deliverCancelledTimers delivers each timer that an event cancels, as if a worker had already claimed it.
+// deliverCancelledTimers checks that a timer has no effect if it fires just after an event cancelled it.
 func (s *faultScenario) deliverCancelledTimers() {
 	s.useNewDatabase()
 	w := s.newWorker()

@@ -46,9 +46,8 @@ func (s *faultScenario) replayEventsBefore(event int) (workerA, workerB engineWo
 	return workerA, workerB
 }
 
-// stateWithEventsSwapped delivers two consecutive events in reverse order (event+1, then event) and returns
-// the workflow's state. If the engine rejects the reverse order, the result is the state after the normal
-// order.
+// stateWithEventsSwapped returns the workflow's state after the given event and the next one are delivered in
+// reverse order. If the engine rejects that order, it returns the state after the normal order.
 func (s *faultScenario) stateWithEventsSwapped(event int) any {
 	w, _ := s.replayEventsBefore(event)
 	if w.deliverWithRetry(s.t.Context(), event+1) != nil {

@@ -11,8 +11,8 @@ import (
 // fieldValues maps field paths, such as items[2].cents, to formatted values.
 type fieldValues map[string]string
 
-// addFlattened adds every scalar value nested in v to f, keyed by its field path. path is the field path of v
-// itself, or "" for a whole document.
+// addFlattened adds each scalar nested in a JSON value to the map, under a key such as "items[2].cents".
+// Every key starts with path, which is "" for a whole document.
 func (f fieldValues) addFlattened(path string, v any) {
 	switch v := v.(type) {
 	case map[string]any:

@@ -82,8 +82,8 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	}
 }
 
-// anyHandlerCalledGoexit reports whether the handler of any pending work has called runtime.Goexit, as
-// t.Fatal does. Without this check, the relay would keep retrying the handler for days of simulated time.
+// anyHandlerCalledGoexit reports whether a delivery failed because its handler called t.Fatal or
+// runtime.Goexit. The test must then stop, or the relay would retry the handler for days of simulated time.
 func anyHandlerCalledGoexit(tb testing.TB, relays []Relay) bool {
 	tb.Helper()
 	return slices.ContainsFunc(describePendingWork(tb, relays), func(line string) bool { return strings.Contains(line, runner.GoexitMessage) })
@@ -152,8 +152,7 @@ func failAndListPendingWork(tb testing.TB, relays []Relay, reason string) {
 	tb.Fatalf("mongostoretest: %s\nstill pending:\n  %s", reason, strings.Join(describePendingWork(tb, relays), "\n  "))
 }
 
-// adminStore gives access to the data of a mongostore.Relay or an outbox.Bus. Its dynamic type is
-// *admin.Executions for a relay, and *admin.Deliveries for a bus.
+// adminStore lets the test helpers query the stored data of a mongostore.Relay or an outbox.Bus.
 type adminStore = admin.Queries
 
 func adminStoreOf(relay Relay) adminStore {

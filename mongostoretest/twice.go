@@ -95,8 +95,8 @@ type handlerCall struct {
 	canRedeliver              func() (bool, error) // reports whether the entry is still unacknowledged after the first call
 }
 
-// redeliver calls the handler a second time, and converts a panic into an error. If the panic reached the
-// relay, the relay would recover and retry, and the test would not fail.
+// redeliver calls the handler a second time, and returns any panic as an error so that the test fails. The
+// relay would otherwise recover from the panic and hide it.
 func (d handlerCall) redeliver(ctx context.Context) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -106,7 +106,7 @@ func (d handlerCall) redeliver(ctx context.Context) (err error) {
 	return d.handle(ctx)
 }
 
-// reportFailure fails the test. Only the first maxReportedItems failures are printed.
+// reportFailure fails the test. Only the first few failures are printed.
 func (r *idempotencyChecker) reportFailure(call handlerCall, problem string) {
 	if r.failureCount++; r.failureCount <= maxReportedItems {
 		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second delivery %s\n%s", call.entryLabel, problem, call.failureAdvice)
@@ -117,7 +117,7 @@ type insideDeliverTwiceCtxKey struct{}
 
 func (r *idempotencyChecker) deliverTwice(ctx context.Context, call handlerCall) error {
 	if ctx.Value(insideDeliverTwiceCtxKey{}) != nil {
-		return call.handle(ctx) // an enclosing deliverTwice call already holds the lock and will repeat this handler
+		return call.handle(ctx) // the handler is wrapped twice; the outer wrapper holds the lock and repeats the call
 	}
 	ctx = context.WithValue(ctx, insideDeliverTwiceCtxKey{}, true)
 	r.dbState.handlerMu.Lock()

@@ -139,8 +139,8 @@ func (w *Weather) Clear() {
 	w.proxy.Refuse(false)
 }
 
-// dropReplies makes the proxy drop the reply to the n-th write whenever shouldDrop(n) returns true. Counting
-// restarts, so the next write has n = 1.
+// dropReplies makes the proxy drop the replies to some future writes. The writes are numbered from 1, and
+// shouldDrop is called with each number.
 func (w *Weather) dropReplies(shouldDrop func(n int) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

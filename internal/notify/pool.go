@@ -9,8 +9,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// maxListenersPerClient limits the cursors that wait for notifications on one client, regardless of its pool
-// size. Each such cursor occupies a connection, and other commands need connections too.
+// maxListenersPerClient limits how many stores may listen for notifications through one mongo.Client, however
+// large its pool is. Each listener occupies a connection that other commands then cannot use.
 const maxListenersPerClient = 4
 
 var (

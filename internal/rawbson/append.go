@@ -46,7 +46,8 @@ func AppendNonEmptyDocument(dst []byte, key string, body func([]byte) []byte) []
 	return EndDocument(dst, start)
 }
 
-// AppendEach appends key: {$each: [...], $slice: -keep}. It omits $slice if keep is not positive.
+// AppendEach appends the operand of a $push that adds several items: key: {$each: [...]}. If keep is
+// positive, it adds a $slice that trims the stored array to its last keep items.
 func AppendEach(dst []byte, key string, keep int, items func([]byte) []byte) []byte {
 	return AppendDocument(dst, key, func(dst []byte) []byte {
 		dst = AppendArray(dst, "$each", items)

@@ -77,8 +77,7 @@ func TypeName(v bson.RawValue) string {
 // Empty is the empty BSON document.
 var Empty = bson.Raw{5, 0, 0, 0, 0}
 
-// Canonical returns a comparison key that is equal for documents that differ only in field order, at any
-// depth.
+// Canonical returns bytes by which to compare documents while ignoring field order at every depth.
 func Canonical(doc bson.Raw) []byte {
 	elements, err := doc.Elements()
 	if err != nil {

@@ -30,8 +30,8 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 		if !ok {
 			return
 		}
-		// Check for a due poll even after a Wake. Otherwise frequent Wake calls could keep the runner
-		// claiming only the IDs that they name.
+		// A poll looks for all due work, whereas Wake may name just one ID. Poll on schedule even after a
+		// Wake, so that frequent Wake calls cannot starve the other work.
 		polled := st.beginPollIfDue(next)
 		claimed, err := st.claimWhileWorkIsDue(ctx, d, polled)
 		if err != nil {
@@ -49,9 +49,9 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 	}
 }
 
-// claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed. If Wake named
-// a single ID and no poll is due, it claims just that ID, which saves a command.
+// claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed.
 func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll bool) (claimed int, err error) {
+	// If the runner was woken for just one ID, claim that ID directly, which saves a command.
 	if ids := st.takeWakeRequestIDs(); len(ids) == 1 && ids[0] != "" && !isPoll {
 		sent := time.Now()
 		d.FirstAttempts = false
@@ -96,8 +96,8 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 	}
 }
 
-// claimAndEnqueue sends one claim and queues the leases for the workers. A shutdown does not cancel the claim
-// at once, because the runner needs the reply to know which leases to release.
+// claimAndEnqueue claims one batch of leases and queues them for the workers. A shutdown briefly lets the
+// claim finish, because only the server's reply says which leases were taken and must be released.
 func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
 	sent := time.Now()
 	unnotifiedDueAt := st.takeUnnotifiedDueTime(sent)

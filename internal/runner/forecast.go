@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// The runner claims work in advance, so that workers need not wait for a claim. The prefetch window is how
-// far it looks ahead. The window is twice the latency of a claim, within these bounds.
+// The runner claims work in advance, so that workers need not wait for the database. It claims enough to keep
+// them busy for a time called the prefetch window: twice the latency of a claim, within these bounds.
 const (
 	minPrefetchWindow = 50 * time.Millisecond
 	maxPrefetchWindow = 200 * time.Millisecond
 )
 
-// throughputForecast predicts how fast a worker gets through leases, to decide how many to claim in advance.
+// throughputForecast estimates the workers' speed, to decide how much work to claim in advance.
 type throughputForecast struct {
 	meanTimePerLease time.Duration // moving geometric mean, which resists outliers; 0 if unknown
 	claimLatency     time.Duration // moving average

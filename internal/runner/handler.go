@@ -49,8 +49,8 @@ func IsPermanent(err error) bool {
 // HasRetryAfter reports whether err was wrapped by RetryAfter.
 func HasRetryAfter(err error) bool { return errors.As(err, new(*retryAfterError)) }
 
-// CallGuarded calls a user callback and logs any panic. The callback runs in its own goroutine, because it
-// may call runtime.Goexit.
+// CallGuarded calls a user callback, waits for it, and logs any panic. The callback runs in its own
+// goroutine, so that a call of runtime.Goexit cannot end the caller's goroutine.
 func CallGuarded(logger *slog.Logger, name string, f func()) {
 	done := make(chan struct{})
 	go func() {
@@ -68,8 +68,8 @@ func CallGuarded(logger *slog.Logger, name string, f func()) {
 // GoexitMessage is the error text for a handler that called runtime.Goexit.
 const GoexitMessage = "the handler called runtime.Goexit"
 
-// CallHandler runs handler in its own goroutine and waits for it. It converts a panic to an error, and
-// likewise runtime.Goexit, which t.FailNow calls.
+// CallHandler runs handler in its own goroutine and waits for it. It returns an error if the handler panics
+// or calls runtime.Goexit, as t.FailNow does.
 func CallHandler(logger *slog.Logger, id string, handler func() error) (err error) {
 	done := make(chan struct{})
 	go func() {
@@ -86,7 +86,7 @@ func CallHandler(logger *slog.Logger, id string, handler func() error) (err erro
 			}
 		}()
 		if err = handler(); err != nil {
-			_ = err.Error() // if Error, Is or Unwrap panics, let it happen here, where it is recovered
+			_ = err.Error() // call the error's methods now, while a panic in them can still be recovered
 			_, _ = errors.Is(err, context.Canceled), IsPermanent(err)
 		}
 		returned = true

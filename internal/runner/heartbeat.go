@@ -40,7 +40,7 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	if st.extendLeases(ctx, leases) == nil {
 		return
 	}
-	// Retry each lease separately, so that one locked document cannot block the renewal of all the others.
+	// The bulk renewal failed, perhaps because of one locked document. Renew each lease separately.
 	errs := make([]error, len(leases))
 	RunConcurrently(len(leases), func(i int) { errs[i] = st.extendLeases(ctx, leases[i:i+1]) })
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {

@@ -29,8 +29,8 @@ func (j *Job) MayStart() bool { return j.ctx.Err() == nil && j.shutdown.callerCt
 // Lost reports whether the lease may have been lost to another process.
 func (j *Job) Lost() bool { return j.ctx.Err() != nil && !errors.Is(context.Cause(j.ctx), ErrStopped) }
 
-// CleanupContext returns the context for the writes that complete or release the lease. During a shutdown,
-// these writes get at least leaseCleanupTimeout, however late the handler returns.
+// CleanupContext returns the context for the writes that complete or release the lease. During a shutdown it
+// outlasts the handler by at least leaseCleanupTimeout, so that the handler's result can still be saved.
 func (j *Job) CleanupContext() context.Context {
 	if j.shutdown.inFlightWriteCtx.Err() == nil {
 		return j.shutdown.leaseCleanupCtx
@@ -40,8 +40,8 @@ func (j *Job) CleanupContext() context.Context {
 	return wait.WithLimit(ctx, ctx)
 }
 
-// DoneButDue reports that the lease is finished but more of its work is due. This process or another one then
-// claims the work again.
+// DoneButDue is like Done, but for work that must be claimed again at once, for example because a shutdown
+// interrupted it.
 func (j *Job) DoneButDue() { j.onLeaseFinished(true) }
 
 // Done reports that the lease is finished. Either Done or DoneButDue must be called exactly once.

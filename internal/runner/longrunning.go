@@ -10,7 +10,7 @@ import (
 // DefaultStuckAfter is the default of Config.StuckAfter.
 const DefaultStuckAfter = 5 * time.Minute
 
-// MarkFunc stores the start time of a long-running attempt, so that other processes can report it.
+// MarkFunc saves in the database when a slow handler call began, so that monitoring can show it as stuck.
 type MarkFunc func(ctx context.Context, since time.Time) error
 
 // handlerAttempt is one call of a handler. Only the watchLongRunningAttempts goroutine modifies it.
@@ -21,9 +21,9 @@ type handlerAttempt struct {
 	elapsedAtLastWarning time.Duration
 }
 
-// BeginAttempt records that a handler has started on an entry. Call the returned function when the handler
-// returns. If the handler runs longer than Config.StuckAfter, the runner logs a warning. It also calls the
-// optional MarkFunc, repeatedly until a call succeeds.
+// BeginAttempt starts timing a handler call for the entry with the given ID. Call end when the handler
+// returns. If the handler runs longer than Config.StuckAfter, the runner logs a warning. The runner also
+// saves the start time with the MarkFunc, if one is given, and retries until the save succeeds.
 func (j *Job) BeginAttempt(id string, mark MarkFunc) (end func()) {
 	j.currentAttempt.Store(&handlerAttempt{entryID: id, startedAt: j.clock(), markLongRunning: mark})
 	return func() { j.currentAttempt.Store(nil) }

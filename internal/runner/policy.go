@@ -18,20 +18,20 @@ type Item struct {
 // Demand specifies how much work a claim should take.
 type Demand struct {
 	Limit         int  // maximum number of leases
-	Idle          int  // number of idle workers, and so of leases that can start immediately
+	Idle          int  // number of idle workers; this many leases can start immediately
 	FirstAttempts bool // claim only work that has never been attempted
 }
 
 const (
 	defaultMaxClaimSize           = 200 // used if Config.Batch is 0
-	minClaimSizeWhenSlow          = 10  // slow claims shrink the claim size, but not below this many leases
+	minClaimSizeWhenSlow          = 10  // a slow claim halves the leases per claim, down to this minimum
 	slowClaimThreshold            = 500 * time.Millisecond
 	maxClaimBytes                 = 16 << 20 // approximate limit on the data that one claim reads
-	maxQueueWaitInPrefetchWindows = 4        // a queued lease is released after waiting this many times prefetchWindow()
+	maxQueueWaitInPrefetchWindows = 4        // a lease is released after this many times its planned wait for a worker
 
-	// These constants limit how the runner favours new work when retries take up most of the workers' time.
-	maxRetryOveruseTime                    = 30 * time.Second // new work is favoured for at most about this long after a burst of retries
-	maxIntervalBetweenClaimsWithoutRetries = 2 * time.Second  // if new work runs out, claims include retries for up to this long
+	// If retries occupy more than half of the workers, the runner claims only new work for a while.
+	maxRetryOveruseTime                    = 30 * time.Second // longest time that new work keeps priority after a burst of retries
+	maxIntervalBetweenClaimsWithoutRetries = 2 * time.Second  // longest time to stop skipping retries when new work runs out
 )
 
 type leaseTask[T any] struct {
@@ -40,21 +40,21 @@ type leaseTask[T any] struct {
 	queueDeadline, startedAt time.Time
 }
 
-// schedulingPolicy decides how much to claim, and which leases to start or release. It has no clock,
-// goroutine or lock, so a simulation can drive it. It maintains these invariants:
+// schedulingPolicy decides how much work to claim, and which leases to start or release. It has no clock,
+// goroutine or lock, so tests can run it in a simulation. Its goals are:
 //
-//   - Work does not wait in this process while another process is idle. The policy claims only as many leases
-//     as the workers should start before the next claim returns. It releases a lease that waits much longer.
+//   - Work should not wait here while another process is idle. So the policy claims only what the workers can
+//     start soon, and releases leases that wait too long.
 //   - While new work is due, retries get at most about half of the workers' time.
-//   - Work that may have crashed the process starts only when Suspects allows it. Other work is still claimed
-//     while it waits.
+//   - Work that may have crashed the process runs with less concurrency (see Suspects). Other work is still
+//     claimed in the meantime.
 type schedulingPolicy[T any] struct {
 	workerCount, maxClaimSize int
 	leaseDuration             time.Duration
 	crashSuspects             *Suspects
 
 	queue               []*leaseTask[T] // claimed but not started, oldest first
-	waitingFinalAttempt *leaseTask[T]   // a task that one more crash would dead-letter; it waits until it can run alone
+	waitingFinalAttempt *leaseTask[T]   // may have crashed the process; waits to make its last attempt alone
 	running             []*leaseTask[T]
 	heldLeaseCount      int // number of leases that are queued, running, or being finished or released
 
@@ -63,7 +63,7 @@ type schedulingPolicy[T any] struct {
 	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
 
 	heldRetryCount            int
-	retryOveruseTime          time.Duration // how long retries have used over half of the workers; while positive, claims favour new work
+	retryOveruseTime          time.Duration // time that retries have filled over half the workers; if positive, claims skip them
 	retryOveruseUpdatedAt     time.Time
 	nextClaimWithoutRetriesAt time.Time // earliest time at which a claim may skip retries again
 }
@@ -73,7 +73,7 @@ func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
 	return &schedulingPolicy[T]{workerCount: cfg.Workers, maxClaimSize: batch, leaseDuration: cfg.LeaseFor, crashSuspects: cfg.Suspects, prefetchLimit: 2 * batch, currentClaimSize: batch}
 }
 
-// claimDemand returns how much work to claim now. Its Limit is 0 if too little is needed to be worth a claim.
+// claimDemand returns how much work to claim now. The Limit is 0 if the workers have enough work for now.
 func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
 	if p.crashSuspects.isOtherWorkPaused(now) {
 		return Demand{}
@@ -81,8 +81,8 @@ func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
 	batch := p.currentClaimSize
 	idle, prefetch, queued := p.workerCount-len(p.running), p.prefetchTarget(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
 	if idle > 0 {
-		// Tasks that are queued despite an idle worker are suspected of crashing the process and must wait.
-		// Do not count them, so that the idle worker gets other work.
+		// A worker is idle, so any queued tasks are being held back because they may crash the process.
+		// Ignore them, so that other work is claimed for the idle worker.
 		queued = 0
 	}
 	limit := min(idle+prefetch-queued, batch, p.workerCount+2*p.maxClaimSize-p.heldLeaseCount)
@@ -93,7 +93,7 @@ func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
 	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retryOveruseTime > 0 && !now.Before(p.nextClaimWithoutRetriesAt)}
 }
 
-// prefetchTarget returns how many claimed leases should be waiting for a worker, at most limit.
+// prefetchTarget returns how many leases to keep queued so that no worker runs out of work, up to limit.
 func (p *schedulingPolicy[T]) prefetchTarget(now time.Time, limit int) int {
 	n := (p.workerCount - len(p.running)) * p.forecast.expectedLeaseStarts(0)
 	for i := 0; i < len(p.running) && n < limit; i++ {
@@ -102,8 +102,8 @@ func (p *schedulingPolicy[T]) prefetchTarget(now time.Time, limit int) int {
 	return min(n, limit)
 }
 
-// adjustHeldRetryCount changes the count of held leases that are retries. It also tracks for how long retries
-// have used more than half of the workers.
+// adjustHeldRetryCount updates how many of this runner's leases are for retries of failed work. It also
+// measures how long retries have occupied over half of the workers, so that they do not starve new work.
 func (p *schedulingPolicy[T]) adjustHeldRetryCount(now time.Time, change int) {
 	excess := 2*float64(min(p.heldRetryCount, p.workerCount))/float64(p.workerCount) - 1
 	lead := float64(p.retryOveruseTime) + excess*float64(now.Sub(p.retryOveruseUpdatedAt))
@@ -113,8 +113,8 @@ func (p *schedulingPolicy[T]) adjustHeldRetryCount(now time.Time, change int) {
 // enqueueClaimed queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
 func (p *schedulingPolicy[T]) enqueueClaimed(now, claimSentAt time.Time, d Demand, tasks []*leaseTask[T]) {
 	took := now.Sub(claimSentAt)
-	// A claim that excludes retries still has to scan them, which is slow. If it found too little new
-	// work, do not repeat it soon.
+	// Claiming only new work is slow, because the server has to scan past all due retries. If there was too
+	// little new work, include retries in the claims for a while.
 	if d.FirstAttempts && len(tasks) < d.Limit {
 		p.nextClaimWithoutRetriesAt = now.Add(min(max(10*took, maxPrefetchWindow), maxIntervalBetweenClaimsWithoutRetries))
 	}
@@ -125,7 +125,7 @@ func (p *schedulingPolicy[T]) enqueueClaimed(now, claimSentAt time.Time, d Deman
 	bytes := 0
 	for _, t := range tasks {
 		t.queueDeadline, bytes = now.Add(maxQueueWaitInPrefetchWindows*p.forecast.prefetchWindow()), bytes+t.Bytes
-		if t.isSuspectedOfCrashing() { // may have to wait for its turn, so allow the longest wait before releasing it
+		if t.isSuspectedOfCrashing() { // these tasks run a few at a time, so they may stay queued longer
 			t.queueDeadline = now.Add(maxQueueWaitInPrefetchWindows * maxPrefetchWindow)
 		}
 		if t.Retry {
@@ -169,8 +169,8 @@ func (p *schedulingPolicy[T]) startNextTask(now time.Time) *leaseTask[T] {
 	return t
 }
 
-// dequeueStartableTask removes and returns the first queued task that may start now, or nil. Tasks suspected
-// of causing crashes may have to wait.
+// dequeueStartableTask removes and returns the first queued task that may start now, or nil. It skips a task
+// that may have crashed the process if too many such tasks are already running.
 func (p *schedulingPolicy[T]) dequeueStartableTask(now time.Time) *leaseTask[T] {
 	if len(p.queue) == 0 || p.crashSuspects.isOtherWorkPaused(now) {
 		return nil
@@ -195,15 +195,15 @@ func (p *schedulingPolicy[T]) completeTask(now time.Time, t *leaseTask[T]) {
 	}
 }
 
-// untrackTask stops counting t as held, once its lease is finished or released.
+// untrackTask removes a task from the counts of held leases, after its lease is finished or released.
 func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
 	if p.heldLeaseCount--; t.Retry {
 		p.adjustHeldRetryCount(now, -1)
 	}
 }
 
-// takeExpiredTasks removes and returns the tasks that have waited too long for a worker. If every worker has
-// been on its current task for longer than expected, it returns the whole queue.
+// takeExpiredTasks removes and returns the tasks that have waited too long for a worker, so that another
+// process can take them. If all workers seem stuck, it returns the whole queue.
 func (p *schedulingPolicy[T]) takeExpiredTasks(now time.Time) []*leaseTask[T] {
 	n := 0
 	for n < len(p.queue) && !now.Before(p.queue[n].queueDeadline) {
@@ -238,8 +238,8 @@ func (p *schedulingPolicy[T]) nextDispatchTime(now time.Time) time.Time {
 	case len(p.queue) == 0 && p.waitingFinalAttempt == nil:
 		return time.Time{}
 	case p.waitingFinalAttempt != nil || len(p.running) < p.workerCount:
-		// A task suspected of crashing the process is waiting for other work to end. That work may belong to
-		// another runner, which sends no signal, so poll.
+		// A task that may have crashed the process is waiting for other tasks to end. Those may belong to
+		// another Runner, which does not report when they end, so check again soon.
 		return now.Add(minPrefetchWindow)
 	}
 	return earlierTime(p.queue[0].queueDeadline, p.allWorkersStalledAt())

@@ -20,8 +20,9 @@ const (
 	defaultGiveUpAfter = 7 * 24 * time.Hour
 )
 
-// NewRetryPolicy returns a policy with defaults in place of zero arguments. The default time limit applies
-// only if all three arguments are zero, so that it does not override a custom attempt limit or backoff.
+// NewRetryPolicy returns a policy with defaults in place of zero arguments. GiveUpAfter defaults to seven
+// days only if all three arguments are zero: a caller who sets an attempt limit expects retries to end there.
+// A custom backoff also disables that default.
 func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(attempt int) time.Duration) RetryPolicy {
 	if maxAttempts == 0 && backoff == nil {
 		giveUpAfter = cmp.Or(giveUpAfter, defaultGiveUpAfter)
@@ -36,8 +37,8 @@ func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(att
 	return RetryPolicy{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff}
 }
 
-// CountedAttempts returns how many earlier attempts count toward MaxAttempts. If GiveUpAfter is set, failed
-// handlers are retried until that time is up, so only consecutive crashes count.
+// CountedAttempts returns how many earlier attempts count toward MaxAttempts. Normally all do. If GiveUpAfter
+// is set, handler errors are limited by time instead, so only consecutive process crashes count.
 func (p RetryPolicy) CountedAttempts(attempts, crashes int) int {
 	if p.GiveUpAfter != 0 {
 		return crashes

@@ -1,6 +1,6 @@
-// Package runner is the scheduler of the relay and the bus. It claims leases from a Source, runs them on
-// workers, renews them, and releases those it does not start. policy.go makes the scheduling decisions, and
-// the other files carry them out. docs/relay.md describes the resulting behaviour.
+// Package runner schedules deliveries for mongostore.Relay and outbox.Bus. It claims leases on due work,
+// hands the work to a pool of workers, and renews the leases meanwhile. policy.go makes the scheduling
+// decisions, and the other files carry them out. docs/relay.md describes the resulting behaviour.
 package runner
 
 import (
@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Source supplies the work of a Runner. T is a pointer to a lease. The methods are called concurrently.
-// During a shutdown, their contexts stay valid for slightly longer than StopTimeout.
+// Source supplies the work of a Runner. T is a pointer to a lease. The methods are called concurrently. A
+// shutdown cancels their contexts shortly after it cancels the handlers, so that leases can be released.
 type Source[T comparable] interface {
 	// Claim takes leases on due work. The bool reports whether another claim would probably find more.
 	Claim(ctx context.Context, d Demand) (leases []T, more bool, err error)
@@ -22,10 +22,10 @@ type Source[T comparable] interface {
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
 	// Extend renews leases and returns those that are lost.
 	Extend(ctx context.Context, held []T) (lost []T, err error)
-	// Work processes the leased work and then calls job.Done. Work may also return first and call job.Done
-	// later from another goroutine. The worker takes its next lease as soon as Work returns.
+	// Work delivers the work that the lease covers. It must call job.Done, either before returning or later
+	// from another goroutine. The worker takes its next lease as soon as Work returns.
 	Work(job *Job, lease T)
-	// Release releases leases that were not started. It calls done for each, possibly after returning.
+	// Release gives up leases that no worker has started. It calls done for each lease, possibly later.
 	Release(ctx context.Context, leases []T, done func(T))
 	// Describe returns the scheduling attributes of a lease.
 	Describe(lease T) Item
@@ -38,13 +38,13 @@ type Config struct {
 	Workers                          int
 	Batch                            int // maximum leases per claim; 0 means defaultMaxClaimSize
 	PollEvery, LeaseFor, StopTimeout time.Duration
-	StuckAfter                       time.Duration    // running time after which an attempt is reported; negative disables reports
+	StuckAfter                       time.Duration    // handler calls that take longer are logged; negative disables this
 	Now                              func() time.Time // clock for StuckAfter
 	ErrLost                          error            // cancellation cause of a job's context when its lease is lost
 	Suspects                         *Suspects
 	Logger                           *slog.Logger
 
-	// IdleDelay, if not nil, receives the default sleep after a poll that found no work, and may change it.
+	// IdleDelay, if not nil, chooses how long to sleep after a poll that found no work, given the default.
 	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
 }
 
@@ -54,14 +54,14 @@ var ErrStopped = errors.New("cancelled by shutdown: StopTimeout has elapsed")
 // ErrRunning is returned by Run and Drain if the Runner is already running.
 var ErrRunning = errors.New("runner is already running")
 
-// A shutdown first waits StopTimeout for handlers, and then waits for each of these timeouts in order. Their
-// sum must stay below two seconds, which the documentation of Relay.Run promises.
+// After a shutdown has cancelled the handlers, database commands get these two grace periods in turn. Their
+// sum must stay below two seconds, as the documentation of Relay.Run promises.
 const (
 	inFlightWriteTimeout = 400 * time.Millisecond  // for in-flight claims and handler writes
 	leaseCleanupTimeout  = 1400 * time.Millisecond // for the writes that then finish or release the leases
 )
 
-// StopLimit returns how long a run may keep sending commands after its context has ended.
+// StopLimit returns how long after the start of a shutdown a Runner may still send database commands.
 func StopLimit(stopTimeout time.Duration) time.Duration {
 	return max(stopTimeout, stopTimeout+inFlightWriteTimeout+leaseCleanupTimeout) // max guards against overflow of the sum
 }
@@ -77,7 +77,7 @@ type Runner[T comparable] struct {
 	heldLeases          map[T]*heldLease[T]
 	heldLeasesByID      map[string]*heldLease[T]
 	wakeRequestIDs      []string      // IDs passed to Wake, at most maxWakeRequestIDs
-	unnotifiedWorkDueAt time.Time     // earliest due time of work that other processes were not notified of; zero if none
+	unnotifiedWorkDueAt time.Time     // when work became due that other processes do not know of yet; zero if none
 	nextPollAt          time.Time     // zero while a poll is in progress
 	wakeSignal          chan struct{} // signaled by Wake
 	pollRescheduled     chan struct{} // signaled when nextPollAt moves earlier
@@ -113,7 +113,7 @@ type runState[T comparable] struct {
 	leaseAndWorkerWaitGroup sync.WaitGroup // counts held leases and worker goroutines
 	dispatchTimer           *time.Timer    // calls dispatchLeases at nextDispatchAt
 	nextDispatchAt          time.Time
-	renewLeasesNow          chan struct{} // signaled after a slow claim, whose leases could expire before the next renewal
+	renewLeasesNow          chan struct{} // signaled if claiming was so slow that the new leases need early renewal
 }
 
 // shutdownContexts holds the contexts of a run, in the order in which a shutdown cancels them.
@@ -124,9 +124,9 @@ type shutdownContexts struct {
 	leaseCleanupCtx  context.Context // for finishing leases; ends leaseCleanupTimeout after inFlightWriteCtx
 }
 
-// newShutdownContexts returns contexts that are cancelled one after another once ctx ends. Handlers get the
-// given timeout to finish. The returned function stops watching ctx but cancels nothing, because background
-// writes may outlive the run.
+// newShutdownContexts returns the contexts for a graceful shutdown, which begins when ctx ends. Handlers then
+// have the given timeout to finish. Call unwatch when the run is over. It leaves the contexts uncancelled,
+// because background writes may still be using them.
 func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdownContexts, unwatch func() bool) {
 	cleaning, endCleaning := context.WithCancelCause(context.WithoutCancel(ctx))
 	resolving, endResolving := context.WithCancelCause(cleaning)

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// Suspects finds out which work crashes the process, so that innocent work is not dead-lettered with it. A
-// suspect is work that was running during repeated crashes. All runners of a store share one Suspects,
-// because a crash kills them all. The zero value is ready to use.
+// Suspects isolates the work that crashes the process, so that work that merely ran at the same time is not
+// dead-lettered too. All runners of a store share one Suspects, because a crash kills them all. The zero
+// value is ready to use.
 //
-// From the second consecutive crash on, each crash halves the number of suspects that may run concurrently.
-// If one more crash would dead-letter a suspect, other work is paused so that the suspect can run alone.
-// These pauses total at most one lease duration.
+// Work that was running during repeated crashes is a suspect. Each further crash halves the number of
+// suspects that may run at once. Before a suspect's last attempt, other work is paused so that the suspect
+// runs alone. These pauses total at most one lease duration.
 type Suspects struct {
 	mu                   sync.Mutex
 	runningCrashSuspects map[*Item]suspectConcurrencyLimit
@@ -22,16 +22,14 @@ type Suspects struct {
 	}
 }
 
-// suspectConcurrencyLimit applies while a task that may have crashed the process is running. It limits how
-// many such tasks run at once.
+// suspectConcurrencyLimit limits how many tasks that may have crashed the process can run at once.
 type suspectConcurrencyLimit struct {
-	maxConcurrent int       // maximum number of suspected tasks that run at once, including this one
+	maxConcurrent int       // limit on concurrent tasks that may have crashed the process
 	expiresAt     time.Time // when the limit is lifted, so that a hung task cannot block others forever
 }
 
-// finalAttemptTimeoutInLeasePeriods limits, in multiples of LeaseFor, how long a hung task on its last
-// attempt can block other tasks that are suspected of crashing the process. The limit on pausing other work
-// for last attempts is also reset after this long without a pause.
+// finalAttemptTimeoutInLeasePeriods is how long, in multiples of LeaseFor, the last attempt of a task that
+// may have crashed the process keeps similar tasks from starting. The limit matters if that attempt hangs.
 const finalAttemptTimeoutInLeasePeriods = 10
 
 func (i *Item) isSuspectedOfCrashing() bool { return i.Crashes > 1 || i.Crashes == 1 && i.LastAttempt }
@@ -65,14 +63,14 @@ func (s *Suspects) tryAdmitCrashSuspect(now time.Time, item *Item, workers int, 
 
 func (s *Suspects) pauseOtherWork(now time.Time, leaseFor time.Duration) {
 	p := &s.otherWorkPause
+	// Pauses share a budget of one lease duration, which is refilled after a long time without a pause.
 	if p.spent += p.end.Sub(p.start); now.Sub(p.end) > finalAttemptTimeoutInLeasePeriods*leaseFor {
 		p.spent = 0
 	}
 	p.start, p.end = now, now.Add(max(leaseFor-p.spent, 0))
 }
 
-// removeCrashSuspect undoes tryAdmitCrashSuspect, once the item's handler has returned or will not be
-// started.
+// removeCrashSuspect stops counting an item among the running tasks that may have crashed the process.
 func (s *Suspects) removeCrashSuspect(now time.Time, item *Item) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,18 +86,18 @@ func (s *Suspects) addBusyWorkers(change int) {
 	s.busyWorkerCount += change
 }
 
-// isOtherWorkPaused reports whether new work must wait so that a suspected poison message can run alone.
+// isOtherWorkPaused reports whether work must wait so that a task that may crash the process can run alone.
 func (s *Suspects) isOtherWorkPaused(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return now.Before(s.otherWorkPause.end)
 }
 
-// mayStartFinalAttempt reports whether a task that one more crash would dead-letter may start. The task
-// should run alone, so it waits for all workers to become idle. Other work is held back only for a limited
-// time, so the task starts anyway once half of that time has passed.
+// mayStartFinalAttempt reports whether a task that may have crashed the process can start its last attempt.
+// The task waits a while for all workers to become idle, so that another crash is not blamed on other work.
 func (s *Suspects) mayStartFinalAttempt(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// Other work is paused for this task. Leave at least half of that pause for running the task.
 	return s.busyWorkerCount == 0 || now.Sub(s.otherWorkPause.start) >= s.otherWorkPause.end.Sub(now)
 }

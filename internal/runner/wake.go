@@ -44,8 +44,8 @@ func (r *Runner[T]) pollNoLaterThanLocked(t time.Time) {
 	}
 }
 
-// TakeWakeCount returns and resets the number of Wake calls for an ID whose lease this runner holds. The
-// runner then no longer claims the ID again for those calls, so the caller must load the new work itself.
+// TakeWakeCount returns and resets how often Wake announced new work for an ID while this runner held its
+// lease. The caller must then load that work itself, because the runner forgets those announcements.
 func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -72,16 +72,16 @@ func (r *Runner[T]) numHeldLeases() int {
 	return len(r.heldLeases)
 }
 
-// NotifyIfDelayed makes the runner notify other processes if work that is due at the given time has to wait
-// for a worker. Callers use it instead of notifying at once when they expect a local worker to be free.
+// NotifyIfDelayed records that work is due at the given time. If no local worker becomes free for the work
+// soon after, the runner notifies other processes. This saves a notification when a local worker is free.
 func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.unnotifiedWorkDueAt = earlierTime(r.unnotifiedWorkDueAt, due)
 }
 
-// takeUnnotifiedDueTime returns and forgets the earliest due time of work that other processes have not been
-// notified of. It returns the zero time if no such work is due by the cutoff.
+// takeUnnotifiedDueTime returns and clears the time at which work became due that other processes have not
+// been notified of. It returns the zero time if no such work was due by the cutoff.
 func (r *Runner[T]) takeUnnotifiedDueTime(cutoff time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -98,8 +98,8 @@ func (r *Runner[T]) takeWakeRequestIDs() (ids []string) {
 	return ids
 }
 
-// beginPollIfDue reports whether it is time to poll. If so, it clears the scheduled poll time, so that WakeAt
-// can schedule the next poll.
+// beginPollIfDue reports whether it is time to poll the database for due work. If so, it clears the scheduled
+// time, which has passed and would otherwise take precedence over any later time.
 func (r *Runner[T]) beginPollIfDue(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

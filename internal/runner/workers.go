@@ -55,8 +55,8 @@ func (st *runState[T]) dispatchLeases() {
 	st.dispatchLeasesLocked(false)
 }
 
-// dispatchLeasesLocked is like dispatchLeases, but the caller must hold st.mu. If the caller is a free
-// worker, the first lease that may start is returned for that worker to run. This saves starting a goroutine.
+// dispatchLeasesLocked is like dispatchLeases, but the caller must hold st.mu. A worker that has just become
+// free passes isWorker and gets its next lease as the result, which saves starting a goroutine.
 func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) {
 	now := time.Now()
 	unstarted := st.policy.takeExpiredTasks(now)
@@ -106,7 +106,7 @@ func (st *runState[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]])
 	})
 }
 
-// removeLease stops tracking a finished lease. If due is true, its work is claimed again.
+// removeLease stops tracking a finished lease. If more of its work is due, it wakes the runner to claim it.
 func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
 	st.mu.Lock()
 	now := time.Now()

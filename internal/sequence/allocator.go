@@ -1,5 +1,5 @@
-// Package sequence allocates increasing sequence numbers from two counters on the server, one for events
-// and one for spawns. Concurrent callers share one increment.
+// Package sequence allocates the increasing sequence numbers that order events and spawns (requests to start
+// a child execution). Each kind has a counter in MongoDB. Concurrent callers share one write to it.
 package sequence
 
 import (
@@ -15,11 +15,11 @@ type Counts [2]int64
 
 // Source stores the sequence counters on the server.
 type Source interface {
-	// Increment allocates n numbers from a counter and returns the highest. The argument "above" is an
-	// exclusive lower bound for the numbers. A non-zero reservation is stored as the counter's ReservationID.
+	// Increment allocates n numbers from a counter and returns the highest. All of them are greater than the
+	// argument "above". A non-zero reservation ID is stored with the counter.
 	Increment(ctx context.Context, counter int, n, above int64, reservation bson.ObjectID) (last int64, err error)
-	// Read returns the stored state of each counter whose wanted count is positive. It returns nil if the
-	// server might answer with stale data.
+	// Read returns the stored state of the counters whose element in wanted is positive. It returns nil if
+	// the server cannot guarantee an up-to-date answer.
 	Read(ctx context.Context, wanted Counts) (*[2]Counter, error)
 	// IsOutcomeUnknown reports whether an increment that failed with err may have been applied.
 	IsOutcomeUnknown(err error) bool
@@ -27,8 +27,8 @@ type Source interface {
 	Standalone(ctx context.Context) bool
 }
 
-// Counter is the stored state of a counter. ReservationID identifies the latest increment that reserved extra
-// numbers for future use.
+// Counter is the stored state of a counter. A process that takes numbers in advance writes a random
+// ReservationID, by which it can later recognize its own write.
 type Counter struct {
 	Last          int64
 	ReservationID bson.ObjectID
@@ -40,9 +40,7 @@ type incrementResult struct {
 }
 
 // Allocator allocates ranges of sequence numbers by incrementing counters on the server. It sends one
-// increment at a time. Callers that arrive while an increment is in flight wait, and share the next
-// increment. With a block size above 1, most callers get preallocated numbers without a round trip. An
-// Allocator is safe for concurrent use.
+// increment at a time; callers that arrive meanwhile share the next increment. It is safe for concurrent use.
 type Allocator struct {
 	incrementCounters func(ctx context.Context, count, above Counts) incrementResult
 	isOutcomeUnknown  func(error) bool // reports whether a failed increment may have been applied
@@ -66,28 +64,28 @@ type callerBatch struct {
 	errsByCounter        [2]error
 }
 
-// New returns an Allocator. Each increment takes at least block numbers, and later callers get the surplus
-// without a round trip. If block is 1, every batch of callers needs a round trip to the server.
+// New returns an Allocator that takes numbers from the server in blocks of at least the given size. Later
+// callers get the rest of a block without a round trip. With size 1, nothing is left over for them.
 func New(source Source, block int) *Allocator {
 	return &Allocator{incrementCounters: newSpareNumberReserver(source, block).allocate, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
 }
 
-// allocationTicket tracks one Allocate call. It holds the preallocated numbers that the call received, and
-// the batch that will supply the rest.
+// allocationTicket records the progress of one Allocate call: the sequence numbers that the call already has,
+// and the pending counter increment that will supply the rest.
 type allocationTicket struct {
 	requested, firstAllocated, offsetInBatch Counts
 	batch                                    *callerBatch // nil if preallocated numbers served the whole request
 	mustSendBatch                            bool         // no increment was in flight, so this caller sends the increment itself
 }
 
-// Allocate allocates count[i] consecutive numbers from each counter i, and returns the first number of each
-// range. above[i] is an exclusive lower bound for the range.
+// Allocate takes consecutive sequence numbers from each counter, and returns the first number of each range.
+// Counter i supplies count[i] numbers, all greater than above[i].
 func (a *Allocator) Allocate(ctx context.Context, count, above Counts) (Counts, error) {
 	return a.awaitNumbers(ctx, a.enqueueRequest(count, above))
 }
 
-// enqueueRequest serves a request from preallocated numbers if it can. Otherwise it adds the request to the
-// batch for the next increment. The caller must pass the result to awaitNumbers.
+// enqueueRequest starts allocating sequence numbers; pass the result to awaitNumbers. It uses numbers left
+// over from an earlier counter increment if it can, and otherwise joins the next increment.
 func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -121,11 +119,12 @@ func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
 	return t
 }
 
-// takePreallocatedNumbers tries to serve a request from numbers that were allocated in advance, without a
-// round trip. It returns false if those numbers are too few or too low.
+// takePreallocatedNumbers tries to take n sequence numbers from those left over from an earlier counter
+// increment. It returns false if too few are left, or if they are not greater than the lower bound.
 func (a *Allocator) takePreallocatedNumbers(counter int, n, above int64, ticket *allocationTicket) bool {
+	// Sequence numbers must increase, so discard the leftover numbers if the caller already has a higher one.
 	if a.nextInBlock[counter] <= above {
-		a.nextInBlock[counter], a.lastInBlock[counter] = 0, -1 // discard the block: the caller already has higher numbers from another process
+		a.nextInBlock[counter], a.lastInBlock[counter] = 0, -1
 	}
 	if a.nextInBlock[counter] == 0 || a.lastInBlock[counter]-a.nextInBlock[counter]+1 < n {
 		return false
@@ -135,8 +134,8 @@ func (a *Allocator) takePreallocatedNumbers(counter int, n, above int64, ticket 
 	return true
 }
 
-// awaitNumbers waits until the ticket's numbers are allocated, and returns the first number from each
-// counter. If ctx ends first, the numbers are never used.
+// awaitNumbers waits for the sequence numbers that enqueueRequest asked for, and returns the first number
+// from each counter. If ctx ends first, the numbers are skipped.
 func (a *Allocator) awaitNumbers(ctx context.Context, ticket allocationTicket) (Counts, error) {
 	if ticket.batch == nil {
 		return ticket.firstAllocated, nil
@@ -162,7 +161,7 @@ func (a *Allocator) awaitNumbers(ctx context.Context, ticket allocationTicket) (
 	return ticket.firstAllocated, nil
 }
 
-// leaveBatch removes a waiting caller from the batch, and cancels the batch's increment if no caller is left.
+// leaveBatch is called when a caller stops waiting for numbers. The last to leave cancels the increment.
 func (a *Allocator) leaveBatch(batch *callerBatch) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -172,11 +171,11 @@ func (a *Allocator) leaveBatch(batch *callerBatch) {
 	}
 }
 
-// sendFirstBatch sends the increment for batch on the caller's goroutine. If more callers have queued in the
-// meantime, it starts a goroutine to serve them.
+// sendFirstBatch increments the counters for a caller that found the Allocator idle. It runs on that caller's
+// goroutine, and starts a new goroutine for any callers that have arrived in the meantime.
 func (a *Allocator) sendFirstBatch(ctx context.Context, batch *callerBatch) {
-	detached := context.WithoutCancel(ctx) // later batches reuse this context, so it must not have this caller's deadline
-	defer func() {                         // deferred, so that queued callers are served even if the user's CommandMonitor panics
+	detached := context.WithoutCancel(ctx) // also used for later callers, who must not inherit this caller's deadline
+	defer func() {                         // serve the waiting callers even if the increment panics in a user's driver hook
 		if next := a.takeNextBatch(detached); next != nil {
 			go func() {
 				for ; next != nil; next = a.takeNextBatch(detached) {
@@ -190,8 +189,8 @@ func (a *Allocator) sendFirstBatch(ctx context.Context, batch *callerBatch) {
 	a.incrementForBatch(batch)
 }
 
-// takeNextBatch returns the queued batch, which no caller can join afterwards. If no caller is waiting, it
-// returns nil and marks the Allocator idle.
+// takeNextBatch dequeues the group of callers that is waiting for the next counter increment. If no caller is
+// waiting, it returns nil and marks the Allocator idle.
 func (a *Allocator) takeNextBatch(ctx context.Context) *callerBatch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -219,7 +218,7 @@ func (a *Allocator) incrementForBatch(batch *callerBatch) {
 	var again Counts
 	for counter, err := range got.errsByCounter {
 		if err != nil && a.isOutcomeUnknown(err) && batch.incrementCtx.Err() == nil {
-			again[counter] = size[counter] // retry; if the failed increment was applied, its numbers are skipped
+			again[counter] = size[counter] // retrying is safe: at worst it leaves a gap in the numbers
 		}
 	}
 	if again != (Counts{}) {
@@ -233,8 +232,8 @@ func (a *Allocator) incrementForBatch(batch *callerBatch) {
 	a.distributeNumbers(batch, size, got)
 }
 
-// distributeNumbers gives the batch its numbers after an increment. size is how many numbers the increment
-// took from each counter. The surplus is kept for later callers.
+// distributeNumbers divides the numbers from a counter increment. The waiting callers get as many as they
+// requested, and the rest are kept for later callers.
 func (a *Allocator) distributeNumbers(batch *callerBatch, size Counts, got incrementResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

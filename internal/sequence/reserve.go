@@ -7,15 +7,15 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// spareNumberReserver makes allocation cheaper by replacing most counter increments with reads. An increment
-// waits for the journal, and a read does not.
+// spareNumberReserver speeds up the allocation of sequence numbers by replacing most counter writes with
+// reads. A write waits for MongoDB's journal, and a read does not.
 //
-// An increment takes more numbers than were requested. The extra numbers are called spares. The next request
-// only reads the counter. If the counter is unchanged, no other process holds higher numbers, so the request
-// may use the spares.
+// A write can take more numbers than were requested. Later requests use these spare numbers once a read
+// confirms that the counter is unchanged. If another process has taken higher numbers meanwhile, the spares
+// are discarded, because they would be out of order.
 //
-// Spares are used only on a standalone server. In a replica set, a former primary could return a stale
-// counter. The Allocator never calls a spareNumberReserver concurrently.
+// Spares are used only on a standalone server, because in a replica set the read could be stale. The
+// Allocator never calls a spareNumberReserver concurrently.
 type spareNumberReserver struct {
 	source           Source
 	sparesToReserve  int64 // how many numbers an increment takes in advance for later requests; 0 disables this
@@ -23,8 +23,8 @@ type spareNumberReserver struct {
 	highestAllocated Counts // keeps numbers increasing even if a counter's document is lost
 
 	// Numbers reserved in advance are wasted if another process increments the counter. So this process
-	// reserves only after it has made requiredStreak increments in a row with no other process in between.
-	// uncontendedStreak counts those increments. requiredStreak adapts to how often numbers are wasted.
+	// reserves only after enough increments in a row with no other process in between. These fields hold the
+	// current streak, the required streak, and how many requests have benefited from reserving.
 	uncontendedStreak, requiredStreak, requestsServedFromSpares int
 }
 
@@ -47,8 +47,7 @@ func newSpareNumberReserver(source Source, blockSize int) *spareNumberReserver {
 	return r
 }
 
-// allocate takes the requested amount of numbers from each counter and returns the last number of each range.
-// The numbers keep increasing even if a counter's document was lost.
+// allocate takes count[i] sequence numbers from each counter i, and returns the last number of each range.
 func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts) (got incrementResult) {
 	if r.hasEnoughSpareNumbers(count, above) {
 		unchanged, err := r.areCountersUnchanged(ctx, count)
@@ -64,7 +63,8 @@ func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts)
 		if r.source.Standalone(ctx) {
 			spares = r.sparesToReserve
 		} else {
-			r.uncontendedStreak, r.requiredStreak = 0, maxRequiredUncontendedStreak // the server is not a standalone, so put off the next check
+			// Only a standalone server allows taking numbers in advance, so do not try again soon.
+			r.uncontendedStreak, r.requiredStreak = 0, maxRequiredUncontendedStreak
 		}
 	}
 	before := r.sparesByCounter
@@ -95,9 +95,8 @@ func (r *spareNumberReserver) takeSpareNumbers(count Counts) (got incrementResul
 	return got
 }
 
-// recordWastedSpares is called when another process has incremented a counter, which makes the numbers
-// reserved in advance unusable. It makes future reservations rarer, or more frequent if reserving has served
-// enough requests to pay off.
+// recordWastedSpares adjusts how soon to reserve numbers in advance again, after another process has made the
+// reserved numbers unusable. The wait doubles, or halves if the reservation had served enough requests.
 func (r *spareNumberReserver) recordWastedSpares() {
 	if r.requiredStreak *= 2; r.requestsServedFromSpares > r.requiredStreak {
 		r.requiredStreak /= 4

@@ -43,8 +43,8 @@ func TruncatingLogger(l *slog.Logger) *slog.Logger {
 // StackKey is the key of the stack trace attribute, which is not truncated: the runtime limits its size.
 const StackKey = "stack"
 
-// truncatingHandler truncates the attributes passed with each log call. It leaves attributes added by
-// Logger.With unchanged, because only the user adds those.
+// truncatingHandler truncates the attributes of each log call. It skips those added by Logger.With, which
+// this library does not call.
 type truncatingHandler struct{ slog.Handler }
 
 func (b truncatingHandler) Handle(ctx context.Context, record slog.Record) error {

@@ -20,15 +20,15 @@ func For(ctx context.Context, d time.Duration) bool {
 
 type detachLimitKey struct{}
 
-// WithLimit returns a copy of ctx that carries a second context as a limit. A context that [Detach] derives
-// from the copy is cancelled once both contexts are done.
+// WithLimit returns a copy of ctx that limits how long work started with [Detach] may continue. Such work is
+// cancelled once both ctx and the limit context are done.
 func WithLimit(ctx, limit context.Context) context.Context {
 	return context.WithValue(ctx, detachLimitKey{}, limit)
 }
 
 // Detach returns a context for work that must continue after ctx is done, such as checking whether a write
-// was applied. If [WithLimit] attached a limit to ctx, the result is cancelled once both are done. Otherwise
-// it has no time limit. A relay attaches a limit so that an unavailable server cannot delay its shutdown.
+// was applied. The context has no time limit unless one was set with [WithLimit]. A relay sets a limit so
+// that an unavailable server cannot delay its shutdown.
 func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
 	limit, limited := ctx.Value(detachLimitKey{}).(context.Context)
 	if !limited {
