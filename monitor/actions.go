@@ -10,12 +10,12 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// maxFormBytes limits the body of a POST request. It leaves room for a page of entries with long IDs.
+// maxFormBytes limits the body of a POST request. It is large because a form can submit many long IDs.
 const maxFormBytes = 4 << 20
 
-// actionHandlers maps the value of the form field "do" to the function that acts on the selected rows. Each
-// function returns a summary such as "requeued 3", which the redirect passes on in the query parameter
-// "done". The map keys and the summaries must stay stable across releases.
+// actionHandlers maps the form field "do" to the function that acts on the selected rows. Each function
+// returns a summary such as "requeued 3", from which the next page builds a confirmation. Keep the keys and
+// summaries stable, because a browser may still show a page from an earlier release.
 var actionHandlers = map[string]func(m *monitor, r *pageRequest, selected []string) (done string, err error){
 	"requeue":            (*monitor).requeueEntries,
 	"give up":            (*monitor).buryEntries,
@@ -48,7 +48,7 @@ func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *page
 		return
 	}
 	req.query.Set("done", done)
-	w.Header().Set("Location", "?"+req.query.Encode()) // http.Redirect would prepend the request path, which is incomplete behind http.StripPrefix
+	w.Header().Set("Location", "?"+req.query.Encode()) // http.Redirect would use the request path, which http.StripPrefix may have shortened
 	w.WriteHeader(http.StatusSeeOther)
 }
 

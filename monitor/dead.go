@@ -27,7 +27,7 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	page, err := m.executionStore.DeadLetters(r.ctx, opts)
 	if err == nil {
 		if opts.Limit = len(deadLettersFittingInForm(page.Items)); opts.Limit < len(page.Items) {
-			page, err = m.executionStore.DeadLetters(r.ctx, opts) // repeat with fewer rows, so that the next page starts after the last row shown
+			page, err = m.executionStore.DeadLetters(r.ctx, opts) // the requeue form would be too large; query fewer rows, so that the next-page cursor skips none
 		}
 	}
 	if err != nil {
@@ -38,12 +38,12 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Dead letters", templateData: data}, nil
 }
 
-// deadLettersFittingInForm cuts the list so that the requeue form stays within maxFormBytes, even with very
-// long IDs. It always keeps the first dead letter. The form may send each row twice: as a hidden input and as
-// a checkbox.
+// deadLettersFittingInForm returns as many leading dead letters as the requeue form can submit within
+// maxFormBytes. It always keeps the first dead letter.
 func deadLettersFittingInForm(letters []mongostore.DeadLetter) []mongostore.DeadLetter {
 	size := len("do=requeue&all=yes")
 	for i, l := range letters {
+		// The form may send each row twice: as a hidden input and as a checkbox.
 		if size += 2 * (len("&entry=") + len(encodeFormKey(l.Entry))); i > 0 && size > maxFormBytes {
 			return letters[:i]
 		}

@@ -13,7 +13,7 @@ type entryView struct {
 	Execution string
 	Kind      string // event, child or timer
 	Target    string // the event's target ID, or the child's ID
-	Path      string // the timer's path, or the path at which the child execution starts
+	Path      string // the timer's name within its execution, or the workflow node at which the child starts
 	Seq       int64
 	FireAt    timeView
 	Key       string // identifies the entry in an HTML form
@@ -32,8 +32,8 @@ func (r *pageRequest) newEntryView(e mongostore.Entry) entryView {
 	return row
 }
 
-// entryFormKey identifies an entry in an HTML form. It is sent as base64 JSON, because browsers normalize
-// line breaks in form values. The field names must stay stable across releases.
+// entryFormKey identifies an event, child spawn or timer in an HTML form. It is sent as base64 JSON, because
+// browsers would alter line breaks in a plain ID. The field names must stay stable across releases.
 type entryFormKey struct {
 	Kind, ID, Path string
 	Seq            int64
@@ -52,7 +52,7 @@ func encodeFormKey(e mongostore.Entry) string {
 	}
 	text, err := json.Marshal(k)
 	if err != nil {
-		return "" // JSON cannot encode the year of FireAt, so no button can act on this timer
+		return "" // a timer's year is out of range for JSON; the page's buttons cannot act on that timer
 	}
 	return base64.RawURLEncoding.EncodeToString(text)
 }

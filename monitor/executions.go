@@ -23,7 +23,7 @@ type executionRow struct {
 	mongostore.Summary
 	Updated timeView
 	Labels  []labelLink
-	Filter  executionFilter // the listing's current filter, which the links in this row narrow further
+	Filter  executionFilter // the listing's current filter; each filter link in this row adds a condition to it
 }
 
 type labelLink struct{ Name, Value, URL string }
@@ -134,8 +134,8 @@ func (f executionFilter) ActiveLabels() []labelLink {
 	})
 }
 
-// filterValueEscaper percent-encodes the characters that cannot appear literally in a filter value. Browsers
-// normalize line breaks in forms. "=" separates a label's name from its value. "%" starts an escape sequence.
+// filterValueEscaper percent-encodes a filter value so that it survives an HTML form. It encodes line breaks
+// (browsers alter them), "=" (label filters have the form name=value) and "%" itself.
 var filterValueEscaper = strings.NewReplacer("%", "%25", "=", "%3D", "\r", "%0D", "\n", "%0A")
 
 func escapeFilterValue(s string) string { return filterValueEscaper.Replace(s) }

@@ -25,8 +25,7 @@ func pageURL(page string, pairs ...string) string {
 	return "?" + query.Encode()
 }
 
-// pager holds the URLs of a listing's first and next page. First is empty on the first page. Next is empty on
-// the last page.
+// pager holds the links to a listing's first and next page. A link that does not apply is empty.
 type pager struct{ First, Next string }
 
 // newPager builds the pagination links. next is the next page's cursor; urlAfter turns a cursor into a URL.

@@ -82,7 +82,7 @@ var pageRoutes = map[string]pageRoute{
 
 // ServeHTTP routes by query parameters and ignores the path, so that the handler can be mounted anywhere.
 func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// The request has no overall timeout, because a page may need a hundred queries. Each query has its own.
+	// There is no overall timeout, because a page may need a hundred queries. Each query has a timeout.
 	req := &pageRequest{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
 	switch {
 	case r.Method == http.MethodPost:
@@ -118,7 +118,7 @@ func (m *monitor) servePage(w http.ResponseWriter, r *pageRequest) {
 	m.renderPage(w, r, name, v)
 }
 
-// now returns the time of the store's clock, which determines whether entries are due.
+// now reads the store's clock, so that the pages and the store agree on which work is due.
 func (m *monitor) now() time.Time {
 	switch {
 	case m.executionStore != nil:

@@ -15,7 +15,7 @@ type handlerRow struct {
 	Name          string
 	Waiting, Dead int
 	Oldest        timeView // earliest due time of the handler's due deliveries
-	MoreDead      bool     // Dead may be too low, because counting stopped at a limit that all handlers share
+	MoreDead      bool     // true if Dead may be too low, because the outbox has too many dead letters to count them all
 }
 
 func (m *monitor) readHandlerTable(r *pageRequest, after string, limit int) (*handlerTable, error) {
@@ -53,8 +53,8 @@ type outboxPage struct {
 	NextKeyQueue string
 }
 
-// keyQueueRow describes the queue of one handler and event key, in which deliveries wait for an earlier
-// delivery to finish.
+// keyQueueRow describes one handler's queue of events that have the same key. Such events are delivered one
+// at a time, in order.
 type keyQueueRow struct {
 	Handler, Key string
 	Waiting      int

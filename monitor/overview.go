@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	rowsPerPreviewTable = 8  // rows of a table that is only a section of a page
+	rowsPerPreviewTable = 8  // maximum rows in a table that shares its page with other sections
 	rowsPerPage         = 50 // rows of a full listing
 )
 

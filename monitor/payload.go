@@ -36,8 +36,8 @@ const (
 	Headers Kind = "headers" // the headers of an outbox event
 )
 
-// These constants limit the payload text in a page. Execution states and outbox events can also be viewed in
-// full as plain text.
+// Pages truncate payloads to these sizes. A separate plain-text view shows an execution's state or an outbox
+// event in full.
 const (
 	maxShownStateBytes = 64 << 10
 	maxShownEntryBytes = 4 << 10

@@ -53,12 +53,12 @@ func (m *monitor) navTabs(current string) []navTab {
 // contentSecurityPolicy allows only the monitor's own stylesheet, icon and form targets.
 const contentSecurityPolicy = "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 
-// setResponseHeaders sets the content type and the security headers. Referrer-Policy must not be
-// "no-referrer": browsers would then hide the Origin of form submissions, which the cross-origin check needs.
+// setResponseHeaders sets the content type and the security headers.
 func setResponseHeaders(w http.ResponseWriter, contentType string) {
 	h := w.Header()
 	h.Set("Content-Type", contentType)
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
+	// With "no-referrer", browsers would hide the Origin of form submissions, which the CSRF check needs.
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Cache-Control", "no-store")
@@ -103,7 +103,8 @@ func serveAsset(w http.ResponseWriter, r *pageRequest) {
 		return
 	}
 	setResponseHeaders(w, assetContentTypes[name])
-	if r.query.Get("is") == assetHash(name) { // cache only if the hash matches; a URL from another release may be for other contents
+	// "is" holds the content hash. If it differs, the URL is for another release's file, so do not cache.
+	if r.query.Get("is") == assetHash(name) {
 		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	}
 	text, _ := embeddedFiles.ReadFile("pages/" + name) // reading an embedded file cannot fail

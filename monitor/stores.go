@@ -35,11 +35,9 @@ func (m *monitor) checkAnyStore(ctx context.Context) error {
 	return nil
 }
 
-// checkIndexes returns an error page if the store lacks indexes, because the pages would then scan whole
-// collections. indexesExist caches a successful check.
-//
-// If the server does not respond, checkIndexes returns nil and caches nothing. The page's own queries then
-// report the outage.
+// checkIndexes returns an error page if the store lacks indexes, because queries would then scan whole
+// collections. After a successful check it sets indexesExist and does not check again. If the server does not
+// respond, it returns nil and leaves the page's own queries to report the outage.
 func checkIndexes(ctx context.Context, store admin.Queries, indexesExist *atomic.Bool, setupFuncName string) error {
 	if indexesExist.Load() {
 		return nil

@@ -9,12 +9,12 @@ type stuckPage struct {
 
 type stuckEntryRow struct {
 	entryView
-	Error       string // empty if the process crashed or the handler is still running
+	Error       string // the handler's last error; empty if the entry is stuck because of a crash or a slow handler
 	Attempts    int
 	Since, Next timeView
 	InProgress  bool     // a relay currently holds the lease
 	Running     timeView // when the current attempt started; set only if it is long-running
-	EntryGone   bool     // true if the entry was removed while its handler is still running; only the execution ID is then known
+	EntryGone   bool     // the event, spawn or timer was deleted while its handler runs, so only the execution ID is known
 }
 
 func (m *monitor) loadStuckExecutions(r *pageRequest) (loadedPage, error) {

@@ -12,18 +12,18 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// timelineStep is the template data for one step of an execution's recorded history. The application chooses
-// the fields. The page shows scalars on one line, in stored order, and documents and arrays below.
+// timelineStep is the template data for one step of an execution's history. A step is a document whose fields
+// the application chooses.
 type timelineStep struct {
 	At     timeView // unset if the step has no recognizable timestamp
 	Index  string
 	Fields []stepField
-	Nested payloadView // the step's documents and arrays, or the whole step if Options.Payload formats it
+	Nested payloadView // the document and array fields; all fields if Options.Payload is set, for redaction
 }
 
 type stepField struct{ Name, Value string }
 
-// timelineSteps returns an execution's latest trace steps, newest first, and the number of steps omitted.
+// timelineSteps returns the latest steps of an execution's history, newest first, and how many it omitted.
 func (m *monitor) timelineSteps(r *pageRequest, inspection *mongostore.Inspection) (steps []timelineStep, more int) {
 	trace := slices.Clone(inspection.Trace)
 	slices.Reverse(trace)
@@ -61,9 +61,8 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 	return s
 }
 
-// parseStepTime returns the time that one field of a trace step holds, or the zero time. The field must have
-// a name such as "timestamp". Its value must be a BSON date or a Unix time in seconds, which is the format of
-// the Python library harel.
+// parseStepTime returns the time in a field of a history step, or the zero time if the field is not a
+// timestamp. A timestamp has a name such as "time" or "ts", and holds a BSON date or Unix seconds.
 func parseStepTime(name string, v bson.RawValue) time.Time {
 	if !slices.Contains([]string{"timestamp", "time", "at", "ts"}, strings.ToLower(name)) {
 		return time.Time{}
@@ -71,6 +70,7 @@ func parseStepTime(name string, v bson.RawValue) time.Time {
 	if t, ok := v.TimeOK(); ok {
 		return t
 	}
+	// The Python library harel stores timestamps as Unix seconds.
 	const minSeconds, maxSeconds = 1e9, 1e11 // accepts seconds from 2001 on, and rejects milliseconds
 	seconds, ok := v.AsFloat64OK()
 	if !ok || seconds < minSeconds || seconds > maxSeconds {

@@ -27,11 +27,11 @@ func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 	}
 }
 
-// Subscribe calls outbox.Subscribe with an instrumented handler. Each call is measured, and runs in its own
-// span that continues the trace in the event's headers. The messaging destination is the event type, and the
-// consumer group is the handler's id. Subscribe returns the error of outbox.Subscribe.
+// Subscribe is like outbox.Subscribe, and returns its error, but adds tracing and metrics to the handler.
+// Each call runs in its own span, which continues the trace in the event's headers. Spans and metrics report
+// the event type as the messaging destination, and id as the consumer group.
 func Subscribe[T outbox.Payload](t Telemetry, b *outbox.Bus, id string, h func(context.Context, outbox.Event[T]) error, opts outbox.SubscribeOptions) error {
-	typ := sync.OnceValue(eventType[T]) // lazy, so that outbox.Subscribe can reject an invalid T before eventType panics on it
+	typ := sync.OnceValue(eventType[T]) // not called yet: eventType may panic on an invalid T, for which outbox.Subscribe returns an error
 	handler := instrumentHandler(t.newCallRecorder(), h, func(e outbox.Event[T]) handlerCall {
 		return handlerCall{destinationName: typ(), consumerGroup: id, messageID: e.ID, conversationID: e.Key, attempt: e.Attempt, propagatedMetadata: stringValuedHeaders(e.Headers)}
 	})

@@ -27,7 +27,7 @@ const (
 )
 
 type handlerCall struct {
-	destinationName, consumerGroup string // few distinct values, so they are also safe as metric attributes
+	destinationName, consumerGroup string // these have few distinct values, so metrics can use them as attributes
 	messageID, conversationID      string
 	attempt                        int
 	propagatedMetadata             map[string]string
@@ -82,8 +82,8 @@ func (p *callRecorder) metricAttributes(call handlerCall) []attribute.KeyValue {
 	return sanitizeAttributes(attrs...)
 }
 
-// startSpan starts the span of a handler call. The new span links to the producer's span and to any span in
-// ctx. It also joins the producer's trace, unless NewTraces is set.
+// startSpan starts the span of a handler call. The span links to the span that produced the message, and to
+// any span in ctx. It belongs to the producer's trace, unless NewTraces is set.
 func (p *callRecorder) startSpan(ctx context.Context, call handlerCall, attrs []attribute.KeyValue) (context.Context, trace.Span) {
 	relaySpan := trace.SpanContextFromContext(ctx)
 	ctx = p.propagator().Extract(ctx, propagation.MapCarrier(call.propagatedMetadata))

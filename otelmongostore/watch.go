@@ -72,7 +72,7 @@ func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error)
 
 const (
 	statsTimeout            = 5 * time.Second // kept short, because a slow Stats query delays all metrics of the process
-	statsCacheTTLMultiplier = 20              // a result stays cached for the duration of its query times this factor
+	statsCacheTTLMultiplier = 20              // a result is cached 20 times as long as its query took, so queries use at most 5% of the time
 )
 
 // statsCache rate-limits Stats queries by caching the last result.

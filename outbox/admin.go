@@ -18,7 +18,7 @@ import (
 )
 
 // adminQueries implements the queries that the monitor UI, the mongostore command and the test helpers run on
-// a Store. Each query reads only the documents that it reports on. The bus field may be nil.
+// a Store. Each query reads only the documents that it reports on. bus is nil if the caller has no Bus.
 type adminQueries struct {
 	*Store
 	bus *Bus
@@ -53,8 +53,7 @@ func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 	}), nil
 }
 
-// Drain is like Bus.Drain but runs the handlers sequentially, so that a test that compares stored documents
-// can attribute each change to one handler.
+// Drain is like Bus.Drain but runs one handler at a time, so that a test can see each handler's writes.
 func (q adminQueries) Drain(ctx context.Context) (int, error) {
 	return q.bus.drainUsingFunc(ctx, func(ctx context.Context, subs []*subscription) error {
 		for _, sub := range subs {
@@ -154,8 +153,8 @@ func (q adminQueries) Handlers(ctx context.Context, after string, limit int) (na
 	return names, nil
 }
 
-// handlerPrefixUpperBound returns a string that sorts just after all strings that start with "handler:", such
-// as the handler's delivery IDs. The byte after ':' is ';'.
+// handlerPrefixUpperBound returns a string that sorts just after all of a handler's delivery IDs. Those IDs
+// start with the handler ID and ':', and ';' is the next byte after ':'.
 func handlerPrefixUpperBound(handler string) string {
 	if handler == "" {
 		return ""
@@ -163,8 +162,9 @@ func handlerPrefixUpperBound(handler string) string {
 	return handler + ";"
 }
 
-// KeyQueues returns the first waiting delivery of up to limit queues. Each handler has one queue per event
-// key, named "handler:key". The results are sorted by that name and start after the given name.
+// KeyQueues lists queues in which deliveries are waiting, and returns the first waiting delivery of each. A
+// queue holds one handler's events with the same key, and is named "handler:key". KeyQueues reads at most
+// limit queues in name order, starting after the given name.
 func (q adminQueries) KeyQueues(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
 	ctx = withoutSession(ctx)
 	for len(firstWaiting) < limit {
@@ -224,7 +224,7 @@ func (q adminQueries) Waiting(ctx context.Context, handler, key string, limit in
 
 // Dead counts dead letters by handler. It examines at most limit dead letters, oldest first.
 func (q adminQueries) Dead(ctx context.Context, limit int) (byHandler map[string]int, total int, err error) {
-	// Unlike $exists, $gte lets the server answer the query from the index alone.
+	// The condition on finished_at means "is set". Unlike $exists, $gte can be answered from the index alone.
 	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("status", statusDead, "finished_at", kv("$gte", time.Time{})), options.Find().
 		SetSort(indexes.Ascending("status", "finished_at", "_id")).SetLimit(int64(limit)).SetProjection(kv("_id", 1)))
 	byHandler = map[string]int{}

@@ -17,7 +17,7 @@ import (
 const (
 	maxEventsPerAppendBatch          = 20_000
 	maxKeyedDeliveriesPerAppendBatch = 100_000
-	maxIdentifierBytesPerAppendBatch = 8 << 20 // applies separately to the event IDs and to the "handler:key" strings
+	maxIdentifierBytesPerAppendBatch = 8 << 20 // applies to a batch's event IDs, and separately to its "handler:key" queue names
 )
 
 // Append stores events and their deliveries in the transaction that ctx carries, which may have been started
@@ -71,7 +71,7 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool)
 	return wrapErr("append", err)
 }
 
-// countFittingInAppendBatch returns how many leading messages fit in one command; at least 1 unless empty.
+// countFittingInAppendBatch returns how many leading messages fit in one command. The first always fits.
 func countFittingInAppendBatch(entries []encodedMessage) int {
 	ids, keyQueues, names := 0, 0, 0
 	for i, e := range entries {
@@ -88,10 +88,10 @@ func countFittingInAppendBatch(entries []encodedMessage) int {
 	return len(entries)
 }
 
-// appendBatch stores the events, their sequence numbers and their deliveries in the transaction. A concurrent
-// read outside the transaction finds the keys on which new deliveries must wait for older ones.
+// appendBatch stores one batch of events and their deliveries in the transaction that ctx carries.
 func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID, now time.Time) error {
 	txn := txnAttemptFromContext(ctx, s)
+	// While the events are written, find out which new deliveries must wait for older ones with the same key.
 	awaitSnapshot := startAsync(func() (preAppendSnapshot, error) {
 		return s.readPreAppendSnapshot(withoutSession(ctx), entries, txn == nil)
 	})
@@ -135,17 +135,17 @@ func startAsync[T any](f func() (T, error)) (wait func() (T, error)) {
 	}
 }
 
-// preAppendSnapshot describes what is already stored for the keys of the events being appended. It is read
-// outside the transaction. It only saves work, so stale values do not affect correctness.
+// preAppendSnapshot describes the existing deliveries that share a key with the events being appended. Append
+// uses it to guess which new deliveries must wait for older ones. It is read outside the transaction and may
+// be stale, which does not affect correctness.
 type preAppendSnapshot struct {
 	keyQueuesWithActiveDelivery map[string]bool  // "handler:key" pairs that have a pending or processing delivery
 	maxSequenceByKey            map[string]int64 // highest sequence number among the stored deliveries of each key
 	committedCounterByKey       map[string]int64 // last committed sequence number of each key; nil inside Store.Transaction
 }
 
-// readPreAppendSnapshot reads what is already stored for the messages' keys. If the application manages the
-// transaction itself (callerTxn), it also reads the committed sequence counters. A counter that differs
-// inside the transaction shows that the transaction has already appended to that key.
+// readPreAppendSnapshot reads the state of the existing deliveries that have the same keys as the messages.
+// callerTxn is true if the application started the transaction without Store.Transaction.
 func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMessage, callerTxn bool) (snapshot preAppendSnapshot, err error) {
 	keySet, keyQueueSet := map[string]bool{}, map[string]bool{}
 	for _, e := range entries {
@@ -167,6 +167,7 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 	snapshot.keyQueuesWithActiveDelivery, errs[0] = s.findKeyQueuesWithActiveDelivery(ctx, keyQueues)
 	snapshot.maxSequenceByKey, errs[1] = s.readMaxSequenceByKey(ctx, keys)
 	if callerTxn {
+		// Comparing the counters later shows whether this transaction has already appended to a key.
 		snapshot.committedCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
 	}
 	return snapshot, errors.Join(errs[:]...)
@@ -186,15 +187,13 @@ func (s *Store) readMaxSequenceByKey(ctx context.Context, keys []string) (map[st
 	return decodeSequencesByKey(docs), err
 }
 
-// readSnapshotForOneKey is a one-command shortcut for appends to a single key. It returns the "handler:key"
-// queues whose newest delivery is unfinished, and the key's highest sequence number.
-//
-// It reads only the key's newest deliveries, as many as there are queues. If that limit is reached, a queue
-// that was not seen is assumed to be busy.
+// readSnapshotForOneKey is a faster readPreAppendSnapshot for events that all have the same key. It returns
+// which handlers' queues for that key seem to have an unfinished delivery, and the highest sequence number.
 func (s *Store) readSnapshotForOneKey(ctx context.Context, key string, keyQueues []string) (busy map[string]bool, highest map[string]int64, err error) {
 	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(keyQueues))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))
 	busy, highest = make(map[string]bool, len(keyQueues)), make(map[string]int64, 1)
+	// If the query reached its limit, it may have missed some queues. Assume that those are busy.
 	if len(docs) == len(keyQueues) {
 		busy = setOf(keyQueues)
 	}
@@ -240,17 +239,17 @@ func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) 
 	return s.readSequenceCounters(ctx, keys)
 }
 
-// incrementCounterUpdate returns an update pipeline that increments an event key's sequence counter. A
-// counter with an invalid value restarts at 0, and advanceLaggingCounters then corrects it.
+// incrementCounterUpdate returns an update pipeline that increments the counter from which an event key gets
+// its sequence numbers. A damaged counter is treated as 0; advanceLaggingCounters repairs it afterwards.
 func incrementCounterUpdate(by int64) bson.A {
 	isValid := kv("$and", bson.A{kv("$isNumber", "$n"), kv("$gte", bson.A{"$n", int64(0)}), kv("$lt", bson.A{"$n", int64(1) << 53})})
 	from := kv("$cond", bson.A{isValid, kv("$toLong", "$n"), int64(0)})
 	return bson.A{kv("$set", kv("n", kv("$add", bson.A{from, by})))}
 }
 
-// advanceLaggingCounters repairs sequence counters that were deleted or damaged by hand. Such a counter hands
-// out numbers that are already in use. The repair moves this append's numbers past the highest stored number,
-// by raising both the counter and last[key], the last number that this append uses.
+// advanceLaggingCounters prevents duplicate sequence numbers after a key's counter was deleted or damaged by
+// hand. If the numbers just allocated are not above the highest stored number, it allocates higher ones. It
+// updates both the stored counter and last, which holds each key's last allocated number.
 func (s *Store) advanceLaggingCounters(ctx context.Context, last, counts, highest map[string]int64) error {
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		if last[key]-counts[key] >= highest[key] {
@@ -264,12 +263,8 @@ func (s *Store) advanceLaggingCounters(ctx context.Context, last, counts, highes
 	return nil
 }
 
-// buildDeliveryDocs returns one delivery document per message and handler, numbered from last[key]+1. It
-// records in txn the work to do after the commit.
-//
-// A delivery is stored as waiting if an earlier one with the same handler and key seems unfinished. That
-// guess may be wrong, so it is checked after the commit. In case the process crashes before that check, the
-// first waiting delivery of each handler and key is flagged (suspect_since) for the periodic repair.
+// buildDeliveryDocs returns one delivery document per message and handler. A key's sequence numbers start at
+// last[key]+1. It also records in txn which handlers to wake and which queues to check after the commit.
 func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot preAppendSnapshot, txn *txnAttempt, now time.Time) (docs []any) {
 	callerTxn := txn == nil
 	if callerTxn {
@@ -284,6 +279,9 @@ func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot
 		for _, h := range e.handlers {
 			keyQueue := keyQueueName(h, e.orderingKey)
 			_, seen := txn.hasWaitingDeliveryByKeyQueue[keyQueue]
+			// A delivery waits if an earlier one in its queue seems unfinished. If that guess is wrong, the
+			// queue stalls, so it is checked after the commit. A crash could prevent that check, so the first
+			// waiting delivery is also flagged for the periodic repair.
 			wait := keyQueue != "" && (snapshot.keyQueuesWithActiveDelivery[keyQueue] || appendedBefore || seen)
 			docs = append(docs, buildDeliveryDoc(e, h, keyQueue, next[e.orderingKey], wait, wait && !txn.hasWaitingDeliveryByKeyQueue[keyQueue], now))
 			txn.handlersToWakeAfterCommit[h] = true

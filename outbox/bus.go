@@ -20,8 +20,8 @@ import (
 // unless the field says otherwise.
 type BusConfig struct {
 	// LeaseFor is how long a lease lasts without renewal, and thus how long a crashed process delays its
-	// deliveries. The bus renews leases four times per LeaseFor. Process clocks may differ by up to a quarter
-	// of it. The default is 30 s; it must be between 100 ms and one year.
+	// deliveries. The bus renews a lease every LeaseFor/4. The clocks of different processes may differ by up
+	// to LeaseFor/4. The default is 30 s; it must be between 100 ms and one year.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between polls for due deliveries. The default is 1 s.
 	PollEvery time.Duration
@@ -54,9 +54,11 @@ type Bus struct {
 
 	minIdlePollInterval time.Duration // minimum wait after a poll that finds nothing; tests raise it to disable polling
 
-	pollRequests            chan struct{} // a send makes the poll loop run immediately
-	finishBatcher           runner.Batcher[queuedFinishRequest]
-	suspectedPoisonMessages runner.Suspects // deliveries that may have crashed a process; shared by all handlers, because a crash interrupts them all
+	pollRequests  chan struct{} // a send makes the poll loop run immediately
+	finishBatcher runner.Batcher[queuedFinishRequest]
+	// Deliveries that were running when a process crashed, and so may have caused the crash. All handlers
+	// share the list, because a crash interrupts them all.
+	suspectedPoisonMessages runner.Suspects
 	completedDeliveryCount  atomic.Int64
 }
 
@@ -139,7 +141,8 @@ func (b *Bus) drainUsingFunc(ctx context.Context, drain func(context.Context, []
 		return 0, wrapErr("drain", err)
 	}
 	before := b.completedDeliveryCount.Load()
-	if err = b.store.repairFlaggedKeyQueues(ctx); err == nil { // unblock stalled keys now; claims do so only once a second, too rarely for tests
+	// Wake deliveries that a crash left waiting. Claim does so only once a second, too rarely for tests.
+	if err = b.store.repairFlaggedKeyQueues(ctx); err == nil {
 		err = drain(ctx, subs)
 	}
 	return int(b.completedDeliveryCount.Load() - before), wrapErr("drain", err)
@@ -163,7 +166,7 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 		if !claimedAny { // any remaining due deliveries are blocked by other workers
 			return nil
 		}
-		if err := b.store.repairFlaggedKeyQueues(ctx); err != nil { // a delivery may still be waiting although its predecessor has finished
+		if err := b.store.repairFlaggedKeyQueues(ctx); err != nil { // wake any delivery that still waits for an earlier one that has already finished
 			return err
 		}
 		if due, _, err := b.store.findDueHandlers(ctx, handlerIDs(subs), 0); err != nil || len(due) == 0 {

@@ -39,15 +39,16 @@ const (
 // skips deliveries that are locked by an open transaction, and dead-letters malformed ones.
 //
 // Deliveries are claimed earliest due first, unless a concurrent claim takes them. With a large backlog,
-// Claim may take up to a second to notice a new delivery that is due before all others. This affects only
-// deliveries made due by another process or by a transaction that the caller manages.
+// Claim may reread the front of the queue only once a second. It can then take that long to notice a delivery
+// that another process, or a transaction that the caller manages, puts ahead of all others.
 //
 // For each handler and key, Claim returns at most one delivery, and only if no earlier one is unfinished and
 // no other one has an unexpired lease. Each handler therefore receives the events of a key one at a time, in
 // commit order.
 //
-// A claim normally takes four commands, two of them concurrent, or one command if nothing is due. Waiting
-// deliveries add no cost. Once a second, Claim first unblocks keys whose next delivery a crash left waiting.
+// A claim normally takes four commands, two of them concurrent, or one command if nothing is due. Deliveries
+// that wait behind an earlier one add no cost. A crash can leave a delivery waiting although the earlier one
+// has finished; Claim repairs such deliveries once a second.
 //
 // If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries;
 // leases it had already taken expire normally. Returns ErrInvalid if opts is invalid or ctx has an open
@@ -71,7 +72,9 @@ func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool
 	c := &claimCall{Store: s, opts: opts, firstAttemptsOnly: firstAttempts, keyQueuesWithLeasedDelivery: map[string]bool{}, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
 	c.lockedDeliveries.resetIfSkipPeriodEnded()
 	err = c.claimPages(ctx)
-	if err != nil && len(c.claimedDeliveries) > 0 { // return the deliveries without the error, or the caller would ignore them until their leases expire
+	// Given an error, the caller would ignore the claimed deliveries, and they would stay leased until
+	// expiry.
+	if err != nil && len(c.claimedDeliveries) > 0 {
 		c.cfg.Logger.Warn("outbox: claim failed partway; returning the deliveries claimed so far", "claimed", len(c.claimedDeliveries), "error", err)
 		err = nil
 	}
@@ -92,9 +95,9 @@ func (o ClaimOptions) validate() error {
 	return validateHandlerIDs("ClaimOptions.Handlers", o.Handlers)
 }
 
-// claimCall is the state of one call to Claim. The call leases due deliveries, then checks whether another
-// delivery with the same handler and key must run first, and if so gives the lease back. Leasing before
-// checking ensures that, of two concurrent claims, at least one sees the other's lease.
+// claimCall is the state of one call to Claim. Two deliveries with the same handler and key must not run at
+// once. A claim therefore leases first, then checks for such a conflict, and gives the lease back if it finds
+// one. In this order, two concurrent claims cannot both miss each other's lease.
 type claimCall struct {
 	*Store
 	opts                        ClaimOptions
@@ -104,7 +107,7 @@ type claimCall struct {
 	firstAttemptsOnly bool // skip deliveries that were attempted before
 
 	lockedDeliveries          *lockedDeliveryTracker
-	unselectedExpiredLeaseIDs []string // IDs of deliveries with expired leases that were read but exceeded the claim's limit
+	unselectedExpiredLeaseIDs []string // due deliveries whose leases have expired, but for which this claim had no room
 }
 
 type claimPageResult struct {
@@ -112,14 +115,14 @@ type claimPageResult struct {
 	numBlockedDeliveries int  // deliveries that remain due because they cannot run yet
 	numLostToOtherClaims int  // candidates that concurrent claims leased first
 
-	skippedExpiredLeases bool // some expired leases were not taken over, because a transaction may lock their documents
+	skippedExpiredLeases bool // deliveries with expired leases were skipped, because a transaction may have locked them
 }
 
-// claimPages claims due deliveries page by page, skipping those that cannot run yet. If the previous claim
-// lost deliveries to another process, this claim starts at a random offset to avoid competing again.
+// claimPages reads due deliveries page by page and claims those that can run now.
 func (c *claimCall) claimPages(ctx context.Context) error {
 	skip := 0
 	if c.lastClaimContended.Swap(false) {
+		// Another process won deliveries that the last claim wanted. Start at a random offset to avoid it.
 		skip = c.opts.Limit * mrand.IntN(4)
 	}
 	for emptyPages, size := 0, 0; emptyPages < maxEmptyPagesPerClaim; {
@@ -151,7 +154,7 @@ func (c *claimCall) claimPages(ctx context.Context) error {
 	return nil
 }
 
-// claimPage reads one page of due deliveries (offset skip, length size) and claims at most want deliveries.
+// claimPage reads one page of due deliveries and claims those that can run now, up to the wanted number.
 func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimPageResult, error) {
 	now := c.now()
 	candidates, p, unreserve, err := c.selectCandidates(ctx, now, skip, size, want)
@@ -161,12 +164,13 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	token := rand.Text()
 	leaseErr := c.leaseCandidates(ctx, candidates, now, token)
 	unreserve()
-	// Read the events only after leasing. Before that, an event could be purged or rolled back and then
-	// published again, and the claim would return the old payload.
+	// Read the events only after leasing. Until its delivery is leased, an event can be deleted and published
+	// again with a new payload, so an earlier read could return the old payload.
 	events := func() (map[string]bson.Raw, error) {
 		return c.readEventsByID(ctx, mapSlice(candidates, func(d storedDelivery) string { return d.eventID }))
 	}
-	if leaseErr == nil { // after an error the lease write may still be in flight, so do not read the events early
+	// Start reading now, unless leasing returned an error: the server may then still be applying the lease.
+	if leaseErr == nil {
 		events = startAsync(events)
 	}
 	leased, blocked, err := c.verifyLeases(ctx, candidates, now, token, leaseErr)
@@ -185,14 +189,14 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	switch {
 	case errors.Is(leaseErr, errExpiredLeasesSkipped):
 		p.isLastPage, p.skippedExpiredLeases = false, true
-	case p.numLostToOtherClaims > 0: // some candidates were not leased; report the lease write's error, if any, as the cause
+	case p.numLostToOtherClaims > 0: // some deliveries were not leased; if the lease write failed, that is why, so return its error
 		err = cmp.Or(err, leaseErr)
 	}
 	return p, err
 }
 
-// leaseCandidates leases the candidate deliveries with token. It takes over expired leases in separate
-// writes, because the previous worker may have crashed in a transaction that still locks those documents.
+// leaseCandidates leases the given deliveries. Those with an expired lease get a separate write, because that
+// write can block: a crashed worker may have left a transaction open that locks their documents.
 func (c *claimCall) leaseCandidates(ctx context.Context, candidates []storedDelivery, now time.Time, token string) error {
 	var fresh, expired []string
 	for _, d := range candidates {
@@ -211,8 +215,8 @@ func (c *claimCall) leaseCandidates(ctx context.Context, candidates []storedDeli
 	return cmp.Or(err, takeoverErr)
 }
 
-// leaseIfDue leases the given deliveries that are still due, which excludes those that another claim has
-// leased or finished. The precedingUpdates are applied first, in the same command.
+// leaseIfDue leases the given deliveries, except those that another claim has leased or finished meanwhile.
+// It sends precedingUpdates in the same command, before the lease write.
 func (c *claimCall) leaseIfDue(ctx context.Context, ids []string, now time.Time, token string, precedingUpdates ...mongo.WriteModel) error {
 	if len(ids) == 0 {
 		return nil
@@ -231,9 +235,9 @@ type leasedDelivery struct {
 	blockedBy        deliveryBlockReason
 }
 
-// verifyLeases reads the candidates back to see which leases this claim won. It splits those deliveries into
-// the ones that may run (kept) and the ones that must wait for another with the same key (blocked). leaseErr
-// is the error of the lease write, which may have been applied anyway.
+// verifyLeases rereads the deliveries that this claim tried to lease, and returns those that it now holds.
+// The kept ones may run. The blocked ones must wait for another delivery with the same handler and key.
+// leaseErr is the error from the attempt to lease; the server may have applied that write anyway.
 func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string, leaseErr error) (kept, blocked []leasedDelivery, err error) {
 	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeaseIDs(candidates)) == 0 { // there was only one lease write and it definitely failed, so nothing was leased
 		return nil, nil, leaseErr
@@ -283,9 +287,8 @@ func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDeliver
 	return slices.DeleteFunc(kept, func(h leasedDelivery) bool { return current[h.id].leaseToken != token }), blocked, err
 }
 
-// releaseBlockedDeliveries undoes the claim of deliveries that may not run yet. Each gets back its previous
-// status, due time and lease token. A pending delivery becomes waiting instead if an earlier delivery with
-// the same handler and key is unfinished.
+// releaseBlockedDeliveries gives back the leases of deliveries that must wait for another with the same
+// handler and key. It restores each document to its state before the claim.
 func (c *claimCall) releaseBlockedDeliveries(ctx context.Context, blocked []leasedDelivery, now time.Time) error {
 	var models []mongo.WriteModel
 	var keyQueues []string
@@ -300,6 +303,7 @@ func (c *claimCall) releaseBlockedDeliveries(ctx context.Context, blocked []leas
 		models = append(models, mongo.NewUpdateOneModel().
 			SetFilter(leasedWithTokenFilter([]string{h.id}, h.leaseToken)).SetUpdate(append(change, kv("$set", restore)...)))
 		if h.blockedBy == blockedByPredecessor && h.stateBeforeClaim.status == statusPending {
+			// Mark the delivery as waiting, so that claims ignore it until the earlier one finishes.
 			models = append(models, pendingToWaitingUpdate(h.id, now))
 			keyQueues = append(keyQueues, h.keyQueueName)
 		}

@@ -42,12 +42,11 @@ func (s *Store) applyInBatches(ctx context.Context, op string, deliveryIDs []str
 	return total, nil
 }
 
-// requeueBatch puts each dead letter back in the queue of its handler and key, and lets the first delivery of
-// each queue run. A dead letter without a key can run at once.
+// requeueBatch makes the given dead letters deliverable again. A dead letter with a key rejoins the queue of
+// its handler and key, so that it runs in order. One without a key is due at once.
 func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	now := s.now()
-	// A damaged handler or key counts as no key. Otherwise the delivery would wait in a queue that nobody
-	// reads.
+	// Treat a delivery with a damaged handler or key as unordered, because no claim would find its queue.
 	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})})
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
@@ -106,9 +105,8 @@ func (s *Store) Discard(ctx context.Context, deliveryIDs ...string) (int, error)
 	return s.applyInBatches(ctx, "discard", deliveryIDs, s.discardBatch)
 }
 
-// discardBatch marks dead letters as completed. It also removes their lease tokens. Otherwise a late Complete
-// with the old token would see "completed" and report success. Dead letters block no other deliveries, so
-// there is nothing to unblock.
+// discardBatch marks dead letters as completed. It also removes their lease tokens. Otherwise a former lease
+// holder that calls Complete would find its token on a completed delivery, and wrongly report success.
 func (s *Store) discardBatch(ctx context.Context, ids []string) (int, error) {
 	reason := kv("$cond", bson.A{isStringExpr("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
 	return s.updateDeadLetters(ctx, "discard", ids, bson.A{

@@ -35,16 +35,15 @@ type Delivery struct {
 	DueAt time.Time
 	// Until is when the lease expires, by Config.Clock, or zero if the delivery is not leased.
 	Until time.Time
-	// StuckSince is when the first attempt failed, or when the lease of a worker that crashed while holding
-	// the delivery expired. It is zero if no attempt has failed or the delivery is finished.
+	// StuckSince is when the first attempt failed. If that attempt ended in a crash, it is when the lease
+	// expired. It is zero if no attempt has failed or the delivery is finished.
 	StuckSince time.Time
-	// RunningSince is when a handler call that may be hung began, by Config.Clock. It is zero until the call
-	// has run for SubscribeOptions.StuckAfter. It is set only in listings, and never for a transactional
-	// handler.
+	// RunningSince is when the current handler call began, by Config.Clock. It is set only once the call has
+	// run for SubscribeOptions.StuckAfter, only in listings, and never for a transactional handler.
 	RunningSince time.Time
 
 	claimedFromExpiredLease bool      // claimed after another worker's lease expired
-	successorLoaded         bool      // the next three fields are set; false in a Delivery that the caller built
+	successorLoaded         bool      // whether keyQueueName, successorID and successorDueAt have been read from the database
 	keyQueueName            string    // "handler:key", or empty if the event has no key
 	successorID             string    // next waiting delivery with the same handler and key, or empty if none was seen
 	successorDueAt          time.Time // when the delivery successorID becomes due
@@ -101,11 +100,11 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
 	d.requeueCount, _ = doc.Lookup("requeues").AsInt64OK()
 	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
-	if d.attempts > 1 { // on a first attempt these fields may be stale, because Requeue in earlier releases did not clear them
+	if d.attempts > 1 { // on a first attempt, ignore the failure history: Requeue in earlier releases left old values in it
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
-	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // read stuck_at only if an attempt has failed; otherwise it may be left over from before a requeue
+	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // an attempt has failed; otherwise stuck_at may be an old value from before a requeue
 		d.stuckSince = asTime(doc.Lookup("stuck_at"))
 	}
 	active := doc.Lookup("active_lane").Type != 0

@@ -13,8 +13,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// findDueHandlers returns the handlers that have a due delivery. It also returns the earliest due time among
-// the other handlers, or now plus lookahead if that is sooner. It reads one index key per handler.
+// findDueHandlers returns the handlers that have a due delivery. next is when a delivery of another handler
+// becomes due, but at most lookahead from now. The query reads one index key per handler.
 func (s *Store) findDueHandlers(ctx context.Context, handlers []string, lookahead time.Duration) (due []string, next time.Time, err error) {
 	now := s.now()
 	next = now.Add(lookahead)
@@ -39,8 +39,8 @@ func (s *Store) findDueHandlers(ctx context.Context, handlers []string, lookahea
 	return due, next, nil
 }
 
-// selectCandidates picks the deliveries to lease from one page of due deliveries (offset skip, length size).
-// The picks are hidden from this process's other claims for the same handlers until unreserve is called.
+// selectCandidates reads one page of due deliveries and picks the ones to lease. Until unreserve is called,
+// this process's other claims for the same handlers skip the picked deliveries.
 func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, size, want int) (_ []storedDelivery, p claimPageResult, unreserve func(), err error) {
 	scan := c.claimScans.stateForHandlers(c.opts.Handlers)
 	select {
@@ -49,7 +49,7 @@ func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, s
 	case <-ctx.Done():
 		return nil, p, nil, ctx.Err()
 	}
-	reserved, from := scan.beginScan(c.wallClock(), now) // must precede the query, or deliveries that another claim leases meanwhile would look free
+	reserved, from := scan.beginScan(c.wallClock(), now) // call this before the query, or a delivery that another claim leases during the query would look free
 	size += len(reserved)
 	due, err := c.scanDue(ctx, scan, from, now, skip, size)
 	if err != nil {
@@ -69,8 +69,8 @@ func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, s
 	return chosen, p, scan.reserveCandidates(chosen), nil
 }
 
-// scanDue returns a page of due deliveries, earliest first. To save time it starts at the given due time, and
-// scans the whole index only if that does not fill the page. It remembers where the next scan can start.
+// scanDue returns a page of due deliveries, earliest first. To save time it first ignores due times before
+// the given start. If that does not fill the page, it reads again without the lower bound.
 func (c *claimCall) scanDue(ctx context.Context, scan *claimScanState, from, now time.Time, skip, want int) (due []storedDelivery, err error) {
 	read := func(from time.Time) {
 		when := kv("$lte", now)
@@ -82,8 +82,9 @@ func (c *claimCall) scanDue(ctx context.Context, scan *claimScanState, from, now
 	if read(from); err == nil && len(due) < want && !from.IsZero() {
 		read(time.Time{})
 	}
+	// Remember the due time at which the next scan can start.
 	switch {
-	case c.firstAttemptsOnly: // leave the next scan's start unchanged: this scan ignored retries, which may be due earlier
+	case c.firstAttemptsOnly: // this scan skipped retries, so it does not know the earliest due time
 	case err != nil || len(due) <= want: // the scan failed or reached the end, so the next one starts from the beginning
 		scan.setScanStart(time.Time{})
 	case skip == 0:
@@ -115,12 +116,8 @@ func (c *claimCall) readDuePage(ctx context.Context, when bson.D, skip, limit in
 	return due[min(drop, len(due)):min(drop+limit, len(due))], nil
 }
 
-// selectClaimable returns the due deliveries that are worth leasing: at most one per handler and key, the
-// earliest. It dead-letters damaged deliveries.
-//
-// A delivery that was requeued or whose lease expired may be blocked by another delivery with the same key.
-// Such a delivery is left out, so that claims do not lease and release it over and over. This is only an
-// optimization; verifyLeases enforces the order.
+// selectClaimable returns the due deliveries that are worth leasing: at most the earliest one per handler and
+// key. It dead-letters damaged deliveries.
 func (c *claimCall) selectClaimable(ctx context.Context, due []storedDelivery, now time.Time) ([]storedDelivery, error) {
 	groupOf := func(d storedDelivery) string { return cmp.Or(d.keyQueueName, "\x00"+d.id) } // a delivery without a key forms its own group
 	lowest := make(map[string]storedDelivery, len(due))
@@ -137,6 +134,8 @@ func (c *claimCall) selectClaimable(ctx context.Context, due []storedDelivery, n
 			lowest[groupOf(d)] = d
 		}
 	}
+	// A requeued delivery, or one whose lease expired, may have to wait for another with the same key. Omit
+	// it then, or claims would lease and release it over and over. The order is checked again after leasing.
 	var keyQueuesToCheck []string
 	for _, d := range lowest {
 		if d.keyQueueName != "" && (d.status == statusProcessing || d.requeueCount > 0) {
@@ -150,18 +149,16 @@ func (c *claimCall) selectClaimable(ctx context.Context, due []storedDelivery, n
 	}), err
 }
 
-// claimScanRegistry lets claims skip the start of the index on due times. Finished deliveries leave deleted
-// index entries there, and the server keeps stepping over them for minutes. Under load, each full scan would
-// be slower than the last. The registry therefore remembers, for each set of handlers, the due time at which
-// a scan can start.
+// claimScanRegistry keeps claims fast under load. Claims scan an index sorted by due time. Finished
+// deliveries leave deleted entries at its start, and MongoDB has to step over them for minutes. To skip those
+// entries, the registry remembers for each set of handlers the due time at which a scan can start.
 type claimScanRegistry struct {
 	mu                sync.Mutex
 	stateByHandlerSet map[string]*claimScanState // keyed by the joined handler IDs
 }
 
-// claimScanState is shared by this process's claims for one set of handlers. The claims take turns selecting
-// deliveries, and skip those that another claim has selected. Otherwise all of them would compete for the
-// earliest deliveries.
+// claimScanState keeps this process's concurrent claims for one set of handlers from competing for the same
+// deliveries. The claims select deliveries one after another, and each skips those already selected.
 type claimScanState struct {
 	selectionSemaphore chan struct{} // semaphore held while a claim selects candidates
 	lockedDeliveries   lockedDeliveryTracker
@@ -169,17 +166,17 @@ type claimScanState struct {
 	mu                            *sync.Mutex     // points to claimScanRegistry.mu and guards the fields below
 	idsBeingLeased                map[string]bool // IDs of deliveries with a lease write in flight
 	scanStartDueAt                time.Time       // scans start at this due time because no delivery is due earlier; zero if unknown
-	earliestDueAtWrittenSinceScan time.Time       // earliest due time that this process has written since the last scan began
+	earliestDueAtWrittenSinceScan time.Time       // earliest due time that this process has stored since the last scan began
 	lastFullScanAt                time.Time       // when a claim last scanned from the start of the index
 
-	currentMinuteStart                           time.Time // start of the current minute in which selected deliveries are counted, to estimate the load
+	currentMinuteStart                           time.Time // start of the minute in which selected deliveries are being counted, to estimate the load
 	numSelectedThisMinute, numSelectedLastMinute int       // deliveries that claims selected in the current and the previous minute
 }
 
 const (
-	fullIndexScanInterval            = time.Second // how often a claim scans the whole index; a partial scan can miss deliveries that other processes make due
-	scanStartSafetyMargin            = time.Second // scans start at least this long ago, because a delivery's due time can pass before it is committed
-	minClaimsPerMinuteForPartialScan = 1000        // at lower rates, few deleted index entries build up, so a full scan is fast enough
+	fullIndexScanInterval            = time.Second // how often a claim scans from the index's start, where other processes may have added deliveries
+	scanStartSafetyMargin            = time.Second // scans include at least this much of the past, because a delivery may be committed after its due time
+	minClaimsPerMinuteForPartialScan = 1000        // below this rate, few deleted index entries build up, so scans need not skip them
 	maxCachedScanStates              = 1000        // limits how many distinct sets of handlers are remembered
 )
 
@@ -199,8 +196,8 @@ func (f *claimScanRegistry) stateForHandlers(handlers []string) *claimScanState 
 	return m
 }
 
-// beginScan returns the IDs of the deliveries that other claims are leasing, and the due time at which to
-// start scanning (zero for a full scan).
+// beginScan prepares a query for due deliveries. It returns the IDs to skip because other claims are leasing
+// them, and the earliest due time to query, which is zero if there is no lower bound.
 func (m *claimScanState) beginScan(wallTime, now time.Time) (reserved map[string]bool, from time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -221,7 +218,7 @@ func (m *claimScanState) setScanStart(first time.Time) {
 	m.scanStartDueAt = minTime(first, m.earliestDueAtWrittenSinceScan)
 }
 
-// reserveCandidates hides candidates from other claims in this process until unreserve is called.
+// reserveCandidates makes this process's other claims skip the given deliveries until unreserve is called.
 func (m *claimScanState) reserveCandidates(candidates []storedDelivery) (unreserve func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -238,8 +235,8 @@ func (m *claimScanState) reserveCandidates(candidates []storedDelivery) (unreser
 	}
 }
 
-// rewindScanStarts makes future index scans start no later than the given due times, so that claims do not
-// miss deliveries that this process has just made due. Pass a zero time if the due time is unknown.
+// rewindScanStarts keeps claims from missing deliveries that this process has just made due. Claims scan from
+// a remembered due time, which it moves back to the earliest given time. Pass zero for an unknown time.
 func (f *claimScanRegistry) rewindScanStarts(dues ...time.Time) {
 	if len(dues) == 0 {
 		return

@@ -62,8 +62,9 @@ func leaseLostError(ids ...string) error {
 	return &mongostore.LeaseLostError{IDs: ids}
 }
 
-// wrapErr converts a driver error to an error of this package; no other function does. It classifies by error
-// code, never by message text, and wraps the driver's error so that its labels are preserved.
+// wrapErr is the only function that converts driver errors to errors of this package. It classifies by error
+// code, never by message text. The result wraps the driver's error, so its MongoDB error labels remain
+// visible.
 func wrapErr(op string, err error) error {
 	var mismatch *indexes.MismatchError
 	switch {

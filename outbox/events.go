@@ -14,15 +14,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// maxEventsToAppendByUpsert is the most events for which Append detects duplicates by upserting. With more
-// events, Append queries for duplicates before it writes.
+// maxEventsToAppendByUpsert is the most events that Append writes with upserts, which also reveal duplicate
+// IDs. With more events, Append queries for duplicates first and then inserts.
 const maxEventsToAppendByUpsert = 64
 
 type handlerIDsByEventID map[string][]string
 
-// prefetchStoredEvents finds the events that are already stored, before anything is written. For a small
-// append it skips the query and returns nil, because upserts find those events later. It always queries if
-// two messages have the same ID but different contents.
+// prefetchStoredEvents finds out which events are already stored, and with which handlers, before Append
+// writes anything. For a small append it returns nil without a query, because the upserts reveal the same.
 func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
 	if len(entries) <= maxEventsToAppendByUpsert && countFittingInAppendBatch(entries) == len(entries) && !slices.ContainsFunc(entries, encodedMessage.hasConflictingDuplicates) {
 		return nil, nil
@@ -40,8 +39,8 @@ func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessa
 	return all, nil
 }
 
-// writeEvents stores the new events and returns the messages that still need deliveries. A duplicate key
-// error cannot occur: if a concurrent transaction stored the same event, the server reports a write conflict.
+// writeEvents stores the new events and returns the messages that still need deliveries. If a concurrent
+// transaction stores the same event, the server reports a write conflict, never a duplicate key error.
 func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) (fresh []encodedMessage, err error) {
 	if known != nil {
 		err = s.insertNewEvents(ctx, entries, known)
@@ -54,9 +53,8 @@ func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known
 	return s.addMissingHandlers(ctx, entries, known)
 }
 
-// upsertEvents stores the new events and returns those that already existed. If a message conflicts with a
-// stored event of the same ID, upsertEvents undoes its inserts and fails. The undo is needed because the
-// caller might ignore the error and commit.
+// upsertEvents stores the new events, and returns the handlers of the events that already existed. It fails
+// if a message does not match the stored event with the same ID.
 func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
 	models := mapSlice(entries, func(e encodedMessage) mongo.WriteModel {
 		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", e.id)).SetUpdate(kv("$setOnInsert", e.eventDoc))
@@ -76,6 +74,7 @@ func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (han
 	}
 	known, err := s.readAndCheckStoredEvents(ctx, existing)
 	if matchesSentinelError(err) && len(inserted) > 0 {
+		// Undo the inserts, because the caller might ignore the error and commit.
 		if _, undoErr := s.events.DeleteMany(ctx, kv("_id", inCondition(inserted))); undoErr != nil {
 			return nil, errors.Join(err, undoErr)
 		}
@@ -97,8 +96,8 @@ func (s *Store) insertNewEvents(ctx context.Context, entries []encodedMessage, k
 	return err
 }
 
-// readAndCheckStoredEvents returns the messages' events that are already stored. It returns an error if a
-// message conflicts with the event that has its ID, or would make that event too large.
+// readAndCheckStoredEvents returns the handlers of those events that are already stored. It fails if a
+// message does not match the event with the same ID, or adds handlers that would make the event too large.
 func (s *Store) readAndCheckStoredEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
 	docs, err := s.find(ctx, s.events, kv("_id", inCondition(mapSlice(entries, func(e encodedMessage) string { return e.id }))),
 		options.Find().SetProjection(kv("type", 1, "key", 1, "payload", 1, "handlers", 1, "size", kv("$bsonSize", "$$ROOT"))))
@@ -120,12 +119,9 @@ func (s *Store) readAndCheckStoredEvents(ctx context.Context, entries []encodedM
 	return known, nil
 }
 
-// checkDuplicates checks that messages with the same ID match the original event, which has the given
-// handlers. The original is in the database if stored is true, and earlier in this Append call otherwise.
-//
-// A different type or key is an error. A different payload is only logged, because a retried publish may
-// contain a new timestamp. There are two exceptions: strict mode (rejectPayloadMismatch), and a message that
-// adds a handler, which would receive the old payload. Both are errors.
+// checkDuplicates returns an error if a message reuses the ID of an event but has a different type or key,
+// and in some cases if it has a different payload. The stored argument is true if that event is in the
+// database, and false if it is earlier in this Append call.
 func (s *Store) checkDuplicates(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
 	for _, m := range e.originalMessages() {
@@ -134,6 +130,9 @@ func (s *Store) checkDuplicates(e encodedMessage, event bson.Raw, stored bool, h
 		case field == "":
 			maps.Copy(addressed, setOf(added))
 		case field == "Payload" && len(added) == 0 && !e.rejectPayloadMismatch:
+			// A retried publish may contain a new timestamp, so a different payload is only logged. It is
+			// still an error in strict mode, or if the message adds a handler, which would receive the old
+			// payload.
 			skipped = true
 		default:
 			return invalid(fmt.Sprintf("Message[%d].%s", m.indexInAppendCall, field), duplicateMismatchReason(e.id, stored))
@@ -170,9 +169,8 @@ func checkEventSizeAfterMerge(e encodedMessage, event bson.Raw, handlers []strin
 	return nil
 }
 
-// addMissingHandlers adds new handlers to events that are already stored. It returns the messages that need
-// deliveries, listing only the handlers that lack one. A concurrent purge cannot delete an event that is
-// updated here, because the two transactions conflict.
+// addMissingHandlers adds the new handlers of republished events to the stored event documents. It returns
+// the messages that need deliveries, each with only its new handlers.
 func (s *Store) addMissingHandlers(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) (fresh []encodedMessage, err error) {
 	var models []mongo.WriteModel
 	for _, e := range entries {
@@ -186,6 +184,7 @@ func (s *Store) addMissingHandlers(ctx context.Context, entries []encodedMessage
 		fresh = append(fresh, e)
 	}
 	if len(models) > 0 {
+		// This write conflicts with a concurrent purge, so the events cannot be deleted meanwhile.
 		_, err = s.events.BulkWrite(ctx, models)
 	}
 	return fresh, err
