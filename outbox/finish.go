@@ -23,8 +23,8 @@ import (
 // expired lease is accepted unless another worker has claimed the delivery.
 //
 // If ctx has an open transaction, Complete joins it, so that the completion commits together with the
-// handler's writes. A delivery that was completed before that transaction counts as a lost lease, so those
-// writes commit only once.
+// handler's writes. To keep those writes from committing twice, Complete reports a lost lease for a delivery
+// that was already completed before the transaction.
 //
 // Returns a *LeaseLostError listing the deliveries whose leases were lost. Outside a transaction, the other
 // deliveries are still completed; inside one, return the error to abort it. Returns ErrInvalid if a delivery
@@ -79,7 +79,7 @@ func (s *Store) Bury(ctx context.Context, d *Delivery, cause error) error {
 	return wrapErr("bury", s.finishDeliveries(ctx, []finishRequest{{delivery: d, finalStatus: statusDead, errorText: texts.ErrorText(cause)}}))
 }
 
-// deadLetterUnleased leases and dead-letters a delivery that no worker holds, then wakes its handler.
+// deadLetterUnleased implements Bury for a delivery that no worker holds, by leasing the delivery first.
 func (s *Store) deadLetterUnleased(ctx context.Context, id string, cause error) error {
 	d, err := s.leaseByID(ctx, id)
 	if err != nil {
@@ -102,12 +102,8 @@ const (
 	maxDeliveriesPerCommand = 1000
 )
 
-// finishDeliveries completes or dead-letters deliveries. The same command makes the next delivery of each key
-// pending.
-//
-// The next deliveries are updated first, in case the server crashes partway through the command. A delivery
-// that becomes pending too early is harmless. A delivery that is left waiting stalls its key until the
-// periodic repair.
+// finishDeliveries completes or dead-letters deliveries. Deliveries with the same handler and key run one at
+// a time, so the same command also makes the next one in line claimable.
 func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) error {
 	if err := s.loadSuccessors(ctx, requests); err != nil {
 		return err
@@ -116,6 +112,8 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	remaining, lost := requests, []string(nil)
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
 		next := successorIDs(remaining)
+		// Unblock the next deliveries first, in case the server crashes partway through the command. Doing so
+		// too early is harmless, because claims check the order. Not doing so would hold up their keys.
 		matched, err := s.updateDeliveries(ctx, append(waitingToPendingUpdates(next), s.buildFinishUpdates(remaining)...)...)
 		switch {
 		case try > 0 && mongox.IsNotSent(err): // an earlier try was sent, and its outcome is still unknown
@@ -141,7 +139,7 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	return leaseLostError(lost...)
 }
 
-// loadSuccessors finds the next waiting delivery of the same key for each Delivery not obtained from Claim.
+// loadSuccessors looks up which delivery of the same key runs after each given one, unless already known.
 func (s *Store) loadSuccessors(ctx context.Context, requests []finishRequest) error {
 	unknown := slices.DeleteFunc(slices.Clone(requests), func(f finishRequest) bool { return f.delivery.successorLoaded })
 	if len(unknown) == 0 {
@@ -181,8 +179,8 @@ func successorIDs(requests []finishRequest) (ids []string) {
 	return ids
 }
 
-// rewindScansForSuccessors lets claims find the next delivery of each finished key. Claims skip the part of
-// the due-time index that they have already read, and the next delivery may be in that part.
+// rewindScansForSuccessors makes sure that claims do not miss the deliveries that were waiting behind the
+// finished ones. Claims resume their index scan where they left off, which may be past those deliveries.
 func (s *Store) rewindScansForSuccessors(requests []finishRequest) {
 	for _, f := range requests {
 		if f.delivery.successorID != "" {
@@ -201,7 +199,7 @@ func (s *Store) buildFinishUpdates(requests []finishRequest) (models []mongo.Wri
 		groups[k] = append(groups[k], f.delivery.ID)
 	}
 	for k, ids := range groups {
-		set := kv("status", k.status, "finished_at", s.now()) // keep the token, which identifies this write if the reply is lost
+		set := kv("status", k.status, "finished_at", s.now()) // the lease token stays in the document, so that this worker can recognize its write if the reply is lost
 		if k.cause != "" {
 			set = append(set, kv("last_error", k.cause)...)
 		}
@@ -229,8 +227,8 @@ func (s *Store) resolveFinishOutcome(ctx context.Context, requests []finishReque
 	return stillLeased, lost, err
 }
 
-// promoteSuccessorsAddedSinceClaim makes the next delivery of each finished key pending, if that delivery was
-// appended after the claim. The write that finishes a delivery only unblocks a successor seen by the claim.
+// promoteSuccessorsAddedSinceClaim makes the next delivery of each key claimable if it was published while
+// the previous one was being handled. The write that finished the previous one did not know about it.
 func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, requests []finishRequest) {
 	keyQueues := make(map[string]bool)
 	for _, f := range requests {
@@ -238,7 +236,7 @@ func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, requests [
 			keyQueues[f.delivery.keyQueueName] = true
 		}
 	}
-	ctx, cancel := withCleanupGracePeriod(ctx) // the deliveries are finished, so a cancellation must not leave the next ones waiting
+	ctx, cancel := withCleanupGracePeriod(ctx) // run even if ctx is canceled, or the next deliveries would be left waiting
 	defer cancel()
 	if err := s.unblockStalledKeyQueues(ctx, mapKeys(keyQueues)); err != nil {
 		s.cfg.Logger.Warn("outbox: failed to schedule the next deliveries after finishing; the periodic repair will retry", "lanes", len(keyQueues), "error", err)
@@ -246,8 +244,8 @@ func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, requests [
 }
 
 // completeInTxn completes deliveries in the caller's transaction. It first makes the next delivery of each
-// key pending, outside the transaction. If the transaction aborts, a later claim sees that the next delivery
-// is out of order and moves it back to waiting.
+// key claimable, outside the transaction. That is safe even if the transaction aborts, because a claim
+// releases any delivery that has an unfinished one ahead of it.
 func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) error {
 	if err := s.loadSuccessors(withoutSession(ctx), requests); err != nil {
 		return err
@@ -269,7 +267,7 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 	if txn := txnAttemptFromContext(ctx, s); txn != nil {
 		for _, f := range requests {
 			txn.handlersToWakeAfterCommit[f.delivery.Handler] = true
-			if f.delivery.keyQueueName != "" { // recheck after the commit, because a concurrent claim may move the next delivery back to waiting
+			if f.delivery.keyQueueName != "" { // a concurrent claim may block this key's next delivery again, so check the key after the commit
 				txn.keyQueuesWithCompletedDelivery[f.delivery.keyQueueName] = true
 			}
 		}
@@ -278,8 +276,8 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 }
 
 // requireCompletedInTxn returns a *LeaseLostError listing the deliveries that the transaction in ctx did not
-// complete. A delivery that an earlier transaction completed with the same token counts as lost, so that the
-// handler's writes are not committed twice.
+// complete. The list includes deliveries that were completed earlier, so that their handler's writes do not
+// commit twice.
 func (s *Store) requireCompletedInTxn(ctx context.Context, requests []finishRequest) error {
 	ids := mapSlice(requests, finishRequest.deliveryID)
 	inside, err := s.rereadDeliveries(ctx, ids, nil)
@@ -311,5 +309,5 @@ func (s *Store) deadLetterMalformed(ctx context.Context, d storedDelivery) error
 	if err != nil {
 		return err
 	}
-	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)}) // try both the stored and the computed queue name, because either may be damaged
+	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)}) // unblock the key's next delivery; the document names its queue in two ways, and either may be damaged
 }

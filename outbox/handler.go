@@ -98,7 +98,7 @@ func (sub *subscription) Describe(d *Delivery) runner.Item {
 		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.consecutiveCrashes, LastAttempt: sub.retryPolicy.Exhausted(d.handlerCallCount+1, d.consecutiveCrashes+1), Bytes: len(payload),
 	}
 	if item.Retry && d.handlerCallCount == 0 {
-		item.Crashes = 1 // first attempts are not recorded in advance, so assume that one without a result crashed
+		item.Crashes = 1 // an earlier attempt stored no result, so assume that it crashed the process
 	}
 	return item
 }
@@ -139,9 +139,9 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 	}
 }
 
-// recordHandlerCallStart counts a crash in advance, because a process cannot write after it has crashed. If
-// the handler returns, the crash count is reset. A message that keeps crashing the process thus reaches the
-// attempt limit and is dead-lettered. The first attempt skips this step to save a write.
+// recordHandlerCallStart lets the bus detect and dead-letter a message that keeps crashing the process. A
+// crashed process cannot write, so the stored crash count is raised before the handler runs, and reset if the
+// handler returns an error. The first attempt skips this step to save a write.
 //
 // Crashes are not counted at claim time, because a claimed delivery may never reach its handler.
 func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery) error {
@@ -160,8 +160,8 @@ func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery
 }
 
 // callHandler calls the handler. A transactional handler runs in a transaction that also completes the
-// delivery. fromHandler is true if err came from the handler and not from the store. The caller needs to
-// know, because an ErrLeaseLost or ErrUnknownOutcome from the handler concerns some other write.
+// delivery. fromHandler is true if err is the handler's own error. Such an error says nothing about this
+// delivery's lease, even if it is ErrLeaseLost.
 func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler bool, err error) {
 	ctx := job.Context()
 	markLongRunning := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
@@ -207,7 +207,7 @@ func (sub *subscription) suspendLeaseRenewal(ctx context.Context, d *Delivery) e
 	sub.mu.Unlock()
 	if inFlight != nil {
 		select {
-		case <-inFlight: // a renewal times out after an eighth of the lease duration
+		case <-inFlight: // the wait is short: a renewal times out after an eighth of the lease duration
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -265,8 +265,8 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	sub.bus.notifyObserver("retried", d, took, cause)
 }
 
-// releaseCanceledDelivery makes a delivery pending again, without counting the attempt, after a shutdown or a
-// possibly lost lease canceled its handler. It changes nothing if another worker has claimed the delivery.
+// releaseCanceledDelivery ends the lease of a delivery whose handler was canceled, for example by a shutdown.
+// The attempt does not count. Nothing changes if another worker has already claimed the delivery.
 func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	defer job.DoneButDue()
 	if job.Lost() {
@@ -316,7 +316,7 @@ func (b *Bus) reportDelivered(d *Delivery, took time.Duration) {
 	b.notifyObserver("delivered", d, took, nil)
 }
 
-// reportLeaseLost reports to the log and to Observe a lease that was lost or could not be updated.
+// reportLeaseLost logs a lease that was lost or could not be updated, and reports it to BusConfig.Observe.
 func (b *Bus) reportLeaseLost(d *Delivery, err error) {
 	b.store.cfg.Logger.Warn("outbox: abandoning lease that was lost or could not be updated", "delivery", d.ID, "error", err)
 	b.notifyObserver("lease_lost", d, 0, err)

@@ -82,10 +82,6 @@ func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 }
 
 // extendLeases renews leases and returns the deliveries whose leases were lost.
-//
-// While a lease is expired, another worker may lease a different delivery with the same handler and key. The
-// two must not run at once, so the expired lease then counts as lost. Leases that are about to expire get the
-// same check, because the other worker's clock may be ahead.
 func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Duration) (lost []*Delivery, err error) {
 	now := s.now()
 	until := now.Add(by).Truncate(time.Millisecond)
@@ -105,6 +101,9 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 	if err != nil {
 		return nil, err
 	}
+	// Deliveries with the same handler and key must not run at once. If a lease has expired, another worker
+	// may have started such a delivery, and then the expired lease counts as lost. Also check leases that are
+	// about to expire, because the other worker's clock may be ahead.
 	var keyQueuesToCheck []string
 	for _, d := range ds {
 		if keyQueue := current[d.ID].keyQueueName; keyQueue != "" && d.Until.Before(s.now().Add(by/4)) {
@@ -168,16 +167,14 @@ func (s *Store) returnToPending(ctx context.Context, op string, d *Delivery, set
 
 // returnAllToPending makes leased deliveries pending again, in one command, and returns those whose leases
 // were lost.
-//
-// If the reply is lost, it reads the deliveries to learn whether the write was applied. This works because a
-// delivery keeps its lease token until the next claim. It also reads them after a command error, because the
-// driver may have sent the write twice and the first may have succeeded.
 func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson.D) (lost []*Delivery, err error) {
 	matched, err := s.writePendingStatus(ctx, ds, set)
 	rejected := err != nil && !isOutcomeUnknown(err)
 	if err == nil && matched == int64(len(ds)) || rejected && !mongox.IsCommandError(err) {
 		return nil, err
 	}
+	// Read the deliveries back to learn whether the write was applied. Even an error from the server does not
+	// prove that it failed: the driver may have sent the write twice, and the first may have succeeded.
 	resolveCtx, cancel := withGracePeriod(ctx, s.opTimeout, resolveOutcomeTimeout)
 	defer cancel()
 	current, readErr := s.rereadDeliveries(resolveCtx, mapSlice(ds, deliveryID), err)

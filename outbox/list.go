@@ -41,10 +41,10 @@ const (
 	maxListLimit     = 10_000
 )
 
-// List returns one page of deliveries with their events. The order depends on the filter: by sequence number
-// with a Key; by finish time for dead letters, and for completed deliveries without a Handler; by handler and
-// key for waiting deliveries; and otherwise by ID. A delivery appears exactly once if it exists throughout
-// the listing and its sort fields do not change.
+// List returns one page of deliveries with their events. If Key is set, they are sorted by sequence number.
+// Otherwise, dead letters are sorted by finish time, as are completed deliveries if Handler is empty. Waiting
+// deliveries are sorted by handler and key. All other listings are sorted by ID. A delivery appears exactly
+// once if it exists throughout the listing and its sort fields do not change.
 //
 // Returns ErrInvalid for an unknown Status, a filter that is not valid UTF-8, a Limit out of range, or a
 // Cursor that did not come from List with the same filter.
@@ -60,7 +60,7 @@ type pageQuery struct {
 	optionsTypeName string // name of the caller's options type, for validation errors
 	filter          bson.D
 	sortFields      []string
-	filterDigest    []byte // hash of the filter, which ties a cursor to its query
+	filterDigest    []byte // hash of the filter; stored in cursors, to reject a cursor from a different query
 	limit           int
 	cursor          string
 	omitEvents      bool // do not load event payloads and headers
@@ -135,7 +135,7 @@ func (o ListOptions) filter() bson.D {
 		}
 	}
 	for i, field := range o.sortFields() {
-		handler := "" // the handler's ID is a prefix of the first sort field only
+		handler := "" // only the first sort field can have values that start with the handler ID
 		if i == 0 {
 			handler = o.Handler
 		}
@@ -157,7 +157,7 @@ func sortableValueCondition(field, handler string) bson.D {
 	if handler == "" {
 		return kv("$gte", "", "$type", "string") // $type excludes BSON symbols, which compare as strings
 	}
-	return kv("$gte", handler+":", "$lt", handler+";", "$type", "string") // the values start with "handler:", and ';' is the byte after ':'
+	return kv("$gte", handler+":", "$lt", handler+";", "$type", "string") // matches the prefix "handler:", because ';' is the byte after ':'
 }
 
 // encodeCursorPosition encodes a document's sort fields as BSON, because JSON would alter invalid UTF-8.
@@ -169,8 +169,8 @@ func encodeCursorPosition(doc bson.Raw, order []string) string {
 	return string(raw)
 }
 
-// filterAfterPosition restricts filter to documents that sort after an encoded position. It returns a
-// non-empty validation reason if the position is malformed.
+// filterAfterPosition restricts filter to the documents after the last one of the previous page, whose
+// position comes from a cursor. If the position is malformed, reason is the text for a validation error.
 func filterAfterPosition(filter bson.D, order []string, encoded string) (_ bson.D, reason string) {
 	const malformed = "must be a cursor returned with a previous page"
 	var pos bson.D

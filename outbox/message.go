@@ -42,8 +42,8 @@ type Message struct {
 
 const (
 	maxDocumentBytes               = 16 << 20
-	maxEventBytes                  = maxDocumentBytes - 64<<10 // leaves space for handlers added later and for a counter that Purge writes
-	maxEventBytesWithAddedHandlers = maxDocumentBytes - 64     // the limit when an append adds handlers to a stored event; leaves space for a counter that Purge writes
+	maxEventBytes                  = maxDocumentBytes - 64<<10 // size limit of a new event; below MongoDB's limit because later writes can grow the document
+	maxEventBytesWithAddedHandlers = maxDocumentBytes - 64     // size limit of a stored event that gains handlers; leaves space for a field that Purge adds
 	maxIdentifierBytes             = 2048                      // per event ID, key, type or handler ID, so that many of them fit in one MongoDB command
 )
 
@@ -53,8 +53,8 @@ type encodedMessage struct {
 	handlers                   []string
 	dueAt                      time.Time
 	eventDoc                   bson.Raw         // the event document
-	mergedDuplicates           []encodedMessage // the individual messages, if several in the call share this ID
-	rejectPayloadMismatch      bool             // reject a duplicate with a different payload even if it adds no handler
+	mergedDuplicates           []encodedMessage // all messages of the Append call that have this event ID; nil if there is only one
+	rejectPayloadMismatch      bool             // always fail if the event ID is already in use with a different payload (see Config.StrictAppend)
 }
 
 // encodeMessages validates and encodes messages. Messages that share an ID are merged into the first, which

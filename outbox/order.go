@@ -68,9 +68,9 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 	return reason
 }
 
-// hasCompetingLease reports whether the given delivery must give up its lease because an earlier delivery
-// with the same handler and key has an unexpired lease. For a requeued dead letter, later deliveries count
-// too: a dead letter does not block its key, so a later delivery may already be running.
+// hasCompetingLease reports whether another delivery with the same handler and key may be running, so that
+// the given delivery must not run. Normally only earlier deliveries count. If the given delivery is a
+// requeued dead letter, later ones count too, because they were free to start while it was dead.
 func (v *keyQueueSnapshot) hasCompetingLease(own storedDelivery, now time.Time) bool {
 	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool {
 		return d.id != own.id && d.status == statusProcessing && d.dueAt.After(now) && (d.sequence < own.sequence || own.requeueCount > 0)
@@ -155,8 +155,8 @@ func (s *Store) unblockStalledKeyQueues(ctx context.Context, keyQueues []string)
 	return s.promoteStalledDeliveries(ctx, snapshots)
 }
 
-// promoteStalledDeliveries makes waiting deliveries pending if no unfinished delivery with the same handler
-// and key precedes them, and wakes their handlers.
+// promoteStalledDeliveries makes a waiting delivery claimable if all earlier deliveries with the same handler
+// and key have finished. It then wakes the handlers.
 func (s *Store) promoteStalledDeliveries(ctx context.Context, snapshots map[string]*keyQueueSnapshot) error {
 	var heads []string
 	var dues []time.Time
@@ -186,9 +186,9 @@ func waitingToPendingUpdates(ids []string) []mongo.WriteModel {
 	})
 }
 
-// pendingToWaitingUpdate returns the update that moves a delivery back to waiting. The delivery ahead of it
-// may finish before the update is applied, and then nothing would make it pending again. The update therefore
-// sets suspect_since, which tells the periodic repair to check the delivery.
+// pendingToWaitingUpdate returns the update that makes a delivery wait again for an earlier one with the same
+// key. If the earlier one finishes just before this update, nothing would end the wait. The update therefore
+// sets suspect_since, a flag that makes the Store recheck the delivery every second.
 func pendingToWaitingUpdate(id string, now time.Time) mongo.WriteModel {
 	return mongo.NewUpdateOneModel().
 		SetFilter(kv("_id", id, "status", statusPending, "active_lane", kv("$exists", true))).
@@ -198,8 +198,8 @@ func pendingToWaitingUpdate(id string, now time.Time) mongo.WriteModel {
 		})
 }
 
-// availableAtExpr returns an aggregation expression for available_at. A damaged value yields the epoch,
-// because a delivery without a valid due time would never be claimed.
+// availableAtExpr returns an expression for the earliest time at which a delivery may run (available_at). If
+// that field is not a date, the expression yields 1970, so that the delivery can still be claimed.
 func availableAtExpr() bson.D {
 	isDate := kv("$eq", bson.A{kv("$type", "$available_at"), "date"})
 	return kv("$cond", bson.A{isDate, "$available_at", time.UnixMilli(0)})

@@ -27,13 +27,11 @@ import (
 //   - If the server does not answer in time, the call returns ErrUnknownOutcome and is safe to repeat.
 
 // rereadDeliveries reads deliveries by ID to learn the effect of a write that returned writeErr.
-//
-// After a failed write it reads with majority read concern, so that it sees nothing that a failover could
-// roll back. It first sends a no-op majority write, which waits for all earlier writes to replicate.
-// Otherwise the read could miss the write in question.
 func (s *Store) rereadDeliveries(ctx context.Context, ids []string, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
 	if writeErr != nil {
+		// A failed write may still have been applied. Read with majority read concern, to see only data that
+		// survives a failover. First send a no-op write, which waits for earlier writes to replicate.
 		from = s.deliveriesWithMajorityRead
 		if _, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().SetFilter(kv("_id", "")).SetUpdate(kv("$set", kv("status", "")))); err != nil {
 			return nil, err
@@ -61,17 +59,16 @@ func unknownOutcomeError(op string, cause, ctxErr error) error {
 	return err
 }
 
-// detachWithTimeout returns a context that ignores ctx's cancellation and ends after d, or earlier if the
-// bus's shutdown times out.
+// detachWithTimeout returns a context that ignores ctx's cancellation and ends after d. It ends earlier if
+// the bus is shutting down and has run out of time for cleanup.
 func detachWithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	ctx, release := wait.Detach(ctx)
 	ctx, cancel := context.WithTimeout(ctx, d)
 	return ctx, func() { cancel(); release() }
 }
 
-// withGracePeriod returns a context for checking or undoing a write even after ctx is done. Once ctx is done,
-// the context lasts only for the grace period, so that the caller is not held up. Otherwise it lasts until
-// the given limit, to allow for a slow server.
+// withGracePeriod returns a context that outlives ctx by the grace period, so that a canceled call can still
+// check or undo its write. Even if ctx never ends, the context ends after the longer of limit and grace.
 func withGracePeriod(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return detachWithTimeout(ctx, grace)
@@ -94,9 +91,8 @@ func withCleanupGracePeriod(ctx context.Context) (context.Context, context.Cance
 	return withGracePeriod(ctx, defaultOpTimeout, resolveOutcomeTimeout)
 }
 
-// commit sends the commit, and resends it until the server reports the outcome. A commit that was sent cannot
-// be taken back. When ctx is done, the commit in flight therefore gets 1 s to finish, and one last retry gets
-// another 1 s.
+// commit sends the commit, and resends it until the server reports the outcome. After ctx is done, it keeps
+// trying for up to 2 s, because a commit that was already sent may still succeed.
 func (txn *txnAttempt) commit(ctx context.Context) error {
 	txn.commitSent = true
 	detachedCtx, release := wait.Detach(ctx)
@@ -128,13 +124,12 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 	}
 }
 
-// sendCommit makes one commit attempt. After a timeout it doubles the time allowed for the next attempt,
-// because the server aborts a transaction whose commit times out.
-//
-// Canceling interruptCtx ends the attempt early, and the bool result reports that. A last attempt after the
-// cancellation runs under detachedCtx for 1 s. So does any attempt whose timeout is only 1 s anyway.
+// sendCommit makes one commit attempt, and reports whether canceling interruptCtx cut it short. After a
+// timeout it doubles the time for the next attempt, because the server aborts a commit that times out.
 func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (interrupted bool, err error) {
 	timeout := txn.commitTimeout
+	// Attempts with the minimum timeout ignore cancellation. The last try after a cancellation is one of
+	// them.
 	if timeout == minCommitTimeout || interruptCtx.Err() != nil {
 		timeout, interruptCtx = minCommitTimeout, detachedCtx
 	}
@@ -148,12 +143,10 @@ func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (in
 }
 
 // isCommitOutcomeUnknown reports whether a commit that returned err may have been applied, or may still be.
-//
-// NoSuchTransaction counts as unknown, because an earlier attempt may have committed and the server may have
-// forgotten the transaction since. With the label TransientTransactionError, the same error proves an abort.
-// Callers must therefore check isConfirmedAbort first.
+// Call isConfirmedAbort first, because this function also returns true for some confirmed aborts.
 func isCommitOutcomeUnknown(err error) bool {
 	var labeled mongo.LabeledError
+	// NoSuchTransaction can mean that an earlier attempt committed and the server has since forgotten it.
 	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommitResult) ||
 		isOutcomeUnknown(err) || mongox.IsNotSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
 }
@@ -166,9 +159,9 @@ func isConfirmedAbort(err error) bool {
 	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransientTxnError)
 }
 
-// resolveRejectedCommit checks that a commit that returned a server error really failed. The driver may have
-// sent the commit twice, and the first may have succeeded. The check is an abort, which fails for a committed
-// transaction. On a mongos the outcome stays unknown, because the abort may reach a different mongos.
+// resolveRejectedCommit checks that a commit really failed, because the driver may have sent it twice and
+// reported only the second reply. It checks by aborting, which fails if the transaction has committed. On a
+// sharded cluster the outcome stays unknown, because the abort may reach a different mongos router.
 func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) error {
 	if txn.store.isMongos() {
 		return txn.failWithUnknownOutcome(ctx, err)
@@ -179,15 +172,15 @@ func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) err
 	return wrapErr("commit", err)
 }
 
-// abortAfterCommitSent aborts a transaction whose commit was already sent. The driver's AbortTransaction
-// refuses to do so, so the method sends the abort command itself. The driver adds the transaction ID to that
-// command only after CommitTransaction has been called twice. The method makes the second call with an
-// expired context, so that no commit is sent.
+// abortAfterCommitSent aborts a transaction whose commit was already sent, which the driver's
+// AbortTransaction refuses to do.
 func (txn *txnAttempt) abortAfterCommitSent(ctx context.Context) error {
 	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, postCommitAbortWaitAfterCtxDone)
 	defer cancel()
 	expired, cancelExpired := context.WithDeadline(ctx, time.Now())
 	defer cancelExpired()
+	// The driver adds the transaction ID to the abort command only after a second CommitTransaction call. The
+	// expired context keeps this call from sending anything.
 	_ = txn.session.CommitTransaction(expired)
 	return txn.sendAbort(ctx)
 }
@@ -200,8 +193,8 @@ func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) er
 // shouldRetryAfterCallbackError reports whether the transaction should be retried after its callback returned
 // err. To find out, it may abort the transaction.
 //
-// A transient error may come from this transaction, or from another client that the callback uses. Both have
-// the same label, so the reply to an abort decides:
+// A transient error may come from this transaction, or from another MongoDB client that the callback uses.
+// The errors look alike, so the method aborts this transaction to see whether it was still healthy:
 //
 //   - If the abort fails, normally because a conflict has already aborted this transaction, it is retried.
 //   - If the abort succeeds and err is a server reply, err came from another client. There is no retry.
@@ -244,9 +237,8 @@ func isRetryableReadError(err error) bool {
 	return transient || mongo.IsNetworkError(err)
 }
 
-// classifyTransientError examines err and all errors that it wraps. transient is true if at least one of them
-// allows retrying the transaction. fromServer is false if any transient error could have been caused by the
-// network rather than by a server's decision.
+// classifyTransientError reports whether err, or any error that it wraps, allows retrying the transaction.
+// fromServer is false if one of those errors may be due to a network failure.
 func classifyTransientError(err error) (transient, fromServer bool) {
 	fromServer = true
 	walkErrors(err, func(err error) {
@@ -259,14 +251,13 @@ func classifyTransientError(err error) (transient, fromServer bool) {
 	return transient, fromServer
 }
 
-// isTransientError reports whether err itself, ignoring wrapped errors, allows retrying the transaction. A
-// server error must have the label TransientTransactionError. A connection pool error may lack the label if
-// another call cleared the pool, so its Retryable method is used instead. Errors of other libraries can have
-// a Retryable method too, so the error must also come from the driver's package.
+// isTransientError reports whether err itself, ignoring wrapped errors, allows retrying the transaction.
 func isTransientError(err error) bool {
 	switch err := err.(type) {
 	case mongo.ServerError:
 		return err.HasErrorLabel(labelTransientTxnError)
+	// A connection pool error may lack the transient label, so use its Retryable method. Check the error's
+	// package, because errors of other libraries can have such a method too.
 	case driver.RetryablePoolError:
 		return reflect.TypeOf(err).PkgPath() == driverPoolErrorPkgPath && err.Retryable()
 	}

@@ -120,7 +120,7 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	for _, doc := range docs {
 		id, handlers := asString(doc.Lookup("_id")), asStrings(doc.Lookup("handlers"))
 		if len(handlers) == 0 {
-			surviving[id] = true // keep a damaged event: without its handlers, its deliveries cannot be found
+			surviving[id] = true // keep an event whose handler list is damaged, because it may still have deliveries
 		}
 		for _, h := range handlers {
 			deliveryIDs = append(deliveryIDs, h+":"+id)
@@ -144,8 +144,8 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	return res.DeletedCount, nil
 }
 
-// deleteUnusedSequenceCounters deletes the sequence counters of keys that have no deliveries left. Its transaction is
-// not retried, because a conflict means that a publisher is appending to one of the keys.
+// deleteUnusedSequenceCounters deletes the sequence counters of keys that have no deliveries left. It does
+// not retry after a conflict, which means that a publisher is using one of the counters again.
 func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[string]bool) {
 	delete(keys, "")
 	if len(keys) == 0 {

@@ -10,17 +10,17 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// A key queue (the deliveries of one handler and key) is stalled if its first unfinished delivery is waiting
-// instead of pending, so that no worker can claim it. The Store normally fixes this right after a write. It
-// cannot if the process crashes, or if the application commits the transaction without Store.Transaction.
+// Deliveries with the same handler and key form a queue and run one at a time. A queue is stalled if its
+// first delivery still has the status "waiting", so that no worker can claim it. This can happen if a process
+// crashes right after a write, or if the application commits without Store.Transaction.
 //
-// Every write that could stall a queue flags the delivery by setting its suspect_since field. Claims and the
-// bus check the flagged deliveries once a second.
+// Every write that could stall a queue flags the delivery by setting its suspect_since field. Once a second,
+// the Store checks the flagged deliveries and unblocks their queues.
 
 const (
 	stallRepairInterval    = time.Second
 	stallRepairPageSize    = 1000
-	fullStallCheckInterval = 5 * time.Minute // how often all keys are checked, because a manual edit can stall a key without setting suspect_since
+	fullStallCheckInterval = 5 * time.Minute // how often every key is checked for deliveries left waiting, for example by a manual edit
 )
 
 // stallRepairState records when, by the wall clock, the Store last checked for stalled deliveries.
@@ -28,11 +28,11 @@ type stallRepairState struct {
 	mu                  sync.Mutex
 	lastRepairAt        time.Time
 	lastFullCheckAt     time.Time
-	lastCheckedKeyQueue string // "handler:key" after which the check of all keys resumes; empty if none is in progress
+	lastCheckedKeyQueue string // the last "handler:key" queue that the paged check of all queues reached; empty between checks
 }
 
-// repairStalledKeyQueuesIfDue makes waiting deliveries pending if no unfinished delivery with the same handler
-// and key precedes them. It runs at most once per stallRepairInterval, and only logs errors.
+// repairStalledKeyQueuesIfDue unblocks deliveries that are still waiting although all earlier ones with the
+// same handler and key have finished. It runs at most once per stallRepairInterval, and only logs errors.
 func (s *Store) repairStalledKeyQueuesIfDue(ctx context.Context) {
 	if !s.stallRepair.mu.TryLock() {
 		return // another goroutine is already repairing
@@ -52,8 +52,8 @@ func (s *Store) repairStalledKeyQueuesIfDue(ctx context.Context) {
 	}
 }
 
-// repairFlaggedKeyQueues unblocks the stalled queues ("handler:key") among those flagged for a check. A queue
-// is flagged if one of its deliveries has the field suspect_since.
+// repairFlaggedKeyQueues unblocks deliveries that were left waiting with no unfinished delivery ahead of
+// them. It checks only those with the flag suspect_since, which is set by writes that risk this situation.
 func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
 	filter := kv("suspect_since", kv("$exists", true))
 	for {
@@ -82,15 +82,13 @@ func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
 	}
 }
 
-// buildUpdatesToClearRepairFlags returns updates that remove suspect_since from deliveries that the periodic
-// repair no longer needs to check.
-//
-// The flag stays if the delivery's queue is stalled. It also stays while a delivery in the queue is leased,
-// because that worker could finish without noticing the flagged delivery. A flag that was set again since it
-// was read stays too, because it needs a new check.
+// buildUpdatesToClearRepairFlags returns updates that unflag deliveries that are no longer at risk of waiting
+// forever. The flag is the field suspect_since. It stays if another write has set it again in the meantime.
 func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*keyQueueSnapshot) (models []mongo.WriteModel) {
 	marks, ids := make(map[string]bson.RawValue), make(map[string]bson.A) // keyed by the raw bytes of suspect_since
 	for _, doc := range flagged {
+		// Keep the flag while the queue is stalled. Also keep it while a worker holds a delivery of the
+		// queue, because that worker could finish without unblocking the flagged delivery.
 		if v := snapshots[asString(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
 			mark := doc.Lookup("suspect_since")
 			bytes := string(mark.Value)
@@ -104,9 +102,9 @@ func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*ke
 	return models
 }
 
-// repairNextPageOfKeyQueues continues a slow pass over all queues of waiting deliveries, flagged for repair
-// or not. Each call checks one page of queues and unblocks the stalled ones. The next pass starts
-// fullStallCheckInterval after the last page.
+// repairNextPageOfKeyQueues unblocks deliveries that were left waiting with no unfinished delivery ahead of
+// them. Each call checks the next page of "handler:key" queues. After the last page, calls do nothing until
+// fullStallCheckInterval has passed.
 func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) error {
 	r := &s.stallRepair
 	if r.lastCheckedKeyQueue == "" && now.Sub(r.lastFullCheckAt) < fullStallCheckInterval {

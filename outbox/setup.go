@@ -12,14 +12,14 @@ import (
 // notify each other. It is idempotent and safe to run from many processes at once. It leaves unrelated
 // indexes alone, and accepts an index with the same keys and options under another name.
 //
-// Call Setup before the first Append, because transactions that create a collection concurrently conflict. If
-// many deliveries already exist, Setup waits until every voting, data-bearing member has built the indexes,
-// even a member that is down, or until ctx is done.
+// Call Setup before the first Append, because concurrent transactions conflict if they have to create a
+// collection. If many deliveries already exist, Setup waits until ctx is done or every voting, data-bearing
+// replica set member has built the indexes. It waits even for a member that is down.
 //
-// Returns ErrNoTransactions, and creates nothing, on a standalone server. Returns ErrInvalid if an existing
-// index has the name, or the keys and filter, of a required index but differs from it (the error names the
-// collection, index and difference), if a collection's collation does not compare IDs byte by byte, or if ctx
-// has an open transaction.
+// Returns ErrNoTransactions, and creates nothing, on a standalone server. Returns ErrInvalid if ctx has an
+// open transaction, if a collection's collation does not compare IDs byte by byte, or if an existing index
+// conflicts with a required one. Indexes conflict if they share a name, or keys and filter, but differ
+// otherwise. The error names the collection, the index and the difference.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err == nil {

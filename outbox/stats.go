@@ -15,8 +15,8 @@ type Stats struct {
 	Due int64
 	// BackingOff is the number of pending deliveries that are waiting for a retry after a failure.
 	BackingOff int64
-	// OldestDue is the earliest due time of a pending delivery or lease expiry of a processing one. It is in
-	// the future if Due is 0, and zero if no delivery is pending or processing.
+	// OldestDue is the earliest time at which a pending or processing delivery became or will become
+	// claimable. It is in the future if Due is 0, and zero if there is no such delivery.
 	OldestDue time.Time
 	// LongRunning is the number of processing deliveries whose handler has run for at least
 	// SubscribeOptions.StuckAfter and may be hung. Stuck lists them.
@@ -34,7 +34,7 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	isDue := kv("$lte", bson.A{"$due_at", now})
 	docs, err := s.aggregateDeliveries(withoutSession(ctx),
 		bson.A{
-			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // matches any handler, so that the index on handler and due_at is used
+			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // the condition on handler is always true; it only makes the server use the (handler, due_at) index
 			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunningExpr(now)),
 				"due", count(isDue), "kept_back", count(kv("$and", bson.A{kv("$gt", bson.A{"$attempts", 0}), kv("$not", bson.A{isDue})})))),
 		},

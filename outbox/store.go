@@ -26,7 +26,7 @@ import (
 
 // Config configures a Store. The zero value is valid.
 type Config struct {
-	// Database is the name of the database. The default is "harel", which is also package mongostore's.
+	// Database is the name of the database. The default is "harel", the same as in package mongostore.
 	Database string
 	// Prefix is prepended to the collection names (events, deliveries, keys). The default is "outbox_".
 	Prefix string
@@ -45,9 +45,9 @@ type Config struct {
 // defaultOpTimeout limits a single command, unless ctx has a deadline or the client has a shorter timeout.
 const defaultOpTimeout = 10 * time.Second
 
-// Store stores events and their deliveries. It is safe for concurrent use. Only two kinds of goroutine
-// outlive a call. One notifies other processes for a few milliseconds after a transaction. The other waits
-// for a slow server to abort a transaction whose ctx is done, for up to 10 s (a minute during a claim).
+// Store stores events and their deliveries. It is safe for concurrent use. Only two kinds of background work
+// continue after a call returns. Notifying other processes of a commit takes a few milliseconds. Aborting a
+// canceled transaction on a slow server takes up to 10 s, or a minute if a claim started it.
 type Store struct {
 	cfg                        Config
 	rateLimitedLog             *slog.Logger // rate-limited, for messages that can occur on every call
@@ -87,7 +87,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		SetReadConcern(readconcern.Local()). // enough, because a later majority write also makes the data that was read durable
+		SetReadConcern(readconcern.Local()). // a majority read is not needed: the majority write that follows a read also makes the data read durable
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{

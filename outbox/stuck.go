@@ -24,9 +24,9 @@ type StuckOptions struct {
 	omitEvents bool // do not load event payloads and headers
 }
 
-// Stuck returns one page of unfinished deliveries that are backing off after a failure, are being retried, or
-// have a long-running attempt (see Delivery.RunningSince), longest stuck first. Each blocks the later
-// deliveries of its key. A delivery held by a crashed process appears once another process takes it over.
+// Stuck returns one page of unfinished deliveries that have failed before or whose handler is taking too long
+// (see Delivery.RunningSince), longest stuck first. Each blocks the later deliveries of its key. A delivery
+// held by a crashed process appears once another process takes it over.
 //
 // The cost of a page is proportional to its size. A delivery that stays stuck throughout the listing appears
 // exactly once, except that a long-running first attempt moves to the end when it fails. Returns ErrInvalid
@@ -34,21 +34,21 @@ type StuckOptions struct {
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
 	filter := kv("status", inCondition([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], sortableValueCondition(order[0], ""), order[1], sortableValueCondition(order[1], ""))
-	// Exclude deliveries that got stuck_at from a slow first attempt that is no longer running and did not
-	// fail. The field is not cleared when a lease is released or expires.
+	// A slow handler call sets stuck_at, and the field stays set after the lease ends. Leave out such a
+	// delivery unless the call is still running or an attempt has failed.
 	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckDueToSlowHandlerExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
 	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEvents})
 	return page, wrapErr("list stuck deliveries", err)
 }
 
-// hasFailedAttemptExpr returns an expression that is true if an attempt of the delivery has failed. It is
-// valid only for deliveries with at least one attempt.
+// hasFailedAttemptExpr returns an expression that is true if an attempt of the delivery has failed. The query
+// must exclude deliveries with no attempts, because the expression treats any pending one as failed.
 func hasFailedAttemptExpr() bson.D {
 	return kv("$or", bson.A{kv("$eq", bson.A{"$status", statusPending}), kv("$gt", bson.A{"$attempts", 1})})
 }
 
-// stuckAtExpr returns an expression for the new stuck_at of a delivery that has just failed. It yields now
-// for the first failure, and keeps the earlier time for later failures.
+// stuckAtExpr returns an expression for stuck_at, the time at which a delivery first failed or ran too long.
+// It yields now on the first attempt, and keeps any earlier time on later attempts.
 func stuckAtExpr(now time.Time) bson.D {
 	return kv("$min", bson.A{kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), "$stuck_at", nil}), now})
 }
@@ -61,9 +61,9 @@ func buildUpdatesToMarkStuck(ids []string, now time.Time) []mongo.WriteModel {
 		SetUpdate(bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{failedAt, "$due_at"})))})}
 }
 
-// When a handler call runs longer than StuckAfter, the bus stores its start time in the delivery's
-// running_since field and its lease token in running_token. A later claim does not clear these fields. They
-// are valid only while running_token matches the current, unexpired lease.
+// If a handler call runs longer than StuckAfter, the bus stores its start time in running_since and its lease
+// token in running_token. Later claims leave both fields in place, so readers must ignore them unless
+// running_token is the token of the current, unexpired lease.
 
 // markLongRunning records the start time of a handler call that has exceeded StuckAfter, for Stuck and Stats.
 // It is idempotent, and reads only d.ID and d.Token, so it may run concurrently with the handler. Returns

@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// Payload is the body of an event. EventType binds the Go type to the stored event type, so that a handler
-// cannot subscribe to one type and decode another.
+// Payload is the body of an event. Each payload type declares its own event type name, so a handler cannot
+// subscribe to one kind of event and decode it as another.
 type Payload interface {
 	// EventType returns a constant, such as "order.placed.v1". It is called on a zero value.
 	EventType() string
@@ -51,9 +51,9 @@ type SubscribeOptions struct {
 	// negative, only Permanent errors and undecodable events are dead-lettered.
 	MaxAttempts int
 	// GiveUpAfter is how long a delivery is retried after its handler first returns an error, so that it
-	// survives a long downstream outage. A negative value retries errors forever. The default is 7 days, or
-	// no time-based rule if MaxAttempts or Backoff is set. With GiveUpAfter in effect, a failing delivery
-	// still gets at least MaxAttempts attempts, and that many crashes in a row still dead-letter it.
+	// survives a long downstream outage. Retries continue past this time until MaxAttempts is reached.
+	// Crashes are limited by count alone, to MaxAttempts in a row. A negative value retries errors forever.
+	// The default is 7 days, unless MaxAttempts or Backoff is set; then only the number of attempts counts.
 	GiveUpAfter time.Duration
 	// Concurrency limits concurrent calls of the handler in this process, from 1 to 1,000. Zero means 4.
 	Concurrency int
@@ -65,8 +65,9 @@ type SubscribeOptions struct {
 	// Timeout, because renewing it during the call would conflict with the transaction.
 	Timeout time.Duration
 	// StuckAfter is how long a handler call may run, by the store's Clock, before Stuck, Stats and the log
-	// report it; the report may lag by a quarter of BusConfig.LeaseFor. Transactional handlers are only
-	// logged. The handler is not interrupted. The default is 5 minutes; a negative value disables the report.
+	// report it as stuck. The report may lag by a quarter of BusConfig.LeaseFor. A slow transactional handler
+	// appears only in the log. The call is not interrupted. The default is 5 minutes; a negative value
+	// disables the report.
 	StuckAfter time.Duration
 }
 

@@ -20,7 +20,7 @@ import (
 // its write would block. The claim therefore writes with a short timeout. If the write times out, the claim
 // checks which deliveries are locked.
 
-const defaultLeaseTakeoverTimeout = 250 * time.Millisecond // how long a claim's write to expired leases may block before the claim checks for locks
+const defaultLeaseTakeoverTimeout = 250 * time.Millisecond // a claim of expired leases that takes longer may be blocked by a crashed worker's transaction
 
 var errExpiredLeasesSkipped = errors.New("some expired leases were skipped because their deliveries are or may be locked")
 
@@ -34,8 +34,8 @@ func (c *claimCall) takeOverExpiredLeases(ctx context.Context, ids []string, now
 	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
-	// Also check the expired leases that this claim saw but had no room for. Otherwise small claims would
-	// find only a few locked deliveries at a time.
+	// Also check the expired leases that exceeded this claim's limit, so that later claims can skip the
+	// locked ones without first blocking on them.
 	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.unselectedExpiredLeaseIDs))
 	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlockedIDs[id] })
 	err = c.leaseIfDue(ctx, unlocked, now, token, buildUpdatesToMarkStuck(unlocked, now)...)
@@ -60,9 +60,9 @@ func expiredLeaseIDs(due []storedDelivery) (ids []string) {
 // lock probe makes such a write and then aborts its transaction.
 
 const (
-	maxIndividualLockProbes = 32              // maximum number of deliveries that are checked for locks one by one
-	maxConcurrentLockProbes = 2               // more concurrent lock checks would time out waiting for connections from a small pool
-	lockProbingTimeLimit    = 2 * time.Second // no lock check starts after this long, so that the leases already claimed do not expire meanwhile
+	maxIndividualLockProbes = 32
+	maxConcurrentLockProbes = 2               // kept low, because the checks could time out waiting for a connection from a small pool
+	lockProbingTimeLimit    = 2 * time.Second // limits a claim's search for locked deliveries, so that the leases it already holds do not expire
 	lockProbeAbortTimeout   = time.Minute     // the server's default transaction lifetime
 )
 
@@ -71,7 +71,7 @@ var (
 	errLockProbeAbortTimedOut = errors.New("timed out aborting the transaction that checks for locked deliveries")
 )
 
-// lockProbeResult lists unlocked and locked deliveries. It omits those whose check failed or was not sent.
+// lockProbeResult says which deliveries an open transaction has locked. Unchecked ones are left out.
 type lockProbeResult struct {
 	unlockedIDs map[string]bool
 	lockedIDs   []string
@@ -80,7 +80,7 @@ type lockProbeResult struct {
 // findLockedDeliveries determines which deliveries are locked by an open transaction. It returns the error of
 // the first check that failed, if any, but the result is valid either way.
 func (s *Store) findLockedDeliveries(ctx context.Context, ids []string) (lockProbeResult, error) {
-	if len(ids) > 1 { // check all deliveries at once first; if the server was merely slow, none is locked and one check is enough
+	if len(ids) > 1 { // often the server was just slow and nothing is locked, so try one check of all deliveries first
 		switch locked, err := s.isAnyDeliveryLocked(ctx, ids); {
 		case err != nil:
 			return lockProbeResult{}, err
@@ -91,7 +91,7 @@ func (s *Store) findLockedDeliveries(ctx context.Context, ids []string) (lockPro
 	return s.probeLocksIndividually(ctx, ids[:min(len(ids), maxIndividualLockProbes)])
 }
 
-// probeLocksIndividually checks deliveries for locks one by one, in order, for up to lockProbingTimeLimit.
+// probeLocksIndividually checks deliveries for locks one by one, in order, until a time limit passes.
 func (s *Store) probeLocksIndividually(ctx context.Context, ids []string) (found lockProbeResult, err error) {
 	found.unlockedIDs = make(map[string]bool, len(ids))
 	began := s.wallClock()
@@ -115,13 +115,13 @@ func (s *Store) probeLocksIndividually(ctx context.Context, ids []string) (found
 	return found, err
 }
 
-// isAnyDeliveryLocked reports whether an open transaction has locked any of the deliveries. It writes to them
-// in a transaction of its own, and then aborts. Until the abort, its own write locks the deliveries. A slow
-// abort therefore continues in the background, for up to lockProbeAbortTimeout.
+// isAnyDeliveryLocked reports whether an open transaction has locked any of the deliveries. It makes a test
+// write in a transaction of its own, which conflicts with any lock, and then aborts.
 func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked bool, err error) {
 	var txn *txnAttempt
 	err = s.transactWithoutRetry(ctx, func(ctx context.Context) error {
 		txn = txnAttemptFromContext(ctx, s)
+		// The test write locks the deliveries, so keep waiting for a slow abort.
 		txn.abortTimeout = lockProbeAbortTimeout
 		return cmp.Or(s.writeLockProbe(ctx, ids), errNotLocked)
 	})
@@ -155,7 +155,7 @@ const (
 type lockedDeliveryTracker struct {
 	mu                 sync.Mutex
 	lockedIDs          map[string]bool
-	lockDetectionCount int       // how many times claims have found locked deliveries since skipUntil last passed
+	lockDetectionCount int       // number of claims that found locked deliveries in the current period of skipping them
 	skipUntil          time.Time // when claims may retry the locked deliveries
 }
 
@@ -172,15 +172,15 @@ func (l *lockedDeliveryTracker) recordLocked(ids []string, pause time.Duration) 
 	l.lockDetectionCount, l.skipUntil = l.lockDetectionCount+1, time.Now().Add(pause)
 }
 
-// resetIfSkipPeriodEnded runs before each claim and ends the skipping once skipUntil has passed. If all
-// expired leases were being skipped, the deliveries known to be locked stay skipped a little longer, so that
-// claims get a chance to take over the others.
+// resetIfSkipPeriodEnded lets claims try locked deliveries again once skipUntil has passed.
 func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch now := time.Now(); {
 	case now.Before(l.skipUntil):
 	case l.lockDetectionCount >= maxLockDetectionsBeforeSkippingAll:
+		// Claims were skipping all expired leases. Keep skipping the locked ones, so that the others go
+		// first.
 		l.lockDetectionCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
 	default:
 		l.lockDetectionCount, l.lockedIDs = 0, nil

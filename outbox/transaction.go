@@ -18,11 +18,11 @@ import (
 
 const (
 	defaultTxnTimeout               = 120 * time.Second // covers all attempts, if ctx has no deadline
-	maxFirstCommitTimeout           = 10 * time.Second  // the first commit attempt's timeout is the transaction's running time, capped at this value
+	maxFirstCommitTimeout           = 10 * time.Second  // a longer transaction gets more time for its first commit attempt, up to this limit
 	minCommitTimeout                = time.Second
 	totalCommitWaitAfterCtxDone     = 2 * time.Second         // extra time for a commit in flight when ctx is done
 	abortWaitAfterCtxDone           = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	postCommitAbortWaitAfterCtxDone = 1500 * time.Millisecond // longer wait if a commit was sent; the driver retries an unreachable server only every 500 ms
+	postCommitAbortWaitAfterCtxDone = 1500 * time.Millisecond // how long a canceled call waits for an abort after sending a commit; the driver tries to reconnect only every 500 ms
 
 	// maxNetworkRetries limits consecutive attempts that end in a network error. The callback may be using
 	// another MongoDB client whose server is down, and then retrying the transaction would not help.
@@ -38,10 +38,10 @@ const (
 // outer context.
 //
 // After a conflict, fn is retried on a new snapshot until ctx is done, or for 120 s if ctx has no deadline.
-// Its side effects outside the transaction must be safe to repeat. fn must return server errors, wrapped or
-// not. Any other error from fn aborts the transaction, as does a conflict on another client that fn uses. A
-// network error cannot be attributed to a client, so fn runs at most 10 consecutive times for such errors. On
-// a mongos, every TransientTransactionError is retried.
+// Its side effects outside the transaction must be safe to repeat. fn must return any server error that it
+// gets, wrapped or not. Other errors abort the transaction without a retry, as does a conflict on another
+// MongoDB client that fn uses. After network errors, which may also come from such a client, fn runs at most
+// 10 times in a row. On a mongos, every TransientTransactionError is retried.
 //
 // If several goroutines in fn call this package, the calls are serialized. As in any transaction, your own
 // commands must not run concurrently with them.
@@ -75,9 +75,8 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 	return err
 }
 
-// transactWithRetry runs fn in a transaction until it commits or fails permanently. The driver's
-// WithTransaction is unsuitable: it gives up after 120 s regardless of ctx, and retries without backoff for
-// all that time if fn does not return a server error immediately.
+// transactWithRetry runs fn in a transaction until it commits or fails permanently. It replaces the driver's
+// WithTransaction, which gives up after 120 s regardless of ctx and can retry without backoff.
 func (s *Store) transactWithRetry(ctx context.Context, fn func(ctx context.Context) error) (*txnAttempt, error) {
 	if err := s.requireTransactions(ctx); err != nil {
 		return nil, wrapErr("transaction", err)
@@ -118,7 +117,7 @@ type txnSession struct {
 	consecutiveNetworkErrors int           // consecutive attempts that failed with a network error, on this client or another one that the callback uses
 	backgroundAbortDone      chan struct{} // closed when a background abort finishes; nil if there is none
 
-	abortTimeout time.Duration // if longer than the usual command timeout, replaces it for the abort
+	abortTimeout time.Duration // timeout for aborting the transaction; ignored if shorter than Store.opTimeout
 }
 
 // endSession ends the session, after any background abort has finished.
@@ -141,7 +140,7 @@ type txnAttempt struct {
 	commitSent     bool       // a commit may have been sent
 	outcomeUnknown bool       // the outcome of the commit could not be determined
 
-	hasWaitingDeliveryByKeyQueue   map[string]bool // for each "handler:key" that this attempt appended to: whether a new delivery waits behind another
+	hasWaitingDeliveryByKeyQueue   map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
 	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
 	handlersToWakeAfterCommit      map[string]bool
 	earliestAppendedDueAt          time.Time // earliest due time of the pending deliveries appended; zero if there are none
@@ -227,8 +226,8 @@ func (txn *txnAttempt) abortInDriverOnly(ctx context.Context) {
 	_ = txn.session.AbortTransaction(expired)
 }
 
-// unblockAndWakeAfterCommit makes waiting deliveries pending if they are now first for their key, and wakes
-// their handlers. It only logs errors, because the periodic repair does the same work within a second.
+// unblockAndWakeAfterCommit makes deliveries claimable if the commit left them first in line for their key,
+// and wakes their handlers. It only logs errors, because a check that runs every second does the same work.
 func (s *Store) unblockAndWakeAfterCommit(ctx context.Context, txn *txnAttempt) {
 	if !txn.earliestAppendedDueAt.IsZero() {
 		s.claimScans.rewindScanStarts(txn.earliestAppendedDueAt)
@@ -279,8 +278,8 @@ func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 
 func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// prepareNonTxnWrite validates Config.Clock and returns ctx without its session. It rejects an open
-// transaction, because the write would not be part of the transaction and could block on its locks.
+// prepareNonTxnWrite returns the context for a write that must run outside any transaction. It fails if
+// Config.Clock is out of range, or if ctx has an open transaction, whose locks could block the write.
 func (s *Store) prepareNonTxnWrite(ctx context.Context) (context.Context, error) {
 	if err := s.requireValidClock(); err != nil {
 		return nil, err

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Handlers claim deliveries when this process or a notification signals new work, when the next known
-// delivery becomes due, and on each poll. Only polling is required for correctness.
+// Handlers claim deliveries when a publisher signals new work, when the next known delivery becomes due, and
+// on each poll. The first two only reduce latency: polling alone finds every delivery.
 
 const (
 	minPollInterval            = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
@@ -62,9 +62,9 @@ func (b *Bus) schedulePoll(due float64) {
 	requestPoll()
 }
 
-// wakeLocalHandlers wakes those of the given handlers that run in this process. It returns true if every
-// given handler runs here and has an idle worker. If notifyIfDelayed is set, a woken handler notifies other
-// processes when it cannot start the work promptly.
+// wakeLocalHandlers tells the given handlers to look for work, if they run in this process. It returns true
+// if all of them run here and have an idle worker. If notifyIfDelayed is set, a handler that is slow to start
+// the work asks other processes to take it.
 func (s *Store) wakeLocalHandlers(handlers map[string]bool, notifyIfDelayed bool) (all bool) {
 	awake := 0
 	for sub := range s.runningSubscriptions.Range {
