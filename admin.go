@@ -43,11 +43,11 @@ func (q adminQueries) Database() *mongo.Database {
 // Pending returns all executions with pending entries, ordered by when each can next be claimed. An execution
 // can be claimed once it is due and its lease, if any, has ended.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
-	docs, err := q.find(withoutSession(ctx), document.Query{
+	docs, err := q.findExecutionDocs(withoutSession(ctx), document.Query{
 		Filter: rawbson.Op("due_at", rawbson.Op("$exists", true)), Fields: bson.D{{Key: "due_at", Value: 1}, {Key: "lease", Value: 1}},
 	})
 	if err != nil {
-		return nil, wrapErr("list pending executions", "", err)
+		return nil, wrapDriverError("list pending executions", "", err)
 	}
 	var all []hook.Pending
 	for _, doc := range docs {
@@ -84,11 +84,11 @@ func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, comp
 	anyTime := rawbson.Op("$gte", math.Inf(-1)) // matches any time; used instead of $exists so that the count reads only the index
 	pending, err := q.countExecutionsUpTo(ctx, rawbson.Op("due_at", anyTime), limit+1)
 	if err != nil {
-		return st, false, wrapErr("count pending executions", "", err)
+		return st, false, wrapDriverError("count pending executions", "", err)
 	}
 	dead, err := q.countExecutionsUpTo(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$gt", "")}, {Key: "dead_at", Value: anyTime}}, limit+1)
 	st.Dead = int64(dead)
-	return st, pending <= limit, wrapErr("count dead letters", "", err)
+	return st, pending <= limit, wrapDriverError("count dead letters", "", err)
 }
 
 // limitPipelineToEarliestDue restricts an aggregation pipeline to the n executions that are due first.
@@ -114,12 +114,12 @@ func (q adminQueries) countByFieldValue(ctx context.Context, field string, maxNa
 	for last := ""; len(all) < maxNames; {
 		next, err := q.nextIndexedValue(ctx, field, last)
 		if err != nil || next == "" {
-			return all, wrapErr("count by "+field, "", err)
+			return all, wrapDriverError("count by "+field, "", err)
 		}
 		n := 0
 		if maxCount > 0 {
 			if n, err = q.countExecutionsUpTo(ctx, rawbson.Op(field, next), maxCount); err != nil {
-				return nil, wrapErr("count by "+field, "", err)
+				return nil, wrapDriverError("count by "+field, "", err)
 			}
 		}
 		all, last = append(all, hook.NameCount{Name: next, Count: n}), next

@@ -107,11 +107,11 @@ type CommitResult struct {
 // encodeCommitContents validates and encodes the arguments of Commit, without writing to the database. The
 // snapshot must contain the new version, so h.Version is incremented during encoding and then reset.
 func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
-	now, err := s.nowOrRangeError()
+	now, err := s.validatedNowSeconds()
 	if err != nil {
 		return nil, err
 	}
-	c := &document.Contents{ID: h.ID, OldVersion: h.Version, Now: now, Promoted: queryableHeaderFields(h), IsJSON: s.usesJSON, Processed: ch.Processed, CarryEnabled: s.cfg.Carry != nil}
+	c := &document.Contents{ID: h.ID, OldVersion: h.Version, Now: now, Promoted: extractQueryableHeaderFields(h), IsJSON: s.usesJSON, Processed: ch.Processed, CarryEnabled: s.cfg.Carry != nil}
 	if err := cmp.Or(validateHeader(h), validateOptionalText("Changes.Processed", ch.Processed)); err != nil {
 		return nil, err
 	}
@@ -143,12 +143,12 @@ func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Executi
 	return c, nil
 }
 
-func queryableHeaderFields(h *Header) document.Promoted {
+func extractQueryableHeaderFields(h *Header) document.Promoted {
 	return document.Promoted{DefinitionID: h.DefinitionID, ParentID: h.ParentID, Status: h.Status, Outcome: h.Outcome, ActivePath: h.ActivePath}
 }
 
 func validateHeader(h *Header) error {
-	if err := validateText("Header.ID", h.ID); err != nil {
+	if err := validateRequiredText("Header.ID", h.ID); err != nil {
 		return err
 	}
 	for _, f := range [...]struct{ name, value string }{
@@ -200,7 +200,7 @@ func addSpawnsToCommit(c *document.Contents, spawns []Spawn) error {
 	}
 	for i, spawn := range spawns {
 		input, err := encodeAsBSON(".Input", spawn.Input)
-		if err := cmp.Or(validateText(".ChildID", spawn.ChildID), validateOptionalText(".RootPath", spawn.RootPath), err); err != nil {
+		if err := cmp.Or(validateRequiredText(".ChildID", spawn.ChildID), validateOptionalText(".RootPath", spawn.RootPath), err); err != nil {
 			return prefixErrorFieldWithIndex("Changes.Spawns", i, err)
 		}
 		c.Spawns = append(c.Spawns, document.Spawn{Child: spawn.ChildID, Path: spawn.RootPath, Input: input})
@@ -352,13 +352,13 @@ func trimMetadataToLimits(metadata map[string]string) (kept map[string]string, d
 	return kept, dropped
 }
 
-// dropRejectedMetadata removes the optional Config.Carry metadata from a rejected commit, so that a retry can
+// tryDropMetadataAfterRejection removes the optional Config.Carry metadata from a rejected commit, so that a retry can
 // succeed. It does so, and returns true, only if the document was too large or a field had the wrong type.
-func (s *Store) dropRejectedMetadata(a *commitAttempt, writeErr error) bool {
+func (s *Store) tryDropMetadataAfterRejection(a *commitAttempt, writeErr error) bool {
 	if a == nil || a.Carried == "" || !errors.Is(writeErr, ErrTooLarge) && !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return false
 	}
-	s.rateLimitedLog.Warn("mongostore: write was rejected; retrying the commit without the metadata from Config.Carry", "execution", a.ID, "error", writeErr)
+	s.rateLimitedLog.Warn("mongostore: server rejected a commit; retrying it without the propagated metadata from Config.Carry", "execution", a.ID, "error", writeErr)
 	a.Contents.Carried = ""
 	return true
 }

@@ -54,7 +54,7 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err != nil {
 		return nil, err
 	}
-	if err := s.validateDefinition("ClaimOptions.DefinitionID", opts.DefinitionID); err != nil {
+	if err := s.validateDefinitionIDFilter("ClaimOptions.DefinitionID", opts.DefinitionID); err != nil {
 		return nil, err
 	}
 	ctx, err = rejectTransaction(ctx)
@@ -66,7 +66,7 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 		c.params.Definitions, c.queuePosition = []string{opts.DefinitionID}, new(claimQueuePosition) // each definition has its own queue
 	}
 	leases, err := s.claimWithRetry(ctx, c)
-	return leases, wrapErr("claim", "", err)
+	return leases, wrapDriverError("claim", "", err)
 }
 
 type claimRequest struct {
@@ -74,7 +74,7 @@ type claimRequest struct {
 	maxLeases                 int
 	idleWorkers               int // relays only: the number of workers that can start on a lease immediately
 	maxLeasesAfterLockTimeout int // relays only: replaces maxLeases after a claim has waited for a locked document, so that fewer slow claims are needed
-	excludeRetries            bool
+	firstAttemptsOnly         bool
 	queuePosition             *claimQueuePosition
 
 	moreExecutionsDue bool // set by the claim: another claim would probably find due executions too
@@ -85,7 +85,7 @@ type claimRequest struct {
 func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
 	for range maxClaimAttempts {
 		locked := s.lockedExecutions.recentlyLockedIDs()
-		if leases, err = s.claimDueExecutions(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.excludeRetries {
+		if leases, err = s.claimDueExecutions(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.firstAttemptsOnly {
 			leases, err = s.claimDueExecutions(ctx, c, nil)
 		}
 		if err != nil && !isClaimInterrupted(err) {
@@ -115,8 +115,8 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	var unclaimed error
 	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
 	for attempts, stalePages, rereads := 0, 0, 0; attempts < maxClaimAttempts; {
-		query.FirstAttempts, query.Except = c.excludeRetries, except
-		page, err := s.claimPage(ctx, c, query)
+		query.FirstAttempts, query.Except = c.firstAttemptsOnly, except
+		page, err := s.claimPageOfDueExecutions(ctx, c, query)
 		if isClaimInterrupted(err) {
 			unclaimed, err = err, nil
 		}
@@ -124,19 +124,19 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 			except, c.maxLeases = mongox.SplitBatches(slices.Concat(page.lockedExecutionIDs, except), estimateIDBytes)[0], max(c.maxLeases, c.maxLeasesAfterLockTimeout)
 		}
 		next := query
-		if !page.repairedDocument {
+		if !page.didRepairDocument {
 			next = c.queuePosition.advancePastPage(s.now(), query, page, c.maxLeases)
 		}
 		switch {
 		case err != nil || len(page.leases) > 0:
 			c.moreExecutionsDue = page.moreExecutionsDue
 			return page.leases, err
-		case page.repairedDocument && !page.writeTimedOut && rereads < maxClaimPageSize:
+		case page.didRepairDocument && !page.writeTimedOut && rereads < maxClaimPageSize:
 			rereads++
 			query.Limit = c.maxLeases
-		case !page.moreExecutionsDue && (page.triedToLeaseCount == 0 || page.writeTimedOut):
+		case !page.moreExecutionsDue && (page.attemptedLeaseCount == 0 || page.writeTimedOut):
 			return nil, unclaimed
-		case page.triedToLeaseCount > 0 || page.writeTimedOut: // other claimers won the race, or the executions are locked
+		case page.attemptedLeaseCount > 0 || page.writeTimedOut: // other claimers won the race, or the executions are locked
 			attempts, query = attempts+1, next
 		case page.foundCount == 0:
 			query = next
@@ -148,15 +148,15 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	return nil, unclaimed
 }
 
-// minPageSizeToFetchFewerEntries tunes an optimization. If a claim finds this many executions and all have
+// minExecutionsToLimitFetchedEntries tunes an optimization. If a claim finds this many executions and all have
 // just one pending event or spawn, its next query saves work by fetching fewer entries per execution.
-const minPageSizeToFetchFewerEntries = 100
+const minExecutionsToLimitFetchedEntries = 100
 
 type claimPageResult struct {
 	leases                []*Lease
 	foundCount            int     // number of executions that the query returned
-	triedToLeaseCount     int     // number of executions that the write tried to lease
-	repairedDocument      bool    // the claim fixed a malformed entry or a wrong due_at, so rereading the page may find more work
+	attemptedLeaseCount   int     // number of executions that the write tried to lease
+	didRepairDocument     bool    // the claim fixed a malformed entry or a wrong due_at, so rereading the page may find more work
 	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
@@ -167,9 +167,9 @@ type claimPageResult struct {
 	lockedExecutionIDs []string // IDs of the executions that a timed-out write failed to update
 }
 
-// claimPage reads one page of due executions, and claims those that have pending entries.
-func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.DueRange) (p claimPageResult, err error) {
-	docs, err := s.find(ctx, document.DueQuery(s.now(), c.params.Definitions, query))
+// claimPageOfDueExecutions reads one page of due executions, and claims those that have pending entries.
+func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, query document.DueRange) (p claimPageResult, err error) {
+	docs, err := s.findExecutionDocs(ctx, document.DueQuery(s.now(), c.params.Definitions, query))
 	if query.Backwards {
 		slices.Reverse(docs)
 	}
@@ -177,16 +177,16 @@ func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.D
 		p.firstDueAt, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
 		p.lastDueAt, _ = document.ReadSeconds(docs[p.foundCount-1].Lookup("due_at"))
 	}
-	var pending []claimCandidate
+	var pending []claimableExecution
 	if err == nil {
-		pending, p.lockedExecutionIDs, err = s.selectClaimable(ctx, docs)
+		pending, p.lockedExecutionIDs, err = s.selectClaimableExecutions(ctx, docs)
 	}
-	p.limitEntriesInNextQuery = len(pending) >= minPageSizeToFetchFewerEntries && !slices.ContainsFunc(pending, claimCandidate.mayHaveUnfetchedEntries)
+	p.limitEntriesInNextQuery = len(pending) >= minExecutionsToLimitFetchedEntries && !slices.ContainsFunc(pending, claimableExecution.mayHaveUnfetchedEntries)
 	p.isLastPage = p.foundCount < query.Limit && len(pending) <= c.maxLeases
 	p.moreExecutionsDue = !p.isLastPage || query.From > 0 || query.Skip > 0
 	pending = pending[:min(len(pending), c.maxLeases)]
-	p.triedToLeaseCount = len(pending)
-	p.repairedDocument = slices.ContainsFunc(pending, claimCandidate.isDamaged) || p.triedToLeaseCount == 0 && slices.ContainsFunc(docs, document.IsSplit)
+	p.attemptedLeaseCount = len(pending)
+	p.didRepairDocument = slices.ContainsFunc(pending, claimableExecution.isDamaged) || p.attemptedLeaseCount == 0 && slices.ContainsFunc(docs, document.IsSplit)
 
 	targets := make([]*Lease, len(pending))
 	for i, cand := range pending {
@@ -197,8 +197,8 @@ func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.D
 	}
 	if err == nil {
 		params := c.params
-		params.Queued = params.Relay && (len(pending) > c.idleWorkers || slices.ContainsFunc(pending, claimCandidate.previousHolderMayHaveCrashed))
-		p.leases, err = s.leaseCandidates(ctx, pending, params)
+		params.Queued = params.Relay && (len(pending) > c.idleWorkers || slices.ContainsFunc(pending, claimableExecution.previousHolderMayHaveCrashed))
+		p.leases, err = s.leaseClaimableExecutions(ctx, pending, params)
 	}
 	if p.writeTimedOut = isClaimInterrupted(err) && mongo.IsTimeout(err); p.writeTimedOut {
 		p.lockedExecutionIDs = append(p.lockedExecutionIDs, executionIDs(candidatesNotLeased(targets, p.leases))...)
@@ -206,40 +206,40 @@ func (s *Store) claimPage(ctx context.Context, c *claimRequest, query document.D
 	return p, err
 }
 
-// claimCandidate is an execution that a claim has found due but not leased yet, with its due entries.
-type claimCandidate struct {
+// claimableExecution is an execution that a claim has found due but not leased yet, with its due entries.
+type claimableExecution struct {
 	*Lease
 	allEntriesRead    bool // the query returned all pending entries, so the execution can be leased without a second read
 	hasMalformedEntry bool
 }
 
-func (c claimCandidate) isDamaged() bool { return c.hasMalformedEntry }
+func (c claimableExecution) isDamaged() bool { return c.hasMalformedEntry }
 
 // mayHaveUnfetchedEntries reports whether the execution may have more entries than the query returned. The
 // query may limit the number of entries per execution.
-func (c claimCandidate) mayHaveUnfetchedEntries() bool {
+func (c claimableExecution) mayHaveUnfetchedEntries() bool {
 	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
 }
 
 // previousHolderMayHaveCrashed reports whether the process that last leased the execution may have crashed.
 // The execution may have caused the crash, so a relay may run it alone to find out.
-func (c claimCandidate) previousHolderMayHaveCrashed() bool {
+func (c claimableExecution) previousHolderMayHaveCrashed() bool {
 	return c.Token != "" || c.previousLeaseExpired
 }
 
-// selectClaimable returns the executions in docs that have due entries. It also updates the other documents,
+// selectClaimableExecutions returns the executions in docs that have due entries. It also updates the other documents,
 // so that later claims do not keep finding them:
 //   - A document that has nothing due, or is still leased, gets a corrected due_at.
 //   - A document with an invalid _id is excluded from all future claims.
 //
 // locked lists the executions whose due_at update timed out.
-func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable []claimCandidate, locked []string, err error) {
+func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) (claimable []claimableExecution, locked []string, err error) {
 	now := s.now()
 	var notDue []string
 	for _, doc := range docs {
 		id, ok := doc.Lookup("_id").StringValueOK()
 		if !ok || id == "" {
-			if err := s.deadLetterInvalidID(ctx, doc.Lookup("_id")); err != nil {
+			if err := s.deadLetterDocumentWithInvalidID(ctx, doc.Lookup("_id")); err != nil {
 				return nil, nil, err
 			}
 			continue
@@ -253,7 +253,7 @@ func (s *Store) selectClaimable(ctx context.Context, docs []bson.Raw) (claimable
 		default:
 			simple, lease := len(malformed)+len(l.Timers) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries, doc.Lookup("lease")
 			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined counts as a lease, because MongoDB 8 does not match it with {lease: null}
-			claimable = append(claimable, claimCandidate{l, simple && free, len(malformed) > 0})
+			claimable = append(claimable, claimableExecution{l, simple && free, len(malformed) > 0})
 		}
 	}
 	if len(notDue) == 0 {
@@ -283,8 +283,8 @@ func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) e
 	return nil
 }
 
-// deadLetterInvalidID reports a document whose _id is not a non-empty string, and hides it from claims.
-func (s *Store) deadLetterInvalidID(ctx context.Context, id bson.RawValue) error {
+// deadLetterDocumentWithInvalidID reports a document whose _id is not a non-empty string, and hides it from claims.
+func (s *Store) deadLetterDocumentWithInvalidID(ctx context.Context, id bson.RawValue) error {
 	damage := &DamagedError{ExecutionID: id.String(), Field: "_id", Reason: "is " + rawbson.TypeName(id) + ", not a string"}
 	s.reportDamage(damage)
 	filter, update := document.BuryInvalidID(id, texts.ErrorText(damage), s.now())
@@ -293,8 +293,8 @@ func (s *Store) deadLetterInvalidID(ctx context.Context, id bson.RawValue) error
 }
 
 const (
-	maxQueuePagesToSkip         = 64  // how far a claimer may jump ahead in the queue of due executions to avoid other claimers
-	maxSecondsAwayFromQueueHead = 5.0 // how long a claimer may skip the longest-due executions, which must not starve
+	maxQueuePagesToSkip             = 64  // how far a claimer may jump ahead in the queue of due executions to avoid other claimers
+	maxSecondsBetweenQueueHeadReads = 5.0 // how long a claimer may skip the longest-due executions, which must not starve
 )
 
 // claimQueuePosition is where a claimer reads next in the queue of due executions. The claimer stays at the
@@ -311,7 +311,7 @@ type claimQueuePosition struct {
 func (q *claimQueuePosition) nextPage(now float64, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if now-q.lastHeadReadAt > maxSecondsAwayFromQueueHead {
+	if now-q.lastHeadReadAt > maxSecondsBetweenQueueHeadReads {
 		q.nextRange = document.DueRange{Shallow: q.nextRange.Shallow}
 	}
 	q.nextRange.Limit = limit
@@ -341,7 +341,7 @@ func (q *claimQueuePosition) choosePageAfter(read document.DueRange, page claimP
 		return document.DueRange{Skip: pages * limit}
 	case page.isLastPage || read.Backwards || len(page.lockedExecutionIDs) > 0: // restart at the head; the next query skips locked executions
 		return document.DueRange{}
-	case len(page.leases) < page.triedToLeaseCount:
+	case len(page.leases) < page.attemptedLeaseCount:
 		pages := cmp.Or(q.estimatedQueuePages, maxQueuePagesToSkip)
 		q.estimatedQueuePages = min(pages+1+pages/4, maxQueuePagesToSkip)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}

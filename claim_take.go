@@ -37,14 +37,14 @@ func firstFatalError(errs ...error) error {
 	return cmp.Or(errs...)
 }
 
-// leaseCandidates leases as many candidates as fit in one command, and returns the leases in candidate order.
-func (s *Store) leaseCandidates(ctx context.Context, candidates []claimCandidate, params document.ClaimParams) (leases []*Lease, err error) {
+// leaseClaimableExecutions leases as many candidates as fit in one command, and returns the leases in candidate order.
+func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claimableExecution, params document.ClaimParams) (leases []*Lease, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
 	}
 	var fullyRead, rest []*Lease
 	order := make(map[string]int, len(candidates))
-	size := func(c claimCandidate) int {
+	size := func(c claimableExecution) int {
 		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize
 	}
 	for i, c := range mongox.SplitBatches(candidates, size)[0] {
@@ -59,7 +59,7 @@ func (s *Store) leaseCandidates(ctx context.Context, candidates []claimCandidate
 		leases, err = s.leaseIfEntriesUnchanged(ctx, fullyRead, params)
 	}
 	if (err == nil || isClaimInterrupted(err)) && len(rest) > 0 {
-		more, restErr := s.leaseIfAvailable(ctx, rest, params)
+		more, restErr := s.leaseExecutionsIfStillDue(ctx, rest, params)
 		leases, err = append(leases, more...), firstFatalError(err, restErr)
 	}
 	slices.SortFunc(leases, func(a, b *Lease) int { return order[a.ExecutionID] - order[b.ExecutionID] })
@@ -82,7 +82,7 @@ func executionIDs(leases []*Lease) []string {
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	var entries document.EntrySet
 	for _, l := range read {
-		entries.Add(l.ExecutionID, documentKeysOf(l.entries()))
+		entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()))
 	}
 	token := rand.Text()
 	filter, update := s.documentRules.FastClaim(&entries, s.now(), params, token)
@@ -104,7 +104,7 @@ func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, para
 	return read, nil
 }
 
-func (s *Store) leaseIfAvailable(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
+func (s *Store) leaseExecutionsIfStillDue(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	filter := append(document.AnyID(executionIDs(candidates)), params.ClaimableFilter(now)...)
 	taken, err := s.updateUnlessLocked(ctx, filter, s.documentRules.ClaimUpdate(now, params, token, document.FullLease))
@@ -117,7 +117,7 @@ func (s *Store) leaseIfAvailable(ctx context.Context, candidates []*Lease, param
 // updateUnlessLocked runs UpdateMany, but gives up soon if a transaction has locked a document. The filter
 // must select by _id.
 func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update any) (modified int, err error) {
-	err = s.withBlockableWriteTimeout(ctx, func(ctx context.Context) error {
+	err = s.runWriteWithLockTimeout(ctx, func(ctx context.Context) error {
 		res, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID))
 		if err == nil {
 			modified = int(res.ModifiedCount)
@@ -130,7 +130,7 @@ func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update an
 // readBackLeases finds out which executions a batched write has leased, because the server's reply has only a
 // count. If a locked or oversized document made the write fail, it tries again to lease the others.
 func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams, cause error) ([]*Lease, error) {
-	timeout := s.blockableWriteTimeout()
+	timeout := s.timeoutForLockWaitAndWrite()
 	switch {
 	case cause != nil && !isOutcomeUnknown(cause) && !isDocumentFull(cause):
 		return nil, cause
@@ -139,7 +139,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 			return nil, err
 		}
 	}
-	docs, err := s.readLeasedDocsAndAwaitJournal(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
+	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
 	if err != nil {
 		return nil, err
 	}
@@ -154,8 +154,8 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	}
 	switch {
 	case len(rest) == 0:
-	case mongo.IsTimeout(cause) && s.blockableWriteTimeout() >= 2*timeout: // the server has become slower, which explains the timeout, so retry the whole batch
-		more, err = s.leaseIfAvailable(ctx, rest, params)
+	case mongo.IsTimeout(cause) && s.timeoutForLockWaitAndWrite() >= 2*timeout: // the server has become slower, which explains the timeout, so retry the whole batch
+		more, err = s.leaseExecutionsIfStillDue(ctx, rest, params)
 	case mongo.IsTimeout(cause) || isDocumentFull(cause):
 		more, err = s.claimIndividually(ctx, rest, params)
 	default:
@@ -172,10 +172,10 @@ func candidatesNotLeased(candidates, taken []*Lease) []*Lease {
 	return slices.DeleteFunc(slices.Clone(candidates), func(l *Lease) bool { return ids[l.ExecutionID] })
 }
 
-// readLeasedDocsAndAwaitJournal reads the documents of leased executions and waits until they are on disk.
+// readDurableLeasedDocuments reads the documents of leased executions and waits until they are on disk.
 // Otherwise a relay could deliver events of a commit that a server crash then loses.
-func (s *Store) readLeasedDocsAndAwaitJournal(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
-	docs, err := s.find(ctx, leased)
+func (s *Store) readDurableLeasedDocuments(ctx context.Context, leased document.Query, known ...*Lease) ([]bson.Raw, error) {
+	docs, err := s.findExecutionDocs(ctx, leased)
 	if err != nil {
 		return nil, err
 	}
@@ -219,12 +219,12 @@ func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, para
 // is postponed.
 func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
-	l, err := s.writeSingleLease(ctx, id, rand.Text(), params, document.FullLease)
+	l, err := s.leaseAndReadExecution(ctx, id, rand.Text(), params, document.FullLease)
 	for size := document.CompactLease; isDocumentFull(err) && size <= document.MinimalLease; size++ {
-		s.rateLimitedLog.Warn("mongostore: document has no space for a full-size lease, trying a smaller lease", "execution", id)
-		l, err = s.writeSingleLease(ctx, id, rand.Text()[:shortTokenLen], params, size)
+		s.rateLimitedLog.Warn("mongostore: execution is near the 16 MiB document limit; storing less retry information with its lease", "execution", id)
+		l, err = s.leaseAndReadExecution(ctx, id, rand.Text()[:shortTokenLen], params, size)
 		if l != nil {
-			l.isShrunkToFitDocument = true
+			l.omitsOptionalLeaseFields = true
 		}
 	}
 	if isDocumentFull(err) {
@@ -234,11 +234,11 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 	return l, err
 }
 
-// writeSingleLease leases one execution and reads its entries in a single round trip.
-func (s *Store) writeSingleLease(ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize) (*Lease, error) {
+// leaseAndReadExecution leases one execution and reads its entries in a single round trip.
+func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize) (*Lease, error) {
 	now := s.now()
 	var doc bson.Raw
-	err := s.withBlockableWriteTimeout(ctx, func(ctx context.Context) (err error) {
+	err := s.runWriteWithLockTimeout(ctx, func(ctx context.Context) (err error) {
 		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
 			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields)).Raw()
 		return err
@@ -269,7 +269,7 @@ func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, ca
 	if err := s.awaitWritesDurable(ctx); err != nil {
 		return nil, err
 	}
-	docs, err := s.readLeasedDocsAndAwaitJournal(ctx, document.LeasedQuery([]string{id}, token))
+	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery([]string{id}, token))
 	switch {
 	case err != nil:
 		return nil, err
@@ -295,16 +295,16 @@ func (s *Store) decodeLeases(ctx context.Context, docs []bson.Raw, ids []string,
 			continue
 		}
 		l, malformed := s.decodeLease(id, doc, now)
-		if len(malformed) == 0 || s.dropMalformedEntries(ctx, l, malformed) {
+		if len(malformed) == 0 || s.tryKeepLeaseWithoutMalformedEntries(ctx, l, malformed) {
 			leases = append(leases, l)
 		}
 	}
 	return leases
 }
 
-// dropMalformedEntries dead-letters the malformed entries of a lease and reports whether any entries remain
+// tryKeepLeaseWithoutMalformedEntries dead-letters the malformed entries of a lease and reports whether any entries remain
 // to deliver. If not, it ends the lease. It only logs errors, so that one document cannot fail a whole claim.
-func (s *Store) dropMalformedEntries(ctx context.Context, l *Lease, malformed []document.MalformedEntry) bool {
+func (s *Store) tryKeepLeaseWithoutMalformedEntries(ctx context.Context, l *Lease, malformed []document.MalformedEntry) bool {
 	err := s.deadLetterMalformedEntries(ctx, l, malformed)
 	switch {
 	case err != nil:
@@ -364,7 +364,7 @@ func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) 
 // write latency.
 const maxTransactionLockWait = time.Second
 
-func (s *Store) blockableWriteTimeout() time.Duration {
+func (s *Store) timeoutForLockWaitAndWrite() time.Duration {
 	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }
 
@@ -381,26 +381,26 @@ func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
 // mayRetryWithLongerTimeout allows one timed-out claim per minute to be retried with a longer timeout. Such
 // retries are rationed because they help only on a slow server. On a locked document they just delay claims.
 func (s *Store) mayRetryWithLongerTimeout() bool {
-	last, now := s.lastLongerTimeoutRetryAt.Load(), time.Now()
-	return (last == nil || now.Sub(*last) > time.Minute) && s.lastLongerTimeoutRetryAt.CompareAndSwap(last, &now)
+	last, now := s.lastClaimTimeoutRetryAt.Load(), time.Now()
+	return (last == nil || now.Sub(*last) > time.Minute) && s.lastClaimTimeoutRetryAt.CompareAndSwap(last, &now)
 }
 
-func (s *Store) withBlockableWriteTimeout(ctx context.Context, write func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, s.blockableWriteTimeout())
+func (s *Store) runWriteWithLockTimeout(ctx context.Context, write func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, s.timeoutForLockWaitAndWrite())
 	defer cancel()
-	return s.recordWriteLatency(ctx, write)
+	return s.runWriteAndRecordLatency(ctx, write)
 }
 
 // awaitWritesDurable waits until all earlier writes are as durable as Config.WriteConcern requires. It also
 // measures the server's write latency, using a no-op write that no transaction can block.
 func (s *Store) awaitWritesDurable(ctx context.Context) error {
-	return s.recordWriteLatency(ctx, func(ctx context.Context) error {
+	return s.runWriteAndRecordLatency(ctx, func(ctx context.Context) error {
 		_, err := s.awaitDocumentDurable(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
 		return err
 	})
 }
 
-func (s *Store) recordWriteLatency(ctx context.Context, write func(context.Context) error) error {
+func (s *Store) runWriteAndRecordLatency(ctx context.Context, write func(context.Context) error) error {
 	start := time.Now()
 	err := write(ctx)
 	if err == nil {

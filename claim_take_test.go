@@ -23,10 +23,10 @@ func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 	require.NoError(t, err)
 	s.lockedExecutions.recordClaimResult([]string{"o"}, nil)
 
-	leases, _, err := relaySource{r}.Claim(t.Context(), runner.Demand{Limit: 1, FirstAttempts: true})
+	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1, FirstAttempts: true})
 	require.NoError(t, err)
 	require.Empty(t, leases)
-	leases, _, err = relaySource{r}.Claim(t.Context(), runner.Demand{Limit: 1})
+	leases, _, err = relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1})
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
 }

@@ -44,7 +44,7 @@ func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitRe
 	if err != nil {
 		return CommitResult{}, err
 	}
-	return s.commitEncoded(ctx, c)
+	return s.applyEncodedCommit(ctx, c)
 }
 
 // encodedCommit is a validated, encoded commit. Its bytes are the same on every send, even if the value's
@@ -60,22 +60,22 @@ func (s *Store) encodeCommit(ctx context.Context, exe Execution, ch *Changes) (c
 		return c, err
 	}
 	if err := ctx.Err(); err != nil {
-		return c, wrapErr("commit", c.header.ID, err)
+		return c, wrapDriverError("commit", c.header.ID, err)
 	}
-	if c.inTransaction, err = joinsTransaction(ctx); err != nil {
+	if c.inTransaction, err = hasOpenTransaction(ctx); err != nil {
 		return c, err
 	}
 	c.contents, err = s.encodeCommitContents(ctx, c.header, exe, ch)
 	return c, err
 }
 
-func (s *Store) commitEncoded(ctx context.Context, c encodedCommit) (CommitResult, error) {
+func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (CommitResult, error) {
 	h, contents, inTransaction := c.header, c.contents, c.inTransaction
 	scope := s.leaseScopeFor(ctx, h.ID)
 	contents.Acks.CoversAllPending = scope.acksAllEvents(contents.Acks)
 	start := time.Now()
 	a, err := s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
-	if err != nil && !inTransaction && s.dropRejectedMetadata(a, err) {
+	if err != nil && !inTransaction && s.tryDropMetadataAfterRejection(a, err) {
 		a, err = s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
 	}
 	if isDocumentFull(err) && !inTransaction && contents.Acks.Token != "" && len(contents.Timers) == 0 {
@@ -103,17 +103,17 @@ func (s *Store) prepareAndApplyCommit(ctx context.Context, h *Header, contents *
 	switch {
 	case err != nil:
 	case inTransaction:
-		err = s.applyInTransaction(ctx, h, a)
+		err = s.applyCommitInTransaction(ctx, h, a)
 	default:
 		err = s.applyCommit(ctx, h, a)
 	}
-	return a, wrapErr("commit", h.ID, err)
+	return a, wrapDriverError("commit", h.ID, err)
 }
 
 // commitAttempt is one commit being sent to the server, with its commit ID and sequence numbers.
 type commitAttempt struct {
 	document.Commit
-	bypassGroupCommit    bool // the commit was sent before, so it is not batched with other commits
+	sendUnbatched        bool // the commit was sent before, so it is not batched with other commits
 	resendOutcomeUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
 }
 
@@ -129,7 +129,7 @@ func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *d
 	a := &commitAttempt{Commit: document.NewCommit(contents, h.cachedDocumentState())}
 	switch {
 	case inTransaction && a.OldVersion == 0: // check first whether the execution exists, because a duplicate-key error would abort the caller's transaction
-		if _, err := s.classifyAndPrepareResend(ctx, h, a, nil); err != nil {
+		if _, err := s.checkCommitStatusAndPrepareResend(ctx, h, a, nil); err != nil {
 			return nil, err
 		}
 	case a.Trace != nil && a.TraceIndex < 0 || a.Acks.Ambiguous:
@@ -140,10 +140,10 @@ func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *d
 		a.RefreshTraceIndex(doc) // accepts a nil doc; a missing document is detected when the commit is sent
 		a.RefreshAckedTimers(doc)
 	}
-	return a, s.allocateSeqs(ctx, a)
+	return a, s.allocateSequenceNumbers(ctx, a)
 }
 
-func (s *Store) allocateSeqs(ctx context.Context, a *commitAttempt) (err error) {
+func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) (err error) {
 	count := sequence.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
 	if count == (sequence.Counts{}) {
 		return nil
@@ -176,7 +176,7 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		if a.Mode == document.ModeInsert && mongo.IsDuplicateKeyError(sendErr) {
 			writeErr = nil // treat an existing document like a version mismatch
 		}
-		status, err := s.classifyAndPrepareResend(ctx, h, a, writeErr)
+		status, err := s.checkCommitStatusAndPrepareResend(ctx, h, a, writeErr)
 		// A write that reports an error may still have been applied, because the driver retries and reports
 		// only the last try. So the outcome is unknown if the read above never reached the server.
 		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)
@@ -199,9 +199,9 @@ func (s *Store) isCommitOutcomeUncertain(h *Header, err error) bool {
 	return isOutcomeUnknown(err) || h.commitsWithUnknownOutcome() != nil && mongox.IsNotSent(err)
 }
 
-// applyInTransaction sends the commit, and resends it once if it matched no document and can be adjusted.
+// applyCommitInTransaction sends the commit, and resends it once if it matched no document and can be adjusted.
 // Driver errors keep their labels, so that the caller's transaction can retry.
-func (s *Store) applyInTransaction(ctx context.Context, h *Header, a *commitAttempt) error {
+func (s *Store) applyCommitInTransaction(ctx context.Context, h *Header, a *commitAttempt) error {
 	for range 2 {
 		matched, err := s.sendCommit(ctx, a)
 		if err != nil {
@@ -210,16 +210,16 @@ func (s *Store) applyInTransaction(ctx context.Context, h *Header, a *commitAtte
 		if matched {
 			return nil
 		}
-		if _, err = s.classifyAndPrepareResend(ctx, h, a, nil); err != nil {
+		if _, err = s.checkCommitStatusAndPrepareResend(ctx, h, a, nil); err != nil {
 			return err
 		}
 	}
 	return s.diagnoseUnmatchedCommit(ctx, a)
 }
 
-// maxGroupCommitUpdateBytes limits an update that is batched with other commits, because a large update would
+// maxBatchedCommitBytes limits an update that is batched with other commits, because a large update would
 // delay the whole batch.
-const maxGroupCommitUpdateBytes = 64 << 10
+const maxBatchedCommitBytes = 64 << 10
 
 // sendCommit writes the commit once and reports whether the document was at the expected version.
 func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool, err error) {
@@ -233,7 +233,7 @@ func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool,
 	// Concurrent commits are batched, and a batched update may be sent twice. A late copy must not change an
 	// execution that was deleted and recreated meanwhile. So batch an update only if its filter checks the
 	// previous commit's ID, which a recreated execution does not have.
-	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxGroupCommitUpdateBytes && !a.bypassGroupCommit && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
+	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxBatchedCommitBytes && !a.sendUnbatched && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
 		return s.commitBatcher.Update(ctx, filter, raw)
 	}
 	res, err := s.executions.UpdateOne(ctx, filter, update)

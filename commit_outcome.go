@@ -26,8 +26,8 @@ import (
 func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitAttempt, cause error) error {
 	var grouped *groupcommit.PendingError // not nil if the commit was sent in a batch whose reply may still arrive
 	errors.As(cause, &grouped)
-	a.bypassGroupCommit, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
-	h.addUnknownOutcome(a)
+	a.sendUnbatched, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
+	h.rememberUnknownOutcomeCommit(a)
 	resolveCtx, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
 	seen := false                                            // true once a read has found the commit in the document; the commit may not be journaled yet
@@ -40,7 +40,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
 		}
 		if applied || finalErr != nil {
-			return s.decideCommitOutcome(resolveCtx, h, a, grouped, finalErr)
+			return s.reconcileOutcomeWithLateBatchReply(resolveCtx, h, a, grouped, finalErr)
 		}
 		if mongox.IsWriteConcernUnsatisfiable(err) {
 			return err // retrying cannot satisfy the write concern
@@ -49,16 +49,16 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 			cause = err
 		}
 		if !wait.For(resolveCtx, pause) {
-			return s.decideCommitOutcome(resolveCtx, h, a, grouped, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
+			return s.reconcileOutcomeWithLateBatchReply(resolveCtx, h, a, grouped, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
 		}
 	}
 	return nil
 }
 
-// decideCommitOutcome returns the final result of a commit whose reply did not arrive in time. finalErr is
+// reconcileOutcomeWithLateBatchReply returns the final result of a commit whose reply did not arrive in time. finalErr is
 // the result so far, or nil if the commit was applied. If the commit was sent in a batch, the batch's reply
 // may still arrive and correct that result.
-func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
+func (s *Store) reconcileOutcomeWithLateBatchReply(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
 	if firstBatch == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
 		return finalErr
 	}
@@ -76,8 +76,8 @@ func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAtt
 		return finalErr
 	}
 	pruned := *h // the late reply proves that the attempt was not applied
-	pruned.removeUnknownOutcome(a)
-	if _, err := s.classifyAndPrepareResend(ctx, &pruned, a, nil); isNonRetryableStoreError(err) {
+	pruned.forgetUnknownOutcomeCommit(a)
+	if _, err := s.checkCommitStatusAndPrepareResend(ctx, &pruned, a, nil); isNonRetryableStoreError(err) {
 		*h = pruned
 		return err
 	}
@@ -90,7 +90,7 @@ func (s *Store) decideCommitOutcome(ctx context.Context, h *Header, a *commitAtt
 func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, commitSeen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*commitSeen {
-		status, err = s.classifyAndPrepareResend(ctx, h, a, nil)
+		status, err = s.checkCommitStatusAndPrepareResend(ctx, h, a, nil)
 		*commitSeen = status == writeApplied
 	}
 	switch {
@@ -103,7 +103,7 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 	case err != nil:
 		return false, nil, err
 	}
-	h.addUnknownOutcome(a) // store the attempt again, because its sequence numbers may have changed
+	h.rememberUnknownOutcomeCommit(a) // store the attempt again, because its sequence numbers may have changed
 	matched, err := s.sendCommit(ctx, a)
 	a.resendOutcomeUnknown = a.resendOutcomeUnknown || err != nil && !mongox.IsNotSent(err) // even a server error leaves the outcome unknown: the driver may have retried a write that succeeded
 	switch {
@@ -112,7 +112,7 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 	case isOutcomeUnknown(err) || mongox.IsNotSent(err):
 		return false, nil, err
 	}
-	status, err = s.classifyAndPrepareResend(ctx, h, a, err)
+	status, err = s.checkCommitStatusAndPrepareResend(ctx, h, a, err)
 	*commitSeen = status == writeApplied
 	if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 		return false, nil, err
@@ -186,14 +186,14 @@ type writeClassification struct {
 	storedDoc  bson.Raw      // the document as just read, used to adjust the commit for a resend; nil if missing
 }
 
-func classifyAsFailed(err error) writeClassification {
+func newFailedWriteClassification(err error) writeClassification {
 	return writeClassification{status: writeFailed, err: err}
 }
 
-// classifyAndPrepareResend reads the document to learn the status of a write that did not report success. If
+// checkCommitStatusAndPrepareResend reads the document to learn the status of a write that did not report success. If
 // the write can be resent, it adjusts the attempt to the stored document. It returns an error if and only if
 // the status is writeFailed.
-func (s *Store) classifyAndPrepareResend(ctx context.Context, h *Header, a *commitAttempt, writeErr error) (writeStatus, error) {
+func (s *Store) checkCommitStatusAndPrepareResend(ctx context.Context, h *Header, a *commitAttempt, writeErr error) (writeStatus, error) {
 	c := s.classifyWrite(ctx, h, a, writeErr)
 	if c.status != writeNeedsResend {
 		return c.status, c.err
@@ -212,17 +212,17 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	case writeErr == nil:
 	case mongox.IsCommandError(writeErr):
 		if !s.isStandalone(ctx) { // on a replica set the driver retries writes, so an earlier try may have succeeded
-			h.addUnknownOutcome(a)
+			h.rememberUnknownOutcomeCommit(a)
 		}
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
-		return classifyAsFailed(writeErr)
+		return newFailedWriteClassification(writeErr)
 	}
 	doc, err := s.readCommitDiagnosticFields(ctx, a)
 	switch {
 	case err != nil && writeErr != nil && !isOutcomeUnknown(err) && !mongox.IsNotSent(err):
-		return classifyAsFailed(writeErr) // the server rejected the read as well
+		return newFailedWriteClassification(writeErr) // the server rejected the read as well
 	case err != nil:
-		return classifyAsFailed(err)
+		return newFailedWriteClassification(err)
 	case doc == nil:
 		return a.classifyMissingDocument(h)
 	}
@@ -230,7 +230,7 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 		return writeClassification{status: writeApplied}
 	} else if h.commitsWithUnknownOutcome().containsCommit(slot) {
 		version, _ := rawbson.WholeNumber(doc.Lookup("version"))
-		return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version, Own: true})
+		return newFailedWriteClassification(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version, Own: true})
 	}
 	c := a.classifyByStoredVersion(h, doc)
 	if errors.Is(c.err, ErrConflict) && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
@@ -246,9 +246,9 @@ func (a *commitAttempt) classifyMissingDocument(h *Header) writeClassification {
 	case a.OldVersion == 0:
 		return writeClassification{status: writeNeedsResend, resendMode: document.ModeInsert}
 	case h.commitsWithUnknownOutcome() != nil:
-		return classifyAsFailed(&unknownOutcomeError{executionID: a.ID, unresolvable: true, cause: errors.New("cannot confirm commit: execution was deleted")})
+		return newFailedWriteClassification(&unknownOutcomeError{executionID: a.ID, retryCannotResolve: true, cause: errors.New("cannot confirm whether the commit was applied: the execution has been deleted")})
 	}
-	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion})
+	return newFailedWriteClassification(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion})
 }
 
 func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeClassification {
@@ -258,7 +258,7 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	stub := rawbson.IsMissing(field) && doc.Lookup("data").StringValue() == "missing"
 	switch {
 	case !ok && !stub:
-		return classifyAsFailed(&DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not an integer"})
+		return newFailedWriteClassification(&DamagedError{ExecutionID: a.ID, Field: "version", Reason: "is " + rawbson.TypeName(field) + ", not an integer"})
 	case stub && a.OldVersion == 0:
 		return writeClassification{status: writeNeedsResend, resendMode: document.ModeFillStub, storedDoc: doc}
 	case version == a.OldVersion && a.isOriginallyLoadedDocument(doc):
@@ -269,9 +269,9 @@ func (a *commitAttempt) classifyByStoredVersion(h *Header, doc bson.Raw) writeCl
 	// deleted and recreated.
 	if h.commitsWithUnknownOutcome() != nil && (version <= a.OldVersion || version >= a.OldVersion+document.CommitSlots || !a.isOriginallyLoadedDocument(doc)) {
 		cause := fmt.Errorf("cannot confirm commit of version %d: document is at version %d", a.OldVersion+1, version)
-		return classifyAsFailed(&unknownOutcomeError{executionID: a.ID, unresolvable: true, cause: cause})
+		return newFailedWriteClassification(&unknownOutcomeError{executionID: a.ID, retryCannotResolve: true, cause: cause})
 	}
-	return classifyAsFailed(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
+	return newFailedWriteClassification(&ConflictError{ExecutionID: a.ID, Expected: a.OldVersion, Actual: version})
 }
 
 // prepareResend fixes the cause of a failed commit so that it can be sent again. It repairs null fields in
@@ -289,7 +289,7 @@ func (s *Store) prepareResend(ctx context.Context, a *commitAttempt, c writeClas
 	case leaseLost:
 		return &LeaseLostError{IDs: []string{a.ID}}
 	case behind:
-		return s.allocateSeqs(ctx, a)
+		return s.allocateSequenceNumbers(ctx, a)
 	}
 	return nil
 }

@@ -195,7 +195,7 @@ func (c Config) validate() error {
 		return invalidFieldError("Config.SeqBlock", "must not exceed 1,000,000")
 	}
 	for i, s := range c.FinishedStatuses {
-		if err := validateText(fmt.Sprintf("Config.FinishedStatuses[%d]", i), s); err != nil {
+		if err := validateRequiredText(fmt.Sprintf("Config.FinishedStatuses[%d]", i), s); err != nil {
 			return err
 		}
 	}

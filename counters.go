@@ -118,7 +118,7 @@ func (c *sequenceCounters) updateCounter(ctx context.Context, kind document.Kind
 }
 
 func (c *sequenceCounters) createCounter(ctx context.Context, kind document.Kind, above int64) error {
-	allocated, err := c.mayHaveAllocatedSeqs(ctx, kind)
+	allocated, err := c.mayHaveUsedSequenceNumbers(ctx, kind)
 	if err != nil {
 		return err
 	}
@@ -145,10 +145,10 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 // so they never overtake the clock. It uses the system clock, because Config.Clock may be frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
-// mayHaveAllocatedSeqs guesses whether a missing sequence counter was lost rather than never created. It
+// mayHaveUsedSequenceNumbers guesses whether a missing sequence counter was lost rather than never created. It
 // looks for signs of events or spawns in the 1,000 executions with the lowest IDs (often the oldest).
-func (c *sequenceCounters) mayHaveAllocatedSeqs(ctx context.Context, kind document.Kind) (bool, error) {
-	docs, err := c.store.find(ctx, document.LowestIDsQuery(1000))
+func (c *sequenceCounters) mayHaveUsedSequenceNumbers(ctx context.Context, kind document.Kind) (bool, error) {
+	docs, err := c.store.findExecutionDocs(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return true, nil // without permission to read, assume a lost counter; a wrong guess only skips some numbers
 	}
@@ -159,5 +159,5 @@ func wrapCounterErr(kind document.Kind, err error) error {
 	if mongox.HasCode(err, mongox.CodeTypeMismatch) {
 		return &DamagedError{ExecutionID: kind.Name(), Field: "counters.n", Reason: "is not a number", cause: err}
 	}
-	return wrapErr("allocate "+kind.Name()+" sequence numbers", "", err)
+	return wrapDriverError("allocate "+kind.Name()+" sequence numbers", "", err)
 }

@@ -152,7 +152,7 @@ func FuzzCursorsOfStuck(f *testing.F) {
 		f.Add(uint8(asJSON), `{"a":"1.5 `+text+`","f":null}`)
 	}
 	f.Fuzz(func(t *testing.T, form uint8, text string) {
-		page, err := s.Stuck(t.Context(), StuckOptions{Limit: 1, Cursor: makeCursor(form, text, stuckCursorDigest)})
+		page, err := s.Stuck(t.Context(), StuckOptions{Limit: 1, Cursor: makeCursor(form, text, stuckCursorFilterHash)})
 		switch {
 		case err != nil && !errors.Is(err, ErrInvalid):
 			t.Fatal(err)

@@ -65,7 +65,7 @@ func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 }
 
 func (s *Store) deadLetterEntry(ctx context.Context, key entryKey, cause error, byLeaseHolder bool) error {
-	now, err := s.nowOrRangeError()
+	now, err := s.validatedNowSeconds()
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (s *Store) deadLetterEntry(ctx context.Context, key entryKey, cause error, 
 	if err == nil && matched == 0 && key.leaseToken != "" {
 		err = &LeaseLostError{IDs: []string{key.executionID}}
 	}
-	return wrapErr("dead-letter an entry of", key.executionID, err)
+	return wrapDriverError("dead-letter an entry of", key.executionID, err)
 }
 
 // deadLetterMalformedEntries moves malformed entries, unchanged, to the dead letters. It sends one update per
@@ -116,7 +116,7 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 		if moved {
 			s.wakeRelays(key.executionID, nil, s.now())
 		}
-		return moved, wrapErr("requeue an entry of", key.executionID, err)
+		return moved, wrapDriverError("requeue an entry of", key.executionID, err)
 	})
 }
 
@@ -143,7 +143,7 @@ func applyToEachEntry(ctx context.Context, entries []Entry, change func(context.
 }
 
 func (s *Store) requeueDeadLetter(ctx context.Context, k entryKey) (moved bool, err error) {
-	now, err := s.nowOrRangeError()
+	now, err := s.validatedNowSeconds()
 	if err != nil {
 		return false, err
 	}
@@ -154,7 +154,7 @@ func (s *Store) requeueDeadLetter(ctx context.Context, k entryKey) (moved bool, 
 		cancel()
 		switch {
 		case err == nil && resent && res.MatchedCount == 0:
-			return s.exists(ctx, append(document.ByID(k.executionID), k.RequeuedCondition()))
+			return s.executionExists(ctx, append(document.ByID(k.executionID), k.RequeuedCondition()))
 		case err == nil:
 			return res.MatchedCount == 1, nil
 		case !writeMayHaveApplied(err) || resent || ctx.Err() != nil:
@@ -199,9 +199,9 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 	page := &DeadLetterPage{}
 	last := after
 	for batch := min(limit+1, 100); ; {
-		docs, err := s.find(withoutSession(ctx), document.DeadLettersQuery(last.ID, last.Done, opts.ExecutionID, batch))
+		docs, err := s.findExecutionDocs(withoutSession(ctx), document.DeadLettersQuery(last.ID, last.Done, opts.ExecutionID, batch))
 		if err != nil {
-			return nil, wrapErr("list dead letters", "", err)
+			return nil, wrapDriverError("list dead letters", "", err)
 		}
 		for _, doc := range docs {
 			for _, l := range s.readDeadLetters(doc) {
@@ -279,19 +279,19 @@ func (s *Store) readDeadLetters(doc bson.Raw) []deadLetterWithCursor {
 	for _, raw := range r.Documents("dead") {
 		l := s.readDeadLetter(r.ID, raw)
 		at, _ := document.ReadSeconds(raw.Lookup("at"))
-		key := strings.ToValidUTF8(l.Entry.EntryID(), "\uFFFD") + contentHash(raw) // the key goes into a JSON cursor, so it must be valid UTF-8
+		key := strings.ToValidUTF8(l.Entry.EntryID(), "\uFFFD") + hashDeadLetter(raw) // the key goes into a JSON cursor, so it must be valid UTF-8
 		out = append(out, deadLetterWithCursor{l, deadLetterCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, duplicates[key])}})
 		duplicates[key]++
 	}
-	s.reportDamage(damagedErrorOf(r))
+	s.reportDamage(readerDamageError(r))
 	slices.SortStableFunc(out, func(a, b deadLetterWithCursor) int {
 		return cmp.Or(cmp.Compare(a.cursor.At, b.cursor.At), cmp.Compare(a.cursor.Key, b.cursor.Key))
 	})
 	return out
 }
 
-// contentHash returns a short hash that distinguishes dead letters with the same entry ID and time.
-func contentHash(raw bson.Raw) string {
+// hashDeadLetter returns a short hash that distinguishes dead letters with the same entry ID and time.
+func hashDeadLetter(raw bson.Raw) string {
 	sum := sha256.Sum256(raw)
 	return "#" + base64.RawURLEncoding.EncodeToString(sum[:6])
 }
@@ -343,7 +343,7 @@ func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 func (s *Store) Discard(ctx context.Context, entries ...Entry) (int, error) {
 	return applyToEachEntry(ctx, entries, func(ctx context.Context, key entryKey) (bool, error) {
 		removed, err := s.discardDeadLetter(ctx, key)
-		return removed, wrapErr("discard a dead letter of", key.executionID, err)
+		return removed, wrapDriverError("discard a dead letter of", key.executionID, err)
 	})
 }
 

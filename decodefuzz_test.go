@@ -97,7 +97,7 @@ func runAllDecoders(t *testing.T, s *Store, doc bson.Raw) {
 		requireEncodes(t, wellFormed, document.BuryMalformed(m, "c", 7))
 	}
 	acked := new(document.EntrySet)
-	acked.Add("x", documentKeysOf(l.entries()))
+	acked.Add("x", storedKeysOfEntries(l.entries()))
 	filter, update := s.documentRules.AckAll(acked, []string{"t"})
 	requireEncodes(t, wellFormed, filter, update, s.documentRules.FinishLease(acked, document.NoLease, 7, false))
 	s.reportIfUnreadable(doc)
@@ -137,7 +137,7 @@ func readExecution(t *testing.T, s *Store, doc bson.Raw) {
 func readSweeps(s *Store, doc bson.Raw) {
 	decodeEntriesFromDocs(document.Outbox, []bson.Raw{doc, doc}, 2, s.readOutboxEntry, func(e OutboxEntry) int64 { return e.Seq })
 	decodeEntriesFromDocs(document.Spawns, []bson.Raw{doc, doc}, 2, readSpawnEntry, func(e SpawnEntry) int64 { return e.Seq })
-	s.readDueTimers([]bson.Raw{doc}, math.Inf(-1))
+	s.decodeDueTimers([]bson.Raw{doc}, math.Inf(-1))
 	for _, l := range s.readDeadLetters(doc) {
 		_ = l.letter.Entry.EntryID()
 	}

@@ -29,16 +29,16 @@ import (
 // lost reply, Delete reads the document again. If the execution was recreated before that read, Delete may
 // mistake the new execution for the old one.
 func (s *Store) Delete(ctx context.Context, id string, version int64) error {
-	if err := validateText("id", id); err != nil {
+	if err := validateRequiredText("id", id); err != nil {
 		return err
 	}
 	if version < 0 {
 		return invalidFieldError("version", "must not be negative")
 	}
 	if err := ctx.Err(); err != nil {
-		return wrapErr("delete", id, err)
+		return wrapDriverError("delete", id, err)
 	}
-	inTransaction, err := joinsTransaction(ctx)
+	inTransaction, err := hasOpenTransaction(ctx)
 	if err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	case isOutcomeUnknown(err) && !inTransaction:
 		return s.resolveUnknownDeleteOutcome(ctx, id, version, err)
 	case inTransaction || !s.isDeleted(ctx, id, version):
-		return wrapErr("delete", id, err)
+		return wrapDriverError("delete", id, err)
 	default:
 		return s.deleteTraceCounter(ctx, id)
 	}
@@ -73,7 +73,7 @@ func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, vers
 	defer cancel()
 	var first *bson.E
 	for {
-		sameDocument, err := s.readDocumentIdentityCondition(detached, id, version)
+		sameDocument, err := s.readFilterForCurrentDocument(detached, id, version)
 		switch {
 		case errors.Is(err, ErrNotFound):
 			return s.deleteTraceCounter(detached, id)
@@ -101,13 +101,13 @@ func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, vers
 // isDeleted reports whether the execution no longer exists. A delete can succeed despite an error, because
 // the driver retries after a lost reply and reports only the last result.
 func (s *Store) isDeleted(ctx context.Context, id string, version int64) bool {
-	_, err := s.readDocumentIdentityCondition(ctx, id, version)
+	_, err := s.readFilterForCurrentDocument(ctx, id, version)
 	return errors.Is(err, ErrNotFound)
 }
 
-// readDocumentIdentityCondition returns a filter condition that matches the execution's current document, but not
+// readFilterForCurrentDocument returns a filter condition that matches the execution's current document, but not
 // one recreated later under the same ID. It returns a *ConflictError if the document is not at version.
-func (s *Store) readDocumentIdentityCondition(ctx context.Context, id string, version int64) (condition bson.E, err error) {
+func (s *Store) readFilterForCurrentDocument(ctx context.Context, id string, version int64) (condition bson.E, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return condition, &ConflictError{ExecutionID: id, Expected: version}
@@ -124,14 +124,14 @@ func (s *Store) readDocumentIdentityCondition(ctx context.Context, id string, ve
 func (s *Store) diagnoseUnmatchedDelete(ctx context.Context, id string, version int64) error {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
-		return wrapErr("delete", id, err)
+		return wrapDriverError("delete", id, err)
 	}
 	r := document.Read(id, doc)
 	if err != nil || r.IsStub() {
 		return &ConflictError{ExecutionID: id, Expected: version}
 	}
 	actual := r.Version()
-	return cmp.Or(damagedErrorOf(r), error(&ConflictError{ExecutionID: id, Expected: version, Actual: actual}))
+	return cmp.Or(readerDamageError(r), error(&ConflictError{ExecutionID: id, Expected: version, Actual: actual}))
 }
 
 // deleteTraceCounter removes the trace step counter that the Python library harel keeps per execution.
@@ -142,7 +142,7 @@ func (s *Store) deleteTraceCounter(ctx context.Context, id string) error {
 	defer cancel()
 	_, err := s.counters.DeleteOne(ctx, document.ByID(traceCounterID(id)))
 	if err == nil || inTransaction {
-		return wrapErr("delete the trace counter of", id, err)
+		return wrapDriverError("delete the trace counter of", id, err)
 	}
 	s.cfg.Logger.Warn("mongostore: failed to delete the trace counter of a deleted execution", "execution", id, "error", err)
 	return nil
@@ -185,14 +185,14 @@ const (
 // Returns ErrInvalid if opts is invalid, Config.Clock returns a time outside the years 1 to 9999, or ctx has
 // an open transaction.
 func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
-	return s.walkPurgeable(ctx, opts, func(ctx context.Context, docs []bson.Raw) (int64, error) {
-		return s.deletePurgeable(ctx, docs, document.Seconds(opts.FinishedBefore))
+	return s.forEachPurgeableBatch(ctx, opts, func(ctx context.Context, docs []bson.Raw) (int64, error) {
+		return s.deletePurgeableExecutions(ctx, docs, document.Seconds(opts.FinishedBefore))
 	})
 }
 
 // CountPurgeable returns how many executions Purge would delete now.
 func (q adminQueries) CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error) {
-	return q.walkPurgeable(ctx, opts, func(_ context.Context, docs []bson.Raw) (int64, error) { return int64(len(docs)), nil })
+	return q.forEachPurgeableBatch(ctx, opts, func(_ context.Context, docs []bson.Raw) (int64, error) { return int64(len(docs)), nil })
 }
 
 func (o PurgeOptions) validate() error {
@@ -207,13 +207,13 @@ func (o PurgeOptions) validate() error {
 	return nil
 }
 
-// walkPurgeable calls visit with each batch of executions that Purge may delete, and sums the results. Each
+// forEachPurgeableBatch calls visit with each batch of executions that Purge may delete, and sums the results. Each
 // batch fits into one command.
-func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func(context.Context, []bson.Raw) (int64, error)) (total int64, err error) {
+func (s *Store) forEachPurgeableBatch(ctx context.Context, opts PurgeOptions, visit func(context.Context, []bson.Raw) (int64, error)) (total int64, err error) {
 	if err := opts.validate(); err != nil {
 		return 0, err
 	}
-	if _, err := s.nowOrRangeError(); err != nil { // the clock determines which leases are held
+	if _, err := s.validatedNowSeconds(); err != nil { // the clock determines which leases are held
 		return 0, err
 	}
 	if ctx, err = rejectTransaction(ctx); err != nil {
@@ -223,17 +223,17 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 	for after := (bson.Raw)(nil); ; {
 		page, more, err := s.findPage(ctx, document.FinishedQuery(before, s.now(), after, limit))
 		if err != nil {
-			return total, wrapErr("purge", "", err)
+			return total, wrapDriverError("purge", "", err)
 		}
 		for _, docs := range mongox.SplitBatches(page, func(doc bson.Raw) int { return len(doc) + deleteStatementOverheadBytes }) {
-			docs, err := s.selectPurgeable(ctx, docs, opts.KeepWhileParentRuns)
+			docs, err := s.selectPurgeableExecutions(ctx, docs, opts.KeepWhileParentRuns)
 			if len(docs) > 0 {
 				var n int64
 				n, err = visit(ctx, docs)
 				total += n
 			}
 			if err != nil {
-				return total, wrapErr("purge", "", err)
+				return total, wrapDriverError("purge", "", err)
 			}
 		}
 		if !more {
@@ -243,15 +243,15 @@ func (s *Store) walkPurgeable(ctx context.Context, opts PurgeOptions, visit func
 	}
 }
 
-// selectPurgeable returns the finished executions that Purge may delete. It leaves out executions with
+// selectPurgeableExecutions returns the finished executions that Purge may delete. It leaves out executions with
 // pending work, and children that their parent still needs.
-func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
+func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
 	query, hasParents := document.ActiveParentsQuery(docs, s.now())
 	if !hasParents {
 		return docs, nil
 	}
-	parents, err := s.find(ctx, query)
+	parents, err := s.findExecutionDocs(ctx, query)
 	if err != nil {
 		return nil, err
 	}
@@ -270,8 +270,8 @@ func (s *Store) selectPurgeable(ctx context.Context, finished []bson.Raw, keepWh
 	}), nil
 }
 
-// deletePurgeable deletes each execution only if it is unchanged since it was read.
-func (s *Store) deletePurgeable(ctx context.Context, docs []bson.Raw, finishedBefore float64) (deleted int64, err error) {
+// deletePurgeableExecutions deletes each execution only if it is unchanged since it was read.
+func (s *Store) deletePurgeableExecutions(ctx context.Context, docs []bson.Raw, finishedBefore float64) (deleted int64, err error) {
 	var writes []mongo.WriteModel
 	var traces []string
 	for _, doc := range docs {

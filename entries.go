@@ -87,7 +87,7 @@ func (e OutboxEntry) Decode(v any) error {
 		unmarshal = e.codec.Unmarshal
 	}
 	if err := unmarshal(e.Event, v); err != nil {
-		return newDecodeError(e.ExecutionID, "outbox.event", v, e.codec == nil && json.Valid(e.Event), err).withSeq(e.Seq)
+		return newDecodeError(e.ExecutionID, "outbox.event", v, e.codec == nil && json.Valid(e.Event), err).withSeqInReason(e.Seq)
 	}
 	return nil
 }
@@ -96,7 +96,7 @@ func (e OutboxEntry) Decode(v any) error {
 // map[string]any become maps. Returns ErrDamaged if Input cannot be decoded.
 func (e SpawnEntry) Decode(v any) error {
 	if err := codec.DecodeDocument(e.Input, v); err != nil {
-		return newDecodeError(e.ParentID, "spawns.context", v, e.Input.Validate() == nil, err).withSeq(e.Seq)
+		return newDecodeError(e.ParentID, "spawns.context", v, e.Input.Validate() == nil, err).withSeqInReason(e.Seq)
 	}
 	return nil
 }
@@ -165,7 +165,7 @@ func entryKeyOf(e Entry) (key entryKey, err error) {
 		return key, invalidFieldError("", fmt.Sprintf("must be an OutboxEntry, SpawnEntry or Timer, not %T", e))
 	}
 	key.Leased = key.leaseToken != ""
-	return key, cmp.Or(err, validateText(idField, key.executionID))
+	return key, cmp.Or(err, validateRequiredText(idField, key.executionID))
 }
 
 func validateEntryKeys[E Entry](entries []E) ([]entryKey, error) {

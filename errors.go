@@ -152,8 +152,8 @@ func newDamagedError(id string, d *document.Damage, cause error) *DamagedError {
 	return &DamagedError{ExecutionID: id, Field: d.Field, Reason: d.Reason, cause: cause}
 }
 
-// damagedErrorOf returns a *DamagedError if the reader has met an unreadable field, and nil otherwise.
-func damagedErrorOf(r *document.Reader) error {
+// readerDamageError returns a *DamagedError if the reader has met an unreadable field, and nil otherwise.
+func readerDamageError(r *document.Reader) error {
 	if r.Damage == nil {
 		return nil
 	}
@@ -161,10 +161,10 @@ func damagedErrorOf(r *document.Reader) error {
 }
 
 type unknownOutcomeError struct {
-	executionID  string
-	unresolvable bool // even a retry cannot tell whether the write was applied, e.g. the execution was deleted
-	cause        error
-	ctxErr       error
+	executionID        string
+	retryCannotResolve bool // even a retry cannot tell whether the write was applied, e.g. the execution was deleted
+	cause              error
+	ctxErr             error
 }
 
 func (e *unknownOutcomeError) Error() string {
@@ -200,8 +200,8 @@ func invalidFieldError(field, reason string) error {
 	return &ValidationError{Field: field, Reason: reason}
 }
 
-// validateText checks an ID or other text that must not be empty.
-func validateText(field, s string) error {
+// validateRequiredText checks an ID or other text that must not be empty.
+func validateRequiredText(field, s string) error {
 	if s == "" {
 		return invalidFieldError(field, "must not be empty")
 	}
@@ -251,9 +251,9 @@ func (e *opError) Error() string {
 func (e *opError) Is(target error) bool { return e.sentinel != nil && target == e.sentinel }
 func (e *opError) Unwrap() error        { return e.cause }
 
-// wrapErr adds the operation and the execution ID to a driver error. If the server's error code says that the
+// wrapDriverError adds the operation and the execution ID to a driver error. If the server's error code says that the
 // document is too large, the result matches ErrTooLarge. Errors of this package are returned unchanged.
-func wrapErr(op, id string, err error) error {
+func wrapDriverError(op, id string, err error) error {
 	if err == nil {
 		return nil
 	}

@@ -13,9 +13,9 @@ import (
 func TestWrapErr(t *testing.T) {
 	t.Parallel()
 	driver := mongo.WriteException{WriteErrors: mongo.WriteErrors{{Code: mongox.CodeUpdateTooLarge}}, Labels: []string{"mine"}}
-	err := wrapErr("commit", "o", driver)
+	err := wrapDriverError("commit", "o", driver)
 	require.ErrorIs(t, err, ErrTooLarge)
 	var labelled mongo.LabeledError
 	require.True(t, errors.As(err, &labelled) && labelled.HasErrorLabel("mine"), "the driver error and its labels stay reachable")
-	require.Same(t, err, wrapErr("again", "o", err), "an error is not wrapped twice")
+	require.Same(t, err, wrapDriverError("again", "o", err), "an error is not wrapped twice")
 }

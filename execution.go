@@ -86,7 +86,7 @@ type documentCache struct {
 	document.KnownState
 	executionID           string
 	unknownOutcomeCommits *unknownOutcomeCommit // commits with an unknown outcome, newest first
-	snapshot              *snapshotText         // the stored snapshot, or nil if unknown
+	storedSnapshotJSON    *snapshotText         // the stored snapshot, or nil if unknown
 }
 
 // cachedDocumentState returns what the last Load or Commit learned about the stored document. For a value
@@ -106,7 +106,7 @@ func (h *Header) recordAppliedCommit(a *commitAttempt) {
 	h.Version = a.OldVersion + 1
 	h.cache = documentCache{KnownState: a.StateAfter(), executionID: h.ID}
 	if a.IsJSON {
-		h.cache.snapshot = &snapshotText{a.Data}
+		h.cache.storedSnapshotJSON = &snapshotText{a.Data}
 	}
 }
 
@@ -126,12 +126,12 @@ func (h *Header) commitsWithUnknownOutcome() *unknownOutcomeCommit {
 	return h.cache.unknownOutcomeCommits
 }
 
-func (h *Header) addUnknownOutcome(a *commitAttempt) {
+func (h *Header) rememberUnknownOutcomeCommit(a *commitAttempt) {
 	older := h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
 	h.cache.unknownOutcomeCommits = &unknownOutcomeCommit{attempt: *a, contentsHash: hashCommitContents(a.Contents), nextOlderCommit: older}
 }
 
-func (h *Header) removeUnknownOutcome(a *commitAttempt) {
+func (h *Header) forgetUnknownOutcomeCommit(a *commitAttempt) {
 	h.cache.unknownOutcomeCommits = h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
 }
 

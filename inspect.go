@@ -44,7 +44,7 @@ type Inspection struct {
 //
 // Returns ErrNotFound if there is no document with this ID. Returns ErrInvalid if id is not valid.
 func (s *Store) Inspect(ctx context.Context, id string) (*Inspection, error) {
-	doc, err := s.readFields(withoutSession(ctx), "inspect", id, bson.D{})
+	doc, err := s.readExecutionFields(withoutSession(ctx), "inspect", id, bson.D{})
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 	}
 	in.Stuck = s.describeStuckEntry(id, doc)
 	if in.Summary.Err == nil {
-		in.Summary.Err = damagedErrorOf(r)
+		in.Summary.Err = readerDamageError(r)
 	}
 	return in
 }
@@ -110,9 +110,9 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	if err != nil {
 		return st, err
 	}
-	dead, err := s.aggregateOne(ctx, document.CountDead)
+	dead, err := s.aggregateFirstResult(ctx, document.CountDead)
 	if err != nil {
-		return st, wrapErr("count dead letters", "", err)
+		return st, wrapDriverError("count dead letters", "", err)
 	}
 	st.Dead, _ = rawbson.WholeNumber(dead.Lookup("dead"))
 	return st, nil
@@ -120,9 +120,9 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 
 // runPendingStatsPipeline runs an aggregation that counts pending executions. It leaves Stats.Dead zero.
 func (s *Store) runPendingStatsPipeline(ctx context.Context, stages mongo.Pipeline) (st Stats, err error) {
-	counts, err := s.aggregateOne(ctx, stages)
+	counts, err := s.aggregateFirstResult(ctx, stages)
 	if err != nil {
-		return st, wrapErr("count pending executions", "", err)
+		return st, wrapDriverError("count pending executions", "", err)
 	}
 	st.Pending, _ = rawbson.WholeNumber(counts.Lookup("pending"))
 	st.Due, _ = rawbson.WholeNumber(counts.Lookup("due"))
@@ -135,8 +135,8 @@ func (s *Store) runPendingStatsPipeline(ctx context.Context, stages mongo.Pipeli
 	return st, nil
 }
 
-// aggregateOne returns the first result of an aggregation, or an empty document if there is none.
-func (s *Store) aggregateOne(ctx context.Context, stages mongo.Pipeline) (bson.Raw, error) {
+// aggregateFirstResult returns the first result of an aggregation, or an empty document if there is none.
+func (s *Store) aggregateFirstResult(ctx context.Context, stages mongo.Pipeline) (bson.Raw, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	cursor, err := s.executions.Aggregate(ctx, stages)
@@ -216,9 +216,9 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	// The query can also return executions that are not stuck, so repeat it until the page is full. Repeats
 	// read at least defaultPageSize documents, to avoid many small queries.
 	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) {
-		docs, err := s.find(withoutSession(ctx), document.StuckQuery(last.stuckSince, last.executionID, want))
+		docs, err := s.findExecutionDocs(withoutSession(ctx), document.StuckQuery(last.stuckSince, last.executionID, want))
 		if err != nil {
-			return nil, wrapErr("list stuck executions", "", err)
+			return nil, wrapDriverError("list stuck executions", "", err)
 		}
 		for _, doc := range docs {
 			r := document.ReadFound(doc)
@@ -298,14 +298,14 @@ type stuckListCursor struct {
 	executionID string
 }
 
-var stuckCursorDigest = cursor.Digest("stuck")
+var stuckCursorFilterHash = cursor.Digest("stuck")
 
 func (p stuckListCursor) encode() string {
-	return cursor.Encode(strconv.FormatFloat(p.stuckSince, 'g', -1, 64)+" "+p.executionID, stuckCursorDigest)
+	return cursor.Encode(strconv.FormatFloat(p.stuckSince, 'g', -1, 64)+" "+p.executionID, stuckCursorFilterHash)
 }
 
 func decodeStuckCursor(text string) (p stuckListCursor, reason string) {
-	after, reason := cursor.Decode(text, stuckCursorDigest)
+	after, reason := cursor.Decode(text, stuckCursorFilterHash)
 	if reason != "" || after == "" {
 		return p, reason
 	}

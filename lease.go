@@ -37,18 +37,18 @@ type Lease struct {
 	Spawns []SpawnEntry
 	Timers []Timer
 
-	hasMoreDueEntries     bool  // the execution has more due entries than the lease carries
-	hadNoTimersAtClaim    bool  // at claim time the execution had no timer that a relay would deliver
-	isShrunkToFitDocument bool  // optional lease fields were left out because the document is near 16 MiB
-	hasUniqueToken        bool  // the execution was claimed on its own, so no other document has this lease token
-	executionVersion      int64 // version of the execution when it was read
+	hasMoreDueEntries        bool  // the execution has more due entries than the lease carries
+	hadNoTimersAtClaim       bool  // at claim time the execution had no timer that a relay would deliver
+	omitsOptionalLeaseFields bool  // optional lease fields were left out because the document is near 16 MiB
+	hasUniqueToken           bool  // the execution was claimed on its own, so no other document has this lease token
+	executionVersion         int64 // version of the execution when it was read
 
-	failingSince          time.Time // when the first entry's handler began returning errors; zero if it has not
-	stuckSince            time.Time // when the first entry's first attempt failed or expired; zero if unknown
-	consecutiveCrashes    int       // how many consecutive earlier holders crashed or lost the lease
-	previousLeaseExpired  bool      // an earlier lease on the execution expired, whether or not that counted as a crash
-	handlerNotYetStarted  bool      // the stored lease says that no handler has started, so a crash now is not a failed attempt
-	unstartedAttemptCount int       // earlier claims that ended before the handler started, and so do not count as attempts
+	failingSince             time.Time // when the first entry's handler began returning errors; zero if it has not
+	stuckSince               time.Time // when the first entry's first attempt failed or expired; zero if unknown
+	consecutiveCrashes       int       // how many consecutive earlier holders crashed or lost the lease
+	previousLeaseExpired     bool      // an earlier lease on the execution expired, whether or not that counted as a crash
+	handlerNotYetStarted     bool      // the stored lease says that no handler has started, so a crash now is not a failed attempt
+	claimsWithoutHandlerCall int       // earlier claims that ended before the handler started, and so do not count as attempts
 
 	// With RelayConfig.TimersPassBackoff, a timer may fire while a failed event or spawn waits for its retry.
 	hasSeparateTimerBackoff bool   // timers have their own stored attempt count and retry time
@@ -71,7 +71,7 @@ func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work do
 	l = &Lease{
 		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),
 		hasMoreDueEntries: work.More, hasSeparateTimerBackoff: work.Split, hadNoTimersAtClaim: work.NoTimers || !s.documentRules.Relayed.Has(document.Timers),
-		consecutiveCrashes: stored.Crashes, previousLeaseExpired: stored.Crashed, handlerNotYetStarted: stored.Queued, unstartedAttemptCount: stored.Excused,
+		consecutiveCrashes: stored.Crashes, previousLeaseExpired: stored.Crashed, handlerNotYetStarted: stored.Queued, claimsWithoutHandlerCall: stored.Excused,
 	}
 	l.DefinitionID, _ = rawbson.OptionalString(doc.Lookup("definition_id"))
 	l.executionVersion, _ = rawbson.WholeNumber(doc.Lookup("version"))
@@ -157,12 +157,12 @@ func (l *Lease) entries() []Entry {
 	return all
 }
 
-func (l *Lease) attemptsTowardMaxAttempts() int { return max(l.Attempt-1-l.unstartedAttemptCount, 0) }
+func (l *Lease) countedEarlierAttempts() int { return max(l.Attempt-1-l.claimsWithoutHandlerCall, 0) }
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
-// holdsOnlySmallEventBatch reports whether the only work due at claim time was a few events.
-func (l *Lease) holdsOnlySmallEventBatch() bool {
+// holdsOnlyFewEvents reports whether the only work due at claim time was a few events.
+func (l *Lease) holdsOnlyFewEvents() bool {
 	return !l.hasMoreDueEntries && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
 }
 
@@ -170,10 +170,10 @@ func (l *Lease) validate() error {
 	if l == nil {
 		return invalidFieldError("Lease", "must not be nil")
 	}
-	if err := validateText("Lease.ExecutionID", l.ExecutionID); err != nil {
+	if err := validateRequiredText("Lease.ExecutionID", l.ExecutionID); err != nil {
 		return err
 	}
-	return validateText("Lease.Token", l.Token)
+	return validateRequiredText("Lease.Token", l.Token)
 }
 
 // Complete acks every entry in l and frees the lease, in one update. Entries that were already acked are
@@ -188,7 +188,7 @@ func (l *Lease) validate() error {
 // has no ExecutionID or Token, or if ctx has an open transaction.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
-		return leaseFinishUpdate{ackedKeys: documentKeysOf(l.entries()), newLeaseExpr: document.NoLease}
+		return leaseFinishUpdate{ackedKeys: storedKeysOfEntries(l.entries()), newLeaseExpr: document.NoLease}
 	})
 }
 
@@ -207,11 +207,11 @@ func (s *Store) Release(ctx context.Context, l *Lease) error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, the delay ends after the year 9999, or ctx has an open transaction.
 func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause error) error {
-	if now, err := s.nowOrRangeError(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
+	if now, err := s.validatedNowSeconds(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
 		return invalidFieldError("after", "must not extend beyond the year 9999")
 	}
 	return s.finishLease(ctx, "retry", l, func(now float64) leaseFinishUpdate {
-		return newRetryUpdate(s.updateRulesForLease(l), now, after, cause, nil, documentKeysOf(l.entries()))
+		return newRetryUpdate(s.updateRulesForLease(l), now, after, cause, nil, storedKeysOfEntries(l.entries()))
 	})
 }
 
@@ -226,7 +226,7 @@ func newRetryUpdate(rules *document.Rules, now float64, after time.Duration, cau
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseFinishUpdate{
 		ackedKeys: acked, newLeaseExpr: rules.RetryLease(now, until, texts.ErrorText(cause), failed),
-		leaseExprNearSizeLimit: document.CompactRetryLease(now, until, len(acked) > 0),
+		compactFallbackLeaseExpr: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
@@ -235,7 +235,7 @@ func newRetryUpdateAllowingTimers(rules *document.Rules, now float64, after time
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseFinishUpdate{
 		ackedKeys: acked, newLeaseExpr: rules.PassableRetryLease(now, until, texts.ErrorText(cause), failed), allowsTimersDuringBackoff: true,
-		leaseExprNearSizeLimit: document.CompactRetryLease(now, until, len(acked) > 0),
+		compactFallbackLeaseExpr: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
@@ -248,7 +248,7 @@ func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeUpdate
 	if err != nil {
 		return err
 	}
-	now, err := s.nowOrRangeError()
+	now, err := s.validatedNowSeconds()
 	if err != nil {
 		return err
 	}
@@ -257,7 +257,7 @@ func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeUpdate
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
 	s.wakeRelays(l.ExecutionID, nil, now)
-	return wrapErr(op+" the lease of", l.ExecutionID, err)
+	return wrapDriverError(op+" the lease of", l.ExecutionID, err)
 }
 
 // Extend makes l last for d from now, and updates l.Until. It never shortens a lease. An expired lease can
@@ -284,12 +284,12 @@ func (s *Store) Extend(ctx context.Context, l *Lease, d time.Duration) error {
 	if end := document.Time(until); err == nil && end.After(l.Until) {
 		l.Until = end
 	}
-	return wrapErr("extend the lease of", l.ExecutionID, err)
+	return wrapDriverError("extend the lease of", l.ExecutionID, err)
 }
 
 // computeLeaseExpiry returns now plus d, in Unix seconds. If d is invalid, the error names the given field.
 func (s *Store) computeLeaseExpiry(field string, d time.Duration) (float64, error) {
-	now, err := s.nowOrRangeError()
+	now, err := s.validatedNowSeconds()
 	switch {
 	case err != nil:
 		return 0, err
@@ -326,7 +326,7 @@ func (s *Store) extendLeaseBatch(ctx context.Context, leases []*Lease, until flo
 	if err != nil || res.MatchedCount == int64(len(leases)) {
 		return nil, err
 	}
-	docs, err := s.find(ctx, document.Query{Filter: held, Fields: document.TokenOnly})
+	docs, err := s.findExecutionDocs(ctx, document.Query{Filter: held, Fields: document.TokenOnly})
 	if err != nil {
 		return nil, err
 	}

@@ -15,16 +15,16 @@ import (
 )
 
 type leaseFinishUpdate struct {
-	ackedKeys              []document.Key
-	newLeaseExpr           any  // aggregation expression for the new lease field
-	leaseExprNearSizeLimit any  // smaller fallback for newLeaseExpr if the document is near 16 MiB; may be nil
-	acksAllEntries         bool // the update acks every entry that was pending at claim time
+	ackedKeys                []document.Key
+	newLeaseExpr             any  // aggregation expression for the new lease field
+	compactFallbackLeaseExpr any  // smaller fallback for newLeaseExpr if the document is near 16 MiB; may be nil
+	acksAllEntries           bool // the update acks every entry that was pending at claim time
 
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the queue
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
 }
 
-func documentKeysOf(entries []Entry) (keys []document.Key) {
+func storedKeysOfEntries(entries []Entry) (keys []document.Key) {
 	for _, e := range entries {
 		key, _ := entryKeyOf(e)
 		keys = append(keys, key.Key)
@@ -50,7 +50,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		return nil, err
 	}
 	var lastErr error
-	finishedInBatch := !single && s.retryUnfinishedLeases(ctx, leases, finishUpdates, docs, now)
+	finishedInBatch := !single && s.tryFinishRemainingLeases(ctx, leases, finishUpdates, docs, now)
 	for i, l := range leases {
 		done := finishUpdates[i].wasApplied(docs[l.ExecutionID], replyLost)
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
@@ -74,10 +74,10 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	return lost, nil
 }
 
-// retryUnfinishedLeases sends a second batch for the leases that the first batch did not end, and reports
+// tryFinishRemainingLeases sends a second batch for the leases that the first batch did not end, and reports
 // whether all have now ended. The first batch uses a cheap update, which skips an execution that has gained
 // an entry since the claim.
-func (s *Store) retryUnfinishedLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) bool {
+func (s *Store) tryFinishRemainingLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) bool {
 	var held []*Lease
 	var heldUpdates []leaseFinishUpdate
 	for i, l := range leases {
@@ -98,8 +98,8 @@ func (s *Store) retryUnfinishedLeases(ctx context.Context, leases []*Lease, fini
 func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, now float64) (done bool, err error) {
 	finishUpdate.acksAllEntries = false
 	matched, err := s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
-	if isDocumentFull(err) && finishUpdate.leaseExprNearSizeLimit != nil {
-		finishUpdate.newLeaseExpr = finishUpdate.leaseExprNearSizeLimit
+	if isDocumentFull(err) && finishUpdate.compactFallbackLeaseExpr != nil {
+		finishUpdate.newLeaseExpr = finishUpdate.compactFallbackLeaseExpr
 		matched, err = s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
 	}
 	if err != nil || matched == 1 {
@@ -113,7 +113,7 @@ func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate le
 func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {
 	byID := make(map[string]bson.Raw, len(ids))
 	for _, batch := range mongox.SplitBatches(ids, estimateIDBytes) {
-		docs, err := s.find(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.PendingFields})
+		docs, err := s.findExecutionDocs(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.PendingFields})
 		if err != nil {
 			return nil, err
 		}
@@ -251,7 +251,7 @@ func (f *leaseFinisher) sendBatch(batch []leaseFinishRequest) {
 	for _, req := range batch {
 		leases, finishUpdates = append(leases, req.lease), append(finishUpdates, req.update)
 	}
-	ctx, cancel := context.WithTimeout(withoutSession(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.blockableWriteTimeout()))
+	ctx, cancel := context.WithTimeout(withoutSession(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.timeoutForLockWaitAndWrite()))
 	lost, err := f.store.finishLeases(ctx, leases, finishUpdates, f.store.now())
 	cancel()
 	if mongo.IsTimeout(err) {

@@ -37,7 +37,7 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 	}
 	var finishUpdates []leaseFinishUpdate
 	for _, l := range leases {
-		finishUpdates = append(finishUpdates, leaseFinishUpdate{ackedKeys: documentKeysOf(l.entries()), newLeaseExpr: document.NoLease, acksAllEntries: canCompleteWithoutUpdatePipeline(l)})
+		finishUpdates = append(finishUpdates, leaseFinishUpdate{ackedKeys: storedKeysOfEntries(l.entries()), newLeaseExpr: document.NoLease, acksAllEntries: canCompleteWithoutUpdatePipeline(l)})
 	}
 	sent.Reset()
 	lost, err := s.finishLeases(t.Context(), leases, finishUpdates, s.now())

@@ -25,14 +25,14 @@ type leaseScope struct {
 	leaseReuseCount int     // how many times the relay has continued with new entries under this lease
 	startedAt       float64 // when a worker started on the lease, in Unix seconds by Config.Clock
 
-	mu                    sync.Mutex
-	lastCommitted         *cachedExecution // the execution after the last commit; nil if unknown
-	eventsAfterLastCommit []OutboxEntry    // events that the last commit left pending; nil unless they are known to be the only pending entries
-	lastCommitVersion     int64            // version of the last commit under this lease; 0 if there was none
-	definitionID          string           // definition ID after the last commit
-	relayWakeupCount      int              // number of commits under this lease that woke the relay
-	hasArmedTimer         bool             // a commit under this lease has armed a timer
-	removedEntryKeys      []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
+	mu                       sync.Mutex
+	executionAfterLastCommit *cachedExecution // the execution after the last commit; nil if unknown
+	eventsAfterLastCommit    []OutboxEntry    // events that the last commit left pending; nil unless they are known to be the only pending entries
+	lastCommitVersion        int64            // version of the last commit under this lease; 0 if there was none
+	definitionID             string           // definition ID after the last commit
+	relayWakeupCount         int              // number of commits under this lease that woke the relay
+	hasArmedTimer            bool             // a commit under this lease has armed a timer
+	removedEntryKeys         []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
 }
 
 const (
@@ -41,12 +41,12 @@ const (
 )
 
 type cachedExecution struct {
-	header                                Header
-	cachedAtSystemTime, cachedAtClockTime time.Time // Config.Clock is recorded too, because a test may move or stop it
+	header                                      Header
+	cachedAtSystemTime, cachedAtConfigClockTime time.Time // Config.Clock is recorded too, because a test may move or stop it
 }
 
 func (c *cachedExecution) isFresh(clock Clock) bool {
-	return c != nil && time.Since(c.cachedAtSystemTime) <= commitCacheTTL && clock.Now().Sub(c.cachedAtClockTime).Abs() <= commitCacheTTL
+	return c != nil && time.Since(c.cachedAtSystemTime) <= commitCacheTTL && clock.Now().Sub(c.cachedAtConfigClockTime).Abs() <= commitCacheTTL
 }
 
 type leaseScopeKey struct{}
@@ -72,7 +72,7 @@ func (sc *leaseScope) invalidateCache() {
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.lastCommitted, sc.eventsAfterLastCommit = nil, nil
+	sc.executionAfterLastCommit, sc.eventsAfterLastCommit = nil, nil
 }
 
 // markEntryRemoved tells the relay not to ack an entry that a handler has already removed. The entry may have
@@ -93,9 +93,9 @@ func (sc *leaseScope) withoutRemovedEntries(keys []document.Key) []document.Key 
 	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(sc.removedEntryKeys, k.Is) })
 }
 
-// newestJournaledVersionAsLease returns the newest version of the execution that is known to be safe on disk,
+// leaseWithLatestDurableVersion returns the newest version of the execution that is known to be safe on disk,
 // so that a read of that version need not wait for the journal. Only the Lease's ID and version are set.
-func (sc *leaseScope) newestJournaledVersionAsLease() *Lease {
+func (sc *leaseScope) leaseWithLatestDurableVersion() *Lease {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	return &Lease{ExecutionID: sc.lease.ExecutionID, executionVersion: max(sc.lease.executionVersion, sc.lastCommitVersion)}
@@ -113,7 +113,7 @@ func (sc *leaseScope) latestDefinitionID() string {
 // acksAllEvents reports whether a commit's acks cover the whole lease. It is false if the lease holds
 // anything but a few events.
 func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
-	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.holdsOnlySmallEventBatch() {
+	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.holdsOnlyFewEvents() {
 		return false
 	}
 	return !slices.ContainsFunc(sc.lease.Outbox, func(e OutboxEntry) bool { return !slices.Contains(acks.Seqs[document.Outbox], e.Seq) })
@@ -126,10 +126,10 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.lastCommitted, sc.eventsAfterLastCommit = nil, nil
+	sc.executionAfterLastCommit, sc.eventsAfterLastCommit = nil, nil
 	sc.lastCommitVersion, sc.definitionID = h.Version, h.DefinitionID
-	if h.cache.snapshot != nil && took <= maxLatencyOfCacheableCommit {
-		sc.lastCommitted = &cachedExecution{header: *h, cachedAtSystemTime: time.Now(), cachedAtClockTime: sc.store.cfg.Clock.Now()}
+	if h.cache.storedSnapshotJSON != nil && took <= maxLatencyOfCacheableCommit {
+		sc.executionAfterLastCommit = &cachedExecution{header: *h, cachedAtSystemTime: time.Now(), cachedAtConfigClockTime: sc.store.cfg.Clock.Now()}
 	}
 	for _, k := range a.Acks.Keys {
 		if k.Kind == document.Timers {
@@ -153,22 +153,22 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	}
 }
 
-// loadCachedExecution fills exe from a handler's last commit instead of the database, and reports whether it
+// tryLoadCachedExecution fills exe from a handler's last commit instead of the database, and reports whether it
 // could. Each cached commit is used only once. Stale data is safe: if another writer has committed since, the
 // next commit fails with a conflict.
-func (sc *leaseScope) loadCachedExecution(exe Execution) bool {
+func (sc *leaseScope) tryLoadCachedExecution(exe Execution) bool {
 	h, err := headerOf(exe)
 	if sc == nil || err != nil {
 		return false
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	cached := sc.lastCommitted
-	if sc.lastCommitted = nil; !cached.isFresh(sc.store.cfg.Clock) {
+	cached := sc.executionAfterLastCommit
+	if sc.executionAfterLastCommit = nil; !cached.isFresh(sc.store.cfg.Clock) {
 		return false
 	}
 	codec.ZeroExceptLocks(reflect.ValueOf(exe).Elem())
-	if err := decodeJSONSnapshot(cached.header.cache.snapshot.text, exe); err != nil {
+	if err := decodeJSONSnapshot(cached.header.cache.storedSnapshotJSON.text, exe); err != nil {
 		return false
 	}
 	*h = cached.header
@@ -183,10 +183,10 @@ func (sc *leaseScope) leaseForEventsOfLastCommit(wakeups int) (next *Lease, cach
 	defer sc.mu.Unlock()
 	// Each commit that adds entries wakes the relay. Extra wakeups mean that another writer has added some.
 	if sc.eventsAfterLastCommit == nil || wakeups != sc.relayWakeupCount {
-		return nil, sc.lastCommitted
+		return nil, sc.executionAfterLastCommit
 	}
 	l := *sc.lease
 	l.Outbox, l.Attempt, l.executionVersion, l.DefinitionID = sc.eventsAfterLastCommit, 1, sc.lastCommitVersion, sc.definitionID
 	l.setEntryTokensAndAttempts()
-	return &l, sc.lastCommitted
+	return &l, sc.executionAfterLastCommit
 }

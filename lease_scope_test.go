@@ -11,7 +11,7 @@ import (
 func TestCachedExecutionExpiresAfterFiveMilliseconds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cached := &cachedExecution{cachedAtSystemTime: time.Now(), cachedAtClockTime: fixedClock{}.Now()}
+		cached := &cachedExecution{cachedAtSystemTime: time.Now(), cachedAtConfigClockTime: fixedClock{}.Now()}
 		time.Sleep(5 * time.Millisecond)
 		require.True(t, cached.isFresh(fixedClock{}))
 		time.Sleep(time.Nanosecond)

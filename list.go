@@ -83,7 +83,7 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	}
 	items, err := s.readSummaries(withoutSession(ctx), opts, after, limit+1)
 	if err != nil {
-		return nil, wrapErr("list", "", err)
+		return nil, wrapDriverError("list", "", err)
 	}
 	page := &Page{Items: items}
 	if len(items) > limit {
@@ -139,7 +139,7 @@ func (o ListOptions) validate() error {
 		return err
 	}
 	if o.RootsOnly && o.ParentID != "" {
-		return invalidFieldError("ListOptions.RootsOnly", "must not be combined with ParentID")
+		return invalidFieldError("ListOptions.RootsOnly", "must not be set together with ParentID")
 	}
 	return nil
 }
@@ -166,7 +166,7 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 	}
 	var items []Summary
 	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // repeats read at least a default page, to avoid many small queries
-		docs, err := s.find(ctx, listing.Query(afterID, missing))
+		docs, err := s.findExecutionDocs(ctx, listing.Query(afterID, missing))
 		if err != nil {
 			return nil, err
 		}
@@ -189,7 +189,7 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 // fields come from the snapshot.
 func decodeSummary(r *document.Reader) Summary {
 	version, row, labels := r.Version(), r.Row(), r.Labels()
-	if err := damagedErrorOf(r); err != nil {
+	if err := readerDamageError(r); err != nil {
 		return Summary{ID: r.ID, Err: err}
 	}
 	return Summary{

@@ -31,7 +31,7 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 	if err != nil {
 		return err
 	}
-	doc, err := s.readFields(ctx, "load", id, document.LoadFields)
+	doc, err := s.readExecutionFields(ctx, "load", id, document.LoadFields)
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 // Returns ErrDamaged if the document cannot be read.
 // Returns ErrInvalid if exe is not a valid Execution or an ID is invalid.
 func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execution) (seen bool, err error) {
-	if err := validateText("eventID", eventID); err != nil {
+	if err := validateRequiredText("eventID", eventID); err != nil {
 		return false, err
 	}
 	h, err := headerOf(exe)
@@ -59,14 +59,14 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 	}
 	fields, inSession := document.LoadFieldsFor(eventID), mongo.SessionFromContext(ctx) != nil
 	for {
-		doc, err := s.readFields(ctx, "load", id, fields)
+		doc, err := s.readExecutionFields(ctx, "load", id, fields)
 		if err != nil {
 			return false, err
 		}
 		if seen = document.HasHandled(doc); seen && !inSession {
 			found, err := s.awaitDocumentDurable(withoutSession(ctx), document.HandledFilter(id, eventID), id)
 			if err != nil {
-				return false, wrapErr("confirm processed event of", id, err)
+				return false, wrapDriverError("confirm processed event of", id, err)
 			}
 			if !found {
 				continue // a server crash lost the commit since the read
@@ -83,22 +83,22 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 // It returns false if the execution does not exist. It takes one round trip and joins any session in ctx.
 // Returns ErrInvalid if an ID is invalid.
 func (s *Store) IsProcessed(ctx context.Context, id, eventID string) (bool, error) {
-	if err := cmp.Or(validateText("id", id), validateText("eventID", eventID)); err != nil {
+	if err := cmp.Or(validateRequiredText("id", id), validateRequiredText("eventID", eventID)); err != nil {
 		return false, err
 	}
-	found, err := s.exists(ctx, document.HandledFilter(id, eventID))
-	return found, wrapErr("read processed events of", id, err)
+	found, err := s.executionExists(ctx, document.HandledFilter(id, eventID))
+	return found, wrapDriverError("read processed events of", id, err)
 }
 
-func (s *Store) readFields(ctx context.Context, op, id string, fields any) (bson.Raw, error) {
-	if err := validateText("id", id); err != nil {
+func (s *Store) readExecutionFields(ctx context.Context, op, id string, fields any) (bson.Raw, error) {
+	if err := validateRequiredText("id", id); err != nil {
 		return nil, err
 	}
 	doc, err := s.findOne(ctx, document.ByID(id), fields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, &opError{op: op, executionID: id, sentinel: ErrNotFound}
 	}
-	return doc, wrapErr(op, id, err)
+	return doc, wrapDriverError(op, id, err)
 }
 
 func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Raw) error {
@@ -108,7 +108,7 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 	}
 	version := r.Version()
 	data, text := r.Snapshot()
-	if err := damagedErrorOf(r); err != nil {
+	if err := readerDamageError(r); err != nil {
 		return err
 	}
 	target := reflect.ValueOf(exe).Elem()
@@ -122,7 +122,7 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 		h.DefinitionID, h.ParentID, h.Status, h.Outcome, h.ActivePath = p.DefinitionID, p.ParentID, p.Status, p.Outcome, p.ActivePath
 	}
 	if s.usesJSON {
-		k.snapshot = &snapshotText{data}
+		k.storedSnapshotJSON = &snapshotText{data}
 	}
 	h.ID, h.Version, h.cache = id, version, k
 	if h.DefinitionID == "" {
@@ -131,5 +131,5 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 	if r.Damage != nil {
 		codec.ZeroExceptLocks(target)
 	}
-	return damagedErrorOf(r)
+	return readerDamageError(r)
 }

@@ -151,7 +151,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Definitions, err = s.validateDefinitions("RelayConfig.Definitions", cfg.Definitions); err != nil {
+	if cfg.Definitions, err = s.validateDefinitionIDListFilter("RelayConfig.Definitions", cfg.Definitions); err != nil {
 		return nil, err
 	}
 	r := &Relay{
@@ -159,7 +159,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		retryPolicy: runner.NewRetryPolicy(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), rateLimitedLog: texts.RateLimited(s.cfg.Logger),
 	}
 	r.leaseFinisher.init(s)
-	r.runner = runner.New[*Lease](relaySource{r}, runner.Config{
+	r.runner = runner.New[*Lease](relayLeaseSource{r}, runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
 		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.crashSuspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
 	})
@@ -213,7 +213,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := r.store.nowOrRangeError(); err != nil { // an out-of-range clock would fail every claim
+	if _, err := r.store.validatedNowSeconds(); err != nil { // an out-of-range clock would fail every claim
 		return err
 	}
 	r.warnMissingIndexes(ctx)
@@ -238,13 +238,13 @@ func (r *Relay) Drain(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	before := r.deliveredCount.Load()
-	err = translateAlreadyRunningError(r.drainRetryingLockTimeouts(ctx))
-	return int(r.deliveredCount.Load() - before), wrapErr("drain", "", err)
+	err = translateAlreadyRunningError(r.drainWithRetryOnLockTimeout(ctx))
+	return int(r.deliveredCount.Load() - before), wrapDriverError("drain", "", err)
 }
 
-// drainRetryingLockTimeouts delivers all due entries. A user's transaction can lock an execution and make a
+// drainWithRetryOnLockTimeout delivers all due entries. A user's transaction can lock an execution and make a
 // claim time out. Such claims are retried until nothing has been delivered for Config.OpTimeout.
-func (r *Relay) drainRetryingLockTimeouts(ctx context.Context) error {
+func (r *Relay) drainWithRetryOnLockTimeout(ctx context.Context) error {
 	progressed := time.Now()
 	for {
 		before := r.deliveredCount.Load()
@@ -312,7 +312,7 @@ func (rs *relaySet) remove(r *Relay) {
 const (
 	defaultPollIntervalWhileListening  = 5 * time.Second // default poll interval while a relay is listening for notifications
 	minRelayIdleSleep                  = time.Millisecond
-	maxSecondsUntilDueToNotify         = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
+	notificationHorizonSeconds         = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
 	relayWakeDelayInTransactionSeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
@@ -341,15 +341,15 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 			r.wakeAt(id, due)
 		}
 	}
-	soon := due < s.now()+maxSecondsUntilDueToNotify
+	soon := due < s.now()+notificationHorizonSeconds
 	if len(eligible) > 0 {
-		r := pickRelay(id, eligible)
+		r := pickLeaseHolderOrRandomRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
 		// This relay is expected to take the work. Have it notify other processes if it turns out to be too
 		// busy. Skip that if it holds the lease and the work is due now: it passes the work on when the lease
 		// ends.
 		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) {
-			r.runner.NotifyIfDelayed(time.Now().Add(ceilDuration(ahead)))
+			r.runner.NotifyIfDelayed(time.Now().Add(secondsToDurationRoundedUp(ahead)))
 		}
 		if immediate = r.wakeAt(id, due); held || free {
 			return immediate
@@ -361,8 +361,8 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 	return immediate
 }
 
-// pickRelay returns the relay that holds the lease of execution id, or else a random relay.
-func pickRelay(id string, relays []*Relay) *Relay {
+// pickLeaseHolderOrRandomRelay returns the relay that holds the lease of execution id, or else a random relay.
+func pickLeaseHolderOrRandomRelay(id string, relays []*Relay) *Relay {
 	if i := slices.IndexFunc(relays, func(r *Relay) bool { return r.runner.Holds(id) }); i >= 0 {
 		return relays[i]
 	}
@@ -373,7 +373,7 @@ func pickRelay(id string, relays []*Relay) *Relay {
 // execution that has work, or "" if unknown.
 func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	if ahead := due - r.store.now(); ahead > 0 {
-		r.runner.WakeAt(time.Now().Add(ceilDuration(ahead)))
+		r.runner.WakeAt(time.Now().Add(secondsToDurationRoundedUp(ahead)))
 		return false
 	}
 	r.runner.Wake(id)
@@ -406,12 +406,12 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 	if err != nil {
 		return interval
 	}
-	return min(interval, max(ceilDuration(first-now), minRelayIdleSleep))
+	return min(interval, max(secondsToDurationRoundedUp(first-now), minRelayIdleSleep))
 }
 
 // nextDueAt returns when work for this relay next becomes due after the given Unix time, or +Inf if never.
 func (r *Relay) nextDueAt(ctx context.Context, after float64) (float64, error) {
-	docs, err := r.store.find(ctx, document.NextDueQuery(after, r.cfg.Definitions))
+	docs, err := r.store.findExecutionDocs(ctx, document.NextDueQuery(after, r.cfg.Definitions))
 	if err != nil || len(docs) == 0 {
 		return math.Inf(1), err
 	}
@@ -419,8 +419,8 @@ func (r *Relay) nextDueAt(ctx context.Context, after float64) (float64, error) {
 	return due, nil
 }
 
-// ceilDuration converts seconds to a Duration, rounded up to a millisecond and capped at one year.
-func ceilDuration(seconds float64) time.Duration {
+// secondsToDurationRoundedUp converts seconds to a Duration, rounded up to a millisecond and capped at one year.
+func secondsToDurationRoundedUp(seconds float64) time.Duration {
 	const year = 365 * 24 * 60 * 60
 	return time.Duration(math.Ceil(min(seconds, year)*1000)) * time.Millisecond
 }

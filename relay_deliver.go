@@ -32,7 +32,7 @@ type entryDelivery struct {
 	entry Entry
 }
 
-type leaseProgress struct {
+type leaseDeliveryProgress struct {
 	deliveredUnackedKeys    []document.Key // entries that were delivered but not yet acked
 	deliveredCount          int
 	deadLetterThatDidNotFit *failedAttempt // the first entry that could not be dead-lettered, because the document is at its size limit
@@ -54,7 +54,7 @@ const (
 // deliverLease delivers the entries of sc's lease, and then completes, retries or releases the lease.
 func (r *Relay) deliverLease(sc *leaseScope) {
 	l, ctx := sc.lease, context.WithValue(sc.job.Context(), leaseScopeKey{}, sc)
-	var p leaseProgress
+	var p leaseDeliveryProgress
 	for i, e := range l.entries() {
 		if i > 0 && r.isLeaseTimeLimitReached(sc) && p.deadLetterThatDidNotFit == nil {
 			r.finishLeaseAtTimeLimit(sc, p.deliveredUnackedKeys, i)
@@ -87,17 +87,17 @@ func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 
 // deliverEntry calls the handler for one entry of the lease, and reports whether the relay should go on to
 // the next entry. If not, deliverEntry has already finished the lease.
-func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e Entry, p *leaseProgress) (more bool) {
+func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e Entry, p *leaseDeliveryProgress) (more bool) {
 	key, _ := entryKeyOf(e) // an entry read from a document is always valid
 	l, d := sc.lease, entryDelivery{key, e}
 	if len(sc.withoutRemovedEntries([]document.Key{key.Key})) == 0 {
 		return true // an earlier handler has dead-lettered or acked this entry
 	}
-	if index == 0 && r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) {
+	if index == 0 && r.retryPolicy.Exhausted(l.countedEarlierAttempts(), l.consecutiveCrashes) {
 		d.attemptNumber-- // the claim counted an attempt, but the handler is not called
 		return r.deadLetterEntry(sc, failedAttempt{d, errAttemptsExhausted, 0}, p)
 	}
-	if !r.prepareHandlerCall(sc, p) {
+	if !r.tryPrepareHandlerCall(sc, p) {
 		return false
 	}
 	start := time.Now()
@@ -109,14 +109,14 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	p.deliveredUnackedKeys = sc.withoutRemovedEntries(p.deliveredUnackedKeys)
 	attempts := 1
 	if index == 0 {
-		attempts += l.attemptsTowardMaxAttempts()
+		attempts += l.countedEarlierAttempts()
 	}
 	switch {
 	case err == nil:
 		p.deliveredCount++
 		r.deliveredCount.Add(1)
 		r.observeDelivery("delivered", d, took, nil)
-		return index == l.numEntries()-1 || r.ackBeforeNextEntry(sc, d, p)
+		return index == l.numEntries()-1 || r.tryAckBeforeNextEntry(sc, d, p)
 	case ctx.Err() != nil:
 		r.releaseInterruptedLease(sc, p.deliveredUnackedKeys)
 	case isPermanentFailure(e, err) || r.retryPolicy.ShouldDeadLetter(attempts, r.entryFailingDuration(l, index)):
@@ -127,13 +127,13 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	return false
 }
 
-// prepareHandlerCall reports whether the relay may call the next handler. If not, it gives up the lease.
-func (r *Relay) prepareHandlerCall(sc *leaseScope, p *leaseProgress) bool {
+// tryPrepareHandlerCall reports whether the relay may call the next handler. If not, it gives up the lease.
+func (r *Relay) tryPrepareHandlerCall(sc *leaseScope, p *leaseDeliveryProgress) bool {
 	// The previous lease expired, perhaps because this handler crashed its process. Record that the handler
 	// is starting, so that another crash counts as a failed attempt.
 	if l := sc.lease; l.previousLeaseExpired && l.handlerNotYetStarted && sc.job.MayStart() {
 		l.handlerNotYetStarted = false
-		if !r.writeOrAbandonLease(sc, func(ctx context.Context) error { return r.store.markLeaseStarted(ctx, l) }) {
+		if !r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error { return r.store.recordHandlerStarted(ctx, l) }) {
 			return false
 		}
 	}
@@ -144,12 +144,12 @@ func (r *Relay) prepareHandlerCall(sc *leaseScope, p *leaseProgress) bool {
 	return true
 }
 
-func (s *Store) markLeaseStarted(ctx context.Context, l *Lease) error {
+func (s *Store) recordHandlerStarted(ctx context.Context, l *Lease) error {
 	matched, err := s.updateWithRetry(ctx, document.HeldBy(l.ExecutionID, l.Token), document.MarkStartedUpdate)
 	if err == nil && matched == 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
-	return wrapErr("record the start of an attempt of", l.ExecutionID, err)
+	return wrapDriverError("record the start of an attempt of", l.ExecutionID, err)
 }
 
 // runDeliveryAttempt calls the entry's handler with RelayConfig.HandlerTimeout. If the call outlasts
@@ -162,7 +162,7 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 	}
 	id, handled := e.EntryID(), slices.Clone(handled)
 	defer sc.job.BeginAttempt(id, func(ctx context.Context, since time.Time) error {
-		return r.store.markLongRunning(ctx, sc.lease, sc.withoutRemovedEntries(handled), since)
+		return r.store.markHandlerLongRunning(ctx, sc.lease, sc.withoutRemovedEntries(handled), since)
 	})()
 	return runner.CallHandler(r.rateLimitedLog, id, func() error { return r.callHandler(ctx, e) })
 }
@@ -188,19 +188,19 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 	}
 	next.hasUniqueToken = l.hasUniqueToken
 	r.reportClaimed(next)
-	return &leaseScope{store: r.store, job: sc.job, lease: next, leaseReuseCount: sc.leaseReuseCount + 1, startedAt: sc.startedAt, lastCommitted: cached}
+	return &leaseScope{store: r.store, job: sc.job, lease: next, leaseReuseCount: sc.leaseReuseCount + 1, startedAt: sc.startedAt, executionAfterLastCommit: cached}
 }
 
 // readNewEntriesUnderLease reads the execution's due entries without claiming it again. It returns nil if the
 // lease cannot be reused, for example because a delivered entry has not been acked yet.
 func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
 	now := r.store.now()
-	docs, err := r.store.readLeasedDocsAndAwaitJournal(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.newestJournaledVersionAsLease())
+	docs, err := r.store.readDurableLeasedDocuments(ctx, document.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token), sc.leaseWithLatestDurableVersion())
 	if err != nil || len(docs) != 1 || document.HasAnyPending(docs[0], handled) {
 		return nil
 	}
 	next, malformed := r.store.decodeLease(sc.lease.ExecutionID, docs[0], now)
-	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], documentKeysOf(next.entries())) {
+	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], storedKeysOfEntries(next.entries())) {
 		return nil // e.g. a timer was acked and set again; a lease can ack each timer path only once
 	}
 	return next
@@ -232,17 +232,17 @@ func isPermanentFailure(e Entry, err error) bool {
 	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
-// ackBeforeNextEntry acks a delivered entry early if the execution has a record of crashes or failures. A
+// tryAckBeforeNextEntry acks a delivered entry early if the execution has a record of crashes or failures. A
 // crash is blamed on the first unacked entry, so a crash in the next handler would otherwise count against
 // the delivered entry. It returns false if the ack failed.
-func (r *Relay) ackBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseProgress) (ok bool) {
+func (r *Relay) tryAckBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseDeliveryProgress) (ok bool) {
 	l := sc.lease
-	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
+	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.countedEarlierAttempts(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
 		return true
 	}
-	ok = r.writeOrAbandonLease(sc, func(ctx context.Context) error {
+	ok = r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error {
 		if d.Kind == document.Timers {
-			return r.store.deleteTimer(ctx, d.entryKey)
+			return r.store.deleteTimerWithRetry(ctx, d.entryKey)
 		}
 		return r.store.ackEntries(ctx, d.Kind, d.entryKey)
 	})
@@ -251,8 +251,8 @@ func (r *Relay) ackBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseProg
 }
 
 // deadLetterEntry dead-letters one entry and keeps the lease. ok is false if the write failed.
-func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseProgress) (ok bool) {
-	return r.writeOrAbandonLease(sc, func(ctx context.Context) error {
+func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseDeliveryProgress) (ok bool) {
+	return r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error {
 		err := r.store.deadLetterEntry(ctx, f.entryKey, f.err, true)
 		if isDocumentFull(err) {
 			p.deadLetterThatDidNotFit = cmp.Or(p.deadLetterThatDidNotFit, &f)
@@ -266,7 +266,7 @@ func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseProgres
 	})
 }
 
-func (r *Relay) writeOrAbandonLease(sc *leaseScope, write func(context.Context) error) (ok bool) {
+func (r *Relay) tryWriteElseAbandonLease(sc *leaseScope, write func(context.Context) error) (ok bool) {
 	ctx, release := wait.Detach(sc.job.Context())
 	defer release()
 	err := write(ctx)
@@ -291,8 +291,8 @@ func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 // finishLeaseAtTimeLimit gives up a lease that the relay has worked on for too long, so that other due
 // executions go first. next is the index of the first entry that was not attempted.
 func (r *Relay) finishLeaseAtTimeLimit(sc *leaseScope, handled []document.Key, next int) {
-	rest := documentKeysOf(sc.lease.entries()[next:])
-	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), leaseExprNearSizeLimit: document.NoLease}
+	rest := storedKeysOfEntries(sc.lease.entries()[next:])
+	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), compactFallbackLeaseExpr: document.NoLease}
 	r.finishLeaseAsync(sc, finishUpdate, func() { r.runner.Wake(sc.lease.ExecutionID) })
 }
 
@@ -302,7 +302,7 @@ func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []documen
 	makeUpdate := newRetryUpdate
 	// Letting timers fire during the backoff needs extra fields in the document. A document near 16 MiB has
 	// no space for them, so its timers wait too.
-	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.isShrunkToFitDocument {
+	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.omitsOptionalLeaseFields {
 		makeUpdate = newRetryUpdateAllowingTimers
 	}
 	r.finishLeaseAsync(sc, makeUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
@@ -341,7 +341,7 @@ func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate,
 }
 
 func (r *Relay) reportLeaseLost(l *Lease, err error) {
-	r.store.cfg.Logger.Warn("mongostore: abandoning lease that was lost or could not be updated", "execution", l.ExecutionID, "error", err)
+	r.store.cfg.Logger.Warn("mongostore: lease was lost or could not be updated; its work will be claimed again", "execution", l.ExecutionID, "error", err)
 	r.callObserver(RelayEvent{What: "lease_lost", Key: l.ExecutionID, Attempt: l.Attempt, Err: err})
 }
 
@@ -369,13 +369,13 @@ func (r *Relay) callObserver(event RelayEvent) {
 	}
 }
 
-// markLongRunning flags a handler as running since the given time, for Stuck, Inspect and Stats. They blame
+// markHandlerLongRunning flags a handler as running since the given time, for Stuck, Inspect and Stats. They blame
 // the first pending entry, so the entries already delivered (handled) are acked in the same write. The flag
 // stays until the lease ends, so the caller must not start another entry under this lease.
 //
 // The call is idempotent. It reads only l.ExecutionID and l.Token, so it may run while the handler does.
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.
-func (s *Store) markLongRunning(ctx context.Context, l *Lease, handled []document.Key, since time.Time) error {
+func (s *Store) markHandlerLongRunning(ctx context.Context, l *Lease, handled []document.Key, since time.Time) error {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	held, began := document.HeldBy(l.ExecutionID, l.Token), document.Seconds(since)
@@ -386,5 +386,5 @@ func (s *Store) markLongRunning(ctx context.Context, l *Lease, handled []documen
 	if err == nil && res.MatchedCount == 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
-	return wrapErr("record a long-running attempt of", l.ExecutionID, err)
+	return wrapDriverError("record a long-running attempt of", l.ExecutionID, err)
 }

@@ -47,9 +47,9 @@ func (h *leasedExecution) claim(t *testing.T) {
 	h.lease = leases[0]
 }
 
-// markLongRunning marks as long-running the attempt that follows the given number of handled entries.
+// markHandlerLongRunning marks as long-running the attempt that follows the given number of handled entries.
 func (h *leasedExecution) markLongRunning(t *testing.T, handled int) error {
-	return h.store.markLongRunning(t.Context(), h.lease, documentKeysOf(h.lease.entries()[:handled]), h.began)
+	return h.store.markHandlerLongRunning(t.Context(), h.lease, storedKeysOfEntries(h.lease.entries()[:handled]), h.began)
 }
 
 func (h *leasedExecution) doc(t *testing.T) bson.Raw {
@@ -188,7 +188,7 @@ func TestLongRunningMarkerEndsWithTheLease(t *testing.T) {
 			h.elapsed.Add(int64(time.Minute))
 			ended := h.lease
 			end(t, h)
-			require.ErrorIs(t, h.store.markLongRunning(t.Context(), ended, nil, h.began), ErrLeaseLost)
+			require.ErrorIs(t, h.store.markHandlerLongRunning(t.Context(), ended, nil, h.began), ErrLeaseLost)
 			doc := h.doc(t)
 			require.Zero(t, doc.Lookup("lease", "running_since").Type)
 			require.Equal(t, doc.Lookup("lease", "stuck"), doc.Lookup("stuck_at"))

@@ -11,15 +11,15 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-type relaySource struct{ *Relay }
+type relayLeaseSource struct{ *Relay }
 
-func (r relaySource) claimParams() (document.ClaimParams, error) {
+func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
 	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", r.cfg.LeaseFor)
 	return document.ClaimParams{Until: until, Definitions: r.cfg.Definitions, Relay: true, TimersPass: r.deliversTimersDuringBackoff()}, err
 }
 
-func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
-	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, excludeRetries: d.FirstAttempts, queuePosition: &r.queuePositions.all}
+func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
+	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, firstAttemptsOnly: d.FirstAttempts, queuePosition: &r.queuePositions.all}
 	c.maxLeasesAfterLockTimeout = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
 	if d.FirstAttempts {
 		c.queuePosition = &r.queuePositions.firstAttempts
@@ -31,10 +31,10 @@ func (r relaySource) Claim(ctx context.Context, d runner.Demand) (leases []*Leas
 	for _, l := range leases {
 		r.reportClaimed(l)
 	}
-	return leases, c.moreExecutionsDue, wrapErr("claim", "", err)
+	return leases, c.moreExecutionsDue, wrapDriverError("claim", "", err)
 }
 
-func (r relaySource) ClaimOne(ctx context.Context, id string, d runner.Demand) ([]*Lease, error) {
+func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Demand) ([]*Lease, error) {
 	params, err := r.claimParams()
 	if err != nil {
 		return nil, err
@@ -42,27 +42,27 @@ func (r relaySource) ClaimOne(ctx context.Context, id string, d runner.Demand) (
 	params.Queued = d.Idle == 0
 	l, err := r.store.claimExecution(withoutSession(ctx), id, params)
 	if err != nil || l == nil {
-		return nil, wrapErr("claim", id, err)
+		return nil, wrapDriverError("claim", id, err)
 	}
 	r.reportClaimed(l)
 	return []*Lease{l}, nil
 }
 
-func (r relaySource) Extend(ctx context.Context, held []*Lease) (lost []*Lease, err error) {
+func (r relayLeaseSource) Extend(ctx context.Context, held []*Lease) (lost []*Lease, err error) {
 	params, err := r.claimParams()
 	if err != nil {
 		return nil, err
 	}
 	lost, err = r.store.extendLeases(ctx, held, params.Until)
-	return lost, wrapErr("extend leases", "", err)
+	return lost, wrapDriverError("extend leases", "", err)
 }
 
-func (r relaySource) Work(job *runner.Job, l *Lease) {
+func (r relayLeaseSource) Work(job *runner.Job, l *Lease) {
 	r.deliverLease(&leaseScope{store: r.store, job: job, lease: l, startedAt: r.store.now()})
 }
 
 // Release frees the leases asynchronously, so that one locked execution does not delay the others.
-func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Lease)) {
+func (r relayLeaseSource) Release(ctx context.Context, leases []*Lease, done func(*Lease)) {
 	now := r.store.now()
 	plain := newReleaseUpdate(&r.store.documentRules, now, nil)
 	for _, l := range leases {
@@ -79,10 +79,10 @@ func (r relaySource) Release(ctx context.Context, leases []*Lease, done func(*Le
 	}
 }
 
-func (r relaySource) Describe(l *Lease) runner.Item {
-	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts()+1, l.consecutiveCrashes+1)}
+func (r relayLeaseSource) Describe(l *Lease) runner.Item {
+	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.countedEarlierAttempts()+1, l.consecutiveCrashes+1)}
 	// An entry with no attempts left is dead-lettered without running, so its earlier crashes do not matter.
-	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.attemptsTowardMaxAttempts(), l.consecutiveCrashes) {
+	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.countedEarlierAttempts(), l.consecutiveCrashes) {
 		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
 	if l.leaseAwaitingRetry != nil {
@@ -97,7 +97,7 @@ func (r relaySource) Describe(l *Lease) runner.Item {
 	return item
 }
 
-func (r relaySource) Notify() { r.store.notifier.Notify(r.store.now()) }
+func (r relayLeaseSource) Notify() { r.store.notifier.Notify(r.store.now()) }
 
 // PassedEntries returns the spawns and events that are still pending although a timer has fired ahead of
 // them. That happens with RelayConfig.TimersPassBackoff, while a failed entry waits for its retry. ctx must
@@ -142,16 +142,16 @@ const maxDefinitionsPerRelay = 100
 
 const reasonNeedsDefinitionIndex = "requires Config.ClaimByDefinition, which makes Setup create the necessary index"
 
-// validateDefinition validates a filter on one definition ID. An empty id means no filter.
-func (s *Store) validateDefinition(field, id string) error {
+// validateDefinitionIDFilter validates a filter on one definition ID. An empty id means no filter.
+func (s *Store) validateDefinitionIDFilter(field, id string) error {
 	if id != "" && !s.cfg.ClaimByDefinition {
 		return invalidFieldError(field, reasonNeedsDefinitionIndex)
 	}
 	return validateOptionalText(field, id)
 }
 
-// validateDefinitions validates a filter on several definition IDs, and returns a copy of the list.
-func (s *Store) validateDefinitions(field string, definitions []string) ([]string, error) {
+// validateDefinitionIDListFilter validates a filter on several definition IDs, and returns a copy of the list.
+func (s *Store) validateDefinitionIDListFilter(field string, definitions []string) ([]string, error) {
 	switch {
 	case len(definitions) == 0:
 		return nil, nil

@@ -30,7 +30,7 @@ func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	_, err = s.Commit(t.Context(), exe, Changes{Timers: []TimerOp{{Path: "late", FireAt: fixedClock{}.Now()}}})
 	require.NoError(t, err)
 
-	leases, _, err := relaySource{r}.Claim(t.Context(), runner.Demand{Limit: 1, Idle: 1, FirstAttempts: true})
+	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1, Idle: 1, FirstAttempts: true})
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
 	require.Len(t, leases[0].Timers, 1)

@@ -59,7 +59,7 @@ func wrapSetupErr(coll *mongo.Collection, err error) error {
 	if errors.As(err, &m) {
 		return &ValidationError{Field: m.Name, Reason: m.Reason, cause: m.Unwrap()}
 	}
-	return wrapErr("set up", coll.Name(), err)
+	return wrapDriverError("set up", coll.Name(), err)
 }
 
 func (s *Store) createCollection(ctx context.Context, coll *mongo.Collection) error {
@@ -125,7 +125,7 @@ func (s *Store) recordSettings(ctx context.Context) {
 	update := bson.D{{Key: "$set", Value: own}, {Key: "$push", Value: rawbson.Op("set_up", last)}}
 	before, err := s.counters.FindOneAndUpdate(ctx, document.ByID(settingsDocumentID), update, options.FindOneAndUpdate().SetUpsert(true)).Raw()
 	if err == nil { // otherwise there were no previous settings, or they are inaccessible
-		s.compareSettings(before)
+		s.logSettingsMismatch(before)
 	}
 }
 
@@ -133,13 +133,13 @@ func (s *Store) warnIfSettingsDiffer(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	if stored, err := s.counters.FindOne(ctx, document.ByID(settingsDocumentID)).Raw(); err == nil {
-		s.compareSettings(stored)
+		s.logSettingsMismatch(stored)
 	}
 }
 
-// compareSettings logs a warning if a stored setting differs from this store's. A setting that is missing
+// logSettingsMismatch logs a warning if a stored setting differs from this store's. A setting that is missing
 // from stored is ignored, because another release may not record it.
-func (s *Store) compareSettings(stored bson.Raw) {
+func (s *Store) logSettingsMismatch(stored bson.Raw) {
 	own := rawbson.MustMarshal(s.sharedSettings())
 	var differs []string
 	for e := range rawbson.Elements(own) {
@@ -169,14 +169,14 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if _, err := s.nowOrRangeError(); err != nil { // Adopt stores the current time, so the clock must be in range
+	if _, err := s.validatedNowSeconds(); err != nil { // Adopt stores the current time, so the clock must be in range
 		return 0, err
 	}
 	var changed int64
 	for after := ""; ; {
 		docs, _, err := s.findPage(ctx, document.AdoptQuery(after, backfillBatchSize))
 		if err != nil {
-			return changed, wrapErr("adopt", "", err)
+			return changed, wrapDriverError("adopt", "", err)
 		}
 		if len(docs) == 0 {
 			return changed, nil
@@ -184,7 +184,7 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 		n, err := s.backfillQueryFields(ctx, docs)
 		changed += n
 		if err != nil {
-			return changed, wrapErr("adopt", "", err)
+			return changed, wrapDriverError("adopt", "", err)
 		}
 		after, _ = docs[len(docs)-1].Lookup("_id").StringValueOK()
 	}
@@ -228,5 +228,5 @@ func (s *Store) reportIfUnreadable(doc bson.Raw) {
 			}
 		}
 	}
-	s.reportDamage(damagedErrorOf(r))
+	s.reportDamage(readerDamageError(r))
 }

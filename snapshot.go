@@ -29,8 +29,8 @@ type Codec interface {
 type jsonCodec struct{}
 
 func (jsonCodec) Marshal(v any) ([]byte, error) {
-	w := jsonWriters.Get().(*jsonWriter)
-	defer w.release()
+	w := jsonWriterPool.Get().(*jsonWriter)
+	defer w.returnToPool()
 	if err := w.enc.Encode(v); err != nil {
 		return nil, err
 	}
@@ -44,7 +44,7 @@ type jsonWriter struct {
 	enc *json.Encoder
 }
 
-var jsonWriters = sync.Pool{New: func() any {
+var jsonWriterPool = sync.Pool{New: func() any {
 	w := new(jsonWriter)
 	w.enc = json.NewEncoder(&w.buf)
 	w.enc.SetEscapeHTML(false)
@@ -53,12 +53,12 @@ var jsonWriters = sync.Pool{New: func() any {
 
 const maxPooledBufferBytes = 1 << 20
 
-func (w *jsonWriter) release() {
+func (w *jsonWriter) returnToPool() {
 	if w.buf.Cap() > maxPooledBufferBytes {
 		return
 	}
 	w.buf.Reset()
-	jsonWriters.Put(w)
+	jsonWriterPool.Put(w)
 }
 
 // encodeWithCodec encodes the snapshot or an event of execution id, and validates the result if it is JSON.
@@ -79,13 +79,13 @@ func (s *Store) validateEncodedJSON(id, field string, text []byte, v any) error 
 	case "":
 		return nil
 	case codec.LoneSurrogateReason:
-		return s.rejectIfStrictJSON(id, &ValidationError{Field: field, Reason: reason})
+		return s.rejectOrLogJSONProblem(id, &ValidationError{Field: field, Reason: reason})
 	default:
 		return invalidFieldError(field, reason)
 	}
 }
 
-func (s *Store) rejectIfStrictJSON(id string, problem *ValidationError) error {
+func (s *Store) rejectOrLogJSONProblem(id string, problem *ValidationError) error {
 	if s.cfg.StrictJSON {
 		return problem
 	}
@@ -104,8 +104,8 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 	if err != nil || !s.usesJSON {
 		return data, err
 	}
-	if problem := checkSnapshotDecodable(exe, data); problem != nil {
-		return data, s.rejectIfStrictJSON(h.ID, problem)
+	if problem := validateSnapshotDecodable(exe, data); problem != nil {
+		return data, s.rejectOrLogJSONProblem(h.ID, problem)
 	}
 	return data, nil
 }
@@ -115,7 +115,7 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.cachedSnapshot() == nil && h.Version > 0 {
 		if err := s.loadDocumentCache(ctx, h); err != nil {
-			return wrapErr("commit", h.ID, err)
+			return wrapDriverError("commit", h.ID, err)
 		}
 	}
 	stored := h.cachedSnapshot()
@@ -155,7 +155,7 @@ func (h *Header) cachedSnapshot() *snapshotText {
 	if h.cache.Version != h.Version || h.cache.executionID != h.ID {
 		return nil
 	}
-	return h.cache.snapshot
+	return h.cache.storedSnapshotJSON
 }
 
 // loadDocumentCache reads the stored document and caches it in the header, as Load would have done. Commit
@@ -163,7 +163,7 @@ func (h *Header) cachedSnapshot() *snapshotText {
 // and so writes the same snapshot. A document that is missing, damaged or at another version is not cached;
 // the commit fails later with the proper error.
 func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
-	doc, err := s.readFields(ctx, "commit", h.ID, document.LoadFields)
+	doc, err := s.readExecutionFields(ctx, "commit", h.ID, document.LoadFields)
 	if errors.Is(err, ErrNotFound) {
 		return nil
 	}
@@ -177,7 +177,7 @@ func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
 	if r.Damage != nil || version != h.Version || !json.Valid(data) {
 		return nil
 	}
-	h.cache = documentCache{KnownState: k, executionID: h.ID, unknownOutcomeCommits: h.cache.unknownOutcomeCommits, snapshot: &snapshotText{data}}
+	h.cache = documentCache{KnownState: k, executionID: h.ID, unknownOutcomeCommits: h.cache.unknownOutcomeCommits, storedSnapshotJSON: &snapshotText{data}}
 	return nil
 }
 
@@ -190,7 +190,7 @@ var headerJSONKeys = func() (keys []string) {
 	return keys
 }()
 
-func checkSnapshotDecodable(exe Execution, text []byte) *ValidationError {
+func validateSnapshotDecodable(exe Execution, text []byte) *ValidationError {
 	v := reflect.ValueOf(exe).Elem()
 	if isJSONObjectOrHasUnmarshaler(exe, text) && !codec.MayFailToDecode(v) {
 		return nil
@@ -238,7 +238,7 @@ func newDecodeError(id, field string, v any, wellFormed bool, err error) *Damage
 	return e
 }
 
-func (e *DamagedError) withSeq(seq int64) *DamagedError {
+func (e *DamagedError) withSeqInReason(seq int64) *DamagedError {
 	e.Reason = "seq " + strconv.FormatInt(seq, 10) + ": " + e.Reason
 	return e
 }

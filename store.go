@@ -47,10 +47,10 @@ type Store struct {
 	crashSuspects       runner.Suspects          // executions whose handler may have crashed a process; shared by the store's relays
 	rateLimitedLog      *slog.Logger             // for warnings that could occur on every commit
 
-	writeLatencyNanos        atomic.Int64              // duration of the latest write by a claim
-	lastLongerTimeoutRetryAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
-	timedOutClaims           timedOutClaims
-	lockedExecutions         lockedExecutions
+	writeLatencyNanos       atomic.Int64              // duration of the latest write by a claim
+	lastClaimTimeoutRetryAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
+	timedOutClaims          timedOutClaims
+	lockedExecutions        lockedExecutions
 }
 
 // New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store
@@ -106,13 +106,13 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 func (s *Store) Close(ctx context.Context) error {
 	for _, idle := range []func(context.Context) error{s.seqAllocator.WaitIdle, s.commitBatcher.WaitIdle, s.notifier.Flush} {
 		if err := idle(ctx); err != nil {
-			return wrapErr("close", "", err)
+			return wrapDriverError("close", "", err)
 		}
 	}
 	if !s.ownsClient {
 		return nil
 	}
-	return wrapErr("close", "", s.client.Disconnect(ctx))
+	return wrapDriverError("close", "", s.client.Disconnect(ctx))
 }
 
 // withOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
@@ -126,8 +126,8 @@ func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.Can
 // now returns the time of Config.Clock in Unix seconds, as documents store it.
 func (s *Store) now() float64 { return document.Seconds(s.cfg.Clock.Now()) }
 
-// nowOrRangeError returns Config.Clock's Unix time, or ErrInvalid if it is outside the years 1 to 9999.
-func (s *Store) nowOrRangeError() (float64, error) {
+// validatedNowSeconds returns Config.Clock's Unix time, or ErrInvalid if it is outside the years 1 to 9999.
+func (s *Store) validatedNowSeconds() (float64, error) {
 	now := s.now()
 	if !document.FitsSeconds(now) {
 		return 0, invalidFieldError("Config.Clock", "must return a time in the years 1 to 9999")
@@ -145,8 +145,8 @@ func (s *Store) isStandalone(ctx context.Context) bool {
 	return err == nil && standalone
 }
 
-// find returns all results of q, usually in one round trip.
-func (s *Store) find(ctx context.Context, q document.Query) ([]bson.Raw, error) {
+// findExecutionDocs returns all results of q, usually in one round trip.
+func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson.Raw, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetBatchSize(rawbson.MaxBatchSize)
@@ -173,7 +173,7 @@ func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, erro
 	return s.executions.FindOne(ctx, filter, options.FindOne().SetProjection(fields)).Raw()
 }
 
-func (s *Store) exists(ctx context.Context, filter bson.D) (bool, error) {
+func (s *Store) executionExists(ctx context.Context, filter bson.D) (bool, error) {
 	_, err := s.findOne(ctx, filter, document.OnlyID)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return false, nil
@@ -198,15 +198,15 @@ func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) 
 	return 0, err
 }
 
-// joinsTransaction reports whether ctx carries an open transaction. It returns an error for a session without
+// hasOpenTransaction reports whether ctx carries an open transaction. It returns an error for a session without
 // a transaction, because the caller may wrongly expect the writes to be atomic.
-func joinsTransaction(ctx context.Context) (bool, error) {
+func hasOpenTransaction(ctx context.Context) (bool, error) {
 	sess := mongo.SessionFromContext(ctx)
 	if sess == nil {
 		return false, nil
 	}
 	if !sess.TransactionRunning() {
-		return false, invalidFieldError("ctx", "must not carry a session without an open transaction")
+		return false, invalidFieldError("ctx", "has a session but no open transaction: start a transaction, or pass a context without the session")
 	}
 	return true, nil
 }
@@ -303,7 +303,7 @@ func (s *Store) awaitServer(ctx context.Context) error {
 			loggedAt = time.Now()
 		}
 		if rejections == maxLoginAttempts || !wait.For(ctx, pause) {
-			return wrapErr("connect", "", err)
+			return wrapDriverError("connect", "", err)
 		}
 	}
 }

@@ -67,9 +67,9 @@ func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind documen
 	}
 	depth := limit // maximum number of entries fetched per document
 	for documents := s.entriesPerDocByKind[kind].documentsNeeded(limit); ; {
-		docs, err := s.find(withoutSession(ctx), document.PendingQuery(kind, depth, documents))
+		docs, err := s.findExecutionDocs(withoutSession(ctx), document.PendingQuery(kind, depth, documents))
 		if err != nil {
-			return nil, wrapErr("read pending "+kind.Field(), "", err)
+			return nil, wrapDriverError("read pending "+kind.Field(), "", err)
 		}
 		found := decodeEntriesFromDocs(kind, docs, depth, read, seq)
 		slices.SortFunc(found.entries, func(a, b E) int { return cmp.Compare(seq(a), seq(b)) })
@@ -102,14 +102,14 @@ func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E
 		err = s.awaitWritesDurable(ctx)
 	}
 	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return nil, wrapErr("wait for the journal", "", err)
+		return nil, wrapDriverError("wait for the journal", "", err)
 	}
 	return entries, nil
 }
 
-// foundEntries holds the entries decoded from one batch of documents. The query sorts the documents by their
+// pendingEntryBatch holds the entries decoded from one batch of documents. The query sorts the documents by their
 // lowest sequence number.
-type foundEntries[E any] struct {
+type pendingEntryBatch[E any] struct {
 	entries                []E
 	minSeqOfUnfetchedDocs  int64   // the documents not yet fetched contain no sequence number below this value
 	unreadableDocCount     int     // number of documents without a readable entry
@@ -118,14 +118,14 @@ type foundEntries[E any] struct {
 	damageErrors           []error // errors for the malformed entries and damaged documents that were skipped
 }
 
-func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntriesPerDoc int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f foundEntries[E]) {
+func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntriesPerDoc int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f pendingEntryBatch[E]) {
 	for _, doc := range docs {
 		docReader := document.ReadFound(doc)
 		before, lowest, damaged := len(f.entries), int64(math.MaxInt64), false
 		for _, raw := range docReader.Documents(kind.Field()) {
 			r := document.ReadFound(doc)
 			e := read(r, raw)
-			if err := damagedErrorOf(r); err != nil {
+			if err := readerDamageError(r); err != nil {
 				f.damageErrors = append(f.damageErrors, err)
 				damaged = true
 				continue
@@ -133,7 +133,7 @@ func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntrie
 			f.entries = append(f.entries, e)
 			lowest = min(lowest, seq(e))
 		}
-		f.damageErrors = append(f.damageErrors, damagedErrorOf(docReader))
+		f.damageErrors = append(f.damageErrors, readerDamageError(docReader))
 		damaged = damaged || docReader.Damage != nil
 		f.needsMoreEntriesPerDoc = f.needsMoreEntriesPerDoc || damaged && len(docReader.Values(kind.Field())) >= maxEntriesPerDoc
 		switch {
@@ -179,14 +179,14 @@ func (s *Store) ackEntries(ctx context.Context, kind document.Kind, keys ...entr
 	if len(keys) == 0 {
 		return nil
 	}
-	inTransaction, err := joinsTransaction(ctx)
+	inTransaction, err := hasOpenTransaction(ctx)
 	if err != nil {
 		return err
 	}
 	for _, key := range keys {
 		s.leaseScopeFor(ctx, key.executionID).invalidateCache()
 	}
-	acks := groupAcks(keys)
+	acks := groupAcksByExecutionAndLease(keys)
 	lost, err := s.sendAcks(ctx, acks, inTransaction)
 	if writeMayHaveApplied(err) && !inTransaction && ctx.Err() == nil {
 		lost, err = s.sendAcks(ctx, acks, inTransaction)
@@ -194,7 +194,7 @@ func (s *Store) ackEntries(ctx context.Context, kind document.Kind, keys ...entr
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: lost}
 	}
-	return wrapErr("ack "+kind.Field(), keys[0].executionID, err)
+	return wrapDriverError("ack "+kind.Field(), keys[0].executionID, err)
 }
 
 type ackGroup struct {
@@ -202,7 +202,7 @@ type ackGroup struct {
 	keys          []document.Key
 }
 
-func groupAcks(keys []entryKey) (all []*ackGroup) {
+func groupAcksByExecutionAndLease(keys []entryKey) (all []*ackGroup) {
 	type target struct{ execution, token string }
 	groups := map[target]*ackGroup{}
 	for _, key := range keys {
@@ -258,7 +258,7 @@ func addAcksToCommit(c *document.Contents, acks []Entry) error {
 		switch {
 		case err != nil:
 		case key.executionID != c.ID:
-			err = invalidFieldError("", fmt.Sprintf("acked entry belongs to execution %q, not to the committed execution %q", key.executionID, c.ID))
+			err = invalidFieldError("", fmt.Sprintf("cannot ack an entry of execution %q in a commit of execution %q", key.executionID, c.ID))
 		case key.leaseToken != "" && c.Acks.Token != "" && key.leaseToken != c.Acks.Token:
 			err = invalidFieldError(".Token", "must be the same in all acked entries that have a token")
 		}
@@ -314,14 +314,14 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 	at, canRepair := document.Seconds(now), true
 	var due []Timer
 	for from, documents := math.Inf(-1), s.entriesPerDocByKind[document.Timers].documentsNeeded(limit); ; {
-		docs, err := s.find(ctx, document.DueTimersQuery(from, at, limit, documents))
+		docs, err := s.findExecutionDocs(ctx, document.DueTimersQuery(from, at, limit, documents))
 		if err != nil {
-			return nil, wrapErr("read due timers", "", err)
+			return nil, wrapDriverError("read due timers", "", err)
 		}
-		found := s.readDueTimers(docs, from)
-		valid := len(docs) - found.unreadableDocCount - len(found.staleDocIDs)
-		if len(found.staleDocIDs) > 0 {
-			canRepair = canRepair && s.recomputeTimerAt(ctx, found.staleDocIDs, at) == nil
+		found := s.decodeDueTimers(docs, from)
+		valid := len(docs) - found.unreadableDocCount - len(found.outdatedTimerAtDocIDs)
+		if len(found.outdatedTimerAtDocIDs) > 0 {
+			canRepair = canRepair && s.recomputeTimerAt(ctx, found.outdatedTimerAtDocIDs, at) == nil
 		}
 		due = earliestTimers(append(due, found.due...), limit)
 		complete := len(docs) < documents || valid > limit
@@ -330,28 +330,28 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 			return awaitEntriesDurable(ctx, s, due)
 		}
 		if !canRepair { // documents whose timer_at could not be corrected will match again, so fetch more to get past them
-			found.unreadableDocCount += len(found.staleDocIDs)
+			found.unreadableDocCount += len(found.outdatedTimerAtDocIDs)
 		}
 		from, documents = found.minFireTimeOfUnfetchedDocs, limit+1+2*found.unreadableDocCount // resume at the last fire time seen, inclusive
 	}
 }
 
-// foundTimers holds the due timers decoded from one batch of documents. The query sorts the documents by
+// dueTimerBatch holds the due timers decoded from one batch of documents. The query sorts the documents by
 // their earliest timer.
-type foundTimers struct {
+type dueTimerBatch struct {
 	due                        []Timer
 	minFireTimeOfUnfetchedDocs float64         // the documents not yet fetched contain no timer that fires before this time
-	staleDocIDs                []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
+	outdatedTimerAtDocIDs      []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
 	unreadableDocCount         int             // number of documents with an invalid _id
 }
 
-func (s *Store) readDueTimers(docs []bson.Raw, from float64) foundTimers {
-	found := foundTimers{minFireTimeOfUnfetchedDocs: from}
+func (s *Store) decodeDueTimers(docs []bson.Raw, from float64) dueTimerBatch {
+	found := dueTimerBatch{minFireTimeOfUnfetchedDocs: from}
 	for _, doc := range docs {
 		r := document.ReadFound(doc)
 		if r.Damage != nil {
 			found.unreadableDocCount++
-			s.reportDamage(damagedErrorOf(r))
+			s.reportDamage(readerDamageError(r))
 			continue
 		}
 		at, ok := document.ReadSeconds(doc.Lookup("timer_at"))
@@ -361,10 +361,10 @@ func (s *Store) readDueTimers(docs []bson.Raw, from float64) foundTimers {
 		found.minFireTimeOfUnfetchedDocs = max(found.minFireTimeOfUnfetchedDocs, at)
 		due := decodeTimers(r.ID, r.DueTimers())
 		if len(due) == 0 || document.Seconds(due[0].FireAt) > at+document.TimeTolerance {
-			found.staleDocIDs = append(found.staleDocIDs, doc.Lookup("_id"))
+			found.outdatedTimerAtDocIDs = append(found.outdatedTimerAtDocIDs, doc.Lookup("_id"))
 		}
 		found.due = append(found.due, due...)
-		s.reportDamage(damagedErrorOf(r))
+		s.reportDamage(readerDamageError(r))
 	}
 	return found
 }
@@ -407,14 +407,14 @@ func (s *Store) DeleteTimer(ctx context.Context, t Timer) error {
 	if !document.FitsTime(t.FireAt) {
 		return invalidFieldError("Timer.FireAt", "must be in the years 1 to 9999")
 	}
-	if err = s.deleteTimer(ctx, key); err == nil {
+	if err = s.deleteTimerWithRetry(ctx, key); err == nil {
 		s.leaseScopeFor(ctx, key.executionID).markEntryRemoved(key.Key)
 	}
 	return err
 }
 
-func (s *Store) deleteTimer(ctx context.Context, key entryKey) error {
-	inTransaction, err := joinsTransaction(ctx)
+func (s *Store) deleteTimerWithRetry(ctx context.Context, key entryKey) error {
+	inTransaction, err := hasOpenTransaction(ctx)
 	if err != nil {
 		return err
 	}
@@ -422,7 +422,7 @@ func (s *Store) deleteTimer(ctx context.Context, key entryKey) error {
 	if writeMayHaveApplied(err) && !inTransaction && ctx.Err() == nil {
 		err = s.deleteTimerOnce(ctx, key) // the update is idempotent, so it is safe to resend
 	}
-	return wrapErr("delete a timer of", key.executionID, err)
+	return wrapDriverError("delete a timer of", key.executionID, err)
 }
 
 func (s *Store) deleteTimerOnce(ctx context.Context, key entryKey) error {

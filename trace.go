@@ -35,7 +35,7 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	if err != nil {
 		return err
 	}
-	if err := validateText("id", id); err != nil {
+	if err := validateRequiredText("id", id); err != nil {
 		return err
 	}
 	if codec.IsNil(step) {
@@ -48,30 +48,30 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	if given, err := doc.LookupErr("index"); err == nil && !isValidStepIndex(given) {
 		return invalidFieldError("step.index", "must be an integer from 0 to 2^53-1")
 	}
-	now, err := s.nowOrRangeError()
+	now, err := s.validatedNowSeconds()
 	if err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {
-		return wrapErr("append trace to", id, err)
+		return wrapDriverError("append trace to", id, err)
 	}
 	if len(doc) > maxDocumentBytes {
 		return newTooLargeError("append trace to", id, len(doc))
 	}
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	res, err := s.appendTrace(ctx, id, doc, now)
+	res, err := s.upsertTraceStep(ctx, id, doc, now)
 	if mongo.IsDuplicateKeyError(err) { // a concurrent upsert created the document
-		res, err = s.appendTrace(ctx, id, doc, now)
+		res, err = s.upsertTraceStep(ctx, id, doc, now)
 	}
 	switch {
 	case mongox.IsWriteConcernUnsatisfiable(err): // the step is stored, but the write concern cannot be met: return the server's error
 	case isOutcomeUnknown(err) || err != nil && s.mayHaveAppendedStep(ctx, id, doc):
-		return &unknownOutcomeError{executionID: id, unresolvable: true, cause: err}
+		return &unknownOutcomeError{executionID: id, retryCannotResolve: true, cause: err}
 	case err == nil && res.ModifiedCount+res.UpsertedCount == 0:
 		return &DamagedError{ExecutionID: id, Field: "trace", Reason: "is not an array"}
 	}
-	return wrapErr("append trace to", id, err)
+	return wrapDriverError("append trace to", id, err)
 }
 
 // mayHaveAppendedStep reports whether the trace contains the step although appending it returned an error.
@@ -86,7 +86,7 @@ func (s *Store) mayHaveAppendedStep(ctx context.Context, id string, step bson.Ra
 	})
 }
 
-func (s *Store) appendTrace(ctx context.Context, id string, step bson.Raw, now float64) (*mongo.UpdateResult, error) {
+func (s *Store) upsertTraceStep(ctx context.Context, id string, step bson.Raw, now float64) (*mongo.UpdateResult, error) {
 	return s.executions.UpdateOne(ctx, document.ByID(id), s.documentRules.AppendStep(step, now), options.UpdateOne().SetUpsert(true))
 }
 
@@ -112,7 +112,7 @@ func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 	if target.Kind() != reflect.Pointer || target.IsNil() || target.Elem().Kind() != reflect.Slice {
 		return invalidFieldError("steps", fmt.Sprintf("must be a pointer to a slice, got %T", steps))
 	}
-	doc, err := s.readFields(withoutSession(ctx), "read trace of", id, document.TraceOnly)
+	doc, err := s.readExecutionFields(withoutSession(ctx), "read trace of", id, document.TraceOnly)
 	if errors.Is(err, ErrNotFound) {
 		doc, err = rawbson.Empty, nil
 	}
@@ -125,7 +125,7 @@ func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 func decodeTraceSteps(id string, doc bson.Raw, target reflect.Value) error {
 	r := document.Read(id, doc)
 	stored := r.Documents("trace")
-	if err := damagedErrorOf(r); err != nil {
+	if err := readerDamageError(r); err != nil {
 		return err
 	}
 	slice := reflect.MakeSlice(target.Type(), len(stored), len(stored))

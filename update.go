@@ -64,7 +64,7 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 // updateOnce makes one attempt to load, modify and commit the execution. The bool result is true if the
 // commit failed and Update should start over.
 func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (res CommitResult, again bool, err error) {
-	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).loadCachedExecution(exe)
+	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).tryLoadCachedExecution(exe)
 	if !cached {
 		seen, err := s.loadOrCreate(ctx, id, exe, opts)
 		if err != nil {
@@ -103,9 +103,9 @@ func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *
 	if err != nil {
 		return CommitResult{}, err
 	}
-	res, err := s.commitEncoded(ctx, c)
+	res, err := s.applyEncodedCommit(ctx, c)
 	for isResolvableUnknownOutcome(err) && ctx.Err() == nil && wait.For(ctx, randomRetryDelay()) {
-		res, err = s.commitEncoded(ctx, c)
+		res, err = s.applyEncodedCommit(ctx, c)
 	}
 	return res, err
 }
@@ -117,7 +117,7 @@ func (s *Store) shouldRerunUpdate(err error, opts UpdateOptions) bool {
 	case *ConflictError:
 		return e.Actual != 0 || opts.Create // Actual is 0 if the execution was deleted
 	case *unknownOutcomeError:
-		return opts.EventID != "" && s.canDeduplicateRerun(e)
+		return opts.EventID != "" && s.canRerunWithoutDuplicatingEvent(e)
 	}
 	return false
 }
@@ -149,14 +149,14 @@ func resetExecution(exe Execution, id string) error {
 // resending the commit can reveal whether it was.
 func isResolvableUnknownOutcome(err error) bool {
 	unknown, ok := err.(*unknownOutcomeError)
-	return ok && !unknown.unresolvable
+	return ok && !unknown.retryCannotResolve
 }
 
-// canDeduplicateRerun reports whether Update can start over without handling the event twice, after a commit
+// canRerunWithoutDuplicatingEvent reports whether Update can start over without handling the event twice, after a commit
 // that may have been applied. That requires the execution to still remember the event's ID.
-func (s *Store) canDeduplicateRerun(unknown *unknownOutcomeError) bool {
+func (s *Store) canRerunWithoutDuplicatingEvent(unknown *unknownOutcomeError) bool {
 	// An unresolvable commit may be many commits old, and only the last ProcessedMax event IDs are kept.
-	return !unknown.unresolvable || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
+	return !unknown.retryCannotResolve || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 
 func randomRetryDelay() time.Duration { return time.Duration(1+rand.IntN(100)) * time.Millisecond }
@@ -177,10 +177,10 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	if err != nil {
 		return CommitResult{}, err
 	}
-	if err := validateText("SpawnEntry.ParentID", e.ParentID); err != nil {
+	if err := validateRequiredText("SpawnEntry.ParentID", e.ParentID); err != nil {
 		return CommitResult{}, err
 	}
-	if err := validateText("SpawnEntry.ChildID", e.ChildID); err != nil {
+	if err := validateRequiredText("SpawnEntry.ChildID", e.ChildID); err != nil {
 		return CommitResult{}, err
 	}
 	if h.Version != 0 {
@@ -191,7 +191,7 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	if _, conflict := err.(*ConflictError); !conflict { // a conflict means that the child's ID is taken, perhaps by an earlier call
 		return res, err
 	}
-	parent, version, readErr := s.readParent(ctx, e.ChildID)
+	parent, version, readErr := s.readParentIDAndVersion(ctx, e.ChildID)
 	if readErr != nil {
 		return CommitResult{}, readErr
 	}
@@ -201,15 +201,15 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	return CommitResult{Version: version, Deduplicated: true}, nil
 }
 
-// readParent returns an execution's parent ID and its own version. The Python library harel stores the parent
+// readParentIDAndVersion returns an execution's parent ID and its own version. The Python library harel stores the parent
 // ID only inside the snapshot, so for its documents the ID is read from there.
-func (s *Store) readParent(ctx context.Context, id string) (parent string, version int64, err error) {
+func (s *Store) readParentIDAndVersion(ctx context.Context, id string) (parent string, version int64, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.RowFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return "", 0, &ConflictError{ExecutionID: id}
 	}
 	if err != nil {
-		return "", 0, wrapErr("read the parent of", id, err)
+		return "", 0, wrapDriverError("read the parent of", id, err)
 	}
 	row := decodeSummary(document.Read(id, doc))
 	return row.ParentID, row.Version, row.Err

@@ -71,7 +71,7 @@ func documentFlattenerFor(collection string, allCollections []string) func(map[s
 
 func flattenDocument(doc map[string]any) fieldValues {
 	f := fieldValues{}
-	f.addFlattened("", doc)
+	f.addScalarsByFieldPath("", doc)
 	return f
 }
 
@@ -87,7 +87,7 @@ func flattenExecution(doc map[string]any) fieldValues {
 	if text, ok := snapshot.(string); ok {
 		snapshot = parseJSON([]byte(text))
 	}
-	f.addFlattened("", snapshot)
+	f.addScalarsByFieldPath("", snapshot)
 	delete(f, "version")
 	for field, name := range map[string]string{"outbox": "event", "spawns": "child"} {
 		entries, _ := doc[field].([]any)
@@ -116,8 +116,8 @@ const pendingEntryPathPrefix = "new "
 
 const maxReportedDifferences = 12
 
-// differences returns one line per change from this dump to a later one, ignoring the listed fields.
-func (d databaseDump) differences(after databaseDump, except []string) (lines []string) {
+// describeChangesTo returns one line per change from this dump to a later one, ignoring the listed fields.
+func (d databaseDump) describeChangesTo(after databaseDump, except []string) (lines []string) {
 	all := maps.Clone(d)
 	maps.Copy(all, after)
 	for _, key := range slices.SortedFunc(maps.Keys(all), func(a, b documentKey) int {

@@ -65,8 +65,8 @@ func TestEngine(t *testing.T, engine func(t testing.TB, client *mongo.Client, da
 	run("DeliveredTwice", (*faultScenario).deliverEachEventTwice)
 	run("KilledWorkers", (*faultScenario).killWorkerAfterEachWrite)
 	run("LostReplies", (*faultScenario).dropReplyToEachWrite)
-	run("SameAtOnce", (*faultScenario).raceDuplicateEvents)
-	run("OthersAtOnce", (*faultScenario).raceAdjacentSignals)
+	run("SameAtOnce", (*faultScenario).deliverDuplicateEventsConcurrently)
+	run("OthersAtOnce", (*faultScenario).deliverConsecutiveSignalsConcurrently)
 	run("CancelledTimers", (*faultScenario).deliverCancelledTimers)
 }
 

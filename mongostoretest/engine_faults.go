@@ -25,20 +25,20 @@ func (s *faultScenario) deliverEachEventTwice() {
 	}
 }
 
-// maxFaultedWritesPerEvent is how many of an event's database writes are tested with a fault, one per run of
+// maxWritesToInjectFaultsAt is how many of an event's database writes are tested with a fault, one per run of
 // the workflow. Without a limit, the test would never end for an engine that keeps writing.
-const maxFaultedWritesPerEvent = 10
+const maxWritesToInjectFaultsAt = 10
 
 // killWorkerAfterEachWrite runs the workflow repeatedly. In run n, the worker that handles an event is killed
 // after its n-th write. The event is then redelivered to a new worker.
 func (s *faultScenario) killWorkerAfterEachWrite() {
 	// Cleanups run in reverse order, so this wait begins after the workers' clients are disconnected.
 	s.t.Cleanup(s.killedWorkers.Wait)
-	for n, more := 1, true; more && n <= maxFaultedWritesPerEvent; n++ {
+	for n, more := 1, true; more && n <= maxWritesToInjectFaultsAt; n++ {
 		s.useNewDatabase()
 		more = false
 		for event := range s.faultFreeStates {
-			died := s.killAfterWrite(n, event)
+			died := s.tryKillWorkerAfterNthWrite(n, event)
 			more = more || died
 			next := s.newWorker()
 			s.mustDeliver(next, event)
@@ -47,9 +47,9 @@ func (s *faultScenario) killWorkerAfterEachWrite() {
 	}
 }
 
-// killAfterWrite delivers an event to a new worker. After the worker's n-th write, it kills the worker by
+// tryKillWorkerAfterNthWrite delivers an event to a new worker. After the worker's n-th write, it kills the worker by
 // closing its connections and cancelling its context. It returns false if the worker made fewer writes.
-func (s *faultScenario) killAfterWrite(n, event int) bool {
+func (s *faultScenario) tryKillWorkerAfterNthWrite(n, event int) bool {
 	w := s.newWorker()
 	ctx, cancel := context.WithCancel(s.t.Context())
 	died, returned := make(chan struct{}), make(chan struct{})
@@ -82,7 +82,7 @@ func (s *faultScenario) killAfterWrite(n, event int) bool {
 // dropReplyToEachWrite runs the workflow repeatedly. In run n, the server's reply to the n-th write of each
 // event is dropped. If the engine returns an error, the event is redelivered.
 func (s *faultScenario) dropReplyToEachWrite() {
-	for n, more := 1, true; more && n <= maxFaultedWritesPerEvent; n++ {
+	for n, more := 1, true; more && n <= maxWritesToInjectFaultsAt; n++ {
 		s.useNewDatabase()
 		w := s.newWorker()
 		var lost atomic.Bool

@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
-// raceDuplicateEvents delivers each event to two workers concurrently.
-func (s *faultScenario) raceDuplicateEvents() {
+// deliverDuplicateEventsConcurrently delivers each event to two workers concurrently.
+func (s *faultScenario) deliverDuplicateEventsConcurrently() {
 	s.useNewDatabase()
 	for event := range s.faultFreeStates {
 		one, two := s.newWorker(), s.newWorker()
@@ -20,14 +20,14 @@ func (s *faultScenario) raceDuplicateEvents() {
 	}
 }
 
-// raceAdjacentSignals delivers each pair of consecutive signals to two workers concurrently. The result must
+// deliverConsecutiveSignalsConcurrently delivers each pair of consecutive signals to two workers concurrently. The result must
 // be the same as if the two signals had been delivered one after the other, in either order.
-func (s *faultScenario) raceAdjacentSignals() {
+func (s *faultScenario) deliverConsecutiveSignalsConcurrently() {
 	for event := 1; event+1 < len(s.faultFreeStates); event++ {
 		one, two := s.replayEventsBefore(event)
 		s.deliverConcurrently(one, event, two, event+1)
 		got := s.readState(one)
-		if reflect.DeepEqual(got, s.faultFreeStates[event+1]) || reflect.DeepEqual(got, s.stateWithEventsSwapped(event)) {
+		if reflect.DeepEqual(got, s.faultFreeStates[event+1]) || reflect.DeepEqual(got, s.stateAfterSwappingEventWithNext(event)) {
 			continue
 		}
 		s.t.Fatalf("two workers received %s and %s concurrently; the state matches neither serial order:\n%s",
@@ -46,9 +46,9 @@ func (s *faultScenario) replayEventsBefore(event int) (workerA, workerB engineWo
 	return workerA, workerB
 }
 
-// stateWithEventsSwapped returns the workflow's state after the given event and the next one are delivered in
+// stateAfterSwappingEventWithNext returns the workflow's state after the given event and the next one are delivered in
 // reverse order. If the engine rejects that order, it returns the state after the normal order.
-func (s *faultScenario) stateWithEventsSwapped(event int) any {
+func (s *faultScenario) stateAfterSwappingEventWithNext(event int) any {
 	w, _ := s.replayEventsBefore(event)
 	if w.deliverWithRetry(s.t.Context(), event+1) != nil {
 		return s.faultFreeStates[event+1]
@@ -65,7 +65,7 @@ func (s *faultScenario) deliverConcurrently(workerA engineWorker, eventA int, wo
 	var wg sync.WaitGroup
 	errs := make([]error, 2)
 	for i, w := range []engineWorker{workerA, workerB} {
-		w.faultProxy.proxy.OnRequest(barrier.newWorkerHook())
+		w.faultProxy.proxy.OnRequest(barrier.newHookBlockingFirstWrite())
 		wg.Go(func() { errs[i] = w.deliverWithRetry(s.t.Context(), []int{eventA, eventB}[i]) })
 	}
 	wg.Wait()
@@ -85,8 +85,8 @@ type writeBarrier struct {
 
 const writeBarrierTimeout = 200 * time.Millisecond
 
-// newWorkerHook returns a proxy hook that blocks one worker's first write at the barrier.
-func (b *writeBarrier) newWorkerHook() proxy.Hook {
+// newHookBlockingFirstWrite returns a proxy hook that blocks one worker's first write at the barrier.
+func (b *writeBarrier) newHookBlockingFirstWrite() proxy.Hook {
 	var arrived atomic.Bool
 	return func(message *proxy.Message) proxy.Action {
 		if !isWrite(message.Command) || arrived.Swap(true) {

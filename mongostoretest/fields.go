@@ -11,9 +11,9 @@ import (
 // fieldValues maps field paths, such as items[2].cents, to formatted values.
 type fieldValues map[string]string
 
-// addFlattened adds each scalar nested in a JSON value to the map, under a key such as "items[2].cents".
+// addScalarsByFieldPath adds each scalar nested in a JSON value to the map, under a key such as "items[2].cents".
 // Every key starts with path, which is "" for a whole document.
-func (f fieldValues) addFlattened(path string, v any) {
+func (f fieldValues) addScalarsByFieldPath(path string, v any) {
 	switch v := v.(type) {
 	case map[string]any:
 		for key, value := range v {
@@ -21,11 +21,11 @@ func (f fieldValues) addFlattened(path string, v any) {
 				f[path] = formatValue(v)
 				return
 			}
-			f.addFlattened(strings.TrimPrefix(path+"."+key, "."), value)
+			f.addScalarsByFieldPath(strings.TrimPrefix(path+"."+key, "."), value)
 		}
 	case []any:
 		for i, value := range v {
-			f.addFlattened(fmt.Sprintf("%s[%d]", path, i), value)
+			f.addScalarsByFieldPath(fmt.Sprintf("%s[%d]", path, i), value)
 		}
 	default:
 		f[path] = formatValue(v)
@@ -57,8 +57,8 @@ func (f fieldValues) valueOrAbsent(path string) string { return cmp.Or(f[path], 
 // formatDiff returns one line per differing field, such as "balance: got 500, want 750".
 func formatDiff(got, want any) string {
 	gotFields, wantFields := fieldValues{}, fieldValues{}
-	gotFields.addFlattened("", parseJSON([]byte(jsonOrErrorText(got))))
-	wantFields.addFlattened("", parseJSON([]byte(jsonOrErrorText(want))))
+	gotFields.addScalarsByFieldPath("", parseJSON([]byte(jsonOrErrorText(got))))
+	wantFields.addScalarsByFieldPath("", parseJSON([]byte(jsonOrErrorText(want))))
 	var lines []string
 	for _, path := range gotFields.differingPaths(wantFields) {
 		lines = append(lines, "  "+strings.TrimPrefix(path+": ", ": ")+"got "+gotFields.valueOrAbsent(path)+", want "+wantFields.valueOrAbsent(path))

@@ -119,7 +119,7 @@ func formatExecution(inspection *mongostore.Inspection) string {
 		fmt.Fprintf(&b, "\n  pending %s", formatEntry(e))
 	}
 	if s := inspection.Stuck; s != nil {
-		fmt.Fprintf(&b, "\n  %s", formatStuck(s))
+		fmt.Fprintf(&b, "\n  %s", formatStuckReason(s))
 	}
 	if !inspection.LeasedUntil.IsZero() {
 		fmt.Fprintf(&b, "\n  leased to a worker until %s", formatTime(inspection.LeasedUntil))
@@ -130,7 +130,7 @@ func formatExecution(inspection *mongostore.Inspection) string {
 	return b.String()
 }
 
-func formatStuck(s *mongostore.Stuck) string {
+func formatStuckReason(s *mongostore.Stuck) string {
 	if !s.RunningSince.IsZero() {
 		return "a handler has been running since " + formatTime(s.RunningSince)
 	}

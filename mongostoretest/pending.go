@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-const maxReportedItems = 10
+const maxItemsInFailureOutput = 10
 
 // describePendingWork describes each pending execution or delivery of the relays, with its last error.
 func describePendingWork(tb testing.TB, relays []Relay) (lines []string) {
@@ -25,7 +25,7 @@ func describePendingWork(tb testing.TB, relays []Relay) (lines []string) {
 			return append(lines, "cannot read pending entries: "+err.Error())
 		}
 		for i, o := range pending {
-			if i == maxReportedItems {
+			if i == maxItemsInFailureOutput {
 				lines = append(lines, fmt.Sprintf("and %d more", len(pending)-i))
 				break
 			}

@@ -108,7 +108,7 @@ func (d handlerCall) redeliver(ctx context.Context) (err error) {
 
 // reportFailure fails the test. Only the first few failures are printed.
 func (r *idempotencyChecker) reportFailure(call handlerCall, problem string) {
-	if r.failureCount++; r.failureCount <= maxReportedItems {
+	if r.failureCount++; r.failureCount <= maxItemsInFailureOutput {
 		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second delivery %s\n%s", call.entryLabel, problem, call.failureAdvice)
 	}
 }
@@ -140,7 +140,7 @@ func (r *idempotencyChecker) deliverTwice(ctx context.Context, call handlerCall)
 	if err != nil {
 		return err
 	}
-	if diffs := before.differences(after, r.ignoredFields); len(diffs) > 0 {
+	if diffs := before.describeChangesTo(after, r.ignoredFields); len(diffs) > 0 {
 		r.reportFailure(call, "changed the database:\n  "+strings.Join(diffs, "\n  "))
 	}
 	return nil

@@ -90,7 +90,7 @@ func (w *Weather) Client() *mongo.Client {
 // such a write.
 func (w *Weather) LoseReply() {
 	w.dropReplies(func(n int) bool { return n == 1 })
-	w.requireDroppedReply()
+	w.expectDroppedReplyBeforeTestEnds()
 }
 
 // LoseEvery drops the reply to every n-th write from now on, as [Weather.LoseReply] does.
@@ -100,7 +100,7 @@ func (w *Weather) LoseEvery(n int) {
 		w.tb.Fatalf("mongostoretest: LoseEvery(%d): n must be at least 1", n)
 	}
 	w.dropReplies(func(i int) bool { return i%n == 0 })
-	w.requireDroppedReply()
+	w.expectDroppedReplyBeforeTestEnds()
 }
 
 // SlowDown delays every reply by d.
@@ -147,7 +147,7 @@ func (w *Weather) dropReplies(shouldDrop func(n int) bool) {
 	w.shouldDropReply, w.answeredWriteCount = shouldDrop, 0
 }
 
-func (w *Weather) requireDroppedReply() {
+func (w *Weather) expectDroppedReplyBeforeTestEnds() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mustDropReply = true

@@ -18,13 +18,13 @@ const maxFormBytes = 4 << 20
 // summaries stable, because a browser may still show a page from an earlier release.
 var actionHandlers = map[string]func(m *monitor, r *pageRequest, selected []string) (done string, err error){
 	"requeue":            (*monitor).requeueEntries,
-	"give up":            (*monitor).buryEntries,
+	"give up":            (*monitor).deadLetterSelectedEntries,
 	"requeue deliveries": (*monitor).requeueDeliveries,
-	"give up a delivery": (*monitor).buryDeliveries,
+	"give up a delivery": (*monitor).deadLetterSelectedDeliveries,
 }
 
-// handleAction performs the action in a POSTed form, and redirects to the page that submitted the form.
-func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *pageRequest) {
+// performFormAction performs the action in a POSTed form, and redirects to the page that submitted the form.
+func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req *pageRequest) {
 	if !m.opts.Actions {
 		m.renderError(w, req, &pageError{Code: http.StatusForbidden, Title: "Read-only", Text: "Nothing was changed. The monitor is read-only because Options.Actions is not set."})
 		return
@@ -53,10 +53,10 @@ func (m *monitor) handleAction(w http.ResponseWriter, r *http.Request, req *page
 }
 
 func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, error) {
-	if err := m.checkExecutionStore(r.ctx); err != nil {
+	if err := m.requireExecutionStoreReady(r.ctx); err != nil {
 		return "", err
 	}
-	entries, err := decodeFormKeys(selected)
+	entries, err := decodeEntryFormKeys(selected)
 	if err != nil {
 		return "", err
 	}
@@ -64,24 +64,24 @@ func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, err
 	return fmt.Sprintf("requeued %d", n), err
 }
 
-func (m *monitor) buryEntries(r *pageRequest, selected []string) (string, error) {
-	if err := m.checkExecutionStore(r.ctx); err != nil {
+func (m *monitor) deadLetterSelectedEntries(r *pageRequest, selected []string) (string, error) {
+	if err := m.requireExecutionStoreReady(r.ctx); err != nil {
 		return "", err
 	}
-	entries, err := decodeFormKeys(selected)
+	entries, err := decodeEntryFormKeys(selected)
 	for _, e := range entries {
 		if err == nil {
-			err = m.executionStore.Bury(r.ctx, e, errBuriedByOperator)
+			err = m.executionStore.Bury(r.ctx, e, errDeadLetteredByOperator)
 		}
 	}
 	return fmt.Sprintf("gave up %d", len(entries)), err
 }
 
-// errBuriedByOperator is stored as the cause of an entry that an operator dead-letters in the monitor.
-var errBuriedByOperator = errors.New("given up by an operator")
+// errDeadLetteredByOperator is stored as the cause of an entry that an operator dead-letters in the monitor.
+var errDeadLetteredByOperator = errors.New("given up by an operator")
 
 func (m *monitor) requeueDeliveries(r *pageRequest, selected []string) (string, error) {
-	if err := m.checkOutboxStore(r.ctx); err != nil {
+	if err := m.requireOutboxStoreReady(r.ctx); err != nil {
 		return "", err
 	}
 	ids := make([]string, 0, len(selected))
@@ -92,21 +92,21 @@ func (m *monitor) requeueDeliveries(r *pageRequest, selected []string) (string, 
 	return fmt.Sprintf("requeued %d", n), err
 }
 
-func (m *monitor) buryDeliveries(r *pageRequest, selected []string) (string, error) {
-	if err := m.checkOutboxStore(r.ctx); err != nil {
+func (m *monitor) deadLetterSelectedDeliveries(r *pageRequest, selected []string) (string, error) {
+	if err := m.requireOutboxStoreReady(r.ctx); err != nil {
 		return "", err
 	}
 	for _, id := range selected {
-		if err := m.outboxStore.Bury(r.ctx, &outbox.Delivery{ID: unescapeFilterValue(id)}, errBuriedByOperator); err != nil {
+		if err := m.outboxStore.Bury(r.ctx, &outbox.Delivery{ID: unescapeFilterValue(id)}, errDeadLetteredByOperator); err != nil {
 			return "", err
 		}
 	}
 	return fmt.Sprintf("gave up %d", len(selected)), nil
 }
 
-func decodeFormKeys(keys []string) (entries []mongostore.Entry, err error) {
+func decodeEntryFormKeys(keys []string) (entries []mongostore.Entry, err error) {
 	for _, key := range keys {
-		e := decodeFormKey(key)
+		e := decodeEntryFormKey(key)
 		if e == nil {
 			return nil, &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed. The form contains an invalid entry key."}
 		}

@@ -5,7 +5,7 @@ import "github.com/execstore/mongostore"
 type deadLettersPage struct {
 	ID    string // if set, only this execution's dead letters are listed
 	Table deadLetterTable
-	Pager pager
+	Pager paginationLinks
 }
 
 // deadLetterTable is a table of dead letters. It has requeue buttons if Actions is true.
@@ -34,7 +34,7 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	data := &deadLettersPage{ID: id, Table: m.newDeadLetterTable(r, page.Items)}
-	data.Pager = newPager(r, page.Next, func(after string) string { return pageURL("dead", "id", id, "after", after) })
+	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return pageURL("dead", "id", id, "after", after) })
 	return loadedPage{title: "Dead letters", templateData: data}, nil
 }
 
@@ -44,7 +44,7 @@ func deadLettersFittingInForm(letters []mongostore.DeadLetter) []mongostore.Dead
 	size := len("do=requeue&all=yes")
 	for i, l := range letters {
 		// The form may send each row twice: as a hidden input and as a checkbox.
-		if size += 2 * (len("&entry=") + len(encodeFormKey(l.Entry))); i > 0 && size > maxFormBytes {
+		if size += 2 * (len("&entry=") + len(encodeEntryFormKey(l.Entry))); i > 0 && size > maxFormBytes {
 			return letters[:i]
 		}
 	}

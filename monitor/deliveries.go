@@ -11,7 +11,7 @@ type deliveriesPage struct {
 	Filter   outbox.ListOptions
 	Statuses []string
 	Table    deliveryTable
-	Pager    pager
+	Pager    paginationLinks
 }
 
 // deliveryTable is a table of outbox deliveries. It has requeue buttons if Requeue is true.
@@ -51,7 +51,7 @@ func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	data.Table = deliveryTable{r.newDeliveryRows(page.Items), m.opts.Actions && data.Filter.Status == "dead"}
-	data.Pager = newPager(r, page.Next, func(after string) string { return data.listingURL(data.Filter.Status, after) })
+	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return data.listingURL(data.Filter.Status, after) })
 	return loadedPage{title: "Deliveries", templateData: data}, nil
 }
 
@@ -73,16 +73,16 @@ func (m *monitor) loadDelivery(r *pageRequest) (loadedPage, error) {
 	if err != nil {
 		return loadedPage{}, err
 	}
-	data := &deliveryPage{deliveryRow: *r.newDeliveryRow(d), Payload: m.newPayloadView(eventPayload(d), maxShownStateBytes)}
+	data := &deliveryPage{deliveryRow: *r.newDeliveryRow(d), Payload: m.newPayloadView(eventPayload(d), maxShownMainPayloadBytes)}
 	if len(d.Message.Headers) > 0 {
 		headers, _ := json.Marshal(d.Message.Headers) // cannot fail: the headers were decoded from JSON
-		data.Headers = m.newPayloadView(Payload{Headers, d.Message.ID, d.Message.Type, headers}, maxShownEntryBytes)
+		data.Headers = m.newPayloadView(Payload{Headers, d.Message.ID, d.Message.Type, headers}, maxShownSecondaryPayloadBytes)
 	}
-	return loadedPage{title: escapeLine(d.ID), templateData: data}, nil
+	return loadedPage{title: escapeAndTruncateLine(d.ID), templateData: data}, nil
 }
 
 func (m *monitor) loadEventPayload(r *pageRequest) (Payload, error) {
-	if err := m.checkOutboxStore(r.ctx); err != nil {
+	if err := m.requireOutboxStoreReady(r.ctx); err != nil {
 		return Payload{}, err
 	}
 	d, err := m.readDelivery(r)

@@ -20,7 +20,7 @@ type entryView struct {
 }
 
 func (r *pageRequest) newEntryView(e mongostore.Entry) entryView {
-	row := entryView{Key: encodeFormKey(e)}
+	row := entryView{Key: encodeEntryFormKey(e)}
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
 		row.Execution, row.Kind, row.Target, row.Seq = e.ExecutionID, "event", e.TargetID, e.Seq
@@ -40,7 +40,7 @@ type entryFormKey struct {
 	FireAt         time.Time
 }
 
-func encodeFormKey(e mongostore.Entry) string {
+func encodeEntryFormKey(e mongostore.Entry) string {
 	var k entryFormKey
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
@@ -57,8 +57,8 @@ func encodeFormKey(e mongostore.Entry) string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-// decodeFormKey returns the entry that text identifies, or nil if text is not a valid key.
-func decodeFormKey(text string) mongostore.Entry {
+// decodeEntryFormKey returns the entry that text identifies, or nil if text is not a valid key.
+func decodeEntryFormKey(text string) mongostore.Entry {
 	var k entryFormKey
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err != nil || json.Unmarshal(raw, &k) != nil {

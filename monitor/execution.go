@@ -8,7 +8,7 @@ type executionPage struct {
 	Updated      timeView
 	Finished     timeView
 	Labels       []labelLink
-	WaitReason   waitReason
+	WaitReason   executionWaitReason
 	Pending      []pendingEntryRow
 	MorePending  int             // number of pending entries that are not shown
 	DeadLetters  deadLetterTable // at most one page of the execution's dead letters
@@ -32,23 +32,23 @@ func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	}
 	data := &executionPage{
 		Inspection: inspection, ID: id, Updated: r.newTimeView(inspection.Summary.UpdatedAt), Finished: r.newTimeView(inspection.Summary.FinishedAt), Labels: labelLinks(inspection.Summary.Labels(), executionFilter{}.WithLabel),
-		WaitReason: r.newWaitReason(inspection), DeadLetters: m.newDeadLetterTable(r, deadLettersFittingInForm(inspection.Dead[:min(len(inspection.Dead), rowsPerPage)])),
+		WaitReason: r.newExecutionWaitReason(inspection), DeadLetters: m.newDeadLetterTable(r, deadLettersFittingInForm(inspection.Dead[:min(len(inspection.Dead), rowsPerPage)])),
 	}
-	data.Pending, data.MorePending = m.pendingRows(r, inspection)
+	data.Pending, data.MorePending = m.pendingEntryRows(r, inspection)
 	data.Steps, data.MoreSteps = m.timelineSteps(r, inspection)
 	if len(inspection.Data) > 0 {
-		data.State = m.newPayloadView(Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, maxShownStateBytes)
+		data.State = m.newPayloadView(Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, maxShownMainPayloadBytes)
 	}
 	children, err := m.executionStore.List(r.ctx, mongostore.ListOptions{ParentID: id, Limit: rowsPerPreviewTable})
 	if err != nil {
 		return loadedPage{}, err
 	}
 	data.Children, data.MoreChildren = r.newExecutionRows(children.Items, executionFilter{}), children.Next != ""
-	return loadedPage{title: escapeLine(id), templateData: data}, nil
+	return loadedPage{title: escapeAndTruncateLine(id), templateData: data}, nil
 }
 
 func (m *monitor) loadStatePayload(r *pageRequest) (Payload, error) {
-	if err := m.checkExecutionStore(r.ctx); err != nil {
+	if err := m.requireExecutionStoreReady(r.ctx); err != nil {
 		return Payload{}, err
 	}
 	id := r.query.Get("id")
@@ -59,11 +59,11 @@ func (m *monitor) loadStatePayload(r *pageRequest) (Payload, error) {
 	return Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, nil
 }
 
-// pendingRows returns rows for the execution's pending children, events and timers, in that order, which is
+// pendingEntryRows returns rows for the execution's pending children, events and timers, in that order, which is
 // the delivery order. It returns at most rowsPerPage rows of each kind, and the number of entries left out.
-func (m *monitor) pendingRows(r *pageRequest, inspection *mongostore.Inspection) (rows []pendingEntryRow, more int) {
+func (m *monitor) pendingEntryRows(r *pageRequest, inspection *mongostore.Inspection) (rows []pendingEntryRow, more int) {
 	payloadOf := func(kind Kind, data []byte) payloadView {
-		return m.newPayloadView(Payload{kind, inspection.Summary.ID, inspection.Summary.DefinitionID, data}, maxShownEntryBytes)
+		return m.newPayloadView(Payload{kind, inspection.Summary.ID, inspection.Summary.DefinitionID, data}, maxShownSecondaryPayloadBytes)
 	}
 	for _, e := range inspection.Spawns[:min(len(inspection.Spawns), rowsPerPage)] {
 		rows = append(rows, pendingEntryRow{r.newEntryView(e), payloadOf(Input, toExtendedJSON(e.Input))})
@@ -77,15 +77,15 @@ func (m *monitor) pendingRows(r *pageRequest, inspection *mongostore.Inspection)
 	return rows, len(inspection.Spawns) + len(inspection.Outbox) + len(inspection.Timers) - len(rows)
 }
 
-// waitReason describes why an execution is waiting. The page shows only one reason, even if several apply.
-type waitReason struct {
+// executionWaitReason describes why an execution is waiting. The page shows only one reason, even if several apply.
+type executionWaitReason struct {
 	Stuck       *stuckEntryRow
 	LeasedUntil timeView // unset if no relay holds a lease
 	Kind        string   // kind of the next pending entry; empty if there is none
 	Timer       timeView // fire time, if the next pending entry is a timer
 }
 
-func (r *pageRequest) newWaitReason(inspection *mongostore.Inspection) (w waitReason) {
+func (r *pageRequest) newExecutionWaitReason(inspection *mongostore.Inspection) (w executionWaitReason) {
 	if inspection.Stuck != nil {
 		row := r.newStuckRow(inspection.Stuck)
 		w.Stuck = &row

@@ -15,7 +15,7 @@ type executionsPage struct {
 	Statuses    []admin.NameCount // choices for the status filter
 	Definitions []admin.NameCount // suggestions for the definition filter
 	Rows        []executionRow
-	Pager       pager
+	Pager       paginationLinks
 }
 
 // executionRow is an execution in a listing. If its document cannot be decoded, only ID and Err are set.
@@ -62,7 +62,7 @@ func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	data.Rows = r.newExecutionRows(page.Items, f)
-	data.Pager = newPager(r, page.Next, func(after string) string { return f.listingURL("after", after) })
+	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return f.listingURL("after", after) })
 	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, 0); err != nil {
 		return loadedPage{}, err
 	}
@@ -77,7 +77,7 @@ func parseExecutionFilter(query url.Values) executionFilter {
 	}
 	for _, label := range query["label"] {
 		if name, value, _ := strings.Cut(label, "="); name != "" {
-			f = f.addLabel(unescapeFilterValue(name), unescapeFilterValue(value))
+			f = f.copyWithLabel(unescapeFilterValue(name), unescapeFilterValue(value))
 		}
 	}
 	return f
@@ -108,7 +108,7 @@ func (f executionFilter) With(param, value string) string {
 	return f.listingURL()
 }
 
-func (f executionFilter) addLabel(label, value string) executionFilter {
+func (f executionFilter) copyWithLabel(label, value string) executionFilter {
 	labels := map[string]string{label: value}
 	for name, value := range f.Labels {
 		if name != label {
@@ -121,7 +121,7 @@ func (f executionFilter) addLabel(label, value string) executionFilter {
 
 // WithLabel returns the URL of the listing with one more label filter.
 func (f executionFilter) WithLabel(name, value string) string {
-	return f.addLabel(name, value).listingURL()
+	return f.copyWithLabel(name, value).listingURL()
 }
 
 // ActiveLabels returns the filter's labels, each with a link that removes the label from the filter.

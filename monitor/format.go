@@ -25,11 +25,11 @@ func pageURL(page string, pairs ...string) string {
 	return "?" + query.Encode()
 }
 
-// pager holds the links to a listing's first and next page. A link that does not apply is empty.
-type pager struct{ First, Next string }
+// paginationLinks holds the links to a listing's first and next page. A link that does not apply is empty.
+type paginationLinks struct{ First, Next string }
 
-// newPager builds the pagination links. next is the next page's cursor; urlAfter turns a cursor into a URL.
-func newPager(r *pageRequest, next string, urlAfter func(after string) string) (p pager) {
+// newPaginationLinks builds the pagination links. next is the next page's cursor; urlAfter turns a cursor into a URL.
+func newPaginationLinks(r *pageRequest, next string, urlAfter func(after string) string) (p paginationLinks) {
 	if r.query.Get("after") != "" {
 		p.First = urlAfter("")
 	}
@@ -41,9 +41,9 @@ func newPager(r *pageRequest, next string, urlAfter func(after string) string) (
 
 const maxLineRunes = 200
 
-// escapeLine returns stored text as one line of at most maxLineRunes characters. Unprintable characters,
+// escapeAndTruncateLine returns stored text as one line of at most maxLineRunes characters. Unprintable characters,
 // including bidirectional overrides, are escaped as in a Go string.
-func escapeLine(s string) string {
+func escapeAndTruncateLine(s string) string {
 	var b strings.Builder
 	for i, n := 0, 0; i < len(s); n++ {
 		if n == maxLineRunes {

@@ -36,7 +36,7 @@ func TestEscapeLine(t *testing.T) {
 		"": "", "a b": "a b", "a\nb\tc": `a\nb\tc`, "\x00\x1b[1m": `\x00\x1b[1m`, "\xff\xfe": `\xff\xfe`, "\ufffd": "\ufffd", "\u202etxt": `\u202etxt`, "量": "量",
 		strings.Repeat("é", 201): strings.Repeat("é", 200) + "…", strings.Repeat("é", 200): strings.Repeat("é", 200),
 	} {
-		require.Equal(t, want, escapeLine(name))
+		require.Equal(t, want, escapeAndTruncateLine(name))
 	}
 }
 

@@ -69,15 +69,15 @@ type pageRoute struct {
 
 // pageRoutes maps the "page" query parameter to its route.
 var pageRoutes = map[string]pageRoute{
-	"overview":   {"overview", (*monitor).checkAnyStore, (*monitor).loadOverview},
-	"executions": {"executions", (*monitor).checkExecutionStore, (*monitor).loadExecutions},
-	"execution":  {"executions", (*monitor).checkExecutionStore, (*monitor).loadExecution},
-	"stuck":      {"stuck", (*monitor).checkExecutionStore, (*monitor).loadStuckExecutions},
-	"dead":       {"dead", (*monitor).checkExecutionStore, (*monitor).loadDeadLetters},
-	"outbox":     {"outbox", (*monitor).checkOutboxStore, (*monitor).loadOutbox},
-	"failing":    {"outbox", (*monitor).checkOutboxStore, (*monitor).loadFailingDeliveries},
-	"deliveries": {"outbox", (*monitor).checkOutboxStore, (*monitor).loadDeliveries},
-	"delivery":   {"outbox", (*monitor).checkOutboxStore, (*monitor).loadDelivery},
+	"overview":   {"overview", (*monitor).requireAnyStoreConfigured, (*monitor).loadOverview},
+	"executions": {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadExecutions},
+	"execution":  {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadExecution},
+	"stuck":      {"stuck", (*monitor).requireExecutionStoreReady, (*monitor).loadStuckExecutions},
+	"dead":       {"dead", (*monitor).requireExecutionStoreReady, (*monitor).loadDeadLetters},
+	"outbox":     {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadOutbox},
+	"failing":    {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadFailingDeliveries},
+	"deliveries": {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadDeliveries},
+	"delivery":   {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadDelivery},
 }
 
 // ServeHTTP routes by query parameters and ignores the path, so that the handler can be mounted anywhere.
@@ -86,14 +86,14 @@ func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	req := &pageRequest{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
 	switch {
 	case r.Method == http.MethodPost:
-		m.handleAction(w, r, req)
+		m.performFormAction(w, r, req)
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		w.Header().Set("Allow", "GET, HEAD, POST")
 		m.renderError(w, req, &pageError{Code: http.StatusMethodNotAllowed, Title: "Method not allowed", Text: "Use GET for pages and POST for actions."})
 	case req.query.Has("file"):
 		serveAsset(w, req)
 	case req.query.Has("text"):
-		m.servePlainText(w, req)
+		m.servePayloadAsPlainText(w, req)
 	default:
 		m.servePage(w, req)
 	}

@@ -82,7 +82,7 @@ func (m *monitor) loadFailingDeliveries(r *pageRequest) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	data := &deliveriesPage{Table: deliveryTable{Rows: r.newDeliveryRows(page.Items)}}
-	data.Pager = newPager(r, page.Next, func(after string) string { return pageURL("failing", "after", after) })
+	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return pageURL("failing", "after", after) })
 	return loadedPage{title: "Failing deliveries", templateData: data}, nil
 }
 

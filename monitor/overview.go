@@ -35,7 +35,7 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 		}
 	}
 	if m.outboxStore != nil {
-		err := m.checkOutboxStore(r.ctx)
+		err := m.requireOutboxStoreReady(r.ctx)
 		if err == nil {
 			data.Handlers, err = m.readHandlerTable(r, "", rowsPerPreviewTable)
 		}
@@ -49,7 +49,7 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 }
 
 func (m *monitor) readExecutionSummary(r *pageRequest, data *overviewPage) error {
-	err := m.checkExecutionStore(r.ctx)
+	err := m.requireExecutionStoreReady(r.ctx)
 	if err != nil {
 		return err
 	}

@@ -39,8 +39,8 @@ const (
 // Pages truncate payloads to these sizes. A separate plain-text view shows an execution's state or an outbox
 // event in full.
 const (
-	maxShownStateBytes = 64 << 10
-	maxShownEntryBytes = 4 << 10
+	maxShownMainPayloadBytes      = 64 << 10
+	maxShownSecondaryPayloadBytes = 4 << 10
 )
 
 type payloadView struct {
@@ -106,7 +106,7 @@ var plainTextPayloadLoaders = map[string]func(*monitor, *pageRequest) (Payload, 
 	string(Event): (*monitor).loadEventPayload,
 }
 
-func (m *monitor) servePlainText(w http.ResponseWriter, r *pageRequest) {
+func (m *monitor) servePayloadAsPlainText(w http.ResponseWriter, r *pageRequest) {
 	read := plainTextPayloadLoaders[r.query.Get("text")]
 	if read == nil {
 		m.renderError(w, r, &pageError{Code: http.StatusNotFound, Title: "Payload not found", Text: "The URL names an unknown kind of payload."})

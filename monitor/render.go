@@ -14,7 +14,7 @@ import (
 var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
-	"link": pageURL, "text": escapeLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
+	"link": pageURL, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 }).ParseFS(embeddedFiles, "pages/*.html"))
 
 // layoutData is the value passed to every page template. Its Data field is specific to the page, and the

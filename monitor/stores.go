@@ -14,31 +14,31 @@ import (
 // a larger total can be shown as "1,000+".
 const maxDisplayedCount = 1000
 
-func (m *monitor) checkExecutionStore(ctx context.Context) error {
+func (m *monitor) requireExecutionStoreReady(ctx context.Context) error {
 	if m.executionStore == nil {
 		return &pageError{Code: http.StatusNotFound, Title: "No execution store", Text: "The application passed no execution store to monitor.New."}
 	}
-	return checkIndexes(ctx, m.executionStore, &m.executionIndexesExist, "Store.Setup of package mongostore")
+	return requireIndexesExist(ctx, m.executionStore, &m.executionIndexesExist, "Store.Setup of package mongostore")
 }
 
-func (m *monitor) checkOutboxStore(ctx context.Context) error {
+func (m *monitor) requireOutboxStoreReady(ctx context.Context) error {
 	if m.outboxStore == nil {
 		return &pageError{Code: http.StatusNotFound, Title: "No outbox store", Text: "The application did not set Options.Outbox."}
 	}
-	return checkIndexes(ctx, m.outboxStore, &m.outboxIndexesExist, "Store.Setup of package outbox")
+	return requireIndexesExist(ctx, m.outboxStore, &m.outboxIndexesExist, "Store.Setup of package outbox")
 }
 
-func (m *monitor) checkAnyStore(ctx context.Context) error {
+func (m *monitor) requireAnyStoreConfigured(ctx context.Context) error {
 	if m.executionStore == nil && m.outboxStore == nil {
 		return &pageError{Code: http.StatusNotFound, Title: "No store configured", Text: "The application passed no store to monitor.New."}
 	}
 	return nil
 }
 
-// checkIndexes returns an error page if the store lacks indexes, because queries would then scan whole
+// requireIndexesExist returns an error page if the store lacks indexes, because queries would then scan whole
 // collections. After a successful check it sets indexesExist and does not check again. If the server does not
 // respond, it returns nil and leaves the page's own queries to report the outage.
-func checkIndexes(ctx context.Context, store admin.Queries, indexesExist *atomic.Bool, setupFuncName string) error {
+func requireIndexesExist(ctx context.Context, store admin.Queries, indexesExist *atomic.Bool, setupFuncName string) error {
 	if indexesExist.Load() {
 		return nil
 	}

@@ -4,7 +4,7 @@ import "github.com/execstore/mongostore"
 
 type stuckPage struct {
 	Rows  []stuckEntryRow
-	Pager pager
+	Pager paginationLinks
 }
 
 type stuckEntryRow struct {
@@ -23,7 +23,7 @@ func (m *monitor) loadStuckExecutions(r *pageRequest) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	data := &stuckPage{Rows: r.newStuckRows(page.Items)}
-	data.Pager = newPager(r, page.Next, func(after string) string { return pageURL("stuck", "after", after) })
+	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return pageURL("stuck", "after", after) })
 	return loadedPage{title: "Stuck", templateData: data}, nil
 }
 

@@ -17,11 +17,11 @@ import (
 type timelineStep struct {
 	At     timeView // unset if the step has no recognizable timestamp
 	Index  string
-	Fields []stepField
+	Fields []timelineStepField
 	Nested payloadView // the document and array fields; all fields if Options.Payload is set, for redaction
 }
 
-type stepField struct{ Name, Value string }
+type timelineStepField struct{ Name, Value string }
 
 // timelineSteps returns the latest steps of an execution's history, newest first, and how many it omitted.
 func (m *monitor) timelineSteps(r *pageRequest, inspection *mongostore.Inspection) (steps []timelineStep, more int) {
@@ -49,14 +49,14 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 		case isDocumentOrArray(value):
 			nested = append(nested, bson.E{Key: name, Value: value})
 		default:
-			s.Fields = append(s.Fields, stepField{escapeLine(name), escapeLine(formatScalar(value))})
+			s.Fields = append(s.Fields, timelineStepField{escapeAndTruncateLine(name), escapeAndTruncateLine(formatScalar(value))})
 		}
 	}
 	if m.opts.Payload != nil {
-		s.Fields, s.Nested = nil, m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownEntryBytes)
+		s.Fields, s.Nested = nil, m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownSecondaryPayloadBytes)
 	} else if len(nested) > 0 {
 		doc, _ := bson.Marshal(nested) // cannot fail: the values were just parsed
-		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownEntryBytes)
+		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownSecondaryPayloadBytes)
 	}
 	return s
 }

@@ -13,16 +13,16 @@ import (
 // call runs in its own span, which continues the trace of the commit that stored the entry. The attribute
 // messaging.destination.name is "outbox", "spawn" or "timer". A nil handler stays nil.
 func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
-	p := t.newCallRecorder()
+	p := t.newHandlerCallRecorder()
 	return mongostore.Handlers{
-		Outbox: instrumentHandler(p, h.Outbox, func(e mongostore.OutboxEntry) handlerCall {
-			return handlerCall{destinationName: "outbox", messageID: e.EntryID(), conversationID: e.ExecutionID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
+		Outbox: instrumentHandler(p, h.Outbox, func(e mongostore.OutboxEntry) handlerCallInfo {
+			return handlerCallInfo{destinationName: "outbox", messageID: e.EntryID(), conversationID: e.ExecutionID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
 		}),
-		Spawn: instrumentHandler(p, h.Spawn, func(e mongostore.SpawnEntry) handlerCall {
-			return handlerCall{destinationName: "spawn", messageID: e.EntryID(), conversationID: e.ParentID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
+		Spawn: instrumentHandler(p, h.Spawn, func(e mongostore.SpawnEntry) handlerCallInfo {
+			return handlerCallInfo{destinationName: "spawn", messageID: e.EntryID(), conversationID: e.ParentID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
 		}),
-		Timer: instrumentHandler(p, h.Timer, func(e mongostore.Timer) handlerCall {
-			return handlerCall{destinationName: "timer", messageID: e.EntryID(), conversationID: e.ExecutionID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
+		Timer: instrumentHandler(p, h.Timer, func(e mongostore.Timer) handlerCallInfo {
+			return handlerCallInfo{destinationName: "timer", messageID: e.EntryID(), conversationID: e.ExecutionID, attempt: e.Attempt, propagatedMetadata: e.Carried()}
 		}),
 	}
 }
@@ -32,8 +32,8 @@ func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 // the event type as the messaging destination, and id as the consumer group.
 func Subscribe[T outbox.Payload](t Telemetry, b *outbox.Bus, id string, h func(context.Context, outbox.Event[T]) error, opts outbox.SubscribeOptions) error {
 	typ := sync.OnceValue(eventType[T]) // not called yet: eventType may panic on an invalid T, for which outbox.Subscribe returns an error
-	handler := instrumentHandler(t.newCallRecorder(), h, func(e outbox.Event[T]) handlerCall {
-		return handlerCall{destinationName: typ(), consumerGroup: id, messageID: e.ID, conversationID: e.Key, attempt: e.Attempt, propagatedMetadata: stringValuedHeaders(e.Headers)}
+	handler := instrumentHandler(t.newHandlerCallRecorder(), h, func(e outbox.Event[T]) handlerCallInfo {
+		return handlerCallInfo{destinationName: typ(), consumerGroup: id, messageID: e.ID, conversationID: e.Key, attempt: e.Attempt, propagatedMetadata: stringValuedHeaders(e.Headers)}
 	})
 	return outbox.Subscribe(b, id, handler, opts)
 }
@@ -58,7 +58,7 @@ func stringValuedHeaders(headers map[string]any) map[string]string {
 }
 
 // instrumentHandler wraps a handler in a span and metrics. It returns nil if handle is nil.
-func instrumentHandler[E any](recorder *callRecorder, handle func(context.Context, E) error, describe func(E) handlerCall) func(context.Context, E) error {
+func instrumentHandler[E any](recorder *handlerCallRecorder, handle func(context.Context, E) error, describe func(E) handlerCallInfo) func(context.Context, E) error {
 	if handle == nil {
 		return nil
 	}

@@ -26,22 +26,22 @@ const (
 	messagingOperation = "process"
 )
 
-type handlerCall struct {
+type handlerCallInfo struct {
 	destinationName, consumerGroup string // these have few distinct values, so metrics can use them as attributes
 	messageID, conversationID      string
 	attempt                        int
 	propagatedMetadata             map[string]string
 }
 
-type callRecorder struct {
+type handlerCallRecorder struct {
 	Telemetry
 	tracer            trace.Tracer
 	durationHistogram messagingconv.ProcessDuration
 	consumedCounter   messagingconv.ClientConsumedMessages
 }
 
-func (t Telemetry) newCallRecorder() *callRecorder {
-	p := &callRecorder{Telemetry: t, tracer: t.tracer()}
+func (t Telemetry) newHandlerCallRecorder() *handlerCallRecorder {
+	p := &handlerCallRecorder{Telemetry: t, tracer: t.tracer()}
 	var err, consumedErr error
 	bounds := metric.WithExplicitBucketBoundaries(0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10) // the buckets that the semantic conventions recommend
 	p.durationHistogram, err = messagingconv.NewProcessDuration(t.meter(), bounds)
@@ -54,7 +54,7 @@ func (t Telemetry) newCallRecorder() *callRecorder {
 
 var errHandlerDidNotReturn = errors.New("handler panicked or called runtime.Goexit")
 
-func (p *callRecorder) runAndRecord(ctx context.Context, call handlerCall, handle func(context.Context) error) (err error) {
+func (p *handlerCallRecorder) runAndRecord(ctx context.Context, call handlerCallInfo, handle func(context.Context) error) (err error) {
 	attrs := p.metricAttributes(call)
 	ctx, span := p.startSpan(ctx, call, attrs)
 	began := time.Now()
@@ -74,7 +74,7 @@ func (p *callRecorder) runAndRecord(ctx context.Context, call handlerCall, handl
 }
 
 // metricAttributes returns the low-cardinality attributes that metrics and spans share.
-func (p *callRecorder) metricAttributes(call handlerCall) []attribute.KeyValue {
+func (p *handlerCallRecorder) metricAttributes(call handlerCallInfo) []attribute.KeyValue {
 	attrs := append([]attribute.KeyValue{semconv.MessagingDestinationName(call.destinationName)}, p.Attributes...)
 	if call.consumerGroup != "" {
 		attrs = append(attrs, semconv.MessagingConsumerGroupName(call.consumerGroup))
@@ -84,7 +84,7 @@ func (p *callRecorder) metricAttributes(call handlerCall) []attribute.KeyValue {
 
 // startSpan starts the span of a handler call. The span links to the span that produced the message, and to
 // any span in ctx. It belongs to the producer's trace, unless NewTraces is set.
-func (p *callRecorder) startSpan(ctx context.Context, call handlerCall, attrs []attribute.KeyValue) (context.Context, trace.Span) {
+func (p *handlerCallRecorder) startSpan(ctx context.Context, call handlerCallInfo, attrs []attribute.KeyValue) (context.Context, trace.Span) {
 	relaySpan := trace.SpanContextFromContext(ctx)
 	ctx = p.propagator().Extract(ctx, propagation.MapCarrier(call.propagatedMetadata))
 	options := []trace.SpanStartOption{

@@ -13,25 +13,25 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// backlog holds the Stats fields that the execution store and the outbox store have in common.
-type backlog struct {
+// backlogStats holds the Stats fields that the execution store and the outbox store have in common.
+type backlogStats struct {
 	dueCount, leasedCount, longRunningCount, backingOffCount, deadLetterCount int64
 	oldestDueAt                                                               time.Time // zero if nothing is due
 }
 
 var backlogGauges = []struct {
 	name, unit, description string
-	value                   func(backlog) float64
+	value                   func(backlogStats) float64
 }{
-	{"mongostore.due", "{item}", "Number of executions or outbox deliveries that can be claimed now.", func(b backlog) float64 { return float64(b.dueCount) }},
-	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlog) float64 { return float64(b.leasedCount) }},
-	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlog) float64 { return float64(b.longRunningCount) }},
-	{"mongostore.backing_off", "{item}", "Number of executions or outbox deliveries waiting for a retry after a handler error.", func(b backlog) float64 { return float64(b.backingOffCount) }},
-	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlog) float64 { return float64(b.deadLetterCount) }},
-	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlog.oldestDueAgeSeconds},
+	{"mongostore.due", "{item}", "Number of executions or outbox deliveries that can be claimed now.", func(b backlogStats) float64 { return float64(b.dueCount) }},
+	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlogStats) float64 { return float64(b.leasedCount) }},
+	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlogStats) float64 { return float64(b.longRunningCount) }},
+	{"mongostore.backing_off", "{item}", "Number of executions or outbox deliveries waiting for a retry after a handler error.", func(b backlogStats) float64 { return float64(b.backingOffCount) }},
+	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlogStats) float64 { return float64(b.deadLetterCount) }},
+	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlogStats.oldestDueAgeSeconds},
 }
 
-func (b backlog) oldestDueAgeSeconds() float64 {
+func (b backlogStats) oldestDueAgeSeconds() float64 {
 	if b.oldestDueAt.IsZero() {
 		return 0
 	}
@@ -54,9 +54,9 @@ func (b backlog) oldestDueAgeSeconds() float64 {
 // reported and the error goes to otel.Handle. Unregister the returned registration before disconnecting the
 // client. Returns an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
-	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlog, error) {
+	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)
-		return backlog{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
+		return backlogStats{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
 	})
 }
 
@@ -64,40 +64,40 @@ func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 // their attribute mongostore.store is "outbox". Returns an error if the MeterProvider cannot register the
 // gauges.
 func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error) {
-	return t.registerBacklogGauges("outbox", func(ctx context.Context) (backlog, error) {
+	return t.registerBacklogGauges("outbox", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)
-		return backlog{st.Due, st.Processing, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
+		return backlogStats{st.Due, st.Processing, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
 	})
 }
 
 const (
-	statsTimeout            = 5 * time.Second // kept short, because a slow Stats query delays all metrics of the process
-	statsCacheTTLMultiplier = 20              // a result is cached 20 times as long as its query took, so queries use at most 5% of the time
+	statsTimeout                  = 5 * time.Second // kept short, because a slow Stats query delays all metrics of the process
+	statsCacheTTLToQueryTimeRatio = 20              // a result is cached 20 times as long as its query took, so queries use at most 5% of the time
 )
 
 // statsCache rate-limits Stats queries by caching the last result.
 type statsCache struct {
-	queryBacklog func(context.Context) (backlog, error)
+	queryBacklog func(context.Context) (backlogStats, error)
 
 	mu            sync.Mutex
-	cachedBacklog backlog
+	cachedBacklog backlogStats
 	cachedErr     error
 	expiresAt     time.Time
 }
 
-func (c *statsCache) cachedOrFreshBacklog(ctx context.Context) (backlog, error) {
+func (c *statsCache) cachedOrFreshBacklog(ctx context.Context) (backlogStats, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if start := time.Now(); !start.Before(c.expiresAt) {
 		ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 		defer cancel()
 		c.cachedBacklog, c.cachedErr = c.queryBacklog(ctx)
-		c.expiresAt = time.Now().Add(statsCacheTTLMultiplier * time.Since(start))
+		c.expiresAt = time.Now().Add(statsCacheTTLToQueryTimeRatio * time.Since(start))
 	}
 	return c.cachedBacklog, c.cachedErr
 }
 
-func (t Telemetry) registerBacklogGauges(store string, read func(context.Context) (backlog, error)) (metric.Registration, error) {
+func (t Telemetry) registerBacklogGauges(store string, read func(context.Context) (backlogStats, error)) (metric.Registration, error) {
 	meter := t.meter()
 	observed := make([]metric.Float64Observable, len(backlogGauges))
 	instruments := make([]metric.Observable, len(backlogGauges))

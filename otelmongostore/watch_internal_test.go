@@ -16,17 +16,17 @@ func TestStatsCacheRateLimitsSlowQueries(t *testing.T) {
 
 func testStatsCacheRateLimitsSlowQueries(t *testing.T) {
 	queries := 0
-	slow := &statsCache{queryBacklog: func(context.Context) (backlog, error) {
+	slow := &statsCache{queryBacklog: func(context.Context) (backlogStats, error) {
 		queries++
 		time.Sleep(50 * time.Millisecond) // simulates a slow query
-		return backlog{dueCount: int64(queries)}, nil
+		return backlogStats{dueCount: int64(queries)}, nil
 	}}
 	for range 5 {
 		result, err := slow.cachedOrFreshBacklog(t.Context())
 		require.NoError(t, err)
 		require.EqualValues(t, 1, result.dueCount, "the cached result is returned")
 	}
-	time.Sleep(statsCacheTTLMultiplier * 50 * time.Millisecond)
+	time.Sleep(statsCacheTTLToQueryTimeRatio * 50 * time.Millisecond)
 	result, err := slow.cachedOrFreshBacklog(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, 2, result.dueCount)

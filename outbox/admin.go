@@ -43,7 +43,7 @@ func (q adminQueries) Database() *mongo.Database {
 // Pending returns the deliveries of this bus's handlers that are pending or leased, earliest due first. It
 // omits deliveries that are queued behind an earlier event with the same key.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
-	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", inCondition(q.localHandlerIDs()), "due_at", kv("$exists", true)),
+	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", inOperatorCondition(q.localHandlerIDs()), "due_at", kv("$exists", true)),
 		options.Find().SetSort(indexes.Ascending("due_at", "_id")).SetProjection(kv("due_at", 1)))
 	if err != nil {
 		return nil, wrapErr("list pending deliveries", err)
@@ -55,7 +55,7 @@ func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 
 // Drain is like Bus.Drain but runs one handler at a time, so that a test can see each handler's writes.
 func (q adminQueries) Drain(ctx context.Context) (int, error) {
-	return q.bus.drainUsingFunc(ctx, func(ctx context.Context, subs []*subscription) error {
+	return q.bus.runDrainAndCountCompleted(ctx, func(ctx context.Context, subs []*subscription) error {
 		for _, sub := range subs {
 			if err := q.bus.drainSubscriptions(ctx, []*subscription{sub}); err != nil {
 				return err

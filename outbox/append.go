@@ -64,15 +64,15 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool)
 	}
 	known, err := s.prefetchStoredEvents(ctx, entries)
 	for err == nil && len(entries) > 0 {
-		n := countFittingInAppendBatch(entries)
+		n := countMessagesFittingInBatch(entries)
 		err = s.appendBatch(ctx, entries[:n], known, now)
 		entries = entries[n:]
 	}
 	return wrapErr("append", err)
 }
 
-// countFittingInAppendBatch returns how many leading messages fit in one command. The first always fits.
-func countFittingInAppendBatch(entries []encodedMessage) int {
+// countMessagesFittingInBatch returns how many leading messages fit in one command. The first always fits.
+func countMessagesFittingInBatch(entries []encodedMessage) int {
 	ids, keyQueues, names := 0, 0, 0
 	for i, e := range entries {
 		ids += len(e.id) + bsonStringOverheadBytes
@@ -139,9 +139,9 @@ func startAsync[T any](f func() (T, error)) (wait func() (T, error)) {
 // uses it to guess which new deliveries must wait for older ones. It is read outside the transaction and may
 // be stale, which does not affect correctness.
 type preAppendSnapshot struct {
-	keyQueuesWithActiveDelivery map[string]bool  // "handler:key" pairs that have a pending or processing delivery
-	maxSequenceByKey            map[string]int64 // highest sequence number among the stored deliveries of each key
-	committedCounterByKey       map[string]int64 // last committed sequence number of each key; nil inside Store.Transaction
+	keyQueuesWithActiveDelivery   map[string]bool  // "handler:key" pairs that have a pending or processing delivery
+	maxSequenceByKey              map[string]int64 // highest sequence number among the stored deliveries of each key
+	committedSequenceCounterByKey map[string]int64 // last committed sequence number of each key; nil inside Store.Transaction
 }
 
 // readPreAppendSnapshot reads the state of the existing deliveries that have the same keys as the messages.
@@ -160,7 +160,7 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 	case len(keys) == 0:
 		return snapshot, nil
 	case len(keys) == 1 && !callerTxn:
-		snapshot.keyQueuesWithActiveDelivery, snapshot.maxSequenceByKey, err = s.readSnapshotForOneKey(ctx, keys[0], keyQueues)
+		snapshot.keyQueuesWithActiveDelivery, snapshot.maxSequenceByKey, err = s.readPreAppendSnapshotForOneKey(ctx, keys[0], keyQueues)
 		return snapshot, err
 	}
 	var errs [3]error
@@ -168,7 +168,7 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 	snapshot.maxSequenceByKey, errs[1] = s.readMaxSequenceByKey(ctx, keys)
 	if callerTxn {
 		// Comparing the counters later shows whether this transaction has already appended to a key.
-		snapshot.committedCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
+		snapshot.committedSequenceCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
 	}
 	return snapshot, errors.Join(errs[:]...)
 }
@@ -180,16 +180,16 @@ func (s *Store) findKeyQueuesWithActiveDelivery(ctx context.Context, keyQueues [
 
 func (s *Store) readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error) {
 	docs, err := s.aggregateDeliveries(ctx, bson.A{
-		kv("$match", kv("key", inCondition(keys))),
+		kv("$match", kv("key", inOperatorCondition(keys))),
 		kv("$sort", kv("key", -1, "sequence", -1)),
 		kv("$group", kv("_id", "$key", "n", kv("$first", "$sequence"))),
 	})
 	return decodeSequencesByKey(docs), err
 }
 
-// readSnapshotForOneKey is a faster readPreAppendSnapshot for events that all have the same key. It returns
+// readPreAppendSnapshotForOneKey is a faster readPreAppendSnapshot for events that all have the same key. It returns
 // which handlers' queues for that key seem to have an unfinished delivery, and the highest sequence number.
-func (s *Store) readSnapshotForOneKey(ctx context.Context, key string, keyQueues []string) (busy map[string]bool, highest map[string]int64, err error) {
+func (s *Store) readPreAppendSnapshotForOneKey(ctx context.Context, key string, keyQueues []string) (busy map[string]bool, highest map[string]int64, err error) {
 	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(keyQueues))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))
 	busy, highest = make(map[string]bool, len(keyQueues)), make(map[string]int64, 1)
@@ -206,7 +206,7 @@ func (s *Store) readSnapshotForOneKey(ctx context.Context, key string, keyQueues
 }
 
 func (s *Store) readSequenceCounters(ctx context.Context, keys []string) (map[string]int64, error) {
-	docs, err := s.find(ctx, s.sequenceCounters, kv("_id", inCondition(keys)))
+	docs, err := s.find(ctx, s.sequenceCounters, kv("_id", inOperatorCondition(keys)))
 	return decodeSequencesByKey(docs), err
 }
 
@@ -223,7 +223,7 @@ func decodeSequencesByKey(docs []bson.Raw) map[string]int64 {
 func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) (map[string]int64, error) {
 	keys := slices.Sorted(maps.Keys(counts)) // a fixed order keeps two appenders from aborting each other
 	if len(keys) == 1 {
-		doc, err := s.sequenceCounters.FindOneAndUpdate(ctx, kv("_id", keys[0]), incrementCounterUpdate(counts[keys[0]]),
+		doc, err := s.sequenceCounters.FindOneAndUpdate(ctx, kv("_id", keys[0]), sequenceCounterIncrementPipeline(counts[keys[0]]),
 			options.FindOneAndUpdate().SetUpsert(true).SetReturnDocument(options.After)).Raw()
 		return decodeSequencesByKey([]bson.Raw{doc}), err
 	}
@@ -231,7 +231,7 @@ func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) 
 		return nil, nil
 	}
 	models := mapSlice(keys, func(key string) mongo.WriteModel {
-		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", key)).SetUpdate(incrementCounterUpdate(counts[key]))
+		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", key)).SetUpdate(sequenceCounterIncrementPipeline(counts[key]))
 	})
 	if _, err := s.sequenceCounters.BulkWrite(ctx, models); err != nil {
 		return nil, err
@@ -239,9 +239,9 @@ func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) 
 	return s.readSequenceCounters(ctx, keys)
 }
 
-// incrementCounterUpdate returns an update pipeline that increments the counter from which an event key gets
+// sequenceCounterIncrementPipeline returns an update pipeline that increments the counter from which an event key gets
 // its sequence numbers. A damaged counter is treated as 0; advanceLaggingCounters repairs it afterwards.
-func incrementCounterUpdate(by int64) bson.A {
+func sequenceCounterIncrementPipeline(by int64) bson.A {
 	isValid := kv("$and", bson.A{kv("$isNumber", "$n"), kv("$gte", bson.A{"$n", int64(0)}), kv("$lt", bson.A{"$n", int64(1) << 53})})
 	from := kv("$cond", bson.A{isValid, kv("$toLong", "$n"), int64(0)})
 	return bson.A{kv("$set", kv("n", kv("$add", bson.A{from, by})))}
@@ -275,7 +275,7 @@ func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot
 		if e.orderingKey != "" {
 			next[e.orderingKey]++
 		}
-		appendedBefore := callerTxn && last[e.orderingKey] != snapshot.committedCounterByKey[e.orderingKey] // this transaction has already appended to the key
+		appendedBefore := callerTxn && last[e.orderingKey] != snapshot.committedSequenceCounterByKey[e.orderingKey] // this transaction has already appended to the key
 		for _, h := range e.handlers {
 			keyQueue := keyQueueName(h, e.orderingKey)
 			_, seen := txn.hasWaitingDeliveryByKeyQueue[keyQueue]

@@ -30,6 +30,6 @@ func TestAppendBatchLen(t *testing.T) {
 		for i := range entries {
 			entries[i] = c.each
 		}
-		require.Equal(t, c.want, countFittingInAppendBatch(entries), name)
+		require.Equal(t, c.want, countMessagesFittingInBatch(entries), name)
 	}
 }

@@ -20,7 +20,7 @@ func splitIntoCommandBatches(names []string) [][]string {
 // findByFieldValues returns the documents whose field equals any of values, using several commands if necessary.
 func (s *Store) findByFieldValues(ctx context.Context, coll *mongo.Collection, field string, values []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
 	for _, chunk := range splitIntoCommandBatches(values) {
-		docs, err := s.find(ctx, coll, kv(field, inCondition(chunk)), opts...)
+		docs, err := s.find(ctx, coll, kv(field, inOperatorCondition(chunk)), opts...)
 		if err != nil {
 			return nil, err
 		}

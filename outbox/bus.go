@@ -54,8 +54,8 @@ type Bus struct {
 
 	minIdlePollInterval time.Duration // minimum wait after a poll that finds nothing; tests raise it to disable polling
 
-	pollRequests  chan struct{} // a send makes the poll loop run immediately
-	finishBatcher runner.Batcher[queuedFinishRequest]
+	pollRequests           chan struct{} // a send makes the poll loop run immediately
+	deliveryOutcomeBatcher runner.Batcher[queuedFinishRequest]
 	// Deliveries that were running when a process crashed, and so may have caused the crash. All handlers
 	// share the list, because a crash interrupts them all.
 	suspectedPoisonMessages runner.Suspects
@@ -85,7 +85,7 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 		store: store, cfg: cfg, rateLimitedLog: texts.RateLimited(store.cfg.Logger),
 		subsByHandlerID: map[string]*subscription{}, handlerIDsByEventType: map[string][]string{}, pollRequests: make(chan struct{}, 1),
 	}
-	b.finishBatcher.Send, b.finishBatcher.MaxBatch = b.sendFinishBatch, maxFinishBatchSize
+	b.deliveryOutcomeBatcher.Send, b.deliveryOutcomeBatcher.MaxBatch = b.sendFinishBatch, maxFinishBatchSize
 	return b, nil
 }
 
@@ -103,7 +103,7 @@ func (b *Bus) Run(ctx context.Context) error {
 		return err
 	}
 	defer b.markStopped()
-	if err := b.store.checkSetup(ctx); errors.Is(err, ErrNoTransactions) {
+	if err := b.store.verifyTxnSupportAndWarnOfMissingIndexes(ctx); errors.Is(err, ErrNoTransactions) {
 		return wrapErr("run bus", err)
 	}
 	var wg sync.WaitGroup
@@ -128,16 +128,16 @@ func (b *Bus) Run(ctx context.Context) error {
 // Returns ErrInvalid if the bus is already running or ctx has an open transaction, and ErrNoTransactions on a
 // standalone server. Any other error comes from ctx or from a failed claim.
 func (b *Bus) Drain(ctx context.Context) (int, error) {
-	return b.drainUsingFunc(ctx, b.drainSubscriptions)
+	return b.runDrainAndCountCompleted(ctx, b.drainSubscriptions)
 }
 
-func (b *Bus) drainUsingFunc(ctx context.Context, drain func(context.Context, []*subscription) error) (int, error) {
+func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.Context, []*subscription) error) (int, error) {
 	ctx, subs, err := b.markRunning(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer b.markStopped()
-	if err := b.store.checkSetup(ctx); err != nil {
+	if err := b.store.verifyTxnSupportAndWarnOfMissingIndexes(ctx); err != nil {
 		return 0, wrapErr("drain", err)
 	}
 	before := b.completedDeliveryCount.Load()
@@ -177,7 +177,7 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 
 // markRunning marks the bus as running until markStopped, and returns the subscriptions that run in this process.
 func (b *Bus) markRunning(ctx context.Context) (context.Context, []*subscription, error) {
-	ctx, err := b.store.prepareNonTxnWrite(ctx)
+	ctx, err := b.store.validatedCtxForNonTxnWrite(ctx)
 	if err != nil {
 		return nil, nil, err
 	}

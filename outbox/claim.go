@@ -64,21 +64,21 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, erro
 // claim implements Claim for validated options. If firstAttempts is set, it skips retries. The bool result
 // reports whether another claim would probably find due deliveries.
 func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool) (_ []*Delivery, more bool, err error) {
-	if ctx, err = s.prepareNonTxnWrite(ctx); err != nil {
+	if ctx, err = s.validatedCtxForNonTxnWrite(ctx); err != nil {
 		return nil, false, err
 	}
 	s.repairStalledKeyQueuesIfDue(ctx)
 	opts.Limit, opts.LeaseFor = cmp.Or(opts.Limit, defaultClaimLimit), cmp.Or(opts.LeaseFor, defaultLeaseDuration)
-	c := &claimCall{Store: s, opts: opts, firstAttemptsOnly: firstAttempts, keyQueuesWithLeasedDelivery: map[string]bool{}, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
+	c := &claimOperation{Store: s, opts: opts, firstAttemptsOnly: firstAttempts, keyQueuesWithLeasedDelivery: map[string]bool{}, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
 	c.lockedDeliveries.resetIfSkipPeriodEnded()
-	err = c.claimPages(ctx)
+	err = c.claimDeliveriesPageByPage(ctx)
 	// Given an error, the caller would ignore the claimed deliveries, and they would stay leased until
 	// expiry.
 	if err != nil && len(c.claimedDeliveries) > 0 {
 		c.cfg.Logger.Warn("outbox: claim failed partway; returning the deliveries claimed so far", "claimed", len(c.claimedDeliveries), "error", err)
 		err = nil
 	}
-	return c.claimedDeliveries, len(c.claimedDeliveries) == opts.Limit || len(c.claimedDeliveries) > 0 && c.lastClaimContended.Load(), wrapErr("claim", err)
+	return c.claimedDeliveries, len(c.claimedDeliveries) == opts.Limit || len(c.claimedDeliveries) > 0 && c.lastClaimLostRace.Load(), wrapErr("claim", err)
 }
 
 func (o ClaimOptions) validate() error {
@@ -95,10 +95,10 @@ func (o ClaimOptions) validate() error {
 	return validateHandlerIDs("ClaimOptions.Handlers", o.Handlers)
 }
 
-// claimCall is the state of one call to Claim. Two deliveries with the same handler and key must not run at
+// claimOperation is the state of one call to Claim. Two deliveries with the same handler and key must not run at
 // once. A claim therefore leases first, then checks for such a conflict, and gives the lease back if it finds
 // one. In this order, two concurrent claims cannot both miss each other's lease.
-type claimCall struct {
+type claimOperation struct {
 	*Store
 	opts                        ClaimOptions
 	claimedDeliveries           []*Delivery
@@ -106,8 +106,8 @@ type claimCall struct {
 
 	firstAttemptsOnly bool // skip deliveries that were attempted before
 
-	lockedDeliveries          *lockedDeliveryTracker
-	unselectedExpiredLeaseIDs []string // due deliveries whose leases have expired, but for which this claim had no room
+	lockedDeliveries           *lockedDeliveryTracker
+	expiredLeaseIDsBeyondLimit []string // due deliveries whose leases have expired, but for which this claim had no room
 }
 
 type claimPageResult struct {
@@ -118,10 +118,10 @@ type claimPageResult struct {
 	skippedExpiredLeases bool // deliveries with expired leases were skipped, because a transaction may have locked them
 }
 
-// claimPages reads due deliveries page by page and claims those that can run now.
-func (c *claimCall) claimPages(ctx context.Context) error {
+// claimDeliveriesPageByPage reads due deliveries page by page and claims those that can run now.
+func (c *claimOperation) claimDeliveriesPageByPage(ctx context.Context) error {
 	skip := 0
-	if c.lastClaimContended.Swap(false) {
+	if c.lastClaimLostRace.Swap(false) {
 		// Another process won deliveries that the last claim wanted. Start at a random offset to avoid it.
 		skip = c.opts.Limit * mrand.IntN(4)
 	}
@@ -129,12 +129,12 @@ func (c *claimCall) claimPages(ctx context.Context) error {
 		want := min(c.opts.Limit-len(c.claimedDeliveries), maxClaimPageSize)
 		size = max(size, want)
 		before := len(c.claimedDeliveries)
-		p, err := c.claimPage(ctx, skip, size, want)
+		p, err := c.claimOnePageOfDeliveries(ctx, skip, size, want)
 		if err != nil {
 			return err
 		}
 		if p.numLostToOtherClaims > 0 {
-			c.lastClaimContended.Store(true)
+			c.lastClaimLostRace.Store(true)
 		}
 		if len(c.claimedDeliveries) == before { // this page yielded nothing; enlarge the next page to get past the blocked deliveries sooner
 			emptyPages, size = emptyPages+1, min(4*size, maxClaimPageSize)
@@ -154,15 +154,15 @@ func (c *claimCall) claimPages(ctx context.Context) error {
 	return nil
 }
 
-// claimPage reads one page of due deliveries and claims those that can run now, up to the wanted number.
-func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimPageResult, error) {
+// claimOnePageOfDeliveries reads one page of due deliveries and claims those that can run now, up to the wanted number.
+func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, size, want int) (claimPageResult, error) {
 	now := c.now()
-	candidates, p, unreserve, err := c.selectCandidates(ctx, now, skip, size, want)
+	candidates, p, unreserve, err := c.selectDeliveriesToLease(ctx, now, skip, size, want)
 	if err != nil || len(candidates) == 0 {
 		return p, err
 	}
 	token := rand.Text()
-	leaseErr := c.leaseCandidates(ctx, candidates, now, token)
+	leaseErr := c.leaseSelectedDeliveries(ctx, candidates, now, token)
 	unreserve()
 	// Read the events only after leasing. Until its delivery is leased, an event can be deleted and published
 	// again with a new payload, so an earlier read could return the old payload.
@@ -173,7 +173,7 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	if leaseErr == nil {
 		events = startAsync(events)
 	}
-	leased, blocked, err := c.verifyLeases(ctx, candidates, now, token, leaseErr)
+	leased, blocked, err := c.partitionAcquiredLeases(ctx, candidates, now, token, leaseErr)
 	found, eventsErr := events()
 	if err != nil {
 		return p, err
@@ -185,7 +185,7 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	if eventsErr != nil && len(leased) > 0 {
 		return p, eventsErr
 	}
-	err = c.addLeasedToResult(ctx, leased, found)
+	err = c.addLeasedDeliveriesToResult(ctx, leased, found)
 	switch {
 	case errors.Is(leaseErr, errExpiredLeasesSkipped):
 		p.isLastPage, p.skippedExpiredLeases = false, true
@@ -195,9 +195,9 @@ func (c *claimCall) claimPage(ctx context.Context, skip, size, want int) (claimP
 	return p, err
 }
 
-// leaseCandidates leases the given deliveries. Those with an expired lease get a separate write, because that
+// leaseSelectedDeliveries leases the given deliveries. Those with an expired lease get a separate write, because that
 // write can block: a crashed worker may have left a transaction open that locks their documents.
-func (c *claimCall) leaseCandidates(ctx context.Context, candidates []storedDelivery, now time.Time, token string) error {
+func (c *claimOperation) leaseSelectedDeliveries(ctx context.Context, candidates []storedDelivery, now time.Time, token string) error {
 	var fresh, expired []string
 	for _, d := range candidates {
 		if d.status == statusProcessing {
@@ -217,12 +217,12 @@ func (c *claimCall) leaseCandidates(ctx context.Context, candidates []storedDeli
 
 // leaseIfDue leases the given deliveries, except those that another claim has leased or finished meanwhile.
 // It sends precedingUpdates in the same command, before the lease write.
-func (c *claimCall) leaseIfDue(ctx context.Context, ids []string, now time.Time, token string, precedingUpdates ...mongo.WriteModel) error {
+func (c *claimOperation) leaseIfDue(ctx context.Context, ids []string, now time.Time, token string, precedingUpdates ...mongo.WriteModel) error {
 	if len(ids) == 0 {
 		return nil
 	}
 	until := c.now().Add(c.opts.LeaseFor).Truncate(time.Millisecond)
-	_, err := c.updateDeliveries(ctx, append(precedingUpdates, mongo.NewUpdateManyModel().SetFilter(kv("_id", inCondition(ids), "due_at", kv("$lte", now))).
+	_, err := c.updateDeliveries(ctx, append(precedingUpdates, mongo.NewUpdateManyModel().SetFilter(kv("_id", inOperatorCondition(ids), "due_at", kv("$lte", now))).
 		SetUpdate(kv("$set", kv("status", statusProcessing, "token", token, "due_at", until), "$inc", kv("attempts", int64(1)))))...)
 	return err
 }
@@ -235,10 +235,10 @@ type leasedDelivery struct {
 	blockedBy        deliveryBlockReason
 }
 
-// verifyLeases rereads the deliveries that this claim tried to lease, and returns those that it now holds.
+// partitionAcquiredLeases rereads the deliveries that this claim tried to lease, and returns those that it now holds.
 // The kept ones may run. The blocked ones must wait for another delivery with the same handler and key.
 // leaseErr is the error from the attempt to lease; the server may have applied that write anyway.
-func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string, leaseErr error) (kept, blocked []leasedDelivery, err error) {
+func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string, leaseErr error) (kept, blocked []leasedDelivery, err error) {
 	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeaseIDs(candidates)) == 0 { // there was only one lease write and it definitely failed, so nothing was leased
 		return nil, nil, leaseErr
 	}
@@ -252,7 +252,7 @@ func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDeliver
 	}
 	var unkeyedFilters []bson.D
 	if len(unkeyed) > 0 {
-		unkeyedFilters = append(unkeyedFilters, kv("_id", inCondition(unkeyed), "token", token))
+		unkeyedFilters = append(unkeyedFilters, kv("_id", inOperatorCondition(unkeyed), "token", token))
 	}
 	snapshots, err := c.readKeyQueues(ctx, keyQueues, unkeyedFilters...)
 	if err != nil {
@@ -289,7 +289,7 @@ func (c *claimCall) verifyLeases(ctx context.Context, candidates []storedDeliver
 
 // releaseBlockedDeliveries gives back the leases of deliveries that must wait for another with the same
 // handler and key. It restores each document to its state before the claim.
-func (c *claimCall) releaseBlockedDeliveries(ctx context.Context, blocked []leasedDelivery, now time.Time) error {
+func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked []leasedDelivery, now time.Time) error {
 	var models []mongo.WriteModel
 	var keyQueues []string
 	for _, h := range blocked {
@@ -309,16 +309,16 @@ func (c *claimCall) releaseBlockedDeliveries(ctx context.Context, blocked []leas
 		}
 	}
 	_, err := c.updateDeliveries(ctx, models...)
-	c.claimScans.rewindScanStarts(mapSlice(blocked, func(h leasedDelivery) time.Time { return h.stateBeforeClaim.dueAt })...)
+	c.claimScans.includeDueTimesInNextScans(mapSlice(blocked, func(h leasedDelivery) time.Time { return h.stateBeforeClaim.dueAt })...)
 	if err != nil {
 		return err
 	}
 	return c.unblockStalledKeyQueues(ctx, keyQueues)
 }
 
-// addLeasedToResult adds the leased deliveries and their events to the claim's result. It dead-letters deliveries
+// addLeasedDeliveriesToResult adds the leased deliveries and their events to the claim's result. It dead-letters deliveries
 // whose event is missing or malformed.
-func (c *claimCall) addLeasedToResult(ctx context.Context, leased []leasedDelivery, events map[string]bson.Raw) error {
+func (c *claimOperation) addLeasedDeliveriesToResult(ctx context.Context, leased []leasedDelivery, events map[string]bson.Raw) error {
 	for _, h := range leased {
 		d := h.toDelivery()
 		d.Token, d.successorLoaded, d.claimedFromExpiredLease = h.leaseToken, true, h.stateBeforeClaim.status == statusProcessing

@@ -18,17 +18,17 @@ import (
 // Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count
 // the deliveries that were already requeued.
 func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error) {
-	return s.applyInBatches(ctx, "requeue", deliveryIDs, s.requeueBatch)
+	return s.applyToDeliveryIDBatches(ctx, "requeue", deliveryIDs, s.requeueBatch)
 }
 
-// applyInBatches validates all IDs, calls do for each batch that fits in a command, and sums the results.
-func (s *Store) applyInBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []string) (int, error)) (int, error) {
+// applyToDeliveryIDBatches validates all IDs, calls do for each batch that fits in a command, and sums the results.
+func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []string) (int, error)) (int, error) {
 	for i, id := range deliveryIDs {
 		if err := validateDeliveryID(fmt.Sprintf("deliveryIDs[%d]", i), id); err != nil {
 			return 0, err
 		}
 	}
-	ctx, err := s.prepareNonTxnWrite(ctx)
+	ctx, err := s.validatedCtxForNonTxnWrite(ctx)
 	if err != nil || len(deliveryIDs) == 0 {
 		return 0, err
 	}
@@ -47,7 +47,7 @@ func (s *Store) applyInBatches(ctx context.Context, op string, deliveryIDs []str
 func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	now := s.now()
 	// Treat a delivery with a damaged handler or key as unordered, because no claim would find its queue.
-	keyed := kv("$and", bson.A{isStringExpr("$handler"), isStringExpr("$key"), kv("$gt", bson.A{"$key", ""})})
+	keyed := kv("$and", bson.A{fieldIsStringExpr("$handler"), fieldIsStringExpr("$key"), kv("$gt", bson.A{"$key", ""})})
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
 	matched, err := s.updateDeadLetters(ctx, "requeue", ids, bson.A{
@@ -65,7 +65,7 @@ func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	docs, err := s.find(ctx, s.deliveries, kv("_id", inCondition(ids)))
+	docs, err := s.find(ctx, s.deliveries, kv("_id", inOperatorCondition(ids)))
 	keyQueues, handlers := map[string]bool{}, map[string]bool{}
 	for _, d := range mapSlice(docs, decodeDelivery) {
 		handlers[d.handlerID] = true
@@ -82,14 +82,14 @@ func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 
 // updateDeadLetters applies an update pipeline to the dead letters among ids, and returns how many matched.
 func (s *Store) updateDeadLetters(ctx context.Context, op string, ids []string, pipeline bson.A) (int, error) {
-	matched, err := s.updateDeliveries(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", inCondition(ids), "status", statusDead)).SetUpdate(pipeline))
+	matched, err := s.updateDeliveries(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", inOperatorCondition(ids), "status", statusDead)).SetUpdate(pipeline))
 	if isOutcomeUnknown(err) {
 		return 0, unknownOutcomeError(op, err, ctx.Err())
 	}
 	return int(matched), err
 }
 
-func isStringExpr(field string) bson.D { return kv("$eq", bson.A{kv("$type", field), "string"}) }
+func fieldIsStringExpr(field string) bson.D { return kv("$eq", bson.A{kv("$type", field), "string"}) }
 
 // Discard permanently drops dead letters and returns how many it dropped. IDs that do not exist or are not
 // dead letters are ignored. If Discard and Requeue race for a dead letter, exactly one succeeds.
@@ -102,13 +102,13 @@ func isStringExpr(field string) bson.D { return kv("$eq", bson.A{kv("$type", fie
 // Returns ErrUnknownOutcome if the reply was lost; call Discard again with the same IDs, which does not count
 // the deliveries that were already discarded.
 func (s *Store) Discard(ctx context.Context, deliveryIDs ...string) (int, error) {
-	return s.applyInBatches(ctx, "discard", deliveryIDs, s.discardBatch)
+	return s.applyToDeliveryIDBatches(ctx, "discard", deliveryIDs, s.discardBatch)
 }
 
 // discardBatch marks dead letters as completed. It also removes their lease tokens. Otherwise a former lease
 // holder that calls Complete would find its token on a completed delivery, and wrongly report success.
 func (s *Store) discardBatch(ctx context.Context, ids []string) (int, error) {
-	reason := kv("$cond", bson.A{isStringExpr("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
+	reason := kv("$cond", bson.A{fieldIsStringExpr("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
 	return s.updateDeadLetters(ctx, "discard", ids, bson.A{
 		kv("$set", kv("status", statusCompleted, "finished_at", s.now(), "last_error", reason)),
 		kv("$unset", "token"),

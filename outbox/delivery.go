@@ -60,7 +60,7 @@ func deliveryID(d *Delivery) string { return d.ID }
 func (d *Delivery) validate() error {
 	switch {
 	case d == nil:
-		return invalid("ID", "is missing: the delivery must not be nil")
+		return invalid("ID", "is missing because the delivery is nil")
 	case d.Token == "":
 		return invalid("Token", "must not be empty: claim the delivery first")
 	}

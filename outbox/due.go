@@ -39,39 +39,39 @@ func (s *Store) findDueHandlers(ctx context.Context, handlers []string, lookahea
 	return due, next, nil
 }
 
-// selectCandidates reads one page of due deliveries and picks the ones to lease. Until unreserve is called,
+// selectDeliveriesToLease reads one page of due deliveries and picks the ones to lease. Until unreserve is called,
 // this process's other claims for the same handlers skip the picked deliveries.
-func (c *claimCall) selectCandidates(ctx context.Context, now time.Time, skip, size, want int) (_ []storedDelivery, p claimPageResult, unreserve func(), err error) {
+func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.Time, skip, size, want int) (_ []storedDelivery, p claimPageResult, unreserve func(), err error) {
 	scan := c.claimScans.stateForHandlers(c.opts.Handlers)
 	select {
-	case scan.selectionSemaphore <- struct{}{}:
-		defer func() { <-scan.selectionSemaphore }()
+	case scan.deliverySelectionLock <- struct{}{}:
+		defer func() { <-scan.deliverySelectionLock }()
 	case <-ctx.Done():
 		return nil, p, nil, ctx.Err()
 	}
 	reserved, from := scan.beginScan(c.wallClock(), now) // call this before the query, or a delivery that another claim leases during the query would look free
 	size += len(reserved)
-	due, err := c.scanDue(ctx, scan, from, now, skip, size)
+	due, err := c.scanDueDeliveries(ctx, scan, from, now, skip, size)
 	if err != nil {
 		return nil, p, nil, err
 	}
 	p.isLastPage = len(due) < size
 	due = slices.DeleteFunc(due, func(d storedDelivery) bool { return reserved[d.id] })
-	chosen, err := c.selectClaimable(ctx, due, now)
+	chosen, err := c.filterClaimableDeliveries(ctx, due, now)
 	if err != nil {
 		return nil, p, nil, err
 	}
 	p.numBlockedDeliveries = len(due) - len(chosen)
-	c.unselectedExpiredLeaseIDs = nil
+	c.expiredLeaseIDsBeyondLimit = nil
 	if len(chosen) > want {
-		chosen, c.unselectedExpiredLeaseIDs, p.isLastPage = chosen[:want], expiredLeaseIDs(chosen[want:]), false
+		chosen, c.expiredLeaseIDsBeyondLimit, p.isLastPage = chosen[:want], expiredLeaseIDs(chosen[want:]), false
 	}
-	return chosen, p, scan.reserveCandidates(chosen), nil
+	return chosen, p, scan.hideFromOtherClaims(chosen), nil
 }
 
-// scanDue returns a page of due deliveries, earliest first. To save time it first ignores due times before
+// scanDueDeliveries returns a page of due deliveries, earliest first. To save time it first ignores due times before
 // the given start. If that does not fill the page, it reads again without the lower bound.
-func (c *claimCall) scanDue(ctx context.Context, scan *claimScanState, from, now time.Time, skip, want int) (due []storedDelivery, err error) {
+func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanState, from, now time.Time, skip, want int) (due []storedDelivery, err error) {
 	read := func(from time.Time) {
 		when := kv("$lte", now)
 		if !from.IsZero() {
@@ -86,22 +86,22 @@ func (c *claimCall) scanDue(ctx context.Context, scan *claimScanState, from, now
 	switch {
 	case c.firstAttemptsOnly: // this scan skipped retries, so it does not know the earliest due time
 	case err != nil || len(due) <= want: // the scan failed or reached the end, so the next one starts from the beginning
-		scan.setScanStart(time.Time{})
+		scan.setNextScanStartDueAt(time.Time{})
 	case skip == 0:
-		scan.setScanStart(minTime(due[0].dueAt, now.Add(-scanStartSafetyMargin)))
+		scan.setNextScanStartDueAt(minTime(due[0].dueAt, now.Add(-scanStartSafetyMargin)))
 	}
 	return due[:min(len(due), want)], err
 }
 
 // readDuePage returns one page of the deliveries whose due_at matches the given condition. If the handler IDs
 // do not fit in one command, it merges the results of several commands.
-func (c *claimCall) readDuePage(ctx context.Context, when bson.D, skip, limit int) (due []storedDelivery, err error) {
+func (c *claimOperation) readDuePage(ctx context.Context, when bson.D, skip, limit int) (due []storedDelivery, err error) {
 	groups, drop := splitIntoCommandBatches(c.opts.Handlers), 0
 	if len(groups) > 1 {
 		skip, drop = 0, skip
 	}
 	for _, handlers := range groups {
-		filter := kv("handler", inCondition(handlers), "due_at", when)
+		filter := kv("handler", inOperatorCondition(handlers), "due_at", when)
 		if c.firstAttemptsOnly {
 			filter = append(filter, kv("attempts", 0)...)
 		}
@@ -116,9 +116,9 @@ func (c *claimCall) readDuePage(ctx context.Context, when bson.D, skip, limit in
 	return due[min(drop, len(due)):min(drop+limit, len(due))], nil
 }
 
-// selectClaimable returns the due deliveries that are worth leasing: at most the earliest one per handler and
+// filterClaimableDeliveries returns the due deliveries that are worth leasing: at most the earliest one per handler and
 // key. It dead-letters damaged deliveries.
-func (c *claimCall) selectClaimable(ctx context.Context, due []storedDelivery, now time.Time) ([]storedDelivery, error) {
+func (c *claimOperation) filterClaimableDeliveries(ctx context.Context, due []storedDelivery, now time.Time) ([]storedDelivery, error) {
 	groupOf := func(d storedDelivery) string { return cmp.Or(d.keyQueueName, "\x00"+d.id) } // a delivery without a key forms its own group
 	lowest := make(map[string]storedDelivery, len(due))
 	for _, d := range due {
@@ -160,8 +160,8 @@ type claimScanRegistry struct {
 // claimScanState keeps this process's concurrent claims for one set of handlers from competing for the same
 // deliveries. The claims select deliveries one after another, and each skips those already selected.
 type claimScanState struct {
-	selectionSemaphore chan struct{} // semaphore held while a claim selects candidates
-	lockedDeliveries   lockedDeliveryTracker
+	deliverySelectionLock chan struct{} // semaphore held while a claim selects candidates
+	lockedDeliveries      lockedDeliveryTracker
 
 	mu                            *sync.Mutex     // points to claimScanRegistry.mu and guards the fields below
 	idsBeingLeased                map[string]bool // IDs of deliveries with a lease write in flight
@@ -169,8 +169,8 @@ type claimScanState struct {
 	earliestDueAtWrittenSinceScan time.Time       // earliest due time that this process has stored since the last scan began
 	lastFullScanAt                time.Time       // when a claim last scanned from the start of the index
 
-	currentMinuteStart                           time.Time // start of the minute in which selected deliveries are being counted, to estimate the load
-	numSelectedThisMinute, numSelectedLastMinute int       // deliveries that claims selected in the current and the previous minute
+	currentMinuteStart                                               time.Time // start of the minute in which selected deliveries are being counted, to estimate the load
+	numDeliveriesSelectedThisMinute, numDeliveriesSelectedLastMinute int       // deliveries that claims selected in the current and the previous minute
 }
 
 const (
@@ -190,7 +190,7 @@ func (f *claimScanRegistry) stateForHandlers(handlers []string) *claimScanState 
 		if f.stateByHandlerSet == nil || len(f.stateByHandlerSet) == maxCachedScanStates {
 			f.stateByHandlerSet = map[string]*claimScanState{}
 		}
-		m = &claimScanState{selectionSemaphore: make(chan struct{}, 1), mu: &f.mu, idsBeingLeased: map[string]bool{}}
+		m = &claimScanState{deliverySelectionLock: make(chan struct{}, 1), mu: &f.mu, idsBeingLeased: map[string]bool{}}
 		f.stateByHandlerSet[key] = m
 	}
 	return m
@@ -203,26 +203,26 @@ func (m *claimScanState) beginScan(wallTime, now time.Time) (reserved map[string
 	defer m.mu.Unlock()
 	m.earliestDueAtWrittenSinceScan = now
 	if wallTime.Sub(m.currentMinuteStart) >= time.Minute {
-		m.currentMinuteStart, m.numSelectedThisMinute, m.numSelectedLastMinute = wallTime, 0, m.numSelectedThisMinute
+		m.currentMinuteStart, m.numDeliveriesSelectedThisMinute, m.numDeliveriesSelectedLastMinute = wallTime, 0, m.numDeliveriesSelectedThisMinute
 	}
-	if wallTime.Sub(m.lastFullScanAt) >= fullIndexScanInterval || max(m.numSelectedThisMinute, m.numSelectedLastMinute) < minClaimsPerMinuteForPartialScan {
+	if wallTime.Sub(m.lastFullScanAt) >= fullIndexScanInterval || max(m.numDeliveriesSelectedThisMinute, m.numDeliveriesSelectedLastMinute) < minClaimsPerMinuteForPartialScan {
 		m.lastFullScanAt, m.scanStartDueAt = wallTime, time.Time{}
 	}
 	return maps.Clone(m.idsBeingLeased), m.scanStartDueAt
 }
 
-// setScanStart records the due time from which the next claim scans. Zero means the start of the index.
-func (m *claimScanState) setScanStart(first time.Time) {
+// setNextScanStartDueAt records the due time from which the next claim scans. Zero means the start of the index.
+func (m *claimScanState) setNextScanStartDueAt(first time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.scanStartDueAt = minTime(first, m.earliestDueAtWrittenSinceScan)
 }
 
-// reserveCandidates makes this process's other claims skip the given deliveries until unreserve is called.
-func (m *claimScanState) reserveCandidates(candidates []storedDelivery) (unreserve func()) {
+// hideFromOtherClaims makes this process's other claims skip the given deliveries until unreserve is called.
+func (m *claimScanState) hideFromOtherClaims(candidates []storedDelivery) (unreserve func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.numSelectedThisMinute += len(candidates)
+	m.numDeliveriesSelectedThisMinute += len(candidates)
 	for _, d := range candidates {
 		m.idsBeingLeased[d.id] = true
 	}
@@ -235,9 +235,9 @@ func (m *claimScanState) reserveCandidates(candidates []storedDelivery) (unreser
 	}
 }
 
-// rewindScanStarts keeps claims from missing deliveries that this process has just made due. Claims scan from
+// includeDueTimesInNextScans keeps claims from missing deliveries that this process has just made due. Claims scan from
 // a remembered due time, which it moves back to the earliest given time. Pass zero for an unknown time.
-func (f *claimScanRegistry) rewindScanStarts(dues ...time.Time) {
+func (f *claimScanRegistry) includeDueTimesInNextScans(dues ...time.Time) {
 	if len(dues) == 0 {
 		return
 	}

@@ -14,22 +14,22 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// maxEventsToAppendByUpsert is the most events that Append writes with upserts, which also reveal duplicate
+// maxEventsPerUpsertBatch is the most events that Append writes with upserts, which also reveal duplicate
 // IDs. With more events, Append queries for duplicates first and then inserts.
-const maxEventsToAppendByUpsert = 64
+const maxEventsPerUpsertBatch = 64
 
 type handlerIDsByEventID map[string][]string
 
 // prefetchStoredEvents finds out which events are already stored, and with which handlers, before Append
 // writes anything. For a small append it returns nil without a query, because the upserts reveal the same.
 func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
-	if len(entries) <= maxEventsToAppendByUpsert && countFittingInAppendBatch(entries) == len(entries) && !slices.ContainsFunc(entries, encodedMessage.hasConflictingDuplicates) {
+	if len(entries) <= maxEventsPerUpsertBatch && countMessagesFittingInBatch(entries) == len(entries) && !slices.ContainsFunc(entries, encodedMessage.hasConflictingDuplicates) {
 		return nil, nil
 	}
 	all := handlerIDsByEventID{}
 	for len(entries) > 0 {
-		n := countFittingInAppendBatch(entries)
-		known, err := s.readAndCheckStoredEvents(ctx, entries[:n])
+		n := countMessagesFittingInBatch(entries)
+		known, err := s.readStoredEventsAndRejectMismatches(ctx, entries[:n])
 		if err != nil {
 			return nil, err
 		}
@@ -72,10 +72,10 @@ func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (han
 			existing = append(existing, e)
 		}
 	}
-	known, err := s.readAndCheckStoredEvents(ctx, existing)
+	known, err := s.readStoredEventsAndRejectMismatches(ctx, existing)
 	if matchesSentinelError(err) && len(inserted) > 0 {
 		// Undo the inserts, because the caller might ignore the error and commit.
-		if _, undoErr := s.events.DeleteMany(ctx, kv("_id", inCondition(inserted))); undoErr != nil {
+		if _, undoErr := s.events.DeleteMany(ctx, kv("_id", inOperatorCondition(inserted))); undoErr != nil {
 			return nil, errors.Join(err, undoErr)
 		}
 	}
@@ -96,10 +96,10 @@ func (s *Store) insertNewEvents(ctx context.Context, entries []encodedMessage, k
 	return err
 }
 
-// readAndCheckStoredEvents returns the handlers of those events that are already stored. It fails if a
+// readStoredEventsAndRejectMismatches returns the handlers of those events that are already stored. It fails if a
 // message does not match the event with the same ID, or adds handlers that would make the event too large.
-func (s *Store) readAndCheckStoredEvents(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
-	docs, err := s.find(ctx, s.events, kv("_id", inCondition(mapSlice(entries, func(e encodedMessage) string { return e.id }))),
+func (s *Store) readStoredEventsAndRejectMismatches(ctx context.Context, entries []encodedMessage) (handlerIDsByEventID, error) {
+	docs, err := s.find(ctx, s.events, kv("_id", inOperatorCondition(mapSlice(entries, func(e encodedMessage) string { return e.id }))),
 		options.Find().SetProjection(kv("type", 1, "key", 1, "payload", 1, "handlers", 1, "size", kv("$bsonSize", "$$ROOT"))))
 	if err != nil {
 		return nil, err
@@ -112,21 +112,21 @@ func (s *Store) readAndCheckStoredEvents(ctx context.Context, entries []encodedM
 		} else {
 			event = e.eventDoc
 		}
-		if err := cmp.Or(s.checkDuplicates(e, event, stored, known[e.id]), checkEventSizeAfterMerge(e, event, known[e.id])); err != nil {
+		if err := cmp.Or(s.requireDuplicatesMatchOriginal(e, event, stored, known[e.id]), requireEventFitsAddedHandlers(e, event, known[e.id])); err != nil {
 			return nil, err
 		}
 	}
 	return known, nil
 }
 
-// checkDuplicates returns an error if a message reuses the ID of an event but has a different type or key,
+// requireDuplicatesMatchOriginal returns an error if a message reuses the ID of an event but has a different type or key,
 // and in some cases if it has a different payload. The stored argument is true if that event is in the
 // database, and false if it is earlier in this Append call.
-func (s *Store) checkDuplicates(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
+func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
-	for _, m := range e.originalMessages() {
+	for _, m := range e.messagesBeforeMerge() {
 		added := itemsNotInSet(m.handlers, addressed)
-		switch field := m.firstDifferingField(event); {
+		switch field := m.firstFieldDifferingFromEvent(event); {
 		case field == "":
 			maps.Copy(addressed, setOf(added))
 		case field == "Payload" && len(added) == 0 && !e.rejectPayloadMismatch:
@@ -152,8 +152,8 @@ func duplicateMismatchReason(id string, stored bool) string {
 	return fmt.Sprintf("differs from that of an earlier message with the ID %q", id)
 }
 
-// checkEventSizeAfterMerge returns an error if adding e's handlers would make the stored event too large.
-func checkEventSizeAfterMerge(e encodedMessage, event bson.Raw, handlers []string) error {
+// requireEventFitsAddedHandlers returns an error if adding e's handlers would make the stored event too large.
+func requireEventFitsAddedHandlers(e encodedMessage, event bson.Raw, handlers []string) error {
 	size, stored := event.Lookup("size").AsInt64OK()
 	added := itemsNotInSet(e.handlers, setOf(handlers))
 	if !stored || len(added) == 0 {

@@ -36,7 +36,7 @@ func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifie
 
 // PurgeNow runs one scheduled purge for the handlers.
 func (b *Bus) PurgeNow(ctx context.Context, handlers ...string) (int64, error) {
-	return b.purgePastRetention(ctx, handlers)
+	return b.purgeDeliveriesPastRetention(ctx, handlers)
 }
 
 // Renew renews a lease as the heartbeat of its handler does.

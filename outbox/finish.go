@@ -70,17 +70,17 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 // transaction. Returns ErrUnknownOutcome if the write could not be confirmed.
 func (s *Store) Bury(ctx context.Context, d *Delivery, cause error) error {
 	if d != nil && d.Token == "" {
-		return s.deadLetterUnleased(ctx, d.ID, cause)
+		return s.deadLetterUnleasedDelivery(ctx, d.ID, cause)
 	}
-	ctx, err := s.prepareLeaseWrite(ctx, d)
+	ctx, err := s.validatedCtxForLeaseWrite(ctx, d)
 	if err != nil {
 		return err
 	}
 	return wrapErr("bury", s.finishDeliveries(ctx, []finishRequest{{delivery: d, finalStatus: statusDead, errorText: texts.ErrorText(cause)}}))
 }
 
-// deadLetterUnleased implements Bury for a delivery that no worker holds, by leasing the delivery first.
-func (s *Store) deadLetterUnleased(ctx context.Context, id string, cause error) error {
+// deadLetterUnleasedDelivery implements Bury for a delivery that no worker holds, by leasing the delivery first.
+func (s *Store) deadLetterUnleasedDelivery(ctx context.Context, id string, cause error) error {
 	d, err := s.leaseByID(ctx, id)
 	if err != nil {
 		return wrapErr("bury", err)
@@ -98,17 +98,17 @@ type finishRequest struct {
 }
 
 const (
-	resolveOutcomeTimeout   = 2 * time.Second // how long to resend an unconfirmed write, and how long to wait for its outcome after ctx is done
-	maxDeliveriesPerCommand = 1000
+	unconfirmedWriteCheckTimeout = 2 * time.Second // how long to resend an unconfirmed write, and how long to wait for its outcome after ctx is done
+	maxDeliveriesPerCommand      = 1000
 )
 
 // finishDeliveries completes or dead-letters deliveries. Deliveries with the same handler and key run one at
 // a time, so the same command also makes the next one in line claimable.
 func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) error {
-	if err := s.loadSuccessors(ctx, requests); err != nil {
+	if err := s.loadNextDeliveriesOfSameKey(ctx, requests); err != nil {
 		return err
 	}
-	defer s.rewindScansForSuccessors(requests) // even after an error, because the write may have been applied
+	defer s.rewindClaimScansToNextDeliveries(requests) // even after an error, because the write may have been applied
 	remaining, lost := requests, []string(nil)
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
 		next := successorIDs(remaining)
@@ -124,23 +124,23 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 			remaining = nil
 			continue
 		}
-		resolveCtx, cancel := withGracePeriod(ctx, s.opTimeout, resolveOutcomeTimeout)
-		stillLeased, newlyLost, readErr := s.resolveFinishOutcome(resolveCtx, remaining, err)
+		resolveCtx, cancel := withGracePeriod(ctx, s.opTimeout, unconfirmedWriteCheckTimeout)
+		stillLeased, newlyLost, readErr := s.findStillLeasedOrLostDeliveries(resolveCtx, remaining, err)
 		cancel()
 		if readErr != nil {
 			return unknownOutcomeError("finish deliveries", errors.Join(err, readErr), ctx.Err())
 		}
 		remaining, lost = stillLeased, append(lost, newlyLost...)
-		if len(remaining) > 0 && (try > 0 && time.Since(began) > resolveOutcomeTimeout || !wait.For(ctx, conflictBackoff(try))) {
-			return unknownOutcomeError("finish deliveries", cmp.Or(err, errors.New("update did not match deliveries that are still leased")), ctx.Err())
+		if len(remaining) > 0 && (try > 0 && time.Since(began) > unconfirmedWriteCheckTimeout || !wait.For(ctx, conflictBackoff(try))) {
+			return unknownOutcomeError("finish deliveries", cmp.Or(err, errors.New("cannot complete or dead-letter deliveries: they are still leased, but the update did not change them")), ctx.Err())
 		}
 	}
-	s.promoteSuccessorsAddedSinceClaim(ctx, requests)
+	s.unblockDeliveriesAppendedSinceClaim(ctx, requests)
 	return leaseLostError(lost...)
 }
 
-// loadSuccessors looks up which delivery of the same key runs after each given one, unless already known.
-func (s *Store) loadSuccessors(ctx context.Context, requests []finishRequest) error {
+// loadNextDeliveriesOfSameKey looks up which delivery of the same key runs after each given one, unless already known.
+func (s *Store) loadNextDeliveriesOfSameKey(ctx context.Context, requests []finishRequest) error {
 	unknown := slices.DeleteFunc(slices.Clone(requests), func(f finishRequest) bool { return f.delivery.successorLoaded })
 	if len(unknown) == 0 {
 		return nil
@@ -179,12 +179,12 @@ func successorIDs(requests []finishRequest) (ids []string) {
 	return ids
 }
 
-// rewindScansForSuccessors makes sure that claims do not miss the deliveries that were waiting behind the
+// rewindClaimScansToNextDeliveries makes sure that claims do not miss the deliveries that were waiting behind the
 // finished ones. Claims resume their index scan where they left off, which may be past those deliveries.
-func (s *Store) rewindScansForSuccessors(requests []finishRequest) {
+func (s *Store) rewindClaimScansToNextDeliveries(requests []finishRequest) {
 	for _, f := range requests {
 		if f.delivery.successorID != "" {
-			s.claimScans.rewindScanStarts(f.delivery.successorDueAt)
+			s.claimScans.includeDueTimesInNextScans(f.delivery.successorDueAt)
 		}
 	}
 }
@@ -211,9 +211,9 @@ func (s *Store) buildFinishUpdates(requests []finishRequest) (models []mongo.Wri
 	return models
 }
 
-// resolveFinishOutcome rereads deliveries after the write to finish them returned writeErr. It returns those
+// findStillLeasedOrLostDeliveries rereads deliveries after the write to finish them returned writeErr. It returns those
 // that are still leased and need the write again, and the IDs of those lost to another worker.
-func (s *Store) resolveFinishOutcome(ctx context.Context, requests []finishRequest, writeErr error) (stillLeased []finishRequest, lost []string, err error) {
+func (s *Store) findStillLeasedOrLostDeliveries(ctx context.Context, requests []finishRequest, writeErr error) (stillLeased []finishRequest, lost []string, err error) {
 	current, err := s.rereadDeliveries(ctx, mapSlice(requests, finishRequest.deliveryID), writeErr)
 	for _, f := range requests {
 		switch doc := current[f.delivery.ID]; {
@@ -227,9 +227,9 @@ func (s *Store) resolveFinishOutcome(ctx context.Context, requests []finishReque
 	return stillLeased, lost, err
 }
 
-// promoteSuccessorsAddedSinceClaim makes the next delivery of each key claimable if it was published while
+// unblockDeliveriesAppendedSinceClaim makes the next delivery of each key claimable if it was published while
 // the previous one was being handled. The write that finished the previous one did not know about it.
-func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, requests []finishRequest) {
+func (s *Store) unblockDeliveriesAppendedSinceClaim(ctx context.Context, requests []finishRequest) {
 	keyQueues := make(map[string]bool)
 	for _, f := range requests {
 		if f.delivery.keyQueueName != "" && f.delivery.successorID == "" {
@@ -247,11 +247,11 @@ func (s *Store) promoteSuccessorsAddedSinceClaim(ctx context.Context, requests [
 // key claimable, outside the transaction. That is safe even if the transaction aborts, because a claim
 // releases any delivery that has an unfinished one ahead of it.
 func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) error {
-	if err := s.loadSuccessors(withoutSession(ctx), requests); err != nil {
+	if err := s.loadNextDeliveriesOfSameKey(withoutSession(ctx), requests); err != nil {
 		return err
 	}
 	_, err := s.updateDeliveries(withoutSession(ctx), waitingToPendingUpdates(successorIDs(requests))...)
-	s.rewindScansForSuccessors(requests)
+	s.rewindClaimScansToNextDeliveries(requests)
 	if err != nil {
 		return err
 	}

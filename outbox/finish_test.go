@@ -236,7 +236,7 @@ var finishTests = tests{
 		second := b.claimOne(t)
 		_, err := b.store.Requeue(t.Context(), first.ID)
 		require.NoError(t, err)
-		edit(t, b.deliveries, first.ID, bson.D{{Key: "$set", Value: bson.D{ // a claim between its lease and verifyLeases
+		edit(t, b.deliveries, first.ID, bson.D{{Key: "$set", Value: bson.D{ // a claim between its lease and partitionAcquiredLeases
 			{Key: "status", Value: "processing"}, {Key: "token", Value: "another"}, {Key: "due_at", Value: b.clock.Now().Add(time.Minute)}}}})
 		require.NoError(t, b.store.Extend(t.Context(), second, time.Minute))
 		b.complete(t, second)

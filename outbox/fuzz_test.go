@@ -269,7 +269,7 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 	_, err := s.Stats(ctx)
 	requireExpectedError(t, "Stats", err)
 	requireExpectedError(t, "repair", s.repairFlaggedKeyQueues(ctx))
-	s.stallRepair.lastFullCheckAt, s.stallRepair.lastCheckedKeyQueue = time.Time{}, ""
+	s.stallRepair.allKeysLastCheckedAt, s.stallRepair.lastCheckedKeyQueue = time.Time{}, ""
 	requireExpectedError(t, "sweep", s.repairNextPageOfKeyQueues(ctx, time.Now()))
 	taken := false
 	for range 3 {

@@ -18,8 +18,8 @@ import (
 // The methods in this file let package runner claim, renew, release and process a subscription's deliveries.
 
 const (
-	maxFinishBatchSize        = 100                     // deliveries that the bus completes or dead-letters per command
-	leaseMarginOverTxnTimeout = 2500 * time.Millisecond // how long a lease must outlast a transactional handler's timeout
+	maxFinishBatchSize             = 100                     // deliveries that the bus completes or dead-letters per command
+	leaseMarginAfterHandlerTimeout = 2500 * time.Millisecond // how long a lease must outlast a transactional handler's timeout
 
 	leaseReleaseTimeout = 4 * time.Second // limits the write that releases a delivery whose handler was canceled
 )
@@ -212,7 +212,7 @@ func (sub *subscription) suspendLeaseRenewal(ctx context.Context, d *Delivery) e
 			return ctx.Err()
 		}
 	}
-	if need := sub.opts.Timeout + leaseMarginOverTxnTimeout; d.Until.Sub(sub.bus.store.now()) < need {
+	if need := sub.opts.Timeout + leaseMarginAfterHandlerTimeout; d.Until.Sub(sub.bus.store.now()) < need {
 		return sub.bus.store.Extend(ctx, d, max(need, sub.bus.cfg.LeaseFor))
 	}
 	return nil
@@ -227,7 +227,7 @@ func (sub *subscription) resumeLeaseRenewal(d *Delivery) {
 // enqueueFinishRequest queues d to be completed or dead-lettered in a background batch.
 func (sub *subscription) enqueueFinishRequest(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
 	f := finishRequest{delivery: d, finalStatus: status, errorText: texts.ErrorText(cause)}
-	sub.bus.finishBatcher.Add(queuedFinishRequest{finishRequest: f, shutdownCtx: job.CleanupContext(), sub: sub, onResult: func(err error) {
+	sub.bus.deliveryOutcomeBatcher.Add(queuedFinishRequest{finishRequest: f, shutdownCtx: job.CleanupContext(), sub: sub, onResult: func(err error) {
 		defer job.Done()
 		switch {
 		case err != nil:
@@ -318,7 +318,7 @@ func (b *Bus) reportDelivered(d *Delivery, took time.Duration) {
 
 // reportLeaseLost logs a lease that was lost or could not be updated, and reports it to BusConfig.Observe.
 func (b *Bus) reportLeaseLost(d *Delivery, err error) {
-	b.store.cfg.Logger.Warn("outbox: abandoning lease that was lost or could not be updated", "delivery", d.ID, "error", err)
+	b.store.cfg.Logger.Warn("outbox: lease was lost or could not be updated; its work will be claimed again", "delivery", d.ID, "error", err)
 	b.notifyObserver("lease_lost", d, 0, err)
 }
 

@@ -20,7 +20,7 @@ import (
 // Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, the
 // duration is not positive or exceeds one year, or ctx has an open transaction.
 func (s *Store) Extend(ctx context.Context, d *Delivery, by time.Duration) error {
-	ctx, err := s.prepareLeaseWrite(ctx, d)
+	ctx, err := s.validatedCtxForLeaseWrite(ctx, d)
 	if err != nil {
 		return err
 	}
@@ -51,14 +51,14 @@ func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cau
 
 // leasedWithTokenFilter matches the given deliveries that are leased with token, even if the lease has expired.
 func leasedWithTokenFilter(ids []string, token string) bson.D {
-	return kv("_id", inCondition(ids), "status", statusProcessing, "token", token)
+	return kv("_id", inOperatorCondition(ids), "status", statusProcessing, "token", token)
 }
 
-func (s *Store) prepareLeaseWrite(ctx context.Context, d *Delivery) (context.Context, error) {
+func (s *Store) validatedCtxForLeaseWrite(ctx context.Context, d *Delivery) (context.Context, error) {
 	if err := d.validate(); err != nil {
 		return nil, prefixValidationField("Delivery.", err)
 	}
-	return s.prepareNonTxnWrite(ctx)
+	return s.validatedCtxForNonTxnWrite(ctx)
 }
 
 // leaseByID leases a delivery that no worker holds: either it is pending, even if not yet due, or its lease
@@ -67,7 +67,7 @@ func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	if err := validateDeliveryID("Delivery.ID", id); err != nil {
 		return nil, err
 	}
-	ctx, err := s.prepareNonTxnWrite(ctx)
+	ctx, err := s.validatedCtxForNonTxnWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +157,7 @@ func (s *Store) scheduleRetry(ctx context.Context, d *Delivery, after time.Durat
 }
 
 func (s *Store) returnToPending(ctx context.Context, op string, d *Delivery, set bson.D) error {
-	ctx, err := s.prepareLeaseWrite(ctx, d)
+	ctx, err := s.validatedCtxForLeaseWrite(ctx, d)
 	if err != nil {
 		return err
 	}
@@ -175,7 +175,7 @@ func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson
 	}
 	// Read the deliveries back to learn whether the write was applied. Even an error from the server does not
 	// prove that it failed: the driver may have sent the write twice, and the first may have succeeded.
-	resolveCtx, cancel := withGracePeriod(ctx, s.opTimeout, resolveOutcomeTimeout)
+	resolveCtx, cancel := withGracePeriod(ctx, s.opTimeout, unconfirmedWriteCheckTimeout)
 	defer cancel()
 	current, readErr := s.rereadDeliveries(resolveCtx, mapSlice(ds, deliveryID), err)
 	switch {
@@ -207,6 +207,6 @@ func (s *Store) writePendingStatus(ctx context.Context, ds []*Delivery, set bson
 	matched, err = s.updateDeliveries(ctx, mapSlice(ds, func(d *Delivery) mongo.WriteModel {
 		return mongo.NewUpdateOneModel().SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).SetUpdate(update)
 	})...)
-	s.claimScans.rewindScanStarts(mapSlice(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
+	s.claimScans.includeDueTimesInNextScans(mapSlice(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
 	return matched, err
 }

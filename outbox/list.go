@@ -76,7 +76,7 @@ func (s *Store) readPage(ctx context.Context, query pageQuery) (*Page, error) {
 	filter := query.filter
 	after, reason := cursor.Decode(query.cursor, query.filterDigest)
 	if reason == "" && after != "" {
-		filter, reason = filterAfterPosition(filter, query.sortFields, after)
+		filter, reason = filterAfterCursorPosition(filter, query.sortFields, after)
 	}
 	if reason != "" {
 		return nil, invalid(query.optionsTypeName+".Cursor", reason)
@@ -139,15 +139,15 @@ func (o ListOptions) filter() bson.D {
 		if i == 0 {
 			handler = o.Handler
 		}
-		filter = append(filter, bson.E{Key: field, Value: sortableValueCondition(field, handler)})
+		filter = append(filter, bson.E{Key: field, Value: validSortValueCondition(field, handler)})
 	}
 	return filter
 }
 
-// sortableValueCondition returns a query condition that skips documents whose sort field has the wrong BSON
+// validSortValueCondition returns a query condition that skips documents whose sort field has the wrong BSON
 // type. Such a value in a page cursor would end the listing early, because MongoDB's $gt matches only values
 // of the same type. If a handler ID is given, strings must also start with that ID and a colon.
-func sortableValueCondition(field, handler string) bson.D {
+func validSortValueCondition(field, handler string) bson.D {
 	switch field {
 	case "sequence":
 		return kv("$gte", math.Inf(-1), "$not", kv("$type", "array"))
@@ -169,9 +169,9 @@ func encodeCursorPosition(doc bson.Raw, order []string) string {
 	return string(raw)
 }
 
-// filterAfterPosition restricts filter to the documents after the last one of the previous page, whose
+// filterAfterCursorPosition restricts filter to the documents after the last one of the previous page, whose
 // position comes from a cursor. If the position is malformed, reason is the text for a validation error.
-func filterAfterPosition(filter bson.D, order []string, encoded string) (_ bson.D, reason string) {
+func filterAfterCursorPosition(filter bson.D, order []string, encoded string) (_ bson.D, reason string) {
 	const malformed = "must be a cursor returned with a previous page"
 	var pos bson.D
 	if err := bson.Unmarshal([]byte(encoded), &pos); err != nil || len(pos) != len(order) {

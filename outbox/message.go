@@ -119,7 +119,7 @@ func (m Message) encode(now time.Time) (encodedMessage, error) {
 
 // mergeDuplicate adds the handlers of another message with the same event ID.
 func (e *encodedMessage) mergeDuplicate(other encodedMessage) error {
-	e.mergedDuplicates = append(e.originalMessages(), other)
+	e.mergedDuplicates = append(e.messagesBeforeMerge(), other)
 	e.handlers = slices.Concat(e.handlers, itemsNotInSet(other.handlers, setOf(e.handlers)))
 	var doc bson.D
 	if err := bson.Unmarshal(e.eventDoc, &doc); err != nil {
@@ -133,17 +133,17 @@ func (e *encodedMessage) mergeDuplicate(other encodedMessage) error {
 	return err
 }
 
-// originalMessages returns the individual messages that were merged into e, or just e if there was only one.
-func (e encodedMessage) originalMessages() []encodedMessage {
+// messagesBeforeMerge returns the individual messages that were merged into e, or just e if there was only one.
+func (e encodedMessage) messagesBeforeMerge() []encodedMessage {
 	if e.mergedDuplicates == nil {
 		return []encodedMessage{e}
 	}
 	return e.mergedDuplicates
 }
 
-// firstDifferingField returns the name of the first Message field in which e differs from the event document,
+// firstFieldDifferingFromEvent returns the name of the first Message field in which e differs from the event document,
 // or "" if none does. Headers are transport metadata and may differ.
-func (e encodedMessage) firstDifferingField(event bson.Raw) (field string) {
+func (e encodedMessage) firstFieldDifferingFromEvent(event bson.Raw) (field string) {
 	switch {
 	case asString(event.Lookup("type")) != e.eventType:
 		return "Type"
@@ -157,7 +157,7 @@ func (e encodedMessage) firstDifferingField(event bson.Raw) (field string) {
 
 // hasConflictingDuplicates reports whether the messages merged into e differ in type, key or payload.
 func (e encodedMessage) hasConflictingDuplicates() bool {
-	return slices.ContainsFunc(e.mergedDuplicates, func(m encodedMessage) bool { return m.firstDifferingField(e.eventDoc) != "" })
+	return slices.ContainsFunc(e.mergedDuplicates, func(m encodedMessage) bool { return m.firstFieldDifferingFromEvent(e.eventDoc) != "" })
 }
 
 func (m Message) validate() error {
@@ -181,7 +181,7 @@ func validateHandlerIDs(field string, handlers []string) error {
 			return err
 		}
 		if seen[h] {
-			return invalid(name, "must not repeat an earlier handler")
+			return invalid(name, "must not name the same handler twice")
 		}
 		seen[h] = true
 	}

@@ -100,7 +100,7 @@ func (s *Store) readKeyQueues(ctx context.Context, keyQueues []string, unkeyedFi
 	}
 	var commands [][]bson.A
 	for _, chunk := range splitIntoCommandBatches(distinct) {
-		commands = append(commands, []bson.A{firstWaitingDeliveryPipeline(inCondition(chunk)), {kv("$match", kv("active_lane", inCondition(chunk)))}})
+		commands = append(commands, []bson.A{firstWaitingDeliveryPipeline(inOperatorCondition(chunk)), {kv("$match", kv("active_lane", inOperatorCondition(chunk)))}})
 	}
 	for _, filter := range unkeyedFilters {
 		if commands == nil {
@@ -152,12 +152,12 @@ func (s *Store) unblockStalledKeyQueues(ctx context.Context, keyQueues []string)
 	if err != nil {
 		return err
 	}
-	return s.promoteStalledDeliveries(ctx, snapshots)
+	return s.makeStalledDeliveriesPending(ctx, snapshots)
 }
 
-// promoteStalledDeliveries makes a waiting delivery claimable if all earlier deliveries with the same handler
+// makeStalledDeliveriesPending makes a waiting delivery claimable if all earlier deliveries with the same handler
 // and key have finished. It then wakes the handlers.
-func (s *Store) promoteStalledDeliveries(ctx context.Context, snapshots map[string]*keyQueueSnapshot) error {
+func (s *Store) makeStalledDeliveriesPending(ctx context.Context, snapshots map[string]*keyQueueSnapshot) error {
 	var heads []string
 	var dues []time.Time
 	handlers := make(map[string]bool)
@@ -168,7 +168,7 @@ func (s *Store) promoteStalledDeliveries(ctx context.Context, snapshots map[stri
 		}
 	}
 	_, err := s.updateDeliveries(ctx, waitingToPendingUpdates(heads)...)
-	s.claimScans.rewindScanStarts(dues...) // even after an error, because the write may have been applied
+	s.claimScans.includeDueTimesInNextScans(dues...) // even after an error, because the write may have been applied
 	if err == nil {
 		s.wakeLocalHandlers(handlers, false)
 	}
@@ -178,7 +178,7 @@ func (s *Store) promoteStalledDeliveries(ctx context.Context, snapshots map[stri
 func waitingToPendingUpdates(ids []string) []mongo.WriteModel {
 	return mapSlice(splitIntoCommandBatches(ids), func(chunk []string) mongo.WriteModel {
 		return mongo.NewUpdateManyModel().
-			SetFilter(kv("_id", inCondition(chunk), "status", statusWaiting)).
+			SetFilter(kv("_id", inOperatorCondition(chunk), "status", statusWaiting)).
 			SetUpdate(bson.A{
 				kv("$set", kv("status", statusPending, "due_at", availableAtExpr(), "active_lane", "$waiting_lane")),
 				kv("$unset", bson.A{"waiting_lane", "suspect_since"}),

@@ -88,7 +88,7 @@ func withCleanupGracePeriod(ctx context.Context) (context.Context, context.Cance
 	if ctx.Err() != nil {
 		return detachWithTimeout(ctx, abortWaitAfterCtxDone)
 	}
-	return withGracePeriod(ctx, defaultOpTimeout, resolveOutcomeTimeout)
+	return withGracePeriod(ctx, defaultOpTimeout, unconfirmedWriteCheckTimeout)
 }
 
 // commit sends the commit, and resends it until the server reports the outcome. After ctx is done, it keeps
@@ -116,7 +116,7 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 		case try == 0 && mongox.IsNotSent(err):
 			return wrapErr("commit", err)
 		case !isCommitOutcomeUnknown(err):
-			return txn.resolveRejectedCommit(ctx, err)
+			return txn.confirmCommitFailed(ctx, err)
 		case interrupted && !last && !txn.retriesDisabled: // ctx interrupted the commit, so retry once to learn its outcome
 		case interruptCtx.Err() != nil, !wait.For(interruptCtx, conflictBackoff(try)):
 			return txn.failWithUnknownOutcome(ctx, err)
@@ -159,10 +159,10 @@ func isConfirmedAbort(err error) bool {
 	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransientTxnError)
 }
 
-// resolveRejectedCommit checks that a commit really failed, because the driver may have sent it twice and
+// confirmCommitFailed checks that a commit really failed, because the driver may have sent it twice and
 // reported only the second reply. It checks by aborting, which fails if the transaction has committed. On a
 // sharded cluster the outcome stays unknown, because the abort may reach a different mongos router.
-func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) error {
+func (txn *txnAttempt) confirmCommitFailed(ctx context.Context, err error) error {
 	if txn.store.isMongos() {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
@@ -175,7 +175,7 @@ func (txn *txnAttempt) resolveRejectedCommit(ctx context.Context, err error) err
 // abortAfterCommitSent aborts a transaction whose commit was already sent, which the driver's
 // AbortTransaction refuses to do.
 func (txn *txnAttempt) abortAfterCommitSent(ctx context.Context) error {
-	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, postCommitAbortWaitAfterCtxDone)
+	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortWaitIfCommitSent)
 	defer cancel()
 	expired, cancelExpired := context.WithDeadline(ctx, time.Now())
 	defer cancelExpired()

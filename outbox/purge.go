@@ -42,7 +42,7 @@ const (
 func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	switch {
 	case opts.CompletedBefore.IsZero() && opts.DeadBefore.IsZero():
-		return 0, invalid("PurgeOptions.CompletedBefore", "must be set if DeadBefore is zero")
+		return 0, invalid("PurgeOptions.CompletedBefore", "must be set unless DeadBefore is: a purge needs at least one of the two")
 	case !inYearRange(opts.CompletedBefore, 1):
 		return 0, invalid("PurgeOptions.CompletedBefore", "must be between the years 1 and 9999")
 	case !inYearRange(opts.DeadBefore, 1):
@@ -65,7 +65,7 @@ func (s *Store) purgeDeliveries(ctx context.Context, opts PurgeOptions, extraFil
 			continue
 		}
 		finished := slices.Concat(extraFilter, kv("status", status, "finished_at", kv("$lt", before)))
-		n, err := s.purgeMatching(ctx, finished, cmp.Or(opts.Batch, defaultPurgeBatchSize))
+		n, err := s.purgeMatchingDeliveries(ctx, finished, cmp.Or(opts.Batch, defaultPurgeBatchSize))
 		if total += n; err != nil {
 			return total, wrapErr("purge", err)
 		}
@@ -73,8 +73,8 @@ func (s *Store) purgeDeliveries(ctx context.Context, opts PurgeOptions, extraFil
 	return total, nil
 }
 
-// purgeMatching deletes the deliveries that match finishedFilter, in batches, oldest first.
-func (s *Store) purgeMatching(ctx context.Context, finishedFilter bson.D, batch int) (total int64, err error) {
+// purgeMatchingDeliveries deletes the deliveries that match finishedFilter, in batches, oldest first.
+func (s *Store) purgeMatchingDeliveries(ctx context.Context, finishedFilter bson.D, batch int) (total int64, err error) {
 	for {
 		docs, err := s.find(ctx, s.deliveries, finishedFilter, options.Find().SetLimit(int64(batch)).
 			SetSort(kv("finished_at", 1, "_id", 1)).SetProjection(kv("event_id", 1, "key", 1)))
@@ -88,7 +88,7 @@ func (s *Store) purgeMatching(ctx context.Context, finishedFilter bson.D, batch 
 		ids := mapSlice(chunk, func(doc bson.Raw) bson.RawValue { return doc.Lookup("_id") })
 		var n int64
 		err = s.Transaction(ctx, func(ctx context.Context) (err error) {
-			n, err = s.purgeBatch(ctx, append(kv("_id", inCondition(ids)), finishedFilter...), setOf(stringFieldValues(chunk, "event_id")))
+			n, err = s.purgeBatch(ctx, append(kv("_id", inOperatorCondition(ids)), finishedFilter...), setOf(stringFieldValues(chunk, "event_id")))
 			return err
 		})
 		if total += n; err != nil {
@@ -112,7 +112,7 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	if err != nil {
 		return 0, err
 	}
-	docs, err := s.find(ctx, s.events, kv("_id", inCondition(mapKeys(events))), options.Find().SetProjection(kv("handlers", 1)))
+	docs, err := s.find(ctx, s.events, kv("_id", inOperatorCondition(mapKeys(events))), options.Find().SetProjection(kv("handlers", 1)))
 	if err != nil {
 		return 0, err
 	}
@@ -132,12 +132,12 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	}
 	maps.Copy(surviving, setOf(stringFieldValues(left, "event_id")))
 	if len(surviving) > 0 {
-		if _, err := s.events.UpdateMany(ctx, kv("_id", inCondition(mapKeys(surviving))), kv("$inc", kv("purges", 1))); err != nil {
+		if _, err := s.events.UpdateMany(ctx, kv("_id", inOperatorCondition(mapKeys(surviving))), kv("$inc", kv("purges", 1))); err != nil {
 			return 0, err
 		}
 	}
 	if orphaned := itemsNotInSet(mapKeys(events), surviving); len(orphaned) > 0 {
-		if _, err := s.events.DeleteMany(ctx, kv("_id", inCondition(orphaned))); err != nil {
+		if _, err := s.events.DeleteMany(ctx, kv("_id", inOperatorCondition(orphaned))); err != nil {
 			return 0, err
 		}
 	}
@@ -154,7 +154,7 @@ func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[strin
 	err := s.transactWithoutRetry(ctx, func(ctx context.Context) error {
 		inUse, err := s.readMaxSequenceByKey(ctx, mapKeys(keys))
 		if unused := itemsNotInSet(mapKeys(keys), inUse); err == nil && len(unused) > 0 {
-			_, err = s.sequenceCounters.DeleteMany(ctx, kv("_id", inCondition(unused)))
+			_, err = s.sequenceCounters.DeleteMany(ctx, kv("_id", inOperatorCondition(unused)))
 		}
 		return err
 	})
@@ -183,16 +183,16 @@ func (b *Bus) purgeOnSchedule(ctx context.Context, handlers []string) {
 		return
 	}
 	for pause := rand.N(b.cfg.PurgeEvery) + 1; wait.For(ctx, pause); pause = b.cfg.PurgeEvery {
-		n, err := b.purgePastRetention(ctx, handlers)
+		n, err := b.purgeDeliveriesPastRetention(ctx, handlers)
 		if err != nil && ctx.Err() == nil {
 			b.store.cfg.Logger.Warn("outbox: scheduled purge failed", "deleted", n, "error", err)
 		}
 	}
 }
 
-// purgePastRetention deletes old deliveries of the given handlers only, because other services on the same
+// purgeDeliveriesPastRetention deletes old deliveries of the given handlers only, because other services on the same
 // collections have retention periods of their own.
-func (b *Bus) purgePastRetention(ctx context.Context, handlers []string) (total int64, err error) {
+func (b *Bus) purgeDeliveriesPastRetention(ctx context.Context, handlers []string) (total int64, err error) {
 	if err := b.store.requireValidClock(); err != nil {
 		return 0, err
 	}

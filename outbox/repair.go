@@ -18,17 +18,17 @@ import (
 // the Store checks the flagged deliveries and unblocks their queues.
 
 const (
-	stallRepairInterval    = time.Second
-	stallRepairPageSize    = 1000
-	fullStallCheckInterval = 5 * time.Minute // how often every key is checked for deliveries left waiting, for example by a manual edit
+	stallRepairInterval       = time.Second
+	stallRepairPageSize       = 1000
+	allKeysStallCheckInterval = 5 * time.Minute // how often every key is checked for deliveries left waiting, for example by a manual edit
 )
 
 // stallRepairState records when, by the wall clock, the Store last checked for stalled deliveries.
 type stallRepairState struct {
-	mu                  sync.Mutex
-	lastRepairAt        time.Time
-	lastFullCheckAt     time.Time
-	lastCheckedKeyQueue string // the last "handler:key" queue that the paged check of all queues reached; empty between checks
+	mu                   sync.Mutex
+	lastRepairAt         time.Time
+	allKeysLastCheckedAt time.Time
+	lastCheckedKeyQueue  string // the last "handler:key" queue that the paged check of all queues reached; empty between checks
 }
 
 // repairStalledKeyQueuesIfDue unblocks deliveries that are still waiting although all earlier ones with the
@@ -48,7 +48,7 @@ func (s *Store) repairStalledKeyQueuesIfDue(ctx context.Context) {
 		err = s.repairNextPageOfKeyQueues(ctx, now)
 	}
 	if err != nil && ctx.Err() == nil {
-		s.cfg.Logger.Warn("outbox: failed to repair stalled keys; a later claim will retry", "error", err)
+		s.cfg.Logger.Warn("outbox: failed to check for keys whose next delivery was never scheduled; a later claim will retry", "error", err)
 	}
 }
 
@@ -68,7 +68,7 @@ func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := s.promoteStalledDeliveries(ctx, snapshots); err != nil {
+		if err := s.makeStalledDeliveriesPending(ctx, snapshots); err != nil {
 			return err
 		}
 		if _, err := s.updateDeliveries(ctx, buildUpdatesToClearRepairFlags(docs, snapshots)...); err != nil || len(docs) < stallRepairPageSize {
@@ -97,20 +97,20 @@ func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*ke
 	}
 	for bytes, mark := range marks {
 		models = append(models, mongo.NewUpdateManyModel().
-			SetFilter(kv("_id", inCondition(ids[bytes]), "suspect_since", mark)).SetUpdate(kv("$unset", kv("suspect_since", ""))))
+			SetFilter(kv("_id", inOperatorCondition(ids[bytes]), "suspect_since", mark)).SetUpdate(kv("$unset", kv("suspect_since", ""))))
 	}
 	return models
 }
 
 // repairNextPageOfKeyQueues unblocks deliveries that were left waiting with no unfinished delivery ahead of
 // them. Each call checks the next page of "handler:key" queues. After the last page, calls do nothing until
-// fullStallCheckInterval has passed.
+// allKeysStallCheckInterval has passed.
 func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) error {
 	r := &s.stallRepair
-	if r.lastCheckedKeyQueue == "" && now.Sub(r.lastFullCheckAt) < fullStallCheckInterval {
+	if r.lastCheckedKeyQueue == "" && now.Sub(r.allKeysLastCheckedAt) < allKeysStallCheckInterval {
 		return nil
 	}
-	r.lastFullCheckAt = now
+	r.allKeysLastCheckedAt = now
 	docs, err := s.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", r.lastCheckedKeyQueue)), kv("$limit", stallRepairPageSize)))
 	if err != nil {
 		return err

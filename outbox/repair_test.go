@@ -135,7 +135,7 @@ var repairTests = tests{
 		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 		require.NoError(t, err)
 		require.Len(t, ds, 1)
-		require.Contains(t, log.String(), "failed to repair stalled keys")
+		require.Contains(t, log.String(), "failed to check for keys whose next delivery")
 	},
 }
 

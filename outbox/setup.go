@@ -35,7 +35,7 @@ func (s *Store) Setup(ctx context.Context) error {
 }
 
 func (s *Store) createCollections(ctx context.Context) error {
-	if err := s.requireTransactions(ctx); err != nil {
+	if err := s.requireTransactionSupport(ctx); err != nil {
 		return err
 	}
 	for _, coll := range []*mongo.Collection{s.events, s.deliveries, s.sequenceCounters} {
@@ -49,12 +49,12 @@ func (s *Store) createCollections(ctx context.Context) error {
 	return nil
 }
 
-// checkSetup returns an error if the server is unreachable or does not support transactions. It logs a
+// verifyTxnSupportAndWarnOfMissingIndexes returns an error if the server is unreachable or does not support transactions. It logs a
 // warning if indexes are missing, because claims or purges would scan the collection.
-func (s *Store) checkSetup(ctx context.Context) error {
+func (s *Store) verifyTxnSupportAndWarnOfMissingIndexes(ctx context.Context) error {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	if err := s.requireTransactions(ctx); err != nil {
+	if err := s.requireTransactionSupport(ctx); err != nil {
 		return err
 	}
 	if missing := indexes.MissingNames(ctx, s.deliveries, indexes.Deliveries); len(missing) > 0 {

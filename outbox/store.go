@@ -63,7 +63,7 @@ type Store struct {
 	wallClock              func() time.Time                  // schedules periodic work, independently of Config.Clock
 	serverInfo             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
 	claimScans             claimScanRegistry
-	lastClaimContended     atomic.Bool // another process leased deliveries that the last claim had selected
+	lastClaimLostRace      atomic.Bool // another process leased deliveries that the last claim had selected
 	stallRepair            stallRepairState
 	runningSubscriptions   sync.Map // set of *subscription whose handlers are running in this process
 	notifier               *notify.Notifier
@@ -205,7 +205,7 @@ func kv(pairs ...any) bson.D {
 	return doc
 }
 
-func inCondition[T any](values []T) bson.D { return kv("$in", values) }
+func inOperatorCondition[T any](values []T) bson.D { return kv("$in", values) }
 
 func asString(v bson.RawValue) string {
 	s, _ := v.StringValueOK()

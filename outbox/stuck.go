@@ -33,7 +33,7 @@ type StuckOptions struct {
 // if Limit is out of range or Cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
-	filter := kv("status", inCondition([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], sortableValueCondition(order[0], ""), order[1], sortableValueCondition(order[1], ""))
+	filter := kv("status", inOperatorCondition([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], validSortValueCondition(order[0], ""), order[1], validSortValueCondition(order[1], ""))
 	// A slow handler call sets stuck_at, and the field stays set after the lease ends. Leave out such a
 	// delivery unless the call is still running or an attempt has failed.
 	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckDueToSlowHandlerExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
@@ -57,7 +57,7 @@ func stuckAtExpr(now time.Time) bson.D {
 // stuck_at to the time when the lease expired, but keeps the time of any earlier failure.
 func buildUpdatesToMarkStuck(ids []string, now time.Time) []mongo.WriteModel {
 	failedAt := kv("$cond", bson.A{isStuckDueToSlowHandlerExpr(), nil, "$stuck_at"})
-	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", inCondition(ids), "status", statusProcessing, "due_at", kv("$lte", now))).
+	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", inOperatorCondition(ids), "status", statusProcessing, "due_at", kv("$lte", now))).
 		SetUpdate(bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{failedAt, "$due_at"})))})}
 }
 

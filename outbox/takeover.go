@@ -22,11 +22,11 @@ import (
 
 const defaultLeaseTakeoverTimeout = 250 * time.Millisecond // a claim of expired leases that takes longer may be blocked by a crashed worker's transaction
 
-var errExpiredLeasesSkipped = errors.New("some expired leases were skipped because their deliveries are or may be locked")
+var errExpiredLeasesSkipped = errors.New("skipped some deliveries with expired leases, because an open transaction may have locked them")
 
 // takeOverExpiredLeases leases deliveries whose leases have expired. It returns errExpiredLeasesSkipped if it
 // skipped some that a transaction may have locked. Even after an error, some deliveries may be leased.
-func (c *claimCall) takeOverExpiredLeases(ctx context.Context, ids []string, now time.Time, token string) error {
+func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, ids []string, now time.Time, token string) error {
 	began := time.Now()
 	short, cancel := context.WithTimeout(ctx, c.leaseTakeoverTimeout)
 	defer cancel()
@@ -36,7 +36,7 @@ func (c *claimCall) takeOverExpiredLeases(ctx context.Context, ids []string, now
 	}
 	// Also check the expired leases that exceeded this claim's limit, so that later claims can skip the
 	// locked ones without first blocking on them.
-	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.unselectedExpiredLeaseIDs))
+	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.expiredLeaseIDsBeyondLimit))
 	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlockedIDs[id] })
 	err = c.leaseIfDue(ctx, unlocked, now, token, buildUpdatesToMarkStuck(unlocked, now)...)
 	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began))) // the slower the check was, the longer claims wait before repeating it
@@ -60,42 +60,42 @@ func expiredLeaseIDs(due []storedDelivery) (ids []string) {
 // lock probe makes such a write and then aborts its transaction.
 
 const (
-	maxIndividualLockProbes = 32
-	maxConcurrentLockProbes = 2               // kept low, because the checks could time out waiting for a connection from a small pool
-	lockProbingTimeLimit    = 2 * time.Second // limits a claim's search for locked deliveries, so that the leases it already holds do not expire
-	lockProbeAbortTimeout   = time.Minute     // the server's default transaction lifetime
+	maxDeliveriesToCheckForLocks = 32
+	maxConcurrentLockChecks      = 2               // kept low, because the checks could time out waiting for a connection from a small pool
+	lockCheckTimeLimit           = 2 * time.Second // limits a claim's search for locked deliveries, so that the leases it already holds do not expire
+	lockCheckTxnAbortTimeout     = time.Minute     // the server's default transaction lifetime
 )
 
 var (
-	errNotLocked              = errors.New("delivery is not locked")
-	errLockProbeAbortTimedOut = errors.New("timed out aborting the transaction that checks for locked deliveries")
+	errNotLocked              = errors.New("lock check found no open transaction on the delivery; aborting the trial write")
+	errLockCheckAbortTimedOut = errors.New("timed out aborting the transaction that checks for locked deliveries")
 )
 
-// lockProbeResult says which deliveries an open transaction has locked. Unchecked ones are left out.
-type lockProbeResult struct {
+// deliveryLockCheckResult says which deliveries an open transaction has locked. Unchecked ones are left out.
+type deliveryLockCheckResult struct {
 	unlockedIDs map[string]bool
 	lockedIDs   []string
 }
 
 // findLockedDeliveries determines which deliveries are locked by an open transaction. It returns the error of
 // the first check that failed, if any, but the result is valid either way.
-func (s *Store) findLockedDeliveries(ctx context.Context, ids []string) (lockProbeResult, error) {
+func (s *Store) findLockedDeliveries(ctx context.Context, ids []string) (deliveryLockCheckResult, error) {
 	if len(ids) > 1 { // often the server was just slow and nothing is locked, so try one check of all deliveries first
 		switch locked, err := s.isAnyDeliveryLocked(ctx, ids); {
 		case err != nil:
-			return lockProbeResult{}, err
+			return deliveryLockCheckResult{}, err
 		case !locked:
-			return lockProbeResult{unlockedIDs: setOf(ids)}, nil
+			return deliveryLockCheckResult{unlockedIDs: setOf(ids)}, nil
 		}
 	}
-	return s.probeLocksIndividually(ctx, ids[:min(len(ids), maxIndividualLockProbes)])
+	return s.findLockedDeliveriesOneByOne(ctx, ids[:min(len(ids), maxDeliveriesToCheckForLocks)])
 }
 
-// probeLocksIndividually checks deliveries for locks one by one, in order, until a time limit passes.
-func (s *Store) probeLocksIndividually(ctx context.Context, ids []string) (found lockProbeResult, err error) {
+// findLockedDeliveriesOneByOne checks deliveries for locks one by one, in order, until a time limit passes.
+func (s *Store) findLockedDeliveriesOneByOne(ctx context.Context, ids []string) (found deliveryLockCheckResult, err error) {
 	found.unlockedIDs = make(map[string]bool, len(ids))
 	began := s.wallClock()
-	for chunk := range slices.Chunk(ids, maxConcurrentLockProbes) {
+	for chunk := range slices.Chunk(ids, maxConcurrentLockChecks) {
 		locked, errs := make([]bool, len(chunk)), make([]error, len(chunk))
 		runner.RunConcurrently(len(chunk), func(i int) { locked[i], errs[i] = s.isAnyDeliveryLocked(ctx, chunk[i:i+1]) })
 		for i, id := range chunk {
@@ -108,7 +108,7 @@ func (s *Store) probeLocksIndividually(ctx context.Context, ids []string) (found
 				found.unlockedIDs[id] = true
 			}
 		}
-		if ctx.Err() != nil || s.wallClock().Sub(began) >= lockProbingTimeLimit {
+		if ctx.Err() != nil || s.wallClock().Sub(began) >= lockCheckTimeLimit {
 			break
 		}
 	}
@@ -122,8 +122,8 @@ func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked b
 	err = s.transactWithoutRetry(ctx, func(ctx context.Context) error {
 		txn = txnAttemptFromContext(ctx, s)
 		// The test write locks the deliveries, so keep waiting for a slow abort.
-		txn.abortTimeout = lockProbeAbortTimeout
-		return cmp.Or(s.writeLockProbe(ctx, ids), errNotLocked)
+		txn.abortTimeout = lockCheckTxnAbortTimeout
+		return cmp.Or(s.writeToDeliveriesToDetectLocks(ctx, ids), errNotLocked)
 	})
 	switch {
 	case mongox.HasCode(err, codeWriteConflict):
@@ -131,23 +131,23 @@ func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked b
 	case !errors.Is(err, errNotLocked) && !errors.Is(err, mongo.ErrNoDocuments):
 		return false, err
 	case txn.backgroundAbortDone != nil:
-		return false, errLockProbeAbortTimedOut
+		return false, errLockCheckAbortTimedOut
 	}
 	return false, nil
 }
 
-func (s *Store) writeLockProbe(ctx context.Context, ids []string) error {
+func (s *Store) writeToDeliveriesToDetectLocks(ctx context.Context, ids []string) error {
 	change := kv("$set", kv("probe", true))
 	if len(ids) == 1 {
 		return s.deliveries.FindOneAndUpdate(ctx, kv("_id", ids[0]), change).Err()
 	}
-	_, err := s.deliveries.UpdateMany(ctx, kv("_id", inCondition(ids)), change)
+	_, err := s.deliveries.UpdateMany(ctx, kv("_id", inOperatorCondition(ids)), change)
 	return err
 }
 
 const (
-	lockedDeliveryRetryDelay           = 2 * time.Second // minimum time before a claim retries a locked delivery
-	maxLockDetectionsBeforeSkippingAll = 3               // after finding locked deliveries this many times, claims skip all expired leases for a while
+	lockedDeliveryRetryDelay                     = 2 * time.Second // minimum time before a claim retries a locked delivery
+	maxLockDetectionsBeforeSkippingExpiredLeases = 3               // after finding locked deliveries this many times, claims skip all expired leases for a while
 )
 
 // lockedDeliveryTracker remembers which deliveries with expired leases are locked by an open transaction, so
@@ -178,7 +178,7 @@ func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 	defer l.mu.Unlock()
 	switch now := time.Now(); {
 	case now.Before(l.skipUntil):
-	case l.lockDetectionCount >= maxLockDetectionsBeforeSkippingAll:
+	case l.lockDetectionCount >= maxLockDetectionsBeforeSkippingExpiredLeases:
 		// Claims were skipping all expired leases. Keep skipping the locked ones, so that the others go
 		// first.
 		l.lockDetectionCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
@@ -193,5 +193,5 @@ func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 func (l *lockedDeliveryTracker) shouldSkip(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.lockedIDs[id] || l.lockDetectionCount >= maxLockDetectionsBeforeSkippingAll
+	return l.lockedIDs[id] || l.lockDetectionCount >= maxLockDetectionsBeforeSkippingExpiredLeases
 }

@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	defaultTxnTimeout               = 120 * time.Second // covers all attempts, if ctx has no deadline
-	maxFirstCommitTimeout           = 10 * time.Second  // a longer transaction gets more time for its first commit attempt, up to this limit
-	minCommitTimeout                = time.Second
-	totalCommitWaitAfterCtxDone     = 2 * time.Second         // extra time for a commit in flight when ctx is done
-	abortWaitAfterCtxDone           = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	postCommitAbortWaitAfterCtxDone = 1500 * time.Millisecond // how long a canceled call waits for an abort after sending a commit; the driver tries to reconnect only every 500 ms
+	defaultTxnTimeout           = 120 * time.Second // covers all attempts, if ctx has no deadline
+	maxFirstCommitTimeout       = 10 * time.Second  // a longer transaction gets more time for its first commit attempt, up to this limit
+	minCommitTimeout            = time.Second
+	totalCommitWaitAfterCtxDone = 2 * time.Second         // extra time for a commit in flight when ctx is done
+	abortWaitAfterCtxDone       = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
+	abortWaitIfCommitSent       = 1500 * time.Millisecond // how long a canceled call waits for an abort after sending a commit; the driver tries to reconnect only every 500 ms
 
 	// maxNetworkRetries limits consecutive attempts that end in a network error. The callback may be using
 	// another MongoDB client whose server is down, and then retrying the transaction would not help.
@@ -70,7 +70,7 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 	defer cancel()
 	txn, err := s.transactWithRetry(ctx, fn)
 	if err == nil {
-		s.unblockAndWakeAfterCommit(ctx, txn)
+		s.unblockDeliveriesAndWakeHandlers(ctx, txn)
 	}
 	return err
 }
@@ -78,7 +78,7 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 // transactWithRetry runs fn in a transaction until it commits or fails permanently. It replaces the driver's
 // WithTransaction, which gives up after 120 s regardless of ctx and can retry without backoff.
 func (s *Store) transactWithRetry(ctx context.Context, fn func(ctx context.Context) error) (*txnAttempt, error) {
-	if err := s.requireTransactions(ctx); err != nil {
+	if err := s.requireTransactionSupport(ctx); err != nil {
 		return nil, wrapErr("transaction", err)
 	}
 	sess, err := s.client.StartSession()
@@ -226,11 +226,11 @@ func (txn *txnAttempt) abortInDriverOnly(ctx context.Context) {
 	_ = txn.session.AbortTransaction(expired)
 }
 
-// unblockAndWakeAfterCommit makes deliveries claimable if the commit left them first in line for their key,
+// unblockDeliveriesAndWakeHandlers makes deliveries claimable if the commit left them first in line for their key,
 // and wakes their handlers. It only logs errors, because a check that runs every second does the same work.
-func (s *Store) unblockAndWakeAfterCommit(ctx context.Context, txn *txnAttempt) {
+func (s *Store) unblockDeliveriesAndWakeHandlers(ctx context.Context, txn *txnAttempt) {
 	if !txn.earliestAppendedDueAt.IsZero() {
-		s.claimScans.rewindScanStarts(txn.earliestAppendedDueAt)
+		s.claimScans.includeDueTimesInNextScans(txn.earliestAppendedDueAt)
 	}
 	var appended []string
 	for keyQueue, waits := range txn.hasWaitingDeliveryByKeyQueue {
@@ -273,14 +273,14 @@ func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 	case !sess.TransactionRunning():
 		return false, ErrOutsideTransaction
 	}
-	return true, s.requireTransactions(ctx)
+	return true, s.requireTransactionSupport(ctx)
 }
 
 func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// prepareNonTxnWrite returns the context for a write that must run outside any transaction. It fails if
+// validatedCtxForNonTxnWrite returns the context for a write that must run outside any transaction. It fails if
 // Config.Clock is out of range, or if ctx has an open transaction, whose locks could block the write.
-func (s *Store) prepareNonTxnWrite(ctx context.Context) (context.Context, error) {
+func (s *Store) validatedCtxForNonTxnWrite(ctx context.Context) (context.Context, error) {
 	if err := s.requireValidClock(); err != nil {
 		return nil, err
 	}
@@ -296,10 +296,10 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// requireTransactions returns ErrNoTransactions unless the server supports transactions, and caches a
+// requireTransactionSupport returns ErrNoTransactions unless the server supports transactions, and caches a
 // positive answer. Simply trying a transaction is unsafe: a MongoDB-compatible server without transactions
 // might apply some of the writes.
-func (s *Store) requireTransactions(ctx context.Context) error {
+func (s *Store) requireTransactionSupport(ctx context.Context) error {
 	if s.serverInfo.Load() != nil {
 		return nil
 	}

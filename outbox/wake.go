@@ -9,8 +9,8 @@ import (
 // on each poll. The first two only reduce latency: polling alone finds every delivery.
 
 const (
-	minPollInterval            = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
-	maxDueDelayForNotification = time.Minute           // other processes are not notified of deliveries due further ahead; polling finds them
+	minPollInterval         = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
+	maxNotificationLeadTime = time.Minute           // other processes are not notified of deliveries due further ahead; polling finds them
 )
 
 // runPollLoop checks for due deliveries until ctx is done, with one query however many handlers there are.
@@ -56,7 +56,7 @@ func (b *Bus) schedulePoll(due float64) {
 		}
 	}
 	if ahead := due - unixSeconds(b.store.now()); ahead > 0 {
-		time.AfterFunc(time.Duration(min(ahead, maxDueDelayForNotification.Seconds())*float64(time.Second)), requestPoll)
+		time.AfterFunc(time.Duration(min(ahead, maxNotificationLeadTime.Seconds())*float64(time.Second)), requestPoll)
 		return
 	}
 	requestPoll()
@@ -87,7 +87,7 @@ func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 	if due.IsZero() {
 		due = now
 	}
-	if !s.wakeLocalHandlers(handlers, true) && due.Before(now.Add(maxDueDelayForNotification)) {
+	if !s.wakeLocalHandlers(handlers, true) && due.Before(now.Add(maxNotificationLeadTime)) {
 		s.notifier.Notify(unixSeconds(due))
 	}
 }

@@ -17,10 +17,10 @@ type app struct {
 	processEnvironment
 	uri, dbName, collectionPrefix, outboxPrefix string
 
-	usesDefaultDB bool // true if no database was named by -db, MONGOSTORE_DB or the URI
-	useOutbox     bool // operate on the outbox store instead of the execution store
-	jsonOutput    bool
-	applyChanges  bool // -yes: apply changes instead of doing a dry run
+	usesDefaultDB    bool // true if no database was named by -db, MONGOSTORE_DB or the URI
+	useOutbox        bool // operate on the outbox store instead of the execution store
+	jsonOutput       bool
+	changesConfirmed bool // -yes: apply changes instead of doing a dry run
 
 	client         *mongo.Client
 	executionStore *mongostore.Store // nil until the execution store is opened
@@ -42,11 +42,11 @@ type commandFunc func(ctx context.Context, a *app, args []string) error
 var subcommands = []subcommand{
 	{"doctor", "", 0, 0, "check for common problems and suggest fixes", doctorCommand},
 	{"stats", "", 0, 0, "count pending, failing and dead-lettered entries", statsCommand},
-	{"stuck", "", 0, 0, "list failing and long-running entries with their last error", stuckCommand},
+	{"stuck", "", 0, 0, "list failing and long-running entries with their last error", listStuckEntriesCommand},
 	{"show", "ID", 1, 1, "show an execution: why it is waiting, its pending entries and its state", showCommand},
 	{"trace", "ID", 1, 1, "show the timeline of an execution", traceCommand},
 	{"list", "", 0, 0, "list executions by status, definition, parent or labels", listCommand},
-	{"dead", "", 0, 0, "list dead letters", deadCommand},
+	{"dead", "", 0, 0, "list dead letters", listDeadLettersCommand},
 	{"requeue", "[ENTRY...]", 0, -1, "requeue dead letters for delivery, selected by ID or by cause", requeueCommand},
 	{"bury", "ENTRY...", 1, -1, "dead-letter pending entries, which unblocks the entries behind them", buryCommand},
 	{"purge", "", 0, 0, "delete old finished executions or outbox deliveries", purgeCommand},
@@ -58,7 +58,7 @@ func (a *app) runCommandLine(ctx context.Context, args []string) error {
 	a.collectionPrefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
 	globalFlags := a.globalFlagSet("mongostore")
 	if err := globalFlags.Parse(args); err != nil {
-		return a.handleUsageError(err, nil)
+		return a.printHelpOrWrapUsageError(err, nil)
 	}
 	args = globalFlags.Args()
 	if len(args) == 0 || args[0] == "help" {
@@ -75,7 +75,7 @@ func (a *app) runCommandLine(ctx context.Context, args []string) error {
 		err = a.validateArgs(cmd, flags, args)
 	}
 	if err != nil {
-		return a.handleUsageError(err, cmd)
+		return a.printHelpOrWrapUsageError(err, cmd)
 	}
 	return act(ctx, a, args)
 }
@@ -96,7 +96,7 @@ func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags.StringVar(&a.outboxPrefix, "outbox-prefix", a.outboxPrefix, "")
 	flags.BoolVar(&a.useOutbox, "outbox", a.useOutbox, "")
 	flags.BoolVar(&a.jsonOutput, "json", a.jsonOutput, "")
-	flags.BoolVar(&a.applyChanges, "yes", a.applyChanges, "")
+	flags.BoolVar(&a.changesConfirmed, "yes", a.changesConfirmed, "")
 	return flags
 }
 
@@ -150,8 +150,8 @@ func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) 
 	return nil
 }
 
-// handleUsageError prints the help if err is flag.ErrHelp. Otherwise it adds "see mongostore help" to err.
-func (a *app) handleUsageError(err error, cmd *subcommand) error {
+// printHelpOrWrapUsageError prints the help if err is flag.ErrHelp. Otherwise it adds "see mongostore help" to err.
+func (a *app) printHelpOrWrapUsageError(err error, cmd *subcommand) error {
 	args := []string{"help"}
 	if cmd != nil {
 		args = append(args, cmd.name)

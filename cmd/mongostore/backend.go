@@ -121,12 +121,12 @@ func (e entry) print(a *app) {
 
 // storeStats holds a store's counts in display order, and the earliest time at which an entry is due.
 type storeStats struct {
-	counts      []statCount
+	counts      []namedStatistic
 	oldestDueAt time.Time
 	sampledAt   time.Time // set only for the JSON output of the watch subcommand
 }
 
-type statCount struct {
+type namedStatistic struct {
 	name                 string
 	value                int64
 	description          string

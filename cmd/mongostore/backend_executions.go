@@ -23,7 +23,7 @@ type executionBackend struct {
 
 func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 	s, err := x.Stats(ctx)
-	return storeStats{oldestDueAt: s.OldestDue, counts: []statCount{
+	return storeStats{oldestDueAt: s.OldestDue, counts: []namedStatistic{
 		{"pending", s.Pending, "executions with pending entries (due now or later)", ""},
 		{"due", s.Due, "due (a relay can claim them now)", ""},
 		{"leased", s.Leased, "leased by a relay", ""},
@@ -124,7 +124,7 @@ func toExtendedJSON(doc bson.Raw) json.RawMessage {
 	return text
 }
 
-func entryFromStuck(s mongostore.Stuck) entry {
+func entryFromStuckReport(s mongostore.Stuck) entry {
 	e := newEntry(s.Entry, s.Attempts)
 	if s.EntryGone {
 		// The entry was removed while its handler was running, so only the execution can be shown.
@@ -142,7 +142,7 @@ func entryFromDeadLetter(l mongostore.DeadLetter) entry {
 }
 
 func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, error] {
-	return paginate(entryFromStuck, func(cursor string) ([]mongostore.Stuck, string, error) {
+	return entriesFromAllPages(entryFromStuckReport, func(cursor string) ([]mongostore.Stuck, string, error) {
 		page, err := x.Stuck(ctx, mongostore.StuckOptions{Cursor: cursor})
 		if err != nil {
 			return nil, "", err
@@ -152,7 +152,7 @@ func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, er
 }
 
 func (x *executionBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[entry, error] {
-	return filter.filterByCause(paginate(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
+	return filter.filterByCause(entriesFromAllPages(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
 		page, err := x.DeadLetters(ctx, mongostore.DeadLetterOptions{ExecutionID: filter.executionID, Cursor: cursor})
 		if err != nil {
 			return nil, "", err
@@ -161,8 +161,8 @@ func (x *executionBackend) deadLetters(ctx context.Context, filter deadLetterFil
 	}))
 }
 
-// paginate iterates over all pages that fetchPage returns, and converts each item to an entry.
-func paginate[T any](toEntry func(T) entry, fetchPage func(cursor string) ([]T, string, error)) iter.Seq2[entry, error] {
+// entriesFromAllPages iterates over all pages that fetchPage returns, and converts each item to an entry.
+func entriesFromAllPages[T any](toEntry func(T) entry, fetchPage func(cursor string) ([]T, string, error)) iter.Seq2[entry, error] {
 	return func(yield func(entry, error) bool) {
 		for cursor, more := "", true; more; more = cursor != "" {
 			items, after, err := fetchPage(cursor)
@@ -220,7 +220,7 @@ func pendingEntries(inspection *mongostore.Inspection) (all []entry) {
 		all = append(all, newEntry(e, 0))
 	}
 	if inspection.Stuck != nil && !inspection.Stuck.EntryGone {
-		first := entryFromStuck(*inspection.Stuck)
+		first := entryFromStuckReport(*inspection.Stuck)
 		if i := slices.IndexFunc(all, func(e entry) bool { return e.ID == first.ID }); i >= 0 {
 			all[i] = first
 		}

@@ -24,7 +24,7 @@ func (d *outboxBackend) readStats(ctx context.Context) (storeStats, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	s, err := d.Stats(ctx)
-	return storeStats{oldestDueAt: s.OldestDue, counts: []statCount{
+	return storeStats{oldestDueAt: s.OldestDue, counts: []namedStatistic{
 		{"pending", s.Pending, "pending deliveries (next for their handler and key)", "list -outbox -status pending"},
 		{"due", s.Due, "due (can be claimed now)", ""},
 		{"waiting", s.Waiting, "waiting behind an earlier delivery of their key", ""},
@@ -62,7 +62,7 @@ func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[li
 }
 
 func (d *outboxBackend) listEntries(ctx context.Context, opts outbox.ListOptions) iter.Seq2[entry, error] {
-	return paginate(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
+	return entriesFromAllPages(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
 		opts.Cursor = cursor
 		return pageItemsAndCursor(d.List(ctx, opts))
 	})
@@ -76,7 +76,7 @@ func pageItemsAndCursor(page *outbox.Page, err error) ([]outbox.Delivery, string
 }
 
 func (d *outboxBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, error] {
-	return paginate(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
+	return entriesFromAllPages(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
 		return pageItemsAndCursor(d.Stuck(ctx, outbox.StuckOptions{Cursor: cursor}))
 	})
 }
@@ -128,7 +128,7 @@ func (d *outboxBackend) bury(ctx context.Context, e entry, cause error) error {
 	return err
 }
 
-func (p purgeFilter) deliveryStatus() string {
+func (p purgeFilter) deliveryStatusToPurge() string {
 	if p.selectsDeadDeliveries {
 		return "dead"
 	}
@@ -139,7 +139,7 @@ func (d *outboxBackend) countPurgeable(ctx context.Context, filter purgeFilter) 
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	before := bson.D{{Key: "$lt", Value: filter.finishedBefore}}
-	return d.deliveriesColl.CountDocuments(ctx, bson.D{{Key: "status", Value: filter.deliveryStatus()}, {Key: "finished_at", Value: before}})
+	return d.deliveriesColl.CountDocuments(ctx, bson.D{{Key: "status", Value: filter.deliveryStatusToPurge()}, {Key: "finished_at", Value: before}})
 }
 
 func (d *outboxBackend) purge(ctx context.Context, filter purgeFilter) (int64, error) {

@@ -30,13 +30,13 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		a.logf("nothing to %s", c.commandName)
 	} else {
 		will := "would"
-		if a.applyChanges {
+		if a.changesConfirmed {
 			will = "will"
 		}
 		a.logf("%s in database %s %s %s", pluralize(c.affectedCount, c.singularNoun, c.pluralNoun), a.dbName, will, c.effectDescription)
 	}
 	out := changeResult{Action: c.commandName, Found: c.affectedCount}
-	if a.applyChanges && c.affectedCount > 0 {
+	if a.changesConfirmed && c.affectedCount > 0 {
 		end := a.showProgress(c.pluralNoun+" done", c.doneCount)
 		out.Done, err = c.perform(ctx)
 		end()
@@ -45,13 +45,13 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		if printErr := a.printJSON(out); printErr != nil {
 			return printErr
 		}
-	} else if a.applyChanges {
+	} else if a.changesConfirmed {
 		a.printf("%s: %d of %s\n", c.commandName, out.Done, pluralize(out.Found, c.singularNoun, c.pluralNoun))
 		if out.Done > 0 {
 			a.printf("%s", c.successHint)
 		}
 	}
-	if err == nil && !a.applyChanges && c.affectedCount > 0 {
+	if err == nil && !a.changesConfirmed && c.affectedCount > 0 {
 		return &exitError{exitDryRun, "nothing was changed", "run again with -yes to apply"}
 	}
 	return err

@@ -74,7 +74,7 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	if _, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix}); err != nil {
 		return nil, err // invalid database name or prefix
 	}
-	if err := a.checkCollection(ctx, a.collectionPrefix+"executions", indexes.Executions); err != nil {
+	if err := a.verifyCollectionExists(ctx, a.collectionPrefix+"executions", indexes.Executions); err != nil {
 		return nil, err
 	}
 	return a.newExecutionBackend(ctx)
@@ -86,7 +86,7 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 	}
 	store, err := a.newOutboxBackend()
 	if err == nil {
-		err = a.checkCollection(ctx, a.outboxPrefix+"deliveries", indexes.Deliveries)
+		err = a.verifyCollectionExists(ctx, a.outboxPrefix+"deliveries", indexes.Deliveries)
 	}
 	return store, err
 }
@@ -116,8 +116,8 @@ func (a *app) newOutboxBackend() (*outboxBackend, error) {
 
 func (a *app) warnDamagedDocument(damage *mongostore.DamagedError) { a.logf("%s", toExitError(damage)) }
 
-// checkCollection pings the primary, verifies that the collection exists, and warns of missing indexes.
-func (a *app) checkCollection(ctx context.Context, name string, wantIndexes []indexes.Spec) error {
+// verifyCollectionExists pings the primary, verifies that the collection exists, and warns of missing indexes.
+func (a *app) verifyCollectionExists(ctx context.Context, name string, wantIndexes []indexes.Spec) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	if err := a.client.Ping(ctx, readpref.Primary()); err != nil {

@@ -35,7 +35,7 @@ func (s deadLetterFilter) filterByCause(all iter.Seq2[entry, error]) iter.Seq2[e
 	}
 }
 
-func deadCommand(flags *flag.FlagSet) commandFunc {
+func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {
 	var filter deadLetterFilter
 	filter.addFlags(flags)
 	limit := addLimitFlag(flags)

@@ -15,8 +15,8 @@ import (
 	"github.com/execstore/mongostore/internal/notify"
 )
 
-// checkDatabase lists the collections, and skips the remaining checks if the database holds no store.
-func checkDatabase(ctx context.Context, x *doctorRun) error {
+// checkDatabaseHasStore lists the collections, and skips the remaining checks if the database holds no store.
+func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
 	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
 	if err != nil {
 		x.skipRemainingChecks = !mongox.IsRejection(err) // if only listing is forbidden, the other checks can still run
@@ -60,7 +60,7 @@ func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
 	if x.collections == nil || !x.hasExecutionsCollection() {
 		return nil
 	}
-	return x.checkCollections(ctx, x.collectionPrefix, "executions", indexes.Executions, "counters")
+	return x.checkIndexesAndCollectionOptions(ctx, x.collectionPrefix, "executions", indexes.Executions, "counters")
 }
 
 func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
@@ -75,12 +75,12 @@ func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
 		x.addFinding(severityBad, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough")
 		return nil
 	}
-	return x.checkCollections(ctx, x.outboxPrefix, "deliveries", indexes.Deliveries, "events", "keys")
+	return x.checkIndexesAndCollectionOptions(ctx, x.outboxPrefix, "deliveries", indexes.Deliveries, "events", "keys")
 }
 
-// checkCollections reports problems with one store's collections: missing or wrong indexes, an unusable
+// checkIndexesAndCollectionOptions reports problems with one store's collections: missing or wrong indexes, an unusable
 // notification collection, or a collation (which can make different IDs compare as equal).
-func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexedCollection string, wantIndexes []indexes.Spec, otherCollections ...string) error {
+func (x *doctorRun) checkIndexesAndCollectionOptions(ctx context.Context, prefix, indexedCollection string, wantIndexes []indexes.Spec, otherCollections ...string) error {
 	for _, name := range append(otherCollections, indexedCollection) {
 		if spec := x.collections[prefix+name]; spec != nil && indexes.HasCollation(spec.Options) {
 			x.addFinding(severityBad, x.dbName+"."+prefix+name+" has a collation, so different IDs may compare as equal",
@@ -110,8 +110,8 @@ func (x *doctorRun) checkCollections(ctx context.Context, prefix, indexedCollect
 	return nil
 }
 
-// checkSettings reports conflicting settings between processes, and an unsafe write concern.
-func checkSettings(ctx context.Context, x *doctorRun) (err error) {
+// checkApplicationSettings reports conflicting settings between processes, and an unsafe write concern.
+func checkApplicationSettings(ctx context.Context, x *doctorRun) (err error) {
 	if !x.hasExecutionsCollection() {
 		return nil
 	}
@@ -119,7 +119,7 @@ func checkSettings(ctx context.Context, x *doctorRun) (err error) {
 	if x.settings == nil {
 		return err
 	}
-	switch n, difference := x.settings.changesSince(x.now().Add(-24 * time.Hour)); {
+	switch n, difference := x.settings.countChangesSince(x.now().Add(-24 * time.Hour)); {
 	case n == 1: // a single change is normal after a deploy
 		x.addFinding(severityNote, "the application's Config changed in the last 24 hours: "+difference, "make sure that all processes use the new Config")
 	case n > 1:
@@ -138,10 +138,10 @@ func (s *storedSettings) canLoseCommitsOnFailover() bool {
 	return s.WriteConcern.W != nil && s.WriteConcern.W != "majority"
 }
 
-// checkProcessClocks detects clock skew between the application's processes. The processes wake each other by
+// checkClockSkewBetweenProcesses detects clock skew between the application's processes. The processes wake each other by
 // inserting notifications into a capped collection, which keeps them in order of arrival. Each notification's
 // ObjectID holds the sender's time. If that time goes backwards between notifications, the clocks differ.
-func checkProcessClocks(ctx context.Context, x *doctorRun) error {
+func checkClockSkewBetweenProcesses(ctx context.Context, x *doctorRun) error {
 	for _, prefix := range []string{x.collectionPrefix, x.outboxPrefix} {
 		if x.collections[prefix+notify.Collection] == nil {
 			continue

@@ -43,7 +43,7 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, 
 	if err != nil {
 		return err
 	}
-	inFlight := s.valueOfCounter("leased") + s.valueOfCounter("processing")
+	inFlight := s.countByName("leased") + s.countByName("processing")
 	overdue := x.now().Sub(s.oldestDueAt)
 	switch {
 	case s.oldestDueAt.IsZero() || overdue < overdueThreshold:
@@ -52,21 +52,21 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, 
 	default:
 		x.addFinding(severityBad, "work has been due for "+formatDuration(overdue)+" although workers are active", "run `mongostore watch"+storeFlag+"`; if the backlog does not shrink, add workers or processes")
 	}
-	if n := s.valueOfCounter("long_running"); n > 0 {
+	if n := s.countByName("long_running"); n > 0 {
 		x.addFinding(severityBad, pluralize(n, "handler has", "handlers have")+" been running longer than StuckAfter and may be hung",
 			"run `mongostore stuck"+storeFlag+"` to find the entry, take a goroutine dump of the process, then restart it. "+
 				"Give the handler a timeout that it respects, or raise StuckAfter if it needs this long")
 	}
-	if n := s.valueOfCounter("dead"); n > 0 {
+	if n := s.countByName("dead"); n > 0 {
 		x.addFinding(severityBad, pluralize(n, "dead letter needs", "dead letters need")+" attention", "run `mongostore dead -causes"+storeFlag+"` to list the causes, fix them, then run `mongostore requeue"+storeFlag+" -cause TEXT -yes`")
 	}
-	if n := s.valueOfCounter("backing_off"); n > 0 {
+	if n := s.countByName("backing_off"); n > 0 {
 		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors")
 	}
 	return nil
 }
 
-func (s storeStats) valueOfCounter(name string) int64 {
+func (s storeStats) countByName(name string) int64 {
 	for _, c := range s.counts {
 		if c.name == name {
 			return c.value
@@ -75,10 +75,10 @@ func (s storeStats) valueOfCounter(name string) int64 {
 	return 0
 }
 
-// checkUnscheduledEntries finds pending entries that no relay will deliver. Relays find work by an
+// checkEntriesInvisibleToRelays finds pending entries that no relay will deliver. Relays find work by an
 // execution's due_at field. The Python library harel never writes that field, and a process with different
 // Config.RelayKinds may omit it. Only the oldest entries are read, because undelivered ones end up there.
-func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
+func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
 	if !x.hasExecutionsCollection() {
 		return nil
 	}
@@ -92,7 +92,7 @@ func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
 			continue
 		}
 		nonEmpty := bson.D{{Key: "$nin", Value: bson.A{bson.D{}, bson.A{}, nil}}} // needed because timer_at can outlive cancelled timers
-		id, err := x.findAmongOldest(ctx, bson.D{{Key: kind.indexedField, Value: kind.filter}}, kind.indexedField, bson.D{{Key: "due_at", Value: exists(false)}, {Key: kind.field, Value: nonEmpty}})
+		id, err := x.findIDAmongOldestExecutions(ctx, bson.D{{Key: kind.indexedField, Value: kind.filter}}, kind.indexedField, bson.D{{Key: "due_at", Value: exists(false)}, {Key: kind.field, Value: nonEmpty}})
 		if err != nil {
 			return err
 		}
@@ -105,9 +105,9 @@ func checkUnscheduledEntries(ctx context.Context, x *doctorRun) error {
 	return nil
 }
 
-// findAmongOldest returns the ID of an execution that matches filter, or "". To stay cheap, it examines only
+// findIDAmongOldestExecutions returns the ID of an execution that matches filter, or "". To stay cheap, it examines only
 // 1,000 executions: those that match indexFilter and have the lowest values of sortField.
-func (x *doctorRun) findAmongOldest(ctx context.Context, indexFilter bson.D, sortField string, filter bson.D) (id string, err error) {
+func (x *doctorRun) findIDAmongOldestExecutions(ctx context.Context, indexFilter bson.D, sortField string, filter bson.D) (id string, err error) {
 	const maxScanned = 1000
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
 	cursor, err := x.database.Collection(x.collectionPrefix+"executions").Aggregate(ctx, mongo.Pipeline{

@@ -53,7 +53,7 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		maxDocs int64
 	}{
 		{"unscheduled entries", func() error {
-			return checkUnscheduledEntries(ctx, &doctorRun{app: a, database: client.Database(a.dbName)})
+			return checkEntriesInvisibleToRelays(ctx, &doctorRun{app: a, database: client.Database(a.dbName)})
 		}, 1000},
 		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
 		{"deliveries that can be purged", func() error { _, err := d.countPurgeable(ctx, before); return err }, 21},

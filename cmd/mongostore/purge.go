@@ -35,7 +35,7 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		}
 		singular, plural, collection := "finished execution", "finished executions", a.collectionPrefix+"executions"
 		if a.useOutbox {
-			singular, plural, collection = p.deliveryStatus()+" delivery", p.deliveryStatus()+" deliveries", a.outboxPrefix+"deliveries"
+			singular, plural, collection = p.deliveryStatusToPurge()+" delivery", p.deliveryStatusToPurge()+" deliveries", a.outboxPrefix+"deliveries"
 		}
 		a.deleteCounter.collectionName = collection
 		return a.applyChange(ctx, plannedChange{

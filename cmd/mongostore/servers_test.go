@@ -96,7 +96,7 @@ func TestTimeoutIsNotTreatedAsEmptyResult(t *testing.T) {
 	t.Run("of doctor's topology", func(t *testing.T) {
 		x := &doctorRun{app: &app{client: client}, database: s.db}
 		x.outboxPrefix = "outbox_"
-		require.NoError(t, checkDatabase(t.Context(), x))
+		require.NoError(t, checkDatabaseHasStore(t.Context(), x))
 		ctx, expire := mongotest.ManualDeadline(t)
 		expire()
 		require.ErrorIs(t, checkOutboxSetup(ctx, x), context.DeadlineExceeded)

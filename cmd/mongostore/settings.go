@@ -68,9 +68,9 @@ func (s *storedSettings) isDeliveredByRelays(field string) bool {
 	return s == nil || len(s.RelayKinds) == 0 || slices.Contains(s.RelayKinds, field)
 }
 
-// changesSince returns how many times Store.Setup changed the stored settings since the given time. It also
+// countChangesSince returns how many times Store.Setup changed the stored settings since the given time. It also
 // returns a description of the last change.
-func (s *storedSettings) changesSince(since time.Time) (n int, lastChange string) {
+func (s *storedSettings) countChangesSince(since time.Time) (n int, lastChange string) {
 	for i, current := range s.SetupHistory {
 		at, _ := document.ReadSeconds(current.Lookup("at"))
 		if i == 0 || document.Time(at).Before(since) {

@@ -25,7 +25,7 @@ func showCommand(*flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		inspection, err := x.inspectByAnyID(ctx, args[0])
+		inspection, err := x.inspectByExecutionOrEntryID(ctx, args[0])
 		if errors.Is(err, mongostore.ErrNotFound) {
 			return notFoundError("execution", args[0], "list")
 		}
@@ -45,8 +45,8 @@ func showCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// inspectByAnyID inspects an execution, given its own ID or the ID of one of its entries.
-func (x *executionBackend) inspectByAnyID(ctx context.Context, id string) (*mongostore.Inspection, error) {
+// inspectByExecutionOrEntryID inspects an execution, given its own ID or the ID of one of its entries.
+func (x *executionBackend) inspectByExecutionOrEntryID(ctx context.Context, id string) (*mongostore.Inspection, error) {
 	inspection, err := x.Inspect(ctx, id)
 	if owner := executionIDOf(id); owner != "" && errors.Is(err, mongostore.ErrNotFound) {
 		return x.Inspect(ctx, owner)

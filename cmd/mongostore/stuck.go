@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-func stuckCommand(flags *flag.FlagSet) commandFunc {
+func listStuckEntriesCommand(flags *flag.FlagSet) commandFunc {
 	limit := addLimitFlag(flags)
 	causes := addCausesFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
@@ -21,15 +21,15 @@ func stuckCommand(flags *flag.FlagSet) commandFunc {
 		}
 		const emptyMessage = "nothing is stuck"
 		if *causes {
-			return a.printCauseCounts(*limit, emptyMessage, labelLongRunning(store.stuckEntries(ctx)), func(e entry) time.Time { return e.FailingSince })
+			return a.printCauseCounts(*limit, emptyMessage, withStillRunningErrorText(store.stuckEntries(ctx)), func(e entry) time.Time { return e.FailingSince })
 		}
 		return printItems(a, *limit, emptyMessage, store.stuckEntries(ctx), func(e entry) { e.print(a) })
 	}
 }
 
-// labelLongRunning sets a placeholder error text on entries whose handler is still running. Otherwise
+// withStillRunningErrorText sets a placeholder error text on entries whose handler is still running. Otherwise
 // -causes, which groups by error text, would count them with entries whose process crashed and left no error.
-func labelLongRunning(entries iter.Seq2[entry, error]) iter.Seq2[entry, error] {
+func withStillRunningErrorText(entries iter.Seq2[entry, error]) iter.Seq2[entry, error] {
 	return func(yield func(entry, error) bool) {
 		for e, err := range entries {
 			if e.Error == "" && !e.RunningSince.IsZero() {
@@ -46,8 +46,8 @@ func addCausesFlag(flags *flag.FlagSet) *bool {
 	return flags.Bool("causes", false, "group by cause, most frequent first")
 }
 
-// causeCount is the number of failing or dead-lettered entries that share an error text.
-type causeCount struct {
+// errorCauseCount is the number of failing or dead-lettered entries that share an error text.
+type errorCauseCount struct {
 	Cause string    `json:"cause"`
 	Count int       `json:"count"`
 	Last  time.Time `json:"last,omitzero"` // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
@@ -56,7 +56,7 @@ type causeCount struct {
 // printCauseCounts prints each distinct error text, with the number of entries that have it and the time of
 // their latest failure.
 func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2[entry, error], failedAt func(entry) time.Time) error {
-	byCause := map[string]*causeCount{}
+	byCause := map[string]*errorCauseCount{}
 	var read atomic.Int64
 	end := a.showProgress("entries read", &read)
 	defer end()
@@ -65,7 +65,7 @@ func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2
 			return err
 		}
 		if byCause[e.Error] == nil {
-			byCause[e.Error] = &causeCount{Cause: e.Error}
+			byCause[e.Error] = &errorCauseCount{Cause: e.Error}
 		}
 		c := byCause[e.Error]
 		c.Count++
@@ -75,19 +75,19 @@ func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2
 		read.Add(1)
 	}
 	end()
-	sorted := slices.SortedFunc(maps.Values(byCause), func(a, b *causeCount) int {
+	sorted := slices.SortedFunc(maps.Values(byCause), func(a, b *errorCauseCount) int {
 		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Cause, b.Cause))
 	})
 	if len(sorted) > 0 && !a.jsonOutput {
 		a.printf("%7s  %4s  %s\n", "COUNT", "LAST", "CAUSE")
 	}
-	return printItems(a, limit, emptyMessage, func(yield func(*causeCount, error) bool) {
+	return printItems(a, limit, emptyMessage, func(yield func(*errorCauseCount, error) bool) {
 		for _, c := range sorted {
 			if !yield(c, nil) {
 				return
 			}
 		}
-	}, func(c *causeCount) {
+	}, func(c *errorCauseCount) {
 		a.printf("%7d  %4s  %s\n", c.Count, a.formatAge(c.Last), a.fitToTerminalWidth(c.Cause, 15))
 	})
 }

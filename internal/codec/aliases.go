@@ -19,7 +19,7 @@ const escapedKeyPrefix = "json:"
 
 // escapeKeysNamedLikeTagOptions builds a copy of the struct type in which JSON names such as "inline" get a
 // prefix, so that the BSON driver does not mistake them for tag options.
-func (s *structShape) escapeKeysNamedLikeTagOptions(fields []reflect.StructField) {
+func (s *structEncodingInfo) escapeKeysNamedLikeTagOptions(fields []reflect.StructField) {
 	for i, f := range fields {
 		tag := strings.Split(bsonOrJSONTag(f), ",")
 		_, isBSON := f.Tag.Lookup("bson")
@@ -34,7 +34,7 @@ func (s *structShape) escapeKeysNamedLikeTagOptions(fields []reflect.StructField
 		if inner.Kind() != reflect.Struct || !slices.Contains(tag, "inline") {
 			continue
 		}
-		if part := structShapeOf(inner); part.typeWithEscapedKeys != nil {
+		if part := structEncodingInfoOf(inner); part.typeWithEscapedKeys != nil {
 			s.keysToEscape, s.hasFieldNamedInline = append(s.keysToEscape, part.keysToEscape...), s.hasFieldNamedInline || part.hasFieldNamedInline
 			if fields[i].Type = part.typeWithEscapedKeys; inner != f.Type {
 				fields[i].Type = reflect.PointerTo(part.typeWithEscapedKeys)
@@ -70,23 +70,23 @@ func canInline(t reflect.Type, levels int) bool {
 
 // decodeWithEscapedKeys decodes a struct with a field tagged json:"inline" or similar, a name that the driver
 // would mistake for a tag option. It also reads documents that the driver wrote with that mistake.
-func (c structCodec) decodeWithEscapedKeys(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s structShape) error {
+func (c structCodec) decodeWithEscapedKeys(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value, s structEncodingInfo) error {
 	if s.hasFieldNamedInline && (vr.Type() == 0 || vr.Type() == bson.TypeEmbeddedDocument) {
 		raw, err := readRawValue(dc, vr)
 		if err != nil {
 			return err
 		}
 		vr = bson.NewDocumentReader(bytes.NewReader(raw.Value))
-		if _, err := bson.Raw(raw.Value).LookupErr("inline"); err != nil && c.tryDecodeInlined(dc, raw.Value, v, s) {
+		if _, err := bson.Raw(raw.Value).LookupErr("inline"); err != nil && c.tryDecodeWithFlattenedField(dc, raw.Value, v, s) {
 			return nil
 		}
 	}
 	return c.ValueDecoder.DecodeValue(dc, keyEscapingReader{vr, s.keysToEscape}, reinterpretAs(v, s.typeWithEscapedKeys))
 }
 
-// tryDecodeInlined decodes a document in which the driver flattened a field tagged json:"inline" into its
+// tryDecodeWithFlattenedField decodes a document in which the driver flattened a field tagged json:"inline" into its
 // parent. If decoding fails, it returns false and leaves v unchanged.
-func (c structCodec) tryDecodeInlined(dc bson.DecodeContext, doc []byte, v reflect.Value, s structShape) bool {
+func (c structCodec) tryDecodeWithFlattenedField(dc bson.DecodeContext, doc []byte, v reflect.Value, s structEncodingInfo) bool {
 	trial := reflect.New(v.Type()).Elem()
 	trial.Set(v)
 	if c.ValueDecoder.DecodeValue(dc, bson.NewDocumentReader(bytes.NewReader(doc)), reinterpretAs(trial, s.typeForDriver(v.Type()))) != nil {

@@ -66,12 +66,12 @@ func typeMayFailToDecode(t reflect.Type) bool {
 	if may, known := mayFailToDecodeCache.Load(t); known {
 		return may.(bool)
 	}
-	may := reachesUndecodableType(t, map[reflect.Type]bool{})
+	may := containsUndecodableType(t, map[reflect.Type]bool{})
 	mayFailToDecodeCache.Store(t, may)
 	return may
 }
 
-func reachesUndecodableType(t reflect.Type, seen map[reflect.Type]bool) bool {
+func containsUndecodableType(t reflect.Type, seen map[reflect.Type]bool) bool {
 	if seen[t] {
 		return false
 	}
@@ -83,12 +83,12 @@ func reachesUndecodableType(t reflect.Type, seen map[reflect.Type]bool) bool {
 	case reflect.Interface:
 		return t.NumMethod() > 0
 	case reflect.Pointer, reflect.Slice, reflect.Array:
-		return reachesUndecodableType(t.Elem(), seen)
+		return containsUndecodableType(t.Elem(), seen)
 	case reflect.Map:
-		return !isDecodableMapKey(t.Key()) || reachesUndecodableType(t.Elem(), seen)
+		return !isDecodableMapKey(t.Key()) || containsUndecodableType(t.Elem(), seen)
 	case reflect.Struct:
 		for i := range t.NumField() {
-			if f := t.Field(i); isJSONField(f) && (isUndecodableField(f) || reachesUndecodableType(f.Type, seen)) {
+			if f := t.Field(i); isJSONField(f) && (isUndecodableField(f) || containsUndecodableType(f.Type, seen)) {
 				return true
 			}
 		}

@@ -37,7 +37,7 @@ func EncodeDocument(v any) (bson.Raw, error) {
 	if err := doc.Validate(); err != nil {
 		return nil, &EncodeError{Reason: "is malformed BSON: " + err.Error()}
 	}
-	if problem := documentProblem(doc, maxDocumentDepth); problem != "" {
+	if problem := unreadableDocumentReason(doc, maxDocumentDepth); problem != "" {
 		return nil, &EncodeError{Reason: problem}
 	}
 	return doc, nil
@@ -56,9 +56,9 @@ func newEncodeError(err error) error {
 	return encodeErr
 }
 
-// documentProblem returns why the server or another driver could not read doc, or "". The possible problems
+// unreadableDocumentReason returns why the server or another driver could not read doc, or "". The possible problems
 // are nesting beyond the given number of levels, and invalid UTF-8, which the Go driver lets through.
-func documentProblem(doc bson.Raw, levels int) string {
+func unreadableDocumentReason(doc bson.Raw, levels int) string {
 	if levels == 0 {
 		return errTooDeep.Error()
 	}
@@ -70,7 +70,7 @@ func documentProblem(doc bson.Raw, levels int) string {
 				problem = "contains text that is not UTF-8"
 			}
 		case bson.TypeEmbeddedDocument, bson.TypeArray:
-			problem = documentProblem(bson.Raw(v.Value), levels-1)
+			problem = unreadableDocumentReason(bson.Raw(v.Value), levels-1)
 		}
 		if key, _, _ := bytes.Cut(e[1:], []byte{0}); !utf8.Valid(key) {
 			problem = "contains a key that is not UTF-8"

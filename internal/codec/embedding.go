@@ -30,7 +30,7 @@ func EmbeddingProblem(t, headerType reflect.Type) string {
 	case len(paths) > 1:
 		return st.String() + " embeds more than one mongostore.Header"
 	}
-	if problem := hiddenFieldProblem(st, headerType, paths[0]); problem != "" {
+	if problem := describeShadowedHeaderField(st, headerType, paths[0]); problem != "" {
 		return problem
 	}
 	if name := inheritedMarshalMethod(st); name != "" {
@@ -62,8 +62,8 @@ func embeddedHeaderIndexPaths(st, headerType reflect.Type, indexPrefix []int, se
 	return found
 }
 
-// hiddenFieldProblem describes a struct field whose Go or JSON name hides a field of Header, or returns "".
-func hiddenFieldProblem(st, headerType reflect.Type, header []int) string {
+// describeShadowedHeaderField describes a struct field whose Go or JSON name hides a field of Header, or returns "".
+func describeShadowedHeaderField(st, headerType reflect.Type, header []int) string {
 	keys := jsonFields(st)
 	for i := range headerType.NumField() {
 		hf := headerType.Field(i)

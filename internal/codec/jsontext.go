@@ -15,10 +15,10 @@ const (
 	minJSONBytesAtMaxDepth = 2 * maxJSONDepth
 )
 
-// escapesInvalidUTF8 is true if encoding/json writes an invalid UTF-8 byte as the escape \ufffd. The escape
+// jsonEscapesInvalidUTF8 is true if encoding/json writes an invalid UTF-8 byte as the escape \ufffd. The escape
 // then reveals lost data, because a real U+FFFD character is written unescaped. It is false with
 // GOEXPERIMENT=jsonv2.
-var escapesInvalidUTF8 = func() bool {
+var jsonEscapesInvalidUTF8 = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'
 }()
@@ -58,7 +58,7 @@ func countOpeningBrackets(text []byte) int {
 // such as \ud800, which UTF-8 cannot represent. hasReplacementChar is true for a U+FFFD that encoding/json
 // may have written in place of an invalid byte.
 func scanUnicodeEscapes(text []byte) (hasLoneSurrogate, hasReplacementChar bool) {
-	hasReplacementChar = !escapesInvalidUTF8 && bytes.Contains(text, []byte("\uFFFD"))
+	hasReplacementChar = !jsonEscapesInvalidUTF8 && bytes.Contains(text, []byte("\uFFFD"))
 	for {
 		next := bytes.IndexByte(text, '\\')
 		if next < 0 {
@@ -73,7 +73,7 @@ func scanUnicodeEscapes(text []byte) (hasLoneSurrogate, hasReplacementChar bool)
 		text = text[6:]
 		switch {
 		case unit == utf8.RuneError:
-			hasReplacementChar = hasReplacementChar || escapesInvalidUTF8
+			hasReplacementChar = hasReplacementChar || jsonEscapesInvalidUTF8
 		case unit >= 0xDC00 && unit <= 0xDFFF:
 			hasLoneSurrogate = true
 		case unit >= 0xD800 && unit <= 0xDBFF:
@@ -114,7 +114,7 @@ func (w utf8Checker) hasInvalidUTF8(v reflect.Value) bool {
 	if text, ok := marshaledText(v); ok {
 		return !utf8.Valid(text)
 	}
-	if marshalsLosslessly(v) {
+	if hasLosslessJSONMarshaler(v) {
 		return false
 	}
 	switch v.Kind() {
@@ -123,21 +123,21 @@ func (w utf8Checker) hasInvalidUTF8(v reflect.Value) bool {
 	case reflect.Interface:
 		return w.hasInvalidUTF8(v.Elem())
 	case reflect.Pointer:
-		return w.markVisited(v, 1) && w.hasInvalidUTF8(v.Elem())
+		return w.tryMarkVisited(v, 1) && w.hasInvalidUTF8(v.Elem())
 	case reflect.Struct:
-		return w.hasInvalidField(v)
+		return w.hasInvalidUTF8InFields(v)
 	case reflect.Array:
-		return w.hasInvalidElement(v)
+		return w.hasInvalidUTF8InElements(v)
 	case reflect.Slice:
-		return w.markVisited(v, v.Len()) && w.hasInvalidElement(v)
+		return w.tryMarkVisited(v, v.Len()) && w.hasInvalidUTF8InElements(v)
 	case reflect.Map:
-		return w.markVisited(v, v.Len()) && w.hasInvalidMapEntry(v)
+		return w.tryMarkVisited(v, v.Len()) && w.hasInvalidUTF8InMap(v)
 	}
 	return false
 }
 
-// markVisited records the pointer, slice or map v. It returns false if v is nil or was already visited.
-func (w utf8Checker) markVisited(v reflect.Value, length int) bool {
+// tryMarkVisited records the pointer, slice or map v. It returns false if v is nil or was already visited.
+func (w utf8Checker) tryMarkVisited(v reflect.Value, length int) bool {
 	p := visitedRef{addr: v.Pointer(), len: length, typ: v.Type()}
 	if v.IsNil() || w[p] {
 		return false
@@ -146,7 +146,7 @@ func (w utf8Checker) markVisited(v reflect.Value, length int) bool {
 	return true
 }
 
-func (w utf8Checker) hasInvalidElement(list reflect.Value) bool {
+func (w utf8Checker) hasInvalidUTF8InElements(list reflect.Value) bool {
 	if list.Type().Elem().Kind() == reflect.Uint8 {
 		return false // a byte slice becomes base64, or is raw JSON that JSONTextProblem has already checked
 	}
@@ -158,7 +158,7 @@ func (w utf8Checker) hasInvalidElement(list reflect.Value) bool {
 	return false
 }
 
-func (w utf8Checker) hasInvalidMapEntry(m reflect.Value) bool {
+func (w utf8Checker) hasInvalidUTF8InMap(m reflect.Value) bool {
 	for entries := m.MapRange(); entries.Next(); {
 		if w.hasInvalidUTF8(entries.Key()) || w.hasInvalidUTF8(entries.Value()) {
 			return true
@@ -167,9 +167,9 @@ func (w utf8Checker) hasInvalidMapEntry(m reflect.Value) bool {
 	return false
 }
 
-// hasInvalidField reports whether a struct field that JSON encodes contains invalid UTF-8. A custom
+// hasInvalidUTF8InFields reports whether a struct field that JSON encodes contains invalid UTF-8. A custom
 // MarshalJSON could write any field, so in that case all fields are checked.
-func (w utf8Checker) hasInvalidField(v reflect.Value) bool {
+func (w utf8Checker) hasInvalidUTF8InFields(v reflect.Value) bool {
 	writesOwn := reflect.PointerTo(v.Type()).Implements(jsonMarshalerType)
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
@@ -181,9 +181,9 @@ func (w utf8Checker) hasInvalidField(v reflect.Value) bool {
 	return false
 }
 
-// marshalsLosslessly reports whether v has a MarshalJSON method that loses no data to invalid UTF-8. Such a
+// hasLosslessJSONMarshaler reports whether v has a MarshalJSON method that loses no data to invalid UTF-8. Such a
 // method may write binary strings as hex, for example, so the strings inside v need no check.
-func marshalsLosslessly(v reflect.Value) bool {
+func hasLosslessJSONMarshaler(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()
 	}

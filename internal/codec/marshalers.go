@@ -17,9 +17,9 @@ type textRoundTripper interface {
 	encoding.TextUnmarshaler
 }
 
-// marshalCustom converts v to a value that BSON can encode, by calling v's own BSON, JSON or text marshaler.
+// callOwnMarshaler converts v to a value that BSON can encode, by calling v's own BSON, JSON or text marshaler.
 // If v has no marshaler, ok is false, except that an error value is converted to its message.
-func marshalCustom(v reflect.Value) (marshaled any, ok bool, err error) {
+func callOwnMarshaler(v reflect.Value) (marshaled any, ok bool, err error) {
 	switch m := v.Addr().Interface().(type) {
 	case bson.ValueMarshaler, bson.Marshaler: // the driver misses these methods if they have pointer receivers
 		return m, true, nil
@@ -42,7 +42,7 @@ func marshalCustom(v reflect.Value) (marshaled any, ok bool, err error) {
 // marshalerFails reports whether the marshaler of v returns an error or panics, as it may for a zero value.
 func marshalerFails(v reflect.Value) (fails bool) {
 	defer func() { fails = recover() != nil || fails }()
-	_, _, err := marshalCustom(v)
+	_, _, err := callOwnMarshaler(v)
 	return err != nil && !errors.As(err, new(invalidMarshalerOutputError))
 }
 
@@ -51,7 +51,7 @@ type invalidMarshalerOutputError string
 
 func (p invalidMarshalerOutputError) Error() string { return string(p) }
 
-func encodeMarshaled(ec bson.EncodeContext, vw bson.ValueWriter, marshaled any) error {
+func encodeMarshalerOutput(ec bson.EncodeContext, vw bson.ValueWriter, marshaled any) error {
 	if marshaled == nil {
 		return vw.WriteNull()
 	}
@@ -117,14 +117,14 @@ func hasUnmarshaler(v reflect.Value) bool {
 	return false
 }
 
-// decodeCustom decodes into v with v's own UnmarshalJSON or UnmarshalText method.
-func decodeCustom(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
+// decodeWithOwnUnmarshaler decodes into v with v's own UnmarshalJSON or UnmarshalText method.
+func decodeWithOwnUnmarshaler(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
 	raw, err := readRawValue(dc, vr)
 	if err != nil {
 		return err
 	}
 	v.SetZero()
-	err = unmarshalCustom(raw, v.Addr().Interface())
+	err = callOwnUnmarshaler(raw, v.Addr().Interface())
 	// The driver's default encoder stores null or {} for a struct without exported fields. Such documents
 	// must still load, even if the method rejects them.
 	if raw.Type == bson.TypeNull || raw.Type == bson.TypeEmbeddedDocument && len(raw.Value) == len(rawbson.Empty) {
@@ -155,7 +155,7 @@ var jsonNumberRegistry = func() *bson.Registry {
 	return r
 }()
 
-func unmarshalCustom(raw bson.RawValue, target any) error {
+func callOwnUnmarshaler(raw bson.RawValue, target any) error {
 	if t, ok := target.(textRoundTripper); ok && raw.Type == bson.TypeString {
 		return t.UnmarshalText([]byte(raw.StringValue()))
 	}

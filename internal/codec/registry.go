@@ -60,23 +60,23 @@ type structCodec struct{ driverCodec }
 // EncodeValue encodes a struct field by field. If that would lose data in unexported fields, it calls the
 // struct's own marshaler instead. If no suitable marshaler exists, it returns a dataLossError.
 func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
-	s := structShapeOf(v.Type())
+	s := structEncodingInfoOf(v.Type())
 	switch {
 	case s.driverEncodesAllFields():
 	case !s.hasEncodedFields && v.IsZero() && marshalerFails(ensureAddressable(v)): // a zero value that cannot marshal itself is stored as {}
 	case !s.hasEncodedFields:
-		marshaled, ok, err := marshalCustom(ensureAddressable(v))
+		marshaled, ok, err := callOwnMarshaler(ensureAddressable(v))
 		if err != nil {
 			return &dataLossError{reason: "cannot be encoded: " + err.Error(), cause: err}
 		}
 		if ok {
-			return encodeMarshaled(ec, vw, marshaled)
+			return encodeMarshalerOutput(ec, vw, marshaled)
 		}
 		if anyFieldNonZero(v, s.skippedFieldIndexes) {
 			return unexportedFieldsError(v.Type())
 		}
 	case s.skippedFieldsHoldData(v):
-		if marshaled, ok, err := marshalCustom(ensureAddressable(v)); ok && err == nil {
+		if marshaled, ok, err := callOwnMarshaler(ensureAddressable(v)); ok && err == nil {
 			if text, ok := marshaled.(string); ok { // DecodeValue calls this struct's unmarshaler only for a string
 				return vw.WriteString(text)
 			}
@@ -96,11 +96,11 @@ func unexportedFieldsError(t reflect.Type) error {
 
 // DecodeValue decodes a struct that was written by EncodeValue or by the driver's default encoder.
 func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v reflect.Value) error {
-	s := structShapeOf(v.Type())
+	s := structEncodingInfoOf(v.Type())
 	switch {
 	case s.driverEncodesAllFields() || !v.CanSet():
 	case (!s.hasEncodedFields || vr.Type() == bson.TypeString) && hasUnmarshaler(v):
-		return decodeCustom(dc, vr, v)
+		return decodeWithOwnUnmarshaler(dc, vr, v)
 	case s.typeWithEscapedKeys != nil:
 		return c.decodeWithEscapedKeys(dc, vr, v, s)
 	case s.typeWithEmbeddedExported != nil:

@@ -10,8 +10,8 @@ import (
 	"sync"
 )
 
-// structShape records which fields of a struct type the driver encodes and which it skips.
-type structShape struct {
+// structEncodingInfo records which fields of a struct type the driver encodes and which it skips.
+type structEncodingInfo struct {
 	hasEncodedFields         bool         // the driver encodes at least one field
 	skippedFieldIndexes      []int        // indexes of data fields that the driver skips
 	embeddedPointerIndexes   []int        // indexes of the skipped fields that are embedded struct pointers
@@ -23,21 +23,21 @@ type structShape struct {
 	hasFieldNamedInline bool         // a field is tagged json:"inline", which the driver mistakes for the option to flatten it
 }
 
-var structShapeCache sync.Map // keyed by reflect.Type
+var structEncodingInfoCache sync.Map // keyed by reflect.Type
 
-func structShapeOf(t reflect.Type) structShape {
-	s, ok := structShapeCache.Load(t)
+func structEncodingInfoOf(t reflect.Type) structEncodingInfo {
+	s, ok := structEncodingInfoCache.Load(t)
 	if !ok {
-		s, _ = structShapeCache.LoadOrStore(t, computeStructShape(t))
+		s, _ = structEncodingInfoCache.LoadOrStore(t, computeStructEncodingInfo(t))
 	}
-	return s.(structShape)
+	return s.(structEncodingInfo)
 }
 
-func (s structShape) driverEncodesAllFields() bool {
+func (s structEncodingInfo) driverEncodesAllFields() bool {
 	return len(s.skippedFieldIndexes) == 0 && s.typeWithEmbeddedExported == nil && s.typeWithEscapedKeys == nil
 }
 
-func computeStructShape(t reflect.Type) (s structShape) {
+func computeStructEncodingInfo(t reflect.Type) (s structEncodingInfo) {
 	flat, differs := make([]reflect.StructField, t.NumField()), false
 	for i := range flat {
 		f := t.Field(i)
@@ -51,10 +51,10 @@ func computeStructShape(t reflect.Type) (s structShape) {
 		case isSyncType(t) || isSyncType(f.Type):
 			s.hasLockFields = true
 		case f.Name == "_" || isFuncOrChan(f.Type):
-		case f.Anonymous && f.Type.Kind() == reflect.Struct && structShapeOf(f.Type).hasEncodedFields && !isOmittedByTag(f):
+		case f.Anonymous && f.Type.Kind() == reflect.Struct && structEncodingInfoOf(f.Type).hasEncodedFields && !isOmittedByTag(f):
 			flat[i].Tag = f.Tag
 			if name, _, _ := strings.Cut(bsonOrJSONTag(f), ","); name == "" {
-				flat[i].Type, flat[i].Tag = withDataFieldsOnly(structShapeOf(f.Type).typeForDriver(f.Type)), `bson:",inline"`
+				flat[i].Type, flat[i].Tag = withoutFuncAndChanFields(structEncodingInfoOf(f.Type).typeForDriver(f.Type)), `bson:",inline"`
 			}
 			s.hasEncodedFields, differs = true, true
 		default:
@@ -73,9 +73,9 @@ func computeStructShape(t reflect.Type) (s structShape) {
 
 func isFuncOrChan(t reflect.Type) bool { return t.Kind() == reflect.Func || t.Kind() == reflect.Chan }
 
-// withDataFieldsOnly returns a copy of the struct type t that omits func and channel fields from BSON,
+// withoutFuncAndChanFields returns a copy of the struct type t that omits func and channel fields from BSON,
 // because the driver cannot encode them.
-func withDataFieldsOnly(t reflect.Type) reflect.Type {
+func withoutFuncAndChanFields(t reflect.Type) reflect.Type {
 	fields := make([]reflect.StructField, t.NumField())
 	for i := range fields {
 		f := t.Field(i)
@@ -89,7 +89,7 @@ func withDataFieldsOnly(t reflect.Type) reflect.Type {
 
 // typeForDriver returns the type to give the BSON driver in place of t. The driver skips unexported embedded
 // structs, so the returned type declares them as exported.
-func (s structShape) typeForDriver(t reflect.Type) reflect.Type {
+func (s structEncodingInfo) typeForDriver(t reflect.Type) reflect.Type {
 	if s.typeWithEmbeddedExported != nil {
 		return s.typeWithEmbeddedExported
 	}
@@ -129,9 +129,9 @@ func anyFieldNonZero(v reflect.Value, fields []int) bool {
 }
 
 // skippedFieldsHoldData reports whether the BSON driver would lose data by skipping v's unexported fields.
-func (s structShape) skippedFieldsHoldData(v reflect.Value) bool {
+func (s structEncodingInfo) skippedFieldsHoldData(v reflect.Value) bool {
 	for _, i := range s.embeddedPointerIndexes {
-		if p := v.Field(i); !p.IsNil() && structShapeOf(p.Type().Elem()).hasEncodedFields {
+		if p := v.Field(i); !p.IsNil() && structEncodingInfoOf(p.Type().Elem()).hasEncodedFields {
 			return true
 		}
 	}

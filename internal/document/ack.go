@@ -88,13 +88,13 @@ func removeTimersFrom(field, timePath string, timers []Key) bson.E {
 	for _, t := range timers {
 		latest = max(latest, t.At)
 		matches = append(matches, and(
-			t.matchesTimerNameExpr(), isTimeExpr(timePath), compare(timePath, "$gte", t.At-TimeTolerance), compare(timePath, "$lte", t.At+TimeTolerance), t.timerNotYetAckedExpr(),
+			t.elementHasTimerNameExpr(), isTimeExpr(timePath), compare(timePath, "$gte", t.At-TimeTolerance), compare(timePath, "$lte", t.At+TimeTolerance), t.timerNotYetAckedExpr(),
 		))
 	}
 	acked := and(compare(timePath, "$lte", latest+TimeTolerance), op("$or", matches)) // compare the time first, which is cheap: thousands of later timers may be stored
 	rest := op("$arrayToObject", filterExpr(op("$objectToArray", "$"+field), not(acked)))
-	return e(field, cond(isDocument("$"+field), rest, "$"+field))
+	return e(field, cond(isSubdocumentExpr("$"+field), rest, "$"+field))
 }
 
-// matchesTimerNameExpr tests whether "$$this", a stored timer as listed by $objectToArray, has k's name.
-func (k Key) matchesTimerNameExpr() bson.D { return op("$in", bson.A{"$$this.k", literal(k.Names)}) }
+// elementHasTimerNameExpr tests whether "$$this", a stored timer as listed by $objectToArray, has k's name.
+func (k Key) elementHasTimerNameExpr() bson.D { return op("$in", bson.A{"$$this.k", literal(k.Names)}) }

@@ -24,7 +24,7 @@ var validLabelsExpr = cond(op("$isArray", "$labels"), filterExpr("$labels", hasT
 // lastCommitByThisLibraryExpr tests whether mongostore, not the Python library harel, made the last commit.
 // Only mongostore stores commit IDs, so the expression looks for a commit ID for the current version.
 var lastCommitByThisLibraryExpr = func() bson.D {
-	slots := cond(isDocument("$commits"), op("$objectToArray", "$commits"), bson.A{})
+	slots := cond(isSubdocumentExpr("$commits"), op("$objectToArray", "$commits"), bson.A{})
 	version := op("$divide", bson.A{op("$toLong", op("$toDate", "$$this.v")), 1000}) // a commit ID begins with its version, which $toDate reads as an ObjectID's timestamp
 	matches := and(compare(op("$type", "$$this.v"), "$eq", "objectId"), compare(version, "$eq", "$version"))
 	return op("$anyElementTrue", mapExpr(slots, matches))
@@ -43,7 +43,7 @@ func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // the document holds only trace steps and was never committed
 		return append(filter, e("version", nil), e("data", nil), e("finished_at", nil)), op("$set", op("finished_at", now))
 	}
-	set := r.setDueTimeFields(now, op("$min", bson.A{timeOrNullExpr("$due_at"), "$$next"})) // never raise due_at, so that overdue work keeps its place in the claim order
+	set := r.dueAtAndTimerAtFields(now, op("$min", bson.A{timeOrNullExpr("$due_at"), "$$next"})) // never raise due_at, so that overdue work keeps its place in the claim order
 	set = append(set, e("labels", validLabelsExpr))
 	if text, ok := doc.Lookup("data").StringValueOK(); ok && IsCount(doc.Lookup("version")) {
 		if row, err := RowOf([]byte(text)); err == nil {

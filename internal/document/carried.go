@@ -43,11 +43,11 @@ func readTimerMetadata(metadataByTimer bson.RawValue, name string, at float64) s
 }
 
 // timerMetadataArrayExpr lists the timers' propagated metadata as {k: name, v: {at, carried}} pairs.
-var timerMetadataArrayExpr = cond(isDocument("$timers_carried"), op("$objectToArray", "$timers_carried"), bson.A{})
+var timerMetadataArrayExpr = cond(isSubdocumentExpr("$timers_carried"), op("$objectToArray", "$timers_carried"), bson.A{})
 
 func dueTimerMetadataExpr(now float64) bson.D {
 	due := filterExpr(timerMetadataArrayExpr, compare("$$this.v.at", "$lte", now))
-	return cond(isDocument("$timers_carried"), op("$arrayToObject", due), removeField)
+	return cond(isSubdocumentExpr("$timers_carried"), op("$arrayToObject", due), removeField)
 }
 
 func (k Key) timerMetadataExpr() bson.D {
@@ -55,9 +55,9 @@ func (k Key) timerMetadataExpr() bson.D {
 	return cond(compare(path+".at", "$eq", "$timers."+k.Names[0]), path+".carried", removeField)
 }
 
-// restoreTimerMetadata returns a $set field that gives a dead-lettered timer its metadata back when the timer
+// copyTimerMetadataFromDeadLetters returns a $set field that gives a dead-lettered timer its metadata back when the timer
 // is requeued. It changes nothing if pathInUse is true, because a new timer has then taken the same path.
-func (k Key) restoreTimerMetadata(letters, pathInUse bson.D) bson.E {
+func (k Key) copyTimerMetadataFromDeadLetters(letters, pathInUse bson.D) bson.E {
 	kept := filterExpr(letters, hasType("$$this.carried", "string"))
 	restored := mapExpr(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})
 	unchanged := or(pathInUse, compare(kept, "$eq", bson.A{}))

@@ -117,11 +117,11 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 //   - $$head: the name of the first pending entry.
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
-	round, head := and(isDocument("$lease.round"), not(leaseExpiredExpr)), any("$$head")
+	round, head := and(isSubdocumentExpr("$lease.round"), not(leaseExpiredExpr)), any("$$head")
 	// If the previous relay ran out of time, this relay delivers the leftover entries, and may skip the first
 	// pending entry. Store a placeholder instead of that entry's name, so that it is not blamed for a crash.
 	if claim.Relay {
-		head = cond(round, removedEntryPlaceholder, head)
+		head = cond(round, noEntryNamePlaceholder, head)
 	}
 	lease := bson.D{
 		e("token", literal(token)), e("until", claim.Until),
@@ -134,7 +134,7 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 	}
 	limit := leaseEntryLimitExpr(now)
 	if r.separateTimerBackoff { // no limit if a timer is delivered ahead of a failed event: the timer's handler must see all waiting events
-		limit = cond(isDocument(waitingEventRetryStatePath), removeField, limit)
+		limit = cond(isSubdocumentExpr(eventAwaitingRetryPath), removeField, limit)
 	}
 	return append(lease,
 		e("queued", cond(or(claim.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
@@ -170,7 +170,7 @@ func (r *Rules) firstEntryNameExpr() any {
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
 			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
 			if r.separateTimerBackoff {
-				conditions = append(conditions, not(isDocument(waitingEventRetryStatePath)))
+				conditions = append(conditions, not(isSubdocumentExpr(eventAwaitingRetryPath)))
 			}
 			head = cond(and(conditions...), entryNameExpr(kind, op("$arrayElemAt", bson.A{path + ".seq", 0})), head)
 		}
@@ -179,7 +179,7 @@ func (r *Rules) firstEntryNameExpr() any {
 }
 
 // firstTimerNameExpr identifies the earliest timer in the form that lease.head stores: "timer:<time>:<key>".
-var firstTimerNameExpr = letExpr("timer", firstTimerExpr, timerNameExpr("$$timer.v", ifNull("$$timer.k", "")))
+var firstTimerNameExpr = letExpr("timer", earliestTimerWithNameExpr, timerNameExpr("$$timer.v", ifNull("$$timer.k", "")))
 
 func entryNameExpr(kind Kind, number any) bson.D {
 	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // convert only numbers: $toString can fail on a damaged value, which would fail the whole batch
@@ -201,9 +201,9 @@ func timerNameExpr(at, key any) bson.D {
 	return op("$concat", bson.A{entryNameExpr(Timers, at), ":", key})
 }
 
-// removedEntryPlaceholder is stored in lease.head instead of an entry's name when the lease's attempt count
+// noEntryNamePlaceholder is stored in lease.head instead of an entry's name when the lease's attempt count
 // no longer applies. It matches no entry, so the next entry to be delivered starts with a count of zero.
-const removedEntryPlaceholder = "acked"
+const noEntryNamePlaceholder = "acked"
 
 // attemptsBelongToEntryExpr tests whether the attempts counted in the lease were made for the named entry. A
 // lease that does not record an entry's name matches every entry.
@@ -213,7 +213,7 @@ func attemptsBelongToEntryExpr(entryName any) bson.D {
 
 // RecomputeDueAt returns the update that corrects due_at, timer_at and stuck_at.
 func (r *Rules) RecomputeDueAt(now float64) bson.A {
-	return bson.A{r.WithSplitLeases().dropStaleRetryStateStage(now, isUnset("$lease.token")), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
+	return bson.A{r.WithSplitLeases().dropOutdatedAttemptsAndBackoffStage(now, isUnset("$lease.token")), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
 // Every claim counts one attempt. If the previous lease expired, the claim also counts one crash.
@@ -232,12 +232,12 @@ var (
 
 	// crashCountExpr is the new value of lease.deaths: the number of consecutive lease holders that crashed
 	// or lost the lease after starting a handler. Storing a handler error resets the count.
-	crashCountExpr = cond(claimFollowsCrashExpr, cond("$$tried", incrementIfExpr("$lease.deaths", and(leaseExpiredExpr, not(leaseWasQueuedExpr))), 0), removeField)
+	crashCountExpr = cond(claimFollowsCrashExpr, cond("$$tried", conditionalIncrementExpr("$lease.deaths", and(leaseExpiredExpr, not(leaseWasQueuedExpr))), 0), removeField)
 
-	expiredWhileQueuedCountExpr = cond(and(leaseExpiredExpr, leaseWasQueuedExpr), incrementIfExpr("$lease.excused", true), "$lease.excused")
+	expiredWhileQueuedCountExpr = cond(and(leaseExpiredExpr, leaseWasQueuedExpr), conditionalIncrementExpr("$lease.excused", true), "$lease.excused")
 )
 
-func incrementIfExpr(counterPath string, when any) bson.D {
+func conditionalIncrementExpr(counterPath string, when any) bson.D {
 	return op("$add", bson.A{cond(isValidCountExpr(counterPath), counterPath, 0), cond(when, 1, 0)})
 }
 

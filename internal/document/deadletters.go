@@ -44,10 +44,10 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	// holder's ack would undo this. The holder has now given up on the entry too, so remove the mark.
 	if params.ByHolder {
 		permanent := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
-		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isDocument("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
+		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isSubdocumentExpr("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
 	}
 	if !k.Leased {
-		stages = slices.Concat(bson.A{r.recordAttemptedEntryStage()}, stages, r.updateBackoffAndDueAtStages(now))
+		stages = slices.Concat(bson.A{r.storeFirstEntryNameInLeaseStage()}, stages, r.updateBackoffAndDueAtStages(now))
 	}
 	return stages
 }
@@ -55,14 +55,14 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 // updateBackoffAndDueAtStages returns the stages that correct the retry delay and due_at after an entry was
 // dead-lettered or requeued by a caller that does not hold the lease.
 func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
-	return bson.A{r.dropStaleRetryStateStage(now, isUnset("$lease.token")), r.endStaleBackoffStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
+	return bson.A{r.dropOutdatedAttemptsAndBackoffStage(now, isUnset("$lease.token")), r.endStaleBackoffStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// recordAttemptedEntryStage returns a stage that stores the first pending entry's name in the lease, if no
+// storeFirstEntryNameInLeaseStage returns a stage that stores the first pending entry's name in the lease, if no
 // name is stored. Run it before adding or removing entries, or another entry could inherit the attempt count.
-func (r *Rules) recordAttemptedEntryStage() bson.D {
+func (r *Rules) storeFirstEntryNameInLeaseStage() bson.D {
 	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.firstEntryNameExpr())})
-	return op("$set", op("lease", cond(and(isDocument("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
+	return op("$set", op("lease", cond(and(isSubdocumentExpr("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
 }
 
 // endStaleBackoffStage returns a stage that ends a backoff once the failed entry is no longer first in line,
@@ -110,7 +110,7 @@ func BuryInvalidID(id bson.RawValue, cause string, now float64) (filter bson.D, 
 func addDeadLetters(letters any) bson.E {
 	// If the stored field is not an array, keep its damaged value as one more dead letter.
 	damaged := bson.D{e("kind", "damaged"), e("field", "dead"), e("cause", "is not an array"), e("value", "$dead")}
-	return e("dead", concatArrays(cond(op("$isArray", "$dead"), "$dead", cond(isNull("$dead"), bson.A{}, bson.A{damaged})), letters))
+	return e("dead", concatArrays(cond(op("$isArray", "$dead"), "$dead", cond(isNullOrMissingExpr("$dead"), bson.A{}, bson.A{damaged})), letters))
 }
 
 func recomputeDeadAtStage(now float64) bson.D {
@@ -158,20 +158,20 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	}
 	rest := filterExpr("$dead", not(matches))
 	none := compare(rest, "$eq", bson.A{})
-	set := append(k.restoreFromDeadLetters(filterExpr("$dead", matches)), e("dead", cond(none, removeField, rest)), e("dead_at", cond(none, removeField, "$dead_at")), resetAttemptCount(k.possibleEntryNameExprs()[0]))
+	set := append(k.copyEntryFromDeadLetters(filterExpr("$dead", matches)), e("dead", cond(none, removeField, rest)), e("dead_at", cond(none, removeField, "$dead_at")), resetAttemptCount(k.possibleEntryNameExprs()[0]))
 	conditions = bson.D{e("dead", op("$elemMatch", match)), e("$expr", isUnsetOrType("$"+k.Kind.Field(), fieldType))}
-	return conditions, append(bson.A{r.recordAttemptedEntryStage(), op("$set", set), resetNestedAttemptCountStage(k)}, r.updateBackoffAndDueAtStages(now)...)
+	return conditions, append(bson.A{r.storeFirstEntryNameInLeaseStage(), op("$set", set), resetAttemptsInLeaseSubdocumentStage(k)}, r.updateBackoffAndDueAtStages(now)...)
 }
 
 func resetAttemptCount(entryName any) bson.E {
-	return e("lease", cond(compare("$lease.head", "$eq", entryName), op("$mergeObjects", bson.A{"$lease", op("head", removedEntryPlaceholder)}), ifNull("$lease", removeField)))
+	return e("lease", cond(compare("$lease.head", "$eq", entryName), op("$mergeObjects", bson.A{"$lease", op("head", noEntryNamePlaceholder)}), ifNull("$lease", removeField)))
 }
 
-func (k Key) restoreFromDeadLetters(letters bson.D) bson.D {
+func (k Key) copyEntryFromDeadLetters(letters bson.D) bson.D {
 	if k.Kind == Timers {
-		pathInUse := op("$anyElementTrue", bson.A{mapExpr(timersArrayExpr, k.matchesTimerNameExpr())})
+		pathInUse := op("$anyElementTrue", bson.A{mapExpr(timersArrayExpr, k.elementHasTimerNameExpr())})
 		restored := bson.A{bson.D{e("k", literal(k.Names[0])), e("v", k.At)}}
-		return bson.D{e("timers", op("$arrayToObject", concatArrays(timersArrayExpr, cond(pathInUse, bson.A{}, restored)))), k.restoreTimerMetadata(letters, pathInUse)}
+		return bson.D{e("timers", op("$arrayToObject", concatArrays(timersArrayExpr, cond(pathInUse, bson.A{}, restored)))), k.copyTimerMetadataFromDeadLetters(letters, pathInUse)}
 	}
 	return op(k.Kind.Field(), sortArrayExpr(concatArrays(orEmptyArray("$"+k.Kind.Field()), mapExpr(letters, "$$this.entry")), "seq"))
 }
@@ -190,14 +190,14 @@ func (k Key) RequeuedCondition() bson.E {
 
 // Discard returns the condition and update that delete the dead letter of entry k.
 func Discard(k Key) (condition bson.E, update bson.A) {
-	matches := and(isDocument("$$this"), k.matchesDeadLetterLenientlyExpr())
+	matches := and(isSubdocumentExpr("$$this"), k.matchesPossiblyDamagedDeadLetterExpr())
 	found := op("$anyElementTrue", bson.A{mapExpr(orEmptyArray("$dead"), matches)})
 	return e("$expr", found), bson.A{op("$set", bson.D{removeDeadLetters(matches)}), op("$set", removeDeadLetterFieldsIfEmpty)}
 }
 
-// matchesDeadLetterLenientlyExpr tests whether "$$this" is the dead letter of entry k, even if it is damaged.
+// matchesPossiblyDamagedDeadLetterExpr tests whether "$$this" is the dead letter of entry k, even if it is damaged.
 // Keys come from listings, which show unreadable fields as zero, so such fields are compared as zero here.
-func (k Key) matchesDeadLetterLenientlyExpr() bson.D {
+func (k Key) matchesPossiblyDamagedDeadLetterExpr() bson.D {
 	if k.Kind == Timers {
 		path := any(compare(cond(hasType("$$this.path", "string"), "$$this.path", ""), "$eq", literal(k.Path)))
 		if strings.ContainsRune(k.Path, utf8.RuneError) { // listings replace invalid UTF-8, so this path may differ from the stored one; accept any damaged timer

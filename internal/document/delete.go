@@ -16,7 +16,7 @@ func AtVersion(id string, version int64) bson.D {
 }
 
 // VersionFields projects only the version, the commit IDs and whether a snapshot exists.
-var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNull("$data"), removeField, true))}
+var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNullOrMissingExpr("$data"), removeField, true))}
 
 // SameIncarnation returns a condition that the commit ID for version is still the same as in doc. The
 // condition fails if the execution has been deleted and recreated with the same ID since doc was read.
@@ -31,7 +31,7 @@ func SameIncarnation(doc bson.Raw, version int64) bson.E {
 // FinishedQuery returns a query for executions that finished before the given time, in the order of the
 // (finished_at, _id) index. after is the last document of the previous page, or nil for the first page.
 func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
-	isExecution := e("_id", bson.D{isStringCondition})
+	isExecution := e("_id", bson.D{stringTypeCondition})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution}
 	if after != nil {
 		at, id := after.Lookup("finished_at"), after.Lookup("_id")
@@ -59,7 +59,7 @@ func mustNotPurgeExpr(now float64) bson.D {
 	// AppendTrace sets finished_at on a document that it creates, so that the document is purged if no commit
 	// follows. The Python library harel does not clear that field when it commits, so its executions can look
 	// finished while they still run. They are recognized by their missing status.
-	createdByHarel := and(not(neverCommittedExpr), isNull("$status"))
+	createdByHarel := and(not(neverCommittedExpr), isNullOrMissingExpr("$status"))
 	return or(
 		createdByHarel,
 		hasEntriesExpr("outbox"), hasEntriesExpr("spawns"), hasEntriesExpr("dead"), timersAreDamagedExpr, compare(timersArrayExpr, "$ne", bson.A{}),

@@ -49,7 +49,7 @@ func activeLeaseEndExpr(now float64) bson.D {
 }
 
 func (r *Rules) recomputeDueTimesStage(now float64) bson.D {
-	return op("$set", r.setDueTimeFields(now, op("$max", bson.A{"$$next", activeLeaseEndExpr(now)})))
+	return op("$set", r.dueAtAndTimerAtFields(now, op("$max", bson.A{"$$next", activeLeaseEndExpr(now)})))
 }
 
 // dueAtKeepingQueuePositionExpr returns an expression for the new due_at. Executions are claimed in due_at
@@ -60,9 +60,9 @@ func dueAtKeepingQueuePositionExpr(now float64) bson.D {
 	return cond(due, op("$min", bson.A{"$$next", timeOrNullExpr("$due_at")}), "$$next")
 }
 
-// setDueTimeFields returns the $set fields that recompute timer_at and due_at. due_at is removed if nothing
+// dueAtAndTimerAtFields returns the $set fields that recompute timer_at and due_at. due_at is removed if nothing
 // is pending, and is otherwise set to dueAtExpr. That expression can read the next delivery time as $$next.
-func (r *Rules) setDueTimeFields(now float64, dueAtExpr bson.D) bson.D {
+func (r *Rules) dueAtAndTimerAtFields(now float64, dueAtExpr bson.D) bson.D {
 	return bson.D{
 		e("timer_at", recomputedTimerAtExpr),
 		e("due_at", letExpr("next", r.nextDeliveryTimeExpr(now), cond(compare("$$next", "$eq", nil), removeField, dueAtExpr))),
@@ -97,7 +97,7 @@ func (r *Rules) CountPending(now float64) mongo.Pipeline {
 		op("$project", bson.D{
 			e("due_at", 1), e("since", r.WithSplitLeases().nextDeliveryTimeExpr("$due_at")), e("held", held),
 			e("leased", and(held, compare(op("$type", "$lease.token"), "$eq", "string"))),
-			e("passable", isTimeExpr(eventRetryAtPath)), e("marked", isTimeExpr("$"+runningSinceField)),
+			e("passable", isTimeExpr(eventRetryAtPath)), e("marked", isTimeExpr("$"+handlerRunningSinceField)),
 		}),
 		op("$group", bson.D{
 			e("_id", nil), e("pending", count(pending)), e("due", count(due)), e("leased", count("$leased")),

@@ -82,19 +82,19 @@ func appendNotInCondition(dst []byte, path string, values []bsoncore.Value) []by
 // AppliedFilter matches the document if it holds this commit's ID, which proves that the commit was applied.
 // It also matches if the ID can no longer be checked, because later commits have overwritten it.
 func (c *Commit) AppliedFilter() bson.D {
-	return append(ByID(c.ID), containsCommitFilter(c.OldVersion+1, c.CommitID))
+	return append(ByID(c.ID), mayContainCommitIDFilter(c.OldVersion+1, c.CommitID))
 }
 
-// containsCommitFilter matches a document that stores id as the commit ID for version. Only the last few IDs
+// mayContainCommitIDFilter matches a document that stores id as the commit ID for version. Only the last few IDs
 // are kept, so it also matches a document that is too many versions ahead to tell.
-func containsCommitFilter(version int64, id CommitID) bson.E {
+func mayContainCommitIDFilter(version int64, id CommitID) bson.E {
 	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+CommitSlots))})
 }
 
 // appendTraceIndexCondition appends a filter condition that no other writer has added a step to the trace.
 // Such a step would have taken the position that the commit chose for its own step.
 func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
-	if c.storesNextTraceIndex {
+	if c.docHasTraceNextField {
 		return rawbson.AppendInt(dst, "trace_next", c.TraceIndex)
 	}
 	return bsoncore.AppendNullElement(dst, "trace_next")

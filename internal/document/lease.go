@@ -86,7 +86,7 @@ func StillCommittedFilter(doc bson.Raw) bson.D {
 	}
 	filter = append(filter, e("version", op("$gte", version)))
 	if slot := SlotOf(doc, version); slot.IsForVersion(version) {
-		filter = append(filter, containsCommitFilter(version, slot))
+		filter = append(filter, mayContainCommitIDFilter(version, slot))
 	}
 	return filter
 }

@@ -24,7 +24,7 @@ func shrinkLeaseStage(size LeaseSize) bson.D {
 	} else {
 		set = append(set, e("updated_at", removeField))
 	}
-	return op("$set", append(set, e("lease", cond(isDocument("$lease"), lease, removeField))))
+	return op("$set", append(set, e("lease", cond(isSubdocumentExpr("$lease"), lease, removeField))))
 }
 
 // removeDefaultValuedFields holds $set fields that remove document fields whose value is the default. All

@@ -39,7 +39,7 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 		stages, last = bson.A{op("$set", set)}, slices.Clone(removeDeadLetterFieldsIfEmpty)
 	}
 	if r.separateTimerBackoff { // the new lease depends on which entries the acks leave, so it needs stages of its own
-		stages = append(stages, r.replaceAttemptedRetryStateStages(lease, now)...)
+		stages = append(stages, r.storeLeaseAfterAttemptStages(lease, now)...)
 	} else {
 		last = append(last, e("lease", lease))
 	}
@@ -51,7 +51,7 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 		due = dueAtKeepingQueuePositionExpr(now)
 		stages = slices.Insert(stages, 0, any(op("$set", op("due_at", op("$min", bson.A{"$due_at", timeOrNullExpr("$lease.due")})))))
 	}
-	return append(stages, op("$set", r.setDueTimeFields(now, due)), recomputeStuckAtStage)
+	return append(stages, op("$set", r.dueAtAndTimerAtFields(now, due)), recomputeStuckAtStage)
 }
 
 // ReleasedLease returns an expression for the lease after its holder releases it. The new lease has no

@@ -18,10 +18,10 @@ import (
 // therefore counted as in any other lease. Between attempts, the top-level fields describe the event, because
 // code that does not know about split leases expects the event there.
 const (
-	eventRetryAtPath           = "$lease.retry_at"       // when the failed event may be retried; kept apart from lease.until, which blocks timers too
-	waitingEventRetryStatePath = "$lease.passed"         // holds the failed event's attempt count and backoff while a timer is being delivered
-	timerRetryStatePath        = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
-	lastAttemptWasTimerPath    = "$lease.timer_was_last" // a timer was tried last, so the failed event goes first if both are due
+	eventRetryAtPath        = "$lease.retry_at"       // when the failed event may be retried; kept apart from lease.until, which blocks timers too
+	eventAwaitingRetryPath  = "$lease.passed"         // holds the failed event's attempt count and backoff while a timer is being delivered
+	timerRetryStatePath     = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
+	lastAttemptWasTimerPath = "$lease.timer_was_last" // a timer was tried last, so the failed event goes first if both are due
 )
 
 // WithSplitLeases returns a copy of r whose updates handle leases that store separate backoffs for events and
@@ -65,11 +65,11 @@ func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token st
 	// claim recognizes a crash by a leftover lease token, so save a token with the timer's attempt count.
 	// Save a dummy, because the real token would let the old holder use the lease again.
 	crashed := mergeObjects("$lease", op("token", cond(leaseExpiredExpr, "expired", removeField)))
-	stages := bson.A{restoreEventRetryStateStage(now, crashed), r.dropStaleRetryStateStage(now, true), op("$set", r.setDueTimeFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
+	stages := bson.A{switchLeaseToFailedEventStage(now, crashed), r.dropOutdatedAttemptsAndBackoffStage(now, true), op("$set", r.dueAtAndTimerAtFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
 	if size == FullLease {
 		stages = append(stages, chooseTimerOrEventStage(now))
 	}
-	lease := append(r.newLeaseExpr(now, claim, token), e("passed", subdocumentOrRemoveExpr(waitingEventRetryStatePath)), e("timer", subdocumentOrRemoveExpr(timerRetryStatePath)))
+	lease := append(r.newLeaseExpr(now, claim, token), e("passed", subdocumentIfPresentExpr(eventAwaitingRetryPath)), e("timer", subdocumentIfPresentExpr(timerRetryStatePath)))
 	return append(stages, r.grantLeaseStages(now, claim, lease, size)...)
 }
 
@@ -79,29 +79,29 @@ func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token st
 func chooseTimerOrEventStage(now float64) bson.D {
 	due := compare(ifNull(nextTimerDeliveryExpr(now), float64(maxUnixSeconds)), "$lte", now)
 	timerIsNext := and(isTimeExpr(eventRetryAtPath), due, or(compare(eventRetryAtPath, "$gt", now), compare(lastAttemptWasTimerPath, "$ne", true)))
-	return setLeaseStage(cond(timerIsNext, mergeObjects(subdocumentOrRemoveExpr(timerRetryStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
+	return setLeaseStage(cond(timerIsNext, mergeObjects(subdocumentIfPresentExpr(timerRetryStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
 }
 
-// replaceAttemptedRetryStateStages returns the stages that store a new lease after a delivery attempt. Events
+// storeLeaseAfterAttemptStages returns the stages that store a new lease after a delivery attempt. Events
 // and timers have separate attempt counts and backoffs, and only those of the attempted entry are replaced.
-func (r *Rules) replaceAttemptedRetryStateStages(next any, now float64) bson.A {
-	kept := cond(isDocument(waitingEventRetryStatePath), mergeObjects("$$next", op("passed", waitingEventRetryStatePath)),
-		cond(isDocument(timerRetryStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerRetryStatePath)), "$$next"))
-	return bson.A{setLeaseStage(letExpr("next", next, kept)), restoreEventRetryStateStage(now, "$lease"), r.dropStaleRetryStateStage(now, true)}
+func (r *Rules) storeLeaseAfterAttemptStages(next any, now float64) bson.A {
+	kept := cond(isSubdocumentExpr(eventAwaitingRetryPath), mergeObjects("$$next", op("passed", eventAwaitingRetryPath)),
+		cond(isSubdocumentExpr(timerRetryStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerRetryStatePath)), "$$next"))
+	return bson.A{setLeaseStage(letExpr("next", next, kept)), switchLeaseToFailedEventStage(now, "$lease"), r.dropOutdatedAttemptsAndBackoffStage(now, true)}
 }
 
-// restoreEventRetryStateStage returns a stage that ends a timer's attempt, if the timer was delivered while a
+// switchLeaseToFailedEventStage returns a stage that ends a timer's attempt, if the timer was delivered while a
 // failed event waited for its retry. The lease goes back to describing that event. The timer argument holds
 // the timer's attempt count and backoff, which are saved in lease.timer.
-func restoreEventRetryStateStage(now float64, timer any) bson.D {
-	restored := mergeObjects(waitingEventRetryStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
-	return setLeaseStage(cond(isDocument(waitingEventRetryStatePath), restored, "$lease"))
+func switchLeaseToFailedEventStage(now float64, timer any) bson.D {
+	restored := mergeObjects(eventAwaitingRetryPath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
+	return setLeaseStage(cond(isSubdocumentExpr(eventAwaitingRetryPath), restored, "$lease"))
 }
 
-// dropStaleRetryStateStage returns a stage that forgets the attempt count and backoff of a failed event or
+// dropOutdatedAttemptsAndBackoffStage returns a stage that forgets the attempt count and backoff of a failed event or
 // timer once that entry is no longer the next to deliver. The stage does nothing if the condition is false,
 // or if the lease does not count the failures of events and timers separately.
-func (r *Rules) dropStaleRetryStateStage(now float64, when any) bson.D {
+func (r *Rules) dropOutdatedAttemptsAndBackoffStage(now float64, when any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
@@ -109,27 +109,29 @@ func (r *Rules) dropStaleRetryStateStage(now float64, when any) bson.D {
 		}
 	}
 	current := and(isTimeExpr(timerRetryStatePath+".until"), or(isUnset(timerRetryStatePath+".head"), compare(timerRetryStatePath+".head", "$eq", firstTimerNameExpr)))
-	event := cond(attemptsBelongToEntryExpr(r.firstEntryNameExpr()), withoutField("timer", "$lease"), cond(isDocument("$$timer"), op("until", now), removeField))
-	both := letExpr("event", event, cond(isDocument("$$event"), mergeObjects("$$event", op("timer", "$$timer")), removeField))
-	split := and(when, isDocument("$lease"), not(and(isUnset(eventRetryAtPath), isUnset(timerRetryStatePath))))
+	event := cond(attemptsBelongToEntryExpr(r.firstEntryNameExpr()), withoutField("timer", "$lease"), cond(isSubdocumentExpr("$$timer"), op("until", now), removeField))
+	both := letExpr("event", event, cond(isSubdocumentExpr("$$event"), mergeObjects("$$event", op("timer", "$$timer")), removeField))
+	split := and(when, isSubdocumentExpr("$lease"), not(and(isUnset(eventRetryAtPath), isUnset(timerRetryStatePath))))
 	return setLeaseStage(cond(split, letExpr("timer", cond(current, timerRetryStatePath, removeField), cond(op("$or", pending), both, "$$timer")), "$lease"))
 }
 
-// resetNestedAttemptCountStage returns a stage that restarts the attempt count of a requeued entry. It covers
+// resetAttemptsInLeaseSubdocumentStage returns a stage that restarts the attempt count of a requeued entry. It covers
 // the second count that a lease stores, in a subdocument, when both an event and a timer have been attempted.
-func resetNestedAttemptCountStage(k Key) bson.D {
+func resetAttemptsInLeaseSubdocumentStage(k Key) bson.D {
 	field := "passed"
 	if k.Kind == Timers {
 		field = "timer"
 	}
 	state := "$lease." + field
-	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", removedEntryPlaceholder))))
+	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", noEntryNamePlaceholder))))
 	return setLeaseStage(cond(compare(state+".head", "$eq", k.possibleEntryNameExprs()[0]), reset, "$lease"))
 }
 
-func setLeaseStage(to bson.D) bson.D             { return op("$set", op("lease", to)) }
-func subdocumentOrRemoveExpr(path string) bson.D { return cond(isDocument(path), path, removeField) }
-func mergeObjects(documents ...any) bson.D       { return op("$mergeObjects", bson.A(documents)) }
+func setLeaseStage(to bson.D) bson.D { return op("$set", op("lease", to)) }
+func subdocumentIfPresentExpr(path string) bson.D {
+	return cond(isSubdocumentExpr(path), path, removeField)
+}
+func mergeObjects(documents ...any) bson.D { return op("$mergeObjects", bson.A(documents)) }
 func withoutField(field string, doc any) bson.D {
 	return op("$unsetField", bson.D{e("field", field), e("input", doc)})
 }
@@ -157,16 +159,16 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	claimed, _ := doc.Lookup("claimed").BooleanOK()
 	switch {
 	case !claimed:
-		return r.limitedToEntryKinds(!isFutureTime(rawbson.Field(lease, "retry_at"), now), !isFutureTime(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
+		return r.copyWithOnlyEntryKinds(!isFutureTime(rawbson.Field(lease, "retry_at"), now), !isFutureTime(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
 		// A timer is being delivered while a failed event waits for its retry. Deliver only one timer: its
 		// handler may remove the failed event, and the later events must then come before the next timer.
 		w := r.OnlyTimers().ReadPending(doc, now)
-		passed := r.limitedToEntryKinds(true, false).ReadPending(doc, now)
+		passed := r.copyWithOnlyEntryKinds(true, false).ReadPending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed
 		return w
 	case timer.Type == bson.TypeEmbeddedDocument:
-		w := r.limitedToEntryKinds(true, false).ReadPending(doc, now)
+		w := r.copyWithOnlyEntryKinds(true, false).ReadPending(doc, now)
 		w.More, w.Split = true, true
 		return w
 	}
@@ -174,11 +176,11 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 }
 
 // OnlyTimers returns a copy of r for which ReadPending ignores events and spawns.
-func (r *Rules) OnlyTimers() *Rules { return r.limitedToEntryKinds(false, true) }
+func (r *Rules) OnlyTimers() *Rules { return r.copyWithOnlyEntryKinds(false, true) }
 
-// limitedToEntryKinds returns a copy of r that reads only the selected kinds of entry. The events argument
+// copyWithOnlyEntryKinds returns a copy of r that reads only the selected kinds of entry. The events argument
 // selects both events and spawns.
-func (r *Rules) limitedToEntryKinds(events, timers bool) *Rules {
+func (r *Rules) copyWithOnlyEntryKinds(events, timers bool) *Rules {
 	limited := *r
 	if !events {
 		limited.Relayed &= 1 << Timers

@@ -43,10 +43,10 @@ func (l Listing) pageFilter(afterID string) bson.D {
 	// caller to check. Select them by the missing status, because root executions have no parent_id either.
 	if l.ParentID != "" {
 		byParent := bson.D{e("parent_id", l.ParentID)}
-		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.timeFilter()), slices.Concat(filter, missingStatusFilter)})
+		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.updatedAndFinishedBeforeFilter()), slices.Concat(filter, missingStatusFilter)})
 	}
 	filter = append(filter, l.statusFilter(nil)...)
-	if times := l.timeFilter(); len(times) > 0 {
+	if times := l.updatedAndFinishedBeforeFilter(); len(times) > 0 {
 		filter = append(filter, e("$or", bson.A{missingStatusFilter, times}))
 	}
 	return filter
@@ -68,7 +68,7 @@ func (l Listing) statusFilter(extraStatuses ...any) bson.D {
 	return op("status", op("$in", extraStatuses))
 }
 
-func (l Listing) timeFilter() (times bson.D) {
+func (l Listing) updatedAndFinishedBeforeFilter() (times bson.D) {
 	if !l.UpdatedBefore.IsZero() {
 		times = append(times, e("updated_at", op("$lt", Seconds(l.UpdatedBefore))))
 	}
@@ -90,12 +90,12 @@ func (l Listing) idRangeFilter(afterID string) bson.D {
 	if last := prefixUpperBound(l.IDPrefix); last != "" {
 		bounds = append(bounds, e("$lt", last))
 	}
-	return append(bounds, isStringCondition)
+	return append(bounds, stringTypeCondition)
 }
 
-// isStringCondition excludes documents whose _id is not a string. A range of strings is not enough, because it
+// stringTypeCondition excludes documents whose _id is not a string. A range of strings is not enough, because it
 // also matches values of the deprecated BSON type symbol.
-var isStringCondition = e("$type", "string")
+var stringTypeCondition = e("$type", "string")
 
 // prefixUpperBound returns the smallest string above all strings with the prefix, or "" if there is none. The
 // server compares UTF-8 bytes, which is the same as comparing code points.
@@ -134,13 +134,13 @@ type Row struct {
 // status, as in documents written by the Python library harel.
 var RowFields = bson.D{
 	e("version", 1), e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
-	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("data", cond(isNull("$status"), "$data", removeField)),
+	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("data", cond(isNullOrMissingExpr("$status"), "$data", removeField)),
 }
 
 // Row decodes the top-level summary fields or, if the document has none, takes them from its JSON snapshot.
 func (r *Reader) Row() Row {
 	if !rawbson.IsMissing(r.Field("status")) {
-		return Row{Promoted: r.Promoted(), Updated: r.secondsOrNil("updated_at"), Finished: r.secondsOrNil("finished_at")}
+		return Row{Promoted: r.Promoted(), Updated: r.unixSecondsOrNil("updated_at"), Finished: r.unixSecondsOrNil("finished_at")}
 	}
 	definition := r.Text("definition_id")
 	data, isJSON := r.Snapshot()
@@ -155,7 +155,7 @@ func (r *Reader) Row() Row {
 	return row
 }
 
-func (r *Reader) secondsOrNil(field string) *float64 {
+func (r *Reader) unixSecondsOrNil(field string) *float64 {
 	if at, ok := r.Seconds(field); ok {
 		return &at
 	}

@@ -35,13 +35,13 @@ func (c *Commit) ReplacesEvents() bool {
 // operators fail on a field of the wrong type, but a pipeline would overwrite it.
 func (c *Commit) fieldTypeCheckExpr() bson.Raw {
 	if !c.ServerTraceIndex {
-		return hasValidContainerTypesExpr
+		return hasValidArrayAndSubdocumentTypesExpr
 	}
-	return rawbson.MustMarshal(and(hasValidContainerTypesExpr, hasValidNextTraceIndexExpr))
+	return rawbson.MustMarshal(and(hasValidArrayAndSubdocumentTypesExpr, hasValidNextTraceIndexExpr))
 }
 
 func (r *Rules) buildCommitPipeline(c *Commit) bson.A {
-	stages := bson.A{op("$set", replaceNullContainersWithEmpty)}
+	stages := bson.A{op("$set", replaceNullArraysAndSubdocuments)}
 	if c.ServerTraceIndex {
 		stages = append(stages, op("$set", op("trace_next", nextTraceIndexExpr)))
 	}

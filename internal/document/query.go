@@ -45,7 +45,7 @@ func PendingQuery(kind Kind, depth, limit int) Query {
 func DueTimersQuery(from, now float64, perDocument, limit int) Query {
 	return Query{
 		Filter: op("timer_at", bson.D{e("$gte", from), e("$lte", now)}),
-		Fields: bson.D{e("timer_at", 1), e("timers", projectDueTimers(now, perDocument)), e("timers_carried", dueTimerMetadataExpr(now))},
+		Fields: bson.D{e("timer_at", 1), e("timers", dueTimersProjection(now, perDocument)), e("timers_carried", dueTimerMetadataExpr(now))},
 		Sort:   ascendingSort("timer_at"), Limit: limit,
 	}
 }
@@ -53,7 +53,7 @@ func DueTimersQuery(from, now float64, perDocument, limit int) Query {
 // DeadLettersQuery returns a query for documents with dead letters, in ID order. The results start at the ID
 // from, or just after that ID if exclusive is true. A non-empty onlyID limits the query to that execution.
 func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Query {
-	where := bson.D{e("$gte", from), isStringCondition}
+	where := bson.D{e("$gte", from), stringTypeCondition}
 	if exclusive {
 		where[0].Key = "$gt"
 	}

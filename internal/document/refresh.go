@@ -13,7 +13,7 @@ func (c *Commit) DiagnosticFields() bson.D {
 	fields := bson.D{
 		e("version", 1), e("data", op("$type", "$data")), e("commits", 1), e("lease.token", 1),
 		e("trace_next", 1), e("last_index", lastTraceIndexExpr), e("seq_hi", 1),
-		e("processed", op("$in", bson.A{literal(c.Processed), orEmptyArray("$processed")})), e("types", containerTypesProjection),
+		e("processed", op("$in", bson.A{literal(c.Processed), orEmptyArray("$processed")})), e("types", arrayAndSubdocumentTypesProjection),
 	}
 	if c.Count(Outbox)+c.Count(Spawns) > 0 {
 		fields = append(fields, e("outbox.seq", 1), e("spawns.seq", 1), e("dead.seq", 1), e("dead.kind", 1))
@@ -58,14 +58,14 @@ func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 // RefreshTraceIndex positions the commit's trace step after the last step that doc stores.
 func (c *Commit) RefreshTraceIndex(doc bson.Raw) {
 	if next, ok := rawbson.WholeNumber(doc.Lookup("trace_next")); ok && next >= 0 {
-		c.TraceIndex, c.storesNextTraceIndex = next, true
+		c.TraceIndex, c.docHasTraceNextField = next, true
 		return
 	}
 	last, ok := rawbson.WholeNumber(doc.Lookup("last_index"))
 	if !ok {
 		last = -1
 	}
-	c.TraceIndex, c.storesNextTraceIndex = last+1, false
+	c.TraceIndex, c.docHasTraceNextField = last+1, false
 }
 
 // RefreshAckedTimers limits the commit's acks to timers whose stored time is unchanged. A timer that has been
@@ -103,20 +103,20 @@ func highestSeq(doc bson.Raw, kind Kind) int64 {
 	return highest
 }
 
-// containerField is an array or subdocument field that commits modify in place. The server rejects the update if
+// arrayOrSubdocumentField is an array or subdocument field that commits modify in place. The server rejects the update if
 // the field has any other type, including null.
-type containerField struct {
+type arrayOrSubdocumentField struct {
 	name, bsonType string
 	emptyValue     any
 }
 
-var containerFields = []containerField{
+var arrayAndSubdocumentFields = []arrayOrSubdocumentField{
 	{"outbox", "array", bson.A{}}, {"spawns", "array", bson.A{}}, {"processed", "array", bson.A{}}, {"trace", "array", bson.A{}},
 	{"timers", "object", bson.D{}}, {"commits", "object", bson.D{}}, {"seq_hi", "object", bson.D{}},
 }
 
-var containerTypesProjection = func() (types bson.D) {
-	for _, c := range containerFields {
+var arrayAndSubdocumentTypesProjection = func() (types bson.D) {
+	for _, c := range arrayAndSubdocumentFields {
 		types = append(types, e(c.name, op("$type", "$"+c.name)))
 	}
 	return types
@@ -126,7 +126,7 @@ var containerTypesProjection = func() (types bson.D) {
 // DiagnosticFields. nulls lists the fields that another writer has set to null; RepairNull can fix them. If a
 // field has any other wrong type, only damage is returned, and it describes the first such field.
 func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
-	for _, c := range containerFields {
+	for _, c := range arrayAndSubdocumentFields {
 		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.name)); found {
 		case c.bsonType, "missing":
 		case "null", "undefined":
@@ -140,7 +140,7 @@ func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 
 // RepairNull returns the filter and update that replace a null field with an empty array or subdocument.
 func RepairNull(id, field string) (filter, update bson.D) {
-	for _, c := range containerFields {
+	for _, c := range arrayAndSubdocumentFields {
 		if c.name == field {
 			update = op("$set", op(field, c.emptyValue))
 		}
@@ -175,10 +175,10 @@ func IsCount(v bson.RawValue) bool {
 	return ok && n >= 0
 }
 
-// hasValidContainerTypesExpr checks the type of each array or subdocument field that commits modify.
-var hasValidContainerTypesExpr = func() bson.Raw {
+// hasValidArrayAndSubdocumentTypesExpr checks the type of each array or subdocument field that commits modify.
+var hasValidArrayAndSubdocumentTypesExpr = func() bson.Raw {
 	var all bson.A
-	for _, c := range containerFields {
+	for _, c := range arrayAndSubdocumentFields {
 		all = append(all, isUnsetOrType("$"+c.name, c.bsonType))
 	}
 	return rawbson.MustMarshal(op("$and", all))
@@ -190,9 +190,9 @@ var hasValidNextTraceIndexExpr = rawbson.MustMarshal(cond(op("$isNumber", "$trac
 	isUnset("$trace_next"),
 ))
 
-// replaceNullContainersWithEmpty holds $set fields that turn null arrays and subdocuments into empty ones.
-var replaceNullContainersWithEmpty = func() (set bson.D) {
-	for _, c := range containerFields {
+// replaceNullArraysAndSubdocuments holds $set fields that turn null arrays and subdocuments into empty ones.
+var replaceNullArraysAndSubdocuments = func() (set bson.D) {
+	for _, c := range arrayAndSubdocumentFields {
 		set = append(set, e(c.name, cond(hasType("$"+c.name, "null", "undefined"), literal(c.emptyValue), "$"+c.name)))
 	}
 	return set

@@ -26,24 +26,24 @@ func stuckSinceExpr(now float64) bson.D {
 
 // recomputeStuckAtStage sets stuck_at to when deliveries began to fail, and removes it if nothing is pending.
 // A long-running handler also counts as stuck, even after its entry is gone, because it occupies a worker.
-var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+runningSinceField),
-	op("$min", bson.A{firstEntryStuckSinceExpr, "$" + runningSinceField}),
+var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+handlerRunningSinceField),
+	op("$min", bson.A{firstEntryStuckSinceExpr, "$" + handlerRunningSinceField}),
 	cond(isUnset("$due_at"), removeField, firstEntryStuckSinceExpr))))
 
 // firstEntryStuckSinceExpr is the time at which the first pending entry began to fail. If a timer is being
 // delivered while a failed event waits for its retry, it is the event's time.
-var firstEntryStuckSinceExpr = ifNull(waitingEventRetryStatePath+".stuck", "$lease.stuck")
+var firstEntryStuckSinceExpr = ifNull(eventAwaitingRetryPath+".stuck", "$lease.stuck")
 
 // StuckQuery returns a query for executions that may be stuck, with only their first event and spawn, ordered
 // by stuck_at and ID. For the next page, pass the stuck_at and ID of the last result. For the first page,
 // pass an empty ID.
 func StuckQuery(since float64, after string, limit int) Query {
 	later := func(than float64) bson.D {
-		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{isStringCondition})}
+		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{stringTypeCondition})}
 	}
 	filter := later(minUnixSeconds)
 	if after != "" {
-		filter = op("$or", bson.A{bson.D{e("stuck_at", since), e("_id", bson.D{e("$gt", after), isStringCondition})}, later(since)})
+		filter = op("$or", bson.A{bson.D{e("stuck_at", since), e("_id", bson.D{e("$gt", after), stringTypeCondition})}, later(since)})
 	}
 	return Query{Filter: filter, Fields: stuckQueryProjection, Sort: ascendingSort("stuck_at", "_id"), Limit: limit}
 }
@@ -61,12 +61,12 @@ func (l Lease) IsStuckOn(first Key, now float64) bool {
 	if l.IsHeld(now) {
 		ended--
 	}
-	return ended > 0 && l.countsAttemptsOf(first)
+	return ended > 0 && l.isAttemptCountForEntry(first)
 }
 
-// countsAttemptsOf reports whether the lease's attempt count belongs to entry k. It must agree with the
+// isAttemptCountForEntry reports whether the lease's attempt count belongs to entry k. It must agree with the
 // server-side attemptsBelongToEntryExpr.
-func (l Lease) countsAttemptsOf(k Key) bool {
+func (l Lease) isAttemptCountForEntry(k Key) bool {
 	if l.Head == "" {
 		return true
 	}
@@ -80,9 +80,9 @@ func (l Lease) countsAttemptsOf(k Key) bool {
 	return err == nil && kind == k.Kind.Name() && math.Abs(headAt-k.At) <= relativeError*math.Abs(k.At) && (!keyed || slices.Contains(k.Names, key))
 }
 
-// runningSinceField holds the start time of a handler call that has been running for a long time. No code
+// handlerRunningSinceField holds the start time of a handler call that has been running for a long time. No code
 // needs to clear the field, because the whole lease is replaced when it is finished or claimed again.
-const runningSinceField = "lease.running_since"
+const handlerRunningSinceField = "lease.running_since"
 
 // MarkLongRunning returns the update that records the start time of a slow handler call, so that monitoring
 // can report it. It also acks the handled entries. compact frees space in a nearly full document.
@@ -93,7 +93,7 @@ func MarkLongRunning(handled []Key, since float64, compact bool) bson.A {
 	}
 	// Stats finds running handlers through the due_at index. Set due_at again, because it may have been
 	// removed when the handler acked the last entry.
-	set := bson.D{e(runningSinceField, since), e("due_at", ifNull("$due_at", "$lease.until"))}
+	set := bson.D{e(handlerRunningSinceField, since), e("due_at", ifNull("$due_at", "$lease.until"))}
 	if compact {
 		set = slices.Concat(set, removeDefaultValuedFields)
 	}

@@ -6,10 +6,10 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-func isDocument(path string) bson.D { return compare(op("$type", path), "$eq", "object") }
+func isSubdocumentExpr(path string) bson.D { return compare(op("$type", path), "$eq", "object") }
 
 // timersArrayExpr is an expression for the timers as {k, v} pairs. It is empty if timers is not a subdocument.
-var timersArrayExpr = cond(isDocument("$timers"), op("$objectToArray", "$timers"), bson.A{})
+var timersArrayExpr = cond(isSubdocumentExpr("$timers"), op("$objectToArray", "$timers"), bson.A{})
 
 // timersAreDamagedExpr is an expression that tests whether timers has the wrong type or holds an invalid time.
 var timersAreDamagedExpr = rawbson.MustMarshal(or(
@@ -19,8 +19,8 @@ var timersAreDamagedExpr = rawbson.MustMarshal(or(
 
 var earliestTimerOrNullExpr = rawbson.MustMarshal(op("$min", mapExpr(filterExpr(timersArrayExpr, isTimeExpr("$$this.v")), op("$toDouble", "$$this.v"))))
 
-// firstTimerExpr is the earliest timer as {v: time, k: name}, or null if there is none. Names break ties.
-var firstTimerExpr = rawbson.MustMarshal(op("$min", mapExpr(filterExpr(timersArrayExpr, isTimeExpr("$$this.v")), bson.D{e("v", op("$toDouble", "$$this.v")), e("k", "$$this.k")})))
+// earliestTimerWithNameExpr is the earliest timer as {v: time, k: name}, or null if there is none. Names break ties.
+var earliestTimerWithNameExpr = rawbson.MustMarshal(op("$min", mapExpr(filterExpr(timersArrayExpr, isTimeExpr("$$this.v")), bson.D{e("v", op("$toDouble", "$$this.v")), e("k", "$$this.k")})))
 
 var recomputedTimerAtExpr = rawbson.MustMarshal(ifNull(earliestTimerOrNullExpr, removeField))
 
@@ -39,9 +39,9 @@ func (k Key) DeleteTimer(name string) (condition bson.E, update bson.D) {
 	return e("timers."+name, timeWithinToleranceFilter(k.At)), op("$unset", unset)
 }
 
-// projectDueTimers selects up to limit due timers, earliest first, as {k: name, v: time} pairs. The result
+// dueTimersProjection selects up to limit due timers, earliest first, as {k: name, v: time} pairs. The result
 // also shows damage: it includes one malformed timer, or is a BSON type name if timers has the wrong type.
-func projectDueTimers(now float64, limit int) bson.D {
+func dueTimersProjection(now float64, limit int) bson.D {
 	first := func(n int, array bson.D) bson.D { return op("$slice", bson.A{array, n}) }
 	due := filterExpr(timersArrayExpr, and(isTimeExpr("$$this.v"), compare("$$this.v", "$lte", now)))
 	malformed := filterExpr(timersArrayExpr, not(isTimeExpr("$$this.v")))

@@ -30,9 +30,9 @@ func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 
 // neverCommittedExpr tests whether an execution has trace steps but was never committed. Such a document may
 // have been abandoned, so each step sets its finished_at, which lets Purge delete it eventually.
-var neverCommittedExpr = and(isNull("$version"), isNull("$data"))
+var neverCommittedExpr = and(isNullOrMissingExpr("$version"), isNullOrMissingExpr("$data"))
 
-func isNull(path string) bson.D { return compare(ifNull(path, nil), "$eq", nil) }
+func isNullOrMissingExpr(path string) bson.D { return compare(ifNull(path, nil), "$eq", nil) }
 
 // lastTraceIndexExpr is an expression for the index of the latest trace step, or null if there is none.
 var lastTraceIndexExpr = letExpr("last",

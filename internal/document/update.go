@@ -49,7 +49,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 		}
 	}
 	if c.Acks.Token != "" && !c.Acks.Unrecorded { // restart the lease's attempt count, because the entry that it counted is acked
-		dst = bsoncore.AppendStringElement(dst, "lease.head", removedEntryPlaceholder)
+		dst = bsoncore.AppendStringElement(dst, "lease.head", noEntryNamePlaceholder)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
 			dst = bsoncore.AppendBooleanElement(dst, ackedTimersField+"."+name, true)
 		}
@@ -177,13 +177,13 @@ func (c *Commit) appendProcessedEventID(dst []byte) []byte {
 func (c *Commit) appendPullFields(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
 		if kind != Outbox || !c.ReplacesEvents() {
-			dst = appendPullBySeq(dst, kind, c.Acks.Seqs[kind])
+			dst = appendPullBySequenceNumbers(dst, kind, c.Acks.Seqs[kind])
 		}
 	}
 	return dst
 }
 
-func appendPullBySeq(dst []byte, kind Kind, seqs []int64) []byte {
+func appendPullBySequenceNumbers(dst []byte, kind Kind, seqs []int64) []byte {
 	if len(seqs) == 0 {
 		return dst
 	}
@@ -205,7 +205,7 @@ func PullUpdate(keys []Key) bson.Raw {
 	for i, k := range keys {
 		seqs[i] = k.Seq
 	}
-	pull := func(dst []byte) []byte { return appendPullBySeq(dst, keys[0].Kind, seqs) }
+	pull := func(dst []byte) []byte { return appendPullBySequenceNumbers(dst, keys[0].Kind, seqs) }
 	return rawbson.EndDocument(rawbson.AppendDocument([]byte{0, 0, 0, 0}, "$pull", pull), 0)
 }
 

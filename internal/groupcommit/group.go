@@ -42,12 +42,12 @@ type Config struct {
 type Group struct {
 	Config
 
-	mu                 sync.Mutex
-	medianLatency      time.Duration // running estimate over recent commands
-	slotAcquiredAt     []time.Time   // start time of each command that counts towards MaxInFlight; zero marks a free slot
-	queuedUpdates      []*queuedUpdate
-	outstandingUpdates int           // updates that are queued, or in flight in a batch
-	idleCh             chan struct{} // closed when outstandingUpdates drops to zero
+	mu                     sync.Mutex
+	medianLatency          time.Duration // running estimate over recent commands
+	commandStartTimeBySlot []time.Time   // start time of each command that counts towards MaxInFlight; zero marks a free slot
+	queuedUpdates          []*queuedUpdate
+	outstandingUpdates     int           // updates that are queued, or in flight in a batch
+	idleCh                 chan struct{} // closed when outstandingUpdates drops to zero
 }
 
 // inFlightSlot is a permit to send one command. It is held until the reply arrives or SlotTimeout passes.
@@ -70,7 +70,7 @@ func New(cfg Config) *Group {
 	if cfg.NewTimer == nil {
 		cfg.NewTimer = time.NewTimer
 	}
-	return &Group{Config: cfg, slotAcquiredAt: make([]time.Time, cfg.MaxInFlight)}
+	return &Group{Config: cfg, commandStartTimeBySlot: make([]time.Time, cfg.MaxInFlight)}
 }
 
 // PendingError reports that an update was sent in a batch whose reply has not arrived, possibly because
@@ -81,7 +81,9 @@ type PendingError struct {
 }
 
 // Error includes the reason why Update stopped waiting.
-func (e *PendingError) Error() string { return "no reply to batched update yet: " + e.cause.Error() }
+func (e *PendingError) Error() string {
+	return "the update was sent and may still be applied: " + e.cause.Error()
+}
 
 // Unwrap returns the reason why Update stopped waiting.
 func (e *PendingError) Unwrap() error { return e.cause }
@@ -116,13 +118,13 @@ func (e *PendingError) Wait(ctx context.Context) Result {
 	}
 }
 
-var errBatchTimeout = errors.New("timed out waiting for the batch")
+var errBatchTimeout = errors.New("timed out waiting for the bulk write that concurrent commits share")
 
 // Update sends an update and reports whether it matched a document. Under load, the update is sent in a
 // batch. If ctx or the batch timeout expires while that batch is in flight, Update returns a *PendingError.
 func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bool, err error) {
 	req := &queuedUpdate{filter: filter, update: update, ctx: ctx, resultCh: make(chan Result, 1)}
-	if s, ok := g.acquireSlotOrEnqueue(req); ok {
+	if s, ok := g.acquireSendSlotOrEnqueue(req); ok {
 		defer g.releaseSlot(s)
 		return g.sendUnbatched(ctx, filter, update)
 	}
@@ -136,12 +138,12 @@ func (g *Group) Update(ctx context.Context, filter, update bson.Raw) (matched bo
 			}
 			return got.Matched, got.Err
 		case <-ctx.Done():
-			if g.dequeue(req) {
+			if g.tryRemoveFromQueue(req) {
 				return false, errors.Join(mongox.ErrNotSent, ctx.Err())
 			}
 			return false, &PendingError{resultCh: req.resultCh, cause: ctx.Err()}
 		case <-timeout.C:
-			if g.dequeue(req) {
+			if g.tryRemoveFromQueue(req) {
 				return g.sendUnbatched(ctx, filter, update)
 			}
 			// A transaction that locks one document blocks the whole batch, so stop waiting. The exception is
@@ -164,15 +166,15 @@ func (g *Group) batchTimeout() time.Duration {
 	return max(g.MinBatchTimeout, 4*g.medianLatency)
 }
 
-// acquireSlotOrEnqueue returns a permit to send the update immediately. If MaxInFlight recent commands are
+// acquireSendSlotOrEnqueue returns a permit to send the update immediately. If MaxInFlight recent commands are
 // still running, it queues the update for a batch instead and returns false.
-func (g *Group) acquireSlotOrEnqueue(req *queuedUpdate) (slot inFlightSlot, ok bool) {
+func (g *Group) acquireSendSlotOrEnqueue(req *queuedUpdate) (slot inFlightSlot, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
-	for i, start := range g.slotAcquiredAt {
+	for i, start := range g.commandStartTimeBySlot {
 		if now.Sub(start) > g.SlotTimeout {
-			g.slotAcquiredAt[i] = now
+			g.commandStartTimeBySlot[i] = now
 			return inFlightSlot{i, now}, true
 		}
 	}
@@ -183,8 +185,8 @@ func (g *Group) acquireSlotOrEnqueue(req *queuedUpdate) (slot inFlightSlot, ok b
 	return inFlightSlot{}, false
 }
 
-// dequeue removes a request from the queue. It returns false if the request has already been sent.
-func (g *Group) dequeue(req *queuedUpdate) bool {
+// tryRemoveFromQueue removes a request from the queue. It returns false if the request has already been sent.
+func (g *Group) tryRemoveFromQueue(req *queuedUpdate) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	i := slices.Index(g.queuedUpdates, req)
@@ -212,18 +214,18 @@ func (g *Group) releaseSlot(slot inFlightSlot) {
 	} else {
 		g.medianLatency -= g.medianLatency / 8
 	}
-	if g.slotAcquiredAt[slot.index] != slot.acquiredAt {
+	if g.commandStartTimeBySlot[slot.index] != slot.acquiredAt {
 		return // this command ran so long that another command has already taken its place
 	}
 	n := min(len(g.queuedUpdates), maxBatchSize)
 	if n == 0 {
-		g.slotAcquiredAt[slot.index] = time.Time{}
+		g.commandStartTimeBySlot[slot.index] = time.Time{}
 		return
 	}
 	batch := slices.Clone(g.queuedUpdates[:n])
 	g.queuedUpdates = slices.Delete(g.queuedUpdates, 0, n)
 	slot.acquiredAt = time.Now()
-	g.slotAcquiredAt[slot.index] = slot.acquiredAt
+	g.commandStartTimeBySlot[slot.index] = slot.acquiredAt
 	go g.sendBatch(batch, slot)
 }
 

@@ -63,16 +63,16 @@ func isExistsFilter(filter bson.Raw, field string) bool {
 		conditions, _ := filter.Elements()
 		return len(conditions) == 0
 	}
-	if clauses, ok := valueIfOnlyKey(filter, "$and").ArrayOK(); ok {
-		clause, _ := valueIfOnlyKey(bson.Raw(clauses), "0").DocumentOK()
+	if clauses, ok := lookupSoleField(filter, "$and").ArrayOK(); ok {
+		clause, _ := lookupSoleField(bson.Raw(clauses), "0").DocumentOK()
 		return isExistsFilter(clause, field)
 	}
-	condition, _ := valueIfOnlyKey(filter, field).DocumentOK()
-	return isTruthy(valueIfOnlyKey(condition, "$exists"))
+	condition, _ := lookupSoleField(filter, field).DocumentOK()
+	return isTruthy(lookupSoleField(condition, "$exists"))
 }
 
-// valueIfOnlyKey returns the value of key if that is the only key in doc, and otherwise the zero value.
-func valueIfOnlyKey(doc bson.Raw, key string) bson.RawValue {
+// lookupSoleField returns the value of key if that is the only key in doc, and otherwise the zero value.
+func lookupSoleField(doc bson.Raw, key string) bson.RawValue {
 	if elements, _ := doc.Elements(); len(elements) != 1 {
 		return bson.RawValue{}
 	}

@@ -37,7 +37,7 @@ func measureMerge[T any](t *testing.T, text string, change func(*T)) (merged str
 	return merged, decodedRatio / len(text)
 }
 
-// describedCard fails to decode without its Text member, which the tests make longer than maxSiblingBytes.
+// describedCard fails to decode without its Text member, which the tests make longer than maxExcerptSiblingBytes.
 type describedCard struct {
 	Text string          `json:"text"`
 	Card encrypted       `json:"card"`
@@ -53,7 +53,7 @@ func (d *describedCard) UnmarshalJSON(text []byte) error {
 }
 
 func describedCardJSON(i int) string {
-	return fmt.Sprintf(`{"text":%q,"card":"4111-%d","at":"2024-01-01T00:00:00+00:00","x":1}`, strings.Repeat("d", maxSiblingBytes), i)
+	return fmt.Sprintf(`{"text":%q,"card":"4111-%d","at":"2024-01-01T00:00:00+00:00","x":1}`, strings.Repeat("d", maxExcerptSiblingBytes), i)
 }
 
 func TestValidatingDecoderCostIsLinear(t *testing.T) {

@@ -5,9 +5,9 @@ import "bytes"
 // Most commits have no unknown JSON data to preserve, because the same Go type wrote the stored text. The
 // fast path in this file detects that case while decoding as little as possible.
 
-// differsOnlyInScalarKeys reports whether the stored and the new JSON differ only in simple top-level values
+// differsOnlyInLosslessScalars reports whether the stored and the new JSON differ only in simple top-level values
 // that are known to be safe to overwrite (typ.ScalarKeys).
-func (typ Type) differsOnlyInScalarKeys(stored, new []byte) bool {
+func (typ Type) differsOnlyInLosslessScalars(stored, new []byte) bool {
 	storedScan, _ := newScanner(stored, '{')
 	newScan, _ := newScanner(new, '{')
 	for {
@@ -49,7 +49,7 @@ func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
 				continue
 			}
 			if !typ.CustomJSON && storedMember.value[0] == '[' && newMember.value[0] == '[' {
-				if storedMember.partToRoundTrip = trimCommonItems(storedMember.value, newMember.value); string(storedMember.partToRoundTrip) == "[]" {
+				if storedMember.valuePartToDecode = trimCommonItems(storedMember.value, newMember.value); string(storedMember.valuePartToDecode) == "[]" {
 					continue // the new array has all the stored items
 				}
 			}
@@ -89,7 +89,7 @@ func joinArray(items [][]byte) []byte {
 func encodeObject(members []member) []byte {
 	dst := append(make([]byte, 0, 128), '{')
 	for _, m := range members {
-		dst = appendMember(dst, m.quotedName, m.partToRoundTrip)
+		dst = appendMember(dst, m.quotedName, m.valuePartToDecode)
 	}
 	return append(dst, '}')
 }
@@ -105,7 +105,7 @@ func appendMember(dst, key, value []byte) []byte {
 // containsMembers reports whether the JSON object has all the given members, byte for byte.
 func (o *parsedObject) containsMembers(members []member) bool {
 	for _, m := range members {
-		if same := o.findMember(m.name); same == nil || !bytes.Equal(same.quotedName, m.quotedName) || !bytes.Equal(same.value, m.partToRoundTrip) {
+		if same := o.findMember(m.name); same == nil || !bytes.Equal(same.quotedName, m.quotedName) || !bytes.Equal(same.value, m.valuePartToDecode) {
 			return false
 		}
 	}

@@ -50,7 +50,7 @@ type Type struct {
 //   - If the program removed a value, the unknown members inside it are dropped too. They are kept only if
 //     decoding them does not bring the removed value back.
 func Merge(storedText, new []byte, typ Type) []byte {
-	if !isObject(storedText) || !isObject(new) || typ.differsOnlyInScalarKeys(storedText, new) {
+	if !isObject(storedText) || !isObject(new) || typ.differsOnlyInLosslessScalars(storedText, new) {
 		return new
 	}
 	storedObject := parseObject(storedText, nil)

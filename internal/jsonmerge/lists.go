@@ -12,25 +12,25 @@ import (
 
 const noMatchIndex = -1
 
-// diffList pairs the items of a stored JSON list with those of the new list, and records the stored data that
+// findRestorableDataInList pairs the items of a stored JSON list with those of the new list, and records the stored data that
 // may be copied to each new item. It returns false if the list can only be copied as a whole.
-func (m *merger) diffList(storedList, reencodedList, newList *node) bool {
-	if storedList.equals(reencodedList) || m.isChangedListWithNothingToRestore(storedList, reencodedList, newList) {
+func (m *merger) findRestorableDataInList(storedList, reencodedList, newList *node) bool {
+	if storedList.equals(reencodedList) || m.isChangedListWithoutUnknownData(storedList, reencodedList, newList) {
 		return true
 	}
-	origins, inOrder := m.findStoredOrigins(storedList.elements(), reencodedList.elements())
+	origins, inOrder := m.mapReencodedItemsToStored(storedList.elements(), reencodedList.elements())
 	if !inOrder {
 		// If the program did not change the list but the Go type drops or adds items, copy the whole stored
 		// list. The exception is a list to which the encoder added a value, such as ciphertext, that would be
 		// lost.
-		if reencodedList.equals(newList) && (len(origins) != len(storedList.elements()) || slices.Contains(origins, nil)) && !hasExtraOccurrences(sortedLeaves(reencodedList), sortedLeaves(storedList)) {
+		if reencodedList.equals(newList) && (len(origins) != len(storedList.elements()) || slices.Contains(origins, nil)) && !hasAnyStringMoreOftenThan(sortedScalarsWithPaths(reencodedList), sortedScalarsWithPaths(storedList)) {
 			return false
 		}
 		storedList.markCannotCopyVerbatim()
 	}
 	oldKeys, newKeys := m.itemEqualityKeys(reencodedList, newList)
 	matches := matchEqualItems(oldKeys, newKeys, origins)
-	dropAmbiguousMoves(matches, oldKeys, newKeys, newList.elements())
+	unmatchAmbiguouslyMovedItems(matches, oldKeys, newKeys, newList.elements())
 	for j, i := range matchUniqueStrings(itemIdentifiers(reencodedList.elements()), itemIdentifiers(newList.elements())) {
 		if matches[j] == noMatchIndex {
 			matches[j] = i
@@ -38,27 +38,27 @@ func (m *merger) diffList(storedList, reencodedList, newList *node) bool {
 	}
 	for j, i := range matches {
 		if i != noMatchIndex && origins[i] != nil {
-			m.diffValue(origins[i], reencodedList.elements()[i], newList.elements()[j])
+			m.findRestorableDataInValue(origins[i], reencodedList.elements()[i], newList.elements()[j])
 		}
 	}
 	return true
 }
 
-// isChangedListWithNothingToRestore reports whether the program changed a JSON list whose stored version has
+// isChangedListWithoutUnknownData reports whether the program changed a JSON list whose stored version has
 // no data that the Go type would lose. It detects this only for types with random output, such as ciphertext.
-func (m *merger) isChangedListWithNothingToRestore(storedList, reencodedList, newList *node) bool {
-	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomParts(reencodedList, reencodedList.counterpartIn(m.storedRoundTrip.secondEncoding), storedList)
+func (m *merger) isChangedListWithoutUnknownData(storedList, reencodedList, newList *node) bool {
+	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomParts(reencodedList, reencodedList.findAtSamePathIn(m.storedRoundTrip.secondEncoding), storedList)
 }
 
-// findStoredOrigins maps the items of a JSON list that was decoded and encoded again back to the stored
+// mapReencodedItemsToStored maps the items of a JSON list that was decoded and encoded again back to the stored
 // items. An untraceable item maps to nil. inOrder is false if the Go type may have sorted or filtered the
 // list.
-func (m *merger) findStoredOrigins(storedItems, reencodedItems []*node) (origins []*node, inOrder bool) {
+func (m *merger) mapReencodedItemsToStored(storedItems, reencodedItems []*node) (origins []*node, inOrder bool) {
 	if len(storedItems) == len(reencodedItems) && m.isOrderPreserved(storedItems, reencodedItems) {
 		return storedItems, true
 	}
 	origins = make([]*node, len(reencodedItems))
-	for j, i := range matchUniqueStrings(sharedLeafSignatures(storedItems, reencodedItems)) {
+	for j, i := range matchUniqueStrings(fingerprintItemsBySharedValues(storedItems, reencodedItems)) {
 		if i != noMatchIndex {
 			origins[j] = storedItems[i]
 		}
@@ -68,32 +68,32 @@ func (m *merger) findStoredOrigins(storedItems, reencodedItems []*node) (origins
 
 // isOrderPreserved reports whether decoding and encoding a list left every item at its index.
 func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
-	moved, rewritten := compareLeaves(storedItems, reencodedItems)
+	moved, rewritten := findMovedOrRewrittenItems(storedItems, reencodedItems)
 	if moved || len(rewritten) == 0 {
 		return !moved
 	}
 	// Some items were rewritten, for example encrypted, which could hide a move. Recognize each such item by
 	// the values that it kept. Failing that, test whether the stored item at its index encodes the same way.
-	identified := matchUniqueStrings(sharedLeafSignatures(storedItems, reencodedItems))
+	identified := matchUniqueStrings(fingerprintItemsBySharedValues(storedItems, reencodedItems))
 	return !slices.ContainsFunc(rewritten, func(i int) bool {
 		if identified[i] == i {
 			return false
 		}
-		r, fullLevels, ok := m.storedRoundTrip.typ.roundTripIsolated(storedItems[i], m.decodeRetryBudget)
-		return !ok || !hasSameEncoding(&r, buildIsolatedText(storedItems[i], nil, reencodedItems[i].value, fullLevels))
+		r, fullLevels, ok := m.storedRoundTrip.typ.roundTripExcerpt(storedItems[i], m.decodeRetryBudget)
+		return !ok || !hasSameEncoding(&r, buildExcerptAroundNode(storedItems[i], nil, reencodedItems[i].value, fullLevels))
 	})
 }
 
-// compareLeaves reports whether decoding and encoding a JSON list moved any value from one item to another.
+// findMovedOrRewrittenItems reports whether decoding and encoding a JSON list moved any value from one item to another.
 // If not, it also returns the indexes of the items in which some values were replaced.
-func compareLeaves(storedItems, reencodedItems []*node) (moved bool, rewritten []int) {
+func findMovedOrRewrittenItems(storedItems, reencodedItems []*node) (moved bool, rewritten []int) {
 	lost, gained := map[string]bool{}, map[string]bool{}
 	for i := range storedItems {
 		if storedItems[i].equals(reencodedItems[i]) {
 			continue
 		}
-		storedLeaves, reencodedLeaves := sortedLeaves(storedItems[i]), sortedLeaves(reencodedItems[i])
-		loses, gains := addMissingLeaves(lost, storedLeaves, reencodedLeaves), addMissingLeaves(gained, reencodedLeaves, storedLeaves)
+		storedLeaves, reencodedLeaves := sortedScalarsWithPaths(storedItems[i]), sortedScalarsWithPaths(reencodedItems[i])
+		loses, gains := addMissingStringsToSet(lost, storedLeaves, reencodedLeaves), addMissingStringsToSet(gained, reencodedLeaves, storedLeaves)
 		if loses && gains && storedItems[i].isContainer() {
 			rewritten = append(rewritten, i)
 		}
@@ -106,9 +106,9 @@ func compareLeaves(storedItems, reencodedItems []*node) (moved bool, rewritten [
 	return false, rewritten
 }
 
-// addMissingLeaves adds to the set each string that the sorted slice lacks, and reports whether there was
+// addMissingStringsToSet adds to the set each string that the sorted slice lacks, and reports whether there was
 // any.
-func addMissingLeaves(set map[string]bool, leaves, sorted []string) (missing bool) {
+func addMissingStringsToSet(set map[string]bool, leaves, sorted []string) (missing bool) {
 	for _, leaf := range leaves {
 		if _, found := slices.BinarySearch(sorted, leaf); !found {
 			set[leaf], missing = true, true
@@ -117,9 +117,9 @@ func addMissingLeaves(set map[string]bool, leaves, sorted []string) (missing boo
 	return missing
 }
 
-// sortedLeaves returns the non-zero scalar values inside a JSON list item, each prefixed with its path in the
+// sortedScalarsWithPaths returns the non-zero scalar values inside a JSON list item, each prefixed with its path in the
 // item.
-func sortedLeaves(item *node) (all []string) {
+func sortedScalarsWithPaths(item *node) (all []string) {
 	for _, scalar := range appendScalars(nil, item) {
 		if isZeroJSON(scalar) {
 			continue
@@ -134,16 +134,16 @@ func sortedLeaves(item *node) (all []string) {
 	return all
 }
 
-// sharedLeafSignatures returns a fingerprint for each item of two JSON lists, for matching items between the
+// fingerprintItemsBySharedValues returns a fingerprint for each item of two JSON lists, for matching items between the
 // lists. A fingerprint joins those scalar values of the item that also occur in the other list.
-func sharedLeafSignatures(a, b []*node) (ofA, ofB []string) {
+func fingerprintItemsBySharedValues(a, b []*node) (ofA, ofB []string) {
 	var all [2][][]string
 	occurs := [2]map[string]bool{{}, {}}
 	for side, items := range [][]*node{a, b} {
 		for _, item := range items {
-			own := sortedLeaves(item)
+			own := sortedScalarsWithPaths(item)
 			all[side] = append(all[side], own)
-			addMissingLeaves(occurs[side], own, nil)
+			addMissingStringsToSet(occurs[side], own, nil)
 		}
 	}
 	var joined [2][]string
@@ -228,11 +228,11 @@ func matchEqualItems(oldKeys, newKeys []string, storedItems []*node) []int {
 	return matches
 }
 
-// dropAmbiguousMoves undoes the pairing of old and new list items that seem to have moved but may have been
+// unmatchAmbiguouslyMovedItems undoes the pairing of old and new list items that seem to have moved but may have been
 // edited instead. For example, [{"n":1},{"n":2}] can become [{"n":2},{"n":3}] by moving one item or by
 // editing both. The doubt arises only if the list both lost and gained items.
-func dropAmbiguousMoves(matches []int, oldKeys, newKeys []string, newItems []*node) {
-	if !hasExtraOccurrences(oldKeys, newKeys) || !hasExtraOccurrences(newKeys, oldKeys) {
+func unmatchAmbiguouslyMovedItems(matches []int, oldKeys, newKeys []string, newItems []*node) {
+	if !hasAnyStringMoreOftenThan(oldKeys, newKeys) || !hasAnyStringMoreOftenThan(newKeys, oldKeys) {
 		return
 	}
 	_, tail := commonPrefixSuffixLengths(oldKeys, newKeys)
@@ -243,7 +243,7 @@ func dropAmbiguousMoves(matches []int, oldKeys, newKeys []string, newItems []*no
 	}
 }
 
-func hasExtraOccurrences(a, b []string) bool {
+func hasAnyStringMoreOftenThan(a, b []string) bool {
 	inB := indexesByValue(b)
 	for s, at := range indexesByValue(a) {
 		if len(at) > len(inB[s]) {
@@ -279,11 +279,11 @@ func (m *merger) itemEqualityKeys(reencodedList, newList *node) (oldKeys, newKey
 	}
 	if !reencodedList.equals(newList) && slices.ContainsFunc(reencodedList.elements(), (*node).isContainer) && m.storedRoundTrip.isEncodingRandomised() {
 		values := m.storedRoundTrip.typ.decodeItemsSeparately(items)
-		if count := len(reencodedList.elements()); hasValuePrefix(values[count:], values[:count]) {
+		if count := len(reencodedList.elements()); startsWithEqualValues(values[count:], values[:count]) {
 			copy(keys[count:], keys[:count])
 		} else {
-			oldSignatures, newSignatures := sharedLeafSignatures(reencodedList.elements(), newList.elements())
-			shareKeysAmongEqualValues(keys, slices.Concat(oldSignatures, newSignatures), values)
+			oldSignatures, newSignatures := fingerprintItemsBySharedValues(reencodedList.elements(), newList.elements())
+			assignSameKeyToEqualValues(keys, slices.Concat(oldSignatures, newSignatures), values)
 		}
 	}
 	return keys[:len(reencodedList.elements())], keys[len(reencodedList.elements()):]
@@ -292,24 +292,24 @@ func (m *merger) itemEqualityKeys(reencodedList, newList *node) (oldKeys, newKey
 // decodeItemsSeparately decodes each JSON list item as if it were the only item of its list. An item's result
 // is nil if the decoder rejects or ignores the item.
 func (typ Type) decodeItemsSeparately(items []*node) []any {
-	absent, _ := typ.Load(buildIsolatedText(items[0], nil, nil, 0))
+	absent, _ := typ.Load(buildExcerptAroundNode(items[0], nil, nil, 0))
 	values := make([]any, len(items))
 	for i, item := range items {
-		if v, ok := typ.Load(buildIsolatedText(items[0], nil, item.value, 0)); ok && !reflect.DeepEqual(v, absent) {
+		if v, ok := typ.Load(buildExcerptAroundNode(items[0], nil, item.value, 0)); ok && !reflect.DeepEqual(v, absent) {
 			values[i] = v
 		}
 	}
 	return values
 }
 
-func hasValuePrefix(values, prefix []any) bool {
+func startsWithEqualValues(values, prefix []any) bool {
 	return len(values) >= len(prefix) &&
 		slices.EqualFunc(values[:len(prefix)], prefix, func(a, b any) bool { return a != nil && reflect.DeepEqual(a, b) })
 }
 
-// shareKeysAmongEqualValues gives list items the same key if they decode to equal Go values. The slices have
+// assignSameKeyToEqualValues gives list items the same key if they decode to equal Go values. The slices have
 // one element per item. For speed, only items with the same signature (a cheap fingerprint) are compared.
-func shareKeysAmongEqualValues(keys, signatures []string, values []any) {
+func assignSameKeyToEqualValues(keys, signatures []string, values []any) {
 	distinct := map[string][]int{}
 	for i, signature := range signatures {
 		if values[i] == nil {

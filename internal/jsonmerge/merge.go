@@ -5,29 +5,29 @@ import (
 	"unicode/utf8"
 )
 
-// restoreCandidate is a member or value of the stored JSON that the merge may copy into the new JSON.
-type restoreCandidate struct {
-	restorePatch *patch
-	storedNode   *node
-	kind         candidateKind
+// restorableStoredData is a member or value of the stored JSON that the merge may copy into the new JSON.
+type restorableStoredData struct {
+	patchForNewJSON *patch
+	storedNode      *node
+	kind            storedDataKind
 }
 
-type candidateKind int
+type storedDataKind int
 
 const (
-	kindStoredSpelling     candidateKind = iota // a value or name that is only spelled differently in the stored JSON, such as 1.0 for 1
-	kindMemberNotWritten                        // a stored JSON member that the Go struct does not write
-	kindEncodedDifferently                      // a value that the program did not change, but that the Go struct writes as different JSON
-	kindUnchangedContainer                      // an unchanged object or array; copying it keeps its stored member order and whitespace
-	kindOmittedZero                             // a stored zero that the struct omits when encoding; if it is lost, decoding may apply a default
-	kindHeldInOtherForm                         // stored data that is not copied, because the new JSON has it in another form, such as encrypted
-	numCandidateKinds
+	kindSpelledDifferently        storedDataKind = iota // a value or name that is only spelled differently in the stored JSON, such as 1.0 for 1
+	kindMemberMissingFromEncoding                       // a stored JSON member that the Go struct does not write
+	kindEncodedDifferently                              // a value that the program did not change, but that the Go struct writes as different JSON
+	kindUnchangedContainer                              // an unchanged object or array; copying it keeps its stored member order and whitespace
+	kindOmittedZero                                     // a stored zero that the struct omits when encoding; if it is lost, decoding may apply a default
+	kindWrittenInOtherForm                              // stored data that is not copied, because the new JSON has it in another form, such as encrypted
+	numStoredDataKinds
 )
 
 // merger holds the state of one Merge call, including the stored data that may be copied to the result.
 type merger struct {
 	storedRoundTrip   roundTrip
-	candidates        []*restoreCandidate
+	restorableData    []*restorableStoredData
 	decodeRetryBudget *decodeBudget // limits retries when a JSON excerpt fails to decode and a larger one is tried
 }
 
@@ -39,16 +39,16 @@ func (typ Type) mergeSlowPath(storedText, new []byte, fastPathResult roundTrip) 
 		return new
 	}
 	m := merger{storedRoundTrip: stored, decodeRetryBudget: newDecodeBudget(stored.inputText)}
-	m.diffObject(storedRoot, newTree(stored.reencodedText), newRoot)
-	m.markCandidatesHeldInOtherForm(storedRoot)
+	m.findRestorableDataInObject(storedRoot, newTree(stored.reencodedText), newRoot)
+	m.excludeDataWrittenInOtherForm(storedRoot)
 
-	var byKind [numCandidateKinds][]*patch
-	for _, c := range m.candidates {
+	var byKind [numStoredDataKinds][]*patch
+	for _, c := range m.restorableData {
 		if c.kind != kindUnchangedContainer || !c.storedNode.cannotCopyVerbatim {
-			byKind[c.kind] = append(byKind[c.kind], c.restorePatch)
+			byKind[c.kind] = append(byKind[c.kind], c.patchForNewJSON)
 		}
 	}
-	return typ.renderKeepingNeededZeros(newRoot, m.selectSafePatches(newRoot, &byKind), byKind[kindOmittedZero])
+	return typ.renderWithZerosOverridingDefaults(newRoot, m.selectSafePatches(newRoot, &byKind), byKind[kindOmittedZero])
 }
 
 // roundTripChangedMembers decodes the stored JSON and encodes it again. To save work, it leaves out unchanged
@@ -58,28 +58,28 @@ func (typ Type) roundTripChangedMembers(storedRoot, newRoot *node, fastPathResul
 		same := newRoot.findMember(child.name)
 		child.omitFromDecoding = !typ.CustomJSON && same != nil && (child.equals(same) || typ.isLosslessScalar(child.name, child.member, same.member))
 	}
-	changed := render(storedRoot, nil, false)
+	changed := renderPatchedJSON(storedRoot, nil, false)
 	if bytes.Equal(changed, fastPathResult.inputText) {
 		return fastPathResult, true
 	}
 	if r, ok := typ.roundTrip(changed); ok {
 		return r, true
 	}
-	storedRoot.setChildrenOmitted(false)
+	storedRoot.setChildrenOmittedFromDecoding(false)
 	return typ.roundTripSkippingUndecodable(storedRoot)
 }
 
-func (m *merger) addCandidate(kind candidateKind, stored *node, restore *patch) {
+func (m *merger) addRestorableData(kind storedDataKind, stored *node, restore *patch) {
 	if !utf8.Valid(restore.target.quotedName) || !utf8.Valid(restore.newKey) || !utf8.Valid(restore.newValue) {
 		stored.markCannotCopyVerbatim()
 		return
 	}
-	m.candidates = append(m.candidates, &restoreCandidate{restorePatch: restore, storedNode: stored, kind: kind})
+	m.restorableData = append(m.restorableData, &restorableStoredData{patchForNewJSON: restore, storedNode: stored, kind: kind})
 }
 
-// diffValue finds the parts of a stored JSON value that the new value lacks, and records them for copying.
+// findRestorableDataInValue finds the parts of a stored JSON value that the new value lacks, and records them for copying.
 // reencodedValue is the stored value after decoding and encoding. It may be nil.
-func (m *merger) diffValue(storedValue, reencodedValue, newValue *node) {
+func (m *merger) findRestorableDataInValue(storedValue, reencodedValue, newValue *node) {
 	if storedValue.equals(newValue) {
 		return
 	}
@@ -87,29 +87,29 @@ func (m *merger) diffValue(storedValue, reencodedValue, newValue *node) {
 	restore := &patch{target: newValue, newValue: storedValue.value}
 	switch {
 	case storedValue.startsWith('{') && newValue.startsWith('{'), storedValue.startsWith('{') && newValue.isNull() && !unchanged:
-		m.diffObject(storedValue, reencodedValue, newValue)
+		m.findRestorableDataInObject(storedValue, reencodedValue, newValue)
 	case storedValue.startsWith('[') && newValue.startsWith('[') && reencodedValue.startsWith('['):
-		if !m.diffList(storedValue, reencodedValue, newValue) {
-			m.addCandidate(kindEncodedDifferently, storedValue, restore)
+		if !m.findRestorableDataInList(storedValue, reencodedValue, newValue) {
+			m.addRestorableData(kindEncodedDifferently, storedValue, restore)
 			return
 		}
 	case !unchanged:
 		return
 	case storedValue.isNull() || sameScalar(storedValue, newValue):
-		m.addCandidate(kindStoredSpelling, storedValue, restore)
+		m.addRestorableData(kindSpelledDifferently, storedValue, restore)
 		return
 	default:
-		m.addCandidate(kindEncodedDifferently, storedValue, restore)
+		m.addRestorableData(kindEncodedDifferently, storedValue, restore)
 		return
 	}
 	if unchanged {
-		m.addCandidate(kindUnchangedContainer, storedValue, restore)
+		m.addRestorableData(kindUnchangedContainer, storedValue, restore)
 	}
 }
 
-// diffObject finds the parts of a stored JSON object that the new object lacks, and records them for copying.
+// findRestorableDataInObject finds the parts of a stored JSON object that the new object lacks, and records them for copying.
 // If the new JSON omits the object, newObject is null or an empty placeholder.
-func (m *merger) diffObject(storedObject, reencodedObject, newObject *node) {
+func (m *merger) findRestorableDataInObject(storedObject, reencodedObject, newObject *node) {
 	names, count := make([][]byte, len(storedObject.elements())), map[string]int{}
 	for i, child := range storedObject.elements() {
 		if names[i] = findEncodedName(child, reencodedObject, newObject); names[i] != nil {
@@ -119,9 +119,9 @@ func (m *merger) diffObject(storedObject, reencodedObject, newObject *node) {
 	for i, child := range storedObject.elements() {
 		switch name := names[i]; {
 		case name == nil && !child.omitFromDecoding:
-			m.addCandidate(kindMemberNotWritten, child, &patch{target: newObject.addPlaceholder(child.quotedName), newValue: child.value})
+			m.addRestorableData(kindMemberMissingFromEncoding, child, &patch{target: newObject.addPlaceholder(child.quotedName), newValue: child.value})
 		case name != nil && count[string(name)] == 1:
-			m.diffMember(child, reencodedObject.findMember(name), newObject.findMember(name), newObject)
+			m.findRestorableDataInMember(child, reencodedObject.findMember(name), newObject.findMember(name), newObject)
 		default: // the member fails to decode, or shares a struct field with another member, as "id" and "ID" do
 			storedObject.markCannotCopyVerbatim()
 		}
@@ -133,19 +133,19 @@ func (m *merger) diffObject(storedObject, reencodedObject, newObject *node) {
 	}
 }
 
-// diffMember compares the stored and the new version of a JSON member that the Go struct writes, and records
+// findRestorableDataInMember compares the stored and the new version of a JSON member that the Go struct writes, and records
 // the stored parts that may be copied. newMember is nil if the new JSON omits the member.
-func (m *merger) diffMember(storedMember, reencodedMember, newMember, newParent *node) {
+func (m *merger) findRestorableDataInMember(storedMember, reencodedMember, newMember, newParent *node) {
 	if newMember != nil && !bytes.Equal(storedMember.quotedName, newMember.quotedName) {
-		m.addCandidate(kindStoredSpelling, storedMember, &patch{target: newMember, newKey: storedMember.quotedName})
+		m.addRestorableData(kindSpelledDifferently, storedMember, &patch{target: newMember, newKey: storedMember.quotedName})
 	}
 	switch {
 	case storedMember.omitFromDecoding:
 	case newMember != nil:
-		m.diffValue(storedMember, reencodedMember, newMember)
+		m.findRestorableDataInValue(storedMember, reencodedMember, newMember)
 	case storedMember.startsWith('{') && !storedMember.equals(reencodedMember):
 		// The encoder omitted this object, perhaps just because of omitzero. Try to keep its unknown members.
-		m.diffObject(storedMember, reencodedMember, newParent.addPlaceholder(storedMember.quotedName))
+		m.findRestorableDataInObject(storedMember, reencodedMember, newParent.addPlaceholder(storedMember.quotedName))
 	}
 }
 

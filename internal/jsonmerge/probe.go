@@ -9,28 +9,28 @@ import (
 	"unicode/utf8"
 )
 
-// markCandidatesHeldInOtherForm excludes stored JSON data from the merge if the Go struct reads the data and
+// excludeDataWrittenInOtherForm excludes stored JSON data from the merge if the Go struct reads the data and
 // writes it in another form. Examples are a plaintext value that the struct now encrypts, and a renamed
 // member that the struct still reads under its old name.
-func (m *merger) markCandidatesHeldInOtherForm(storedRoot *node) {
+func (m *merger) excludeDataWrittenInOtherForm(storedRoot *node) {
 	for _, c := range slices.Concat(m.findMembersReadButNotWritten(storedRoot), m.findLosslesslyConvertedValues(storedRoot)) {
 		c.storedNode.markCannotCopyVerbatim()
-		if c.kind == kindMemberNotWritten && isZeroJSON(c.storedNode) {
+		if c.kind == kindMemberMissingFromEncoding && isZeroJSON(c.storedNode) {
 			c.kind = kindOmittedZero
 		} else {
-			c.kind = kindHeldInOtherForm
+			c.kind = kindWrittenInOtherForm
 		}
 	}
 }
 
-func (m *merger) candidatesOfKind(k candidateKind) []*restoreCandidate {
-	return slices.DeleteFunc(slices.Clone(m.candidates), func(c *restoreCandidate) bool { return c.kind != k })
+func (m *merger) restorableDataOfKind(k storedDataKind) []*restorableStoredData {
+	return slices.DeleteFunc(slices.Clone(m.restorableData), func(c *restorableStoredData) bool { return c.kind != k })
 }
 
 // findMembersReadButNotWritten returns the stored JSON members that the Go struct reads, even in part, but
 // does not write, such as a field's old name. Keeping such a member would leave a stale copy of the data.
-func (m *merger) findMembersReadButNotWritten(storedRoot *node) []*restoreCandidate {
-	members := m.candidatesOfKind(kindMemberNotWritten)
+func (m *merger) findMembersReadButNotWritten(storedRoot *node) []*restorableStoredData {
+	members := m.restorableDataOfKind(kindMemberMissingFromEncoding)
 	removals := make([]*patch, len(members))
 	for i, c := range members {
 		removals[i] = &patch{target: c.storedNode}
@@ -39,31 +39,31 @@ func (m *merger) findMembersReadButNotWritten(storedRoot *node) []*restoreCandid
 	for _, p := range m.storedRoundTrip.appendValuePreservingPatches(storedRoot, nil, removals, decodesToSameValue) {
 		unread[p.target] = true
 	}
-	return slices.DeleteFunc(members, func(c *restoreCandidate) bool { return unread[c.storedNode] })
+	return slices.DeleteFunc(members, func(c *restorableStoredData) bool { return unread[c.storedNode] })
 }
 
 // findLosslesslyConvertedValues returns the stored JSON values that the Go struct writes in another form without losing
 // information.
-func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restoreCandidate {
-	candidates := m.candidatesOfKind(kindEncodedDifferently)
+func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restorableStoredData {
+	candidates := m.restorableDataOfKind(kindEncodedDifferently)
 	for alterationIndex := range maxAlterationsPerScalar {
-		candidates = m.filterFullyDecoded(storedRoot, candidates, alterationIndex)
+		candidates = m.selectValuesDecodedWithoutLoss(storedRoot, candidates, alterationIndex)
 	}
 	// If the new value looks like a rounded copy of the stored one and decodes the same, data was lost. Test
 	// each value alone, because two changes can cancel out, such as a schema version and a value it affects.
-	return slices.DeleteFunc(candidates, func(c *restoreCandidate) bool {
-		written := c.restorePatch.target
+	return slices.DeleteFunc(candidates, func(c *restorableStoredData) bool {
+		written := c.patchForNewJSON.target
 		return looksLikeLossyCopy(c.storedNode, written) &&
-			!m.storedRoundTrip.typ.hasEffectInIsolation(&patch{target: c.storedNode, newValue: written.value}, decodesToSameValue, m.decodeRetryBudget)
+			!m.storedRoundTrip.typ.patchChangesDecodedExcerpt(&patch{target: c.storedNode, newValue: written.value}, decodesToSameValue, m.decodeRetryBudget)
 	})
 }
 
-// filterFullyDecoded returns the stored JSON values that the Go type decodes without losing detail. It
+// selectValuesDecodedWithoutLoss returns the stored JSON values that the Go type decodes without losing detail. It
 // changes a digit or letter of each value and decodes again: if the result is the same, that detail is lost.
 // alterationIndex selects which of several possible changes is tried.
-func (m *merger) filterFullyDecoded(storedRoot *node, candidates []*restoreCandidate, alterationIndex int) []*restoreCandidate {
+func (m *merger) selectValuesDecodedWithoutLoss(storedRoot *node, candidates []*restorableStoredData, alterationIndex int) []*restorableStoredData {
 	var patches []*patch
-	owners := map[*patch]*restoreCandidate{}
+	owners := map[*patch]*restorableStoredData{}
 	for _, c := range candidates {
 		for _, scalar := range appendScalars(nil, c.storedNode) {
 			if others := slightlyAlteredValues(scalar.value); alterationIndex < len(others) && (scalar == c.storedNode || !isZeroJSON(scalar)) {
@@ -72,11 +72,11 @@ func (m *merger) filterFullyDecoded(storedRoot *node, candidates []*restoreCandi
 			}
 		}
 	}
-	partlyRead := map[*restoreCandidate]bool{}
+	partlyRead := map[*restorableStoredData]bool{}
 	for _, p := range m.storedRoundTrip.appendValuePreservingPatches(storedRoot, nil, patches, decodesToSameValue) {
 		partlyRead[owners[p]] = true
 	}
-	return slices.DeleteFunc(candidates, func(c *restoreCandidate) bool { return partlyRead[c] })
+	return slices.DeleteFunc(candidates, func(c *restorableStoredData) bool { return partlyRead[c] })
 }
 
 func appendScalars(dst []*node, n *node) []*node {

@@ -88,7 +88,7 @@ func requirePreserved(t *testing.T, text, merged string, changed map[string]bool
 func requireNoMisattachedMembers(t *testing.T, text, merged string, data []byte) {
 	t.Helper()
 	steps := func(text []byte) []*node { return newTree(text).findMemberIgnoringCase([]byte("steps")).elements() }
-	withoutZeros := func(item *node) string { return strings.Join(sortedLeaves(item), " ") }
+	withoutZeros := func(item *node) string { return strings.Join(sortedScalarsWithPaths(item), " ") }
 	written := steps(data)
 	for i, item := range steps([]byte(merged)) {
 		if !item.equals(written[i]) {

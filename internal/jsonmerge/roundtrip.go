@@ -35,7 +35,7 @@ func (typ Type) roundTripSkippingUndecodable(root *node) (roundTrip, bool) {
 		_, ok := typ.Load(encodeObject([]member{child.member}))
 		child.omitFromDecoding = !ok
 	}
-	return typ.roundTrip(render(root, nil, false))
+	return typ.roundTrip(renderPatchedJSON(root, nil, false))
 }
 
 // isEncodingRandomised reports whether the encoding varies between calls, as ciphertext with a nonce does.
@@ -54,13 +54,13 @@ func (r *roundTrip) isEncodingRandomised() bool {
 type equivalenceFunc func(r *roundTrip, other []byte) bool
 
 // hasSameEncoding reports whether two JSON texts, r.inputText and other, re-encode to the same JSON.
-func hasSameEncoding(r *roundTrip, other []byte) bool { return r.isEquivalent(other, true) }
+func hasSameEncoding(r *roundTrip, other []byte) bool { return r.isEquivalentToInput(other, true) }
 
 // decodesToSameValue reports whether two JSON texts, r.inputText and other, decode to the same Go value.
 // Comparing Go values also reveals differences in data that the encoder omits or redacts.
-func decodesToSameValue(r *roundTrip, other []byte) bool { return r.isEquivalent(other, false) }
+func decodesToSameValue(r *roundTrip, other []byte) bool { return r.isEquivalentToInput(other, false) }
 
-func (r *roundTrip) isEquivalent(other []byte, byEncoding bool) bool {
+func (r *roundTrip) isEquivalentToInput(other []byte, byEncoding bool) bool {
 	v, ok := r.typ.Load(other)
 	if !ok || reflect.DeepEqual(r.decodedValue, v) {
 		return ok

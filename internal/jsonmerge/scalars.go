@@ -49,7 +49,7 @@ func looksLikeLossyCopy(stored, written *node) bool {
 		return alsoTime
 	}
 	storedWords, writtenWords := splitWords(stored), splitWords(written)
-	return hasExtraOccurrences(storedWords, writtenWords) && !hasExtraOccurrences(writtenWords, storedWords)
+	return hasAnyStringMoreOftenThan(storedWords, writtenWords) && !hasAnyStringMoreOftenThan(writtenWords, storedWords)
 }
 
 func splitWords(n *node) []string {

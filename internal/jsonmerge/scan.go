@@ -25,10 +25,10 @@ func newScanner(text []byte, bracket byte) (scanner, bool) {
 
 // member is a name and value in a JSON object. Array items use the same type, without a name.
 type member struct {
-	name            []byte // the name without quotes or escapes
-	quotedName      []byte // raw JSON of the name, including quotes
-	value           []byte
-	partToRoundTrip []byte // the whole value or, for an array, only the changed items; it is decoded to look for unknown data
+	name              []byte // the name without quotes or escapes
+	quotedName        []byte // raw JSON of the name, including quotes
+	value             []byte
+	valuePartToDecode []byte // the whole value or, for an array, only the changed items; it is decoded to look for unknown data
 }
 
 // nextMember returns the next object member, or the next array item if inObject is false. It returns false at
@@ -57,7 +57,7 @@ func (s *scanner) nextMember(inObject bool, similar *parsedObject) (m member, ok
 	} else {
 		m.value = s.scanValue()
 	}
-	m.partToRoundTrip = m.value
+	m.valuePartToDecode = m.value
 	return m, true
 }
 
@@ -135,7 +135,7 @@ func parseObject(text []byte, similar *parsedObject) *parsedObject {
 	o := &parsedObject{}
 	s, ok := newScanner(text, '{')
 	if ok {
-		o.members = make([]member, 0, smallCollectionSize)
+		o.members = make([]member, 0, maxItemsForLinearScan)
 	}
 	for ok {
 		var m member
@@ -157,8 +157,8 @@ func unquote(quoted []byte) []byte {
 	return []byte(name)
 }
 
-// smallCollectionSize is the number of JSON members or edits up to which a simple loop is fast enough.
-const smallCollectionSize = 16
+// maxItemsForLinearScan is the number of JSON members or edits up to which a simple loop is fast enough.
+const maxItemsForLinearScan = 16
 
 func (o *parsedObject) findMember(name []byte) *member {
 	if at := o.indexOf(name); at >= 0 {
@@ -175,7 +175,7 @@ func (o *parsedObject) indexOf(name []byte) int {
 	if o.nextLookupIndex < len(o.members) && bytes.Equal(o.members[o.nextLookupIndex].name, name) {
 		return o.advanceLookupIndex(o.nextLookupIndex, true)
 	}
-	if len(o.members) <= smallCollectionSize {
+	if len(o.members) <= maxItemsForLinearScan {
 		at := slices.IndexFunc(o.members, func(m member) bool { return bytes.Equal(m.name, name) })
 		return o.advanceLookupIndex(at, at >= 0)
 	}
@@ -186,8 +186,8 @@ func (o *parsedObject) indexOf(name []byte) int {
 	return o.advanceLookupIndex(at, ok)
 }
 
-// foldedIndexOf is like indexOf but ignores case, as encoding/json does if no name matches exactly.
-func (o *parsedObject) foldedIndexOf(name []byte) int {
+// indexOfIgnoringCase is like indexOf but ignores case, as encoding/json does if no name matches exactly.
+func (o *parsedObject) indexOfIgnoringCase(name []byte) int {
 	if o.indexByFoldedName == nil {
 		o.indexByFoldedName = o.buildIndex(foldCase)
 	}

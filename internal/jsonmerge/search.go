@@ -16,22 +16,22 @@ func newDecodeBudget(text []byte) *decodeBudget {
 	return &b
 }
 
-// chargeForProbe deducts the cost of testing one edited JSON text, which is decoded twice.
-func (b *decodeBudget) chargeForProbe(text []byte) { *b -= decodeBudget(2 * len(text)) }
+// deductDecodingCost deducts the cost of testing one edited JSON text, which is decoded twice.
+func (b *decodeBudget) deductDecodingCost(text []byte) { *b -= decodeBudget(2 * len(text)) }
 
 func (b *decodeBudget) isExhausted() bool { return *b <= 0 }
 
 // appendValuePreservingPatches appends to accepted the JSON edits that together leave the decoded Go value
 // unchanged. root must be the parsed r.inputText. To bound the cost, some edits may be rejected untested.
 func (r *roundTrip) appendValuePreservingPatches(root *node, accepted, patches []*patch, same equivalenceFunc) []*patch {
-	if len(patches) > smallCollectionSize {
-		if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
+	if len(patches) > maxItemsForLinearScan {
+		if all := slices.Concat(accepted, patches); same(r, renderPatchedJSON(root, all, false)) {
 			return all
 		}
 		// At least one edit changes the decoded value. The binary search below decodes the whole text at each
 		// step, so first reject the edits that fail a cheap test on a small excerpt.
 		retries := newDecodeBudget(r.inputText)
-		patches = slices.DeleteFunc(slices.Clone(patches), func(p *patch) bool { return r.typ.hasEffectInIsolation(p, same, retries) })
+		patches = slices.DeleteFunc(slices.Clone(patches), func(p *patch) bool { return r.typ.patchChangesDecodedExcerpt(p, same, retries) })
 		// Only a limited number of edits can be tested, so test the least deeply nested first. Otherwise the
 		// items of one long list could crowd out all other members.
 		slices.SortStableFunc(patches, func(a, b *patch) int { return a.target.depth() - b.target.depth() })
@@ -43,8 +43,8 @@ func (r *roundTrip) acceptPatchesByBisection(root *node, accepted, patches []*pa
 	if len(patches) == 0 || budget.isExhausted() {
 		return accepted
 	}
-	budget.chargeForProbe(r.inputText)
-	if all := slices.Concat(accepted, patches); same(r, render(root, all, false)) {
+	budget.deductDecodingCost(r.inputText)
+	if all := slices.Concat(accepted, patches); same(r, renderPatchedJSON(root, all, false)) {
 		return all
 	}
 	if len(patches) == 1 {
@@ -54,41 +54,41 @@ func (r *roundTrip) acceptPatchesByBisection(root *node, accepted, patches []*pa
 	return r.acceptPatchesByBisection(root, r.acceptPatchesByBisection(root, accepted, patches[:half], same, budget), patches[half:], same, budget)
 }
 
-// hasEffectInIsolation reports whether one JSON edit changes the decoded Go value. For speed, it decodes only
+// patchChangesDecodedExcerpt reports whether one JSON edit changes the decoded Go value. For speed, it decodes only
 // a small excerpt around the edit. It returns false if no excerpt can be decoded.
-func (typ Type) hasEffectInIsolation(p *patch, same equivalenceFunc, retries *decodeBudget) bool {
-	r, fullLevels, ok := typ.roundTripIsolated(p.target, retries)
+func (typ Type) patchChangesDecodedExcerpt(p *patch, same equivalenceFunc, retries *decodeBudget) bool {
+	r, fullLevels, ok := typ.roundTripExcerpt(p.target, retries)
 	if !ok {
 		return false
 	}
 	if p.newKey != nil {
-		return !same(&r, buildIsolatedText(p.target, p.newKey, p.target.value, fullLevels))
+		return !same(&r, buildExcerptAroundNode(p.target, p.newKey, p.target.value, fullLevels))
 	}
-	return !same(&r, buildIsolatedText(p.target, p.target.quotedName, p.newValue, fullLevels))
+	return !same(&r, buildExcerptAroundNode(p.target, p.target.quotedName, p.newValue, fullLevels))
 }
 
-// roundTripIsolated decodes and re-encodes a small excerpt of the JSON text around a node. If decoding fails,
+// roundTripExcerpt decodes and re-encodes a small excerpt of the JSON text around a node. If decoding fails,
 // it retries with more of the enclosing objects. fullLevels is how many nesting levels it included in full.
-func (typ Type) roundTripIsolated(n *node, retries *decodeBudget) (r roundTrip, fullLevels int, ok bool) {
-	r, ok = typ.roundTrip(buildIsolatedText(n, n.quotedName, n.value, 0))
+func (typ Type) roundTripExcerpt(n *node, retries *decodeBudget) (r roundTrip, fullLevels int, ok bool) {
+	r, ok = typ.roundTrip(buildExcerptAroundNode(n, n.quotedName, n.value, 0))
 	for p := n.parent; !ok && p != nil && !retries.isExhausted(); p = p.parent {
 		if fullLevels++; p.startsWith('{') {
-			text := buildIsolatedText(n, n.quotedName, n.value, fullLevels)
-			retries.chargeForProbe(text)
+			text := buildExcerptAroundNode(n, n.quotedName, n.value, fullLevels)
+			retries.deductDecodingCost(text)
 			r, ok = typ.roundTrip(text)
 		}
 	}
 	return r, fullLevels, ok
 }
 
-// maxSiblingBytes is the largest size of a neighbouring member that is kept in an excerpt of a JSON text.
+// maxExcerptSiblingBytes is the largest size of a neighbouring member that is kept in an excerpt of a JSON text.
 // Short members are kept because the decoder may need them, such as a type tag or a schema version.
-const maxSiblingBytes = 64
+const maxExcerptSiblingBytes = 64
 
-// buildIsolatedText returns a small JSON text that is cheap to decode, with key and value at the path of n.
+// buildExcerptAroundNode returns a small JSON text that is cheap to decode, with key and value at the path of n.
 // Enclosing arrays lose their other items, and enclosing objects keep only a few short members. Objects up to
 // fullLevels levels above n keep all their members.
-func buildIsolatedText(n *node, key, value []byte, fullLevels int) []byte {
+func buildExcerptAroundNode(n *node, key, value []byte, fullLevels int) []byte {
 	for p := n.parent; p != nil; n, p, key, fullLevels = p, p.parent, p.quotedName, fullLevels-1 {
 		if value == nil && !p.isContainer() {
 			value = p.value
@@ -97,10 +97,10 @@ func buildIsolatedText(n *node, key, value []byte, fullLevels int) []byte {
 		opening, closing := p.brackets()
 		text, siblings := []byte{opening}, p.elements()
 		if fullLevels <= 0 || !p.startsWith('{') {
-			siblings = siblings[:min(smallCollectionSize, len(siblings))]
+			siblings = siblings[:min(maxItemsForLinearScan, len(siblings))]
 		}
 		for _, sibling := range siblings {
-			if p.startsWith('{') && sibling != n && !sibling.omitFromDecoding && (fullLevels > 0 || len(sibling.value) <= maxSiblingBytes) {
+			if p.startsWith('{') && sibling != n && !sibling.omitFromDecoding && (fullLevels > 0 || len(sibling.value) <= maxExcerptSiblingBytes) {
 				text = appendElement(text, sibling.quotedName, sibling.value)
 			}
 		}

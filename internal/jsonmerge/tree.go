@@ -47,13 +47,15 @@ func (n *node) elements() []*node {
 	return n.children
 }
 
-func (n *node) findMember(name []byte) *node { return n.findMemberWith((*parsedObject).indexOf, name) }
-
-func (n *node) findMemberIgnoringCase(name []byte) *node {
-	return n.findMemberWith((*parsedObject).foldedIndexOf, name)
+func (n *node) findMember(name []byte) *node {
+	return n.findMemberUsingIndexFunc((*parsedObject).indexOf, name)
 }
 
-func (n *node) findMemberWith(indexOf func(*parsedObject, []byte) int, name []byte) *node {
+func (n *node) findMemberIgnoringCase(name []byte) *node {
+	return n.findMemberUsingIndexFunc((*parsedObject).indexOfIgnoringCase, name)
+}
+
+func (n *node) findMemberUsingIndexFunc(indexOf func(*parsedObject, []byte) int, name []byte) *node {
 	if !n.startsWith('{') || len(n.elements()) == 0 {
 		return nil
 	}
@@ -71,12 +73,12 @@ func (n *node) addPlaceholder(key []byte) *node {
 	return p
 }
 
-// counterpartIn returns the node at the same path as n in another tree, or nil.
-func (n *node) counterpartIn(root *node) *node {
+// findAtSamePathIn returns the node at the same path as n in another tree, or nil.
+func (n *node) findAtSamePathIn(root *node) *node {
 	if n.parent == nil {
 		return root
 	}
-	parent := n.parent.counterpartIn(root)
+	parent := n.parent.findAtSamePathIn(root)
 	switch {
 	case n.quotedName != nil:
 		return cmp.Or(parent.findMember(n.name), parent.findMemberIgnoringCase(n.name))
@@ -99,14 +101,14 @@ func (n *node) markCannotCopyVerbatim() {
 	}
 }
 
-func (n *node) setChildrenOmitted(omit bool) {
+func (n *node) setChildrenOmittedFromDecoding(omit bool) {
 	for _, child := range n.elements() {
 		child.omitFromDecoding = omit
 	}
 }
 
-func (n *node) isInOmittedMember() bool {
-	return n != nil && (n.omitFromDecoding || n.parent.isInOmittedMember())
+func (n *node) isOmittedFromDecoding() bool {
+	return n != nil && (n.omitFromDecoding || n.parent.isOmittedFromDecoding())
 }
 
 // patch is one edit of a JSON node. If newKey is set, the patch renames the node. Otherwise it replaces the
@@ -122,9 +124,9 @@ type patchRenderer struct {
 	includeOmittedMembers      bool
 }
 
-// render returns the JSON text of root with the patches applied. If a patch replaces a whole object or array,
+// renderPatchedJSON returns the JSON text of root with the patches applied. If a patch replaces a whole object or array,
 // patches inside it are ignored. Members marked omitFromDecoding are written only if includeOmitted is true.
-func render(root *node, patches []*patch, includeOmitted bool) []byte {
+func renderPatchedJSON(root *node, patches []*patch, includeOmitted bool) []byte {
 	r := patchRenderer{patchedKeys: map[*node][]byte{}, patchedValues: map[*node][]byte{},
 		hasPatchedDescendant: map[*node]bool{}, includeOmittedMembers: includeOmitted}
 	for _, child := range root.elements() {

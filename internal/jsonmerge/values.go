@@ -29,7 +29,7 @@ func (c valueComparer) equal(a, control, b reflect.Value) bool {
 		return true
 	case !shallowEqual(a, b):
 		return false
-	case !a.IsValid() || c.skipVisited(a, b):
+	case !a.IsValid() || c.isAlreadyComparedOrShared(a, b):
 		return true
 	}
 	equal := true
@@ -53,10 +53,10 @@ func (c valueComparer) equal(a, control, b reflect.Value) bool {
 	return equal
 }
 
-// skipVisited reports whether two pointers, maps or slices need no comparison, because they were compared
+// isAlreadyComparedOrShared reports whether two pointers, maps or slices need no comparison, because they were compared
 // before or share memory. It marks them as compared. Shared memory must not be read, because other goroutines
 // may be writing to it.
-func (c valueComparer) skipVisited(a, b reflect.Value) bool {
+func (c valueComparer) isAlreadyComparedOrShared(a, b reflect.Value) bool {
 	if kind := a.Kind(); kind != reflect.Pointer && kind != reflect.Map && kind != reflect.Slice {
 		return false
 	}

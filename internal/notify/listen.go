@@ -110,7 +110,7 @@ func (n *Notifier) logPollingFallback(err error) {
 	})
 }
 
-var errCollectionEmpty = errors.New("notification collection is empty or missing")
+var errCollectionEmpty = errors.New("notification collection is empty or missing: call Setup")
 
 // tailCollection passes notifications to the subscribers until the cursor closes or ctx is done. Commands use
 // the longer-lived graceCtx, because cancelling a command would leave its cursor open on the server.
@@ -123,7 +123,7 @@ func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	if cursor.ID() == 0 {
 		return errCollectionEmpty
 	}
-	release, err := reserveConnection(n.coll.Database().Client(), cursor)
+	release, err := reserveListenerConnection(n.coll.Database().Client(), cursor)
 	if err != nil {
 		return err
 	}

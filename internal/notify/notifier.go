@@ -28,12 +28,12 @@ import (
 const Collection = "bell"
 
 const (
-	minSendInterval       = 20 * time.Millisecond // minimum time between two notifications from one Notifier
-	sendTimeout           = 5 * time.Second       // enough for a new connection and a write on a slow server
-	sendPauseDuration     = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
-	cappedCollectionBytes = 64 << 10              // fits more than a thousand notifications
-	maxCappedDocuments    = 10_000                // a higher count means that the collection is not capped
-	sendsPerSizeCheck     = 100
+	minSendInterval            = 20 * time.Millisecond // minimum time between two notifications from one Notifier
+	sendTimeout                = 5 * time.Second       // enough for a new connection and a write on a slow server
+	sendPauseDuration          = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
+	cappedCollectionBytes      = 64 << 10              // fits more than a thousand notifications
+	maxPlausibleCappedDocCount = 10_000                // a higher count means that the collection is not capped
+	sendsPerSizeCheck          = 100
 )
 
 // neverDue is the due time that means "no work is due". Listeners ignore notifications that carry it.
@@ -45,13 +45,13 @@ type Notifier struct {
 	coll   *mongo.Collection
 	logger *slog.Logger
 
-	mu               sync.Mutex
-	unsentDueTime    float64            // earliest due time that awaits sending; neverDue if there is none
-	stopSendThrottle context.CancelFunc // makes sendLoop stop pausing between notifications
-	sendLoopDone     chan struct{}      // closed when sendLoop exits; nil if it is not running
-	sendPausedUntil  time.Time
-	lastSentAt       time.Time
-	sentCount        int
+	mu                       sync.Mutex
+	unsentDueTime            float64            // earliest due time that awaits sending; neverDue if there is none
+	cancelPausesBetweenSends context.CancelFunc // makes sendLoop stop pausing between notifications
+	sendLoopDone             chan struct{}      // closed when sendLoop exits; nil if it is not running
+	sendPausedUntil          time.Time
+	lastSentAt               time.Time
+	sentCount                int
 
 	subscribers     map[*subscriber]bool
 	stopListening   func(grace time.Duration) // blocks until listenLoop has exited
@@ -105,13 +105,13 @@ func (n *Notifier) Notify(due float64) {
 		return
 	}
 	throttle, stopThrottle := context.WithCancel(context.Background())
-	n.stopSendThrottle, n.sendLoopDone = stopThrottle, make(chan struct{})
+	n.cancelPausesBetweenSends, n.sendLoopDone = stopThrottle, make(chan struct{})
 	go n.sendLoop(throttle)
 }
 
 // sendLoop sends pending notifications, minSendInterval apart. Cancelling throttle removes the pauses.
 func (n *Notifier) sendLoop(throttle context.Context) {
-	for pending := true; pending; pending = n.continueSending() {
+	for pending := true; pending; pending = n.shouldSendLoopContinue() {
 		wait.For(throttle, time.Until(n.lastSentAt.Add(minSendInterval)))
 		ctx, cancel := context.WithTimeout(context.Background(), sendTimeout)
 		err := n.insertNotification(ctx, n.takeUnsentDueTime())
@@ -130,14 +130,14 @@ func (n *Notifier) takeUnsentDueTime() (due float64) {
 	return due
 }
 
-// continueSending reports whether a notification is pending. If none is, it marks sendLoop as finished.
-func (n *Notifier) continueSending() bool {
+// shouldSendLoopContinue reports whether a notification is pending. If none is, it marks sendLoop as finished.
+func (n *Notifier) shouldSendLoopContinue() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.unsentDueTime != neverDue {
 		return true
 	}
-	n.stopSendThrottle()
+	n.cancelPausesBetweenSends()
 	close(n.sendLoopDone)
 	n.sendLoopDone = nil
 	return false
@@ -150,7 +150,7 @@ func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 		return false
 	}
 	count, err := n.coll.EstimatedDocumentCount(ctx)
-	if err != nil || count <= maxCappedDocuments {
+	if err != nil || count <= maxPlausibleCappedDocCount {
 		return false
 	}
 	n.sentCount = 0 // count again on the next call
@@ -182,7 +182,7 @@ func (n *Notifier) insertNotification(ctx context.Context, due float64) error {
 // Flush waits until all pending notifications have been sent, or ctx is done.
 func (n *Notifier) Flush(ctx context.Context) error {
 	n.mu.Lock()
-	stopThrottle, sendDone := n.stopSendThrottle, n.sendLoopDone
+	stopThrottle, sendDone := n.cancelPausesBetweenSends, n.sendLoopDone
 	n.mu.Unlock()
 	if sendDone == nil {
 		return nil

@@ -25,9 +25,9 @@ var listenersByClient = struct {
 	count map[*mongo.Client]int
 }{count: map[*mongo.Client]int{}}
 
-// reserveConnection records that a listener occupies one of the client's connections, until release is
+// reserveListenerConnection records that a listener occupies one of the client's connections, until release is
 // called. It fails if the client has too many listeners, or would have no connection left for other commands.
-func reserveConnection(client *mongo.Client, cursor *mongo.Cursor) (release func(), err error) {
+func reserveListenerConnection(client *mongo.Client, cursor *mongo.Cursor) (release func(), err error) {
 	size, known := poolSize(cursor)
 	listenersByClient.Lock()
 	defer listenersByClient.Unlock()

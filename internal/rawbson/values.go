@@ -85,13 +85,13 @@ func Canonical(doc bson.Raw) []byte {
 	}
 	parts := make([][]byte, 0, len(elements))
 	for _, e := range elements {
-		parts = append(parts, canonicalElement(e))
+		parts = append(parts, elementComparisonKey(e))
 	}
 	slices.SortFunc(parts, slices.Compare)
 	return slices.Concat(parts...)
 }
 
-func canonicalElement(e bson.RawElement) []byte {
+func elementComparisonKey(e bson.RawElement) []byte {
 	v := e.Value()
 	body := v.Value
 	if v.Type == bson.TypeEmbeddedDocument || v.Type == bson.TypeArray {

@@ -7,7 +7,7 @@ import (
 
 const (
 	minPollInterval            = 50 * time.Millisecond  // poll interval right after the runner had work
-	claimDemandRecheckInterval = minPrefetchWindow / 2  // how often to check whether busy workers can take more work
+	workerCapacityPollInterval = minPrefetchWindow / 2  // how often to check whether busy workers can take more work
 	notifyOtherProcessesAfter  = 100 * time.Millisecond // how long due work waits for a worker before other processes are notified
 )
 
@@ -26,13 +26,13 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 		case <-st.wakeSignal:
 		case <-poll.C:
 		}
-		d, ok := st.awaitClaimDemand(ctx)
+		d, ok := st.awaitWorkerCapacity(ctx)
 		if !ok {
 			return
 		}
 		// A poll looks for all due work, whereas Wake may name just one ID. Poll on schedule even after a
 		// Wake, so that frequent Wake calls cannot starve the other work.
-		polled := st.beginPollIfDue(next)
+		polled := st.tryBeginScheduledPoll(next)
 		claimed, err := st.claimWhileWorkIsDue(ctx, d, polled)
 		if err != nil {
 			st.cfg.Logger.Warn("mongostore: failed to claim due work", "error", err)
@@ -52,10 +52,10 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 // claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed.
 func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll bool) (claimed int, err error) {
 	// If the runner was woken for just one ID, claim that ID directly, which saves a command.
-	if ids := st.takeWakeRequestIDs(); len(ids) == 1 && ids[0] != "" && !isPoll {
+	if ids := st.takeWorkIDsToClaimOnWake(); len(ids) == 1 && ids[0] != "" && !isPoll {
 		sent := time.Now()
 		d.FirstAttempts = false
-		st.takeUnnotifiedDueTime(sent)
+		st.takeDueTimeOfUnannouncedWork(sent)
 		leases, err := st.source.ClaimOne(st.inFlightWriteCtx, ids[0], d)
 		st.enqueueLeases(leases, d, sent)
 		return len(leases), err
@@ -65,21 +65,21 @@ func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll
 		if claimed += n; err != nil || !more {
 			return claimed, err
 		}
-		if d, more = st.awaitClaimDemand(ctx); !more {
+		if d, more = st.awaitWorkerCapacity(ctx); !more {
 			return claimed, nil
 		}
-		st.takeWakeRequestIDs()
+		st.takeWorkIDsToClaimOnWake()
 	}
 }
 
 // claimUntilIdle claims work for the workers until nothing is due and no lease is held.
 func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 	for {
-		d, ok := st.awaitClaimDemand(ctx)
+		d, ok := st.awaitWorkerCapacity(ctx)
 		if !ok {
 			return ctx.Err()
 		}
-		st.takeWakeRequestIDs()
+		st.takeWorkIDsToClaimOnWake()
 		busy := st.numHeldLeases() > 0
 		switch n, more, err := st.claimAndEnqueue(d); {
 		case err != nil:
@@ -90,7 +90,7 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 			return nil
 		}
 		select { // finishing a held lease may make more work due
-		case <-st.claimDemandChanged:
+		case <-st.workerCapacityChanged:
 		case <-ctx.Done():
 		}
 	}
@@ -100,7 +100,7 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 // claim finish, because only the server's reply says which leases were taken and must be released.
 func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
 	sent := time.Now()
-	unnotifiedDueAt := st.takeUnnotifiedDueTime(sent)
+	unnotifiedDueAt := st.takeDueTimeOfUnannouncedWork(sent)
 	leases, more, err := st.source.Claim(st.inFlightWriteCtx, d)
 	st.enqueueLeases(leases, d, sent)
 	if more = more || d.FirstAttempts; more && !unnotifiedDueAt.IsZero() {
@@ -109,23 +109,23 @@ func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err er
 	return len(leases), more, err
 }
 
-// awaitClaimDemand blocks until the workers can take more work, and returns how much to claim. It returns
+// awaitWorkerCapacity blocks until the workers can take more work, and returns how much to claim. It returns
 // false if ctx ends first. If due work waits too long meanwhile, other processes are asked to take it.
-func (st *runState[T]) awaitClaimDemand(ctx context.Context) (d Demand, ok bool) {
-	recheck := time.NewTicker(claimDemandRecheckInterval)
+func (st *runState[T]) awaitWorkerCapacity(ctx context.Context) (d Demand, ok bool) {
+	recheck := time.NewTicker(workerCapacityPollInterval)
 	defer recheck.Stop()
 	for ctx.Err() == nil {
 		st.mu.Lock()
-		d = st.policy.claimDemand(time.Now())
+		d = st.policy.computeAmountToClaim(time.Now())
 		st.mu.Unlock()
 		if d.Limit > 0 {
 			return d, true
 		}
 		select {
-		case <-st.claimDemandChanged:
+		case <-st.workerCapacityChanged:
 		case <-ctx.Done():
 		case now := <-recheck.C:
-			if !st.takeUnnotifiedDueTime(now.Add(-notifyOtherProcessesAfter)).IsZero() {
+			if !st.takeDueTimeOfUnannouncedWork(now.Add(-notifyOtherProcessesAfter)).IsZero() {
 				st.source.Notify()
 			}
 		}

@@ -35,9 +35,9 @@ func (f *throughputForecast) prefetchWindow() time.Duration {
 	return min(max(2*f.claimLatency, minPrefetchWindow), maxPrefetchWindow)
 }
 
-// expectedLeaseStarts predicts how many more leases one worker will start in the near future
+// predictLeasesToPrefetchForWorker predicts how many more leases one worker will start in the near future
 // (prefetchWindow). It returns 0 if the worker has been on its current lease for so long that it seems stuck.
-func (f *throughputForecast) expectedLeaseStarts(busyFor time.Duration) int {
+func (f *throughputForecast) predictLeasesToPrefetchForWorker(busyFor time.Duration) int {
 	if f.meanTimePerLease == 0 || busyFor > f.meanTimePerLease+f.prefetchWindow() {
 		return 0
 	}

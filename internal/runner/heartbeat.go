@@ -17,7 +17,7 @@ func (st *runState[T]) renewLeasesLoop(ctx context.Context) {
 			return
 		case <-tick.C:
 			st.renewHeldLeases(ctx)
-		case <-st.renewLeasesNow:
+		case <-st.earlyRenewalSignal:
 			st.renewHeldLeases(ctx)
 		}
 	}

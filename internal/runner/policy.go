@@ -30,14 +30,14 @@ const (
 	maxQueueWaitInPrefetchWindows = 4        // a lease is released after this many times its planned wait for a worker
 
 	// If retries occupy more than half of the workers, the runner claims only new work for a while.
-	maxRetryOveruseTime                    = 30 * time.Second // longest time that new work keeps priority after a burst of retries
-	maxIntervalBetweenClaimsWithoutRetries = 2 * time.Second  // longest time to stop skipping retries when new work runs out
+	maxTimeToPrioritizeNewWork         = 30 * time.Second // longest time that new work keeps priority after a burst of retries
+	maxDelayBeforeSkippingRetriesAgain = 2 * time.Second  // longest time to stop skipping retries when new work runs out
 )
 
 type leaseTask[T any] struct {
 	Item
-	lease                    T
-	queueDeadline, startedAt time.Time
+	lease                           T
+	releaseIfUnstartedAt, startedAt time.Time
 }
 
 // schedulingPolicy decides how much work to claim, and which leases to start or release. It has no clock,
@@ -53,19 +53,19 @@ type schedulingPolicy[T any] struct {
 	leaseDuration             time.Duration
 	crashSuspects             *Suspects
 
-	queue               []*leaseTask[T] // claimed but not started, oldest first
-	waitingFinalAttempt *leaseTask[T]   // may have crashed the process; waits to make its last attempt alone
-	running             []*leaseTask[T]
-	heldLeaseCount      int // number of leases that are queued, running, or being finished or released
+	queue                    []*leaseTask[T] // claimed but not started, oldest first
+	taskAwaitingFinalAttempt *leaseTask[T]   // may have crashed the process; waits to make its last attempt alone
+	running                  []*leaseTask[T]
+	heldLeaseCount           int // number of leases that are queued, running, or being finished or released
 
 	forecast         throughputForecast
 	prefetchLimit    int // maximum leases to claim in advance; reset to 0 when a lease waits too long for a worker
 	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
 
-	heldRetryCount            int
-	retryOveruseTime          time.Duration // time that retries have filled over half the workers; if positive, claims skip them
-	retryOveruseUpdatedAt     time.Time
-	nextClaimWithoutRetriesAt time.Time // earliest time at which a claim may skip retries again
+	heldRetryCount                 int
+	timeRetriesExceededWorkerShare time.Duration // time that retries have filled over half the workers; if positive, claims skip them
+	retryWorkerShareMeasuredAt     time.Time
+	maySkipRetriesAgainAt          time.Time // earliest time at which a claim may skip retries again
 }
 
 func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
@@ -73,13 +73,13 @@ func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
 	return &schedulingPolicy[T]{workerCount: cfg.Workers, maxClaimSize: batch, leaseDuration: cfg.LeaseFor, crashSuspects: cfg.Suspects, prefetchLimit: 2 * batch, currentClaimSize: batch}
 }
 
-// claimDemand returns how much work to claim now. The Limit is 0 if the workers have enough work for now.
-func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
+// computeAmountToClaim returns how much work to claim now. The Limit is 0 if the workers have enough work for now.
+func (p *schedulingPolicy[T]) computeAmountToClaim(now time.Time) Demand {
 	if p.crashSuspects.isOtherWorkPaused(now) {
 		return Demand{}
 	}
 	batch := p.currentClaimSize
-	idle, prefetch, queued := p.workerCount-len(p.running), p.prefetchTarget(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
+	idle, prefetch, queued := p.workerCount-len(p.running), p.desiredQueueLength(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
 	if idle > 0 {
 		// A worker is idle, so any queued tasks are being held back because they may crash the process.
 		// Ignore them, so that other work is claimed for the idle worker.
@@ -90,14 +90,14 @@ func (p *schedulingPolicy[T]) claimDemand(now time.Time) Demand {
 		return Demand{}
 	}
 	p.adjustHeldRetryCount(now, 0)
-	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retryOveruseTime > 0 && !now.Before(p.nextClaimWithoutRetriesAt)}
+	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.timeRetriesExceededWorkerShare > 0 && !now.Before(p.maySkipRetriesAgainAt)}
 }
 
-// prefetchTarget returns how many leases to keep queued so that no worker runs out of work, up to limit.
-func (p *schedulingPolicy[T]) prefetchTarget(now time.Time, limit int) int {
-	n := (p.workerCount - len(p.running)) * p.forecast.expectedLeaseStarts(0)
+// desiredQueueLength returns how many leases to keep queued so that no worker runs out of work, up to limit.
+func (p *schedulingPolicy[T]) desiredQueueLength(now time.Time, limit int) int {
+	n := (p.workerCount - len(p.running)) * p.forecast.predictLeasesToPrefetchForWorker(0)
 	for i := 0; i < len(p.running) && n < limit; i++ {
-		n += p.forecast.expectedLeaseStarts(now.Sub(p.running[i].startedAt))
+		n += p.forecast.predictLeasesToPrefetchForWorker(now.Sub(p.running[i].startedAt))
 	}
 	return min(n, limit)
 }
@@ -106,17 +106,17 @@ func (p *schedulingPolicy[T]) prefetchTarget(now time.Time, limit int) int {
 // measures how long retries have occupied over half of the workers, so that they do not starve new work.
 func (p *schedulingPolicy[T]) adjustHeldRetryCount(now time.Time, change int) {
 	excess := 2*float64(min(p.heldRetryCount, p.workerCount))/float64(p.workerCount) - 1
-	lead := float64(p.retryOveruseTime) + excess*float64(now.Sub(p.retryOveruseUpdatedAt))
-	p.retryOveruseTime, p.retryOveruseUpdatedAt, p.heldRetryCount = time.Duration(min(max(lead, 0), float64(maxRetryOveruseTime))), now, p.heldRetryCount+change
+	lead := float64(p.timeRetriesExceededWorkerShare) + excess*float64(now.Sub(p.retryWorkerShareMeasuredAt))
+	p.timeRetriesExceededWorkerShare, p.retryWorkerShareMeasuredAt, p.heldRetryCount = time.Duration(min(max(lead, 0), float64(maxTimeToPrioritizeNewWork))), now, p.heldRetryCount+change
 }
 
-// enqueueClaimed queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
-func (p *schedulingPolicy[T]) enqueueClaimed(now, claimSentAt time.Time, d Demand, tasks []*leaseTask[T]) {
+// enqueueClaimedTasks queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
+func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d Demand, tasks []*leaseTask[T]) {
 	took := now.Sub(claimSentAt)
 	// Claiming only new work is slow, because the server has to scan past all due retries. If there was too
 	// little new work, include retries in the claims for a while.
 	if d.FirstAttempts && len(tasks) < d.Limit {
-		p.nextClaimWithoutRetriesAt = now.Add(min(max(10*took, maxPrefetchWindow), maxIntervalBetweenClaimsWithoutRetries))
+		p.maySkipRetriesAgainAt = now.Add(min(max(10*took, maxPrefetchWindow), maxDelayBeforeSkippingRetriesAgain))
 	}
 	if len(tasks) == 0 {
 		return
@@ -124,9 +124,9 @@ func (p *schedulingPolicy[T]) enqueueClaimed(now, claimSentAt time.Time, d Deman
 	p.forecast.recordClaimLatency(took)
 	bytes := 0
 	for _, t := range tasks {
-		t.queueDeadline, bytes = now.Add(maxQueueWaitInPrefetchWindows*p.forecast.prefetchWindow()), bytes+t.Bytes
+		t.releaseIfUnstartedAt, bytes = now.Add(maxQueueWaitInPrefetchWindows*p.forecast.prefetchWindow()), bytes+t.Bytes
 		if t.isSuspectedOfCrashing() { // these tasks run a few at a time, so they may stay queued longer
-			t.queueDeadline = now.Add(maxQueueWaitInPrefetchWindows * maxPrefetchWindow)
+			t.releaseIfUnstartedAt = now.Add(maxQueueWaitInPrefetchWindows * maxPrefetchWindow)
 		}
 		if t.Retry {
 			p.adjustHeldRetryCount(now, 1)
@@ -154,13 +154,13 @@ func (p *schedulingPolicy[T]) startNextTask(now time.Time) *leaseTask[T] {
 		return nil
 	}
 	var t *leaseTask[T]
-	if p.waitingFinalAttempt == nil {
+	if p.taskAwaitingFinalAttempt == nil {
 		if t = p.dequeueStartableTask(now); t != nil && t.isSuspectedOfCrashing() && t.LastAttempt {
-			p.waitingFinalAttempt, t = t, nil
+			p.taskAwaitingFinalAttempt, t = t, nil
 		}
 	}
-	if p.waitingFinalAttempt != nil && p.crashSuspects.mayStartFinalAttempt(now) {
-		p.waitingFinalAttempt, t = nil, p.waitingFinalAttempt
+	if p.taskAwaitingFinalAttempt != nil && p.crashSuspects.mayStartFinalAttempt(now) {
+		p.taskAwaitingFinalAttempt, t = nil, p.taskAwaitingFinalAttempt
 	}
 	if t != nil {
 		t.startedAt, p.running = now, append(p.running, t)
@@ -202,14 +202,14 @@ func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
 	}
 }
 
-// takeExpiredTasks removes and returns the tasks that have waited too long for a worker, so that another
+// takeTasksQueuedTooLong removes and returns the tasks that have waited too long for a worker, so that another
 // process can take them. If all workers seem stuck, it returns the whole queue.
-func (p *schedulingPolicy[T]) takeExpiredTasks(now time.Time) []*leaseTask[T] {
+func (p *schedulingPolicy[T]) takeTasksQueuedTooLong(now time.Time) []*leaseTask[T] {
 	n := 0
-	for n < len(p.queue) && !now.Before(p.queue[n].queueDeadline) {
+	for n < len(p.queue) && !now.Before(p.queue[n].releaseIfUnstartedAt) {
 		n++
 	}
-	if len(p.running) == p.workerCount && !now.Before(p.allWorkersStalledAt()) {
+	if len(p.running) == p.workerCount && !now.Before(p.timeWhenAllWorkersCountAsStuck()) {
 		n = len(p.queue)
 	}
 	if n == 0 {
@@ -220,14 +220,14 @@ func (p *schedulingPolicy[T]) takeExpiredTasks(now time.Time) []*leaseTask[T] {
 	return expired
 }
 
-func (p *schedulingPolicy[T]) allWorkersStalledAt() time.Time {
+func (p *schedulingPolicy[T]) timeWhenAllWorkersCountAsStuck() time.Time {
 	return p.running[len(p.running)-1].startedAt.Add(p.forecast.meanTimePerLease + p.forecast.prefetchWindow())
 }
 
 func (p *schedulingPolicy[T]) takeUnstartedTasks(now time.Time) (unstarted []*leaseTask[T]) {
-	if unstarted, p.queue = p.queue, nil; p.waitingFinalAttempt != nil {
-		p.crashSuspects.removeCrashSuspect(now, &p.waitingFinalAttempt.Item)
-		unstarted, p.waitingFinalAttempt = append(unstarted, p.waitingFinalAttempt), nil
+	if unstarted, p.queue = p.queue, nil; p.taskAwaitingFinalAttempt != nil {
+		p.crashSuspects.removeCrashSuspect(now, &p.taskAwaitingFinalAttempt.Item)
+		unstarted, p.taskAwaitingFinalAttempt = append(unstarted, p.taskAwaitingFinalAttempt), nil
 	}
 	return unstarted
 }
@@ -235,12 +235,12 @@ func (p *schedulingPolicy[T]) takeUnstartedTasks(now time.Time) (unstarted []*le
 // nextDispatchTime returns when to check the waiting tasks again, or the zero time if none is waiting.
 func (p *schedulingPolicy[T]) nextDispatchTime(now time.Time) time.Time {
 	switch {
-	case len(p.queue) == 0 && p.waitingFinalAttempt == nil:
+	case len(p.queue) == 0 && p.taskAwaitingFinalAttempt == nil:
 		return time.Time{}
-	case p.waitingFinalAttempt != nil || len(p.running) < p.workerCount:
+	case p.taskAwaitingFinalAttempt != nil || len(p.running) < p.workerCount:
 		// A task that may have crashed the process is waiting for other tasks to end. Those may belong to
 		// another Runner, which does not report when they end, so check again soon.
 		return now.Add(minPrefetchWindow)
 	}
-	return earlierTime(p.queue[0].queueDeadline, p.allWorkersStalledAt())
+	return earlierTime(p.queue[0].releaseIfUnstartedAt, p.timeWhenAllWorkersCountAsStuck())
 }

@@ -42,7 +42,7 @@ func (s *simulation) require(ok bool, invariant string) {
 }
 
 func (s *simulation) claim() {
-	d := s.p.claimDemand(s.now)
+	d := s.p.computeAmountToClaim(s.now)
 	s.require(d.Limit <= s.p.maxClaimSize, "Batch bounds a claim")
 	tasks := make([]*leaseTask[int], s.random.IntN(d.Limit+1))
 	for i := range tasks {
@@ -53,7 +53,7 @@ func (s *simulation) claim() {
 		}
 		s.claimedAt[tasks[i]] = s.now
 	}
-	s.p.enqueueClaimed(s.now, s.now.Add(-time.Duration(s.random.IntN(300))*time.Millisecond), d, tasks)
+	s.p.enqueueClaimedTasks(s.now, s.now.Add(-time.Duration(s.random.IntN(300))*time.Millisecond), d, tasks)
 }
 
 func (s *simulation) complete() {
@@ -73,7 +73,7 @@ func (s *simulation) forget() {
 }
 
 func (s *simulation) dispatch() {
-	s.finishing = append(s.finishing, s.p.takeExpiredTasks(s.now)...)
+	s.finishing = append(s.finishing, s.p.takeTasksQueuedTooLong(s.now)...)
 	for t := s.p.startNextTask(s.now); t != nil; t = s.p.startNextTask(s.now) {
 		s.require(t.LastAttempt || s.now.Sub(s.claimedAt[t]) < time.Second, "only a last attempt starts after it has waited for a second")
 	}
@@ -85,7 +85,7 @@ func (s *simulation) checkInvariants() {
 	s.require(p.heldLeaseCount == len(s.claimedAt) && p.heldLeaseCount <= p.workerCount+2*p.maxClaimSize, "held leases are counted and bounded")
 	if len(p.running) < p.workerCount && !paused {
 		s.require(!slices.ContainsFunc(p.queue, func(t *leaseTask[int]) bool { return !t.isSuspectedOfCrashing() }), "only suspects may be queued while a worker is idle")
-		s.require(p.heldLeaseCount > len(p.running) || p.claimDemand(s.now).Limit > 0, "an idle worker must cause demand")
+		s.require(p.heldLeaseCount > len(p.running) || p.computeAmountToClaim(s.now).Limit > 0, "an idle worker must cause demand")
 	}
 	suspects := slices.DeleteFunc(slices.Clone(p.running), func(t *leaseTask[int]) bool {
 		return !s.now.Before(p.crashSuspects.runningCrashSuspects[&t.Item].expiresAt) // not a suspect, or a suspect whose limit has expired

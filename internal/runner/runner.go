@@ -72,23 +72,23 @@ type Runner[T comparable] struct {
 	source Source[T]
 	cfg    Config
 
-	mu                  sync.Mutex
-	running             bool
-	heldLeases          map[T]*heldLease[T]
-	heldLeasesByID      map[string]*heldLease[T]
-	wakeRequestIDs      []string      // IDs passed to Wake, at most maxWakeRequestIDs
-	unnotifiedWorkDueAt time.Time     // when work became due that other processes do not know of yet; zero if none
-	nextPollAt          time.Time     // zero while a poll is in progress
-	wakeSignal          chan struct{} // signaled by Wake
-	pollRescheduled     chan struct{} // signaled when nextPollAt moves earlier
-	claimDemandChanged  chan struct{} // signaled when the workers may be able to take more work
+	mu                         sync.Mutex
+	running                    bool
+	heldLeases                 map[T]*heldLease[T]
+	heldLeasesByID             map[string]*heldLease[T]
+	workIDsToClaimOnWake       []string      // IDs passed to Wake, at most maxWakeRequestIDs
+	oldestUnannouncedWorkDueAt time.Time     // when work became due that other processes do not know of yet; zero if none
+	nextPollAt                 time.Time     // zero while a poll is in progress
+	wakeSignal                 chan struct{} // signaled by Wake
+	pollRescheduled            chan struct{} // signaled when nextPollAt moves earlier
+	workerCapacityChanged      chan struct{} // signaled when the workers may be able to take more work
 }
 
 // New returns a Runner for source.
 func New[T comparable](source Source[T], cfg Config) *Runner[T] {
 	return &Runner[T]{
 		source: source, cfg: cfg, heldLeases: map[T]*heldLease[T]{}, heldLeasesByID: map[string]*heldLease[T]{},
-		wakeSignal: make(chan struct{}, 1), pollRescheduled: make(chan struct{}, 1), claimDemandChanged: make(chan struct{}, 1),
+		wakeSignal: make(chan struct{}, 1), pollRescheduled: make(chan struct{}, 1), workerCapacityChanged: make(chan struct{}, 1),
 	}
 }
 
@@ -113,7 +113,7 @@ type runState[T comparable] struct {
 	leaseAndWorkerWaitGroup sync.WaitGroup // counts held leases and worker goroutines
 	dispatchTimer           *time.Timer    // calls dispatchLeases at nextDispatchAt
 	nextDispatchAt          time.Time
-	renewLeasesNow          chan struct{} // signaled if claiming was so slow that the new leases need early renewal
+	earlyRenewalSignal      chan struct{} // signaled if claiming was so slow that the new leases need early renewal
 }
 
 // shutdownContexts holds the contexts of a run, in the order in which a shutdown cancels them.
@@ -149,7 +149,7 @@ func (r *Runner[T]) run(ctx context.Context, claimWork func(*runState[T]) error)
 	defer r.clearRunning()
 	stop, unwatch := newShutdownContexts(ctx, r.cfg.StopTimeout)
 	defer unwatch()
-	st := &runState[T]{Runner: r, shutdownContexts: stop, policy: newSchedulingPolicy[*heldLease[T]](r.cfg), renewLeasesNow: make(chan struct{}, 1)}
+	st := &runState[T]{Runner: r, shutdownContexts: stop, policy: newSchedulingPolicy[*heldLease[T]](r.cfg), earlyRenewalSignal: make(chan struct{}, 1)}
 	st.dispatchTimer = time.AfterFunc(time.Hour, st.dispatchLeases)
 	defer st.dispatchTimer.Stop()
 	defer context.AfterFunc(ctx, st.dispatchLeases)() // release queued leases as soon as ctx ends, even if claimWork is waiting for the server
@@ -172,7 +172,7 @@ func (r *Runner[T]) trySetRunning() bool {
 	if r.running {
 		return false
 	}
-	r.running, r.wakeRequestIDs, r.unnotifiedWorkDueAt = true, nil, time.Time{}
+	r.running, r.workIDsToClaimOnWake, r.oldestUnannouncedWorkDueAt = true, nil, time.Time{}
 	return true
 }
 

@@ -14,7 +14,7 @@ import (
 // runs alone. These pauses total at most one lease duration.
 type Suspects struct {
 	mu                   sync.Mutex
-	runningCrashSuspects map[*Item]suspectConcurrencyLimit
+	runningCrashSuspects map[*Item]crashSuspectConcurrencyLimit
 	busyWorkerCount      int // number of busy workers across all runners
 	otherWorkPause       struct {
 		start, end time.Time     // when the latest pause of other work began and ends
@@ -22,8 +22,8 @@ type Suspects struct {
 	}
 }
 
-// suspectConcurrencyLimit limits how many tasks that may have crashed the process can run at once.
-type suspectConcurrencyLimit struct {
+// crashSuspectConcurrencyLimit limits how many tasks that may have crashed the process can run at once.
+type crashSuspectConcurrencyLimit struct {
 	maxConcurrent int       // limit on concurrent tasks that may have crashed the process
 	expiresAt     time.Time // when the limit is lifted, so that a hung task cannot block others forever
 }
@@ -37,9 +37,9 @@ func (i *Item) isSuspectedOfCrashing() bool { return i.Crashes > 1 || i.Crashes 
 // tryAdmitCrashSuspect reports whether an item suspected of causing crashes may start now. If so, the caller
 // must call removeCrashSuspect later.
 func (s *Suspects) tryAdmitCrashSuspect(now time.Time, item *Item, workers int, leaseFor time.Duration) bool {
-	own := suspectConcurrencyLimit{max(workers>>(item.Crashes-1), 1), now.Add(leaseFor)}
+	own := crashSuspectConcurrencyLimit{max(workers>>(item.Crashes-1), 1), now.Add(leaseFor)}
 	if item.LastAttempt {
-		own = suspectConcurrencyLimit{1, now.Add(finalAttemptTimeoutInLeasePeriods * leaseFor)}
+		own = crashSuspectConcurrencyLimit{1, now.Add(finalAttemptTimeoutInLeasePeriods * leaseFor)}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,7 +53,7 @@ func (s *Suspects) tryAdmitCrashSuspect(now time.Time, item *Item, workers int, 
 		return false
 	}
 	if s.runningCrashSuspects == nil {
-		s.runningCrashSuspects = map[*Item]suspectConcurrencyLimit{}
+		s.runningCrashSuspects = map[*Item]crashSuspectConcurrencyLimit{}
 	}
 	if s.runningCrashSuspects[item] = own; item.LastAttempt {
 		s.pauseOtherWork(now, leaseFor)

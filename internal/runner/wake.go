@@ -24,8 +24,8 @@ func (r *Runner[T]) Wake(id string) {
 }
 
 func (r *Runner[T]) wakeLocked(id string) {
-	if len(r.wakeRequestIDs) < maxWakeRequestIDs {
-		r.wakeRequestIDs = append(r.wakeRequestIDs, id)
+	if len(r.workIDsToClaimOnWake) < maxWakeRequestIDs {
+		r.workIDsToClaimOnWake = append(r.workIDsToClaimOnWake, id)
 	}
 	trySignal(r.wakeSignal)
 }
@@ -77,30 +77,30 @@ func (r *Runner[T]) numHeldLeases() int {
 func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.unnotifiedWorkDueAt = earlierTime(r.unnotifiedWorkDueAt, due)
+	r.oldestUnannouncedWorkDueAt = earlierTime(r.oldestUnannouncedWorkDueAt, due)
 }
 
-// takeUnnotifiedDueTime returns and clears the time at which work became due that other processes have not
+// takeDueTimeOfUnannouncedWork returns and clears the time at which work became due that other processes have not
 // been notified of. It returns the zero time if no such work was due by the cutoff.
-func (r *Runner[T]) takeUnnotifiedDueTime(cutoff time.Time) (due time.Time) {
+func (r *Runner[T]) takeDueTimeOfUnannouncedWork(cutoff time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.unnotifiedWorkDueAt.After(cutoff) {
-		due, r.unnotifiedWorkDueAt = r.unnotifiedWorkDueAt, time.Time{}
+	if !r.oldestUnannouncedWorkDueAt.After(cutoff) {
+		due, r.oldestUnannouncedWorkDueAt = r.oldestUnannouncedWorkDueAt, time.Time{}
 	}
 	return due
 }
 
-func (r *Runner[T]) takeWakeRequestIDs() (ids []string) {
+func (r *Runner[T]) takeWorkIDsToClaimOnWake() (ids []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	ids, r.wakeRequestIDs = r.wakeRequestIDs, nil
+	ids, r.workIDsToClaimOnWake = r.workIDsToClaimOnWake, nil
 	return ids
 }
 
-// beginPollIfDue reports whether it is time to poll the database for due work. If so, it clears the scheduled
+// tryBeginScheduledPoll reports whether it is time to poll the database for due work. If so, it clears the scheduled
 // time, which has passed and would otherwise take precedence over any later time.
-func (r *Runner[T]) beginPollIfDue(planned time.Time) bool {
+func (r *Runner[T]) tryBeginScheduledPoll(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	due := !earlierTime(r.nextPollAt, planned).After(time.Now())

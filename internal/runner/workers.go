@@ -41,10 +41,10 @@ func (st *runState[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.Time
 	for _, t := range tasks {
 		st.heldLeases[t.lease.sourceLease], st.heldLeasesByID[t.ID] = t.lease, t.lease
 	}
-	st.policy.enqueueClaimed(time.Now(), claimSentAt, d, tasks)
+	st.policy.enqueueClaimedTasks(time.Now(), claimSentAt, d, tasks)
 	st.dispatchLeasesLocked(false)
 	if len(leases) > 0 && time.Since(claimSentAt) > st.cfg.LeaseFor/8 {
-		trySignal(st.renewLeasesNow)
+		trySignal(st.earlyRenewalSignal)
 	}
 }
 
@@ -59,7 +59,7 @@ func (st *runState[T]) dispatchLeases() {
 // free passes isWorker and gets its next lease as the result, which saves starting a goroutine.
 func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) {
 	now := time.Now()
-	unstarted := st.policy.takeExpiredTasks(now)
+	unstarted := st.policy.takeTasksQueuedTooLong(now)
 	if st.callerCtx.Err() != nil {
 		unstarted = append(unstarted, st.policy.takeUnstartedTasks(now)...)
 	}
@@ -88,7 +88,7 @@ func (st *runState[T]) runWorker(held *heldLease[T]) {
 		st.policy.completeTask(time.Now(), &held.leaseTask)
 		held = st.dispatchLeasesLocked(true)
 		st.mu.Unlock()
-		trySignal(st.claimDemandChanged)
+		trySignal(st.workerCapacityChanged)
 	}
 }
 
@@ -117,7 +117,7 @@ func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
 	}
 	if due = due || held.wakeRequestCount > 0; due {
 		st.wakeLocked(held.ID)
-		st.unnotifiedWorkDueAt = earlierTime(st.unnotifiedWorkDueAt, now)
+		st.oldestUnannouncedWorkDueAt = earlierTime(st.oldestUnannouncedWorkDueAt, now)
 	}
 	st.pollNoLaterThanLocked(now.Add(minPollInterval)) // the finished work may have scheduled a retry or timer that is due soon
 	st.mu.Unlock()
@@ -126,6 +126,6 @@ func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
 	}
 	held.expiryTimer.Stop()
 	held.cancel(nil)
-	trySignal(st.claimDemandChanged)
+	trySignal(st.workerCapacityChanged)
 	st.leaseAndWorkerWaitGroup.Done()
 }

@@ -47,13 +47,13 @@ type Allocator struct {
 	blockSize         int64
 
 	mu                       sync.Mutex
-	nextInBlock, lastInBlock Counts        // the unused range of each counter's preallocated block
-	queuedBatch              *callerBatch  // callers that wait for the next increment, which is sent when the current one returns
-	idleCh                   chan struct{} // closed when the last increment returns; nil while idle
+	nextInBlock, lastInBlock Counts                  // the unused range of each counter's preallocated block
+	queuedBatch              *allocationRequestBatch // callers that wait for the next increment, which is sent when the current one returns
+	idleCh                   chan struct{}           // closed when the last increment returns; nil while idle
 }
 
-// callerBatch is a group of Allocate calls that share one counter increment.
-type callerBatch struct {
+// allocationRequestBatch is a group of Allocate calls that share one counter increment.
+type allocationRequestBatch struct {
 	totalRequested       Counts
 	exclusiveLowerBounds Counts // the allocated numbers must exceed these values
 	waitingCallers       int
@@ -70,12 +70,12 @@ func New(source Source, block int) *Allocator {
 	return &Allocator{incrementCounters: newSpareNumberReserver(source, block).allocate, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
 }
 
-// allocationTicket records the progress of one Allocate call: the sequence numbers that the call already has,
+// pendingAllocation records the progress of one Allocate call: the sequence numbers that the call already has,
 // and the pending counter increment that will supply the rest.
-type allocationTicket struct {
+type pendingAllocation struct {
 	requested, firstAllocated, offsetInBatch Counts
-	batch                                    *callerBatch // nil if preallocated numbers served the whole request
-	mustSendBatch                            bool         // no increment was in flight, so this caller sends the increment itself
+	batch                                    *allocationRequestBatch // nil if preallocated numbers served the whole request
+	mustSendIncrement                        bool                    // no increment was in flight, so this caller sends the increment itself
 }
 
 // Allocate takes consecutive sequence numbers from each counter, and returns the first number of each range.
@@ -86,13 +86,13 @@ func (a *Allocator) Allocate(ctx context.Context, count, above Counts) (Counts, 
 
 // enqueueRequest starts allocating sequence numbers; pass the result to awaitNumbers. It uses numbers left
 // over from an earlier counter increment if it can, and otherwise joins the next increment.
-func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
+func (a *Allocator) enqueueRequest(count, above Counts) pendingAllocation {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	t := allocationTicket{requested: count}
+	t := pendingAllocation{requested: count}
 	want := Counts{}
 	for counter, n := range count {
-		if n > 0 && !a.takePreallocatedNumbers(counter, n, above[counter], &t) {
+		if n > 0 && !a.tryTakePreallocatedNumbers(counter, n, above[counter], &t) {
 			want[counter] = n
 		}
 	}
@@ -101,9 +101,9 @@ func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
 	}
 	b := a.queuedBatch
 	if b == nil {
-		b = &callerBatch{done: make(chan struct{})}
+		b = &allocationRequestBatch{done: make(chan struct{})}
 	}
-	if t.mustSendBatch = a.idleCh == nil; t.mustSendBatch {
+	if t.mustSendIncrement = a.idleCh == nil; t.mustSendIncrement {
 		a.idleCh = make(chan struct{})
 	} else {
 		a.queuedBatch = b
@@ -119,9 +119,9 @@ func (a *Allocator) enqueueRequest(count, above Counts) allocationTicket {
 	return t
 }
 
-// takePreallocatedNumbers tries to take n sequence numbers from those left over from an earlier counter
+// tryTakePreallocatedNumbers tries to take n sequence numbers from those left over from an earlier counter
 // increment. It returns false if too few are left, or if they are not greater than the lower bound.
-func (a *Allocator) takePreallocatedNumbers(counter int, n, above int64, ticket *allocationTicket) bool {
+func (a *Allocator) tryTakePreallocatedNumbers(counter int, n, above int64, ticket *pendingAllocation) bool {
 	// Sequence numbers must increase, so discard the leftover numbers if the caller already has a higher one.
 	if a.nextInBlock[counter] <= above {
 		a.nextInBlock[counter], a.lastInBlock[counter] = 0, -1
@@ -136,17 +136,17 @@ func (a *Allocator) takePreallocatedNumbers(counter int, n, above int64, ticket 
 
 // awaitNumbers waits for the sequence numbers that enqueueRequest asked for, and returns the first number
 // from each counter. If ctx ends first, the numbers are skipped.
-func (a *Allocator) awaitNumbers(ctx context.Context, ticket allocationTicket) (Counts, error) {
+func (a *Allocator) awaitNumbers(ctx context.Context, ticket pendingAllocation) (Counts, error) {
 	if ticket.batch == nil {
 		return ticket.firstAllocated, nil
 	}
-	if ticket.mustSendBatch {
-		a.sendFirstBatch(ctx, ticket.batch)
+	if ticket.mustSendIncrement {
+		a.incrementOnCallerGoroutine(ctx, ticket.batch)
 	}
 	select {
 	case <-ticket.batch.done:
 	case <-ctx.Done():
-		a.leaveBatch(ticket.batch)
+		a.removeCallerFromBatch(ticket.batch)
 		return Counts{}, ctx.Err()
 	}
 	for counter, n := range ticket.requested {
@@ -161,8 +161,8 @@ func (a *Allocator) awaitNumbers(ctx context.Context, ticket allocationTicket) (
 	return ticket.firstAllocated, nil
 }
 
-// leaveBatch is called when a caller stops waiting for numbers. The last to leave cancels the increment.
-func (a *Allocator) leaveBatch(batch *callerBatch) {
+// removeCallerFromBatch is called when a caller stops waiting for numbers. The last to leave cancels the increment.
+func (a *Allocator) removeCallerFromBatch(batch *allocationRequestBatch) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	batch.waitingCallers--
@@ -171,9 +171,9 @@ func (a *Allocator) leaveBatch(batch *callerBatch) {
 	}
 }
 
-// sendFirstBatch increments the counters for a caller that found the Allocator idle. It runs on that caller's
+// incrementOnCallerGoroutine increments the counters for a caller that found the Allocator idle. It runs on that caller's
 // goroutine, and starts a new goroutine for any callers that have arrived in the meantime.
-func (a *Allocator) sendFirstBatch(ctx context.Context, batch *callerBatch) {
+func (a *Allocator) incrementOnCallerGoroutine(ctx context.Context, batch *allocationRequestBatch) {
 	detached := context.WithoutCancel(ctx) // also used for later callers, who must not inherit this caller's deadline
 	defer func() {                         // serve the waiting callers even if the increment panics in a user's driver hook
 		if next := a.takeNextBatch(detached); next != nil {
@@ -191,7 +191,7 @@ func (a *Allocator) sendFirstBatch(ctx context.Context, batch *callerBatch) {
 
 // takeNextBatch dequeues the group of callers that is waiting for the next counter increment. If no caller is
 // waiting, it returns nil and marks the Allocator idle.
-func (a *Allocator) takeNextBatch(ctx context.Context) *callerBatch {
+func (a *Allocator) takeNextBatch(ctx context.Context) *allocationRequestBatch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	b := a.queuedBatch
@@ -205,7 +205,7 @@ func (a *Allocator) takeNextBatch(ctx context.Context) *callerBatch {
 	return b
 }
 
-func (a *Allocator) incrementForBatch(batch *callerBatch) {
+func (a *Allocator) incrementForBatch(batch *allocationRequestBatch) {
 	defer close(batch.done)
 	defer batch.cancelIncrement()
 	var size Counts
@@ -234,7 +234,7 @@ func (a *Allocator) incrementForBatch(batch *callerBatch) {
 
 // distributeNumbers divides the numbers from a counter increment. The waiting callers get as many as they
 // requested, and the rest are kept for later callers.
-func (a *Allocator) distributeNumbers(batch *callerBatch, size Counts, got incrementResult) {
+func (a *Allocator) distributeNumbers(batch *allocationRequestBatch, size Counts, got incrementResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for counter, n := range size {

@@ -25,7 +25,7 @@ type spareNumberReserver struct {
 	// Numbers reserved in advance are wasted if another process increments the counter. So this process
 	// reserves only after enough increments in a row with no other process in between. These fields hold the
 	// current streak, the required streak, and how many requests have benefited from reserving.
-	uncontendedStreak, requiredStreak, requestsServedFromSpares int
+	consecutiveUncontendedIncrements, uncontendedIncrementsBeforeReserving, requestsServedFromSpares int
 }
 
 // spareNumberRange holds the numbers that were taken from one counter in advance, for later requests.
@@ -35,12 +35,12 @@ type spareNumberRange struct {
 }
 
 const (
-	spareNumbersPerReservation   = 100
-	maxRequiredUncontendedStreak = 1024
+	spareNumbersPerReservation              = 100
+	maxUncontendedIncrementsBeforeReserving = 1024
 )
 
 func newSpareNumberReserver(source Source, blockSize int) *spareNumberReserver {
-	r := &spareNumberReserver{source: source, requiredStreak: 1}
+	r := &spareNumberReserver{source: source, uncontendedIncrementsBeforeReserving: 1}
 	if blockSize == 1 { // with a larger block, the Allocator itself preallocates numbers
 		r.sparesToReserve = spareNumbersPerReservation
 	}
@@ -55,16 +55,16 @@ func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts)
 			return r.takeSpareNumbers(count)
 		}
 		if err == nil {
-			r.recordWastedSpares()
+			r.adjustThresholdAfterLostReservation()
 		}
 	}
 	spares := int64(0)
-	if r.sparesToReserve > 0 && r.uncontendedStreak >= r.requiredStreak {
+	if r.sparesToReserve > 0 && r.consecutiveUncontendedIncrements >= r.uncontendedIncrementsBeforeReserving {
 		if r.source.Standalone(ctx) {
 			spares = r.sparesToReserve
 		} else {
 			// Only a standalone server allows taking numbers in advance, so do not try again soon.
-			r.uncontendedStreak, r.requiredStreak = 0, maxRequiredUncontendedStreak
+			r.consecutiveUncontendedIncrements, r.uncontendedIncrementsBeforeReserving = 0, maxUncontendedIncrementsBeforeReserving
 		}
 	}
 	before := r.sparesByCounter
@@ -77,10 +77,10 @@ func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts)
 		}
 	}
 	wg.Wait()
-	r.uncontendedStreak++
+	r.consecutiveUncontendedIncrements++
 	for counter, n := range count {
 		if n > 0 && (got.errsByCounter[counter] != nil || got.lastAllocated[counter]-n != before[counter].lastWrittenCounter.Last) {
-			r.uncontendedStreak = 0
+			r.consecutiveUncontendedIncrements = 0
 		}
 	}
 	return got
@@ -95,14 +95,14 @@ func (r *spareNumberReserver) takeSpareNumbers(count Counts) (got incrementResul
 	return got
 }
 
-// recordWastedSpares adjusts how soon to reserve numbers in advance again, after another process has made the
+// adjustThresholdAfterLostReservation adjusts how soon to reserve numbers in advance again, after another process has made the
 // reserved numbers unusable. The wait doubles, or halves if the reservation had served enough requests.
-func (r *spareNumberReserver) recordWastedSpares() {
-	if r.requiredStreak *= 2; r.requestsServedFromSpares > r.requiredStreak {
-		r.requiredStreak /= 4
+func (r *spareNumberReserver) adjustThresholdAfterLostReservation() {
+	if r.uncontendedIncrementsBeforeReserving *= 2; r.requestsServedFromSpares > r.uncontendedIncrementsBeforeReserving {
+		r.uncontendedIncrementsBeforeReserving /= 4
 	}
-	r.requiredStreak = min(max(r.requiredStreak, 1), maxRequiredUncontendedStreak)
-	r.uncontendedStreak, r.requestsServedFromSpares = 0, 0
+	r.uncontendedIncrementsBeforeReserving = min(max(r.uncontendedIncrementsBeforeReserving, 1), maxUncontendedIncrementsBeforeReserving)
+	r.consecutiveUncontendedIncrements, r.requestsServedFromSpares = 0, 0
 }
 
 func (r *spareNumberReserver) hasEnoughSpareNumbers(count, above Counts) bool {

@@ -74,7 +74,7 @@ func (e truncatedError) Unwrap() error { return e.error }
 // RateLimited wraps l for messages that repeat heavily during an outage. It logs each message at most ten
 // times a minute, and adds the number of dropped records to the next record that it logs.
 func RateLimited(l *slog.Logger) *slog.Logger {
-	return slog.New(&rateLimitHandler{Handler: l.Handler(), windowsByMessage: map[string]*rateWindow{}})
+	return slog.New(&rateLimitHandler{Handler: l.Handler(), windowsByMessage: map[string]*logRateLimitWindow{}})
 }
 
 const maxLogRecordsPerMinute = 10
@@ -82,17 +82,17 @@ const maxLogRecordsPerMinute = 10
 type rateLimitHandler struct {
 	slog.Handler
 	mu               sync.Mutex
-	windowsByMessage map[string]*rateWindow
+	windowsByMessage map[string]*logRateLimitWindow
 }
 
-// rateWindow counts the records of one log message during one minute.
-type rateWindow struct {
+// logRateLimitWindow counts the records of one log message during one minute.
+type logRateLimitWindow struct {
 	start                          time.Time
 	writtenRecords, droppedRecords int
 }
 
 func (s *rateLimitHandler) Handle(ctx context.Context, record slog.Record) error {
-	dropped, allowed := s.allowRecord(record)
+	dropped, allowed := s.tryAdmitLogRecord(record)
 	if !allowed {
 		return nil
 	}
@@ -103,8 +103,8 @@ func (s *rateLimitHandler) Handle(ctx context.Context, record slog.Record) error
 	return s.Handler.Handle(ctx, record)
 }
 
-// allowRecord reports whether a record may be logged, and how many were dropped since the last logged record.
-func (s *rateLimitHandler) allowRecord(record slog.Record) (dropped int, ok bool) {
+// tryAdmitLogRecord reports whether a record may be logged, and how many were dropped since the last logged record.
+func (s *rateLimitHandler) tryAdmitLogRecord(record slog.Record) (dropped int, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.windowsByMessage[record.Message]
@@ -112,7 +112,7 @@ func (s *rateLimitHandler) allowRecord(record slog.Record) (dropped int, ok bool
 		if m != nil {
 			dropped = m.droppedRecords
 		}
-		m = &rateWindow{start: record.Time}
+		m = &logRateLimitWindow{start: record.Time}
 		s.windowsByMessage[record.Message] = m
 	}
 	if m.writtenRecords == maxLogRecordsPerMinute {

@@ -41,7 +41,7 @@ var rootEdits = []Edit{
 	},
 	{
 		Rule: "in-flight commit is reported as failed", File: "commit_outcome.go",
-		Old: "h.addUnknownOutcome(a) // store the attempt again",
+		Old: "h.rememberUnknownOutcomeCommit(a) // store the attempt again",
 		New: `return false, errors.New("the version has not moved"), nil // store the attempt again`,
 	},
 	{
