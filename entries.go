@@ -158,7 +158,7 @@ func entryKeyOf(e Entry) (key entryKey, err error) {
 		idField = ".ParentID"
 	case Timer:
 		at := document.Seconds(e.FireAt)
-		timer := document.Key{Kind: document.Timers, Path: e.Path, Names: timerFieldNames(e.Path), At: at, Carried: e.metadataJSON != ""}
+		timer := document.Key{Kind: document.Timers, Path: e.Path, Names: possibleFieldNamesOfTimer(e.Path), At: at, Carried: e.metadataJSON != ""}
 		key = entryKey{timer, e.ExecutionID, e.Token, e.Attempt}
 		err = validateOptionalText(".Path", e.Path)
 	default:

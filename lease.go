@@ -98,7 +98,7 @@ func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work do
 	})
 	for _, t := range work.Timers {
 		path := decodeTimerPath(t.Field)
-		if !slices.Contains(timerFieldNames(path), t.Field) {
+		if !slices.Contains(possibleFieldNamesOfTimer(path), t.Field) {
 			damage := document.Damage{Field: "timers." + t.Field, Reason: "is a key that no path encodes to"}
 			malformed = append(malformed, document.MalformedEntry{Damage: damage, Kind: document.Timers, Name: t.Field})
 			continue

@@ -53,9 +53,9 @@ var (
 	timerPathDecoder = strings.NewReplacer(timerPathEscapeChar+"e", timerPathEscapeChar, timerPathEscapeChar+"d", fullwidthDot, fullwidthDot, ".")
 )
 
-// timerFieldNames returns the field names under which a timer may be stored: the store's own, then that of
+// possibleFieldNamesOfTimer returns the field names under which a timer may be stored: the store's own, then that of
 // the Python library harel if it differs.
-func timerFieldNames(path string) []string {
+func possibleFieldNamesOfTimer(path string) []string {
 	names := []string{encodeTimerPath(path)}
 	if other := pythonTimerFieldName(path); other != "" {
 		names = append(names, other)

@@ -181,7 +181,7 @@ func entriesFromAllPages[T any](toEntry func(T) entry, fetchPage func(cursor str
 }
 
 func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (entry, error) {
-	if owner := executionIDOf(id); owner != "" {
+	if owner := executionIDFromEntryID(id); owner != "" {
 		for e, err := range x.deadLetters(ctx, deadLetterFilter{executionID: owner}) {
 			if err != nil || e.ID == id {
 				return e, err
@@ -192,7 +192,7 @@ func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (entry
 }
 
 func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (entry, error) {
-	inspection, err := x.Inspect(ctx, executionIDOf(id))
+	inspection, err := x.Inspect(ctx, executionIDFromEntryID(id))
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
 		return entry{}, notFoundError("entry", id, "stuck")
 	}
@@ -232,8 +232,8 @@ func notFoundError(noun, id, listArgs string) error {
 	return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "run `mongostore " + listArgs + "` to list the IDs"}
 }
 
-// executionIDOf extracts the execution ID from an entry ID, or returns "" if id is not an entry ID.
-func executionIDOf(id string) string {
+// executionIDFromEntryID extracts the execution ID from an entry ID, or returns "" if id is not an entry ID.
+func executionIDFromEntryID(id string) string {
 	kind, rest, _ := strings.Cut(id, ":")
 	parts := strings.Split(rest, ":")
 	suffixParts := 1 // an event or spawn ID ends with a sequence number

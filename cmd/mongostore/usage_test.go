@@ -155,6 +155,6 @@ func TestExecutionIDOfEntryID(t *testing.T) {
 		"outbox:o-1:12": "o-1", "spawn:a:b:12": "a:b", "timeout:o-1:pay/wait:1797737894.35": "o-1", "timeout:a:b:c:d:1e+16:1": "a:b",
 		"": "", "outbox": "", "outbox:": "", "timeout:1": "", "timeout:a:b:1.0:99": "",
 	} {
-		require.Equal(t, owner, executionIDOf(id), id)
+		require.Equal(t, owner, executionIDFromEntryID(id), id)
 	}
 }

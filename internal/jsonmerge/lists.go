@@ -162,7 +162,7 @@ func itemIdentifiers(items []*node) []string {
 	all := make([]string, len(items))
 	for i, item := range items {
 		for _, child := range item.elements() {
-			if !isIdentifierName(string(child.name)) || isZeroJSON(child) {
+			if !looksLikeIDMemberName(string(child.name)) || isZeroJSON(child) {
 				continue
 			}
 			if bytes.EqualFold(child.name, []byte("id")) {
@@ -175,7 +175,7 @@ func itemIdentifiers(items []*node) []string {
 	return all
 }
 
-func isIdentifierName(name string) bool {
+func looksLikeIDMemberName(name string) bool {
 	lower := strings.ToLower(name)
 	return slices.Contains([]string{"id", "uuid", "key", "sku", "name"}, lower) ||
 		strings.HasSuffix(lower, "_id") || strings.HasSuffix(name, "Id") || strings.HasSuffix(name, "ID")
