@@ -9,11 +9,13 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// ackedTimersField lists the timers acked under the current lease. A handler may set such a timer again, with
-// the same path and time. If the old ack is then repeated, the list keeps it from removing the new timer.
+// ackedTimersField lists the timers acked under the current lease. An ack deletes a fired timer, which is
+// identified by its name (path) and fire time. A handler may then set an identical timer. If the ack's write
+// is retried, the list keeps the retry from deleting the new timer.
 const ackedTimersField = "lease.acked_timers"
 
-// HasAckedTimerPath reports whether a timer with the path of any of keys was acked under the current lease.
+// HasAckedTimerPath reports whether any timer in keys has the same name (path) as a timer that was acked
+// under the current lease. Fire times are not compared.
 func HasAckedTimerPath(doc bson.Raw, keys []Key) bool {
 	return slices.ContainsFunc(keys, func(k Key) bool { return k.Kind == Timers && isAckedTimer(doc, k.Names[0]) })
 }

@@ -118,8 +118,9 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
 	round, head := and(isSubdocumentExpr("$lease.round"), not(leaseExpiredExpr)), any("$$head")
-	// If the previous relay ran out of time, this relay delivers the leftover entries, and may skip the first
-	// pending entry. Store a placeholder instead of that entry's name, so that it is not blamed for a crash.
+	// A relay that reaches its time limit for an execution records its undelivered entries in lease.round.
+	// The next relay delivers those first, even if a newer entry is now first in the usual order. So store a
+	// placeholder instead of the first entry's name, or that entry could be blamed for another's crash.
 	if claim.Relay {
 		head = cond(round, noEntryNamePlaceholder, head)
 	}
@@ -133,7 +134,9 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 		return lease
 	}
 	limit := leaseEntryLimitExpr(now)
-	if r.separateTimerBackoff { // no limit if a timer is delivered ahead of a failed event: the timer's handler must see all waiting events
+	// If a timer is delivered ahead of a failed event, read as many events as a lease allows, not fewer. The
+	// timer's handler can list the waiting events with PassedEntries, in order to cancel them.
+	if r.separateTimerBackoff {
 		limit = cond(isSubdocumentExpr(eventAwaitingRetryPath), removeField, limit)
 	}
 	return append(lease,
@@ -166,7 +169,9 @@ func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, s
 // "spawn:3" or "timer:<time>:<key>". The lease stores the name to tie its attempt count to that entry.
 func (r *Rules) firstEntryNameExpr() any {
 	head := firstTimerNameExpr
-	for _, kind := range SequencedKinds { // a later kind overrides an earlier one, so spawns are delivered before events
+	// The loop visits events, then spawns (requests for child executions). The last kind that has a pending
+	// entry supplies the result, so spawns come before events, and events before timers.
+	for _, kind := range SequencedKinds {
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
 			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
 			if r.separateTimerBackoff {
@@ -218,9 +223,9 @@ func (r *Rules) RecomputeDueAt(now float64) bson.A {
 
 // Every claim counts one attempt. If the previous lease expired, the claim also counts one crash.
 //
-// The exception is a lease marked as waiting for a free worker (lease.queued). A relay may call the handler
-// without removing that mark, so a real crash can go uncounted. This happens at most once per entry: after a
-// lease has expired, relays always remove the mark first.
+// No crash is counted if the expired lease was marked as waiting for a free worker (lease.queued). A relay
+// may call the handler without removing that mark, so a real crash can go uncounted. This happens at most
+// once per entry: once a lease has expired, later relays remove the mark before they call the handler.
 
 var (
 	leaseExpiredExpr   = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired

@@ -194,8 +194,8 @@ func (c *Commit) StateAfter() KnownState {
 const CommitSlots = 8
 
 // CommitID is stored by each commit, so that the caller can find out later whether the commit was applied. It
-// holds 4 bytes of the new version (modulo 2^32), then 8 random bytes. The version exposes an outdated ID,
-// which stays in the document when another library commits without storing an ID.
+// holds 4 bytes of the new version (modulo 2^32), then 8 random bytes. Another library may commit without
+// storing an ID, which leaves an outdated ID in the document. The version bytes make that detectable.
 type CommitID [12]byte
 
 // NewCommitID returns a random ID for a commit that creates version.

@@ -195,12 +195,15 @@ func Discard(k Key) (condition bson.E, update bson.A) {
 	return e("$expr", found), bson.A{op("$set", bson.D{removeDeadLetters(matches)}), op("$set", removeDeadLetterFieldsIfEmpty)}
 }
 
-// matchesPossiblyDamagedDeadLetterExpr tests whether "$$this" is the dead letter of entry k, even if it is damaged.
-// Keys come from listings, which show unreadable fields as zero, so such fields are compared as zero here.
+// matchesPossiblyDamagedDeadLetterExpr tests whether "$$this" is the dead letter of entry k, even if it is
+// damaged. The key k comes from the call that lists dead letters. That call reports an unreadable sequence
+// number, timer name or fire time as its zero value, so the comparison does the same.
 func (k Key) matchesPossiblyDamagedDeadLetterExpr() bson.D {
 	if k.Kind == Timers {
 		path := any(compare(cond(hasType("$$this.path", "string"), "$$this.path", ""), "$eq", literal(k.Path)))
-		if strings.ContainsRune(k.Path, utf8.RuneError) { // listings replace invalid UTF-8, so this path may differ from the stored one; accept any damaged timer
+		// The call that lists dead letters replaces invalid UTF-8 in a timer's name, so k.Path may differ
+		// from the stored name. Any damaged timer with the same fire time then also counts as a match.
+		if strings.ContainsRune(k.Path, utf8.RuneError) {
 			path = or(path, compare("$$this.damaged", "$eq", true))
 		}
 		at := cond(isTimeExpr("$$this.fire_at"), "$$this.fire_at", float64(minUnixSeconds))

@@ -9,8 +9,9 @@ package document
 // Kind is the type of a pending entry: event, spawn or timer.
 type Kind int
 
-// The entry kinds. Events and spawns have sequence numbers and are stored in one array each. Timers are
-// stored in a subdocument, keyed by encoded path.
+// The entry kinds. Events and spawns (requests to start a child execution) have sequence numbers and are
+// stored in one array each. Timers are stored in a subdocument, one field per timer. The field's name is the
+// timer's path (its name within the execution), escaped to be a valid MongoDB field name.
 const (
 	Outbox Kind = iota
 	Spawns

@@ -59,8 +59,9 @@ func (c *Commit) appendAckConditions(dst []byte) []byte {
 	if c.RemovesDeadLetters {
 		return dst
 	}
-	// This check is approximate: an unrelated dead letter can have the same sequence number or fire time. The
-	// commit then matches nothing, and is retried with a slower update that compares exactly.
+	// Require that no dead letter has the sequence number or fire time of an acked entry. An unrelated dead
+	// letter can have the same value. The commit then matches nothing, and is retried with a slower update
+	// that compares exactly.
 	var seqs, times []bsoncore.Value
 	for _, k := range c.Acks.Keys {
 		if k.Kind == Timers {
@@ -104,7 +105,9 @@ func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
 // commit's sequence numbers must be higher than all stored numbers.
 func (c *Commit) appendSeqOrderConditions(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
-		// Skip if the highest stored number is known: changing it would fail the version and commit ID check.
+		// No condition is needed if the highest stored number is known, because the caller has picked higher
+		// ones. If another writer has committed since, the filter's check of the version and commit ID fails
+		// anyway.
 		if c.Count(kind) == 0 || c.Base.Version != 0 && c.Base.SeqHigh[kind] != 0 {
 			continue
 		}

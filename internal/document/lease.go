@@ -68,8 +68,9 @@ func LeasedQuery(ids []string, token string) Query {
 	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: LeasedFields}
 }
 
-// IntactLeaseQuery returns a query for an execution whose lease is still held with token and can be reused. A
-// lease cannot be reused while an entry that someone else dead-lettered during the lease remains unacked.
+// IntactLeaseQuery returns a query for an execution that is still leased with token, so that the holder can
+// deliver new entries without claiming it again. Bury can dead-letter an entry during its delivery. The
+// holder's ack must still remove that dead letter, so the query matches nothing until then.
 func IntactLeaseQuery(id, token string) Query {
 	q := LeasedQuery([]string{id}, token)
 	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))

@@ -29,9 +29,11 @@ func (k Key) Is(other Key) bool {
 // NoLease is the expression that removes a document's lease, including its attempt count.
 const NoLease = removeField
 
-// FinishLease returns the update that ends a delivery: it removes the acked entries and replaces the lease.
-// The execution becomes due again no earlier than the end of the new lease. If keepPosition is true, it
-// instead keeps its place among the executions waiting to be claimed. Field types are checked before use.
+// FinishLease returns the update that ends a delivery. It removes the acked entries and replaces the lease
+// with either NoLease or a lease without a holder, which stores the retry state. Executions are claimed in
+// order of due_at, which normally becomes no earlier than the end of the new lease. If keepPosition is true,
+// an execution that is still due instead gets back the due_at that the claim saved, if any. Field types are
+// checked before use.
 func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPosition bool) bson.A {
 	var stages bson.A
 	var last bson.D
@@ -94,11 +96,12 @@ func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 }
 
 // AckAll returns the filter and update that finish leases whose entries were all delivered. The update
-// removes the lease and clears every kind of entry that relays deliver. It needs no pipeline, so it costs a
-// quarter as much as FinishLease.
+// removes the lease, and empties the event and spawn arrays if relays deliver them. It needs no pipeline, so
+// it costs a quarter as much as FinishLease.
 //
-// The filter makes sure that no undelivered entry is cleared. Every event or spawn to be cleared must be in
-// entries, and there must be no timer to clear. entries may include some that handlers have already acked.
+// To protect undelivered entries, the filter matches only if the given set includes everything in those
+// arrays. If relays deliver timers, the document must also have no timers. The set may include entries that
+// handlers have already acked.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)))
 	filter = append(filter, r.pendingSeqsFilter("$setIsSubset", entries)...)

@@ -61,9 +61,10 @@ func nextEventDeliveryExpr(now any) bson.D {
 // retry. If the document is nearly full (size is not FullLease), it always claims the event, because there is
 // no space to store a second attempt count.
 func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token string, size LeaseSize) bson.A {
-	// If the last attempt was a timer's and it crashed, the timer's next attempt must count the crash. A
-	// claim recognizes a crash by a leftover lease token, so save a token with the timer's attempt count.
-	// Save a dummy, because the real token would let the old holder use the lease again.
+	// If a relay crashed while delivering a timer, its token is still in the lease. That token is the only
+	// evidence of the crash, and this claim overwrites it. So save a token in lease.timer, where the timer's
+	// attempt count moves, and the timer's next attempt will count the crash. Save the dummy "expired",
+	// because the real token would let the old holder use the lease again.
 	crashed := mergeObjects("$lease", op("token", cond(leaseExpiredExpr, "expired", removeField)))
 	stages := bson.A{switchLeaseToFailedEventStage(now, crashed), r.dropOutdatedAttemptsAndBackoffStage(now, true), op("$set", r.dueAtAndTimerAtFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
 	if size == FullLease {
@@ -90,9 +91,10 @@ func (r *Rules) storeLeaseAfterAttemptStages(next any, now float64) bson.A {
 	return bson.A{setLeaseStage(letExpr("next", next, kept)), switchLeaseToFailedEventStage(now, "$lease"), r.dropOutdatedAttemptsAndBackoffStage(now, true)}
 }
 
-// switchLeaseToFailedEventStage returns a stage that ends a timer's attempt, if the timer was delivered while a
-// failed event waited for its retry. The lease goes back to describing that event. The timer argument holds
-// the timer's attempt count and backoff, which are saved in lease.timer.
+// switchLeaseToFailedEventStage returns a stage that makes the lease describe the failed event again, after a
+// timer was delivered ahead of that event. Any other lease is left unchanged.
+//
+// The timer argument is the timer's attempt count and backoff. The stage saves it in lease.timer.
 func switchLeaseToFailedEventStage(now float64, timer any) bson.D {
 	restored := mergeObjects(eventAwaitingRetryPath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
 	return setLeaseStage(cond(isSubdocumentExpr(eventAwaitingRetryPath), restored, "$lease"))
@@ -115,8 +117,9 @@ func (r *Rules) dropOutdatedAttemptsAndBackoffStage(now float64, when any) bson.
 	return setLeaseStage(cond(split, letExpr("timer", cond(current, timerRetryStatePath, removeField), cond(op("$or", pending), both, "$$timer")), "$lease"))
 }
 
-// resetAttemptsInLeaseSubdocumentStage returns a stage that restarts the attempt count of a requeued entry. It covers
-// the second count that a lease stores, in a subdocument, when both an event and a timer have been attempted.
+// resetAttemptsInLeaseSubdocumentStage returns a stage that restarts the attempt count of the requeued entry
+// k. It resets only a nested count: the one in lease.timer for a timer, or in lease.passed for an event or
+// spawn. The caller resets the count at the top level of the lease.
 func resetAttemptsInLeaseSubdocumentStage(k Key) bson.D {
 	field := "passed"
 	if k.Kind == Timers {
@@ -161,8 +164,10 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	case !claimed:
 		return r.copyWithOnlyEntryKinds(!isFutureTime(rawbson.Field(lease, "retry_at"), now), !isFutureTime(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
-		// A timer is being delivered while a failed event waits for its retry. Deliver only one timer: its
-		// handler may remove the failed event, and the later events must then come before the next timer.
+		// Events are normally delivered before timers, but here a timer goes ahead of a failed event that
+		// waits for its retry. Deliver only one timer. Its handler may cancel the failed event by acking it
+		// in a commit (see PassedEntries). The normal order then applies again, so the remaining events
+		// precede the next timer.
 		w := r.OnlyTimers().ReadPending(doc, now)
 		passed := r.copyWithOnlyEntryKinds(true, false).ReadPending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed

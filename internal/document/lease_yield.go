@@ -23,7 +23,8 @@ const nearlyFullDocumentBytes = 16<<20 - 64<<10
 
 // leaseEntryLimitExpr returns an expression for the maximum number of events and spawns that a relay reads
 // under a new lease. The first rule that applies decides:
-//   - After a crash there is no limit, because any entry may have caused the crash.
+//   - After a crash there is no limit. The crash is counted against the first entry, but a later one may have
+//     caused it. The relay finds that entry by delivering them all and acking each before it starts the next.
 //   - After a handler error the limit is one. A nearly full document has no limit, since it needs acks to
 //     shrink.
 //   - If a timer is due there is no limit, because the timer is delivered only after all events.

@@ -65,8 +65,9 @@ func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Que
 	}
 }
 
-// LowestIDsQuery returns a query that samples executions, to find out with MayHaveSeqs whether sequence
-// numbers have ever been used. It reads the lowest IDs, which often belong to the oldest executions.
+// LowestIDsQuery returns a query that samples executions when a sequence counter is missing. If MayHaveSeqs
+// is true for any of them, the counter is presumed lost rather than new, and must skip the numbers already
+// used. The query reads the lowest IDs, which often belong to the oldest executions.
 func LowestIDsQuery(limit int) Query {
 	return Query{Filter: bson.D{}, Fields: bson.D{e("version", 1), e("seq_hi", 1)}, Sort: ascendingSort("_id"), Limit: limit}
 }

@@ -22,7 +22,9 @@ func (c *Commit) DiagnosticFields() bson.D {
 		fields = append(fields, e(ackedTimersField, 1), e("has_dead", not(isUnset("$dead"))))
 	}
 	for _, t := range c.Acks.Timers {
-		if t.HarelField != "" || c.Acks.Ambiguous { // read all timers: listing them could repeat a name or use a "$" name, which projections reject
+		// Project the whole timers field. Naming each timer in the projection could repeat a name or use a
+		// name that starts with "$", and MongoDB rejects both.
+		if t.HarelField != "" || c.Acks.Ambiguous {
 			return append(fields, e("timers", 1))
 		}
 	}

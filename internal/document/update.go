@@ -224,7 +224,9 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 		if t.Cancel {
 			dst = bsoncore.AppendStringElement(dst, "timers."+t.Field, "")
 		}
-		if c.CarryEnabled && (t.Cancel || c.Carried == "") { // remove the timer's propagated metadata, unless this commit overwrites it
+		// Remove the metadata from Config.Carry (such as trace headers) that was stored with the previous
+		// timer of this name, unless this commit overwrites it.
+		if c.CarryEnabled && (t.Cancel || c.Carried == "") {
 			dst = bsoncore.AppendStringElement(dst, "timers_carried."+t.Field, "")
 		}
 		if t.HarelField != "" {

@@ -29,8 +29,10 @@ func pendingEntriesProjection(maxEntries any) bson.D {
 }
 
 // claimCandidateProjection fetches an execution's pending events and spawns before it is claimed. One more
-// than MaxFastPathEntries is fetched, to detect that the limit is exceeded. An execution with a lease field
-// is read again when it is claimed, so one event and one spawn are enough.
+// than MaxFastPathEntries is fetched, to detect that the limit is exceeded.
+//
+// If the document has a lease field, only one event and one spawn are fetched, because they will not be used
+// for delivery. FastClaim cannot claim such a document, and the slower claim reads the entries again.
 var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
 // ShallowEntries is how many events and spawns (each) the cheap search for claimable executions fetches.
