@@ -42,17 +42,20 @@ type Changes struct {
 	Trace any
 	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) that the commit removes, along
 	// with their dead letters. If an entry's Token belongs to a lease that was lost, the commit fails with
-	// ErrLeaseLost. A timer's handler can ack a pending event to cancel its delivery; see PassedEntries.
+	// ErrLeaseLost. If a timer fires while a failed event waits for its retry, the timer's handler can ack
+	// the event to cancel its delivery. PassedEntries lists such events.
 	//
-	// A timer is removed only if it is still set for its FireAt. If this commit, or a later commit under the
-	// same lease, arms the timer again, the new timer is kept even if its time is the same.
+	// A timer is removed only if it is still set for its FireAt. A commit can ack a timer and arm it again;
+	// the new timer is kept, even if its time is the same. A later commit under the same lease can also arm
+	// it again. Repeating the old ack under that lease does not remove the new timer.
 	Acks []Entry
-	// ReplaceSnapshot overwrites the stored snapshot, and the labels of a Labeled value. By default a commit
-	// keeps stored JSON fields that the execution's Go type lacks, because a newer release of the program may
-	// have written them. Set ReplaceSnapshot to erase such fields, for example after removing a struct field
-	// or tagging it json:"-".
+	// ReplaceSnapshot overwrites the stored snapshot, and the labels if the execution implements Labeled. By
+	// default a commit keeps stored JSON fields that the execution's Go type lacks, because a newer release
+	// of the program may have written them. It also keeps the labels that describe those fields. Set
+	// ReplaceSnapshot to erase both, for example after removing a struct field or tagging it json:"-".
 	//
-	// ReplaceSnapshot needs no read. It has no effect on a new execution or with a custom Config.Codec.
+	// A default commit may have to read the stored snapshot to find such fields. ReplaceSnapshot skips that
+	// read. It has no effect on a new execution or with a custom Config.Codec.
 	ReplaceSnapshot bool
 }
 

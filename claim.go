@@ -70,10 +70,12 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 }
 
 type claimRequest struct {
-	params                    document.ClaimParams
-	maxLeases                 int
-	idleWorkers               int // relays only: the number of workers that can start on a lease immediately
-	maxLeasesAfterLockTimeout int // relays only: replaces maxLeases after a claim has waited for a locked document, so that fewer slow claims are needed
+	params      document.ClaimParams
+	maxLeases   int
+	idleWorkers int // relays only: the number of workers that can start on a lease immediately
+	// Relays only: maxLeases is raised to this value once the claim has waited for a locked document. Each
+	// further claim may have to wait too, so one large batch is faster than several small ones.
+	maxLeasesAfterLockTimeout int
 	firstAttemptsOnly         bool
 	queuePosition             *claimQueuePosition
 
@@ -260,7 +262,8 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 		return claimable, nil, nil
 	}
 	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && writeMayHaveApplied(err) {
-		if err := s.awaitWritesDurable(ctx); err != nil { // measures the server's latency, which sets the timeout of the retry below
+		// This call is made only to record how long a write takes. That time sets the retry's timeout.
+		if err := s.awaitWritesDurable(ctx); err != nil {
 			return nil, nil, err
 		}
 		err = s.recomputeDueAt(ctx, notDue, now)
@@ -345,8 +348,9 @@ func (q *claimQueuePosition) choosePageAfter(read document.DueRange, page claimP
 		pages := cmp.Or(q.estimatedQueuePages, maxQueuePagesToSkip)
 		q.estimatedQueuePages = min(pages+1+pages/4, maxQueuePagesToSkip)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
-	// Stay in place at the head of the queue, where claimed executions make way for the next ones. Also stay
-	// if the whole page has the same due_at, because a query by due_at could not move past that page.
+	// Executions are read in pages ordered by due_at, and the next page normally starts at this page's last
+	// due_at. Read the same range again in two cases. On the first page, claimed executions are no longer
+	// due, so the next ones move up. If the whole page has one due_at, starting there would not advance.
 	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt:
 		return document.DueRange{From: read.From, Skip: read.Skip}
 	}

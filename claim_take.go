@@ -215,8 +215,8 @@ func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, para
 }
 
 // claimExecution leases one execution, or returns nil if it is not due or is already leased. The lease is
-// stored in the document, so near the 16 MiB limit it is shortened. If it still does not fit, the execution
-// is postponed.
+// stored in the document, so near the 16 MiB limit it is written in a form that takes fewer bytes. If it
+// still does not fit, the execution is postponed.
 func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.leaseAndReadExecution(ctx, id, rand.Text(), params, document.FullLease)
@@ -454,8 +454,9 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 	}
 	if len(leases) > 0 {
 		now := s.now()
-		// The release update must keep the retry times stored in each lease. These leases were not decoded,
-		// so use the variant that also works if events and timers have separate retry times.
+		// A stored lease also records when failed entries are retried, and releasing it must keep that. It
+		// has one of two forms: a single retry time, or separate times for events and timers. The form is
+		// unknown here, so use the update that handles both.
 		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err

@@ -75,7 +75,10 @@ func (s *Store) reconcileOutcomeWithLateBatchReply(ctx context.Context, h *Heade
 	case reply.Rejected: // the commit may still have been applied, if the server rejected only the driver's retry
 		return finalErr
 	}
-	pruned := *h // the late reply proves that the attempt was not applied
+	// The late reply proves that this attempt was not applied. Remove it from the header's unconfirmed
+	// commits and check again, which may now yield a definite error such as a conflict. Use a copy of the
+	// header, so that h changes only in that case.
+	pruned := *h
 	pruned.forgetUnknownOutcomeCommit(a)
 	if _, err := s.checkCommitStatusAndPrepareResend(ctx, &pruned, a, nil); isNonRetryableStoreError(err) {
 		*h = pruned
@@ -117,7 +120,8 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 	if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 		return false, nil, err
 	}
-	return false, err, nil // a nil err means that the next call will confirm or resend the commit
+	// Return err as finalErr. If it is nil, the caller tries again, to confirm or resend the commit.
+	return false, err, nil
 }
 
 // awaitCommitJournaled waits until the commit is durable. A read has already found the commit, but a

@@ -145,8 +145,10 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 // so they never overtake the clock. It uses the system clock, because Config.Clock may be frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
-// mayHaveUsedSequenceNumbers guesses whether a missing sequence counter was lost rather than never created. It
-// looks for signs of events or spawns in the 1,000 executions with the lowest IDs (often the oldest).
+// mayHaveUsedSequenceNumbers guesses whether a missing sequence counter was lost rather than never created.
+// The counter numbers either events or spawns (requests to start a child execution). The field seq_hi shows
+// whether an execution ever had any; a committed execution without the field counts as having some. Only the
+// 1,000 executions with the lowest IDs (often the oldest) are checked.
 func (c *sequenceCounters) mayHaveUsedSequenceNumbers(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.findExecutionDocs(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {

@@ -263,7 +263,8 @@ func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.R
 		}
 		spawning[lookupString(parent, "_id")] = children
 	}
-	// A parent that can be purged never counts as running, so the order of deletion does not matter.
+	// Keep the children that a running parent still needs. A parent that can be purged never counts as
+	// running, so the same children are kept whether the parent is purged before or after this check.
 	return slices.DeleteFunc(docs, func(doc bson.Raw) bool {
 		children, running := spawning[lookupString(doc, "parent_id")]
 		return running && (keepWhileParentRuns || children[lookupString(doc, "_id")])

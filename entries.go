@@ -48,7 +48,8 @@ type OutboxEntry struct {
 
 // SpawnEntry is a request to create a child execution.
 type SpawnEntry struct {
-	// ParentID is the parent, ChildID the execution to create, and RootPath where the child starts.
+	// ParentID is the parent, and ChildID is the execution to create. RootPath names the node of the workflow
+	// definition at which the child starts, such as "Fulfil.Ship".
 	ParentID, ChildID, RootPath string
 	// Seq is the spawn's sequence number, which increases within an execution.
 	Seq int64

@@ -176,11 +176,13 @@ func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutco
 // they have changed. An empty or nil map removes all labels. The store does not retain the map. Labels must
 // depend only on the value: a label derived from the current time goes stale after the commit.
 //
-// A non-empty map replaces the stored labels, except for labels that describe a JSON field unknown to this Go
-// type. An older release of your program thus keeps the labels that a newer release added. A label describes
-// a field if its key is the field's name (ignoring case and punctuation), or if the two values are equal. To
-// tell which stored labels are this type's own, Commit also calls the method on the previously stored
-// snapshot. Changes.ReplaceSnapshot turns the exception off.
+// A non-empty map replaces the stored labels, but keeps those that describe a stored JSON field that this Go
+// type lacks. An older release of your program thus keeps the labels that a newer release added. A label
+// describes a field if its key is the field's name (ignoring case and punctuation), or if its value equals
+// the field's value. For example, the field "region":"eu" keeps the labels region=europe and zone=eu.
+//
+// Commit also calls the method on the previously stored snapshot. Labels returned there came from this type,
+// so they are removed if the new map lacks them. With Changes.ReplaceSnapshot, no old label is kept.
 //
 // An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL.
 // Otherwise Commit returns ErrInvalid.

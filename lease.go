@@ -51,8 +51,10 @@ type Lease struct {
 	claimsWithoutHandlerCall int       // earlier claims that ended before the handler started, and so do not count as attempts
 
 	// With RelayConfig.TimersPassBackoff, a timer may fire while a failed event or spawn waits for its retry.
-	hasSeparateTimerBackoff bool   // timers have their own stored attempt count and retry time
-	leaseAwaitingRetry      *Lease // the failed event or spawn that this lease's timer fires ahead of, and those behind it; may be nil
+	hasSeparateTimerBackoff bool // timers have their own stored attempt count and retry time
+	// leaseAwaitingRetry is a second Lease that holds the failed event or spawn, and the events and spawns
+	// queued after it. It is nil unless this lease's timer fires during such a wait.
+	leaseAwaitingRetry *Lease
 }
 
 // decodeLease builds a Lease from a document, and returns its malformed entries separately.

@@ -93,8 +93,9 @@ func (sc *leaseScope) withoutRemovedEntries(keys []document.Key) []document.Key 
 	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(sc.removedEntryKeys, k.Is) })
 }
 
-// leaseWithLatestDurableVersion returns the newest version of the execution that is known to be safe on disk,
-// so that a read of that version need not wait for the journal. Only the Lease's ID and version are set.
+// leaseWithLatestDurableVersion returns a Lease with only two fields set: the execution's ID, and its newest
+// version known to be on disk. readDurableLeasedDocuments takes known versions in that form. It normally
+// waits until the document that it read is on disk, but skips the wait for a known version.
 func (sc *leaseScope) leaseWithLatestDurableVersion() *Lease {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -110,8 +111,9 @@ func (sc *leaseScope) latestDefinitionID() string {
 	return sc.definitionID
 }
 
-// acksAllEvents reports whether a commit's acks cover the whole lease. It is false if the lease holds
-// anything but a few events.
+// acksAllEvents reports whether a commit acks every event of the lease, and no other work was due. The result
+// enables a faster update that suits only short lists of events. So it is also false if the lease holds a
+// spawn, a timer, or more than document.MaxFastPathEntries events.
 func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.holdsOnlyFewEvents() {
 		return false

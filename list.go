@@ -65,8 +65,8 @@ const (
 // position. A damaged document is returned as a row with Err set.
 //
 // The Python library harel does not maintain the fields that most filters use. If harel was the last to write
-// a document, run Adopt before filtering by anything but DefinitionID and IDPrefix. The row of such a
-// document is filled from its snapshot.
+// a document, run Adopt before filtering by anything but DefinitionID and IDPrefix. The rows themselves need
+// no Adopt: List takes their values from the serialized execution that is stored in the document.
 //
 // Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
@@ -185,8 +185,9 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 	}
 }
 
-// decodeSummary returns a document's listing row. If the Python library harel wrote the document, the row's
-// fields come from the snapshot.
+// decodeSummary returns a document's listing row, normally from the document's top-level fields. The Python
+// library harel does not maintain those fields. If harel wrote the document, the values come from the
+// serialized execution stored in it.
 func decodeSummary(r *document.Reader) Summary {
 	version, row, labels := r.Version(), r.Row(), r.Labels()
 	if err := readerDamageError(r); err != nil {

@@ -345,9 +345,11 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 	if len(eligible) > 0 {
 		r := pickLeaseHolderOrRandomRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
-		// This relay is expected to take the work. Have it notify other processes if it turns out to be too
-		// busy. Skip that if it holds the lease and the work is due now: it passes the work on when the lease
-		// ends.
+		// If this relay holds the lease or has a free worker, the work is left to it. It may be busy by the
+		// time the work is due, so have it notify other processes in that case. There are three exceptions.
+		// Work not due soon (within a minute) is found by polling. For a busy relay without the lease, other
+		// processes are notified below. A lease holder handles work that is due now, or hands it off when the
+		// lease ends.
 		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) {
 			r.runner.NotifyIfDelayed(time.Now().Add(secondsToDurationRoundedUp(ahead)))
 		}

@@ -85,8 +85,10 @@ func (r relayLeaseSource) Describe(l *Lease) runner.Item {
 	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.countedEarlierAttempts(), l.consecutiveCrashes) {
 		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
+	// Add up the payload bytes that the lease keeps in memory. Timers have no payload, but a timer's lease
+	// may also hold events and spawns that wait for a retry. Count those instead.
 	if l.leaseAwaitingRetry != nil {
-		l = l.leaseAwaitingRetry // timers have no payload, but their lease also keeps the waiting events in memory
+		l = l.leaseAwaitingRetry
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)

@@ -111,7 +111,8 @@ func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
 }
 
 // keepUnknownJSONMembers stops an older release of a program from erasing JSON fields that a newer release
-// stored. Stored fields that the caller's struct lacks are copied into the commit, with their search labels.
+// stored. Stored fields that the caller's struct lacks are copied into the commit. So are the stored labels
+// (key-value pairs that List filters by; see Labeled) that match such a field's name or value.
 func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents, h *Header, exe Execution) error {
 	if h.cachedSnapshot() == nil && h.Version > 0 {
 		if err := s.loadDocumentCache(ctx, h); err != nil {

@@ -155,7 +155,9 @@ func isResolvableUnknownOutcome(err error) bool {
 // canRerunWithoutDuplicatingEvent reports whether Update can start over without handling the event twice, after a commit
 // that may have been applied. That requires the execution to still remember the event's ID.
 func (s *Store) canRerunWithoutDuplicatingEvent(unknown *unknownOutcomeError) bool {
-	// An unresolvable commit may be many commits old, and only the last ProcessedMax event IDs are kept.
+	// A document keeps only its last 8 commit IDs, so a retry cannot confirm a commit that many others have
+	// followed. Only the event's ID then prevents a duplicate, and the last ProcessedMax IDs are kept (all,
+	// if negative). More than 100 is assumed to be enough; that is a safety margin, not a guarantee.
 	return !unknown.retryCannotResolve || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 

@@ -213,7 +213,8 @@ func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n 
 	return n, wrapErr("count active deliveries", err)
 }
 
-// Waiting counts up to limit waiting deliveries of a handler, restricted to key unless key is empty.
+// Waiting counts a handler's deliveries that are queued behind an earlier delivery with the same key. It
+// counts at most limit, and only those of the given key unless key is empty.
 func (q adminQueries) Waiting(ctx context.Context, handler, key string, limit int) (int, error) {
 	keyQueue := kv("$gte", handler+":", "$lt", handlerPrefixUpperBound(handler))
 	if key != "" {

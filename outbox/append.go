@@ -187,8 +187,9 @@ func (s *Store) readMaxSequenceByKey(ctx context.Context, keys []string) (map[st
 	return decodeSequencesByKey(docs), err
 }
 
-// readPreAppendSnapshotForOneKey is a faster readPreAppendSnapshot for events that all have the same key. It returns
-// which handlers' queues for that key seem to have an unfinished delivery, and the highest sequence number.
+// readPreAppendSnapshotForOneKey is a faster readPreAppendSnapshot for events that all have the same key.
+// busy says which handlers' queues for that key seem to have an unfinished delivery. highest has at most one
+// entry: it maps the key to the highest sequence number among its stored deliveries, across all handlers.
 func (s *Store) readPreAppendSnapshotForOneKey(ctx context.Context, key string, keyQueues []string) (busy map[string]bool, highest map[string]int64, err error) {
 	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(keyQueues))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))

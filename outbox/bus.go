@@ -141,7 +141,8 @@ func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.
 		return 0, wrapErr("drain", err)
 	}
 	before := b.completedDeliveryCount.Load()
-	// Wake deliveries that a crash left waiting. Claim does so only once a second, too rarely for tests.
+	// A crash can leave a delivery queued behind an earlier one of the same key that has already finished.
+	// Make such deliveries claimable now. Claim does so only once a second, too rarely for tests.
 	if err = b.store.repairFlaggedKeyQueues(ctx); err == nil {
 		err = drain(ctx, subs)
 	}

@@ -169,7 +169,8 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	events := func() (map[string]bson.Raw, error) {
 		return c.readEventsByID(ctx, mapSlice(candidates, func(d storedDelivery) string { return d.eventID }))
 	}
-	// Start reading now, unless leasing returned an error: the server may then still be applying the lease.
+	// Start reading the events in the background, unless leasing returned an error. The server may then still
+	// be applying the lease, so a read now could return a payload that is replaced before the lease holds.
 	if leaseErr == nil {
 		events = startAsync(events)
 	}

@@ -235,8 +235,10 @@ func (m *claimScanState) hideFromOtherClaims(candidates []storedDelivery) (unres
 	}
 }
 
-// includeDueTimesInNextScans keeps claims from missing deliveries that this process has just made due. Claims scan from
-// a remembered due time, which it moves back to the earliest given time. Pass zero for an unknown time.
+// includeDueTimesInNextScans keeps claims from missing deliveries that this process has just made due. A
+// claim scans deliveries by due time, from a remembered start time. This function lowers that start time to
+// the earliest of dues. Pass the zero time if a due time is unknown; the next scan then starts at the
+// beginning.
 func (f *claimScanRegistry) includeDueTimesInNextScans(dues ...time.Time) {
 	if len(dues) == 0 {
 		return

@@ -119,9 +119,10 @@ func (s *Store) readStoredEventsAndRejectMismatches(ctx context.Context, entries
 	return known, nil
 }
 
-// requireDuplicatesMatchOriginal returns an error if a message reuses the ID of an event but has a different type or key,
-// and in some cases if it has a different payload. The stored argument is true if that event is in the
-// database, and false if it is earlier in this Append call.
+// requireDuplicatesMatchOriginal returns an error if a message reuses the ID of an event but has a different
+// type or key. A different payload is an error only in strict mode (see Config.StrictAppend), or if the
+// message adds a handler. The stored argument is true if that event is in the database, and false if it is
+// earlier in this Append call.
 func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
 	for _, m := range e.messagesBeforeMerge() {

@@ -244,8 +244,8 @@ func (s *Store) unblockDeliveriesAppendedSinceClaim(ctx context.Context, request
 }
 
 // completeInTxn completes deliveries in the caller's transaction. It first makes the next delivery of each
-// key claimable, outside the transaction. That is safe even if the transaction aborts, because a claim
-// releases any delivery that has an unfinished one ahead of it.
+// key claimable, outside the transaction. That is safe even if the transaction aborts: a claim that picks up
+// a delivery with an unfinished one ahead of it puts the delivery back without running it.
 func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) error {
 	if err := s.loadNextDeliveriesOfSameKey(withoutSession(ctx), requests); err != nil {
 		return err
@@ -267,7 +267,10 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 	if txn := txnAttemptFromContext(ctx, s); txn != nil {
 		for _, f := range requests {
 			txn.handlersToWakeAfterCommit[f.delivery.Handler] = true
-			if f.delivery.keyQueueName != "" { // a concurrent claim may block this key's next delivery again, so check the key after the commit
+			// The key's next delivery was made claimable above. Until the commit, a claim sees this delivery
+			// as unfinished, and may set the next one back to waiting. Record the key, so that the next
+			// delivery is made claimable once more after the commit.
+			if f.delivery.keyQueueName != "" {
 				txn.keyQueuesWithCompletedDelivery[f.delivery.keyQueueName] = true
 			}
 		}

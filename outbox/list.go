@@ -135,7 +135,9 @@ func (o ListOptions) filter() bson.D {
 		}
 	}
 	for i, field := range o.sortFields() {
-		handler := "" // only the first sort field can have values that start with the handler ID
+		// handler is the prefix that the field's values must have, or "" for none. Values of _id and
+		// waiting_lane are stored as "handler:...". The prefix is applied only to the first sort field.
+		handler := ""
 		if i == 0 {
 			handler = o.Handler
 		}

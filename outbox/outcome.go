@@ -128,8 +128,8 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 // timeout it doubles the time for the next attempt, because the server aborts a commit that times out.
 func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (interrupted bool, err error) {
 	timeout := txn.commitTimeout
-	// Attempts with the minimum timeout ignore cancellation. The last try after a cancellation is one of
-	// them.
+	// After a cancellation, one final short commit is sent to learn the outcome, and it must not be
+	// interrupted. Any other attempt whose timeout is just as short (minCommitTimeout) also runs to its end.
 	if timeout == minCommitTimeout || interruptCtx.Err() != nil {
 		timeout, interruptCtx = minCommitTimeout, detachedCtx
 	}

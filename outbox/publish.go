@@ -68,7 +68,8 @@ func (b *Bus) subscribersOf(typ string) []string {
 // headers are the entry's propagated metadata (see mongostore.Config.Carry).
 //
 // typ returns the event type for an entry. If it returns "", the entry is acknowledged without being
-// published. To deliver entries that target another execution, wrap the handler in your own.
+// published. Forward ignores OutboxEntry.TargetID, which addresses an event to another execution. To deliver
+// such events, write a handler that sends them to their target and calls this handler for the rest.
 //
 // The handler returns a Permanent error if the type has no subscriber, the event is not valid JSON, or its
 // type, key or payload differs from that of a stored event with the same ID, regardless of

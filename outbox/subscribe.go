@@ -50,10 +50,13 @@ type SubscribeOptions struct {
 	// a graceful shutdown, and claims whose handler never started, do not count. The default is 10. If it is
 	// negative, only Permanent errors and undecodable events are dead-lettered.
 	MaxAttempts int
-	// GiveUpAfter is how long a delivery is retried after its handler first returns an error, so that it
-	// survives a long downstream outage. Retries continue past this time until MaxAttempts is reached.
-	// Crashes are limited by count alone, to MaxAttempts in a row. A negative value retries errors forever.
-	// The default is 7 days, unless MaxAttempts or Backoff is set; then only the number of attempts counts.
+	// GiveUpAfter is the minimum time for which a failing delivery is retried, so that it survives a long
+	// downstream outage. The time starts at the handler's first error. The delivery is dead-lettered only
+	// once this time has passed and MaxAttempts is reached. A negative value retries errors forever. Crashes
+	// are limited by count alone, to MaxAttempts in a row.
+	//
+	// Zero means 7 days if neither MaxAttempts nor Backoff is set. Otherwise zero means that only MaxAttempts
+	// applies.
 	GiveUpAfter time.Duration
 	// Concurrency limits concurrent calls of the handler in this process, from 1 to 1,000. Zero means 4.
 	Concurrency int

@@ -179,8 +179,9 @@ func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 	switch now := time.Now(); {
 	case now.Before(l.skipUntil):
 	case l.lockDetectionCount >= maxLockDetectionsBeforeSkippingExpiredLeases:
-		// Claims were skipping all expired leases. Keep skipping the locked ones, so that the others go
-		// first.
+		// The period in which claims skipped every delivery with an expired lease has ended. For one more
+		// period, skip only the deliveries known to be locked by a transaction, so that the unlocked ones get
+		// claimed.
 		l.lockDetectionCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
 	default:
 		l.lockDetectionCount, l.lockedIDs = 0, nil

@@ -241,7 +241,8 @@ func (s *Store) unblockDeliveriesAndWakeHandlers(ctx context.Context, txn *txnAt
 	ctx, cancel := withCleanupGracePeriod(withoutSession(ctx))
 	defer cancel()
 	if len(appended) > 0 { // skip keys that have a pending or leased delivery, because the worker that finishes it will unblock the next one
-		busy, _ := s.findKeyQueuesWithActiveDelivery(ctx, appended) // on an error, no key is skipped
+		// The lookup only saves work, so ignore its error: keys missing from busy are checked below.
+		busy, _ := s.findKeyQueuesWithActiveDelivery(ctx, appended)
 		appended = itemsNotInSet(appended, busy)
 	}
 	if err := s.unblockStalledKeyQueues(ctx, append(appended, mapKeys(txn.keyQueuesWithCompletedDelivery)...)); err != nil {
