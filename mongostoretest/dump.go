@@ -110,8 +110,9 @@ func flattenExecution(doc map[string]any) fieldValues {
 	return f
 }
 
-// pendingEntryPathPrefix starts the names under which a database dump lists undelivered events, spawns and
-// timers. [Twice] does not report it if these disappear, because the relay deletes them after delivery.
+// pendingEntryPathPrefix is the prefix of the field paths that a database dump uses for undelivered events,
+// child requests and timers. For example, a reported difference calls an added event "new event 3". [Twice]
+// does not report fields with this prefix that disappear, because the relay deletes entries after delivery.
 const pendingEntryPathPrefix = "new "
 
 const maxReportedDifferences = 12

@@ -13,7 +13,9 @@ import (
 
 const maxItemsInFailureOutput = 10
 
-// describePendingWork describes each pending execution or delivery of the relays, with its last error.
+// describePendingWork describes the undelivered work of the relays, with the last errors. For a
+// mongostore.Relay, it lists executions that have undelivered events, timers or child requests. For an
+// outbox.Bus, it lists messages that a handler has yet to process.
 func describePendingWork(tb testing.TB, relays []Relay) (lines []string) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), 10*time.Second)

@@ -22,7 +22,9 @@ type Relay interface {
 }
 
 const (
-	maxClockAdvancesPerPendingItem = 200              // RunUntilIdle gives up after this many clock advances per pending execution or delivery
+	// RunUntilIdle gives up after this many clock advances per pending item. An item is an execution with
+	// undelivered work, or a message that one handler of an outbox.Bus has yet to process.
+	maxClockAdvancesPerPendingItem = 200
 	defaultRunTimeout              = 30 * time.Second // limits one RunFor or RunUntilIdle call, in real time
 )
 
@@ -132,7 +134,8 @@ func drainRelays(ctx context.Context, relays []Relay) (delivered int, err error)
 }
 
 // earliestDueTime returns the earliest time at which any of the relays has work to do, or the zero time if
-// nothing is pending. It also returns the number of pending executions and deliveries.
+// nothing is pending. For a mongostore.Relay, count includes each execution with undelivered work. For an
+// outbox.Bus, it includes each message once per handler that has the message ready or scheduled.
 func earliestDueTime(ctx context.Context, relays []Relay) (next time.Time, count int, err error) {
 	for _, relay := range relays {
 		pending, err := adminStoreOf(relay).Pending(ctx)

@@ -13,7 +13,7 @@ type entryView struct {
 	Execution string
 	Kind      string // event, child or timer
 	Target    string // the event's target ID, or the child's ID
-	Path      string // the timer's name within its execution, or the workflow node at which the child starts
+	Path      string // the timer's name within its execution, or the path of the child's own initial workflow node
 	Seq       int64
 	FireAt    timeView
 	Key       string // identifies the entry in an HTML form

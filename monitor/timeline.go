@@ -18,7 +18,9 @@ type timelineStep struct {
 	At     timeView // unset if the step has no recognizable timestamp
 	Index  string
 	Fields []timelineStepField
-	Nested payloadView // the document and array fields; all fields if Options.Payload is set, for redaction
+	// Nested holds the step's fields whose values are documents or arrays. If Options.Payload is set, Nested
+	// holds all fields instead, so that Options.Payload can redact any of them.
+	Nested payloadView
 }
 
 type timelineStepField struct{ Name, Value string }

@@ -38,7 +38,7 @@ type entry struct {
 	ID        string `json:"id"`
 	Kind      string `json:"kind"`                // "event", "child", "timer" or "delivery"; "execution" if only the execution is known
 	Execution string `json:"execution,omitempty"` // ID of the execution that holds the entry
-	Target    string `json:"target,omitempty"`    // the ID of the event's recipient, the ID of the child, or the timer's path
+	Target    string `json:"target,omitempty"`    // the ID of the event's recipient, the ID of the child, or the timer's name within its execution
 	Handler   string `json:"handler,omitempty"`   // Handler, Type, Key and Status are set only for outbox deliveries
 	Type      string `json:"type,omitempty"`
 	Key       string `json:"key,omitempty"`
@@ -73,7 +73,7 @@ func (e entry) withoutPayload() entry {
 // statusSummary describes the entry's target, attempts and delivery state in a few words.
 func (e entry) statusSummary(a *app) string {
 	var words []string
-	if e.Target != "" && e.Kind != "timer" { // a timer's ID already contains its path
+	if e.Target != "" && e.Kind != "timer" { // a timer's Target is its name, which the printed ID already contains
 		words = append(words, "for "+shellQuoteID(e.Target))
 	}
 	if e.Attempts > 0 {

@@ -91,7 +91,9 @@ func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
 		if !x.settings.isDeliveredByRelays(kind.field) {
 			continue
 		}
-		nonEmpty := bson.D{{Key: "$nin", Value: bson.A{bson.D{}, bson.A{}, nil}}} // needed because timer_at can outlive cancelled timers
+		// The timer_at field records when an execution's earliest timer is due, but it may stay set after the
+		// timers are cancelled. The filter must therefore also check that the timers field is not empty.
+		nonEmpty := bson.D{{Key: "$nin", Value: bson.A{bson.D{}, bson.A{}, nil}}}
 		id, err := x.findIDAmongOldestExecutions(ctx, bson.D{{Key: kind.indexedField, Value: kind.filter}}, kind.indexedField, bson.D{{Key: "due_at", Value: exists(false)}, {Key: kind.field, Value: nonEmpty}})
 		if err != nil {
 			return err

@@ -30,7 +30,8 @@ func (s *structEncodingInfo) escapeKeysNamedLikeTagOptions(fields []reflect.Stru
 			tag[0] = escapedKeyPrefix + tag[0]
 			fields[i].Tag = reflect.StructTag("bson:" + strconv.Quote(strings.Join(tag, ",")))
 		}
-		// Escape an inlined struct's names now: the driver encodes that struct without calling this package.
+		// An inlined struct may also have JSON names that look like BSON tag options. Add the prefix to those
+		// names here, because the driver never calls this package's codec for an inlined struct.
 		if inner.Kind() != reflect.Struct || !slices.Contains(tag, "inline") {
 			continue
 		}

@@ -44,8 +44,9 @@ func (m *merger) findRestorableDataInList(storedList, reencodedList, newList *no
 	return true
 }
 
-// isChangedListWithoutUnknownData reports whether the program changed a JSON list whose stored version has
-// no data that the Go type would lose. It detects this only for types with random output, such as ciphertext.
+// isChangedListWithoutUnknownData reports whether the program changed a JSON list whose stored version has no
+// data that the Go type would lose. It is a shortcut for values whose encoding differs on each call, as
+// ciphertext does. For other values it returns false, and the caller compares the lists item by item.
 func (m *merger) isChangedListWithoutUnknownData(storedList, reencodedList, newList *node) bool {
 	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomParts(reencodedList, reencodedList.findAtSamePathIn(m.storedRoundTrip.secondEncoding), storedList)
 }
@@ -73,7 +74,8 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 		return !moved
 	}
 	// Some items were rewritten, for example encrypted, which could hide a move. Recognize each such item by
-	// the values that it kept. Failing that, test whether the stored item at its index encodes the same way.
+	// the values that it kept. Failing that, decode the stored item and the rewritten item at the same index.
+	// The item did not move if both results are equal, or encode to the same JSON.
 	identified := matchUniqueStrings(fingerprintItemsBySharedValues(storedItems, reencodedItems))
 	return !slices.ContainsFunc(rewritten, func(i int) bool {
 		if identified[i] == i {

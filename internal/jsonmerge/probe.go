@@ -49,8 +49,9 @@ func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restorableSt
 	for alterationIndex := range maxAlterationsPerScalar {
 		candidates = m.selectValuesDecodedWithoutLoss(storedRoot, candidates, alterationIndex)
 	}
-	// If the new value looks like a rounded copy of the stored one and decodes the same, data was lost. Test
-	// each value alone, because two changes can cancel out, such as a schema version and a value it affects.
+	// The encoder may write a shortened value, such as 1.2 for a stored 1.23. If both decode to the same Go
+	// value, the decoder drops the extra digits, so the conversion is not lossless. Substitute one value at a
+	// time, because substituting several could leave the decoded result equal by coincidence.
 	return slices.DeleteFunc(candidates, func(c *restorableStoredData) bool {
 		written := c.patchForNewJSON.target
 		return looksLikeLossyCopy(c.storedNode, written) &&

@@ -25,10 +25,12 @@ func newScanner(text []byte, bracket byte) (scanner, bool) {
 
 // member is a name and value in a JSON object. Array items use the same type, without a name.
 type member struct {
-	name              []byte // the name without quotes or escapes
-	quotedName        []byte // raw JSON of the name, including quotes
-	value             []byte
-	valuePartToDecode []byte // the whole value or, for an array, only the changed items; it is decoded to look for unknown data
+	name       []byte // the name without quotes or escapes
+	quotedName []byte // raw JSON of the name, including quotes
+	value      []byte
+	// valuePartToDecode is decoded to look for stored data that the Go type cannot represent. It is normally
+	// the whole value. A stored array may omit the leading and trailing items that the new JSON also has.
+	valuePartToDecode []byte
 }
 
 // nextMember returns the next object member, or the next array item if inObject is false. It returns false at

@@ -85,9 +85,10 @@ func (typ Type) roundTripExcerpt(n *node, retries *decodeBudget) (r roundTrip, f
 // Short members are kept because the decoder may need them, such as a type tag or a schema version.
 const maxExcerptSiblingBytes = 64
 
-// buildExcerptAroundNode returns a small JSON text that is cheap to decode, with key and value at the path of n.
-// Enclosing arrays lose their other items, and enclosing objects keep only a few short members. Objects up to
-// fullLevels levels above n keep all their members.
+// buildExcerptAroundNode returns a trimmed copy of the JSON document that contains n, which is cheap to
+// decode. In the copy, the key and value arguments replace n. Arrays that enclose n lose their other items.
+// Objects that enclose n keep only a few short members, but those up to fullLevels levels above n keep all
+// their members.
 func buildExcerptAroundNode(n *node, key, value []byte, fullLevels int) []byte {
 	for p := n.parent; p != nil; n, p, key, fullLevels = p, p.parent, p.quotedName, fullLevels-1 {
 		if value == nil && !p.isContainer() {

@@ -74,7 +74,8 @@ func (typ Type) renderWithZerosOverridingDefaults(newRoot *node, patches, zeros 
 	if r, ok = typ.roundTrip(withOverrides); ok {
 		merged = withOverrides
 	}
-	// A decoder may also apply a default to one member because another is missing, so try keeping all zeros.
+	// A decoder may also apply a default to one member because another member is missing. So try restoring
+	// every zero-valued member of the stored JSON that the encoder omitted.
 	if all := renderPatchedJSON(newRoot, slices.Concat(patches, zeros), true); !bytes.Equal(r.reencodedText, newRoot.value) && typ.roundTripsTo(all, newRoot.value) {
 		return all
 	}

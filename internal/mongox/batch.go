@@ -1,6 +1,8 @@
 package mongox
 
-// maxBatchBytes is only a quarter of the server's 16 MiB limit, because a command may repeat each item.
+// maxBatchBytes is only a quarter of the server's 16 MiB limit, because a command may contain a batch's
+// values more than once. For example, a claim can list the same execution IDs in two conditions of its
+// filter.
 const maxBatchBytes = 4 << 20
 
 // SplitBatches splits items into consecutive, non-empty batches of at most 4 MiB, so that no command exceeds

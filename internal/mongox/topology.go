@@ -89,7 +89,9 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 			return reply.isStandalone, nil
 		case last != nil && !last.isStandalone: // assume it is still a replica set, rather than fail a write that the driver could retry
 			return false, nil
-		case IsRejection(err): // the server either lacks the hello command, or will reject the caller's write with the same error
+		case IsRejection(err):
+			// Assume that the server is not standalone. If it merely lacks the hello command, the write keeps
+			// its configured write concern, which is safe. Otherwise the write will fail with the same error.
 			return false, nil
 		case !IsOutcomeUnknown(err) || !wait.For(ctx, 50*time.Millisecond):
 			return false, fmt.Errorf("%w: cannot determine the server topology: %w", ErrNotSent, err)

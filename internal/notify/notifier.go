@@ -81,8 +81,9 @@ func (n *Notifier) CreateCollection(ctx context.Context) error {
 
 // insertFirstDocument inserts a document, because a tailable cursor on an empty collection closes at once.
 func (n *Notifier) insertFirstDocument(ctx context.Context) error {
-	// The insert also updates the server's record of the driver's pooled session. Wait for a majority, or
-	// else a later transaction on that session could miss the update and fail with a write conflict.
+	// As a retryable write, the insert also updates its session's entry in config.transactions. The driver
+	// may reuse that session for a transaction, which writes the same entry. Wait for a majority, or else the
+	// transaction's snapshot could be older than the insert, which causes a write conflict.
 	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
 	return err
 }
@@ -153,7 +154,7 @@ func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 	if err != nil || count <= maxPlausibleCappedDocCount {
 		return false
 	}
-	n.sentCount = 0 // count again on the next call
+	n.sentCount = 0 // makes the next call count the collection's documents again, instead of skipping the check
 	return true
 }
 

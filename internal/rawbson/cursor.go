@@ -43,5 +43,6 @@ func FirstBatch(ctx context.Context, cur *mongo.Cursor) (docs []bson.Raw, trunca
 func closeCursor(ctx context.Context, cur *mongo.Cursor) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	_ = cur.Close(ctx) // the cursor is exhausted, or the caller reports its error
+	// Ignore Close's error: the caller already has its documents, or returns the earlier iteration error.
+	_ = cur.Close(ctx)
 }

@@ -62,8 +62,10 @@ type schedulingPolicy[T any] struct {
 	prefetchLimit    int // maximum leases to claim in advance; reset to 0 when a lease waits too long for a worker
 	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
 
-	heldRetryCount                 int
-	timeRetriesExceededWorkerShare time.Duration // time that retries have filled over half the workers; if positive, claims skip them
+	heldRetryCount int
+	// This balance grows while retries occupy over half of the workers, and drains while they occupy fewer.
+	// Until the balance is back at zero, claims may skip retries in favor of new work.
+	timeRetriesExceededWorkerShare time.Duration
 	retryWorkerShareMeasuredAt     time.Time
 	maySkipRetriesAgainAt          time.Time // earliest time at which a claim may skip retries again
 }

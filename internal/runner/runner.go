@@ -77,7 +77,7 @@ type Runner[T comparable] struct {
 	heldLeases                 map[T]*heldLease[T]
 	heldLeasesByID             map[string]*heldLease[T]
 	workIDsToClaimOnWake       []string      // IDs passed to Wake, at most maxWakeRequestIDs
-	oldestUnannouncedWorkDueAt time.Time     // when work became due that other processes do not know of yet; zero if none
+	oldestUnannouncedWorkDueAt time.Time     // due time of the oldest work that other processes have not been notified of; zero if none
 	nextPollAt                 time.Time     // zero while a poll is in progress
 	wakeSignal                 chan struct{} // signaled by Wake
 	pollRescheduled            chan struct{} // signaled when nextPollAt moves earlier

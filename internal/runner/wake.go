@@ -98,8 +98,9 @@ func (r *Runner[T]) takeWorkIDsToClaimOnWake() (ids []string) {
 	return ids
 }
 
-// tryBeginScheduledPoll reports whether it is time to poll the database for due work. If so, it clears the scheduled
-// time, which has passed and would otherwise take precedence over any later time.
+// tryBeginScheduledPoll reports whether it is time to poll the database for due work, because planned or
+// r.nextPollAt has passed. If so, it clears r.nextPollAt. That field keeps the earliest requested poll time,
+// so a past time left there would prevent scheduling the next poll.
 func (r *Runner[T]) tryBeginScheduledPoll(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -42,7 +42,8 @@ type DeliveryQueries[Clock, Delivery, Page, ListOptions, StuckOptions any] inter
 	Drain(ctx context.Context) (int, error)
 }
 
-// Pending identifies undelivered work: an execution with events, spawns or timers, or an outbox delivery.
+// Pending identifies undelivered work. The work is either one message for one outbox handler, or an execution
+// that has undelivered events, timers or requests to start child executions.
 type Pending struct {
 	ID   string
 	Next time.Time // the earliest time at which a worker can claim the work
