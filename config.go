@@ -60,8 +60,8 @@ type Config struct {
 	// keys and values; beyond it the longest pairs are dropped and logged. Metadata never makes a commit
 	// fail.
 	Carry func(ctx context.Context) map[string]string
-	// OnDamaged is called for each unreadable document that a listing, a query for pending entries or
-	// Store.Adopt has to skip. It must not block. If it is nil, such documents are skipped silently.
+	// OnDamaged is called for each unreadable document that a listing, a query for pending entries, a claim or
+	// Store.Adopt finds. It must not block. It may be nil.
 	OnDamaged func(*DamagedError)
 	// FinishedStatuses are the statuses that mark an execution as finished and set finished_at. Nil means
 	// DONE, CANCELLED and FAILED; an empty non-nil slice means none.

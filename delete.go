@@ -17,8 +17,8 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Delete removes an execution and its pending entries if the execution is still at the given version. Events
-// that other executions have emitted to it are kept. Version 0 deletes an execution that was never committed
+// Delete removes an execution, with its pending entries, dead letters and trace, if it is still at the given version.
+// Events that other executions have emitted to it are kept. Version 0 deletes an execution that was never committed
 // and has only trace steps from AppendTrace. Delete also removes any counter of trace steps that the Python
 // library harel created for the execution. Delete joins an open transaction in ctx.
 //

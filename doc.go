@@ -106,7 +106,8 @@
 // [Store.List] returns pages of executions in ID order, and [Store.All] iterates over them.
 // [Labeled] types can be filtered by their own fields. [Store.Inspect] returns a whole document and
 // [Store.ReadTrace] its timeline. [Store.Purge] deletes finished executions. A damaged document does
-// not stop a listing or sweep: its row has Err set, and Config.OnDamaged is called.
+// not stop a listing or sweep: a listing returns its row with Err set, a sweep skips it, and both call
+// Config.OnDamaged.
 //
 // # Limits
 //

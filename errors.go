@@ -28,7 +28,7 @@ var (
 	ErrTooLarge = errors.New("mongostore: too large")
 	// ErrLeaseLost is returned when the caller no longer holds its lease. The error is a *LeaseLostError.
 	ErrLeaseLost = errors.New("mongostore: lease lost")
-	// ErrInvalid is returned for invalid input. Nothing was written. The error is a *ValidationError.
+	// ErrInvalid is returned for input that can never succeed. Nothing was written. The error is a *ValidationError.
 	ErrInvalid = errors.New("mongostore: invalid")
 	// ErrDamaged is returned when a stored document cannot be read as an execution, or cannot be decoded into
 	// the given Go type. The error is a *DamagedError.

@@ -22,7 +22,7 @@ import (
 //	}
 //
 // The Header's fields are flattened into the struct's JSON. You can commit a copy of a loaded value. You can
-// also commit a value that did not come from Load, such as one decoded from a request, but that may take one
+// also commit a value that did not come from Load, such as one from your own cache, but that may take one
 // more round trip. A value is not safe for concurrent use.
 type Header struct {
 	// ID identifies the execution. It must be non-empty UTF-8 without NUL.

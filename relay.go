@@ -68,7 +68,7 @@ type RelayConfig struct {
 	// and MaxAttempts attempts have failed, or earlier after MaxAttempts consecutive crashes.
 	//
 	// The default is 7 days, unless MaxAttempts or Backoff is set, in which case MaxAttempts alone decides. A
-	// negative value retries forever.
+	// negative value retries handler errors forever.
 	GiveUpAfter time.Duration
 	// LeaseFor is how long a lease lasts. The relay renews its leases every LeaseFor/4, and the clocks of two
 	// processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is 100 ms to one year.

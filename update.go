@@ -163,7 +163,7 @@ func (s *Store) canRerunWithoutDuplicatingEvent(unknown *unknownOutcomeError) bo
 
 func randomRetryDelay() time.Duration { return time.Duration(1+rand.IntN(100)) * time.Millisecond }
 
-// CreateChild creates the child execution that a parent requested with the spawn entry e. It sets ID and
+// CreateChild commits child and ch as the first commit of the execution that the spawn entry e requests. It sets ID and
 // ParentID in the child's Header, so the caller must not rely on those fields when it builds ch.
 //
 // CreateChild is idempotent, so a relay that crashed before AckSpawn can repeat it. If a child of the same

@@ -35,8 +35,8 @@ type BusConfig struct {
 	KeepCompleted time.Duration
 	// KeepDead is how long dead letters are kept. Zero or a negative value keeps them forever.
 	KeepDead time.Duration
-	// Observe, if not nil, is called when a delivery is claimed and when its outcome is known. The argument
-	// holds the delivery's ID, handler and key. Observe is called concurrently and must not block.
+	// Observe, if not nil, is called when a delivery is claimed, delivered, retried or dead-lettered, or its lease is
+	// lost. The argument holds the delivery's ID, handler and key. Observe is called concurrently and must not block.
 	Observe func(mongostore.RelayEvent)
 }
 

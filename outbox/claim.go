@@ -20,7 +20,7 @@ type ClaimOptions struct {
 	Handlers []string
 	// Limit is the maximum number of deliveries to claim, from 1 to 10,000. Zero means 10.
 	Limit int
-	// LeaseFor is how long the leases last unless extended, at most one year. Zero means 30 s.
+	// LeaseFor is how long the leases last unless extended. Zero means 30 s. It must be from 0 to one year.
 	LeaseFor time.Duration
 }
 

@@ -64,7 +64,8 @@
 //
 // [Bus.Forward] returns an Outbox handler for a mongostore.Relay, which publishes the events that
 // executions emit to the subscribers of the bus. A commit of an execution can also join a
-// transaction: mongostore's Store.Commit and [Store.Append] are atomic when given the same ctx.
+// transaction: mongostore's Store.Commit and [Store.Append] commit together or not at all when given that
+// transaction's ctx.
 //
 // # Limits
 //

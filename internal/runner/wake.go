@@ -17,7 +17,7 @@ func (r *Runner[T]) Wake(id string) {
 		return
 	}
 	if h := r.heldLeasesByID[id]; h != nil && id != "" {
-		h.wakeRequestCount++
+		h.newWorkNotifications++
 		return
 	}
 	r.wakeLocked(id)
@@ -51,7 +51,7 @@ func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	defer r.mu.Unlock()
 	h := r.heldLeasesByID[id]
 	if h != nil {
-		n, h.wakeRequestCount = h.wakeRequestCount, 0
+		n, h.newWorkNotifications = h.newWorkNotifications, 0
 	}
 	return n
 }

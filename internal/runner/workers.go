@@ -10,8 +10,8 @@ type heldLease[T any] struct {
 	leaseTask[*heldLease[T]]
 	sourceLease T
 	// expiryTimer cancels the job unless the lease is renewed in time.
-	expiryTimer      *time.Timer
-	wakeRequestCount int // number of Wake calls while the lease was held
+	expiryTimer          *time.Timer
+	newWorkNotifications int // number of Wake calls while the lease was held
 }
 
 // newHeldLease starts tracking a lease whose claim was sent at the given time. Unless the lease is renewed,
@@ -115,7 +115,7 @@ func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
 	if st.heldLeasesByID[held.ID] == held {
 		delete(st.heldLeasesByID, held.ID)
 	}
-	if due = due || held.wakeRequestCount > 0; due {
+	if due = due || held.newWorkNotifications > 0; due {
 		st.wakeLocked(held.ID)
 		st.oldestUnannouncedWorkDueAt = earlierTime(st.oldestUnannouncedWorkDueAt, now)
 	}
