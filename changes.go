@@ -42,12 +42,11 @@ type Changes struct {
 	Trace any
 	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) that the commit removes, along
 	// with their dead letters. If an entry's Token belongs to a lease that was lost, the commit fails with
-	// ErrLeaseLost. If a timer fires while a failed event waits for its retry, the timer's handler can ack
-	// the event to cancel its delivery. PassedEntries lists such events.
+	// ErrLeaseLost. To cancel the retry of a failed event from a timer's handler, see PassedEntries.
 	//
-	// A timer is removed only if it is still set for its FireAt. A commit can ack a timer and arm it again;
-	// the new timer is kept, even if its time is the same. A later commit under the same lease can also arm
-	// it again. Repeating the old ack under that lease does not remove the new timer.
+	// An ack removes a timer only if the timer is still set for its FireAt. If the same commit, or a later
+	// one under the same lease, arms the timer again, the new timer is kept even if its time is unchanged.
+	// Acking the old timer a second time under that lease does not remove the new timer.
 	Acks []Entry
 	// ReplaceSnapshot overwrites the stored snapshot, and the labels if the execution implements Labeled. By
 	// default a commit keeps stored JSON fields that the execution's Go type lacks, because a newer release

@@ -73,8 +73,8 @@ type claimRequest struct {
 	params      document.ClaimParams
 	maxLeases   int
 	idleWorkers int // relays only: the number of workers that can start on a lease immediately
-	// Relays only: maxLeases is raised to this value once the claim has waited for a locked document. Each
-	// further claim may have to wait too, so one large batch is faster than several small ones.
+	// Relays only: maxLeases is raised to this value if the claim times out on a locked document. Every claim
+	// risks such a delay while documents are locked, so fewer, larger claims are faster.
 	maxLeasesAfterLockTimeout int
 	firstAttemptsOnly         bool
 	queuePosition             *claimQueuePosition
@@ -109,10 +109,9 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 	return nil, err
 }
 
-// claimDueExecutions leases due executions, other than those with the given IDs.
-//
-// A document with an outdated due_at looks due but has nothing to deliver. If a query returns only such
-// documents, the next queries read more at a time, alternating between the earliest and the latest due.
+// claimDueExecutions leases due executions, other than those with the given IDs. A document with an outdated
+// due_at looks due but has nothing to deliver. If a query returns only such documents, later queries read
+// larger pages from both ends of the due_at order, to reach real work behind them.
 func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
 	var unclaimed error
 	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
@@ -163,7 +162,7 @@ type claimPageResult struct {
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
 
-	limitEntriesInNextQuery bool // executions seem to have only one entry each, so the next query can fetch less
+	limitEntriesInNextQuery bool // many executions were found, each with a single entry; see minExecutionsToLimitFetchedEntries
 
 	writeTimedOut      bool
 	lockedExecutionIDs []string // IDs of the executions that a timed-out write failed to update
@@ -262,7 +261,8 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 		return claimable, nil, nil
 	}
 	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && writeMayHaveApplied(err) {
-		// This call is made only to record how long a write takes. That time sets the retry's timeout.
+		// The update of due_at may have timed out because the server is slow. awaitWritesDurable times a
+		// no-op write, and that measurement sets the timeout for repeating the update.
 		if err := s.awaitWritesDurable(ctx); err != nil {
 			return nil, nil, err
 		}
@@ -310,7 +310,8 @@ type claimQueuePosition struct {
 	estimatedQueuePages int     // estimated length of the queue, up to maxQueuePagesToSkip; 0 if unknown
 }
 
-// nextPage returns the queue range to read next. A claimer that left the head too long ago returns to it.
+// nextPage returns the range of due executions to read next. It restarts at the longest-due executions if
+// they have not been read for maxSecondsBetweenQueueHeadReads, so that they do not starve.
 func (q *claimQueuePosition) nextPage(now float64, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -348,9 +349,8 @@ func (q *claimQueuePosition) choosePageAfter(read document.DueRange, page claimP
 		pages := cmp.Or(q.estimatedQueuePages, maxQueuePagesToSkip)
 		q.estimatedQueuePages = min(pages+1+pages/4, maxQueuePagesToSkip)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
-	// Executions are read in pages ordered by due_at, and the next page normally starts at this page's last
-	// due_at. Read the same range again in two cases. On the first page, claimed executions are no longer
-	// due, so the next ones move up. If the whole page has one due_at, starting there would not advance.
+	// The next page normally starts at this page's last due_at. In these two cases, repeat the same query
+	// instead. It returns new executions, because those just claimed are no longer due.
 	case read.From == 0 && read.Skip == 0, page.firstDueAt == page.lastDueAt:
 		return document.DueRange{From: read.From, Skip: read.Skip}
 	}

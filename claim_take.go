@@ -179,7 +179,7 @@ func (s *Store) readDurableLeasedDocuments(ctx context.Context, leased document.
 	if err != nil {
 		return nil, err
 	}
-	// The given leases record versions that are already durable, so only other versions need the wait.
+	// Skip waiting for the disk if an execution's version equals that in its known lease, which is durable.
 	durable := make(map[string]int64, len(known))
 	for _, l := range known {
 		durable[l.ExecutionID] = l.executionVersion
@@ -368,8 +368,8 @@ func (s *Store) timeoutForLockWaitAndWrite() time.Duration {
 	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }
 
-// raiseNextWriteTimeout lengthens the timeout for retrying a claim that timed out. The timeout becomes
-// Config.OpTimeout if the server is known to be slow, and about half of that otherwise.
+// raiseNextWriteTimeout gives the retry of a timed-out claim more time than the usual second or so. The retry
+// gets Config.OpTimeout if the server is known to be slow, and about half of OpTimeout otherwise.
 func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
 	latency := s.cfg.OpTimeout / 5
 	if knownSlow {
@@ -454,9 +454,8 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 	}
 	if len(leases) > 0 {
 		now := s.now()
-		// A stored lease also records when failed entries are retried, and releasing it must keep that. It
-		// has one of two forms: a single retry time, or separate times for events and timers. The form is
-		// unknown here, so use the update that handles both.
+		// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
+		// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
 		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
 	}
 	return len(leases) > 0, err

@@ -177,8 +177,8 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 			writeErr = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.checkCommitStatusAndPrepareResend(ctx, h, a, writeErr)
-		// A write that reports an error may still have been applied, because the driver retries and reports
-		// only the last try. So the outcome is unknown if the read above never reached the server.
+		// The call above reads the document to learn whether the commit was applied. If that read could not
+		// be sent, the outcome is unknown: a write error describes only the last of the driver's tries.
 		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)
 		if s.isCommitOutcomeUncertain(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a write that was applied but returned an error may not be journaled yet
 			return s.resolveUnknownOutcome(ctx, h, a, cmp.Or(err, sendErr))
@@ -199,8 +199,9 @@ func (s *Store) isCommitOutcomeUncertain(h *Header, err error) bool {
 	return isOutcomeUnknown(err) || h.commitsWithUnknownOutcome() != nil && mongox.IsNotSent(err)
 }
 
-// applyCommitInTransaction sends the commit, and resends it once if it matched no document and can be adjusted.
-// Driver errors keep their labels, so that the caller's transaction can retry.
+// applyCommitInTransaction sends the commit. If the update matches no document although the version is right,
+// it rebuilds the update from the stored document and resends it once. Driver errors keep their labels, so
+// that the caller's transaction can retry.
 func (s *Store) applyCommitInTransaction(ctx context.Context, h *Header, a *commitAttempt) error {
 	for range 2 {
 		matched, err := s.sendCommit(ctx, a)

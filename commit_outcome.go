@@ -55,14 +55,15 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	return nil
 }
 
-// reconcileOutcomeWithLateBatchReply returns the final result of a commit whose reply did not arrive in time. finalErr is
-// the result so far, or nil if the commit was applied. If the commit was sent in a batch, the batch's reply
-// may still arrive and correct that result.
+// reconcileOutcomeWithLateBatchReply returns the result of a commit whose reply was overdue. finalErr is what
+// reading the document and resending concluded; nil means applied. If the commit was first sent in a batch,
+// that batch's reply may still arrive, and can show that a seemingly failed commit succeeded.
 func (s *Store) reconcileOutcomeWithLateBatchReply(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
-	if firstBatch == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // a conflict proves that the attempt was not applied
+	if firstBatch == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // no reply is pending, or the outcome is certain: after a conflict, the batch's update cannot match either
 		return finalErr
 	}
-	// The document keeps only the latest commit IDs, so this reply may be the only proof of success.
+	// Later commits may have pushed this commit's ID out of the document. The batch's reply is then the only
+	// proof of success.
 	reply := firstBatch.Wait(ctx)
 	unknown := errors.Is(finalErr, ErrUnknownOutcome)
 	switch {
@@ -72,12 +73,12 @@ func (s *Store) reconcileOutcomeWithLateBatchReply(ctx context.Context, h *Heade
 		return &unknownOutcomeError{executionID: a.ID, cause: finalErr}
 	case reply.Err != nil || !unknown || a.resendOutcomeUnknown:
 		return finalErr
-	case reply.Rejected: // the commit may still have been applied, if the server rejected only the driver's retry
+	case reply.Rejected: // not proof of failure: the driver's first try may have succeeded before its retry was rejected
 		return finalErr
 	}
-	// The late reply proves that this attempt was not applied. Remove it from the header's unconfirmed
-	// commits and check again, which may now yield a definite error such as a conflict. Use a copy of the
-	// header, so that h changes only in that case.
+	// The batch's reply proves that this attempt was not applied. Diagnose the failure again, on a copy of h
+	// that no longer lists the attempt as possibly applied. Keep the copy only if the diagnosis is a definite
+	// error, such as a conflict.
 	pruned := *h
 	pruned.forgetUnknownOutcomeCommit(a)
 	if _, err := s.checkCommitStatusAndPrepareResend(ctx, &pruned, a, nil); isNonRetryableStoreError(err) {
@@ -87,9 +88,9 @@ func (s *Store) reconcileOutcomeWithLateBatchReply(ctx context.Context, h *Heade
 	return finalErr
 }
 
-// tryResolveOutcome looks for a commit in the document, and resends the commit if it is not there. finalErr
-// means that the commit has failed for good. If applied is false and finalErr is nil, the caller must try
-// again. commitSeen is kept between calls, and is true once the commit has been found.
+// tryResolveOutcome looks for a commit in the document, and resends the commit if it is not there. The caller
+// must try again unless applied is true or finalErr reports a permanent failure. err only explains why this
+// try was inconclusive. commitSeen remembers between calls that the commit was found.
 func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, commitSeen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*commitSeen {
@@ -106,7 +107,7 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 	case err != nil:
 		return false, nil, err
 	}
-	h.rememberUnknownOutcomeCommit(a) // store the attempt again, because its sequence numbers may have changed
+	h.rememberUnknownOutcomeCommit(a) // update h's copy of the attempt, because preparing the resend may have changed it
 	matched, err := s.sendCommit(ctx, a)
 	a.resendOutcomeUnknown = a.resendOutcomeUnknown || err != nil && !mongox.IsNotSent(err) // even a server error leaves the outcome unknown: the driver may have retried a write that succeeded
 	switch {
@@ -120,7 +121,7 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 	if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 		return false, nil, err
 	}
-	// Return err as finalErr. If it is nil, the caller tries again, to confirm or resend the commit.
+	// A failure here is permanent. Without a failure, the caller tries again to confirm or resend the commit.
 	return false, err, nil
 }
 
@@ -140,9 +141,9 @@ func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id stri
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// withOutcomeTimeout returns the context for finding out whether a write was applied. The context ends with
-// ctx, or after Config.OpTimeout if ctx has no deadline. But it lasts at least Config.OutcomeTimeout, unless
-// a relay's shutdown cancels it.
+// withOutcomeTimeout returns the context for finding out whether a write was applied. For the first
+// Config.OutcomeTimeout it ignores ctx, and only a relay's shutdown can cancel it. After that it ends when
+// ctx does. If ctx has no deadline, Config.OpTimeout from now serves as its deadline.
 func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
 	deadline, hasDeadline := ctx.Deadline()

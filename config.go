@@ -54,11 +54,11 @@ type Config struct {
 	Clock Clock
 	// Logger receives problems that are not returned as errors. Nil disables logging.
 	Logger *slog.Logger
-	// Carry returns metadata, such as trace headers, to propagate with the events, spawns and timers of a
-	// commit. It is called concurrently, with the commit's ctx. Each entry returns the metadata from its
-	// Carried method. A nil Carry or an empty map stores nothing. The limit is 32 keys and 4,096 bytes of
-	// keys and values; beyond it the longest pairs are dropped and logged. Metadata never makes a commit
-	// fail.
+	// Carry returns metadata, such as trace headers, to store with the events, spawns and timers of a commit.
+	// Their handlers read it back with the Carried method of OutboxEntry, SpawnEntry or Timer. Carry is
+	// called concurrently, with the commit's ctx. A nil Carry or an empty map stores nothing. The limit is 32
+	// keys and 4,096 bytes of keys and values; beyond it the longest pairs are dropped and logged. Metadata
+	// never makes a commit fail.
 	Carry func(ctx context.Context) map[string]string
 	// OnDamaged is called for each unreadable document that a listing, a query for pending entries, a claim or
 	// Store.Adopt finds. It must not block. It may be nil.

@@ -145,14 +145,13 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 // so they never overtake the clock. It uses the system clock, because Config.Clock may be frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
-// mayHaveUsedSequenceNumbers guesses whether a missing sequence counter was lost rather than never created.
-// The counter numbers either events or spawns (requests to start a child execution). The field seq_hi shows
-// whether an execution ever had any; a committed execution without the field counts as having some. Only the
-// 1,000 executions with the lowest IDs (often the oldest) are checked.
+// mayHaveUsedSequenceNumbers reports whether any execution may have been given a sequence number of this
+// kind. If so, a missing counter must not restart at zero. The answer is a guess: only the 1,000 executions
+// with the lowest IDs (often the oldest) are checked.
 func (c *sequenceCounters) mayHaveUsedSequenceNumbers(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.findExecutionDocs(ctx, document.LowestIDsQuery(1000))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return true, nil // without permission to read, assume a lost counter; a wrong guess only skips some numbers
+		return true, nil // the executions cannot be read, so assume that numbers were used; at worst the counter skips some
 	}
 	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.MayHaveSeqs(doc, kind) }), err
 }

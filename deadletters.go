@@ -181,7 +181,8 @@ type DeadLetterPage struct {
 }
 
 // DeadLetters returns one page of dead letters. A dead letter that exists for the whole listing appears on
-// exactly one page. A page reads only the executions on it, each with all its dead letters.
+// exactly one page. The cost of a page depends only on the executions whose dead letters it lists: all their
+// dead letters are read, even those that belong on another page.
 //
 // Returns ErrInvalid if opts is invalid or the cursor did not come from DeadLetters.
 func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadLetterPage, error) {

@@ -159,9 +159,9 @@ type PurgeOptions struct {
 	// command would be too large. 0 means 500. It must not be negative.
 	Batch int
 	// KeepWhileParentRuns keeps a finished child, however old, because its parent may still read its result.
-	// The child is kept until its direct parent is deleted, or has finished and has no entries, timers, dead
-	// letters or lease. If the Python library harel finished the parent, Store.Adopt must first record that.
-	// The option costs no additional round trip.
+	// The child can be purged once its direct parent is deleted. It can also be purged once that parent has
+	// finished and has no entries, timers, dead letters or lease. A parent that the Python library harel
+	// finished counts as running until you call Store.Adopt. The option costs no additional round trip.
 	KeepWhileParentRuns bool
 }
 
@@ -263,8 +263,8 @@ func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.R
 		}
 		spawning[lookupString(parent, "_id")] = children
 	}
-	// Keep the children that a running parent still needs. A parent that can be purged never counts as
-	// running, so the same children are kept whether the parent is purged before or after this check.
+	// Keep the children that a running parent still needs. The query above omits purgeable parents just as it
+	// omits deleted ones, so the order in which parents and children are purged does not matter.
 	return slices.DeleteFunc(docs, func(doc bson.Raw) bool {
 		children, running := spawning[lookupString(doc, "parent_id")]
 		return running && (keepWhileParentRuns || children[lookupString(doc, "_id")])

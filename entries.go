@@ -119,7 +119,7 @@ func (e SpawnEntry) EntryID() string {
 func (t Timer) EntryID() string {
 	id := "timeout:" + t.ExecutionID + ":" + t.Path + ":" + formatFloatLikePython(document.Seconds(t.FireAt))
 	if colons := strings.Count(t.Path, ":"); colons > 0 {
-		id += ":" + strconv.Itoa(colons) // the formatted time always has a "." or an "e", so it cannot be mistaken for this count
+		id += ":" + strconv.Itoa(colons) // the ID stays unambiguous: a count is all digits, and a time such as 1700000000.0 never is
 	}
 	return id
 }

@@ -118,7 +118,7 @@ type unknownOutcomeCommit struct {
 	nextOlderCommit *unknownOutcomeCommit
 }
 
-// commitsWithUnknownOutcome lists the commits of h's current version that may or may not have been applied.
+// commitsWithUnknownOutcome lists the attempts to commit version h.Version+1 that may have been applied.
 func (h *Header) commitsWithUnknownOutcome() *unknownOutcomeCommit {
 	if h.cache.unknownOutcomeCommits == nil || h.cache.unknownOutcomeCommits.attempt.OldVersion != h.Version || h.cache.unknownOutcomeCommits.attempt.ID != h.ID {
 		return nil
@@ -173,16 +173,15 @@ func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutco
 // needs to have the method, possibly through embedding. A method with another signature is ignored.
 //
 // Each Commit calls the method once, on the caller's goroutine, and writes the labels with the snapshot if
-// they have changed. An empty or nil map removes all labels. The store does not retain the map. Labels must
-// depend only on the value: a label derived from the current time goes stale after the commit.
+// they have changed. The store does not retain the map. Labels must depend only on the value: a label derived
+// from the current time goes stale after the commit.
 //
-// A non-empty map replaces the stored labels, but keeps those that describe a stored JSON field that this Go
-// type lacks. An older release of your program thus keeps the labels that a newer release added. A label
-// describes a field if its key is the field's name (ignoring case and punctuation), or if its value equals
-// the field's value. For example, the field "region":"eu" keeps the labels region=europe and zone=eu.
-//
-// Commit also calls the method on the previously stored snapshot. Labels returned there came from this type,
-// so they are removed if the new map lacks them. With Changes.ReplaceSnapshot, no old label is kept.
+// The map replaces the stored labels. An exception lets an older release of your program keep the labels that
+// a newer release added. A stored label that is missing from the map is kept if all of these hold:
+//   - The map is not empty (an empty or nil map removes all labels), and Changes.ReplaceSnapshot is not set.
+//   - The label matches a stored JSON field that this Go type lacks, by name (ignoring case and punctuation)
+//     or by value. For example, "region":"eu" matches the labels region=europe and zone=eu.
+//   - This type did not produce the label. To check, Commit also calls the method on the stored snapshot.
 //
 // An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL.
 // Otherwise Commit returns ErrInvalid.
@@ -222,8 +221,9 @@ func addLabelsToCommit(c *document.Contents, exe Execution) error {
 	return nil
 }
 
-// keepLabelsOfUnknownJSONMembers stops an older release of a program from erasing a newer release's labels.
-// The commit keeps each stored label that describes a JSON field missing from the execution's Go type.
+// keepLabelsOfUnknownJSONMembers stops an older release of a program from erasing the search labels (see
+// Labeled) that a newer release added. The commit keeps a stored label if it has the same name or value as a
+// stored JSON field that the execution's Go type lacks.
 func keepLabelsOfUnknownJSONMembers(c *document.Contents, h *Header, exe Execution, exeJSON []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {

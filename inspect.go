@@ -153,11 +153,11 @@ func (s *Store) aggregateFirstResult(ctx context.Context, stages mongo.Pipeline)
 // Stuck describes an execution whose deliveries are blocked, because the handler of its next event, spawn or
 // timer has failed or has been running for a long time.
 type Stuck struct {
-	// Entry is the execution's first pending entry, which blocks the entries behind it. It has no Token, so
-	// Bury accepts it regardless of who holds the lease.
+	// Entry is the execution's first pending entry, which blocks the entries behind it. Its Token is empty,
+	// so Bury skips the lease check and accepts the entry whoever holds the lease.
 	//
-	// Entry remains the failed event or spawn even if RelayConfig.TimersPassBackoff lets a timer fire ahead
-	// of it. The exception is a timer whose handler is long-running: Entry is then that timer.
+	// With RelayConfig.TimersPassBackoff, a timer can fire while a failed event or spawn waits for its retry.
+	// Entry is then still the event or spawn, unless that timer's handler is long-running.
 	Entry Entry
 	// Attempts is the number of delivery attempts, including any attempt in progress.
 	Attempts int
@@ -197,10 +197,11 @@ type StuckPage struct {
 // Stuck returns one page of the executions that are blocked by a failing or long-running handler (see
 // Stuck.RunningSince), longest stuck first. The cost of a page depends only on its size.
 //
-// An execution that stays stuck appears on exactly one page. The exception is a long-running first attempt
-// that fails during the listing, which moves its execution to the end. A crash is listed only once another
-// process has claimed the execution. A failure under an earlier release is listed only once a relay of this
-// release has retried the entry.
+// An execution that stays stuck appears on exactly one page, unless its long-running first attempt fails
+// during the listing. That failure moves the execution to the end of the list.
+//
+// A crash is listed only after another process has claimed the execution. A failure recorded by an earlier
+// version of mongostore is listed only after a relay of this version has retried the entry.
 //
 // Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {

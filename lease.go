@@ -50,10 +50,10 @@ type Lease struct {
 	handlerNotYetStarted     bool      // the stored lease says that no handler has started, so a crash now is not a failed attempt
 	claimsWithoutHandlerCall int       // earlier claims that ended before the handler started, and so do not count as attempts
 
-	// With RelayConfig.TimersPassBackoff, a timer may fire while a failed event or spawn waits for its retry.
-	hasSeparateTimerBackoff bool // timers have their own stored attempt count and retry time
-	// leaseAwaitingRetry is a second Lease that holds the failed event or spawn, and the events and spawns
-	// queued after it. It is nil unless this lease's timer fires during such a wait.
+	hasSeparateTimerBackoff bool // timers have their own attempt count and retry time, so a failed event does not delay them
+	// leaseAwaitingRetry is nil unless this lease delivers a timer while a failed event or spawn waits for
+	// its retry (RelayConfig.TimersPassBackoff). It then holds the failed entry and those queued behind it.
+	// It is a Lease because these entries have their own attempt count.
 	leaseAwaitingRetry *Lease
 }
 
@@ -64,7 +64,7 @@ func (s *Store) decodeLease(id string, doc bson.Raw, now float64) (l *Lease, mal
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
 		state.Token = l.Token
-		l.leaseAwaitingRetry, _ = s.newLease(id, doc, state, *work.Passed) // a later claim dead-letters any malformed entries among these
+		l.leaseAwaitingRetry, _ = s.newLease(id, doc, state, *work.Passed) // ignore malformed entries here; a later claim dead-letters them
 	}
 	return l, malformed
 }
@@ -128,8 +128,8 @@ func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue,
 	return entries
 }
 
-// setEntryTokensAndAttempts sets Token and Attempt on every entry. Earlier attempts never got past the first
-// entry, so that entry gets the lease's attempt number and the others get 1.
+// setEntryTokensAndAttempts sets Token and Attempt on every entry. Delivery is in order and stops at a
+// failure, so only the first entry counts as retried. It gets the lease's attempt number; the others get 1.
 func (l *Lease) setEntryTokensAndAttempts() {
 	attempt := l.Attempt
 	for i := range l.Spawns {
@@ -182,9 +182,11 @@ func (l *Lease) validate() error {
 // ignored. If a timer was acked and then set again, the new timer is kept. An expired lease can still be
 // completed if no other claim has taken it.
 //
-// If you dead-letter an entry with Bury, remove it from l first. Otherwise, if the entry has been requeued,
-// Complete acks it undelivered. If a caller without the lease token has buried an entry that you went on to
-// deliver, Complete removes the dead letter.
+// If you dead-letter an entry with Bury, remove it from l before calling Complete. Otherwise, if someone
+// calls Requeue in between, Complete deletes the requeued entry although it was never delivered.
+//
+// Another caller may Bury an entry of l without the lease token. Complete treats that entry as delivered and
+// removes its dead letter.
 //
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, or if ctx has an open transaction.
@@ -217,8 +219,8 @@ func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause 
 	})
 }
 
-// newReleaseUpdate returns an update that frees a lease and removes the entries in acked. The claim does not
-// count as an attempt for the remaining entries.
+// newReleaseUpdate returns an update that frees a lease and removes the entries in acked. Taking the lease
+// counted as a delivery attempt; the update undoes that count.
 func newReleaseUpdate(rules *document.Rules, now float64, acked []document.Key) leaseFinishUpdate {
 	return leaseFinishUpdate{ackedKeys: acked, newLeaseExpr: rules.ReleasedLease(now), isRelease: true}
 }

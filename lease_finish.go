@@ -125,13 +125,14 @@ func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[s
 	return byID, nil
 }
 
-// wasApplied reports whether this update ended the lease, as opposed to another claim taking it over. It
-// judges by the document read afterwards: the entries that the update acks must be gone. If the update acks
-// nothing, the execution must be unleased.
+// wasApplied infers from the document, read after this update was sent, whether the update took effect: the
+// entries that it acks must be gone. If it acks nothing, the execution must be unleased. Another lease holder
+// could have left the same state, which also counts as applied.
 func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 	free := document.LeaseOf(doc).Token == ""
 	acked := o.ackedKeys
-	// After a lost reply an acked timer may have been set again, so its presence proves nothing.
+	// If the update's reply was lost, a commit may have armed an acked timer again before the document was
+	// read. Finding that timer does not show that the update failed, so ignore timers.
 	if free && replyLost {
 		acked = slices.DeleteFunc(slices.Clone(acked), func(k document.Key) bool { return k.Kind == document.Timers })
 	}
@@ -180,9 +181,9 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 		acksAll, released bool
 		split             bool
 		unique            int // nonzero for a lease that needs its own update
-		// token keeps leases from different batch claims apart. A combined update accepts any of its tokens
-		// for any of its executions. If claim B had taken over an execution from claim A, the update meant
-		// for A would end B's lease.
+		// token keeps leases from different batch claims in separate updates. An update matches "ID in ids
+		// and token in tokens", not pairs. If claims A and B shared an update, and B had taken over one of
+		// A's executions, finishing A's lease would end B's.
 		token string
 	}
 	var keys []groupKey
