@@ -27,7 +27,7 @@ type leaseScope struct {
 
 	mu                       sync.Mutex
 	executionAfterLastCommit *cachedExecution // the execution after the last commit; nil if unknown
-	eventsAfterLastCommit    []OutboxEntry    // events that the last commit left pending; nil unless they are known to be the only pending entries
+	eventsAfterLastCommit    []OutboxEntry    // events that the last commit left pending; nil if there are none, or if other entries may be pending too
 	lastCommitVersion        int64            // version of the last commit under this lease; 0 if there was none
 	definitionID             string           // definition ID after the last commit
 	relayWakeupCount         int              // number of commits under this lease that woke the relay
@@ -65,7 +65,8 @@ func (s *Store) leaseScopeFor(ctx context.Context, id string) *leaseScope {
 	return sc
 }
 
-// invalidateCache makes the relay and the next Update read the document. sc may be nil.
+// invalidateCache forgets the cached result of the last commit, so that the relay and the next Update read
+// the execution from the database. sc may be nil.
 func (sc *leaseScope) invalidateCache() {
 	if sc == nil {
 		return
@@ -93,9 +94,9 @@ func (sc *leaseScope) withoutRemovedEntries(keys []document.Key) []document.Key 
 	return slices.DeleteFunc(keys, func(k document.Key) bool { return slices.ContainsFunc(sc.removedEntryKeys, k.Is) })
 }
 
-// leaseWithLatestDurableVersion returns a Lease with only two fields set: the execution's ID, and its newest
-// version known to be on disk. readDurableLeasedDocuments takes known versions in that form. It normally
-// waits until the document that it read is on disk, but skips the wait for a known version.
+// leaseWithLatestDurableVersion builds the argument for readDurableLeasedDocuments: a Lease with only the
+// execution's ID and its newest version known to be on disk. A read that finds this version need not wait for
+// the disk.
 func (sc *leaseScope) leaseWithLatestDurableVersion() *Lease {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -111,9 +112,9 @@ func (sc *leaseScope) latestDefinitionID() string {
 	return sc.definitionID
 }
 
-// acksAllEvents reports whether a commit acks every event of the lease, and no other work was due. The result
-// enables a faster update that suits only short lists of events. So it is also false if the lease holds a
-// spawn, a timer, or more than document.MaxFastPathEntries events.
+// acksAllEvents reports whether a commit acks every event of the lease and can use a faster update. The lease
+// must hold no spawn, no timer and at most document.MaxFastPathEntries events, and the claim must have
+// included every entry that was due.
 func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.holdsOnlyFewEvents() {
 		return false
@@ -142,7 +143,7 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 		sc.relayWakeupCount++
 	}
 	sc.hasArmedTimer = sc.hasArmedTimer || len(a.Timers) > 0
-	hasTimers := sc.hasArmedTimer || !sc.lease.hadNoTimersAtClaim // a timer may have become due
+	hasTimers := sc.hasArmedTimer || !sc.lease.hadNoTimersAtClaim // any timer could be due by now, and only a read would find it
 	if !a.ReplacesEvents() || hasTimers || len(a.Spawns) > 0 || len(a.Emits) > document.MaxLeaseEntries {
 		return
 	}
@@ -177,13 +178,13 @@ func (sc *leaseScope) tryLoadCachedExecution(exe Execution) bool {
 	return true
 }
 
-// leaseForEventsOfLastCommit returns a copy of the lease that holds the events that a handler has just
-// committed, so that the relay need not read them. The lease is nil if other entries may be pending too. The
-// second result is the execution as the handler committed it.
+// leaseForEventsOfLastCommit lets the relay deliver the events of a handler's last commit without a read. It
+// returns a copy of the lease with those events in it, and the execution as committed. The copy is nil if the
+// commit left no events, or if anything besides those events may be pending.
 func (sc *leaseScope) leaseForEventsOfLastCommit(wakeups int) (next *Lease, cached *cachedExecution) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	// Each commit that adds entries wakes the relay. Extra wakeups mean that another writer has added some.
+	// A commit that adds entries wakes the relay. More wakeups than our handlers caused mean another writer.
 	if sc.eventsAfterLastCommit == nil || wakeups != sc.relayWakeupCount {
 		return nil, sc.executionAfterLastCommit
 	}

@@ -165,7 +165,7 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 		Labels: opts.Labels, RootsOnly: opts.RootsOnly, UpdatedBefore: opts.UpdatedBefore, FinishedBefore: opts.FinishedBefore,
 	}
 	var items []Summary
-	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // repeats read at least a default page, to avoid many small queries
+	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // after the first query, read at least a default page, to avoid many small queries
 		docs, err := s.findExecutionDocs(ctx, listing.Query(afterID, missing))
 		if err != nil {
 			return nil, err

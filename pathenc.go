@@ -63,9 +63,9 @@ func possibleFieldNamesOfTimer(path string) []string {
 	return names
 }
 
-// pythonTimerFieldName returns the field name that the Python library harel uses for a timer, so that the
-// store can find timers that harel has set. It returns "" if the store uses the same name, or if the store
-// would mistake the name for another timer's.
+// pythonTimerFieldName returns the field name under which the Python library harel stores the timer with this
+// path. It returns "" if the store uses the same field name, or if decodeTimerPath would turn that field name
+// into a different timer's path.
 func pythonTimerFieldName(path string) string {
 	if timerPathNeedsOnlyDotEscaping(path) {
 		return ""

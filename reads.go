@@ -69,7 +69,7 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 				return false, wrapDriverError("confirm processed event of", id, err)
 			}
 			if !found {
-				continue // a server crash lost the commit since the read
+				continue // a server crash has rolled back the commit that recorded eventID, so load again
 			}
 		}
 		if err := s.decodeExecution(exe, h, id, doc); err != nil {

@@ -87,7 +87,7 @@ type RelayConfig struct {
 	StuckAfter time.Duration
 	// Backoff returns the delay before the next attempt, given the number of the failed attempt, starting at
 	// 1. The default is a random delay (full jitter) whose limit starts at 200 ms and doubles up to 5
-	// minutes, or up to 1 minute if MaxAttempts alone decides when to dead-letter.
+	// minutes, or up to 1 minute if MaxAttempts is set and GiveUpAfter is zero.
 	Backoff func(attempt int) time.Duration
 	// TimersPassBackoff lets due timers pass (overtake) an event or spawn that is backing off, so that
 	// timeouts fire while a receiver is down. By default, timers wait until that entry is delivered or
@@ -300,7 +300,7 @@ func (rs *relaySet) remove(r *Relay) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rest := slices.Clone(rs.all())
-	if i := slices.Index(rest, r); i >= 0 { // r is listed twice while a second Run is being rejected, so remove only one
+	if i := slices.Index(rest, r); i >= 0 { // remove only one: a second Run call adds r again before it finds that r is already running
 		rest = slices.Delete(rest, i, i+1)
 	}
 	rs.relays.Store(&rest)
@@ -345,11 +345,11 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 	if len(eligible) > 0 {
 		r := pickLeaseHolderOrRandomRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()
-		// If this relay holds the lease or has a free worker, the work is left to it. It may be busy by the
-		// time the work is due, so have it notify other processes in that case. There are three exceptions.
-		// Work not due soon (within a minute) is found by polling. For a busy relay without the lease, other
-		// processes are notified below. A lease holder handles work that is due now, or hands it off when the
-		// lease ends.
+		// The relay may be busy when the work becomes due, so ask it to notify other processes if that
+		// happens. This request is not needed in three cases:
+		//   - The work is due in over a minute. Polling finds it.
+		//   - The relay is busy and does not hold the lease. Other processes are notified below.
+		//   - The relay holds the lease and the work is due now. It delivers the work or hands it off.
 		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) {
 			r.runner.NotifyIfDelayed(time.Now().Add(secondsToDurationRoundedUp(ahead)))
 		}
@@ -382,8 +382,8 @@ func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 	return true
 }
 
-// onNotification wakes the relay when work announced by another process is due. A due time of 0 announces no
-// work: notifications have become available or unavailable, so the relay must adjust how often it polls.
+// onNotification wakes the relay when work announced by another process is due. The special value 0 means
+// that notifications have started or stopped working. The relay then wakes to adjust how often it polls.
 func (r *Relay) onNotification(due float64) {
 	if due == 0 {
 		r.runner.WakeAt(time.Now())

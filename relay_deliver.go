@@ -332,8 +332,8 @@ func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate,
 		if definition := sc.latestDefinitionID(); !r.servesDefinition(definition) {
 			r.store.wakeRelays(sc.lease.ExecutionID, &definition, r.store.now())
 		}
-		// With RelayConfig.TimersPassBackoff, either a timer or the retry of a failed event may be due next.
-		// Wake the relay so that it asks the server for the next due time.
+		// RelayConfig.TimersPassBackoff lets a timer fire while a failed event waits for its retry, so the
+		// next due time may be earlier than the retry. Wake the relay to read that time from the server.
 		if sc.lease.hasSeparateTimerBackoff || finishUpdate.allowsTimersDuringBackoff && !sc.lease.hadNoTimersAtClaim {
 			r.runner.WakeAt(time.Now())
 		}
@@ -369,9 +369,10 @@ func (r *Relay) callObserver(event RelayEvent) {
 	}
 }
 
-// markHandlerLongRunning flags a handler as running since the given time, for Stuck, Inspect and Stats. They blame
-// the first pending entry, so the entries already delivered (handled) are acked in the same write. The flag
-// stays until the lease ends, so the caller must not start another entry under this lease.
+// markHandlerLongRunning records that a handler has been running since the given time. Stuck, Inspect and
+// Stats report the first pending entry as the slow one, so the same write acks the entries that were already
+// delivered. The record stays until the lease ends, so the caller must not start another entry under this
+// lease.
 //
 // The call is idempotent. It reads only l.ExecutionID and l.Token, so it may run while the handler does.
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.

@@ -85,8 +85,8 @@ func (r relayLeaseSource) Describe(l *Lease) runner.Item {
 	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.countedEarlierAttempts(), l.consecutiveCrashes) {
 		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
-	// Add up the payload bytes that the lease keeps in memory. Timers have no payload, but a timer's lease
-	// may also hold events and spawns that wait for a retry. Count those instead.
+	// Add up the payload bytes that the lease keeps in memory. Timers have no payload. But if a timer fires
+	// ahead of entries that wait for a retry, its lease keeps them for PassedEntries, so count those.
 	if l.leaseAwaitingRetry != nil {
 		l = l.leaseAwaitingRetry
 	}
@@ -120,8 +120,8 @@ func PassedEntries(ctx context.Context) []Entry {
 }
 
 // mayHaveSeparateTimerBackoff reports whether the execution's timers may be retried independently of its
-// events (RelayConfig.TimersPassBackoff). An empty Lease may have been built by hand, so it gets true to be
-// safe.
+// events (RelayConfig.TimersPassBackoff). It is also true for a Lease without entries: a caller may have
+// built that Lease from just an ID and a token, which do not rule this out.
 func (l *Lease) mayHaveSeparateTimerBackoff() bool {
 	return l.hasSeparateTimerBackoff || l.numEntries() == 0
 }

@@ -107,8 +107,7 @@ func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E
 	return entries, nil
 }
 
-// pendingEntryBatch holds the entries decoded from one batch of documents. The query sorts the documents by their
-// lowest sequence number.
+// pendingEntryBatch holds the entries decoded from the documents that one document.PendingQuery returned.
 type pendingEntryBatch[E any] struct {
 	entries                []E
 	minSeqOfUnfetchedDocs  int64   // the documents not yet fetched contain no sequence number below this value
@@ -139,7 +138,7 @@ func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntrie
 		switch {
 		case len(f.entries) == before:
 			f.unreadableDocCount++
-		case !damaged: // only an undamaged document is sure to be sorted by its lowest valid sequence number
+		case !damaged: // documents arrive in order of their oldest entry, so later ones have none older; damage can break that order
 			f.minSeqOfUnfetchedDocs = max(f.minSeqOfUnfetchedDocs, lowest)
 			f.undamagedDocCount++
 		}
@@ -147,12 +146,13 @@ func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntrie
 	return f
 }
 
-// AckOutbox removes delivered events from their executions, identified by execution ID and sequence number.
+// AckOutbox removes delivered events. Each event is identified by its execution ID and sequence number.
 // Events that are already gone are ignored. An entry with a Token is removed only while that lease is held. A
 // lost lease does not stop the removal of the other entries. AckOutbox joins an open transaction in ctx.
 //
-// AckOutbox does not remove dead letters; use Discard. The exception is an event that another caller
-// dead-lettered while you held the lease: an ack with that lease's Token removes the dead letter.
+// AckOutbox does not remove dead letters; use Discard. There is one exception. Bury needs no lease, so
+// another caller can dead-letter an event that you have leased. An ack with your Token removes that dead
+// letter.
 //
 // Returns ErrLeaseLost with the affected executions, or ErrInvalid if an entry has no ExecutionID.
 func (s *Store) AckOutbox(ctx context.Context, entries ...OutboxEntry) error {

@@ -27,14 +27,15 @@ type UpdateOptions struct {
 // conflict it waits a random 1 to 100 ms and starts over, until ctx ends. Because fn may run more than once,
 // it must derive exe and ch from the loaded state and have no other side effects. Any error from fn, even an
 // error of this package, ends Update and is returned unchanged. If a commit's outcome is unknown, Update
-// resends the same commit. It reruns fn in that case only if opts.EventID can detect a duplicate.
+// resends the same commit. If resending cannot reveal the outcome, Update starts over only if opts.EventID
+// can detect a duplicate.
 //
 // Whenever fn runs, exe holds only the stored state: a logger or client in an unexported field is nil.
 // Capture such dependencies in the closure, or set those fields at the start of fn.
 //
-// Inside a relay's handler, Update may start from the relay's last commit of this execution and skip the
-// read. That commit must be at most 5 ms old and have taken at most 50 ms, and opts.EventID must be empty. If
-// another writer has committed since, fn runs again on the stored state.
+// Inside a relay's handler, Update may skip the read and use a cached copy of the previous handler commit to
+// this execution. It does so only if opts.EventID is empty, and that commit took at most 50 ms and is at most
+// 5 ms old. If another writer has committed since, fn runs again on the stored state.
 //
 // If ctx carries an open transaction, Update tries once and returns any conflict.
 //
@@ -155,9 +156,9 @@ func isResolvableUnknownOutcome(err error) bool {
 // canRerunWithoutDuplicatingEvent reports whether Update can start over without handling the event twice, after a commit
 // that may have been applied. That requires the execution to still remember the event's ID.
 func (s *Store) canRerunWithoutDuplicatingEvent(unknown *unknownOutcomeError) bool {
-	// A document keeps only its last 8 commit IDs, so a retry cannot confirm a commit that many others have
-	// followed. Only the event's ID then prevents a duplicate, and the last ProcessedMax IDs are kept (all,
-	// if negative). More than 100 is assumed to be enough; that is a safety margin, not a guarantee.
+	// A document keeps only its last 8 commit IDs. After 8 newer commits, a retry cannot tell whether ours
+	// was applied, and only the event ID prevents a duplicate. The last ProcessedMax event IDs are kept (all,
+	// if negative). A ProcessedMax above 100 is assumed to be enough, but is no guarantee.
 	return !unknown.retryCannotResolve || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 

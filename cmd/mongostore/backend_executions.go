@@ -238,9 +238,9 @@ func executionIDFromEntryID(id string) string {
 	parts := strings.Split(rest, ":")
 	suffixParts := 1 // an event or spawn ID ends with a sequence number
 	if kind == "timeout" {
-		suffixParts = 2 // a timer ID ends with ":PATH:FIRE_TIME"; Atoi fails on FIRE_TIME, which is never an integer
+		suffixParts = 2 // a timer ID normally ends with ":PATH:FIRE_TIME"
 		if colons, err := strconv.Atoi(parts[len(parts)-1]); err == nil && colons > 0 {
-			suffixParts = 3 + colons // if PATH contains N colons, the ID ends with ":PATH:FIRE_TIME:N"
+			suffixParts = 3 + colons // a final integer is never a FIRE_TIME: the ID ends with ":PATH:FIRE_TIME:N", and PATH has N colons
 		}
 	}
 	if suffixParts >= len(parts) {

@@ -52,7 +52,7 @@ func (a *app) disconnect() {
 		return
 	}
 	if a.executionStore != nil {
-		_ = a.executionStore.Close(context.Background()) // Close notifies the application of requeued entries; if that fails, they are only delivered later
+		_ = a.executionStore.Close(context.Background()) // Close sends any unsent notifications of requeued entries; if that fails, relays find the entries by polling
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

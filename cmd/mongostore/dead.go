@@ -148,8 +148,8 @@ func findDeadLetters(ctx context.Context, store backend, ids []string, filter de
 	return found, nil
 }
 
-// uniqueIDs removes duplicates from ids. It keeps the order, because outbox deliveries with the same key form
-// a queue, and only the head of a queue can be dead-lettered.
+// uniqueIDs removes duplicates from ids and keeps their order. Outbox deliveries with the same key form a
+// queue, and must be dead-lettered front to back: removing the head makes the next delivery the head.
 func uniqueIDs(ids []string) (all []string) {
 	for _, id := range ids {
 		if !slices.Contains(all, id) {

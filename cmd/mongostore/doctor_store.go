@@ -120,7 +120,7 @@ func checkApplicationSettings(ctx context.Context, x *doctorRun) (err error) {
 		return err
 	}
 	switch n, difference := x.settings.countChangesSince(x.now().Add(-24 * time.Hour)); {
-	case n == 1: // a single change is normal after a deploy
+	case n == 1: // one change of Config within 24 hours is normal after a deploy
 		x.addFinding(severityNote, "the application's Config changed in the last 24 hours: "+difference, "make sure that all processes use the new Config")
 	case n > 1:
 		x.addFinding(severityBad, "processes started in the last 24 hours use conflicting settings: "+difference,

@@ -15,7 +15,8 @@ import (
 // most values the type alone decides.
 func MayFailToDecode(v reflect.Value) bool { return valueMayFailToDecode(v, 0) }
 
-// maxValueWalkDepth stops the search of a cyclic value, which can still be valid if JSON omits the cycle.
+// maxValueWalkDepth keeps valueMayFailToDecode from recursing forever on a value that points to itself. Such
+// a value can still be valid, for example if its MarshalJSON method skips the pointer.
 const maxValueWalkDepth = 1000
 
 func valueMayFailToDecode(v reflect.Value, depth int) bool {

@@ -181,8 +181,9 @@ func (w utf8Checker) hasInvalidUTF8InFields(v reflect.Value) bool {
 	return false
 }
 
-// hasLosslessJSONMarshaler reports whether v has a MarshalJSON method that loses no data to invalid UTF-8. Such a
-// method may write binary strings as hex, for example, so the strings inside v need no check.
+// hasLosslessJSONMarshaler reports whether v has a MarshalJSON method whose output has no invalid UTF-8
+// replaced by U+FFFD. The strings in v then need not be valid UTF-8: the method may write them as hex, for
+// example.
 func hasLosslessJSONMarshaler(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()

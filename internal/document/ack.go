@@ -25,8 +25,8 @@ func isAckedTimer(doc bson.Raw, name string) bool {
 	return acked
 }
 
-// timerNotYetAckedExpr tests that timer k has not been acked under the current lease. Once the timer is
-// acked, a timer stored under the same path must have been set again, so it must be kept.
+// timerNotYetAckedExpr tests that timer k has not been acked under the current lease. Without this test, a
+// repeated ack could delete a new timer that was set under the same name after the first ack.
 func (k Key) timerNotYetAckedExpr() any {
 	if !k.Leased {
 		return true
@@ -35,7 +35,8 @@ func (k Key) timerNotYetAckedExpr() any {
 }
 
 // AckUpdate returns the update that removes delivered entries and keeps the lease. If record is true, the
-// lease also lists the acked timers, so that a repeated ack cannot remove a timer that was set again.
+// lease also lists the acked timers. A repeated ack skips those names, so a new timer with the same name
+// survives.
 func AckUpdate(keys []Key, record bool) bson.A {
 	last := slices.Clone(removeDeadLetterFieldsIfEmpty)
 	for _, name := range leasedTimerNames(keys) {

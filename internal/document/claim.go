@@ -67,9 +67,10 @@ func dueIndexHint(definitions []string) any {
 	return nil
 }
 
-// DueQuery returns a query for executions to claim, with their pending entries, in due_at order. It skips
-// executions whose lease or backoff ends within a minute. It does return those that are blocked for longer,
-// so that the caller can postpone their due_at and later queries need not scan them.
+// DueQuery returns a query for executions to claim, with their pending entries, in due_at order. An execution
+// can have a past due_at while a lease or backoff blocks it. If the block ends within a minute, the query
+// skips the execution. Otherwise it is returned, so that the caller can postpone due_at and spare later
+// scans.
 func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	bounds, order := bson.D{e("$lte", now)}, 1
 	if dueRange.From > 0 {
@@ -118,9 +119,9 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
 	round, head := and(isSubdocumentExpr("$lease.round"), not(leaseExpiredExpr)), any("$$head")
-	// A relay that reaches its time limit for an execution records its undelivered entries in lease.round.
-	// The next relay delivers those first, even if a newer entry is now first in the usual order. So store a
-	// placeholder instead of the first entry's name, or that entry could be blamed for another's crash.
+	// A crash is counted against the entry named in lease.head, normally the first pending entry. But if the
+	// previous relay ran out of time, this relay starts with the leftover entries (lease.round). The first
+	// pending entry may not be among them, so store a placeholder that names no entry.
 	if claim.Relay {
 		head = cond(round, noEntryNamePlaceholder, head)
 	}
@@ -134,15 +135,15 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 		return lease
 	}
 	limit := leaseEntryLimitExpr(now)
-	// If a timer is delivered ahead of a failed event, read as many events as a lease allows, not fewer. The
-	// timer's handler can list the waiting events with PassedEntries, in order to cancel them.
+	// A retry normally reads only one event. Lift that limit if a timer fires while a failed event waits for
+	// its retry, because the timer's handler may list the waiting events (PassedEntries) to cancel them.
 	if r.separateTimerBackoff {
 		limit = cond(isSubdocumentExpr(eventAwaitingRetryPath), removeField, limit)
 	}
 	return append(lease,
 		e("queued", cond(or(claim.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
-		// Save due_at, so that a released execution keeps its place in the line of executions to claim. Skip
-		// this after a crash, or an execution that crashes relays could always be claimed first.
+		// Save due_at, so that a released execution keeps its place in the claim order. Do not save it if the
+		// last relay crashed. An execution that causes crashes could otherwise stay first forever.
 		e("due", cond(and(claim.Queued, not(claimFollowsCrashExpr)), "$due_at", removeField)),
 	)
 }
@@ -169,8 +170,8 @@ func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, s
 // "spawn:3" or "timer:<time>:<key>". The lease stores the name to tie its attempt count to that entry.
 func (r *Rules) firstEntryNameExpr() any {
 	head := firstTimerNameExpr
-	// The loop visits events, then spawns (requests for child executions). The last kind that has a pending
-	// entry supplies the result, so spawns come before events, and events before timers.
+	// The priority is spawns (requests for child executions), then events, then timers. The expression is
+	// built from the lowest priority up: each iteration overrides the result so far if its kind is pending.
 	for _, kind := range SequencedKinds {
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
 			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
@@ -190,8 +191,8 @@ func entryNameExpr(kind Kind, number any) bson.D {
 	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // convert only numbers: $toString can fail on a damaged value, which would fail the whole batch
 }
 
-// possibleEntryNameExprs returns expressions for every value of lease.head that identifies entry k. A timer
-// can have two, because mongostore and the Python library harel may store it under different keys.
+// possibleEntryNameExprs returns expressions for the names by which a lease may refer to entry k. A timer can
+// have two, because mongostore and the Python library harel may escape its name differently.
 func (k Key) possibleEntryNameExprs() (all bson.A) {
 	if k.Kind != Timers {
 		return bson.A{entryNameExpr(k.Kind, k.Seq)}
@@ -206,8 +207,8 @@ func timerNameExpr(at, key any) bson.D {
 	return op("$concat", bson.A{entryNameExpr(Timers, at), ":", key})
 }
 
-// noEntryNamePlaceholder is stored in lease.head instead of an entry's name when the lease's attempt count
-// no longer applies. It matches no entry, so the next entry to be delivered starts with a count of zero.
+// noEntryNamePlaceholder matches no entry. A lease counts attempts for the entry named in lease.head. Storing
+// the placeholder there, for example after that entry is acked, makes the next entry count from zero.
 const noEntryNamePlaceholder = "acked"
 
 // attemptsBelongToEntryExpr tests whether the attempts counted in the lease were made for the named entry. A
@@ -221,11 +222,11 @@ func (r *Rules) RecomputeDueAt(now float64) bson.A {
 	return bson.A{r.WithSplitLeases().dropOutdatedAttemptsAndBackoffStage(now, isUnset("$lease.token")), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// Every claim counts one attempt. If the previous lease expired, the claim also counts one crash.
+// Every claim counts one attempt. If the previous lease expired, the claim also counts one crash, unless that
+// lease was marked as waiting for a free worker (lease.queued).
 //
-// No crash is counted if the expired lease was marked as waiting for a free worker (lease.queued). A relay
-// may call the handler without removing that mark, so a real crash can go uncounted. This happens at most
-// once per entry: once a lease has expired, later relays remove the mark before they call the handler.
+// Removing the mark costs a write, so a relay may call the handler with the mark still set. A crash then goes
+// uncounted, but at most once per entry: after a lease has expired, relays remove the mark first.
 
 var (
 	leaseExpiredExpr   = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired
@@ -246,5 +247,6 @@ func conditionalIncrementExpr(counterPath string, when any) bson.D {
 	return op("$add", bson.A{cond(isValidCountExpr(counterPath), counterPath, 0), cond(when, 1, 0)})
 }
 
-// MarkStartedUpdate marks a lease as no longer waiting for a worker, so that its expiry counts as a crash.
+// MarkStartedUpdate records that a handler is starting, by removing lease.queued. If the lease then expires,
+// the next claim assumes that the relay crashed, and counts the crash toward MaxAttempts.
 var MarkStartedUpdate = op("$unset", op("lease.queued", ""))

@@ -4,8 +4,8 @@ package hook
 
 import "reflect"
 
-// Provider holds the functions that return a store's internal queries for the monitor and other tools. They
-// start from either the store or its Runner, the mongostore.Relay or outbox.Bus that delivers its work.
+// Provider gives the monitor and other tools access to a store's unexported queries. OfStore takes the store.
+// OfRunner takes the store's mongostore.Relay or outbox.Bus, and also returns the store.
 type Provider[Store, Runner, Queries any] struct {
 	OfStore  func(*Store) Queries
 	OfRunner func(*Runner) (*Store, Queries)
