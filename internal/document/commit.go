@@ -58,7 +58,7 @@ type Acks struct {
 	Token            string // lease token that must still be stored; empty if no lease is required
 	CoversAllPending bool   // the commit acks every entry that was pending when the lease was taken, and all of them are events
 
-	Unrecorded bool // the acks leave the lease unchanged, because the document has no space to record them there
+	Unrecorded bool // remove the entries but do not note the acks in the lease, as that could exceed the 16 MiB document limit
 }
 
 // AckedTimer is a timer that a commit removes if its stored time is unchanged.
@@ -214,7 +214,8 @@ func (id CommitID) IsForVersion(version int64) bool {
 // SlotKey returns the key in the commits subdocument that holds the commit ID for version.
 func SlotKey(version int64) string { return strconv.FormatInt(version%CommitSlots, 10) }
 
-// SlotOf returns the commit ID stored under SlotKey(version), or zero if it is absent or malformed.
+// SlotOf returns the ID of the commit that created version, or zero if it is absent or malformed. Only the
+// last CommitSlots IDs are kept, so use IsForVersion to rule out the ID of another version.
 func SlotOf(doc bson.Raw, version int64) CommitID {
 	return readCommitIDForVersion(doc.Lookup("commits"), version)
 }

@@ -21,8 +21,8 @@ type BuryParams struct {
 // Bury returns the update that moves entry k to the dead letters. It recomputes due_at unless k is leased.
 func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	letter := bson.D{e("kind", k.Kind.Name()), e("cause", literal(params.Cause)), e("attempts", max(params.Attempts, 0)), e("at", now)}
-	// The lease holder may be delivering the entry right now. Store the lease token, so that the holder's ack
-	// can remove the dead letter if that delivery succeeds.
+	// The lease holder may be delivering the entry right now. Tag the dead letter with the holder's token. If
+	// the delivery succeeds, the holder's ack removes the dead letter that has its token.
 	if !params.ByHolder {
 		letter = append(letter, e("in_flight", "$lease.token"))
 	}
@@ -40,8 +40,8 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 		set = bson.D{addDeadLetters(mapExpr(matches, letter)), removeEntriesBySeq(k.Kind, bson.A{k.Seq})}
 	}
 	stages := bson.A{op("$set", set), recomputeDeadAtStage(now)}
-	// Another caller may have dead-lettered the entry first, and marked it in_flight so that the lease
-	// holder's ack would undo this. The holder has now given up on the entry too, so remove the mark.
+	// Another caller may have dead-lettered the entry during its delivery. That dead letter has an in_flight
+	// tag, which lets the holder's ack delete it. The holder has now given up too, so remove the tag.
 	if params.ByHolder {
 		permanent := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
 		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isSubdocumentExpr("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
@@ -58,8 +58,8 @@ func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
 	return bson.A{r.dropOutdatedAttemptsAndBackoffStage(now, isUnset("$lease.token")), r.endStaleBackoffStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// storeFirstEntryNameInLeaseStage returns a stage that stores the first pending entry's name in the lease, if no
-// name is stored. Run it before adding or removing entries, or another entry could inherit the attempt count.
+// storeFirstEntryNameInLeaseStage returns a stage that records which entry the lease's attempt count belongs
+// to. A lease that names no entry counts for whichever is first, so run the stage before entries change.
 func (r *Rules) storeFirstEntryNameInLeaseStage() bson.D {
 	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.firstEntryNameExpr())})
 	return op("$set", op("lease", cond(and(isSubdocumentExpr("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
@@ -195,9 +195,10 @@ func Discard(k Key) (condition bson.E, update bson.A) {
 	return e("$expr", found), bson.A{op("$set", bson.D{removeDeadLetters(matches)}), op("$set", removeDeadLetterFieldsIfEmpty)}
 }
 
-// matchesPossiblyDamagedDeadLetterExpr tests whether "$$this" is the dead letter of entry k, even if it is
-// damaged. The key k comes from the call that lists dead letters. That call reports an unreadable sequence
-// number, timer name or fire time as its zero value, so the comparison does the same.
+// matchesPossiblyDamagedDeadLetterExpr tests whether "$$this" is the dead letter of entry k.
+// Store.DeadLetters lists an unreadable sequence number, timer name or fire time as its zero value. The
+// expression also reads such a field as its zero value, so that a damaged dead letter from that list still
+// matches.
 func (k Key) matchesPossiblyDamagedDeadLetterExpr() bson.D {
 	if k.Kind == Timers {
 		path := any(compare(cond(hasType("$$this.path", "string"), "$$this.path", ""), "$eq", literal(k.Path)))

@@ -18,8 +18,9 @@ func AtVersion(id string, version int64) bson.D {
 // VersionFields projects only the version, the commit IDs and whether a snapshot exists.
 var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNullOrMissingExpr("$data"), removeField, true))}
 
-// SameIncarnation returns a condition that the commit ID for version is still the same as in doc. The
-// condition fails if the execution has been deleted and recreated with the same ID since doc was read.
+// SameIncarnation returns a condition that fails if the execution was deleted and recreated since doc was
+// read. Each commit stores a random ID, so the condition compares the ID of the commit that created the given
+// version.
 func SameIncarnation(doc bson.Raw, version int64) bson.E {
 	same := e("commits."+SlotKey(version), nil)
 	if slot := SlotOf(doc, version); slot != (CommitID{}) {

@@ -60,8 +60,9 @@ func dueAtKeepingQueuePositionExpr(now float64) bson.D {
 	return cond(due, op("$min", bson.A{"$$next", timeOrNullExpr("$due_at")}), "$$next")
 }
 
-// dueAtAndTimerAtFields returns the $set fields that recompute timer_at and due_at. due_at is removed if nothing
-// is pending, and is otherwise set to dueAtExpr. That expression can read the next delivery time as $$next.
+// dueAtAndTimerAtFields returns the $set fields that recompute timer_at (when the earliest timer fires) and
+// due_at (when the execution can be claimed). due_at becomes dueAtExpr, or is removed if nothing is pending.
+// In dueAtExpr, $$next is the earliest time at which any event, spawn or timer can be delivered.
 func (r *Rules) dueAtAndTimerAtFields(now float64, dueAtExpr bson.D) bson.D {
 	return bson.D{
 		e("timer_at", recomputedTimerAtExpr),

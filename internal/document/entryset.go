@@ -42,9 +42,9 @@ func newEntrySet(keys ...Key) *EntrySet {
 	return &EntrySet{executionIDs: []string{""}, keysPerExecution: [][]Key{keys}}
 }
 
-// seqNumbersExpr returns an expression for the sequence numbers of the set's events or spawns (requests for
-// child executions). Evaluated against a document, it yields only the numbers of that document's execution.
-// The result is nil if the set has no entry of the given kind.
+// seqNumbersExpr returns an expression for the sequence numbers of the set's events or spawns, or nil if the
+// set has none of that kind. A set can span several executions, so the expression selects the numbers that
+// belong to the document being updated.
 func (s *EntrySet) seqNumbersExpr(kind Kind) bson.D {
 	found := false
 	appendSeqs := func(dst []byte, keys []Key) []byte {

@@ -41,9 +41,9 @@ func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 	return rawbson.EndDocument(c.appendAckConditions(dst), start)
 }
 
-// appendAckConditions appends two kinds of filter condition for the entries that the commit acks:
-//   - Each acked timer must still have the same fire time.
-//   - No acked entry may be a dead letter. This check is skipped if the update removes such dead letters.
+// appendAckConditions appends filter conditions for the entries that the commit acks. Each acked timer must
+// still have the same fire time. Unless c.RemovesDeadLetters is set, no acked entry may have been
+// dead-lettered, because the update would leave its dead letter behind.
 func (c *Commit) appendAckConditions(dst []byte) []byte {
 	for _, t := range c.AckedTimers {
 		dst = rawbson.AppendDocument(dst, "timers."+t.Field, func(dst []byte) []byte {
@@ -59,9 +59,8 @@ func (c *Commit) appendAckConditions(dst []byte) []byte {
 	if c.RemovesDeadLetters {
 		return dst
 	}
-	// Require that no dead letter has the sequence number or fire time of an acked entry. An unrelated dead
-	// letter can have the same value. The commit then matches nothing, and is retried with a slower update
-	// that compares exactly.
+	// This check is approximate: an unrelated dead letter may share a sequence number or fire time with an
+	// acked entry. The commit is then retried with a slower update that removes only the right dead letters.
 	var seqs, times []bsoncore.Value
 	for _, k := range c.Acks.Keys {
 		if k.Kind == Timers {
@@ -80,8 +79,9 @@ func appendNotInCondition(dst []byte, path string, values []bsoncore.Value) []by
 	return rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return bsoncore.BuildArrayElement(dst, "$nin", values...) })
 }
 
-// AppliedFilter matches the document if it holds this commit's ID, which proves that the commit was applied.
-// It also matches if the ID can no longer be checked, because later commits have overwritten it.
+// AppliedFilter checks that a commit that was already seen in the document has not been lost in a server
+// crash. It matches if the commit's ID is still stored, or if so many commits followed that the ID was
+// overwritten.
 func (c *Commit) AppliedFilter() bson.D {
 	return append(ByID(c.ID), mayContainCommitIDFilter(c.OldVersion+1, c.CommitID))
 }
@@ -92,8 +92,8 @@ func mayContainCommitIDFilter(version int64, id CommitID) bson.E {
 	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+CommitSlots))})
 }
 
-// appendTraceIndexCondition appends a filter condition that no other writer has added a step to the trace.
-// Such a step would have taken the position that the commit chose for its own step.
+// appendTraceIndexCondition makes the commit fail if another writer has appended to the execution's trace
+// (its history of steps). Otherwise two steps would get the same index.
 func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
 	if c.docHasTraceNextField {
 		return rawbson.AppendInt(dst, "trace_next", c.TraceIndex)
@@ -105,9 +105,8 @@ func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
 // commit's sequence numbers must be higher than all stored numbers.
 func (c *Commit) appendSeqOrderConditions(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
-		// No condition is needed if the highest stored number is known, because the caller has picked higher
-		// ones. If another writer has committed since, the filter's check of the version and commit ID fails
-		// anyway.
+		// Skip the order check if the highest stored sequence number is known, because the commit's numbers
+		// were chosen above it. If another commit has raised it since, the version and commit ID check fails.
 		if c.Count(kind) == 0 || c.Base.Version != 0 && c.Base.SeqHigh[kind] != 0 {
 			continue
 		}

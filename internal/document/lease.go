@@ -69,8 +69,9 @@ func LeasedQuery(ids []string, token string) Query {
 }
 
 // IntactLeaseQuery returns a query for an execution that is still leased with token, so that the holder can
-// deliver new entries without claiming it again. Bury can dead-letter an entry during its delivery. The
-// holder's ack must still remove that dead letter, so the query matches nothing until then.
+// deliver new entries without claiming it again. The query excludes an execution in which another caller
+// dead-lettered an entry under this lease. The holder must first ack that entry, which removes the dead
+// letter.
 func IntactLeaseQuery(id, token string) Query {
 	q := LeasedQuery([]string{id}, token)
 	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))

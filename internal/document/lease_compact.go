@@ -27,8 +27,8 @@ func shrinkLeaseStage(size LeaseSize) bson.D {
 	return op("$set", append(set, e("lease", cond(isSubdocumentExpr("$lease"), lease, removeField))))
 }
 
-// removeDefaultValuedFields holds $set fields that remove document fields whose value is the default. All
-// releases, and the Python library harel, read an absent field as its default.
+// removeDefaultValuedFields saves space in a pipeline update: it sets each field that has its default value
+// to $$REMOVE. Every mongostore version, and the Python library harel, reads an absent field as its default.
 var removeDefaultValuedFields = func() (set bson.D) {
 	for _, field := range []bson.E{
 		e("outcome", ""), e("active_path", ""), e("parent_id", nil), e("timers", literal(bson.D{})),
@@ -44,9 +44,9 @@ var removeDefaultValuedFields = func() (set bson.D) {
 // count, the delay cannot increase from one failure to the next.
 const fallbackBackoffSeconds = 5
 
-// CompactRetryLease returns an expression for the lease that delays a retry in a nearly full document. It
-// omits details such as the error text, so the lease never grows. Pass acked as true if any entry was acked
-// under this lease. The attempt count then restarts, because it may belong to an entry that is now gone.
+// CompactRetryLease is like RetryLease, but for a document near the 16 MiB limit. It omits details such as
+// the error text, so the lease never grows. Pass acked as true if any entry was acked under this lease. The
+// attempt count then restarts, because it may belong to an entry that is now gone.
 func CompactRetryLease(now, until float64, acked bool) bson.D {
 	attempts, since := any("$lease.attempts"), any(op("$min", bson.A{timeOrNullExpr("$lease.since"), now}))
 	if acked {

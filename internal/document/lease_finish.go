@@ -30,17 +30,17 @@ func (k Key) Is(other Key) bool {
 const NoLease = removeField
 
 // FinishLease returns the update that ends a delivery. It removes the acked entries and replaces the lease
-// with either NoLease or a lease without a holder, which stores the retry state. Executions are claimed in
-// order of due_at, which normally becomes no earlier than the end of the new lease. If keepPosition is true,
-// an execution that is still due instead gets back the due_at that the claim saved, if any. Field types are
-// checked before use.
+// with either NoLease or a lease without a holder, which stores the retry state.
+//
+// The update also recomputes due_at, which orders executions for claiming. A retry time in the new lease
+// postpones due_at. With keepPosition, an execution that is still due instead keeps its place in that order.
 func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPosition bool) bson.A {
 	var stages bson.A
 	var last bson.D
 	if set := removeAckedEntries(acked); len(set) > 0 {
 		stages, last = bson.A{op("$set", set)}, slices.Clone(removeDeadLetterFieldsIfEmpty)
 	}
-	if r.separateTimerBackoff { // the new lease depends on which entries the acks leave, so it needs stages of its own
+	if r.separateTimerBackoff { // the new lease depends on which entries are still pending, so compute it in later pipeline stages
 		stages = append(stages, r.storeLeaseAfterAttemptStages(lease, now)...)
 	} else {
 		last = append(last, e("lease", lease))
@@ -56,8 +56,8 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 	return append(stages, op("$set", r.dueAtAndTimerAtFields(now, due)), recomputeStuckAtStage)
 }
 
-// ReleasedLease returns an expression for the lease after its holder releases it. The new lease has no
-// holder. A release must not count as an attempt, so the attempt that the claim counted is subtracted.
+// ReleasedLease returns an expression for the lease after its holder releases it. Every claim adds one to the
+// attempt count in advance. A release is not an attempt, so the expression subtracts that one.
 func (r *Rules) ReleasedLease(now float64) bson.D {
 	return cond(and(r.firstEntryWasAttemptedExpr(), compare("$lease.attempts", "$gt", 1)),
 		bson.D{
@@ -69,8 +69,8 @@ func (r *Rules) ReleasedLease(now float64) bson.D {
 }
 
 // RetryLease returns an expression for the lease to store after a failed delivery. The lease has no holder,
-// and blocks all claims until the retry time, even if a commit adds entries. failed lists the entries whose
-// delivery failed; an empty list means the first pending entry.
+// and blocks all claims until the retry time, even if a commit adds work. The attempt counts against the
+// first pending event, spawn or timer, but only if failed includes it or is empty.
 func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {
@@ -96,12 +96,12 @@ func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 }
 
 // AckAll returns the filter and update that finish leases whose entries were all delivered. The update
-// removes the lease, and empties the event and spawn arrays if relays deliver them. It needs no pipeline, so
-// it costs a quarter as much as FinishLease.
+// removes the lease, and empties the event and spawn arrays that relays are configured to deliver. It needs
+// no pipeline, so it costs a quarter as much as FinishLease.
 //
-// To protect undelivered entries, the filter matches only if the given set includes everything in those
-// arrays. If relays deliver timers, the document must also have no timers. The set may include entries that
-// handlers have already acked.
+// To protect undelivered work, the filter matches only if the entries argument includes everything in those
+// arrays. Entries that were already acked may be included too. If relays are configured to deliver timers,
+// the document must also have no timers.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)))
 	filter = append(filter, r.pendingSeqsFilter("$setIsSubset", entries)...)

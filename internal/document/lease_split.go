@@ -18,7 +18,7 @@ import (
 // therefore counted as in any other lease. Between attempts, the top-level fields describe the event, because
 // code that does not know about split leases expects the event there.
 const (
-	eventRetryAtPath        = "$lease.retry_at"       // when the failed event may be retried; kept apart from lease.until, which blocks timers too
+	eventRetryAtPath        = "$lease.retry_at"       // when the failed event may be retried; unlike lease.until, it does not delay timers
 	eventAwaitingRetryPath  = "$lease.passed"         // holds the failed event's attempt count and backoff while a timer is being delivered
 	timerRetryStatePath     = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
 	lastAttemptWasTimerPath = "$lease.timer_was_last" // a timer was tried last, so the failed event goes first if both are due
@@ -32,8 +32,9 @@ func (r *Rules) WithSplitLeases() *Rules {
 	return &split
 }
 
-// PassableRetryLease returns an expression for a lease that delays the retry of a failed event. Unlike
-// RetryLease, it lets due timers be delivered in the meantime.
+// PassableRetryLease returns an expression for the lease to store after an event fails. The lease has no
+// holder and only records when the event may be retried. Unlike RetryLease, it does not block timers until
+// then.
 func (r *Rules) PassableRetryLease(now, until float64, cause string, failed []Key) bson.D {
 	return mergeObjects(r.RetryLease(now, now, cause, failed), op("retry_at", until))
 }
@@ -58,13 +59,13 @@ func nextEventDeliveryExpr(now any) bson.D {
 }
 
 // claimTimerOrEventUpdate is like ClaimUpdate, but may claim a due timer while a failed event waits for its
-// retry. If the document is nearly full (size is not FullLease), it always claims the event, because there is
-// no space to store a second attempt count.
+// retry. The lease must then hold two attempt counts, the event's and the timer's. A nearly full document has
+// no space for both, so the timer can go first only if size is FullLease.
 func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token string, size LeaseSize) bson.A {
-	// If a relay crashed while delivering a timer, its token is still in the lease. That token is the only
-	// evidence of the crash, and this claim overwrites it. So save a token in lease.timer, where the timer's
-	// attempt count moves, and the timer's next attempt will count the crash. Save the dummy "expired",
-	// because the real token would let the old holder use the lease again.
+	// A token left in an expired lease shows that a relay crashed, but this claim overwrites that token. If
+	// the crash happened during a timer's delivery, keep a placeholder token in lease.timer, so that the
+	// timer's next attempt counts the crash. Keeping the real token would let the old holder use the lease
+	// again.
 	crashed := mergeObjects("$lease", op("token", cond(leaseExpiredExpr, "expired", removeField)))
 	stages := bson.A{switchLeaseToFailedEventStage(now, crashed), r.dropOutdatedAttemptsAndBackoffStage(now, true), op("$set", r.dueAtAndTimerAtFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
 	if size == FullLease {
@@ -75,34 +76,33 @@ func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token st
 }
 
 // chooseTimerOrEventStage returns a stage that decides whether a claim delivers the due timer or retries the
-// failed event. If both are due, they take turns, so that neither starves. When the timer is chosen, the
-// stage moves the event's attempt count and backoff to lease.passed.
+// failed event. If both are due, they take turns, so that neither starves. If the timer is chosen, the
+// event's attempt count and backoff are set aside in lease.passed, so that the timer's do not overwrite them.
 func chooseTimerOrEventStage(now float64) bson.D {
 	due := compare(ifNull(nextTimerDeliveryExpr(now), float64(maxUnixSeconds)), "$lte", now)
 	timerIsNext := and(isTimeExpr(eventRetryAtPath), due, or(compare(eventRetryAtPath, "$gt", now), compare(lastAttemptWasTimerPath, "$ne", true)))
 	return setLeaseStage(cond(timerIsNext, mergeObjects(subdocumentIfPresentExpr(timerRetryStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
 }
 
-// storeLeaseAfterAttemptStages returns the stages that store a new lease after a delivery attempt. Events
-// and timers have separate attempt counts and backoffs, and only those of the attempted entry are replaced.
+// storeLeaseAfterAttemptStages returns the stages that record the outcome of a delivery in the lease.
+// Delivering a timer does not overwrite the attempt count and backoff of a failed event, and vice versa.
 func (r *Rules) storeLeaseAfterAttemptStages(next any, now float64) bson.A {
 	kept := cond(isSubdocumentExpr(eventAwaitingRetryPath), mergeObjects("$$next", op("passed", eventAwaitingRetryPath)),
 		cond(isSubdocumentExpr(timerRetryStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerRetryStatePath)), "$$next"))
 	return bson.A{setLeaseStage(letExpr("next", next, kept)), switchLeaseToFailedEventStage(now, "$lease"), r.dropOutdatedAttemptsAndBackoffStage(now, true)}
 }
 
-// switchLeaseToFailedEventStage returns a stage that makes the lease describe the failed event again, after a
-// timer was delivered ahead of that event. Any other lease is left unchanged.
-//
-// The timer argument is the timer's attempt count and backoff. The stage saves it in lease.timer.
+// switchLeaseToFailedEventStage returns a stage that moves a failed event's attempt count and backoff back to
+// the top level of the lease. They are set aside in lease.passed while a due timer is delivered. The timer's
+// own count and backoff (the timer argument) go to lease.timer. Without lease.passed, the stage does nothing.
 func switchLeaseToFailedEventStage(now float64, timer any) bson.D {
 	restored := mergeObjects(eventAwaitingRetryPath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
 	return setLeaseStage(cond(isSubdocumentExpr(eventAwaitingRetryPath), restored, "$lease"))
 }
 
-// dropOutdatedAttemptsAndBackoffStage returns a stage that forgets the attempt count and backoff of a failed event or
-// timer once that entry is no longer the next to deliver. The stage does nothing if the condition is false,
-// or if the lease does not count the failures of events and timers separately.
+// dropOutdatedAttemptsAndBackoffStage returns a stage that forgets the attempt count and backoff of a failed
+// event or timer once that entry is no longer the next to deliver. The stage applies only if the expression
+// passed as "when" is true, and the lease has a separate backoff for events or timers (see IsSplit).
 func (r *Rules) dropOutdatedAttemptsAndBackoffStage(now float64, when any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {
@@ -118,8 +118,8 @@ func (r *Rules) dropOutdatedAttemptsAndBackoffStage(now float64, when any) bson.
 }
 
 // resetAttemptsInLeaseSubdocumentStage returns a stage that restarts the attempt count of the requeued entry
-// k. It resets only a nested count: the one in lease.timer for a timer, or in lease.passed for an event or
-// spawn. The caller resets the count at the top level of the lease.
+// k. A lease can hold two counts, because an event and a timer can fail independently. This stage resets the
+// count that is set aside in a subdocument. The caller resets the top-level count.
 func resetAttemptsInLeaseSubdocumentStage(k Key) bson.D {
 	field := "passed"
 	if k.Kind == Timers {
@@ -144,8 +144,9 @@ func IsSplit(doc bson.Raw) bool {
 	return !rawbson.IsMissing(rawbson.LookupNested(doc, "lease", "retry_at")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "lease", "timer"))
 }
 
-// PassedLease returns the attempt count and backoff of a failed event that waits while a timer is being
-// delivered. ok is false if the document's lease is not in that state.
+// PassedLease returns the attempt count and backoff of a failed event that a timer has passed (overtaken).
+// The lease keeps them in lease.passed while the timer is being delivered. ok is false if that field is
+// absent.
 func PassedLease(doc bson.Raw) (l Lease, ok bool) {
 	passed := rawbson.LookupNested(doc, "lease", "passed")
 	return readLease(passed), passed.Type == bson.TypeEmbeddedDocument
@@ -164,10 +165,9 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	case !claimed:
 		return r.copyWithOnlyEntryKinds(!isFutureTime(rawbson.Field(lease, "retry_at"), now), !isFutureTime(rawbson.Field(timer, "until"), now)).ReadPending(doc, now)
 	case passed.Type == bson.TypeEmbeddedDocument:
-		// Events are normally delivered before timers, but here a timer goes ahead of a failed event that
-		// waits for its retry. Deliver only one timer. Its handler may cancel the failed event by acking it
-		// in a commit (see PassedEntries). The normal order then applies again, so the remaining events
-		// precede the next timer.
+		// This timer overtakes a failed event that waits for its retry. Deliver only one timer, because its
+		// handler may remove the failed event (see PassedEntries). If it does, the remaining events are no
+		// longer blocked, and must be delivered before the next timer.
 		w := r.OnlyTimers().ReadPending(doc, now)
 		passed := r.copyWithOnlyEntryKinds(true, false).ReadPending(doc, now)
 		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed

@@ -9,13 +9,13 @@ import (
 )
 
 // A relay spends only a limited time on one execution. If entries remain when the time is up, the relay gives
-// up the lease and stores one of two limits for the next lease:
+// up the lease and limits the next lease:
 //
-//   - lease.carry is the maximum number of events and spawns to read. It avoids reading far more entries than
-//     can be delivered in time.
-//   - lease.round holds the last undelivered entry of each kind. The next lease covers no newer entries.
-//     Otherwise a steady stream of events could starve a due timer, and a stream of spawns could starve
-//     events.
+//   - If only events remain, lease.carry caps how many entries the next lease reads. It avoids reading far
+//     more than can be delivered in time.
+//   - Otherwise lease.round marks where the leftover entries end, and they are delivered before any newer
+//     ones. Without it, a steady stream of events could starve a due timer, and a stream of spawns could
+//     starve events.
 
 // nearlyFullDocumentBytes is 64 KiB below MongoDB's document size limit. A document of this size or more may
 // have no space for a dead letter.
@@ -23,10 +23,10 @@ const nearlyFullDocumentBytes = 16<<20 - 64<<10
 
 // leaseEntryLimitExpr returns an expression for the maximum number of events and spawns that a relay reads
 // under a new lease. The first rule that applies decides:
-//   - After a crash there is no limit. The crash is counted against the first entry, but a later one may have
-//     caused it. The relay finds that entry by delivering them all and acking each before it starts the next.
-//   - After a handler error the limit is one. A nearly full document has no limit, since it needs acks to
-//     shrink.
+//   - After a crash there is no limit, because any entry may have caused it. The relay acks each entry before
+//     it starts the next, so a repeated crash leaves the culprit first in line.
+//   - After a handler error in a nearly full document there is no limit, since only acks shrink the document.
+//   - After any other handler error the limit is one.
 //   - If a timer is due there is no limit, because the timer is delivered only after all events.
 //   - Otherwise the limit is the one that the previous relay stored, if it ran out of time.
 func leaseEntryLimitExpr(now float64) bson.D {
@@ -61,8 +61,9 @@ func lastEntryOfEachKind(undelivered []Key) (round bson.D) {
 	return round
 }
 
-// readEntriesLeftByPreviousLease returns the entries that the previous lease holder had no time to deliver,
-// or all due entries if none are left. lastOfEachKind identifies the last leftover spawn, event and timer.
+// readEntriesLeftByPreviousLease returns the entries that the previous lease holder had no time to deliver.
+// lastOfEachKind marks where those spawns, events and timers end, so that newer ones are excluded. If no such
+// leftover is pending, the function returns all due entries.
 func (r *Rules) readEntriesLeftByPreviousLease(doc bson.Raw, now float64, lastOfEachKind bson.RawValue) Work {
 	if lastOfEachKind.Type != bson.TypeEmbeddedDocument {
 		return r.ReadPending(doc, now)

@@ -40,7 +40,8 @@ func (l Listing) pageFilter(afterID string) bson.D {
 		filter = append(filter, e("parent_id", nil))
 	}
 	// Documents of the Python library harel have no status or parent_id field, so return them all for the
-	// caller to check. Select them by the missing status, because root executions have no parent_id either.
+	// caller to check. Select them by the missing status. A missing parent_id would also match mongostore's
+	// own root executions.
 	if l.ParentID != "" {
 		byParent := bson.D{e("parent_id", l.ParentID)}
 		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.updatedAndFinishedBeforeFilter()), slices.Concat(filter, missingStatusFilter)})

@@ -88,8 +88,9 @@ func (r *Reader) IsStub() bool {
 	return rawbson.IsMissing(r.Field("version")) && rawbson.IsMissing(r.Field("data"))
 }
 
-// MayHaveSeqs reports whether an execution may ever have had an event or a spawn, depending on kind. The
-// field seq_hi records this. Other libraries do not write seq_hi, so the result is true if it is missing.
+// MayHaveSeqs reports whether an execution may have used sequence numbers of the given kind (events or
+// spawns). Commits store the highest number used in seq_hi. The Python library harel does not write that
+// field, so a committed execution without it counts as having used some.
 func MayHaveSeqs(doc bson.Raw, kind Kind) bool {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	return version > 0 && (rawbson.IsMissing(doc.Lookup("seq_hi")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "seq_hi", kind.Name())))
