@@ -11,16 +11,17 @@ import (
 // needsPipelineUpdate reports whether the commit must be sent as an aggregation pipeline. A pipeline costs
 // about twice as much as update operators, so it is used only for what they cannot do well.
 func (c *Commit) needsPipelineUpdate() bool {
-	// Another library made the last commit, and may not have trimmed the processed event IDs or the trace.
-	// Trimming a long list with $push and $slice takes quadratic time: 60,000 IDs exceed any timeout.
+	// Another library made the last commit, and may have left the trace or the processed event IDs very long.
+	// A pipeline trims them, because $push with $slice takes quadratic time: 60,000 IDs exceed any timeout.
 	trims := c.Mode == ModeUpdate && !c.Base.StoredIsCurrent && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
 	// The server rejects $pull and $push on the same array (error 40).
 	pulls := false
 	for _, kind := range SequencedKinds {
 		pulls = pulls || c.Mode != ModeFillStub && len(c.Acks.Seqs[kind]) > 0 && c.Count(kind) > 0 && !(kind == Outbox && c.MayReplaceEvents)
 	}
-	// Only a pipeline can compute values on the server. It picks the trace step's position if concurrent
-	// AppendTrace calls keep taking the chosen one. It also removes dead_at if no dead letters remain.
+	// Only a pipeline can compute values from the stored document: the trace step's position, if concurrent
+	// AppendTrace calls keep moving the end of the trace, and whether dead letters remain (if not, dead_at is
+	// removed).
 	return trims || c.ServerTraceIndex || pulls || c.RemovesDeadLetters
 }
 

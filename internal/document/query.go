@@ -33,7 +33,7 @@ func ascendingSort(fields ...string) (sort bson.D) {
 func PendingQuery(kind Kind, depth, limit int) Query {
 	path := "$" + kind.Field()
 	return Query{
-		Filter: op(kind.Field()+".seq", op("$exists", true)), // no range bounds, or the multikey index could not provide the sort
+		Filter: op(kind.Field()+".seq", op("$exists", true)), // with a range filter, the multikey index could not provide the sort
 		Fields: op(kind.Field(), cond(op("$isArray", path), op("$slice", bson.A{path, depth}), path)),
 		Sort:   ascendingSort(kind.Field() + ".seq"),
 		Limit:  limit,
@@ -65,9 +65,9 @@ func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Que
 	}
 }
 
-// LowestIDsQuery returns a query that samples executions when a sequence counter is missing. If MayHaveSeqs
-// is true for any of them, the counter is presumed lost rather than new, and must skip the numbers already
-// used. The query reads the lowest IDs, which often belong to the oldest executions.
+// LowestIDsQuery returns a query for the executions with the lowest IDs, which are often the oldest. When a
+// sequence counter is missing, this sample shows whether sequence numbers may have been issued before. If so,
+// the counter is presumed lost rather than new, and must skip the numbers already used.
 func LowestIDsQuery(limit int) Query {
 	return Query{Filter: bson.D{}, Fields: bson.D{e("version", 1), e("seq_hi", 1)}, Sort: ascendingSort("_id"), Limit: limit}
 }

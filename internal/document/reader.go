@@ -26,7 +26,8 @@ type Reader struct {
 // Read returns a Reader for a document whose execution ID is known.
 func Read(id string, doc bson.Raw) *Reader { return &Reader{ID: id, doc: doc} }
 
-// ReadFound returns a Reader that takes the execution ID from _id, and records an invalid _id as damaged.
+// ReadFound returns a Reader for a query result, taking the execution ID from _id. It sets Reader.Damage if
+// _id is empty or not a string.
 func ReadFound(doc bson.Raw) *Reader {
 	r := &Reader{doc: doc}
 	id := r.Field("_id")

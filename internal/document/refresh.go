@@ -35,8 +35,8 @@ func (c *Commit) DiagnosticFields() bson.D {
 }
 
 // Refresh prepares a failed commit for a retry, using doc as read with DiagnosticFields. leaseLost is true if
-// the commit requires a lease that is no longer held. needsNewSeqs is true if the commit must allocate new
-// sequence numbers, because the document already has a number that is at least as high.
+// the commit requires a lease that is no longer held. needsNewSeqs is true if the commit's events or spawns
+// need new sequence numbers, because theirs are not above all those that the document has used.
 func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false

@@ -24,19 +24,20 @@ func stuckSinceExpr(now float64) bson.D {
 	return op("$min", bson.A{"$lease.stuck", "$lease.since", "$lease.until", now})
 }
 
-// recomputeStuckAtStage sets stuck_at to when deliveries began to fail, and removes it if nothing is pending.
-// A long-running handler also counts as stuck, even after its entry is gone, because it occupies a worker.
+// recomputeStuckAtStage sets stuck_at to when deliveries began to fail or a still-running slow handler began,
+// whichever is earlier. A slow handler counts even if it has acked its entry, because it occupies a worker.
+// Without a slow handler, stuck_at is removed if nothing is pending.
 var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+handlerRunningSinceField),
 	op("$min", bson.A{firstEntryStuckSinceExpr, "$" + handlerRunningSinceField}),
 	cond(isUnset("$due_at"), removeField, firstEntryStuckSinceExpr))))
 
-// firstEntryStuckSinceExpr is the time at which the first pending entry began to fail. If a timer is being
-// delivered while a failed event waits for its retry, it is the event's time.
+// firstEntryStuckSinceExpr is the time at which the first pending entry began to fail. A failed event that
+// waits for its retry still counts as the first entry while a timer is delivered ahead of it.
 var firstEntryStuckSinceExpr = ifNull(eventAwaitingRetryPath+".stuck", "$lease.stuck")
 
-// StuckQuery returns a query for executions that may be stuck, with only their first event and spawn, ordered
-// by stuck_at and ID. For the next page, pass the stuck_at and ID of the last result. For the first page,
-// pass an empty ID.
+// StuckQuery returns a query for executions that may be stuck, ordered by stuck_at and ID. It fetches only
+// the first event and spawn of each. For the next page, set since to the last result's stuck_at and after to
+// its ID. For the first page, leave after empty.
 func StuckQuery(since float64, after string, limit int) Query {
 	later := func(than float64) bson.D {
 		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{stringTypeCondition})}
@@ -84,8 +85,8 @@ func (l Lease) isAttemptCountForEntry(k Key) bool {
 // needs to clear the field, because the whole lease is replaced when it is finished or claimed again.
 const handlerRunningSinceField = "lease.running_since"
 
-// MarkLongRunning returns the update that records the start time of a slow handler call, so that monitoring
-// can report it. It also acks the handled entries. compact frees space in a nearly full document.
+// MarkLongRunning returns the update that records a slow handler call's start time for monitoring, and acks
+// the handled entries. If compact is true, it also frees space by removing fields that hold their default.
 func MarkLongRunning(handled []Key, since float64, compact bool) bson.A {
 	var stages bson.A
 	if len(handled) > 0 {

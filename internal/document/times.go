@@ -22,9 +22,9 @@ func Seconds(t time.Time) float64 {
 	return float64(t.Unix()) + float64(t.Nanosecond())/1e9
 }
 
-// Time converts stored Unix seconds, which must satisfy FitsSeconds, to a time. It rounds to the microsecond
-// if that converts back to the same float64, and otherwise to the nanosecond. The float64 must not change,
-// because the Python library harel shares the database and compares stored times for equality.
+// Time converts stored Unix seconds, which must satisfy FitsSeconds, to a time. Storing that time again must
+// yield the same float64, because the Python library harel shares the database and compares times for
+// equality. So Time rounds to the microsecond if that preserves the float64, and otherwise to the nanosecond.
 func Time(s float64) time.Time {
 	whole, fraction := math.Modf(s)
 	micro := time.Unix(int64(whole), int64(math.Round(fraction*1e6))*1000).UTC()

@@ -9,8 +9,8 @@ import (
 // TraceOnly projects only the trace.
 var TraceOnly = op("trace", 1)
 
-// AppendStep returns the update that appends a step to an execution's trace. The server numbers a step that
-// has no index, which saves a read. If the stored trace is not an array, the update changes nothing.
+// AppendStep returns the update that appends a step to an execution's trace. If the step has no "index"
+// field, the server fills in its position, which saves a read. A trace that is not an array is left as is.
 func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 	numbered, after := any(traceStepWithIndexExpr(step)), any(incrementedTraceIndexExpr)
 	if given, err := step.LookupErr("index"); err == nil {
@@ -28,8 +28,8 @@ func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 	}
 }
 
-// neverCommittedExpr tests whether an execution has trace steps but was never committed. Such a document may
-// have been abandoned, so each step sets its finished_at, which lets Purge delete it eventually.
+// neverCommittedExpr matches a document that AppendTrace created before the execution's first commit. That
+// commit may never come, so AppendTrace sets the document's finished_at to let Purge delete it.
 var neverCommittedExpr = and(isNullOrMissingExpr("$version"), isNullOrMissingExpr("$data"))
 
 func isNullOrMissingExpr(path string) bson.D { return compare(ifNull(path, nil), "$eq", nil) }

@@ -48,7 +48,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 			dst = rawbson.AppendInt(dst, "seq_hi."+kind.Name(), c.LastSeq(kind))
 		}
 	}
-	if c.Acks.Token != "" && !c.Acks.Unrecorded { // restart the lease's attempt count, because the entry that it counted is acked
+	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the commit acks the entry being delivered, so reset the attempt count
 		dst = bsoncore.AppendStringElement(dst, "lease.head", noEntryNamePlaceholder)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
 			dst = bsoncore.AppendBooleanElement(dst, ackedTimersField+"."+name, true)
@@ -60,7 +60,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 	if c.Mode == ModeFillStub {
 		dst = c.appendEmptyDefaultFields(dst)
 		if r.FinalStatuses[c.Promoted.Status] {
-			dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now) // overwrite the provisional value that AppendTrace stored
+			dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now) // AppendTrace set this too, so that Purge could delete an abandoned trace
 		}
 	}
 	return dst
@@ -96,7 +96,8 @@ func (c *Commit) appendChangedSummaryFields(dst []byte) []byte {
 	return dst
 }
 
-// appendEmptyDefaultFields adds empty fields, such as outbox, to a document that holds only a trace.
+// appendEmptyDefaultFields adds the empty fields, such as outbox, that a newly inserted execution would have.
+// They are missing if AppendTrace created the document before the first commit.
 func (c *Commit) appendEmptyDefaultFields(dst []byte) []byte {
 	if len(c.Emits) == 0 {
 		dst = rawbson.AppendEmptyArray(dst, "outbox")
@@ -210,7 +211,7 @@ func PullUpdate(keys []Key) bson.Raw {
 }
 
 func (r *Rules) appendUnsetFields(dst []byte, c *Commit) []byte {
-	if c.Mode != ModeFillStub { // a document that was never committed has no timers
+	if c.Mode != ModeFillStub { // a first commit (ModeFillStub) has no stored timers to remove
 		dst = c.appendUnsetTimers(dst)
 	}
 	if r.mustUnsetFinishedAt(c) {

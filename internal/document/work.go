@@ -31,15 +31,15 @@ func pendingEntriesProjection(maxEntries any) bson.D {
 // claimCandidateProjection fetches an execution's pending events and spawns before it is claimed. One more
 // than MaxFastPathEntries is fetched, to detect that the limit is exceeded.
 //
-// If the document has a lease field, only one event and one spawn are fetched, because they will not be used
-// for delivery. FastClaim cannot claim such a document, and the slower claim reads the entries again.
+// If the document has a lease field, claiming it reads the entries again. So only the first event and spawn
+// are fetched, which is enough to show what is pending.
 var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
-// ShallowEntries is how many events and spawns (each) the cheap search for claimable executions fetches.
+// ShallowEntries is the most events, and the most spawns, that cheapClaimCandidateProjection fetches.
 const ShallowEntries = 2
 
-// cheapClaimCandidateProjection fetches only an execution's first few events and spawns before it is claimed.
-// It has no expressions and is therefore fast, but suits only executions with a single pending entry.
+// cheapClaimCandidateProjection is a faster claimCandidateProjection without expressions. It fetches two
+// events and two spawns: enough to deliver a single pending entry, and to detect that there are more.
 var cheapClaimCandidateProjection = rawbson.MustMarshal(bson.D{
 	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
@@ -65,7 +65,7 @@ type Work struct {
 	NoTimers       bool          // the document has no timers, due or not
 	Malformed      []MalformedEntry
 	Split          bool  // the lease covers only events or only timers, because a failure gave them different retry times
-	Passed         *Work // failed events and spawns that are set aside so that a due timer can be delivered; usually nil
+	Passed         *Work // events and spawns that a due timer overtakes while they wait for a retry; usually nil
 }
 
 // MalformedEntry is a stored value that cannot be decoded as an entry.
@@ -78,8 +78,8 @@ type MalformedEntry struct {
 }
 
 // ReadPending returns an execution's due spawns, events and timers, even those that await a retry. They must
-// be delivered in that order, so that a child exists before it gets an event. So if the spawns do not all fit
-// in one lease, no events are returned, and likewise for events and timers.
+// be delivered in that order, so that a child exists before it gets an event. At most MaxLeaseEntries of each
+// kind are returned. If any entries of one kind are left out, the later kinds are left out entirely.
 func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	for _, target := range []struct {
 		kind Kind
@@ -131,7 +131,9 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	}
 	slices.SortFunc(w.Timers, func(a, b StoredTimer) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), MaxLeaseEntries)]
-	const copiesPerName = 8 // the update that finishes a lease repeats each timer name, and must fit in one command
+	// Keep only as many timers as one MongoDB command can ack. That update repeats each timer's name, so
+	// count every name several times.
+	const copiesPerName = 8
 	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return copiesPerName * len(t.Field) }); len(batches) > 1 {
 		w.Timers, w.More = batches[0], true
 	}

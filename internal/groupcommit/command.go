@@ -62,13 +62,13 @@ func splitBulkResult(updateCount int, res *mongo.BulkWriteResult, err error) []R
 		return slices.Repeat([]Result{{Rejected: true}}, updateCount)
 	}
 	if res != nil {
-		// MongoDB fails these upserts, but an emulator may insert a document instead.
+		// MongoDB rejects the inserts that toBulkWriteModel provokes, but an emulator may perform them.
 		for i := range res.UpsertedIDs {
 			results[i] = Result{Rejected: true}
 		}
 	}
 	for _, e := range failed.WriteErrors {
-		// toBulkWriteModel makes an update that matches no document fail with ImmutableField.
+		// ImmutableField only means "no match": toBulkWriteModel provokes it with an upsert that changes _id.
 		results[e.Index] = Result{Rejected: e.Code != mongox.CodeImmutableField}
 	}
 	return results

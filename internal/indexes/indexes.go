@@ -137,9 +137,9 @@ func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context
 	return nil
 }
 
-// MissingNames returns the names of the required indexes that coll lacks, or nil if the check failed and can
-// be retried. The result is empty if the user may not list indexes, or if an existing index conflicts with a
-// spec. An index does not count as missing if earlier releases created a sparse version of it.
+// MissingNames returns the names of the required indexes that coll lacks. A sparse version from earlier
+// releases counts as present. A nil result means that the check failed and can be retried. The result is
+// empty but non-nil if none is missing, the user may not list indexes, or an index conflicts with a spec.
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Inspect(ctx, coll, specs)
 	switch {

@@ -38,8 +38,8 @@ func (typ Type) isLosslessScalar(name []byte, storedMember, newMember member) bo
 
 func isObjectOrArray(value []byte) bool { return value[0] == '{' || value[0] == '[' }
 
-// changedMembers returns the stored JSON members that the new object changes or lacks. To save decoding, it
-// trims unchanged items from both ends of each array, unless the Go type has custom JSON methods.
+// changedMembers returns the stored JSON members that the new object changes or lacks. So that Merge decodes
+// less, valuePartToDecode omits the unchanged ends of a stored array, unless typ.CustomJSON is set.
 func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
 	for i := range stored.members {
 		storedMember := &stored.members[i]

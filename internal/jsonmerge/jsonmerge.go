@@ -63,7 +63,7 @@ func Merge(storedText, new []byte, typ Type) []byte {
 		part = encodeObject(changed)
 	}
 	fastPathResult, ok := typ.roundTrip(part)
-	// A member that is unchanged by decoding and encoding holds no data that is unknown to the Go type.
+	// If the Go type can reproduce the stored fields that are being overwritten, they hold no unknown data.
 	if ok && parseObject(fastPathResult.reencodedText, nil).containsMembers(changed) {
 		return new
 	}
@@ -71,7 +71,7 @@ func Merge(storedText, new []byte, typ Type) []byte {
 }
 
 // Load decodes text into a new value of typ and returns a pointer to the value. It returns false if the
-// decoder fails or panics, as a custom decoder may on a partial snapshot.
+// decoder fails or panics. A custom decoder may panic when Merge gives it only an excerpt of the JSON.
 func (typ Type) Load(text []byte) (v any, ok bool) {
 	defer func() { ok = recover() == nil && ok }()
 	v = reflect.New(typ.Struct).Interface()

@@ -12,17 +12,17 @@ import (
 
 const noMatchIndex = -1
 
-// findRestorableDataInList pairs the items of a stored JSON list with those of the new list, and records the stored data that
-// may be copied to each new item. It returns false if the list can only be copied as a whole.
+// findRestorableDataInList records the data in stored list items that the Go type would lose, for copying to
+// the matching new items. It returns false if the caller should keep the whole stored list instead.
 func (m *merger) findRestorableDataInList(storedList, reencodedList, newList *node) bool {
 	if storedList.equals(reencodedList) || m.isChangedListWithoutUnknownData(storedList, reencodedList, newList) {
 		return true
 	}
 	origins, inOrder := m.mapReencodedItemsToStored(storedList.elements(), reencodedList.elements())
 	if !inOrder {
-		// If the program did not change the list but the Go type drops or adds items, copy the whole stored
-		// list. The exception is a list to which the encoder added a value, such as ciphertext, that would be
-		// lost.
+		// Custom JSON methods dropped or added items of a list that the program did not change, so keep the
+		// stored list. Do not keep it if encoding produced a value that it lacks, such as ciphertext, which
+		// would be lost.
 		if reencodedList.equals(newList) && (len(origins) != len(storedList.elements()) || slices.Contains(origins, nil)) && !hasAnyStringMoreOftenThan(sortedScalarsWithPaths(reencodedList), sortedScalarsWithPaths(storedList)) {
 			return false
 		}
@@ -44,9 +44,9 @@ func (m *merger) findRestorableDataInList(storedList, reencodedList, newList *no
 	return true
 }
 
-// isChangedListWithoutUnknownData reports whether the program changed a JSON list whose stored version has no
-// data that the Go type would lose. It is a shortcut for values whose encoding differs on each call, as
-// ciphertext does. For other values it returns false, and the caller compares the lists item by item.
+// isChangedListWithoutUnknownData reports whether the item-by-item comparison of a changed list can be
+// skipped, because the stored list has no data that the Go type would lose. It checks only types that encode
+// the same value differently each time, as encryption does, and returns false for all others.
 func (m *merger) isChangedListWithoutUnknownData(storedList, reencodedList, newList *node) bool {
 	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomParts(reencodedList, reencodedList.findAtSamePathIn(m.storedRoundTrip.secondEncoding), storedList)
 }
@@ -73,9 +73,9 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 	if moved || len(rewritten) == 0 {
 		return !moved
 	}
-	// Some items were rewritten, for example encrypted, which could hide a move. Recognize each such item by
-	// the values that it kept. Failing that, decode the stored item and the rewritten item at the same index.
-	// The item did not move if both results are equal, or encode to the same JSON.
+	// The encoder changed values in some items, for example by encrypting them, which could hide a move. Such
+	// an item has not moved if its remaining values identify it, or if it decodes to the same data as the
+	// stored item at its index.
 	identified := matchUniqueStrings(fingerprintItemsBySharedValues(storedItems, reencodedItems))
 	return !slices.ContainsFunc(rewritten, func(i int) bool {
 		if identified[i] == i {
@@ -86,8 +86,8 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 	})
 }
 
-// findMovedOrRewrittenItems reports whether decoding and encoding a JSON list moved any value from one item to another.
-// If not, it also returns the indexes of the items in which some values were replaced.
+// findMovedOrRewrittenItems reports whether decoding and encoding a list moved a value to another index, as a
+// decoder that sorts does. If not, it returns the indexes of items whose values changed, as by encryption.
 func findMovedOrRewrittenItems(storedItems, reencodedItems []*node) (moved bool, rewritten []int) {
 	lost, gained := map[string]bool{}, map[string]bool{}
 	for i := range storedItems {
@@ -108,8 +108,8 @@ func findMovedOrRewrittenItems(storedItems, reencodedItems []*node) (moved bool,
 	return false, rewritten
 }
 
-// addMissingStringsToSet adds to the set each string that the sorted slice lacks, and reports whether there was
-// any.
+// addMissingStringsToSet adds to set the strings that are in leaves but not in sorted, and reports whether
+// there were any.
 func addMissingStringsToSet(set map[string]bool, leaves, sorted []string) (missing bool) {
 	for _, leaf := range leaves {
 		if _, found := slices.BinarySearch(sorted, leaf); !found {
@@ -205,8 +205,9 @@ func indexesByValue(list []string) map[string][]int {
 }
 
 // matchEqualItems returns, for each item of the new list, the index of an equal item in the old list, or
-// noMatchIndex. Two items that are equal in Go may have different unknown members in the stored JSON.
-// Duplicates are therefore matched only if it is clear which is which.
+// noMatchIndex. Duplicates may differ in stored fields that the Go type ignores, so they are paired in order
+// only if their number is unchanged, or if some were removed and all were stored alike. If duplicates were
+// added, only those in the unchanged start and end of the list are paired.
 func matchEqualItems(oldKeys, newKeys []string, storedItems []*node) []int {
 	head, tail := commonPrefixSuffixLengths(oldKeys, newKeys)
 	after := indexesByValue(newKeys)

@@ -15,11 +15,11 @@ type restorableStoredData struct {
 type storedDataKind int
 
 const (
-	kindSpelledDifferently        storedDataKind = iota // a value or name that is only spelled differently in the stored JSON, such as 1.0 for 1
+	kindSpelledDifferently        storedDataKind = iota // the same value or name, spelled differently in the stored and new JSON: 1.0 and 1, "ID" and "id"
 	kindMemberMissingFromEncoding                       // a stored JSON member that the Go struct does not write
 	kindEncodedDifferently                              // a value that the program did not change, but that the Go struct writes as different JSON
 	kindUnchangedContainer                              // an unchanged object or array; copying it keeps its stored member order and whitespace
-	kindOmittedZero                                     // a stored zero that the struct omits when encoding; if it is lost, decoding may apply a default
+	kindOmittedZero                                     // a stored zero that the new JSON omits; restored if the decoder would otherwise fill in a default
 	kindWrittenInOtherForm                              // stored data that is not copied, because the new JSON has it in another form, such as encrypted
 	numStoredDataKinds
 )
@@ -77,8 +77,9 @@ func (m *merger) addRestorableData(kind storedDataKind, stored *node, restore *p
 	m.restorableData = append(m.restorableData, &restorableStoredData{patchForNewJSON: restore, storedNode: stored, kind: kind})
 }
 
-// findRestorableDataInValue finds the parts of a stored JSON value that the new value lacks, and records them for copying.
-// reencodedValue is the stored value after decoding and encoding. It may be nil.
+// findRestorableDataInValue records the parts of a stored JSON value that may be copied into the new value.
+// reencodedValue is the stored value after decoding and encoding, or nil. If it equals the new value, the
+// program changed nothing, so any difference from the stored value comes from the Go type.
 func (m *merger) findRestorableDataInValue(storedValue, reencodedValue, newValue *node) {
 	if storedValue.equals(newValue) {
 		return
@@ -107,8 +108,8 @@ func (m *merger) findRestorableDataInValue(storedValue, reencodedValue, newValue
 	}
 }
 
-// findRestorableDataInObject finds the parts of a stored JSON object that the new object lacks, and records them for copying.
-// If the new JSON omits the object, newObject is null or an empty placeholder.
+// findRestorableDataInObject is findRestorableDataInValue for JSON objects. If the new JSON omits the object,
+// newObject is a JSON null or an empty node that can receive the copied members.
 func (m *merger) findRestorableDataInObject(storedObject, reencodedObject, newObject *node) {
 	names, count := make([][]byte, len(storedObject.elements())), map[string]int{}
 	for i, child := range storedObject.elements() {
@@ -144,13 +145,14 @@ func (m *merger) findRestorableDataInMember(storedMember, reencodedMember, newMe
 	case newMember != nil:
 		m.findRestorableDataInValue(storedMember, reencodedMember, newMember)
 	case storedMember.startsWith('{') && !storedMember.equals(reencodedMember):
-		// The encoder omitted this object, perhaps just because of omitzero. Try to keep its unknown members.
+		// The new JSON omits this object. The program may not have removed it: omitzero omits a struct whose
+		// fields are all zero. So try to keep the stored members that the struct has no field for.
 		m.findRestorableDataInObject(storedMember, reencodedMember, newParent.addPlaceholder(storedMember.quotedName))
 	}
 }
 
 // findEncodedName returns the name that the Go struct writes for a stored JSON member. The name may differ in
-// case from the stored name. The result is nil if neither object has such a member.
+// case from the stored name. The result is nil if neither newObject nor reencodedObject has the member.
 func findEncodedName(storedMember, reencodedObject, newObject *node) []byte {
 	for _, find := range []func([]byte) *node{newObject.findMember, reencodedObject.findMember, newObject.findMemberIgnoringCase, reencodedObject.findMemberIgnoringCase} {
 		if found := find(storedMember.name); found != nil {
