@@ -110,9 +110,9 @@ func flattenExecution(doc map[string]any) fieldValues {
 	return f
 }
 
-// pendingEntryPathPrefix is the prefix of the field paths that a database dump uses for undelivered events,
-// child requests and timers. For example, a reported difference calls an added event "new event 3". [Twice]
-// does not report fields with this prefix that disappear, because the relay deletes entries after delivery.
+// pendingEntryPathPrefix marks undelivered events, spawns and timers in a database dump. [Twice] prints the
+// dump's field paths, so an added event reads as "new event 3". Twice does not report such fields when they
+// disappear, because the relay deletes entries after delivery.
 const pendingEntryPathPrefix = "new "
 
 const maxReportedDifferences = 12

@@ -21,7 +21,8 @@ type Engine struct {
 	Start func(ctx context.Context) error
 	// Signals names the events that the workflow receives after Start, in order.
 	Signals []string
-	// Signal delivers the named signal. All calls with the same name are deliveries of the same event.
+	// Signal delivers the event with the given name from Signals. A repeated call with the same name is a
+	// redelivery of that event, so the engine under test must not apply the event twice.
 	Signal func(ctx context.Context, name string) error
 	// Read returns the workflow's state and its undelivered events, spawns and timers: everything that must
 	// be the same with and without faults. Leave out timestamps. [State] implements Read for a workflow that

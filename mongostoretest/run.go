@@ -134,8 +134,8 @@ func drainRelays(ctx context.Context, relays []Relay) (delivered int, err error)
 }
 
 // earliestDueTime returns the earliest time at which any of the relays has work to do, or the zero time if
-// nothing is pending. For a mongostore.Relay, count includes each execution with undelivered work. For an
-// outbox.Bus, it includes each message once per handler that has the message ready or scheduled.
+// nothing is pending. count is the number of pending items: executions with undelivered work for a
+// mongostore.Relay, and ready or scheduled deliveries (one per message and handler) for an outbox.Bus.
 func earliestDueTime(ctx context.Context, relays []Relay) (next time.Time, count int, err error) {
 	for _, relay := range relays {
 		pending, err := adminStoreOf(relay).Pending(ctx)

@@ -42,16 +42,15 @@ func (m *merger) findMembersReadButNotWritten(storedRoot *node) []*restorableSto
 	return slices.DeleteFunc(members, func(c *restorableStoredData) bool { return unread[c.storedNode] })
 }
 
-// findLosslesslyConvertedValues returns the stored JSON values that the Go struct writes in another form without losing
-// information.
+// findLosslesslyConvertedValues returns the stored JSON values that change when decoded and encoded again,
+// but lose no information. An example is plaintext that the Go type now encrypts.
 func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restorableStoredData {
 	candidates := m.restorableDataOfKind(kindEncodedDifferently)
 	for alterationIndex := range maxAlterationsPerScalar {
 		candidates = m.selectValuesDecodedWithoutLoss(storedRoot, candidates, alterationIndex)
 	}
-	// The encoder may write a shortened value, such as 1.2 for a stored 1.23. If both decode to the same Go
-	// value, the decoder drops the extra digits, so the conversion is not lossless. Substitute one value at a
-	// time, because substituting several could leave the decoded result equal by coincidence.
+	// Exclude values that the decoder rounds: a stored 1.23 that is written as 1.2, where both decode to the
+	// same Go value. Test each value separately, because several changes could cancel each other out.
 	return slices.DeleteFunc(candidates, func(c *restorableStoredData) bool {
 		written := c.patchForNewJSON.target
 		return looksLikeLossyCopy(c.storedNode, written) &&

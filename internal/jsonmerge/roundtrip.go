@@ -76,9 +76,9 @@ func (r *roundTrip) isEquivalentToInput(other []byte, byEncoding bool) bool {
 	if !equal && (!r.isEncodingRandomised() || !equalIgnoringRandomParts(newTree(r.reencodedText), r.secondEncoding, newTree(encoded))) {
 		return false
 	}
-	// Some fields differ on every decoding, such as the current time or a copy of the raw JSON, and must be
-	// ignored. Decoding the same JSON again, with other whitespace, reveals them. This decoding comes last,
-	// so that it sees any clock tick that separated the first two.
+	// Ignore fields that differ on every decoding, such as the current time or a copy of the raw JSON. To
+	// find them, decode the input again with other whitespace. Do this last: if the clock ticked between
+	// decoding the two compared texts, the time then differs here too.
 	control, ok := r.typ.Load(addSpaceAfterOpenBrackets(r.inputText))
 	if !ok {
 		control = r.decodedValue
@@ -86,8 +86,9 @@ func (r *roundTrip) isEquivalentToInput(other []byte, byEncoding bool) bool {
 	return equalIgnoringNondeterministicFields(r.decodedValue, control, v)
 }
 
-// equalIgnoringRandomParts reports whether the JSON values first and other are equal, apart from random parts
-// such as ciphertext. To reveal those parts, second must be another encoding of the same Go value as first.
+// equalIgnoringRandomParts reports whether its first and last arguments are equal JSON, ignoring random parts
+// such as ciphertext. The first two arguments must encode the same Go value: the parts in which they differ
+// count as random.
 func equalIgnoringRandomParts(first, second, other *node) bool {
 	switch {
 	case first.equals(second):

@@ -38,8 +38,8 @@ func parseTime(n *node) (at time.Time, ok bool) {
 	return at, ok
 }
 
-// looksLikeLossyCopy guesses whether the written JSON value is a rounded or truncated copy of the stored one.
-// It returns true for any two numbers, any two times, and a string that only lost words.
+// looksLikeLossyCopy reports whether the written JSON value could be a rounded or shortened copy of the
+// stored value. Any two numbers or times qualify, as does a string that only had words removed, anywhere.
 func looksLikeLossyCopy(stored, written *node) bool {
 	if !stored.startsWith('"') || !written.startsWith('"') {
 		return isNumber(stored.value) && isNumber(written.value)

@@ -28,8 +28,8 @@ type member struct {
 	name       []byte // the name without quotes or escapes
 	quotedName []byte // raw JSON of the name, including quotes
 	value      []byte
-	// valuePartToDecode is decoded to look for stored data that the Go type cannot represent. It is normally
-	// the whole value. A stored array may omit the leading and trailing items that the new JSON also has.
+	// valuePartToDecode is the part of value that is checked for data that the Go type cannot represent. It
+	// is normally all of value. For an array, this field may leave out unchanged items at both ends.
 	valuePartToDecode []byte
 }
 

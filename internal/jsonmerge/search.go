@@ -68,7 +68,8 @@ func (typ Type) patchChangesDecodedExcerpt(p *patch, same equivalenceFunc, retri
 }
 
 // roundTripExcerpt decodes and re-encodes a small excerpt of the JSON text around a node. If decoding fails,
-// it retries with more of the enclosing objects. fullLevels is how many nesting levels it included in full.
+// it retries with all members of the node's parent, then of the grandparent too, and so on. fullLevels is how
+// many levels it went up.
 func (typ Type) roundTripExcerpt(n *node, retries *decodeBudget) (r roundTrip, fullLevels int, ok bool) {
 	r, ok = typ.roundTrip(buildExcerptAroundNode(n, n.quotedName, n.value, 0))
 	for p := n.parent; !ok && p != nil && !retries.isExhausted(); p = p.parent {
@@ -85,10 +86,9 @@ func (typ Type) roundTripExcerpt(n *node, retries *decodeBudget) (r roundTrip, f
 // Short members are kept because the decoder may need them, such as a type tag or a schema version.
 const maxExcerptSiblingBytes = 64
 
-// buildExcerptAroundNode returns a trimmed copy of the JSON document that contains n, which is cheap to
-// decode. In the copy, the key and value arguments replace n. Arrays that enclose n lose their other items.
-// Objects that enclose n keep only a few short members, but those up to fullLevels levels above n keep all
-// their members.
+// buildExcerptAroundNode returns a trimmed copy of the JSON document around n, which is cheap to decode. In
+// the copy, n has the given key and value. Enclosing arrays lose their other items. An enclosing object keeps
+// only a few short members, unless the object is at most fullLevels levels above n.
 func buildExcerptAroundNode(n *node, key, value []byte, fullLevels int) []byte {
 	for p := n.parent; p != nil; n, p, key, fullLevels = p, p.parent, p.quotedName, fullLevels-1 {
 		if value == nil && !p.isContainer() {

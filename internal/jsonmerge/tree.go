@@ -15,7 +15,7 @@ type node struct {
 	children           []*node
 	placeholderMembers []*node // members that the JSON object lacks, but that the merge may add
 
-	omitFromDecoding   bool // skip this top-level member when decoding, because the merge does not need it or it fails to decode
+	omitFromDecoding   bool // do not decode this top-level member: it is irrelevant to the merge, or undecodable
 	cannotCopyVerbatim bool // true if this stored value cannot be copied to the merged JSON byte for byte
 }
 

@@ -25,11 +25,12 @@ func (m *merger) selectSafePatches(newRoot *node, byKind *[numStoredDataKinds][]
 		return slices.DeleteFunc(patches, func(p *patch) bool { return p.target.isOmittedFromDecoding() })
 	}
 	accepted := want.appendValuePreservingPatches(newRoot, nil, verifiable(content), decodesToSameValue)
-	// Edits that only change spelling, such as 1 to 1.0, are safe if the JSON re-encodes the same. Comparing
-	// Go values would be too strict, because a decimal type may hold 1 and 1.0 differently in memory.
+	// Restore a stored spelling, such as 1.0 for 1, if both spellings give the same JSON when decoded and
+	// encoded again. Comparing the decoded values is too strict: a decimal type may hold 1 and 1.0
+	// differently.
 	accepted = want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[kindSpelledDifferently]), hasSameEncoding)
-	// Finally, copy unchanged objects and arrays from the stored JSON, to keep their order and whitespace.
-	// Test these copies too, because they could include data that was rejected above.
+	// Copy unchanged objects and arrays from the stored JSON, to keep their order and whitespace. Skip any
+	// copy that changes the decoded value, as it may bring back stored data that earlier steps left out.
 	return want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[kindUnchangedContainer]), decodesToSameValue)
 }
 
@@ -55,8 +56,8 @@ func (m *merger) patchesPreserveDecodedValue(newRoot *node, patches []*patch) bo
 	return ok && reflect.DeepEqual(want, got)
 }
 
-// renderWithZerosOverridingDefaults returns the new JSON with the patches applied. It also keeps a stored zero that
-// the encoder omits, such as "retries":0, if the decoder would otherwise apply a default.
+// renderWithZerosOverridingDefaults applies the patches to newRoot and returns the JSON. It also restores
+// stored zeros that the encoder left out, such as "retries":0, if a missing member would decode to a default.
 func (typ Type) renderWithZerosOverridingDefaults(newRoot *node, patches, zeros []*patch) []byte {
 	merged := renderPatchedJSON(newRoot, patches, true)
 	if len(zeros) == 0 {
@@ -66,16 +67,17 @@ func (typ Type) renderWithZerosOverridingDefaults(newRoot *node, patches, zeros 
 	if !ok || bytes.Equal(r.reencodedText, newRoot.value) {
 		return merged
 	}
-	// If an omitted zero member reappears after decoding and encoding, the decoder gave it a default, so keep
-	// the stored zero. Comparing whole texts would not work, because ciphertext differs every time.
+	// The merged JSON lacks the zero-valued members. If decoding and encoding it adds such a member, the
+	// decoder set a default, so restore the zero. Check only for presence, because encrypted values differ
+	// every time.
 	reencoded := newTree(r.reencodedText)
 	defaults := slices.DeleteFunc(slices.Clone(zeros), func(p *patch) bool { return p.target.findAtSamePathIn(reencoded) == nil })
 	withOverrides := renderPatchedJSON(newRoot, slices.Concat(patches, defaults), true)
 	if r, ok = typ.roundTrip(withOverrides); ok {
 		merged = withOverrides
 	}
-	// A decoder may also apply a default to one member because another member is missing. So try restoring
-	// every zero-valued member of the stored JSON that the encoder omitted.
+	// A decoder may set a default for member A because member B is missing, which the check above cannot
+	// detect. So if decoding and encoding still changes the JSON, try restoring all the stored zeros.
 	if all := renderPatchedJSON(newRoot, slices.Concat(patches, zeros), true); !bytes.Equal(r.reencodedText, newRoot.value) && typ.roundTripsTo(all, newRoot.value) {
 		return all
 	}

@@ -90,8 +90,9 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 		case last != nil && !last.isStandalone: // assume it is still a replica set, rather than fail a write that the driver could retry
 			return false, nil
 		case IsRejection(err):
-			// Assume that the server is not standalone. If it merely lacks the hello command, the write keeps
-			// its configured write concern, which is safe. Otherwise the write will fail with the same error.
+			// The server rejected the hello command. Answering "not standalone" is safe: the caller's write
+			// keeps its configured write concern. If the server rejects all commands, that write reports the
+			// error.
 			return false, nil
 		case !IsOutcomeUnknown(err) || !wait.For(ctx, 50*time.Millisecond):
 			return false, fmt.Errorf("%w: cannot determine the server topology: %w", ErrNotSent, err)

@@ -89,7 +89,7 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 		case !busy:
 			return nil
 		}
-		select { // finishing a held lease may make more work due
+		select { // wait for a change in the running work, whose completion may make more work due
 		case <-st.workerCapacityChanged:
 		case <-ctx.Done():
 		}

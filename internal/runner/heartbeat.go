@@ -29,7 +29,7 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	st.mu.Lock()
 	leases := make([]T, 0, len(st.heldLeases))
 	for l, h := range st.heldLeases {
-		if !errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a handler needs its lease even during a shutdown
+		if !errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
 			leases = append(leases, l)
 		}
 	}

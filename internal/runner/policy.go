@@ -63,8 +63,8 @@ type schedulingPolicy[T any] struct {
 	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
 
 	heldRetryCount int
-	// This balance grows while retries occupy over half of the workers, and drains while they occupy fewer.
-	// Until the balance is back at zero, claims may skip retries in favor of new work.
+	// This duration grows while retries of failed work occupy over half of the workers, and shrinks while
+	// they occupy fewer. While it is positive, claims skip retries, except before maySkipRetriesAgainAt.
 	timeRetriesExceededWorkerShare time.Duration
 	retryWorkerShareMeasuredAt     time.Time
 	maySkipRetriesAgainAt          time.Time // earliest time at which a claim may skip retries again
@@ -75,7 +75,7 @@ func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
 	return &schedulingPolicy[T]{workerCount: cfg.Workers, maxClaimSize: batch, leaseDuration: cfg.LeaseFor, crashSuspects: cfg.Suspects, prefetchLimit: 2 * batch, currentClaimSize: batch}
 }
 
-// computeAmountToClaim returns how much work to claim now. The Limit is 0 if the workers have enough work for now.
+// computeAmountToClaim returns how much work to claim now, or a zero Demand if nothing should be claimed.
 func (p *schedulingPolicy[T]) computeAmountToClaim(now time.Time) Demand {
 	if p.crashSuspects.isOtherWorkPaused(now) {
 		return Demand{}
@@ -115,8 +115,8 @@ func (p *schedulingPolicy[T]) adjustHeldRetryCount(now time.Time, change int) {
 // enqueueClaimedTasks queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
 func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d Demand, tasks []*leaseTask[T]) {
 	took := now.Sub(claimSentAt)
-	// Claiming only new work is slow, because the server has to scan past all due retries. If there was too
-	// little new work, include retries in the claims for a while.
+	// This claim asked only for work that was never attempted, and found too little. Such a claim is slow,
+	// because the server scans past all failed work that is due for a retry. Do not repeat it for a while.
 	if d.FirstAttempts && len(tasks) < d.Limit {
 		p.maySkipRetriesAgainAt = now.Add(min(max(10*took, maxPrefetchWindow), maxDelayBeforeSkippingRetriesAgain))
 	}
@@ -127,7 +127,7 @@ func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d 
 	bytes := 0
 	for _, t := range tasks {
 		t.releaseIfUnstartedAt, bytes = now.Add(maxQueueWaitInPrefetchWindows*p.forecast.prefetchWindow()), bytes+t.Bytes
-		if t.isSuspectedOfCrashing() { // these tasks run a few at a time, so they may stay queued longer
+		if t.isSuspectedOfCrashing() { // these tasks run a few at a time, so allow them the longest wait
 			t.releaseIfUnstartedAt = now.Add(maxQueueWaitInPrefetchWindows * maxPrefetchWindow)
 		}
 		if t.Retry {

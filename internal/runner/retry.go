@@ -20,9 +20,8 @@ const (
 	defaultGiveUpAfter = 7 * 24 * time.Hour
 )
 
-// NewRetryPolicy returns a policy with defaults in place of zero arguments. GiveUpAfter defaults to seven
-// days only if all three arguments are zero: a caller who sets an attempt limit expects retries to end there.
-// A custom backoff also disables that default.
+// NewRetryPolicy returns a policy with defaults in place of zero arguments. If maxAttempts or backoff is set,
+// a zero giveUpAfter stays zero instead of becoming seven days, so that retries end at the attempt limit.
 func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(attempt int) time.Duration) RetryPolicy {
 	if maxAttempts == 0 && backoff == nil {
 		giveUpAfter = cmp.Or(giveUpAfter, defaultGiveUpAfter)

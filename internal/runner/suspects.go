@@ -9,9 +9,10 @@ import (
 // dead-lettered too. All runners of a store share one Suspects, because a crash kills them all. The zero
 // value is ready to use.
 //
-// Work that was running during repeated crashes is a suspect. Each further crash halves the number of
-// suspects that may run at once. Before a suspect's last attempt, other work is paused so that the suspect
-// runs alone. These pauses total at most one lease duration.
+// Work that was running during repeated crashes is a suspect. The number of suspects that may run at once
+// starts at the worker count and halves with each crash after the first. For a suspect's last allowed
+// attempt, other work is paused so that the suspect runs alone. Pauses in close succession total at most one
+// lease duration.
 type Suspects struct {
 	mu                   sync.Mutex
 	runningCrashSuspects map[*Item]crashSuspectConcurrencyLimit
@@ -28,8 +29,8 @@ type crashSuspectConcurrencyLimit struct {
 	expiresAt     time.Time // when the limit is lifted, so that a hung task cannot block others forever
 }
 
-// finalAttemptTimeoutInLeasePeriods is how long, in multiples of LeaseFor, the last attempt of a task that
-// may have crashed the process keeps similar tasks from starting. The limit matters if that attempt hangs.
+// If a task that is suspected of crashing the process hangs in its last allowed attempt, other suspected
+// tasks wait for at most finalAttemptTimeoutInLeasePeriods times LeaseFor.
 const finalAttemptTimeoutInLeasePeriods = 10
 
 func (i *Item) isSuspectedOfCrashing() bool { return i.Crashes > 1 || i.Crashes == 1 && i.LastAttempt }
@@ -63,14 +64,15 @@ func (s *Suspects) tryAdmitCrashSuspect(now time.Time, item *Item, workers int, 
 
 func (s *Suspects) pauseOtherWork(now time.Time, leaseFor time.Duration) {
 	p := &s.otherWorkPause
-	// Pauses share a budget of one lease duration, which is refilled after a long time without a pause.
+	// Other work is paused for at most one lease duration in total; after that, new pauses have zero length.
+	// The total is reset after a long time without a pause.
 	if p.spent += p.end.Sub(p.start); now.Sub(p.end) > finalAttemptTimeoutInLeasePeriods*leaseFor {
 		p.spent = 0
 	}
 	p.start, p.end = now, now.Add(max(leaseFor-p.spent, 0))
 }
 
-// removeCrashSuspect stops counting an item among the running tasks that may have crashed the process.
+// removeCrashSuspect frees the place that tryAdmitCrashSuspect gave to an item, so that other work can start.
 func (s *Suspects) removeCrashSuspect(now time.Time, item *Item) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,6 +100,6 @@ func (s *Suspects) isOtherWorkPaused(now time.Time) bool {
 func (s *Suspects) mayStartFinalAttempt(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// Other work is paused for this task. Leave at least half of that pause for running the task.
+	// Other work is paused. Wait for busy workers for at most half of the pause, to leave time for the task.
 	return s.busyWorkerCount == 0 || now.Sub(s.otherWorkPause.start) >= s.otherWorkPause.end.Sub(now)
 }

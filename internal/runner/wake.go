@@ -44,8 +44,8 @@ func (r *Runner[T]) pollNoLaterThanLocked(t time.Time) {
 	}
 }
 
-// TakeWakeCount returns and resets how often Wake announced new work for an ID while this runner held its
-// lease. The caller must then load that work itself, because the runner forgets those announcements.
+// TakeWakeCount returns the number of Wake calls for id while this runner held the lease on id, and resets
+// the count. If the result is positive, the caller must load the new work, because those calls woke nothing.
 func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -80,8 +80,8 @@ func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.oldestUnannouncedWorkDueAt = earlierTime(r.oldestUnannouncedWorkDueAt, due)
 }
 
-// takeDueTimeOfUnannouncedWork returns and clears the time at which work became due that other processes have not
-// been notified of. It returns the zero time if no such work was due by the cutoff.
+// takeDueTimeOfUnannouncedWork returns and clears the earliest due time recorded by NotifyIfDelayed. If there
+// is none, or it is after cutoff, the method clears nothing and returns the zero time.
 func (r *Runner[T]) takeDueTimeOfUnannouncedWork(cutoff time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

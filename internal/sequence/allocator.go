@@ -15,11 +15,12 @@ type Counts [2]int64
 
 // Source stores the sequence counters on the server.
 type Source interface {
-	// Increment allocates n numbers from a counter and returns the highest. All of them are greater than the
-	// argument "above". A non-zero reservation ID is stored with the counter.
+	// Increment allocates n numbers from a counter and returns the highest. All exceed the argument "above".
+	// A non-zero reservation is stored as Counter.ReservationID, so that the caller can recognize its own
+	// write later.
 	Increment(ctx context.Context, counter int, n, above int64, reservation bson.ObjectID) (last int64, err error)
-	// Read returns the stored state of the counters whose element in wanted is positive. It returns nil if
-	// the server cannot guarantee an up-to-date answer.
+	// Read returns the stored state of the event and spawn counters. It may skip counter i if wanted[i] is
+	// zero. It returns nil if the server cannot guarantee an up-to-date answer.
 	Read(ctx context.Context, wanted Counts) (*[2]Counter, error)
 	// IsOutcomeUnknown reports whether an increment that failed with err may have been applied.
 	IsOutcomeUnknown(err error) bool
@@ -120,7 +121,7 @@ func (a *Allocator) enqueueRequest(count, above Counts) pendingAllocation {
 }
 
 // tryTakePreallocatedNumbers tries to take n sequence numbers from those left over from an earlier counter
-// increment. It returns false if too few are left, or if they are not greater than the lower bound.
+// increment. It returns false if too few are left, or if they do not all exceed the argument "above".
 func (a *Allocator) tryTakePreallocatedNumbers(counter int, n, above int64, ticket *pendingAllocation) bool {
 	// Sequence numbers must increase, so discard the leftover numbers if the caller already has a higher one.
 	if a.nextInBlock[counter] <= above {
@@ -134,8 +135,8 @@ func (a *Allocator) tryTakePreallocatedNumbers(counter int, n, above int64, tick
 	return true
 }
 
-// awaitNumbers waits for the sequence numbers that enqueueRequest asked for, and returns the first number
-// from each counter. If ctx ends first, the numbers are skipped.
+// awaitNumbers waits for the sequence numbers that enqueueRequest asked for, and returns the first event
+// number and the first spawn number. If ctx ends first, any numbers allocated for the request stay unused.
 func (a *Allocator) awaitNumbers(ctx context.Context, ticket pendingAllocation) (Counts, error) {
 	if ticket.batch == nil {
 		return ticket.firstAllocated, nil
@@ -174,7 +175,7 @@ func (a *Allocator) removeCallerFromBatch(batch *allocationRequestBatch) {
 // incrementOnCallerGoroutine increments the counters for a caller that found the Allocator idle. It runs on that caller's
 // goroutine, and starts a new goroutine for any callers that have arrived in the meantime.
 func (a *Allocator) incrementOnCallerGoroutine(ctx context.Context, batch *allocationRequestBatch) {
-	detached := context.WithoutCancel(ctx) // also used for later callers, who must not inherit this caller's deadline
+	detached := context.WithoutCancel(ctx) // increments for queued Allocate calls use it too, so drop this call's deadline
 	defer func() {                         // serve the waiting callers even if the increment panics in a user's driver hook
 		if next := a.takeNextBatch(detached); next != nil {
 			go func() {

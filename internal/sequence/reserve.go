@@ -22,9 +22,10 @@ type spareNumberReserver struct {
 	sparesByCounter  [2]spareNumberRange
 	highestAllocated Counts // keeps numbers increasing even if a counter's document is lost
 
-	// Numbers reserved in advance are wasted if another process increments the counter. So this process
-	// reserves only after enough increments in a row with no other process in between. These fields hold the
-	// current streak, the required streak, and how many requests have benefited from reserving.
+	// Spare numbers are discarded once another process takes higher ones. So spares are reserved only after a
+	// streak of increments with no other process in between. These fields hold the current streak, the
+	// required streak, and the number of requests served from spares. Serving many requests lowers the
+	// required streak.
 	consecutiveUncontendedIncrements, uncontendedIncrementsBeforeReserving, requestsServedFromSpares int
 }
 
@@ -41,7 +42,7 @@ const (
 
 func newSpareNumberReserver(source Source, blockSize int) *spareNumberReserver {
 	r := &spareNumberReserver{source: source, uncontendedIncrementsBeforeReserving: 1}
-	if blockSize == 1 { // with a larger block, the Allocator itself preallocates numbers
+	if blockSize == 1 { // reserve extra numbers only if the Allocator does not already take them in blocks
 		r.sparesToReserve = spareNumbersPerReservation
 	}
 	return r
@@ -63,7 +64,8 @@ func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts)
 		if r.source.Standalone(ctx) {
 			spares = r.sparesToReserve
 		} else {
-			// Only a standalone server allows taking numbers in advance, so do not try again soon.
+			// The server is not known to be a standalone. Using spare numbers requires reading the counter,
+			// and a replica set read could be stale. Reserve none, and do not check the server again soon.
 			r.consecutiveUncontendedIncrements, r.uncontendedIncrementsBeforeReserving = 0, maxUncontendedIncrementsBeforeReserving
 		}
 	}
@@ -95,8 +97,9 @@ func (r *spareNumberReserver) takeSpareNumbers(count Counts) (got incrementResul
 	return got
 }
 
-// adjustThresholdAfterLostReservation adjusts how soon to reserve numbers in advance again, after another process has made the
-// reserved numbers unusable. The wait doubles, or halves if the reservation had served enough requests.
+// adjustThresholdAfterLostReservation sets how many increments in a row this process must make before it
+// reserves spare numbers again. It is called when another process has taken higher numbers than the spares.
+// The count doubles, but halves instead if the spares served more requests than the doubled count.
 func (r *spareNumberReserver) adjustThresholdAfterLostReservation() {
 	if r.uncontendedIncrementsBeforeReserving *= 2; r.requestsServedFromSpares > r.uncontendedIncrementsBeforeReserving {
 		r.uncontendedIncrementsBeforeReserving /= 4
