@@ -26,8 +26,10 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
 	opts := mongostore.DeadLetterOptions{ExecutionID: id, Limit: rowsPerPage, Cursor: r.query.Get("after")}
 	page, err := m.executionStore.DeadLetters(r.ctx, opts)
 	if err == nil {
+		// The page's form for requeuing dead letters lists every row, and must fit in maxFormBytes. If it
+		// does not, query again for fewer rows. Just dropping rows would make the next page skip them.
 		if opts.Limit = len(deadLettersFittingInForm(page.Items)); opts.Limit < len(page.Items) {
-			page, err = m.executionStore.DeadLetters(r.ctx, opts) // the requeue form would be too large; query fewer rows, so that the next-page cursor skips none
+			page, err = m.executionStore.DeadLetters(r.ctx, opts)
 		}
 	}
 	if err != nil {

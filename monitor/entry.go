@@ -13,7 +13,7 @@ type entryView struct {
 	Execution string
 	Kind      string // event, child or timer
 	Target    string // the event's target ID, or the child's ID
-	Path      string // the timer's name within its execution, or the path of the child's own initial workflow node
+	Path      string // for a timer, its name within the execution; for a spawn, the workflow node at which the child starts
 	Seq       int64
 	FireAt    timeView
 	Key       string // identifies the entry in an HTML form

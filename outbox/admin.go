@@ -162,9 +162,9 @@ func handlerPrefixUpperBound(handler string) string {
 	return handler + ";"
 }
 
-// KeyQueues lists queues in which deliveries are waiting, and returns the first waiting delivery of each. A
-// queue holds one handler's events with the same key, and is named "handler:key". KeyQueues reads at most
-// limit queues in name order, starting after the given name.
+// KeyQueues returns the first delivery with the status "waiting" (blocked behind an earlier delivery) from
+// each queue that has any. A queue holds one handler's events with the same key, and is named "handler:key".
+// KeyQueues reads at most limit queues in name order, starting after the given name.
 func (q adminQueries) KeyQueues(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
 	ctx = withoutSession(ctx)
 	for len(firstWaiting) < limit {

@@ -167,7 +167,7 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 	snapshot.keyQueuesWithActiveDelivery, errs[0] = s.findKeyQueuesWithActiveDelivery(ctx, keyQueues)
 	snapshot.maxSequenceByKey, errs[1] = s.readMaxSequenceByKey(ctx, keys)
 	if callerTxn {
-		// Comparing the counters later shows whether this transaction has already appended to a key.
+		// A key's counter will differ inside the transaction if the transaction has already appended to it.
 		snapshot.committedSequenceCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
 	}
 	return snapshot, errors.Join(errs[:]...)
@@ -280,9 +280,9 @@ func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot
 		for _, h := range e.handlers {
 			keyQueue := keyQueueName(h, e.orderingKey)
 			_, seen := txn.hasWaitingDeliveryByKeyQueue[keyQueue]
-			// A delivery waits if an earlier one in its queue seems unfinished. If that guess is wrong, the
-			// queue stalls, so it is checked after the commit. A crash could prevent that check, so the first
-			// waiting delivery is also flagged for the periodic repair.
+			// A delivery waits if an earlier one in its queue seems unfinished. If that one has in fact
+			// finished, nothing would end the wait, so the queue is checked again after the commit. In case
+			// of a crash before then, the first waiting delivery is flagged for repairFlaggedKeyQueues.
 			wait := keyQueue != "" && (snapshot.keyQueuesWithActiveDelivery[keyQueue] || appendedBefore || seen)
 			docs = append(docs, buildDeliveryDoc(e, h, keyQueue, next[e.orderingKey], wait, wait && !txn.hasWaitingDeliveryByKeyQueue[keyQueue], now))
 			txn.handlersToWakeAfterCommit[h] = true

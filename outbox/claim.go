@@ -72,8 +72,8 @@ func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool
 	c := &claimOperation{Store: s, opts: opts, firstAttemptsOnly: firstAttempts, keyQueuesWithLeasedDelivery: map[string]bool{}, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
 	c.lockedDeliveries.resetIfSkipPeriodEnded()
 	err = c.claimDeliveriesPageByPage(ctx)
-	// Given an error, the caller would ignore the claimed deliveries, and they would stay leased until
-	// expiry.
+	// If some deliveries were claimed, only log the error. A caller that got an error would ignore them, and
+	// they would stay leased until expiry.
 	if err != nil && len(c.claimedDeliveries) > 0 {
 		c.cfg.Logger.Warn("outbox: claim failed partway; returning the deliveries claimed so far", "claimed", len(c.claimedDeliveries), "error", err)
 		err = nil
@@ -169,8 +169,8 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	events := func() (map[string]bson.Raw, error) {
 		return c.readEventsByID(ctx, mapSlice(candidates, func(d storedDelivery) string { return d.eventID }))
 	}
-	// Start reading the events in the background, unless leasing returned an error. The server may then still
-	// be applying the lease, so a read now could return a payload that is replaced before the lease holds.
+	// Read the events in the background only if the lease write succeeded. After an error, the write may
+	// still be in flight, and an event that is not leased yet can be published again with a new payload.
 	if leaseErr == nil {
 		events = startAsync(events)
 	}
@@ -190,7 +190,7 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	switch {
 	case errors.Is(leaseErr, errExpiredLeasesSkipped):
 		p.isLastPage, p.skippedExpiredLeases = false, true
-	case p.numLostToOtherClaims > 0: // some deliveries were not leased; if the lease write failed, that is why, so return its error
+	case p.numLostToOtherClaims > 0: // some deliveries were not leased; the cause may be a failed lease write, so return its error, if any
 		err = cmp.Or(err, leaseErr)
 	}
 	return p, err

@@ -38,8 +38,9 @@ type Delivery struct {
 	// StuckSince is when the first attempt failed. If that attempt ended in a crash, it is when the lease
 	// expired. It is zero if no attempt has failed or the delivery is finished.
 	StuckSince time.Time
-	// RunningSince is when the current handler call began, by Config.Clock. It is set only once the call has
-	// run for SubscribeOptions.StuckAfter, only in listings, and never for a transactional handler.
+	// RunningSince is when the current handler call began, by Config.Clock. It is zero until the call has run
+	// for SubscribeOptions.StuckAfter, and always zero for a transactional handler. Only methods that list
+	// deliveries, such as Store.List and Store.Stuck, set it.
 	RunningSince time.Time
 
 	claimedFromExpiredLease bool      // claimed after another worker's lease expired
@@ -104,7 +105,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
-	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // an attempt has failed; otherwise stuck_at may be an old value from before a requeue
+	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // read stuck_at only if an attempt has failed; otherwise it may be left over from before a requeue
 		d.stuckSince = asTime(doc.Lookup("stuck_at"))
 	}
 	active := doc.Lookup("active_lane").Type != 0

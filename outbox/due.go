@@ -69,8 +69,8 @@ func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.T
 	return chosen, p, scan.hideFromOtherClaims(chosen), nil
 }
 
-// scanDueDeliveries returns a page of due deliveries, earliest first. To save time it first ignores due times before
-// the given start. If that does not fill the page, it reads again without the lower bound.
+// scanDueDeliveries returns a page of due deliveries, sorted by due time. To save time, it first reads only
+// those due at or after from, and may miss earlier ones. If the page is not full, it reads from the start.
 func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanState, from, now time.Time, skip, want int) (due []storedDelivery, err error) {
 	read := func(from time.Time) {
 		when := kv("$lte", now)
@@ -169,14 +169,14 @@ type claimScanState struct {
 	earliestDueAtWrittenSinceScan time.Time       // earliest due time that this process has stored since the last scan began
 	lastFullScanAt                time.Time       // when a claim last scanned from the start of the index
 
-	currentMinuteStart                                               time.Time // start of the minute in which selected deliveries are being counted, to estimate the load
+	currentMinuteStart                                               time.Time // start of the current one-minute window for counting the deliveries that claims select to lease
 	numDeliveriesSelectedThisMinute, numDeliveriesSelectedLastMinute int       // deliveries that claims selected in the current and the previous minute
 }
 
 const (
 	fullIndexScanInterval            = time.Second // how often a claim scans from the index's start, where other processes may have added deliveries
-	scanStartSafetyMargin            = time.Second // scans include at least this much of the past, because a delivery may be committed after its due time
-	minClaimsPerMinuteForPartialScan = 1000        // below this rate, few deleted index entries build up, so scans need not skip them
+	scanStartSafetyMargin            = time.Second // a scan starts at least this long before the time of the previous scan, because a delivery may be committed after its due time
+	minClaimsPerMinuteForPartialScan = 1000        // below this rate, scans read the index from its start, because finished deliveries leave few deleted entries there
 	maxCachedScanStates              = 1000        // limits how many distinct sets of handlers are remembered
 )
 

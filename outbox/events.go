@@ -120,9 +120,9 @@ func (s *Store) readStoredEventsAndRejectMismatches(ctx context.Context, entries
 }
 
 // requireDuplicatesMatchOriginal returns an error if a message reuses the ID of an event but has a different
-// type or key. A different payload is an error only in strict mode (see Config.StrictAppend), or if the
-// message adds a handler. The stored argument is true if that event is in the database, and false if it is
-// earlier in this Append call.
+// type or key. A different payload is an error only with Config.StrictAppend, or if the message lists a
+// handler that the original event lacks. stored is true if the original is in the database, and false if it
+// is earlier in this Append call.
 func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
 	for _, m := range e.messagesBeforeMerge() {

@@ -98,7 +98,7 @@ type finishRequest struct {
 }
 
 const (
-	unconfirmedWriteCheckTimeout = 2 * time.Second // how long to resend an unconfirmed write, and how long to wait for its outcome after ctx is done
+	unconfirmedWriteCheckTimeout = 2 * time.Second // after a write gets no clear reply, limits both the time spent resending it and the time spent checking its outcome once ctx is done
 	maxDeliveriesPerCommand      = 1000
 )
 
@@ -112,8 +112,8 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	remaining, lost := requests, []string(nil)
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
 		next := successorIDs(remaining)
-		// Unblock the next deliveries first, in case the server crashes partway through the command. Doing so
-		// too early is harmless, because claims check the order. Not doing so would hold up their keys.
+		// Unblock each key's next delivery before finishing the current one. In the other order, a server
+		// crash in between would leave it waiting. It cannot run early, because claims check the order.
 		matched, err := s.updateDeliveries(ctx, append(waitingToPendingUpdates(next), s.buildFinishUpdates(remaining)...)...)
 		switch {
 		case try > 0 && mongox.IsNotSent(err): // an earlier try was sent, and its outcome is still unknown
@@ -179,8 +179,8 @@ func successorIDs(requests []finishRequest) (ids []string) {
 	return ids
 }
 
-// rewindClaimScansToNextDeliveries makes sure that claims do not miss the deliveries that were waiting behind the
-// finished ones. Claims resume their index scan where they left off, which may be past those deliveries.
+// rewindClaimScansToNextDeliveries makes claims find the deliveries that were waiting behind the finished
+// ones. Those keep their old due times, which may be before the time from which claims now search.
 func (s *Store) rewindClaimScansToNextDeliveries(requests []finishRequest) {
 	for _, f := range requests {
 		if f.delivery.successorID != "" {
@@ -227,8 +227,8 @@ func (s *Store) findStillLeasedOrLostDeliveries(ctx context.Context, requests []
 	return stillLeased, lost, err
 }
 
-// unblockDeliveriesAppendedSinceClaim makes the next delivery of each key claimable if it was published while
-// the previous one was being handled. The write that finished the previous one did not know about it.
+// unblockDeliveriesAppendedSinceClaim unblocks deliveries that were published while a handler was running for
+// the same key. Finishing a delivery unblocks only a successor that was already known.
 func (s *Store) unblockDeliveriesAppendedSinceClaim(ctx context.Context, requests []finishRequest) {
 	keyQueues := make(map[string]bool)
 	for _, f := range requests {
@@ -267,9 +267,9 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 	if txn := txnAttemptFromContext(ctx, s); txn != nil {
 		for _, f := range requests {
 			txn.handlersToWakeAfterCommit[f.delivery.Handler] = true
-			// The key's next delivery was made claimable above. Until the commit, a claim sees this delivery
-			// as unfinished, and may set the next one back to waiting. Record the key, so that the next
-			// delivery is made claimable once more after the commit.
+			// Record the key, so that its next delivery is unblocked again after the commit. The unblocking
+			// above is visible at once, but this completion is not. A claim in between would find the next
+			// delivery out of order, and set it back to waiting.
 			if f.delivery.keyQueueName != "" {
 				txn.keyQueuesWithCompletedDelivery[f.delivery.keyQueueName] = true
 			}
@@ -312,5 +312,5 @@ func (s *Store) deadLetterMalformed(ctx context.Context, d storedDelivery) error
 	if err != nil {
 		return err
 	}
-	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)}) // unblock the key's next delivery; the document names its queue in two ways, and either may be damaged
+	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)}) // unblock the key's next delivery; use both the stored queue name and one built from handler and key, because either may be damaged
 }

@@ -166,7 +166,7 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 	ctx := job.Context()
 	markLongRunning := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
 	if sub.opts.Transactional {
-		markLongRunning = nil // recording a long-running attempt would conflict with the transaction
+		markLongRunning = nil // marking writes to the delivery document, and would cause a write conflict in the handler's transaction
 		defer sub.resumeLeaseRenewal(d)
 		if err := sub.suspendLeaseRenewal(ctx, d); err != nil {
 			return false, err

@@ -180,7 +180,7 @@ func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson
 	current, readErr := s.rereadDeliveries(resolveCtx, mapSlice(ds, deliveryID), err)
 	switch {
 	case readErr != nil && rejected && mongox.IsCommandError(readErr):
-		return nil, err // the server rejects the read too, so report the write's error
+		return nil, err // the server rejected both the status update and the read that checks it; report the update's error
 	case readErr != nil:
 		return nil, unknownOutcomeError("return deliveries to pending", cmp.Or(err, readErr), ctx.Err())
 	}

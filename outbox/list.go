@@ -135,8 +135,8 @@ func (o ListOptions) filter() bson.D {
 		}
 	}
 	for i, field := range o.sortFields() {
-		// handler is the prefix that the field's values must have, or "" for none. Values of _id and
-		// waiting_lane are stored as "handler:...". The prefix is applied only to the first sort field.
+		// Stored IDs and queue names start with "handler:". If the first sort field holds those, requiring
+		// that prefix narrows the index scan to one handler.
 		handler := ""
 		if i == 0 {
 			handler = o.Handler

@@ -43,7 +43,7 @@ type Message struct {
 const (
 	maxDocumentBytes               = 16 << 20
 	maxEventBytes                  = maxDocumentBytes - 64<<10 // size limit of a new event; below MongoDB's limit because later writes can grow the document
-	maxEventBytesWithAddedHandlers = maxDocumentBytes - 64     // size limit of a stored event that gains handlers; leaves space for a field that Purge adds
+	maxEventBytesWithAddedHandlers = maxDocumentBytes - 64     // size limit of an event that is published again for more handlers; leaves space for a counter that Purge writes to the events it keeps
 	maxIdentifierBytes             = 2048                      // per event ID, key, type or handler ID, so that many of them fit in one MongoDB command
 )
 

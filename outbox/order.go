@@ -77,7 +77,8 @@ func (v *keyQueueSnapshot) hasCompetingLease(own storedDelivery, now time.Time) 
 	})
 }
 
-// isStalled reports whether the first unfinished delivery is still waiting, so that no worker can claim it.
+// isStalled reports whether the first unfinished delivery has the status "waiting" although nothing is ahead
+// of it. Claims ignore that status, so the queue cannot advance.
 func (v *keyQueueSnapshot) isStalled() bool {
 	return v.firstWaitingID != "" && !slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool { return d.sequence <= v.firstWaitingSequence })
 }

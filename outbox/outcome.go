@@ -124,12 +124,13 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 	}
 }
 
-// sendCommit makes one commit attempt, and reports whether canceling interruptCtx cut it short. After a
-// timeout it doubles the time for the next attempt, because the server aborts a commit that times out.
+// sendCommit makes one commit attempt, and reports whether canceling interruptCtx cut it short. The server
+// aborts a commit that times out, so a timeout doubles the limit for later commits, including those of a
+// retried transaction.
 func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (interrupted bool, err error) {
 	timeout := txn.commitTimeout
-	// After a cancellation, one final short commit is sent to learn the outcome, and it must not be
-	// interrupted. Any other attempt whose timeout is just as short (minCommitTimeout) also runs to its end.
+	// If interruptCtx is already canceled, this is the final attempt to learn the outcome, and gets the
+	// minimum timeout. An attempt with the minimum timeout is never interrupted.
 	if timeout == minCommitTimeout || interruptCtx.Err() != nil {
 		timeout, interruptCtx = minCommitTimeout, detachedCtx
 	}
@@ -179,8 +180,8 @@ func (txn *txnAttempt) abortAfterCommitSent(ctx context.Context) error {
 	defer cancel()
 	expired, cancelExpired := context.WithDeadline(ctx, time.Now())
 	defer cancelExpired()
-	// The driver adds the transaction ID to the abort command only after a second CommitTransaction call. The
-	// expired context keeps this call from sending anything.
+	// This dummy call works around a driver quirk: the abort below gets the transaction ID only if
+	// CommitTransaction has been called twice. The expired context keeps the call from sending anything.
 	_ = txn.session.CommitTransaction(expired)
 	return txn.sendAbort(ctx)
 }

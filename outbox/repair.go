@@ -28,7 +28,7 @@ type stallRepairState struct {
 	mu                   sync.Mutex
 	lastRepairAt         time.Time
 	allKeysLastCheckedAt time.Time
-	lastCheckedKeyQueue  string // the last "handler:key" queue that the paged check of all queues reached; empty between checks
+	lastCheckedKeyQueue  string // the "handler:key" queue after which the search for stalled queues resumes; empty between searches
 }
 
 // repairStalledKeyQueuesIfDue unblocks deliveries that are still waiting although all earlier ones with the
@@ -85,10 +85,11 @@ func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
 // buildUpdatesToClearRepairFlags returns updates that unflag deliveries that are no longer at risk of waiting
 // forever. The flag is the field suspect_since. It stays if another write has set it again in the meantime.
 func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*keyQueueSnapshot) (models []mongo.WriteModel) {
-	marks, ids := make(map[string]bson.RawValue), make(map[string]bson.A) // keyed by the raw bytes of suspect_since
+	marks, ids := make(map[string]bson.RawValue), make(map[string]bson.A) // group the IDs by the flag's timestamp, so that each update can require an unchanged flag
 	for _, doc := range flagged {
-		// Keep the flag while the queue is stalled. Also keep it while a worker holds a delivery of the
-		// queue, because that worker could finish without unblocking the flagged delivery.
+		// Keep the flag while the queue's first delivery is needlessly waiting. Also keep it while a worker
+		// holds a lease in the queue: that worker may not know about the flagged delivery, and may crash
+		// after finishing its own, before it looks for newer ones.
 		if v := snapshots[asString(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
 			mark := doc.Lookup("suspect_since")
 			bytes := string(mark.Value)

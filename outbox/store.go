@@ -87,7 +87,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		SetReadConcern(readconcern.Local()). // a majority read is not needed: the majority write that follows a read also makes the data read durable
+		SetReadConcern(readconcern.Local()). // a majority read is not needed: once a later majority write succeeds, the data that was read earlier is durable too
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{

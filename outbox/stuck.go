@@ -34,21 +34,21 @@ type StuckOptions struct {
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
 	filter := kv("status", inOperatorCondition([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], validSortValueCondition(order[0], ""), order[1], validSortValueCondition(order[1], ""))
-	// A slow handler call sets stuck_at, and the field stays set after the lease ends. Leave out such a
-	// delivery unless the call is still running or an attempt has failed.
+	// A delivery that was marked as stuck for a slow handler call keeps the mark after its lease ends. List
+	// it only if the call is still running, or if it also has a failed attempt.
 	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckDueToSlowHandlerExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
 	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEvents})
 	return page, wrapErr("list stuck deliveries", err)
 }
 
-// hasFailedAttemptExpr returns an expression that is true if an attempt of the delivery has failed. The query
-// must exclude deliveries with no attempts, because the expression treats any pending one as failed.
+// hasFailedAttemptExpr returns an expression that is true if an attempt of the delivery has failed. It
+// assumes that a pending delivery awaits a retry, so the query must exclude deliveries with no attempts.
 func hasFailedAttemptExpr() bson.D {
 	return kv("$or", bson.A{kv("$eq", bson.A{"$status", statusPending}), kv("$gt", bson.A{"$attempts", 1})})
 }
 
-// stuckAtExpr returns an expression for stuck_at, the time at which a delivery first failed or ran too long.
-// It yields now on the first attempt, and keeps any earlier time on later attempts.
+// stuckAtExpr returns the value to store in stuck_at when an attempt fails or runs too long. The value is the
+// given time, unless an earlier attempt has already stored an earlier time.
 func stuckAtExpr(now time.Time) bson.D {
 	return kv("$min", bson.A{kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), "$stuck_at", nil}), now})
 }

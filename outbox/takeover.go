@@ -34,8 +34,9 @@ func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, ids []string
 	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
-	// Also check the expired leases that exceeded this claim's limit, so that later claims can skip the
-	// locked ones without first blocking on them.
+	// The write may have blocked on a delivery that an open transaction has locked. Find and record the
+	// locked ones, even among those that did not fit in this claim, so that later claims do not block on
+	// them.
 	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.expiredLeaseIDsBeyondLimit))
 	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlockedIDs[id] })
 	err = c.leaseIfDue(ctx, unlocked, now, token, buildUpdatesToMarkStuck(unlocked, now)...)
@@ -121,7 +122,7 @@ func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked b
 	var txn *txnAttempt
 	err = s.transactWithoutRetry(ctx, func(ctx context.Context) error {
 		txn = txnAttemptFromContext(ctx, s)
-		// The test write locks the deliveries, so keep waiting for a slow abort.
+		// The write below locks the deliveries until this transaction aborts, so give the abort ample time.
 		txn.abortTimeout = lockCheckTxnAbortTimeout
 		return cmp.Or(s.writeToDeliveriesToDetectLocks(ctx, ids), errNotLocked)
 	})
@@ -179,18 +180,17 @@ func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 	switch now := time.Now(); {
 	case now.Before(l.skipUntil):
 	case l.lockDetectionCount >= maxLockDetectionsBeforeSkippingExpiredLeases:
-		// The period in which claims skipped every delivery with an expired lease has ended. For one more
-		// period, skip only the deliveries known to be locked by a transaction, so that the unlocked ones get
-		// claimed.
+		// Locks were so frequent that claims skipped all expired leases (see shouldSkip). Now skip only the
+		// deliveries known to be locked, so that the others get claimed. After the delay, claims retry all.
 		l.lockDetectionCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
 	default:
 		l.lockDetectionCount, l.lockedIDs = 0, nil
 	}
 }
 
-// shouldSkip reports whether claims should skip a delivery with an expired lease for now. A delivery is
-// skipped if it is known to be locked. If claims keep finding locks, all expired leases are skipped, because
-// checking each one would delay the pending deliveries.
+// shouldSkip reports whether claims should skip a delivery with an expired lease for now, because an open
+// transaction has locked its document. If claims keep finding locked documents, all expired leases are
+// skipped, because checking each one would delay the pending deliveries.
 func (l *lockedDeliveryTracker) shouldSkip(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -22,7 +22,7 @@ const (
 	minCommitTimeout            = time.Second
 	totalCommitWaitAfterCtxDone = 2 * time.Second         // extra time for a commit in flight when ctx is done
 	abortWaitAfterCtxDone       = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	abortWaitIfCommitSent       = 1500 * time.Millisecond // how long a canceled call waits for an abort after sending a commit; the driver tries to reconnect only every 500 ms
+	abortWaitIfCommitSent       = 1500 * time.Millisecond // how long a canceled call waits for the abort that follows a failed or unanswered commit; allows for a few reconnects, which the driver tries only every 500 ms
 
 	// maxNetworkRetries limits consecutive attempts that end in a network error. The callback may be using
 	// another MongoDB client whose server is down, and then retrying the transaction would not help.
