@@ -178,7 +178,7 @@ func (p *schedulingPolicy[T]) dequeueStartableTask(now time.Time) *leaseTask[T] 
 		return nil
 	}
 	for i, t := range p.queue {
-		if !t.isSuspectedOfCrashing() || p.crashSuspects.tryAdmitCrashSuspect(now, &t.Item, p.workerCount, p.leaseDuration) {
+		if !t.isSuspectedOfCrashing() || p.crashSuspects.tryReserveSlotForCrashRetry(now, &t.Item, p.workerCount, p.leaseDuration) {
 			copy(p.queue[1:i+1], p.queue[:i])
 			p.queue[0], p.queue = nil, p.queue[1:]
 			return t

@@ -35,9 +35,9 @@ const finalAttemptTimeoutInLeasePeriods = 10
 
 func (i *Item) isSuspectedOfCrashing() bool { return i.Crashes > 1 || i.Crashes == 1 && i.LastAttempt }
 
-// tryAdmitCrashSuspect reports whether an item suspected of causing crashes may start now. If so, the caller
+// tryReserveSlotForCrashRetry reports whether an item suspected of causing crashes may start now. If so, the caller
 // must call removeCrashSuspect later.
-func (s *Suspects) tryAdmitCrashSuspect(now time.Time, item *Item, workers int, leaseFor time.Duration) bool {
+func (s *Suspects) tryReserveSlotForCrashRetry(now time.Time, item *Item, workers int, leaseFor time.Duration) bool {
 	own := crashSuspectConcurrencyLimit{max(workers>>(item.Crashes-1), 1), now.Add(leaseFor)}
 	if item.LastAttempt {
 		own = crashSuspectConcurrencyLimit{1, now.Add(finalAttemptTimeoutInLeasePeriods * leaseFor)}
@@ -72,7 +72,7 @@ func (s *Suspects) pauseOtherWork(now time.Time, leaseFor time.Duration) {
 	p.start, p.end = now, now.Add(max(leaseFor-p.spent, 0))
 }
 
-// removeCrashSuspect frees the place that tryAdmitCrashSuspect gave to an item, so that other work can start.
+// removeCrashSuspect frees the place that tryReserveSlotForCrashRetry gave to an item, so that other work can start.
 func (s *Suspects) removeCrashSuspect(now time.Time, item *Item) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -55,14 +55,14 @@ type Allocator struct {
 
 // allocationRequestBatch is a group of Allocate calls that share one counter increment.
 type allocationRequestBatch struct {
-	totalRequested       Counts
-	exclusiveLowerBounds Counts // the allocated numbers must exceed these values
-	waitingCallers       int
-	done                 chan struct{}
-	incrementCtx         context.Context // detached from the callers' contexts
-	cancelIncrement      context.CancelFunc
-	firstAllocated       Counts
-	errsByCounter        [2]error
+	totalRequested   Counts
+	highestSeqsInUse Counts // the allocated numbers must exceed these values
+	waitingCallers   int
+	done             chan struct{}
+	incrementCtx     context.Context // detached from the callers' contexts
+	cancelIncrement  context.CancelFunc
+	firstAllocated   Counts
+	errsByCounter    [2]error
 }
 
 // New returns an Allocator that takes numbers from the server in blocks of at least the given size. Later
@@ -113,7 +113,7 @@ func (a *Allocator) enqueueRequest(count, above Counts) pendingAllocation {
 	for counter, n := range want {
 		b.totalRequested[counter] += n
 		if n > 0 {
-			b.exclusiveLowerBounds[counter] = max(b.exclusiveLowerBounds[counter], above[counter])
+			b.highestSeqsInUse[counter] = max(b.highestSeqsInUse[counter], above[counter])
 		}
 	}
 	b.waitingCallers++
@@ -215,7 +215,7 @@ func (a *Allocator) incrementForBatch(batch *allocationRequestBatch) {
 			size[counter] = max(n, a.blockSize)
 		}
 	}
-	got := a.incrementCounters(batch.incrementCtx, size, batch.exclusiveLowerBounds)
+	got := a.incrementCounters(batch.incrementCtx, size, batch.highestSeqsInUse)
 	var again Counts
 	for counter, err := range got.errsByCounter {
 		if err != nil && a.isOutcomeUnknown(err) && batch.incrementCtx.Err() == nil {
@@ -223,7 +223,7 @@ func (a *Allocator) incrementForBatch(batch *allocationRequestBatch) {
 		}
 	}
 	if again != (Counts{}) {
-		second := a.incrementCounters(batch.incrementCtx, again, batch.exclusiveLowerBounds)
+		second := a.incrementCounters(batch.incrementCtx, again, batch.highestSeqsInUse)
 		for counter, n := range again {
 			if n > 0 {
 				got.lastAllocated[counter], got.errsByCounter[counter] = second.lastAllocated[counter], second.errsByCounter[counter]
