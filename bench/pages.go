@@ -145,7 +145,7 @@ func headlineTable(root string, results []Result) (string, error) {
 		case "drain":
 			t.Row("delivery throughput, no-op handlers, both tuned", ours+" jobs/s", river+" jobs/s: river on PostgreSQL")
 		case "latency/remote":
-			t.Row("latency from enqueue to a handler in another process, both tuned", ours+" µs", river+" µs: river")
+			t.Row("latency from enqueue to a handler in another process, both tuned (either wins in some rounds)", ours+" µs", river+" µs: river")
 		}
 	}
 	for _, r := range peers.Slow.Rows {
