@@ -75,9 +75,9 @@ type claimRequest struct {
 	idleWorkers int // relays only: the number of workers that can start on a lease immediately
 	// Relays only: maxLeases is raised to this value if the claim times out on a locked document. Every claim
 	// risks such a delay while documents are locked, so fewer, larger claims are faster.
-	maxLeasesAfterLockTimeout int
-	firstAttemptsOnly         bool
-	queuePosition             *claimQueuePosition
+	raisedMaxLeasesIfDocLocked int
+	firstAttemptsOnly          bool
+	queuePosition              *claimQueuePosition
 
 	moreExecutionsDue bool // set by the claim: another claim would probably find due executions too
 }
@@ -104,7 +104,7 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 		case !mongo.IsTimeout(err) || !s.mayRetryWithLongerTimeout():
 			return nil, err
 		}
-		s.raiseNextWriteTimeout(late)
+		s.extendTimeoutForClaimRetry(late)
 	}
 	return nil, err
 }
@@ -122,7 +122,7 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 			unclaimed, err = err, nil
 		}
 		if s.lockedExecutions.recordClaimResult(page.lockedExecutionIDs, page.leases); len(page.lockedExecutionIDs) > 0 {
-			except, c.maxLeases = mongox.SplitBatches(slices.Concat(page.lockedExecutionIDs, except), estimateIDBytes)[0], max(c.maxLeases, c.maxLeasesAfterLockTimeout)
+			except, c.maxLeases = mongox.SplitBatches(slices.Concat(page.lockedExecutionIDs, except), estimateIDBytes)[0], max(c.maxLeases, c.raisedMaxLeasesIfDocLocked)
 		}
 		next := query
 		if !page.didRepairDocument {
@@ -149,9 +149,9 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	return nil, unclaimed
 }
 
-// minExecutionsToLimitFetchedEntries tunes an optimization. If a claim finds this many executions and all have
+// minPageSizeToFetchFewerEntries tunes an optimization. If a claim finds this many executions and all have
 // just one pending event or spawn, its next query saves work by fetching fewer entries per execution.
-const minExecutionsToLimitFetchedEntries = 100
+const minPageSizeToFetchFewerEntries = 100
 
 type claimPageResult struct {
 	leases                []*Lease
@@ -162,7 +162,7 @@ type claimPageResult struct {
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
 
-	limitEntriesInNextQuery bool // many executions were found, each with a single entry; see minExecutionsToLimitFetchedEntries
+	allExecutionsHadOneEntry bool // many executions were found, each with a single entry; see minPageSizeToFetchFewerEntries
 
 	writeTimedOut      bool
 	lockedExecutionIDs []string // IDs of the executions that a timed-out write failed to update
@@ -182,7 +182,7 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	if err == nil {
 		pending, p.lockedExecutionIDs, err = s.selectClaimableExecutions(ctx, docs)
 	}
-	p.limitEntriesInNextQuery = len(pending) >= minExecutionsToLimitFetchedEntries && !slices.ContainsFunc(pending, claimableExecution.mayHaveUnfetchedEntries)
+	p.allExecutionsHadOneEntry = len(pending) >= minPageSizeToFetchFewerEntries && !slices.ContainsFunc(pending, claimableExecution.mayHaveUnfetchedEntries)
 	p.isLastPage = p.foundCount < query.Limit && len(pending) <= c.maxLeases
 	p.moreExecutionsDue = !p.isLastPage || query.From > 0 || query.Skip > 0
 	pending = pending[:min(len(pending), c.maxLeases)]
@@ -304,10 +304,10 @@ const (
 // head until another claimer takes part of its page. It then skips a random number of pages and continues
 // from there, so competing claimers rarely want the same executions. The zero value is the head.
 type claimQueuePosition struct {
-	mu                  sync.Mutex
-	nextRange           document.DueRange
-	lastHeadReadAt      float64 // when the claimer last read the head of the queue, in Unix seconds by Config.Clock
-	estimatedQueuePages int     // estimated length of the queue, up to maxQueuePagesToSkip; 0 if unknown
+	mu                         sync.Mutex
+	nextRange                  document.DueRange
+	lastReadOfQueueStartAt     float64 // when the claimer last read the head of the queue, in Unix seconds by Config.Clock
+	estimatedTotalPagesInQueue int     // estimated length of the queue, up to maxQueuePagesToSkip; 0 if unknown
 }
 
 // nextPage returns the range of due executions to read next. It restarts at the longest-due executions if
@@ -315,7 +315,7 @@ type claimQueuePosition struct {
 func (q *claimQueuePosition) nextPage(now float64, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if now-q.lastHeadReadAt > maxSecondsBetweenQueueHeadReads {
+	if now-q.lastReadOfQueueStartAt > maxSecondsBetweenQueueHeadReads {
 		q.nextRange = document.DueRange{Shallow: q.nextRange.Shallow}
 	}
 	q.nextRange.Limit = limit
@@ -326,28 +326,28 @@ func (q *claimQueuePosition) nextPage(now float64, limit int) document.DueRange 
 func (q *claimQueuePosition) advancePastPage(now float64, read document.DueRange, page claimPageResult, limit int) document.DueRange {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.nextRange = q.choosePageAfter(read, page, limit)
-	q.nextRange.Shallow = page.limitEntriesInNextQuery
+	q.nextRange = q.chooseNextRangeToRead(read, page, limit)
+	q.nextRange.Shallow = page.allExecutionsHadOneEntry
 	if read.From == 0 && read.Skip == 0 {
-		q.lastHeadReadAt = now
+		q.lastReadOfQueueStartAt = now
 	}
 	q.nextRange.Limit = limit
 	return q.nextRange
 }
 
-func (q *claimQueuePosition) choosePageAfter(read document.DueRange, page claimPageResult, limit int) document.DueRange {
+func (q *claimQueuePosition) chooseNextRangeToRead(read document.DueRange, page claimPageResult, limit int) document.DueRange {
 	switch {
 	case page.foundCount == 0 && read.From == 0: // the query skipped past the end of the queue
 		pages := read.Skip / limit / 2
 		if read.Skip > 0 {
-			q.estimatedQueuePages = max(pages, 1)
+			q.estimatedTotalPagesInQueue = max(pages, 1)
 		}
 		return document.DueRange{Skip: pages * limit}
 	case page.isLastPage || read.Backwards || len(page.lockedExecutionIDs) > 0: // restart at the head; the next query skips locked executions
 		return document.DueRange{}
 	case len(page.leases) < page.attemptedLeaseCount:
-		pages := cmp.Or(q.estimatedQueuePages, maxQueuePagesToSkip)
-		q.estimatedQueuePages = min(pages+1+pages/4, maxQueuePagesToSkip)
+		pages := cmp.Or(q.estimatedTotalPagesInQueue, maxQueuePagesToSkip)
+		q.estimatedTotalPagesInQueue = min(pages+1+pages/4, maxQueuePagesToSkip)
 		return document.DueRange{Skip: limit * (1 + rand.IntN(pages))}
 	// The next page normally starts at this page's last due_at. In these two cases, repeat the same query
 	// instead. It returns new executions, because those just claimed are no longer due.

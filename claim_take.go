@@ -221,7 +221,7 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.leaseAndReadExecution(ctx, id, rand.Text(), params, document.FullLease)
 	for size := document.CompactLease; isDocumentFull(err) && size <= document.MinimalLease; size++ {
-		s.rateLimitedLog.Warn("mongostore: execution is near the 16 MiB document limit; storing less retry information with its lease", "execution", id)
+		s.rateLimitedLog.Warn("mongostore: execution is near the 16 MiB document limit; delivery continues, but its last error may not be recorded", "execution", id)
 		l, err = s.leaseAndReadExecution(ctx, id, rand.Text()[:shortTokenLen], params, size)
 		if l != nil {
 			l.omitsOptionalLeaseFields = true
@@ -257,7 +257,7 @@ func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, par
 		return nil, nil // the execution had no due entries
 	}
 	if leases := s.decodeLeases(ctx, []bson.Raw{doc}, []string{id}, now); len(leases) > 0 {
-		leases[0].hasUniqueToken = true
+		leases[0].wasClaimedIndividually = true
 		return leases[0], nil
 	}
 	return nil, nil
@@ -368,9 +368,9 @@ func (s *Store) timeoutForLockWaitAndWrite() time.Duration {
 	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
 }
 
-// raiseNextWriteTimeout gives the retry of a timed-out claim more time than the usual second or so. The retry
+// extendTimeoutForClaimRetry gives the retry of a timed-out claim more time than the usual second or so. The retry
 // gets Config.OpTimeout if the server is known to be slow, and about half of OpTimeout otherwise.
-func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
+func (s *Store) extendTimeoutForClaimRetry(knownSlow bool) {
 	latency := s.cfg.OpTimeout / 5
 	if knownSlow {
 		latency = s.cfg.OpTimeout
@@ -381,8 +381,8 @@ func (s *Store) raiseNextWriteTimeout(knownSlow bool) {
 // mayRetryWithLongerTimeout allows one timed-out claim per minute to be retried with a longer timeout. Such
 // retries are rationed because they help only on a slow server. On a locked document they just delay claims.
 func (s *Store) mayRetryWithLongerTimeout() bool {
-	last, now := s.lastClaimTimeoutRetryAt.Load(), time.Now()
-	return (last == nil || now.Sub(*last) > time.Minute) && s.lastClaimTimeoutRetryAt.CompareAndSwap(last, &now)
+	last, now := s.lastSlowClaimRetriedAt.Load(), time.Now()
+	return (last == nil || now.Sub(*last) > time.Minute) && s.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
 }
 
 func (s *Store) runWriteWithLockTimeout(ctx context.Context, write func(context.Context) error) error {

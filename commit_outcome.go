@@ -40,7 +40,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
 		}
 		if applied || finalErr != nil {
-			return s.reconcileOutcomeWithLateBatchReply(resolveCtx, h, a, grouped, finalErr)
+			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, grouped, finalErr)
 		}
 		if mongox.IsWriteConcernUnsatisfiable(err) {
 			return err // retrying cannot satisfy the write concern
@@ -49,16 +49,16 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 			cause = err
 		}
 		if !wait.For(resolveCtx, pause) {
-			return s.reconcileOutcomeWithLateBatchReply(resolveCtx, h, a, grouped, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
+			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, grouped, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
 		}
 	}
 	return nil
 }
 
-// reconcileOutcomeWithLateBatchReply returns the result of a commit whose reply was overdue. finalErr is what
+// recheckCommitErrAgainstLateReply returns the result of a commit whose reply was overdue. finalErr is what
 // reading the document and resending concluded; nil means applied. If the commit was first sent in a batch,
 // that batch's reply may still arrive, and can show that a seemingly failed commit succeeded.
-func (s *Store) reconcileOutcomeWithLateBatchReply(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
+func (s *Store) recheckCommitErrAgainstLateReply(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
 	if firstBatch == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // no reply is pending, or the outcome is certain: after a conflict, the batch's update cannot match either
 		return finalErr
 	}

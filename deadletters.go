@@ -284,7 +284,7 @@ func (s *Store) readDeadLetters(doc bson.Raw) []deadLetterWithCursor {
 		out = append(out, deadLetterWithCursor{l, deadLetterCursor{ID: r.ID, At: at, Key: fmt.Sprintf("%s%06d", key, duplicates[key])}})
 		duplicates[key]++
 	}
-	s.reportDamage(readerDamageError(r))
+	s.reportDamage(errorIfDocumentDamaged(r))
 	slices.SortStableFunc(out, func(a, b deadLetterWithCursor) int {
 		return cmp.Or(cmp.Compare(a.cursor.At, b.cursor.At), cmp.Compare(a.cursor.Key, b.cursor.Key))
 	})

@@ -73,7 +73,7 @@ func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, vers
 	defer cancel()
 	var first *bson.E
 	for {
-		sameDocument, err := s.readFilterForCurrentDocument(detached, id, version)
+		sameDocument, err := s.filterExcludingRecreatedExecution(detached, id, version)
 		switch {
 		case errors.Is(err, ErrNotFound):
 			return s.deleteTraceCounter(detached, id)
@@ -101,13 +101,13 @@ func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, vers
 // isDeleted reports whether the execution no longer exists. A delete can succeed despite an error, because
 // the driver retries after a lost reply and reports only the last result.
 func (s *Store) isDeleted(ctx context.Context, id string, version int64) bool {
-	_, err := s.readFilterForCurrentDocument(ctx, id, version)
+	_, err := s.filterExcludingRecreatedExecution(ctx, id, version)
 	return errors.Is(err, ErrNotFound)
 }
 
-// readFilterForCurrentDocument returns a filter condition that matches the execution's current document, but not
+// filterExcludingRecreatedExecution returns a filter condition that matches the execution's current document, but not
 // one recreated later under the same ID. It returns a *ConflictError if the document is not at version.
-func (s *Store) readFilterForCurrentDocument(ctx context.Context, id string, version int64) (condition bson.E, err error) {
+func (s *Store) filterExcludingRecreatedExecution(ctx context.Context, id string, version int64) (condition bson.E, err error) {
 	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return condition, &ConflictError{ExecutionID: id, Expected: version}
@@ -131,7 +131,7 @@ func (s *Store) diagnoseUnmatchedDelete(ctx context.Context, id string, version 
 		return &ConflictError{ExecutionID: id, Expected: version}
 	}
 	actual := r.Version()
-	return cmp.Or(readerDamageError(r), error(&ConflictError{ExecutionID: id, Expected: version, Actual: actual}))
+	return cmp.Or(errorIfDocumentDamaged(r), error(&ConflictError{ExecutionID: id, Expected: version, Actual: actual}))
 }
 
 // deleteTraceCounter removes the trace step counter that the Python library harel keeps per execution.

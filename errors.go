@@ -152,8 +152,8 @@ func newDamagedError(id string, d *document.Damage, cause error) *DamagedError {
 	return &DamagedError{ExecutionID: id, Field: d.Field, Reason: d.Reason, cause: cause}
 }
 
-// readerDamageError returns a *DamagedError if the reader has met an unreadable field, and nil otherwise.
-func readerDamageError(r *document.Reader) error {
+// errorIfDocumentDamaged returns a *DamagedError if the reader has met an unreadable field, and nil otherwise.
+func errorIfDocumentDamaged(r *document.Reader) error {
 	if r.Damage == nil {
 		return nil
 	}

@@ -127,22 +127,22 @@ func (h *Header) commitsWithUnknownOutcome() *unknownOutcomeCommit {
 }
 
 func (h *Header) rememberUnknownOutcomeCommit(a *commitAttempt) {
-	older := h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
+	older := h.commitsWithUnknownOutcome().linkedListWithoutCommit(a.CommitID)
 	h.cache.unknownOutcomeCommits = &unknownOutcomeCommit{attempt: *a, contentsHash: hashCommitContents(a.Contents), nextOlderCommit: older}
 }
 
 func (h *Header) forgetUnknownOutcomeCommit(a *commitAttempt) {
-	h.cache.unknownOutcomeCommits = h.commitsWithUnknownOutcome().withoutCommit(a.CommitID)
+	h.cache.unknownOutcomeCommits = h.commitsWithUnknownOutcome().linkedListWithoutCommit(a.CommitID)
 }
 
-func (o *unknownOutcomeCommit) withoutCommit(id document.CommitID) *unknownOutcomeCommit {
+func (o *unknownOutcomeCommit) linkedListWithoutCommit(id document.CommitID) *unknownOutcomeCommit {
 	switch {
 	case o == nil:
 		return nil
 	case o.attempt.CommitID == id:
 		return o.nextOlderCommit
 	}
-	return &unknownOutcomeCommit{attempt: o.attempt, contentsHash: o.contentsHash, nextOlderCommit: o.nextOlderCommit.withoutCommit(id)}
+	return &unknownOutcomeCommit{attempt: o.attempt, contentsHash: o.contentsHash, nextOlderCommit: o.nextOlderCommit.linkedListWithoutCommit(id)}
 }
 
 func (o *unknownOutcomeCommit) containsCommit(id document.CommitID) bool {
@@ -221,10 +221,10 @@ func addLabelsToCommit(c *document.Contents, exe Execution) error {
 	return nil
 }
 
-// keepLabelsOfUnknownJSONMembers stops an older release of a program from erasing the search labels (see
+// keepSearchLabelsOfNewerRelease stops an older release of a program from erasing the search labels (see
 // Labeled) that a newer release added. The commit keeps a stored label if it has the same name or value as a
 // stored JSON field that the execution's Go type lacks.
-func keepLabelsOfUnknownJSONMembers(c *document.Contents, h *Header, exe Execution, exeJSON []byte) {
+func keepSearchLabelsOfNewerRelease(c *document.Contents, h *Header, exe Execution, exeJSON []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
 		return

@@ -77,7 +77,7 @@ func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 	}
 	in.Stuck = s.describeStuckEntry(id, doc)
 	if in.Summary.Err == nil {
-		in.Summary.Err = readerDamageError(r)
+		in.Summary.Err = errorIfDocumentDamaged(r)
 	}
 	return in
 }

@@ -40,7 +40,7 @@ type Lease struct {
 	hasMoreDueEntries        bool  // the execution has more due entries than the lease carries
 	hadNoTimersAtClaim       bool  // at claim time the execution had no timer that a relay would deliver
 	omitsOptionalLeaseFields bool  // optional lease fields were left out because the document is near 16 MiB
-	hasUniqueToken           bool  // the execution was claimed on its own, so no other document has this lease token
+	wasClaimedIndividually   bool  // the execution was claimed on its own, so no other document has this lease token
 	executionVersion         int64 // version of the execution when it was read
 
 	failingSince             time.Time // when the first entry's handler began returning errors; zero if it has not
@@ -51,10 +51,10 @@ type Lease struct {
 	claimsWithoutHandlerCall int       // earlier claims that ended before the handler started, and so do not count as attempts
 
 	hasSeparateTimerBackoff bool // timers have their own attempt count and retry time, so a failed event does not delay them
-	// leaseAwaitingRetry is nil unless this lease delivers a timer while a failed event or spawn waits for
+	// entriesInBackoffBypassedByTimer is nil unless this lease delivers a timer while a failed event or spawn waits for
 	// its retry (RelayConfig.TimersPassBackoff). It then holds the failed entry and those queued behind it.
 	// It is a Lease because these entries have their own attempt count.
-	leaseAwaitingRetry *Lease
+	entriesInBackoffBypassedByTimer *Lease
 }
 
 // decodeLease builds a Lease from a document, and returns its malformed entries separately.
@@ -64,7 +64,7 @@ func (s *Store) decodeLease(id string, doc bson.Raw, now float64) (l *Lease, mal
 	if work.Passed != nil {
 		state, _ := document.PassedLease(doc)
 		state.Token = l.Token
-		l.leaseAwaitingRetry, _ = s.newLease(id, doc, state, *work.Passed) // ignore malformed entries here; a later claim dead-letters them
+		l.entriesInBackoffBypassedByTimer, _ = s.newLease(id, doc, state, *work.Passed) // ignore malformed entries here; a later claim dead-letters them
 	}
 	return l, malformed
 }
@@ -159,12 +159,14 @@ func (l *Lease) entries() []Entry {
 	return all
 }
 
-func (l *Lease) countedEarlierAttempts() int { return max(l.Attempt-1-l.claimsWithoutHandlerCall, 0) }
+func (l *Lease) earlierAttemptsThatRanHandler() int {
+	return max(l.Attempt-1-l.claimsWithoutHandlerCall, 0)
+}
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
-// holdsOnlyFewEvents reports whether the only work due at claim time was a few events.
-func (l *Lease) holdsOnlyFewEvents() bool {
+// onlyFewEventsWereDue reports whether the only work due at claim time was a few events.
+func (l *Lease) onlyFewEventsWereDue() bool {
 	return !l.hasMoreDueEntries && len(l.Spawns)+len(l.Timers) == 0 && len(l.Outbox) <= document.MaxFastPathEntries
 }
 
@@ -201,7 +203,9 @@ func (s *Store) Complete(ctx context.Context, l *Lease) error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, or if ctx has an open transaction.
 func (s *Store) Release(ctx context.Context, l *Lease) error {
-	return s.finishLease(ctx, "release", l, func(now float64) leaseFinishUpdate { return newReleaseUpdate(s.updateRulesForLease(l), now, nil) })
+	return s.finishLease(ctx, "release", l, func(now float64) leaseFinishUpdate {
+		return newReleaseUpdate(s.documentRulesForFinishingLease(l), now, nil)
+	})
 }
 
 // Retry frees l and delays the execution's next claim by after, rounded to the microsecond. If after is zero
@@ -215,7 +219,7 @@ func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause 
 		return invalidFieldError("after", "must not extend beyond the year 9999")
 	}
 	return s.finishLease(ctx, "retry", l, func(now float64) leaseFinishUpdate {
-		return newRetryUpdate(s.updateRulesForLease(l), now, after, cause, nil, storedKeysOfEntries(l.entries()))
+		return newRetryUpdate(s.documentRulesForFinishingLease(l), now, after, cause, nil, storedKeysOfEntries(l.entries()))
 	})
 }
 
@@ -230,16 +234,16 @@ func newRetryUpdate(rules *document.Rules, now float64, after time.Duration, cau
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseFinishUpdate{
 		ackedKeys: acked, newLeaseExpr: rules.RetryLease(now, until, texts.ErrorText(cause), failed),
-		compactFallbackLeaseExpr: document.CompactRetryLease(now, until, len(acked) > 0),
+		smallerLeaseExprIfDocNearlyFull: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 
-// newRetryUpdateAllowingTimers is like newRetryUpdate, but timers may fire during the backoff.
-func newRetryUpdateAllowingTimers(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseFinishUpdate {
+// newRetryUpdateLettingTimersFire is like newRetryUpdate, but timers may fire during the backoff.
+func newRetryUpdateLettingTimersFire(rules *document.Rules, now float64, after time.Duration, cause error, acked, failed []document.Key) leaseFinishUpdate {
 	until := now + math.Max(after.Seconds(), 0)
 	return leaseFinishUpdate{
 		ackedKeys: acked, newLeaseExpr: rules.PassableRetryLease(now, until, texts.ErrorText(cause), failed), allowsTimersDuringBackoff: true,
-		compactFallbackLeaseExpr: document.CompactRetryLease(now, until, len(acked) > 0),
+		smallerLeaseExprIfDocNearlyFull: document.CompactRetryLease(now, until, len(acked) > 0),
 	}
 }
 

@@ -15,10 +15,10 @@ import (
 )
 
 type leaseFinishUpdate struct {
-	ackedKeys                []document.Key
-	newLeaseExpr             any  // aggregation expression for the new lease field
-	compactFallbackLeaseExpr any  // smaller fallback for newLeaseExpr if the document is near 16 MiB; may be nil
-	acksAllEntries           bool // the update acks every entry that was pending at claim time
+	ackedKeys                       []document.Key
+	newLeaseExpr                    any  // aggregation expression for the new lease field
+	smallerLeaseExprIfDocNearlyFull any  // smaller fallback for newLeaseExpr if the document is near 16 MiB; may be nil
+	acksAllEntries                  bool // the update acks every entry that was pending at claim time
 
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the queue
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
@@ -98,8 +98,8 @@ func (s *Store) tryFinishRemainingLeases(ctx context.Context, leases []*Lease, f
 func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, now float64) (done bool, err error) {
 	finishUpdate.acksAllEntries = false
 	matched, err := s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
-	if isDocumentFull(err) && finishUpdate.compactFallbackLeaseExpr != nil {
-		finishUpdate.newLeaseExpr = finishUpdate.compactFallbackLeaseExpr
+	if isDocumentFull(err) && finishUpdate.smallerLeaseExprIfDocNearlyFull != nil {
+		finishUpdate.newLeaseExpr = finishUpdate.smallerLeaseExprIfDocNearlyFull
 		matched, err = s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
 	}
 	if err != nil || matched == 1 {
@@ -154,7 +154,7 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 		}
 		tokens = slices.Compact(tokens)
 		write := mongo.NewUpdateManyModel().SetHint(document.OnlyID)
-		finishUpdate, rules := finishUpdates[group[0]], s.updateRulesForLease(leases[group[0]])
+		finishUpdate, rules := finishUpdates[group[0]], s.documentRulesForFinishingLease(leases[group[0]])
 		if finishUpdate.allowsTimersDuringBackoff {
 			rules = rules.WithSplitLeases()
 		}
@@ -198,8 +198,8 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 		case finishUpdate.newLeaseExpr == document.NoLease && !slices.ContainsFunc(finishUpdate.ackedKeys, func(k document.Key) bool { return k.Kind == document.Timers }):
 			k = groupKey{}
 		}
-		k.split = !finishUpdate.acksAllEntries && leases[i].mayHaveSeparateTimerBackoff()
-		if !leases[i].hasUniqueToken {
+		k.split = !finishUpdate.acksAllEntries && leases[i].mightRetryTimersApartFromEvents()
+		if !leases[i].wasClaimedIndividually {
 			k.token = leases[i].Token
 		}
 		if byKey[k] == nil {

@@ -19,11 +19,11 @@ import (
 // The scope also caches the result of a handler's last commit to the leased execution. The relay can then
 // deliver the events of that commit, and the next handler can update the execution, without reading it again.
 type leaseScope struct {
-	store           *Store
-	job             *runner.Job
-	lease           *Lease
-	leaseReuseCount int     // how many times the relay has continued with new entries under this lease
-	startedAt       float64 // when a worker started on the lease, in Unix seconds by Config.Clock
+	store                      *Store
+	schedulerJob               *runner.Job
+	lease                      *Lease
+	consecutiveStepsUnderLease int     // how many times the relay has continued with new entries under this lease
+	startedAt                  float64 // when a worker started on the lease, in Unix seconds by Config.Clock
 
 	mu                       sync.Mutex
 	executionAfterLastCommit *cachedExecution // the execution after the last commit; nil if unknown
@@ -36,8 +36,8 @@ type leaseScope struct {
 }
 
 const (
-	commitCacheTTL              = 5 * time.Millisecond  // how long Update may reuse a commit's result instead of reading
-	maxLatencyOfCacheableCommit = 50 * time.Millisecond // the result of a slower commit is too stale to cache
+	commitCacheTTL                = 5 * time.Millisecond  // how long Update may reuse a commit's result instead of reading
+	maxCommitLatencyToCacheResult = 50 * time.Millisecond // the result of a slower commit is too stale to cache
 )
 
 type cachedExecution struct {
@@ -116,7 +116,7 @@ func (sc *leaseScope) latestDefinitionID() string {
 // must hold no spawn, no timer and at most document.MaxFastPathEntries events, and the claim must have
 // included every entry that was due.
 func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
-	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.holdsOnlyFewEvents() {
+	if sc == nil || acks.Token != sc.lease.Token || !sc.lease.onlyFewEventsWereDue() {
 		return false
 	}
 	return !slices.ContainsFunc(sc.lease.Outbox, func(e OutboxEntry) bool { return !slices.Contains(acks.Seqs[document.Outbox], e.Seq) })
@@ -131,7 +131,7 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	defer sc.mu.Unlock()
 	sc.executionAfterLastCommit, sc.eventsAfterLastCommit = nil, nil
 	sc.lastCommitVersion, sc.definitionID = h.Version, h.DefinitionID
-	if h.cache.storedSnapshotJSON != nil && took <= maxLatencyOfCacheableCommit {
+	if h.cache.storedSnapshotJSON != nil && took <= maxCommitLatencyToCacheResult {
 		sc.executionAfterLastCommit = &cachedExecution{header: *h, cachedAtSystemTime: time.Now(), cachedAtConfigClockTime: sc.store.cfg.Clock.Now()}
 	}
 	for _, k := range a.Acks.Keys {
@@ -178,10 +178,10 @@ func (sc *leaseScope) tryLoadCachedExecution(exe Execution) bool {
 	return true
 }
 
-// leaseForEventsOfLastCommit lets the relay deliver the events of a handler's last commit without a read. It
+// copyLeaseWithCommittedEvents lets the relay deliver the events of a handler's last commit without a read. It
 // returns a copy of the lease with those events in it, and the execution as committed. The copy is nil if the
 // commit left no events, or if anything besides those events may be pending.
-func (sc *leaseScope) leaseForEventsOfLastCommit(wakeups int) (next *Lease, cached *cachedExecution) {
+func (sc *leaseScope) copyLeaseWithCommittedEvents(wakeups int) (next *Lease, cached *cachedExecution) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	// A commit that adds entries wakes the relay. More wakeups than our handlers caused mean another writer.

@@ -190,7 +190,7 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 // serialized execution stored in it.
 func decodeSummary(r *document.Reader) Summary {
 	version, row, labels := r.Version(), r.Row(), r.Labels()
-	if err := readerDamageError(r); err != nil {
+	if err := errorIfDocumentDamaged(r); err != nil {
 		return Summary{ID: r.ID, Err: err}
 	}
 	return Summary{

@@ -108,7 +108,7 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 	}
 	version := r.Version()
 	data, text := r.Snapshot()
-	if err := readerDamageError(r); err != nil {
+	if err := errorIfDocumentDamaged(r); err != nil {
 		return err
 	}
 	target := reflect.ValueOf(exe).Elem()
@@ -131,5 +131,5 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 	if r.Damage != nil {
 		codec.ZeroExceptLocks(target)
 	}
-	return readerDamageError(r)
+	return errorIfDocumentDamaged(r)
 }

@@ -312,7 +312,7 @@ func (rs *relaySet) remove(r *Relay) {
 const (
 	defaultPollIntervalWhileListening  = 5 * time.Second // default poll interval while a relay is listening for notifications
 	minRelayIdleSleep                  = time.Millisecond
-	notificationHorizonSeconds         = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
+	maxSecondsAheadToNotify            = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
 	relayWakeDelayInTransactionSeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
@@ -341,7 +341,7 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 			r.wakeAt(id, due)
 		}
 	}
-	soon := due < s.now()+notificationHorizonSeconds
+	soon := due < s.now()+maxSecondsAheadToNotify
 	if len(eligible) > 0 {
 		r := pickLeaseHolderOrRandomRelay(id, eligible)
 		held, free := r.runner.Holds(id), !r.runner.Busy()

@@ -47,13 +47,13 @@ type failedAttempt struct {
 // Limits on how long a relay keeps one lease while its handlers keep committing new entries. Ending the lease
 // saves the progress and lets other executions run.
 const (
-	maxLeaseReuses             = 20
-	maxDeliverySecondsPerLease = 1.0 // by Config.Clock, which also decides when the lease expires
+	maxLeaseReuses        = 20
+	leaseTimeSliceSeconds = 1.0 // by Config.Clock, which also decides when the lease expires
 )
 
 // deliverLease delivers the entries of sc's lease, and then completes, retries or releases the lease.
 func (r *Relay) deliverLease(sc *leaseScope) {
-	l, ctx := sc.lease, context.WithValue(sc.job.Context(), leaseScopeKey{}, sc)
+	l, ctx := sc.lease, context.WithValue(sc.schedulerJob.Context(), leaseScopeKey{}, sc)
 	var p leaseDeliveryProgress
 	for i, e := range l.entries() {
 		if i > 0 && r.isLeaseTimeLimitReached(sc) && p.deadLetterThatDidNotFit == nil {
@@ -82,7 +82,7 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 	took := r.store.now() - sc.startedAt
 	// After StuckAfter the lease may be flagged as stuck, and the next entry must not inherit that flag.
-	return took >= maxDeliverySecondsPerLease || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
+	return took >= leaseTimeSliceSeconds || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
 }
 
 // deliverEntry calls the handler for one entry of the lease, and reports whether the relay should go on to
@@ -93,11 +93,11 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	if len(sc.withoutRemovedEntries([]document.Key{key.Key})) == 0 {
 		return true // an earlier handler has dead-lettered or acked this entry
 	}
-	if index == 0 && r.retryPolicy.Exhausted(l.countedEarlierAttempts(), l.consecutiveCrashes) {
+	if index == 0 && r.retryPolicy.Exhausted(l.earlierAttemptsThatRanHandler(), l.consecutiveCrashes) {
 		d.attemptNumber-- // the claim counted an attempt, but the handler is not called
 		return r.deadLetterEntry(sc, failedAttempt{d, errAttemptsExhausted, 0}, p)
 	}
-	if !r.tryPrepareHandlerCall(sc, p) {
+	if !r.continueOrGiveUpLease(sc, p) {
 		return false
 	}
 	start := time.Now()
@@ -109,7 +109,7 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	p.deliveredUnackedKeys = sc.withoutRemovedEntries(p.deliveredUnackedKeys)
 	attempts := 1
 	if index == 0 {
-		attempts += l.countedEarlierAttempts()
+		attempts += l.earlierAttemptsThatRanHandler()
 	}
 	switch {
 	case err == nil:
@@ -127,17 +127,17 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	return false
 }
 
-// tryPrepareHandlerCall reports whether the relay may call the next handler. If not, it gives up the lease.
-func (r *Relay) tryPrepareHandlerCall(sc *leaseScope, p *leaseDeliveryProgress) bool {
+// continueOrGiveUpLease reports whether the relay may call the next handler. If not, it gives up the lease.
+func (r *Relay) continueOrGiveUpLease(sc *leaseScope, p *leaseDeliveryProgress) bool {
 	// The previous lease expired, perhaps because this handler crashed its process. Record that the handler
 	// is starting, so that another crash counts as a failed attempt.
-	if l := sc.lease; l.previousLeaseExpired && l.handlerNotYetStarted && sc.job.MayStart() {
+	if l := sc.lease; l.previousLeaseExpired && l.handlerNotYetStarted && sc.schedulerJob.MayStart() {
 		l.handlerNotYetStarted = false
 		if !r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error { return r.store.recordHandlerStarted(ctx, l) }) {
 			return false
 		}
 	}
-	if !sc.job.MayStart() {
+	if !sc.schedulerJob.MayStart() {
 		r.releaseInterruptedLease(sc, p.deliveredUnackedKeys)
 		return false
 	}
@@ -161,7 +161,7 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 		defer cancel()
 	}
 	id, handled := e.EntryID(), slices.Clone(handled)
-	defer sc.job.BeginAttempt(id, func(ctx context.Context, since time.Time) error {
+	defer sc.schedulerJob.BeginAttempt(id, func(ctx context.Context, since time.Time) error {
 		return r.store.markHandlerLongRunning(ctx, sc.lease, sc.withoutRemovedEntries(handled), since)
 	})()
 	return runner.CallHandler(r.rateLimitedLog, id, func() error { return r.callHandler(ctx, e) })
@@ -171,24 +171,24 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 // saves one claim per workflow step. It returns nil if the lease cannot be reused and must be ended.
 func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
-	if sc.leaseReuseCount == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.hasSeparateTimerBackoff || !sc.job.MayStart() {
+	if sc.consecutiveStepsUnderLease == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.hasSeparateTimerBackoff || !sc.schedulerJob.MayStart() {
 		return nil
 	}
 	wakeups := r.runner.TakeWakeCount(l.ExecutionID)
 	if wakeups == 0 {
 		return nil
 	}
-	next, cached := sc.leaseForEventsOfLastCommit(wakeups)
+	next, cached := sc.copyLeaseWithCommittedEvents(wakeups)
 	if next == nil {
-		next = r.readNewEntriesUnderLease(sc.job.Context(), sc, handled)
+		next = r.readNewEntriesUnderLease(sc.schedulerJob.Context(), sc, handled)
 	}
 	if next == nil || !r.servesDefinition(next.DefinitionID) {
 		r.runner.Wake(l.ExecutionID) // claim the execution again once this lease is finished
 		return nil
 	}
-	next.hasUniqueToken = l.hasUniqueToken
+	next.wasClaimedIndividually = l.wasClaimedIndividually
 	r.reportClaimed(next)
-	return &leaseScope{store: r.store, job: sc.job, lease: next, leaseReuseCount: sc.leaseReuseCount + 1, startedAt: sc.startedAt, executionAfterLastCommit: cached}
+	return &leaseScope{store: r.store, schedulerJob: sc.schedulerJob, lease: next, consecutiveStepsUnderLease: sc.consecutiveStepsUnderLease + 1, startedAt: sc.startedAt, executionAfterLastCommit: cached}
 }
 
 // readNewEntriesUnderLease reads the execution's due entries without claiming it again. It returns nil if the
@@ -237,7 +237,7 @@ func isPermanentFailure(e Entry, err error) bool {
 // the delivered entry. It returns false if the ack failed.
 func (r *Relay) tryAckBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseDeliveryProgress) (ok bool) {
 	l := sc.lease
-	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.countedEarlierAttempts(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.job.MayStart() {
+	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.earlierAttemptsThatRanHandler(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.schedulerJob.MayStart() {
 		return true
 	}
 	ok = r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error {
@@ -267,12 +267,12 @@ func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseDeliver
 }
 
 func (r *Relay) tryWriteElseAbandonLease(sc *leaseScope, write func(context.Context) error) (ok bool) {
-	ctx, release := wait.Detach(sc.job.Context())
+	ctx, release := wait.Detach(sc.schedulerJob.Context())
 	defer release()
 	err := write(ctx)
 	if err != nil {
 		r.reportLeaseLost(sc.lease, err)
-		sc.job.Done()
+		sc.schedulerJob.Done()
 	}
 	return err == nil
 }
@@ -292,7 +292,7 @@ func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 // executions go first. next is the index of the first entry that was not attempted.
 func (r *Relay) finishLeaseAtTimeLimit(sc *leaseScope, handled []document.Key, next int) {
 	rest := storedKeysOfEntries(sc.lease.entries()[next:])
-	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), compactFallbackLeaseExpr: document.NoLease}
+	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), smallerLeaseExprIfDocNearlyFull: document.NoLease}
 	r.finishLeaseAsync(sc, finishUpdate, func() { r.runner.Wake(sc.lease.ExecutionID) })
 }
 
@@ -303,9 +303,9 @@ func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []documen
 	// Letting timers fire during the backoff needs extra fields in the document. A document near 16 MiB has
 	// no space for them, so its timers wait too.
 	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.omitsOptionalLeaseFields {
-		makeUpdate = newRetryUpdateAllowingTimers
+		makeUpdate = newRetryUpdateLettingTimersFire
 	}
-	r.finishLeaseAsync(sc, makeUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
+	r.finishLeaseAsync(sc, makeUpdate(r.store.documentRulesForFinishingLease(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
 		r.rateLimitedLog.Info("mongostore: delivery failed and will be retried", "entry", f.entry.EntryID(), "attempt", f.attemptNumber, "again_in", after, "error", f.err)
 		r.observeDelivery("retried", f.entryDelivery, f.handlerDuration, f.err)
 		r.wakeAt("", r.store.now()+after.Seconds())
@@ -315,15 +315,15 @@ func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []documen
 // releaseInterruptedLease releases a lease because the relay is stopping or may have lost it. If the lease is
 // still held, the delivered entries are acked and the rest can be claimed again at once.
 func (r *Relay) releaseInterruptedLease(sc *leaseScope, handled []document.Key) {
-	if sc.job.Lost() {
+	if sc.schedulerJob.Lost() {
 		r.reportLeaseLost(sc.lease, ErrLeaseLost)
 	}
-	r.leaseFinisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, newReleaseUpdate(r.store.updateRulesForLease(sc.lease), r.store.now(), handled), func(error) { sc.job.DoneButDue() })
+	r.leaseFinisher.enqueueFinish(sc.schedulerJob.CleanupContext(), sc.lease, newReleaseUpdate(r.store.documentRulesForFinishingLease(sc.lease), r.store.now(), handled), func(error) { sc.schedulerJob.DoneButDue() })
 }
 
 func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate, onSuccess func()) {
-	r.leaseFinisher.enqueueFinish(sc.job.CleanupContext(), sc.lease, finishUpdate, func(err error) {
-		defer sc.job.Done()
+	r.leaseFinisher.enqueueFinish(sc.schedulerJob.CleanupContext(), sc.lease, finishUpdate, func(err error) {
+		defer sc.schedulerJob.Done()
 		if err != nil {
 			r.reportLeaseLost(sc.lease, err)
 			return

@@ -20,7 +20,7 @@ func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
 
 func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
 	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, firstAttemptsOnly: d.FirstAttempts, queuePosition: &r.queuePositions.all}
-	c.maxLeasesAfterLockTimeout = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
+	c.raisedMaxLeasesIfDocLocked = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
 	if d.FirstAttempts {
 		c.queuePosition = &r.queuePositions.firstAttempts
 	}
@@ -58,7 +58,7 @@ func (r relayLeaseSource) Extend(ctx context.Context, held []*Lease) (lost []*Le
 }
 
 func (r relayLeaseSource) Work(job *runner.Job, l *Lease) {
-	r.deliverLease(&leaseScope{store: r.store, job: job, lease: l, startedAt: r.store.now()})
+	r.deliverLease(&leaseScope{store: r.store, schedulerJob: job, lease: l, startedAt: r.store.now()})
 }
 
 // Release frees the leases asynchronously, so that one locked execution does not delay the others.
@@ -67,8 +67,8 @@ func (r relayLeaseSource) Release(ctx context.Context, leases []*Lease, done fun
 	plain := newReleaseUpdate(&r.store.documentRules, now, nil)
 	for _, l := range leases {
 		finishUpdate := plain
-		if l.mayHaveSeparateTimerBackoff() {
-			finishUpdate = newReleaseUpdate(r.store.updateRulesForLease(l), now, nil)
+		if l.mightRetryTimersApartFromEvents() {
+			finishUpdate = newReleaseUpdate(r.store.documentRulesForFinishingLease(l), now, nil)
 		}
 		r.leaseFinisher.enqueueFinish(ctx, l, finishUpdate, func(err error) {
 			if err != nil {
@@ -80,15 +80,15 @@ func (r relayLeaseSource) Release(ctx context.Context, leases []*Lease, done fun
 }
 
 func (r relayLeaseSource) Describe(l *Lease) runner.Item {
-	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.countedEarlierAttempts()+1, l.consecutiveCrashes+1)}
+	item := runner.Item{ID: l.ExecutionID, Retry: l.Attempt > 1, LastAttempt: r.retryPolicy.Exhausted(l.earlierAttemptsThatRanHandler()+1, l.consecutiveCrashes+1)}
 	// An entry with no attempts left is dead-lettered without running, so its earlier crashes do not matter.
-	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.countedEarlierAttempts(), l.consecutiveCrashes) {
+	if l.previousLeaseExpired && !r.retryPolicy.Exhausted(l.earlierAttemptsThatRanHandler(), l.consecutiveCrashes) {
 		item.Crashes = max(l.consecutiveCrashes, 1)
 	}
 	// Add up the payload bytes that the lease keeps in memory. Timers have no payload. But if a timer fires
 	// ahead of entries that wait for a retry, its lease keeps them for PassedEntries, so count those.
-	if l.leaseAwaitingRetry != nil {
-		l = l.leaseAwaitingRetry
+	if l.entriesInBackoffBypassedByTimer != nil {
+		l = l.entriesInBackoffBypassedByTimer
 	}
 	for _, e := range l.Outbox {
 		item.Bytes += len(e.Event)
@@ -113,22 +113,22 @@ func (r relayLeaseSource) Notify() { r.store.notifier.Notify(r.store.now()) }
 // the commit succeeds, no relay delivers the entry. Its earlier attempts may have reached the receiver even
 // though they failed, for example with a timeout.
 func PassedEntries(ctx context.Context) []Entry {
-	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.leaseAwaitingRetry != nil {
-		return sc.lease.leaseAwaitingRetry.entries()
+	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesInBackoffBypassedByTimer != nil {
+		return sc.lease.entriesInBackoffBypassedByTimer.entries()
 	}
 	return nil
 }
 
-// mayHaveSeparateTimerBackoff reports whether the execution's timers may be retried independently of its
+// mightRetryTimersApartFromEvents reports whether the execution's timers may be retried independently of its
 // events (RelayConfig.TimersPassBackoff). It is also true for a Lease without entries: a caller may have
 // built that Lease from just an ID and a token, which do not rule this out.
-func (l *Lease) mayHaveSeparateTimerBackoff() bool {
+func (l *Lease) mightRetryTimersApartFromEvents() bool {
 	return l.hasSeparateTimerBackoff || l.numEntries() == 0
 }
 
-// updateRulesForLease returns the rules for building the update that completes, retries or releases l.
-func (s *Store) updateRulesForLease(l *Lease) *document.Rules {
-	if l.mayHaveSeparateTimerBackoff() {
+// documentRulesForFinishingLease returns the rules for building the update that completes, retries or releases l.
+func (s *Store) documentRulesForFinishingLease(l *Lease) *document.Rules {
+	if l.mightRetryTimersApartFromEvents() {
 		return s.documentRules.WithSplitLeases()
 	}
 	return &s.documentRules

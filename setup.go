@@ -149,8 +149,8 @@ func (s *Store) logSettingsMismatch(stored bson.Raw) {
 		}
 	}
 	if len(differs) > 0 {
-		s.cfg.Logger.Warn("mongostore: another process was set up with an incompatible Config; "+
-			"timers and events may stay undelivered until a correctly configured process calls Adopt", "collection", s.executions.Name(), "differs", strings.Join(differs, "; "))
+		s.cfg.Logger.Warn("mongostore: this process's Config differs from the one that Setup last stored; "+
+			"timers and events may stay undelivered: give all processes the same Config, then call Store.Adopt to reschedule them", "collection", s.executions.Name(), "differs", strings.Join(differs, "; "))
 	}
 }
 
@@ -228,5 +228,5 @@ func (s *Store) reportIfUnreadable(doc bson.Raw) {
 			}
 		}
 	}
-	s.reportDamage(readerDamageError(r))
+	s.reportDamage(errorIfDocumentDamaged(r))
 }

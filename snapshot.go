@@ -89,7 +89,7 @@ func (s *Store) rejectOrLogJSONProblem(id string, problem *ValidationError) erro
 	if s.cfg.StrictJSON {
 		return problem
 	}
-	s.rateLimitedLog.Warn("mongostore: committing JSON that some readers cannot load; set Config.StrictJSON to reject it",
+	s.rateLimitedLog.Warn("mongostore: committing JSON that this Go type or a parser in another language may fail to load; set Config.StrictJSON to reject it",
 		"execution", id, "field", strings.TrimPrefix(problem.Field, "."), "reason", problem.Reason)
 	return nil
 }
@@ -126,7 +126,7 @@ func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents
 	own := c.Data
 	c.Data = jsonmerge.Merge(stored.text, own, jsonMergeTypeOf(exe))
 	if !bytes.Equal(c.Data, own) {
-		keepLabelsOfUnknownJSONMembers(c, h, exe, own)
+		keepSearchLabelsOfNewerRelease(c, h, exe, own)
 	}
 	return nil
 }

@@ -47,10 +47,10 @@ type Store struct {
 	crashSuspects       runner.Suspects          // executions whose handler may have crashed a process; shared by the store's relays
 	rateLimitedLog      *slog.Logger             // for warnings that could occur on every commit
 
-	writeLatencyNanos       atomic.Int64              // duration of the latest write by a claim
-	lastClaimTimeoutRetryAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
-	timedOutClaims          timedOutClaims
-	lockedExecutions        lockedExecutions
+	writeLatencyNanos      atomic.Int64              // duration of the latest write by a claim
+	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
+	timedOutClaims         timedOutClaims
+	lockedExecutions       lockedExecutions
 }
 
 // New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store

@@ -75,7 +75,7 @@ func readOldestPendingEntries[E any](ctx context.Context, s *Store, kind documen
 		slices.SortFunc(found.entries, func(a, b E) int { return cmp.Compare(seq(a), seq(b)) })
 		complete := len(docs) < documents || found.undamagedDocCount > limit
 		switch {
-		case found.needsMoreEntriesPerDoc && depth < maxQueryLimit:
+		case found.perDocEntryLimitWasTooLow && depth < maxQueryLimit:
 			depth *= 2
 		case complete || len(found.entries) >= limit && seq(found.entries[limit-1]) <= found.minSeqOfUnfetchedDocs:
 			s.entriesPerDocByKind[kind].updateAverage(len(found.entries), len(docs)-found.unreadableDocCount)
@@ -109,12 +109,12 @@ func awaitEntriesDurable[E any](ctx context.Context, s *Store, entries []E) ([]E
 
 // pendingEntryBatch holds the entries decoded from the documents that one document.PendingQuery returned.
 type pendingEntryBatch[E any] struct {
-	entries                []E
-	minSeqOfUnfetchedDocs  int64   // the documents not yet fetched contain no sequence number below this value
-	unreadableDocCount     int     // number of documents without a readable entry
-	undamagedDocCount      int     // number of documents without damage
-	needsMoreEntriesPerDoc bool    // valid entries may be missing, because malformed ones used up the query's per-document limit
-	damageErrors           []error // errors for the malformed entries and damaged documents that were skipped
+	entries                   []E
+	minSeqOfUnfetchedDocs     int64   // the documents not yet fetched contain no sequence number below this value
+	unreadableDocCount        int     // number of documents without a readable entry
+	undamagedDocCount         int     // number of documents without damage
+	perDocEntryLimitWasTooLow bool    // valid entries may be missing, because malformed ones used up the query's per-document limit
+	damageErrors              []error // errors for the malformed entries and damaged documents that were skipped
 }
 
 func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntriesPerDoc int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f pendingEntryBatch[E]) {
@@ -124,7 +124,7 @@ func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntrie
 		for _, raw := range docReader.Documents(kind.Field()) {
 			r := document.ReadFound(doc)
 			e := read(r, raw)
-			if err := readerDamageError(r); err != nil {
+			if err := errorIfDocumentDamaged(r); err != nil {
 				f.damageErrors = append(f.damageErrors, err)
 				damaged = true
 				continue
@@ -132,9 +132,9 @@ func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntrie
 			f.entries = append(f.entries, e)
 			lowest = min(lowest, seq(e))
 		}
-		f.damageErrors = append(f.damageErrors, readerDamageError(docReader))
+		f.damageErrors = append(f.damageErrors, errorIfDocumentDamaged(docReader))
 		damaged = damaged || docReader.Damage != nil
-		f.needsMoreEntriesPerDoc = f.needsMoreEntriesPerDoc || damaged && len(docReader.Values(kind.Field())) >= maxEntriesPerDoc
+		f.perDocEntryLimitWasTooLow = f.perDocEntryLimitWasTooLow || damaged && len(docReader.Values(kind.Field())) >= maxEntriesPerDoc
 		switch {
 		case len(f.entries) == before:
 			f.unreadableDocCount++
@@ -197,18 +197,18 @@ func (s *Store) ackEntries(ctx context.Context, kind document.Kind, keys ...entr
 	return wrapDriverError("ack "+kind.Field(), keys[0].executionID, err)
 }
 
-type ackGroup struct {
+type acksForExecutionAndLease struct {
 	firstEntryKey entryKey // any entry of the group; supplies the execution ID and the lease token
 	keys          []document.Key
 }
 
-func groupAcksByExecutionAndLease(keys []entryKey) (all []*ackGroup) {
+func groupAcksByExecutionAndLease(keys []entryKey) (all []*acksForExecutionAndLease) {
 	type target struct{ execution, token string }
-	groups := map[target]*ackGroup{}
+	groups := map[target]*acksForExecutionAndLease{}
 	for _, key := range keys {
 		t := target{key.executionID, key.leaseToken}
 		if groups[t] == nil {
-			groups[t] = &ackGroup{firstEntryKey: key}
+			groups[t] = &acksForExecutionAndLease{firstEntryKey: key}
 			all = append(all, groups[t])
 		}
 		groups[t].keys = append(groups[t].keys, key.Key)
@@ -217,7 +217,7 @@ func groupAcksByExecutionAndLease(keys []entryKey) (all []*ackGroup) {
 }
 
 // sendAcks removes the acknowledged entries, and returns the IDs of the executions whose lease was lost.
-func (s *Store) sendAcks(ctx context.Context, groups []*ackGroup, inTransaction bool) (lost []string, err error) {
+func (s *Store) sendAcks(ctx context.Context, groups []*acksForExecutionAndLease, inTransaction bool) (lost []string, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	// BadValue means that a damaged document has no array of entries, so there is nothing to remove. In a
@@ -260,7 +260,7 @@ func addAcksToCommit(c *document.Contents, acks []Entry) error {
 		case key.executionID != c.ID:
 			err = invalidFieldError("", fmt.Sprintf("cannot ack an entry of execution %q in a commit of execution %q", key.executionID, c.ID))
 		case key.leaseToken != "" && c.Acks.Token != "" && key.leaseToken != c.Acks.Token:
-			err = invalidFieldError(".Token", "must be the same in all acked entries that have a token")
+			err = invalidFieldError(".Token", "must be the same in all acked entries: one commit cannot ack entries of different leases")
 		}
 		if err != nil {
 			return prefixErrorFieldWithIndex("Changes.Acks", i, err)
@@ -319,9 +319,9 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 			return nil, wrapDriverError("read due timers", "", err)
 		}
 		found := s.decodeDueTimers(docs, from)
-		valid := len(docs) - found.unreadableDocCount - len(found.outdatedTimerAtDocIDs)
-		if len(found.outdatedTimerAtDocIDs) > 0 {
-			canRepair = canRepair && s.recomputeTimerAt(ctx, found.outdatedTimerAtDocIDs, at) == nil
+		valid := len(docs) - found.unreadableDocCount - len(found.idsWithStaleEarliestTimer)
+		if len(found.idsWithStaleEarliestTimer) > 0 {
+			canRepair = canRepair && s.recomputeTimerAt(ctx, found.idsWithStaleEarliestTimer, at) == nil
 		}
 		due = earliestTimers(append(due, found.due...), limit)
 		complete := len(docs) < documents || valid > limit
@@ -330,7 +330,7 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 			return awaitEntriesDurable(ctx, s, due)
 		}
 		if !canRepair { // documents whose timer_at could not be corrected will match again, so fetch more to get past them
-			found.unreadableDocCount += len(found.outdatedTimerAtDocIDs)
+			found.unreadableDocCount += len(found.idsWithStaleEarliestTimer)
 		}
 		from, documents = found.minFireTimeOfUnfetchedDocs, limit+1+2*found.unreadableDocCount // resume at the last fire time seen, inclusive
 	}
@@ -341,7 +341,7 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 type dueTimerBatch struct {
 	due                        []Timer
 	minFireTimeOfUnfetchedDocs float64         // the documents not yet fetched contain no timer that fires before this time
-	outdatedTimerAtDocIDs      []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
+	idsWithStaleEarliestTimer  []bson.RawValue // IDs of documents whose timer_at refers to a removed timer
 	unreadableDocCount         int             // number of documents with an invalid _id
 }
 
@@ -351,7 +351,7 @@ func (s *Store) decodeDueTimers(docs []bson.Raw, from float64) dueTimerBatch {
 		r := document.ReadFound(doc)
 		if r.Damage != nil {
 			found.unreadableDocCount++
-			s.reportDamage(readerDamageError(r))
+			s.reportDamage(errorIfDocumentDamaged(r))
 			continue
 		}
 		at, ok := document.ReadSeconds(doc.Lookup("timer_at"))
@@ -361,10 +361,10 @@ func (s *Store) decodeDueTimers(docs []bson.Raw, from float64) dueTimerBatch {
 		found.minFireTimeOfUnfetchedDocs = max(found.minFireTimeOfUnfetchedDocs, at)
 		due := decodeTimers(r.ID, r.DueTimers())
 		if len(due) == 0 || document.Seconds(due[0].FireAt) > at+document.TimeTolerance {
-			found.outdatedTimerAtDocIDs = append(found.outdatedTimerAtDocIDs, doc.Lookup("_id"))
+			found.idsWithStaleEarliestTimer = append(found.idsWithStaleEarliestTimer, doc.Lookup("_id"))
 		}
 		found.due = append(found.due, due...)
-		s.reportDamage(readerDamageError(r))
+		s.reportDamage(errorIfDocumentDamaged(r))
 	}
 	return found
 }

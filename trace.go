@@ -125,7 +125,7 @@ func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 func decodeTraceSteps(id string, doc bson.Raw, target reflect.Value) error {
 	r := document.Read(id, doc)
 	stored := r.Documents("trace")
-	if err := readerDamageError(r); err != nil {
+	if err := errorIfDocumentDamaged(r); err != nil {
 		return err
 	}
 	slice := reflect.MakeSlice(target.Type(), len(stored), len(stored))

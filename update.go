@@ -123,16 +123,16 @@ func (s *Store) shouldRerunUpdate(err error, opts UpdateOptions) bool {
 	return false
 }
 
-func (s *Store) loadOrCreate(ctx context.Context, id string, exe Execution, opts UpdateOptions) (seen bool, err error) {
+func (s *Store) loadOrCreate(ctx context.Context, id string, exe Execution, opts UpdateOptions) (eventAlreadyProcessed bool, err error) {
 	if opts.EventID == "" {
 		err = s.Load(ctx, id, exe)
 	} else {
-		seen, err = s.LoadForEvent(ctx, id, opts.EventID, exe)
+		eventAlreadyProcessed, err = s.LoadForEvent(ctx, id, opts.EventID, exe)
 	}
 	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // ErrDamaged means that the execution exists, even if a user's Codec wrapped ErrNotFound
 		return false, resetExecution(exe, id)
 	}
-	return seen, err
+	return eventAlreadyProcessed, err
 }
 
 // resetExecution makes exe a new, uncommitted execution with the given ID.

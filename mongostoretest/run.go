@@ -73,7 +73,7 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 		case next.IsZero(), !end.IsZero() && next.After(end):
 			c.advanceTo(end)
 			return
-		case delivered == 0 && anyHandlerCalledGoexit(tb, relays):
+		case delivered == 0 && pendingWorkShowsHandlerGoexit(tb, relays):
 			failAndListPendingWork(tb, relays, "a handler called t.Fatal or runtime.Goexit")
 		case !next.After(c.Now()) && delivered == 0:
 			failAndListPendingWork(tb, relays, "entries are due, but no relay delivers them")
@@ -84,9 +84,9 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	}
 }
 
-// anyHandlerCalledGoexit reports whether a delivery failed because its handler called t.Fatal or
+// pendingWorkShowsHandlerGoexit reports whether a delivery failed because its handler called t.Fatal or
 // runtime.Goexit. The test must then stop, or the relay would retry the handler for days of simulated time.
-func anyHandlerCalledGoexit(tb testing.TB, relays []Relay) bool {
+func pendingWorkShowsHandlerGoexit(tb testing.TB, relays []Relay) bool {
 	tb.Helper()
 	return slices.ContainsFunc(describePendingWork(tb, relays), func(line string) bool { return strings.Contains(line, runner.GoexitMessage) })
 }

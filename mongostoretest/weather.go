@@ -21,13 +21,13 @@ type Weather struct {
 	proxy *proxy.Proxy
 	uri   string
 
-	mu                 sync.Mutex
-	shouldDropReply    func(n int) bool // reports whether to drop the reply to the n-th write; may be nil
-	answeredWriteCount int              // number of writes that the server has answered since shouldDropReply was set
-	droppedReplyCount  int
-	mustDropReply      bool // if true, the test fails unless a reply is dropped
-	replyDelay         time.Duration
-	outageEndTimer     *time.Timer // ends the outage of CloseFor; nil before the first CloseFor
+	mu                     sync.Mutex
+	shouldDropReply        func(n int) bool // reports whether to drop the reply to the n-th write; may be nil
+	answeredWriteCount     int              // number of writes that the server has answered since shouldDropReply was set
+	droppedReplyCount      int
+	failUnlessReplyDropped bool // if true, the test fails unless a reply is dropped
+	replyDelay             time.Duration
+	outageEndTimer         *time.Timer // ends the outage of CloseFor; nil before the first CloseFor
 }
 
 // BadWeather starts a fault-injecting proxy, which is closed when the test ends.
@@ -60,7 +60,7 @@ func (w *Weather) cleanup() {
 	if w.outageEndTimer != nil {
 		w.outageEndTimer.Stop()
 	}
-	if w.mustDropReply && w.droppedReplyCount == 0 && !w.tb.Failed() {
+	if w.failUnlessReplyDropped && w.droppedReplyCount == 0 && !w.tb.Failed() {
 		w.tb.Errorf("mongostoretest: no reply was dropped: %d writes went through the BadWeather proxy after LoseReply or LoseEvery", w.answeredWriteCount)
 	}
 }
@@ -150,7 +150,7 @@ func (w *Weather) dropReplies(shouldDrop func(n int) bool) {
 func (w *Weather) expectDroppedReplyBeforeTestEnds() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.mustDropReply = true
+	w.failUnlessReplyDropped = true
 }
 
 func (w *Weather) onReply(m *proxy.Message) proxy.Action {

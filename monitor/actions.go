@@ -106,7 +106,7 @@ func (m *monitor) deadLetterSelectedDeliveries(r *pageRequest, selected []string
 
 func decodeEntryFormKeys(keys []string) (entries []mongostore.Entry, err error) {
 	for _, key := range keys {
-		e := decodeEntryFormKey(key)
+		e := decodeEntryIdentityFromForm(key)
 		if e == nil {
 			return nil, &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed. The form contains an invalid entry key."}
 		}

@@ -73,10 +73,10 @@ func (m *monitor) loadDelivery(r *pageRequest) (loadedPage, error) {
 	if err != nil {
 		return loadedPage{}, err
 	}
-	data := &deliveryPage{deliveryRow: *r.newDeliveryRow(d), Payload: m.newPayloadView(eventPayload(d), maxShownMainPayloadBytes)}
+	data := &deliveryPage{deliveryRow: *r.newDeliveryRow(d), Payload: m.newPayloadView(eventPayload(d), maxShownStateOrDeliveryBytes)}
 	if len(d.Message.Headers) > 0 {
 		headers, _ := json.Marshal(d.Message.Headers) // cannot fail: the headers were decoded from JSON
-		data.Headers = m.newPayloadView(Payload{Headers, d.Message.ID, d.Message.Type, headers}, maxShownSecondaryPayloadBytes)
+		data.Headers = m.newPayloadView(Payload{Headers, d.Message.ID, d.Message.Type, headers}, maxShownEntryStepOrHeaderBytes)
 	}
 	return loadedPage{title: escapeAndTruncateLine(d.ID), templateData: data}, nil
 }

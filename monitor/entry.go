@@ -20,7 +20,7 @@ type entryView struct {
 }
 
 func (r *pageRequest) newEntryView(e mongostore.Entry) entryView {
-	row := entryView{Key: encodeEntryFormKey(e)}
+	row := entryView{Key: encodeEntryIdentityForForm(e)}
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
 		row.Execution, row.Kind, row.Target, row.Seq = e.ExecutionID, "event", e.TargetID, e.Seq
@@ -32,23 +32,23 @@ func (r *pageRequest) newEntryView(e mongostore.Entry) entryView {
 	return row
 }
 
-// entryFormKey identifies an event, child spawn or timer in an HTML form. It is sent as base64 JSON, because
+// entryIdentityInForm identifies an event, child spawn or timer in an HTML form. It is sent as base64 JSON, because
 // browsers would alter line breaks in a plain ID. The field names must stay stable across releases.
-type entryFormKey struct {
+type entryIdentityInForm struct {
 	Kind, ID, Path string
 	Seq            int64
 	FireAt         time.Time
 }
 
-func encodeEntryFormKey(e mongostore.Entry) string {
-	var k entryFormKey
+func encodeEntryIdentityForForm(e mongostore.Entry) string {
+	var k entryIdentityInForm
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
-		k = entryFormKey{Kind: "event", ID: e.ExecutionID, Seq: e.Seq}
+		k = entryIdentityInForm{Kind: "event", ID: e.ExecutionID, Seq: e.Seq}
 	case mongostore.SpawnEntry:
-		k = entryFormKey{Kind: "child", ID: e.ParentID, Seq: e.Seq}
+		k = entryIdentityInForm{Kind: "child", ID: e.ParentID, Seq: e.Seq}
 	case mongostore.Timer:
-		k = entryFormKey{Kind: "timer", ID: e.ExecutionID, Path: e.Path, FireAt: e.FireAt}
+		k = entryIdentityInForm{Kind: "timer", ID: e.ExecutionID, Path: e.Path, FireAt: e.FireAt}
 	}
 	text, err := json.Marshal(k)
 	if err != nil {
@@ -57,9 +57,9 @@ func encodeEntryFormKey(e mongostore.Entry) string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-// decodeEntryFormKey returns the entry that text identifies, or nil if text is not a valid key.
-func decodeEntryFormKey(text string) mongostore.Entry {
-	var k entryFormKey
+// decodeEntryIdentityFromForm returns the entry that text identifies, or nil if text is not a valid key.
+func decodeEntryIdentityFromForm(text string) mongostore.Entry {
+	var k entryIdentityInForm
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err != nil || json.Unmarshal(raw, &k) != nil {
 		return nil

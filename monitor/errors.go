@@ -24,13 +24,13 @@ func (p *pageError) Error() string { return p.Title + ": " + p.Text }
 func toPageError(err error) *pageError {
 	var p *pageError
 	if !errors.As(err, &p) {
-		p = newPageErrorForCause(err)
+		p = classifyStoreErrorAsPageError(err)
 		p.Detail = err.Error()
 	}
 	return p
 }
 
-func newPageErrorForCause(err error) *pageError {
+func classifyStoreErrorAsPageError(err error) *pageError {
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return &pageError{Code: http.StatusNotFound, Title: "Execution not found", Text: "No execution has this ID. It may have been deleted, may not exist yet, or may be an event target that is not an execution."}

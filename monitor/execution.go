@@ -37,7 +37,7 @@ func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	data.Pending, data.MorePending = m.pendingEntryRows(r, inspection)
 	data.Steps, data.MoreSteps = m.timelineSteps(r, inspection)
 	if len(inspection.Data) > 0 {
-		data.State = m.newPayloadView(Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, maxShownMainPayloadBytes)
+		data.State = m.newPayloadView(Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, maxShownStateOrDeliveryBytes)
 	}
 	children, err := m.executionStore.List(r.ctx, mongostore.ListOptions{ParentID: id, Limit: rowsPerPreviewTable})
 	if err != nil {
@@ -63,7 +63,7 @@ func (m *monitor) loadStatePayload(r *pageRequest) (Payload, error) {
 // the delivery order. It returns at most rowsPerPage rows of each kind, and the number of entries left out.
 func (m *monitor) pendingEntryRows(r *pageRequest, inspection *mongostore.Inspection) (rows []pendingEntryRow, more int) {
 	payloadOf := func(kind Kind, data []byte) payloadView {
-		return m.newPayloadView(Payload{kind, inspection.Summary.ID, inspection.Summary.DefinitionID, data}, maxShownSecondaryPayloadBytes)
+		return m.newPayloadView(Payload{kind, inspection.Summary.ID, inspection.Summary.DefinitionID, data}, maxShownEntryStepOrHeaderBytes)
 	}
 	for _, e := range inspection.Spawns[:min(len(inspection.Spawns), rowsPerPage)] {
 		rows = append(rows, pendingEntryRow{r.newEntryView(e), payloadOf(Input, toExtendedJSON(e.Input))})

@@ -39,8 +39,8 @@ const (
 // Pages truncate payloads to these sizes. A separate plain-text view shows an execution's state or an outbox
 // event in full.
 const (
-	maxShownMainPayloadBytes      = 64 << 10
-	maxShownSecondaryPayloadBytes = 4 << 10
+	maxShownStateOrDeliveryBytes   = 64 << 10
+	maxShownEntryStepOrHeaderBytes = 4 << 10
 )
 
 type payloadView struct {

@@ -55,10 +55,10 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 		}
 	}
 	if m.opts.Payload != nil {
-		s.Fields, s.Nested = nil, m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownSecondaryPayloadBytes)
+		s.Fields, s.Nested = nil, m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownEntryStepOrHeaderBytes)
 	} else if len(nested) > 0 {
 		doc, _ := bson.Marshal(nested) // cannot fail: the values were just parsed
-		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownSecondaryPayloadBytes)
+		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownEntryStepOrHeaderBytes)
 	}
 	return s
 }

@@ -93,13 +93,13 @@ func (q adminQueries) MissingIndexes(ctx context.Context) []string {
 
 // Rows is like List but omits event payloads and headers.
 func (q adminQueries) Rows(ctx context.Context, opts ListOptions) (*Page, error) {
-	opts.omitEvents = true
+	opts.omitEventPayloads = true
 	return q.List(ctx, opts)
 }
 
 // StuckRows is like Stuck but omits event payloads and headers.
 func (q adminQueries) StuckRows(ctx context.Context, opts StuckOptions) (*Page, error) {
-	opts.omitEvents = true
+	opts.omitEventPayloads = true
 	return q.Stuck(ctx, opts)
 }
 

@@ -110,7 +110,7 @@ func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known
 	if err := cmp.Or(err, snapshotErr); err != nil || len(fresh) == 0 {
 		return err
 	}
-	if err := s.advanceLaggingCounters(ctx, last, counts, snapshot.maxSequenceByKey); err != nil {
+	if err := s.raiseKeyCountersAboveStoredSeqs(ctx, last, counts, snapshot.maxSequenceByKey); err != nil {
 		return err
 	}
 	for key, n := range counts {
@@ -241,17 +241,17 @@ func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) 
 }
 
 // sequenceCounterIncrementPipeline returns an update pipeline that increments the counter from which an event key gets
-// its sequence numbers. A damaged counter is treated as 0; advanceLaggingCounters repairs it afterwards.
+// its sequence numbers. A damaged counter is treated as 0; raiseKeyCountersAboveStoredSeqs repairs it afterwards.
 func sequenceCounterIncrementPipeline(by int64) bson.A {
 	isValid := kv("$and", bson.A{kv("$isNumber", "$n"), kv("$gte", bson.A{"$n", int64(0)}), kv("$lt", bson.A{"$n", int64(1) << 53})})
 	from := kv("$cond", bson.A{isValid, kv("$toLong", "$n"), int64(0)})
 	return bson.A{kv("$set", kv("n", kv("$add", bson.A{from, by})))}
 }
 
-// advanceLaggingCounters prevents duplicate sequence numbers after a key's counter was deleted or damaged by
+// raiseKeyCountersAboveStoredSeqs prevents duplicate sequence numbers after a key's counter was deleted or damaged by
 // hand. If the numbers just allocated are not above the highest stored number, it allocates higher ones. It
 // updates both the stored counter and last, which holds each key's last allocated number.
-func (s *Store) advanceLaggingCounters(ctx context.Context, last, counts, highest map[string]int64) error {
+func (s *Store) raiseKeyCountersAboveStoredSeqs(ctx context.Context, last, counts, highest map[string]int64) error {
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		if last[key]-counts[key] >= highest[key] {
 			continue
@@ -279,15 +279,15 @@ func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot
 		appendedBefore := callerTxn && last[e.orderingKey] != snapshot.committedSequenceCounterByKey[e.orderingKey] // this transaction has already appended to the key
 		for _, h := range e.handlers {
 			keyQueue := keyQueueName(h, e.orderingKey)
-			_, seen := txn.hasWaitingDeliveryByKeyQueue[keyQueue]
+			_, seen := txn.hasBlockedDeliveryByHandlerKey[keyQueue]
 			// A delivery waits if an earlier one in its queue seems unfinished. If that one has in fact
 			// finished, nothing would end the wait, so the queue is checked again after the commit. In case
 			// of a crash before then, the first waiting delivery is flagged for repairFlaggedKeyQueues.
 			wait := keyQueue != "" && (snapshot.keyQueuesWithActiveDelivery[keyQueue] || appendedBefore || seen)
-			docs = append(docs, buildDeliveryDoc(e, h, keyQueue, next[e.orderingKey], wait, wait && !txn.hasWaitingDeliveryByKeyQueue[keyQueue], now))
+			docs = append(docs, buildDeliveryDoc(e, h, keyQueue, next[e.orderingKey], wait, wait && !txn.hasBlockedDeliveryByHandlerKey[keyQueue], now))
 			txn.handlersToWakeAfterCommit[h] = true
 			if keyQueue != "" {
-				txn.hasWaitingDeliveryByKeyQueue[keyQueue] = txn.hasWaitingDeliveryByKeyQueue[keyQueue] || wait
+				txn.hasBlockedDeliveryByHandlerKey[keyQueue] = txn.hasBlockedDeliveryByHandlerKey[keyQueue] || wait
 			}
 			if !wait && (txn.earliestAppendedDueAt.IsZero() || e.dueAt.Before(txn.earliestAppendedDueAt)) {
 				txn.earliestAppendedDueAt = e.dueAt
@@ -303,7 +303,7 @@ func buildDeliveryDoc(e encodedMessage, handler, keyQueue string, sequence int64
 		doc = append(doc, kv("key", e.orderingKey, "sequence", sequence)...)
 	}
 	if wait {
-		status = statusWaiting
+		status = statusWaitingForPredecessor
 	}
 	doc = append(doc, kv("status", status, "available_at", e.dueAt, "attempts", int64(0), "requeues", int64(0))...)
 	switch {

@@ -178,7 +178,7 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 
 // markRunning marks the bus as running until markStopped, and returns the subscriptions that run in this process.
 func (b *Bus) markRunning(ctx context.Context) (context.Context, []*subscription, error) {
-	ctx, err := b.store.validatedCtxForNonTxnWrite(ctx)
+	ctx, err := b.store.requireNoTransaction(ctx)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -64,7 +64,7 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, erro
 // claim implements Claim for validated options. If firstAttempts is set, it skips retries. The bool result
 // reports whether another claim would probably find due deliveries.
 func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool) (_ []*Delivery, more bool, err error) {
-	if ctx, err = s.validatedCtxForNonTxnWrite(ctx); err != nil {
+	if ctx, err = s.requireNoTransaction(ctx); err != nil {
 		return nil, false, err
 	}
 	s.repairStalledKeyQueuesIfDue(ctx)
@@ -106,8 +106,8 @@ type claimOperation struct {
 
 	firstAttemptsOnly bool // skip deliveries that were attempted before
 
-	lockedDeliveries           *lockedDeliveryTracker
-	expiredLeaseIDsBeyondLimit []string // due deliveries whose leases have expired, but for which this claim had no room
+	lockedDeliveries             *lockedDeliveryTracker
+	expiredLeaseIDsOverClaimSize []string // due deliveries whose leases have expired, but for which this claim had no room
 }
 
 type claimPageResult struct {
@@ -310,7 +310,7 @@ func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked [
 		}
 	}
 	_, err := c.updateDeliveries(ctx, models...)
-	c.claimScans.includeDueTimesInNextScans(mapSlice(blocked, func(h leasedDelivery) time.Time { return h.stateBeforeClaim.dueAt })...)
+	c.claimScans.lowerScanStartToInclude(mapSlice(blocked, func(h leasedDelivery) time.Time { return h.stateBeforeClaim.dueAt })...)
 	if err != nil {
 		return err
 	}
@@ -324,7 +324,7 @@ func (c *claimOperation) addLeasedDeliveriesToResult(ctx context.Context, leased
 		d := h.toDelivery()
 		d.Token, d.successorLoaded, d.claimedFromExpiredLease = h.leaseToken, true, h.stateBeforeClaim.status == statusProcessing
 		if h.keyQueueSnapshot != nil {
-			d.successorID, d.successorDueAt = h.keyQueueSnapshot.firstWaitingID, h.keyQueueSnapshot.firstWaitingDueAt
+			d.successorID, d.nextInKeyQueueDueAt = h.keyQueueSnapshot.firstWaitingID, h.keyQueueSnapshot.firstWaitingDueAt
 		}
 		if damage := d.attachEvent(events[h.eventID]); damage != "" {
 			c.cfg.Logger.Error("outbox: dead-lettering malformed delivery", "delivery", d.ID, "reason", damage)

@@ -28,7 +28,7 @@ func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliver
 			return 0, err
 		}
 	}
-	ctx, err := s.validatedCtxForNonTxnWrite(ctx)
+	ctx, err := s.requireNoTransaction(ctx)
 	if err != nil || len(deliveryIDs) == 0 {
 		return 0, err
 	}
@@ -52,7 +52,7 @@ func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	const remove = "$$REMOVE"
 	matched, err := s.updateDeadLetters(ctx, "requeue", ids, bson.A{
 		kv("$set", kv(
-			"status", either(statusWaiting, statusPending),
+			"status", either(statusWaitingForPredecessor, statusPending),
 			"available_at", now,
 			"attempts", int64(0),
 			"requeues", kv("$add", bson.A{kv("$cond", bson.A{kv("$isNumber", "$requeues"), "$requeues", 0}), 1}),

@@ -44,10 +44,10 @@ type Delivery struct {
 	RunningSince time.Time
 
 	claimedFromExpiredLease bool      // claimed after another worker's lease expired
-	successorLoaded         bool      // whether keyQueueName, successorID and successorDueAt have been read from the database
+	successorLoaded         bool      // whether keyQueueName, successorID and nextInKeyQueueDueAt have been read from the database
 	keyQueueName            string    // "handler:key", or empty if the event has no key
 	successorID             string    // next waiting delivery with the same handler and key, or empty if none was seen
-	successorDueAt          time.Time // when the delivery successorID becomes due
+	nextInKeyQueueDueAt     time.Time // when the delivery successorID becomes due
 	publishedAt             time.Time
 
 	handlerCallCount   int       // handler calls started by the bus
@@ -61,7 +61,7 @@ func deliveryID(d *Delivery) string { return d.ID }
 func (d *Delivery) validate() error {
 	switch {
 	case d == nil:
-		return invalid("ID", "is missing because the delivery is nil")
+		return invalid("ID", "cannot be read: the delivery argument must not be nil")
 	case d.Token == "":
 		return invalid("Token", "must not be empty: claim the delivery first")
 	}
@@ -70,11 +70,11 @@ func (d *Delivery) validate() error {
 
 // Delivery statuses, as stored in the status field.
 const (
-	statusWaiting    = "waiting"    // queued behind an earlier delivery with the same handler and key
-	statusPending    = "pending"    // claimable once due_at has passed
-	statusProcessing = "processing" // leased until due_at
-	statusCompleted  = "completed"
-	statusDead       = "dead"
+	statusWaitingForPredecessor = "waiting"    // queued behind an earlier delivery with the same handler and key
+	statusPending               = "pending"    // claimable once due_at has passed
+	statusProcessing            = "processing" // leased until due_at
+	statusCompleted             = "completed"
+	statusDead                  = "dead"
 )
 
 // storedDelivery is a decoded delivery document. Fields that are missing or have the wrong type are zero.

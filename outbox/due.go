@@ -62,9 +62,9 @@ func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.T
 		return nil, p, nil, err
 	}
 	p.numBlockedDeliveries = len(due) - len(chosen)
-	c.expiredLeaseIDsBeyondLimit = nil
+	c.expiredLeaseIDsOverClaimSize = nil
 	if len(chosen) > want {
-		chosen, c.expiredLeaseIDsBeyondLimit, p.isLastPage = chosen[:want], expiredLeaseIDs(chosen[want:]), false
+		chosen, c.expiredLeaseIDsOverClaimSize, p.isLastPage = chosen[:want], expiredLeaseIDs(chosen[want:]), false
 	}
 	return chosen, p, scan.hideFromOtherClaims(chosen), nil
 }
@@ -86,9 +86,9 @@ func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanS
 	switch {
 	case c.firstAttemptsOnly: // this scan skipped retries, so it does not know the earliest due time
 	case err != nil || len(due) <= want: // the scan failed or reached the end, so the next one starts from the beginning
-		scan.setNextScanStartDueAt(time.Time{})
+		scan.setDueAtLowerBoundForNextScan(time.Time{})
 	case skip == 0:
-		scan.setNextScanStartDueAt(minTime(due[0].dueAt, now.Add(-scanStartSafetyMargin)))
+		scan.setDueAtLowerBoundForNextScan(minTime(due[0].dueAt, now.Add(-scanStartSafetyMargin)))
 	}
 	return due[:min(len(due), want)], err
 }
@@ -149,10 +149,10 @@ func (c *claimOperation) filterClaimableDeliveries(ctx context.Context, due []st
 	}), err
 }
 
-// claimScanRegistry keeps claims fast under load. Claims scan an index sorted by due time. Finished
+// claimScanStartTimes keeps claims fast under load. Claims scan an index sorted by due time. Finished
 // deliveries leave deleted entries at its start, and MongoDB has to step over them for minutes. To skip those
 // entries, the registry remembers for each set of handlers the due time at which a scan can start.
-type claimScanRegistry struct {
+type claimScanStartTimes struct {
 	mu                sync.Mutex
 	stateByHandlerSet map[string]*claimScanState // keyed by the joined handler IDs
 }
@@ -163,14 +163,14 @@ type claimScanState struct {
 	deliverySelectionLock chan struct{} // semaphore held while a claim selects candidates
 	lockedDeliveries      lockedDeliveryTracker
 
-	mu                            *sync.Mutex     // points to claimScanRegistry.mu and guards the fields below
+	mu                            *sync.Mutex     // points to claimScanStartTimes.mu and guards the fields below
 	idsBeingLeased                map[string]bool // IDs of deliveries with a lease write in flight
 	scanStartDueAt                time.Time       // scans start at this due time because no delivery is due earlier; zero if unknown
 	earliestDueAtWrittenSinceScan time.Time       // earliest due time that this process has stored since the last scan began
 	lastFullScanAt                time.Time       // when a claim last scanned from the start of the index
 
-	currentMinuteStart                                               time.Time // start of the current one-minute window for counting the deliveries that claims select to lease
-	numDeliveriesSelectedThisMinute, numDeliveriesSelectedLastMinute int       // deliveries that claims selected in the current and the previous minute
+	currentMinuteStart                                         time.Time // start of the current one-minute window for counting the deliveries that claims select to lease
+	numSelectedToLeaseThisMinute, numSelectedToLeaseLastMinute int       // deliveries that claims selected in the current and the previous minute
 }
 
 const (
@@ -181,7 +181,7 @@ const (
 )
 
 // stateForHandlers returns the scan state for a set of handlers, creating it if necessary.
-func (f *claimScanRegistry) stateForHandlers(handlers []string) *claimScanState {
+func (f *claimScanStartTimes) stateForHandlers(handlers []string) *claimScanState {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	key := strings.Join(handlers, ":")
@@ -203,16 +203,16 @@ func (m *claimScanState) beginScan(wallTime, now time.Time) (reserved map[string
 	defer m.mu.Unlock()
 	m.earliestDueAtWrittenSinceScan = now
 	if wallTime.Sub(m.currentMinuteStart) >= time.Minute {
-		m.currentMinuteStart, m.numDeliveriesSelectedThisMinute, m.numDeliveriesSelectedLastMinute = wallTime, 0, m.numDeliveriesSelectedThisMinute
+		m.currentMinuteStart, m.numSelectedToLeaseThisMinute, m.numSelectedToLeaseLastMinute = wallTime, 0, m.numSelectedToLeaseThisMinute
 	}
-	if wallTime.Sub(m.lastFullScanAt) >= fullIndexScanInterval || max(m.numDeliveriesSelectedThisMinute, m.numDeliveriesSelectedLastMinute) < minClaimsPerMinuteForPartialScan {
+	if wallTime.Sub(m.lastFullScanAt) >= fullIndexScanInterval || max(m.numSelectedToLeaseThisMinute, m.numSelectedToLeaseLastMinute) < minClaimsPerMinuteForPartialScan {
 		m.lastFullScanAt, m.scanStartDueAt = wallTime, time.Time{}
 	}
 	return maps.Clone(m.idsBeingLeased), m.scanStartDueAt
 }
 
-// setNextScanStartDueAt records the due time from which the next claim scans. Zero means the start of the index.
-func (m *claimScanState) setNextScanStartDueAt(first time.Time) {
+// setDueAtLowerBoundForNextScan records the due time from which the next claim scans. Zero means the start of the index.
+func (m *claimScanState) setDueAtLowerBoundForNextScan(first time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.scanStartDueAt = minTime(first, m.earliestDueAtWrittenSinceScan)
@@ -222,7 +222,7 @@ func (m *claimScanState) setNextScanStartDueAt(first time.Time) {
 func (m *claimScanState) hideFromOtherClaims(candidates []storedDelivery) (unreserve func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.numDeliveriesSelectedThisMinute += len(candidates)
+	m.numSelectedToLeaseThisMinute += len(candidates)
 	for _, d := range candidates {
 		m.idsBeingLeased[d.id] = true
 	}
@@ -235,11 +235,11 @@ func (m *claimScanState) hideFromOtherClaims(candidates []storedDelivery) (unres
 	}
 }
 
-// includeDueTimesInNextScans keeps claims from missing deliveries that this process has just made due. A
+// lowerScanStartToInclude keeps claims from missing deliveries that this process has just made due. A
 // claim scans deliveries by due time, from a remembered start time. This function lowers that start time to
 // the earliest of dues. Pass the zero time if a due time is unknown; the next scan then starts at the
 // beginning.
-func (f *claimScanRegistry) includeDueTimesInNextScans(dues ...time.Time) {
+func (f *claimScanStartTimes) lowerScanStartToInclude(dues ...time.Time) {
 	if len(dues) == 0 {
 		return
 	}

@@ -72,7 +72,7 @@ func wrapErr(op string, err error) error {
 		return nil
 	case errors.As(err, &mismatch):
 		return invalid(mismatch.Name, mismatch.Reason)
-	case matchesSentinelError(err), errors.As(err, new(*opError)):
+	case matchesExportedSentinelError(err), errors.As(err, new(*opError)):
 		return err
 	case mongox.HasCode(err, mongox.CodeObjectTooLarge, mongox.CodeUpdateTooLarge):
 		return fmt.Errorf("outbox: %s: %w: %w", op, mongostore.ErrTooLarge, err)
@@ -92,7 +92,7 @@ func (e *opError) Error() string { return "outbox: " + e.op + ": " + e.cause.Err
 
 func (e *opError) Unwrap() error { return e.cause }
 
-func matchesSentinelError(err error) bool {
+func matchesExportedSentinelError(err error) bool {
 	for _, sentinel := range []error{
 		ErrNoTransactions, ErrOutsideTransaction,
 		mongostore.ErrInvalid, mongostore.ErrLeaseLost, mongostore.ErrUnknownOutcome, mongostore.ErrTooLarge,

@@ -73,7 +73,7 @@ func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (han
 		}
 	}
 	known, err := s.readStoredEventsAndRejectMismatches(ctx, existing)
-	if matchesSentinelError(err) && len(inserted) > 0 {
+	if matchesExportedSentinelError(err) && len(inserted) > 0 {
 		// Undo the inserts, because the caller might ignore the error and commit.
 		if _, undoErr := s.events.DeleteMany(ctx, kv("_id", inOperatorCondition(inserted))); undoErr != nil {
 			return nil, errors.Join(err, undoErr)
@@ -112,7 +112,7 @@ func (s *Store) readStoredEventsAndRejectMismatches(ctx context.Context, entries
 		} else {
 			event = e.eventDoc
 		}
-		if err := cmp.Or(s.requireDuplicatesMatchOriginal(e, event, stored, known[e.id]), requireEventFitsAddedHandlers(e, event, known[e.id])); err != nil {
+		if err := cmp.Or(s.requireDuplicatesMatchOriginal(e, event, stored, known[e.id]), checkEventSizeWithNewHandlers(e, event, known[e.id])); err != nil {
 			return nil, err
 		}
 	}
@@ -125,7 +125,7 @@ func (s *Store) readStoredEventsAndRejectMismatches(ctx context.Context, entries
 // is earlier in this Append call.
 func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
 	addressed, skipped := setOf(handlers), false
-	for _, m := range e.messagesBeforeMerge() {
+	for _, m := range e.originalMessages() {
 		added := itemsNotInSet(m.handlers, addressed)
 		switch field := m.firstFieldDifferingFromEvent(event); {
 		case field == "":
@@ -136,7 +136,7 @@ func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw,
 			// payload.
 			skipped = true
 		default:
-			return invalid(fmt.Sprintf("Message[%d].%s", m.indexInAppendCall, field), duplicateMismatchReason(e.id, stored))
+			return invalid(fmt.Sprintf("Message[%d].%s", m.indexInAppendCall, field), sameIDDifferentContentReason(e.id, stored))
 		}
 	}
 	if skipped {
@@ -145,16 +145,16 @@ func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw,
 	return nil
 }
 
-// duplicateMismatchReason returns the validation reason for a message that differs from another with the same ID.
-func duplicateMismatchReason(id string, stored bool) string {
+// sameIDDifferentContentReason returns the validation reason for a message that differs from another with the same ID.
+func sameIDDifferentContentReason(id string, stored bool) string {
 	if stored {
 		return fmt.Sprintf("differs from that of the stored event %q", id)
 	}
 	return fmt.Sprintf("differs from that of an earlier message with the ID %q", id)
 }
 
-// requireEventFitsAddedHandlers returns an error if adding e's handlers would make the stored event too large.
-func requireEventFitsAddedHandlers(e encodedMessage, event bson.Raw, handlers []string) error {
+// checkEventSizeWithNewHandlers returns an error if adding e's handlers would make the stored event too large.
+func checkEventSizeWithNewHandlers(e encodedMessage, event bson.Raw, handlers []string) error {
 	size, stored := event.Lookup("size").AsInt64OK()
 	added := itemsNotInSet(e.handlers, setOf(handlers))
 	if !stored || len(added) == 0 {

@@ -72,7 +72,7 @@ func (s *Store) Bury(ctx context.Context, d *Delivery, cause error) error {
 	if d != nil && d.Token == "" {
 		return s.deadLetterUnleasedDelivery(ctx, d.ID, cause)
 	}
-	ctx, err := s.validatedCtxForLeaseWrite(ctx, d)
+	ctx, err := s.validateDeliveryAndStripSession(ctx, d)
 	if err != nil {
 		return err
 	}
@@ -108,10 +108,10 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	if err := s.loadNextDeliveriesOfSameKey(ctx, requests); err != nil {
 		return err
 	}
-	defer s.rewindClaimScansToNextDeliveries(requests) // even after an error, because the write may have been applied
+	defer s.makeClaimsSeeUnblockedDeliveries(requests) // even after an error, because the write may have been applied
 	remaining, lost := requests, []string(nil)
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
-		next := successorIDs(remaining)
+		next := nextDeliveryIDsInKeyOrder(remaining)
 		// Unblock each key's next delivery before finishing the current one. In the other order, a server
 		// crash in between would leave it waiting. It cannot run early, because claims check the order.
 		matched, err := s.updateDeliveries(ctx, append(waitingToPendingUpdates(next), s.buildFinishUpdates(remaining)...)...)
@@ -132,7 +132,7 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 		}
 		remaining, lost = stillLeased, append(lost, newlyLost...)
 		if len(remaining) > 0 && (try > 0 && time.Since(began) > unconfirmedWriteCheckTimeout || !wait.For(ctx, conflictBackoff(try))) {
-			return unknownOutcomeError("finish deliveries", cmp.Or(err, errors.New("cannot complete or dead-letter deliveries: they are still leased, but the update did not change them")), ctx.Err())
+			return unknownOutcomeError("finish deliveries", cmp.Or(err, errors.New("timed out recording the result of deliveries; any that remain unfinished are delivered again after their leases expire")), ctx.Err())
 		}
 	}
 	s.unblockDeliveriesAppendedSinceClaim(ctx, requests)
@@ -162,7 +162,7 @@ func (s *Store) loadNextDeliveriesOfSameKey(ctx context.Context, requests []fini
 	for _, f := range unknown {
 		f.delivery.successorLoaded, f.delivery.keyQueueName = true, keyQueues[f.delivery.ID]
 		if v := snapshots[f.delivery.keyQueueName]; v != nil {
-			f.delivery.successorID, f.delivery.successorDueAt = v.firstWaitingID, v.firstWaitingDueAt
+			f.delivery.successorID, f.delivery.nextInKeyQueueDueAt = v.firstWaitingID, v.firstWaitingDueAt
 		}
 	}
 	return nil
@@ -170,7 +170,7 @@ func (s *Store) loadNextDeliveriesOfSameKey(ctx context.Context, requests []fini
 
 func (f finishRequest) deliveryID() string { return f.delivery.ID }
 
-func successorIDs(requests []finishRequest) (ids []string) {
+func nextDeliveryIDsInKeyOrder(requests []finishRequest) (ids []string) {
 	for _, f := range requests {
 		if f.delivery.successorID != "" {
 			ids = append(ids, f.delivery.successorID)
@@ -179,12 +179,12 @@ func successorIDs(requests []finishRequest) (ids []string) {
 	return ids
 }
 
-// rewindClaimScansToNextDeliveries makes claims find the deliveries that were waiting behind the finished
+// makeClaimsSeeUnblockedDeliveries makes claims find the deliveries that were waiting behind the finished
 // ones. Those keep their old due times, which may be before the time from which claims now search.
-func (s *Store) rewindClaimScansToNextDeliveries(requests []finishRequest) {
+func (s *Store) makeClaimsSeeUnblockedDeliveries(requests []finishRequest) {
 	for _, f := range requests {
 		if f.delivery.successorID != "" {
-			s.claimScans.includeDueTimesInNextScans(f.delivery.successorDueAt)
+			s.claimScans.lowerScanStartToInclude(f.delivery.nextInKeyQueueDueAt)
 		}
 	}
 }
@@ -250,8 +250,8 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 	if err := s.loadNextDeliveriesOfSameKey(withoutSession(ctx), requests); err != nil {
 		return err
 	}
-	_, err := s.updateDeliveries(withoutSession(ctx), waitingToPendingUpdates(successorIDs(requests))...)
-	s.rewindClaimScansToNextDeliveries(requests)
+	_, err := s.updateDeliveries(withoutSession(ctx), waitingToPendingUpdates(nextDeliveryIDsInKeyOrder(requests))...)
+	s.makeClaimsSeeUnblockedDeliveries(requests)
 	if err != nil {
 		return err
 	}

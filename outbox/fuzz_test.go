@@ -34,7 +34,7 @@ func validDelivery(handler, event, status string) bson.D {
 		{Key: "attempts", Value: int64(1)}, {Key: "requeues", Value: int64(0)}, {Key: "last_error", Value: "e"}, {Key: "token", Value: "t"},
 	}
 	switch status {
-	case statusWaiting:
+	case statusWaitingForPredecessor:
 		return append(doc, bson.E{Key: "waiting_lane", Value: handler + ":k"}, bson.E{Key: "suspect_since", Value: fuzzTime})
 	case statusCompleted, statusDead:
 		return append(doc, bson.E{Key: "finished_at", Value: fuzzTime.Add(-time.Second)})
@@ -97,7 +97,7 @@ func TestFieldsOfEveryTypeAreRead(t *testing.T) {
 func FuzzDeliveriesAreRead(f *testing.F) {
 	valid, event := fuzzdocs.Encode(validDelivery("h", "e", statusProcessing)), fuzzdocs.Encode(validEvent("e"))
 	f.Add([]byte(valid), []byte(event))
-	for i, doc := range append(fuzzdocs.Variants(validDelivery("h", "e", statusWaiting)), fuzzdocs.Broken(validDelivery("h", "e", statusDead))...) {
+	for i, doc := range append(fuzzdocs.Variants(validDelivery("h", "e", statusWaitingForPredecessor)), fuzzdocs.Broken(validDelivery("h", "e", statusDead))...) {
 		if i%25 == 0 {
 			f.Add([]byte(doc), []byte(event))
 		}
@@ -122,12 +122,12 @@ func fuzzStore(f *testing.F) (*Store, *mongotest.Commands) {
 
 // listVariants cover every sort order of List.
 var listVariants = []ListOptions{
-	{}, {Handler: "h"}, {Key: "k"}, {Status: statusDead}, {Status: statusCompleted}, {Status: statusWaiting}, {Status: statusWaiting, Handler: "h"}, {Status: statusPending, Type: "made"},
+	{}, {Handler: "h"}, {Key: "k"}, {Status: statusDead}, {Status: statusCompleted}, {Status: statusWaitingForPredecessor}, {Status: statusWaitingForPredecessor, Handler: "h"}, {Status: statusPending, Type: "made"},
 }
 
 func FuzzCursorsOfList(f *testing.F) {
 	s, sent := fuzzStore(f)
-	for _, status := range []string{statusWaiting, statusDead, statusCompleted, statusPending} {
+	for _, status := range []string{statusWaitingForPredecessor, statusDead, statusCompleted, statusPending} {
 		for _, event := range []string{"1", "2"} {
 			_, err := s.deliveries.InsertOne(f.Context(), validDelivery("h", status+event, status))
 			require.NoError(f, err)
@@ -201,7 +201,7 @@ func FuzzOutboxToleratesDamagedDocuments(f *testing.F) {
 	for i := range uint16(60) {
 		f.Add(uint8(i), i*11, i*5, []byte(nil))
 	}
-	statuses := []string{statusPending, statusWaiting, statusProcessing, statusCompleted, statusDead}
+	statuses := []string{statusPending, statusWaitingForPredecessor, statusProcessing, statusCompleted, statusDead}
 	f.Fuzz(func(t *testing.T, which uint8, one, other uint16, raw []byte) {
 		valid := validDelivery("h", "e", statuses[int(which)%len(statuses)])
 		delivery := fuzzdocs.Encode(fuzzdocs.Variant(fuzzdocs.Variant(valid, one), other))
@@ -269,7 +269,7 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 	_, err := s.Stats(ctx)
 	requireExpectedError(t, "Stats", err)
 	requireExpectedError(t, "repair", s.repairFlaggedKeyQueues(ctx))
-	s.stallRepair.allKeysLastCheckedAt, s.stallRepair.lastCheckedKeyQueue = time.Time{}, ""
+	s.stallRepair.lastFullScanForStalledKeysAt, s.stallRepair.resumeScanAfterHandlerAndKey = time.Time{}, ""
 	requireExpectedError(t, "sweep", s.repairNextPageOfKeyQueues(ctx, time.Now()))
 	taken := false
 	for range 3 {

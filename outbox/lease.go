@@ -20,7 +20,7 @@ import (
 // Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, the
 // duration is not positive or exceeds one year, or ctx has an open transaction.
 func (s *Store) Extend(ctx context.Context, d *Delivery, by time.Duration) error {
-	ctx, err := s.validatedCtxForLeaseWrite(ctx, d)
+	ctx, err := s.validateDeliveryAndStripSession(ctx, d)
 	if err != nil {
 		return err
 	}
@@ -54,11 +54,11 @@ func leasedWithTokenFilter(ids []string, token string) bson.D {
 	return kv("_id", inOperatorCondition(ids), "status", statusProcessing, "token", token)
 }
 
-func (s *Store) validatedCtxForLeaseWrite(ctx context.Context, d *Delivery) (context.Context, error) {
+func (s *Store) validateDeliveryAndStripSession(ctx context.Context, d *Delivery) (context.Context, error) {
 	if err := d.validate(); err != nil {
 		return nil, prefixValidationField("Delivery.", err)
 	}
-	return s.validatedCtxForNonTxnWrite(ctx)
+	return s.requireNoTransaction(ctx)
 }
 
 // leaseByID leases a delivery that no worker holds: either it is pending, even if not yet due, or its lease
@@ -67,7 +67,7 @@ func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	if err := validateDeliveryID("Delivery.ID", id); err != nil {
 		return nil, err
 	}
-	ctx, err := s.validatedCtxForNonTxnWrite(ctx)
+	ctx, err := s.requireNoTransaction(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +157,7 @@ func (s *Store) scheduleRetry(ctx context.Context, d *Delivery, after time.Durat
 }
 
 func (s *Store) returnToPending(ctx context.Context, op string, d *Delivery, set bson.D) error {
-	ctx, err := s.validatedCtxForLeaseWrite(ctx, d)
+	ctx, err := s.validateDeliveryAndStripSession(ctx, d)
 	if err != nil {
 		return err
 	}
@@ -207,6 +207,6 @@ func (s *Store) writePendingStatus(ctx context.Context, ds []*Delivery, set bson
 	matched, err = s.updateDeliveries(ctx, mapSlice(ds, func(d *Delivery) mongo.WriteModel {
 		return mongo.NewUpdateOneModel().SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).SetUpdate(update)
 	})...)
-	s.claimScans.includeDueTimesInNextScans(mapSlice(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
+	s.claimScans.lowerScanStartToInclude(mapSlice(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
 	return matched, err
 }

@@ -25,7 +25,7 @@ type ListOptions struct {
 	// Cursor is Page.Next of the previous page, or empty for the first page.
 	Cursor string
 
-	omitEvents bool // do not load event payloads and headers
+	omitEventPayloads bool // do not load event payloads and headers
 }
 
 // Page is one page of results from List or Stuck.
@@ -52,18 +52,18 @@ func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	if err := opts.validate(); err != nil {
 		return nil, err
 	}
-	page, err := s.readPage(withoutSession(ctx), pageQuery{"ListOptions", opts.filter(), opts.sortFields(), opts.filterDigest(), opts.Limit, opts.Cursor, opts.omitEvents})
+	page, err := s.readPage(withoutSession(ctx), pageQuery{"ListOptions", opts.filter(), opts.sortFields(), opts.filterDigest(), opts.Limit, opts.Cursor, opts.omitEventPayloads})
 	return page, wrapErr("list", err)
 }
 
 type pageQuery struct {
-	optionsTypeName string // name of the caller's options type, for validation errors
-	filter          bson.D
-	sortFields      []string
-	filterDigest    []byte // hash of the filter; stored in cursors, to reject a cursor from a different query
-	limit           int
-	cursor          string
-	omitEvents      bool // do not load event payloads and headers
+	optionsTypeName   string // name of the caller's options type, for validation errors
+	filter            bson.D
+	sortFields        []string
+	filterDigest      []byte // hash of the filter; stored in cursors, to reject a cursor from a different query
+	limit             int
+	cursor            string
+	omitEventPayloads bool // do not load event payloads and headers
 }
 
 func (s *Store) readPage(ctx context.Context, query pageQuery) (*Page, error) {
@@ -92,7 +92,7 @@ func (s *Store) readPage(ctx context.Context, query pageQuery) (*Page, error) {
 		docs = docs[:limit]
 		page.Next = cursor.Encode(encodeCursorPosition(docs[limit-1], query.sortFields), query.filterDigest)
 	}
-	if query.omitEvents {
+	if query.omitEventPayloads {
 		page.Items = mapSlice(docs, func(doc bson.Raw) Delivery { return *s.decodeDeliveryForListing(doc) })
 		return page, nil
 	}
@@ -104,7 +104,7 @@ func (o ListOptions) validate() error {
 	if err := cmp.Or(validateOptionalIdentifier("Handler", o.Handler), validateOptionalIdentifier("Type", o.Type), validateOptionalIdentifier("Key", o.Key)); err != nil {
 		return prefixValidationField("ListOptions.", err)
 	}
-	if o.Status != "" && !slices.Contains([]string{statusWaiting, statusPending, statusProcessing, statusCompleted, statusDead}, o.Status) {
+	if o.Status != "" && !slices.Contains([]string{statusWaitingForPredecessor, statusPending, statusProcessing, statusCompleted, statusDead}, o.Status) {
 		return invalid("ListOptions.Status", "must be waiting, pending, processing, completed or dead")
 	}
 	return nil
@@ -121,7 +121,7 @@ func (o ListOptions) sortFields() []string {
 		return []string{"sequence", "_id"}
 	case o.Status == statusDead, o.Status == statusCompleted && o.Handler == "":
 		return []string{"finished_at", "_id"}
-	case o.Status == statusWaiting:
+	case o.Status == statusWaitingForPredecessor:
 		return []string{"waiting_lane", "sequence"}
 	}
 	return []string{"_id"}

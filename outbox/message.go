@@ -119,7 +119,7 @@ func (m Message) encode(now time.Time) (encodedMessage, error) {
 
 // mergeDuplicate adds the handlers of another message with the same event ID.
 func (e *encodedMessage) mergeDuplicate(other encodedMessage) error {
-	e.mergedDuplicates = append(e.messagesBeforeMerge(), other)
+	e.mergedDuplicates = append(e.originalMessages(), other)
 	e.handlers = slices.Concat(e.handlers, itemsNotInSet(other.handlers, setOf(e.handlers)))
 	var doc bson.D
 	if err := bson.Unmarshal(e.eventDoc, &doc); err != nil {
@@ -133,8 +133,8 @@ func (e *encodedMessage) mergeDuplicate(other encodedMessage) error {
 	return err
 }
 
-// messagesBeforeMerge returns the individual messages that were merged into e, or just e if there was only one.
-func (e encodedMessage) messagesBeforeMerge() []encodedMessage {
+// originalMessages returns the individual messages that were merged into e, or just e if there was only one.
+func (e encodedMessage) originalMessages() []encodedMessage {
 	if e.mergedDuplicates == nil {
 		return []encodedMessage{e}
 	}

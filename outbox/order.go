@@ -46,9 +46,9 @@ type keyQueueSnapshot struct {
 type deliveryBlockReason int
 
 const (
-	notBlocked              deliveryBlockReason = iota
-	blockedByPredecessor                        // an earlier delivery with the same handler and key is unfinished
-	blockedBySuccessorLease                     // a later delivery with the same handler and key has an unexpired lease
+	notBlocked                    deliveryBlockReason = iota
+	blockedByPredecessor                              // an earlier delivery with the same handler and key is unfinished
+	blockedByLeaseOfLaterDelivery                     // a later delivery with the same handler and key has an unexpired lease
 )
 
 func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliveryBlockReason {
@@ -59,7 +59,7 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 		case other.sequence < d.sequence:
 			return blockedByPredecessor
 		case other.status == statusProcessing && other.dueAt.After(now):
-			reason = blockedBySuccessorLease
+			reason = blockedByLeaseOfLaterDelivery
 		}
 	}
 	if v.firstWaitingID != "" && v.firstWaitingSequence < d.sequence {
@@ -169,7 +169,7 @@ func (s *Store) makeStalledDeliveriesPending(ctx context.Context, snapshots map[
 		}
 	}
 	_, err := s.updateDeliveries(ctx, waitingToPendingUpdates(heads)...)
-	s.claimScans.includeDueTimesInNextScans(dues...) // even after an error, because the write may have been applied
+	s.claimScans.lowerScanStartToInclude(dues...) // even after an error, because the write may have been applied
 	if err == nil {
 		s.wakeLocalHandlers(handlers, false)
 	}
@@ -179,7 +179,7 @@ func (s *Store) makeStalledDeliveriesPending(ctx context.Context, snapshots map[
 func waitingToPendingUpdates(ids []string) []mongo.WriteModel {
 	return mapSlice(splitIntoCommandBatches(ids), func(chunk []string) mongo.WriteModel {
 		return mongo.NewUpdateManyModel().
-			SetFilter(kv("_id", inOperatorCondition(chunk), "status", statusWaiting)).
+			SetFilter(kv("_id", inOperatorCondition(chunk), "status", statusWaitingForPredecessor)).
 			SetUpdate(bson.A{
 				kv("$set", kv("status", statusPending, "due_at", availableAtExpr(), "active_lane", "$waiting_lane")),
 				kv("$unset", bson.A{"waiting_lane", "suspect_since"}),
@@ -194,7 +194,7 @@ func pendingToWaitingUpdate(id string, now time.Time) mongo.WriteModel {
 	return mongo.NewUpdateOneModel().
 		SetFilter(kv("_id", id, "status", statusPending, "active_lane", kv("$exists", true))).
 		SetUpdate(bson.A{
-			kv("$set", kv("status", statusWaiting, "waiting_lane", "$active_lane", "suspect_since", now)),
+			kv("$set", kv("status", statusWaitingForPredecessor, "waiting_lane", "$active_lane", "suspect_since", now)),
 			kv("$unset", bson.A{"due_at", "active_lane"}),
 		})
 }

@@ -176,7 +176,7 @@ func (txn *txnAttempt) confirmCommitFailed(ctx context.Context, err error) error
 // abortAfterCommitSent aborts a transaction whose commit was already sent, which the driver's
 // AbortTransaction refuses to do.
 func (txn *txnAttempt) abortAfterCommitSent(ctx context.Context) error {
-	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortWaitIfCommitSent)
+	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortTimeoutAfterCommitAttempt)
 	defer cancel()
 	expired, cancelExpired := context.WithDeadline(ctx, time.Now())
 	defer cancelExpired()

@@ -18,17 +18,17 @@ import (
 // the Store checks the flagged deliveries and unblocks their queues.
 
 const (
-	stallRepairInterval       = time.Second
-	stallRepairPageSize       = 1000
-	allKeysStallCheckInterval = 5 * time.Minute // how often every key is checked for deliveries left waiting, for example by a manual edit
+	stallRepairInterval            = time.Second
+	stallRepairPageSize            = 1000
+	fullScanForStalledKeysInterval = 5 * time.Minute // how often every key is checked for deliveries left waiting, for example by a manual edit
 )
 
 // stallRepairState records when, by the wall clock, the Store last checked for stalled deliveries.
 type stallRepairState struct {
-	mu                   sync.Mutex
-	lastRepairAt         time.Time
-	allKeysLastCheckedAt time.Time
-	lastCheckedKeyQueue  string // the "handler:key" queue after which the search for stalled queues resumes; empty between searches
+	mu                           sync.Mutex
+	lastRepairAt                 time.Time
+	lastFullScanForStalledKeysAt time.Time
+	resumeScanAfterHandlerAndKey string // the "handler:key" queue after which the search for stalled queues resumes; empty between searches
 }
 
 // repairStalledKeyQueuesIfDue unblocks deliveries that are still waiting although all earlier ones with the
@@ -48,7 +48,7 @@ func (s *Store) repairStalledKeyQueuesIfDue(ctx context.Context) {
 		err = s.repairNextPageOfKeyQueues(ctx, now)
 	}
 	if err != nil && ctx.Err() == nil {
-		s.cfg.Logger.Warn("outbox: failed to check for keys whose next delivery was never scheduled; a later claim will retry", "error", err)
+		s.cfg.Logger.Warn("outbox: failed to check for keys whose next delivery is stalled after a crash; such events stay delayed until a later check succeeds", "error", err)
 	}
 }
 
@@ -105,14 +105,14 @@ func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*ke
 
 // repairNextPageOfKeyQueues unblocks deliveries that were left waiting with no unfinished delivery ahead of
 // them. Each call checks the next page of "handler:key" queues. After the last page, calls do nothing until
-// allKeysStallCheckInterval has passed.
+// fullScanForStalledKeysInterval has passed.
 func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) error {
 	r := &s.stallRepair
-	if r.lastCheckedKeyQueue == "" && now.Sub(r.allKeysLastCheckedAt) < allKeysStallCheckInterval {
+	if r.resumeScanAfterHandlerAndKey == "" && now.Sub(r.lastFullScanForStalledKeysAt) < fullScanForStalledKeysInterval {
 		return nil
 	}
-	r.allKeysLastCheckedAt = now
-	docs, err := s.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", r.lastCheckedKeyQueue)), kv("$limit", stallRepairPageSize)))
+	r.lastFullScanForStalledKeysAt = now
+	docs, err := s.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", r.resumeScanAfterHandlerAndKey)), kv("$limit", stallRepairPageSize)))
 	if err != nil {
 		return err
 	}
@@ -120,8 +120,8 @@ func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) er
 	if err := s.unblockStalledKeyQueues(ctx, keyQueues); err != nil {
 		return err
 	}
-	if r.lastCheckedKeyQueue = ""; len(keyQueues) == stallRepairPageSize {
-		r.lastCheckedKeyQueue = keyQueues[len(keyQueues)-1]
+	if r.resumeScanAfterHandlerAndKey = ""; len(keyQueues) == stallRepairPageSize {
+		r.resumeScanAfterHandlerAndKey = keyQueues[len(keyQueues)-1]
 	}
 	return nil
 }

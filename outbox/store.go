@@ -62,7 +62,7 @@ type Store struct {
 	leaseTakeoverTimeout   time.Duration                     // limits the first write that claims expired leases
 	wallClock              func() time.Time                  // schedules periodic work, independently of Config.Clock
 	serverInfo             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
-	claimScans             claimScanRegistry
+	claimScans             claimScanStartTimes
 	lastClaimLostRace      atomic.Bool // another process leased deliveries that the last claim had selected
 	stallRepair            stallRepairState
 	runningSubscriptions   sync.Map // set of *subscription whose handlers are running in this process
@@ -92,7 +92,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
 		cfg: cfg, rateLimitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now,
-		opTimeout: limit, commitWaitAfterCtxDone: totalCommitWaitAfterCtxDone - minCommitTimeout, leaseTakeoverTimeout: defaultLeaseTakeoverTimeout,
+		opTimeout: limit, commitWaitAfterCtxDone: maxCommitWaitAfterCtxDone - minCommitTimeout, leaseTakeoverTimeout: defaultLeaseTakeoverTimeout,
 		events:                     db.Collection(cfg.Prefix + "events"),
 		deliveries:                 db.Collection(cfg.Prefix + "deliveries"),
 		deliveriesWithMajorityRead: db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),

@@ -21,7 +21,7 @@ type StuckOptions struct {
 	// Cursor is Page.Next of the previous page, or empty for the first page.
 	Cursor string
 
-	omitEvents bool // do not load event payloads and headers
+	omitEventPayloads bool // do not load event payloads and headers
 }
 
 // Stuck returns one page of unfinished deliveries that have failed before or whose handler is taking too long
@@ -37,7 +37,7 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	// A delivery that was marked as stuck for a slow handler call keeps the mark after its lease ends. List
 	// it only if the call is still running, or if it also has a failed attempt.
 	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckDueToSlowHandlerExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
-	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEvents})
+	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEventPayloads})
 	return page, wrapErr("list stuck deliveries", err)
 }
 

@@ -37,7 +37,7 @@ func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, ids []string
 	// The write may have blocked on a delivery that an open transaction has locked. Find and record the
 	// locked ones, even among those that did not fit in this claim, so that later claims do not block on
 	// them.
-	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.expiredLeaseIDsBeyondLimit))
+	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.expiredLeaseIDsOverClaimSize))
 	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlockedIDs[id] })
 	err = c.leaseIfDue(ctx, unlocked, now, token, buildUpdatesToMarkStuck(unlocked, now)...)
 	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began))) // the slower the check was, the longer claims wait before repeating it
@@ -68,8 +68,8 @@ const (
 )
 
 var (
-	errNotLocked              = errors.New("lock check found no open transaction on the delivery; aborting the trial write")
-	errLockCheckAbortTimedOut = errors.New("timed out aborting the transaction that checks for locked deliveries")
+	errNotLocked              = errors.New("not a failure: the deliveries are not locked, so the transaction that tested this is rolled back")
+	errLockCheckAbortTimedOut = errors.New("timed out checking whether deliveries with expired leases are locked; a later claim will retry them")
 )
 
 // deliveryLockCheckResult says which deliveries an open transaction has locked. Unchecked ones are left out.

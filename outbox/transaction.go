@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	defaultTxnTimeout           = 120 * time.Second // covers all attempts, if ctx has no deadline
-	maxFirstCommitTimeout       = 10 * time.Second  // a longer transaction gets more time for its first commit attempt, up to this limit
-	minCommitTimeout            = time.Second
-	totalCommitWaitAfterCtxDone = 2 * time.Second         // extra time for a commit in flight when ctx is done
-	abortWaitAfterCtxDone       = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	abortWaitIfCommitSent       = 1500 * time.Millisecond // how long a canceled call waits for the abort that follows a failed or unanswered commit; allows for a few reconnects, which the driver tries only every 500 ms
+	defaultTxnTimeout              = 120 * time.Second // covers all attempts, if ctx has no deadline
+	maxFirstCommitTimeout          = 10 * time.Second  // a longer transaction gets more time for its first commit attempt, up to this limit
+	minCommitTimeout               = time.Second
+	maxCommitWaitAfterCtxDone      = 2 * time.Second         // extra time for a commit in flight when ctx is done
+	abortWaitAfterCtxDone          = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
+	abortTimeoutAfterCommitAttempt = 1500 * time.Millisecond // how long a canceled call waits for the abort that follows a failed or unanswered commit; allows for a few reconnects, which the driver tries only every 500 ms
 
 	// maxNetworkRetries limits consecutive attempts that end in a network error. The callback may be using
 	// another MongoDB client whose server is down, and then retrying the transaction would not help.
@@ -140,14 +140,14 @@ type txnAttempt struct {
 	commitSent     bool       // a commit may have been sent
 	outcomeUnknown bool       // the outcome of the commit could not be determined
 
-	hasWaitingDeliveryByKeyQueue   map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
+	hasBlockedDeliveryByHandlerKey map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
 	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
 	handlersToWakeAfterCommit      map[string]bool
 	earliestAppendedDueAt          time.Time // earliest due time of the pending deliveries appended; zero if there are none
 }
 
 func newTxnAttempt(shared *txnSession) *txnAttempt {
-	return &txnAttempt{txnSession: shared, hasWaitingDeliveryByKeyQueue: map[string]bool{}, keyQueuesWithCompletedDelivery: map[string]bool{}, handlersToWakeAfterCommit: map[string]bool{}}
+	return &txnAttempt{txnSession: shared, hasBlockedDeliveryByHandlerKey: map[string]bool{}, keyQueuesWithCompletedDelivery: map[string]bool{}, handlersToWakeAfterCommit: map[string]bool{}}
 }
 
 type txnAttemptContextKey struct{}
@@ -230,10 +230,10 @@ func (txn *txnAttempt) abortInDriverOnly(ctx context.Context) {
 // and wakes their handlers. It only logs errors, because a check that runs every second does the same work.
 func (s *Store) unblockDeliveriesAndWakeHandlers(ctx context.Context, txn *txnAttempt) {
 	if !txn.earliestAppendedDueAt.IsZero() {
-		s.claimScans.includeDueTimesInNextScans(txn.earliestAppendedDueAt)
+		s.claimScans.lowerScanStartToInclude(txn.earliestAppendedDueAt)
 	}
 	var appended []string
-	for keyQueue, waits := range txn.hasWaitingDeliveryByKeyQueue {
+	for keyQueue, waits := range txn.hasBlockedDeliveryByHandlerKey {
 		if waits && !txn.keyQueuesWithCompletedDelivery[keyQueue] {
 			appended = append(appended, keyQueue)
 		}
@@ -279,9 +279,9 @@ func (s *Store) inTransaction(ctx context.Context) (bool, error) {
 
 func withoutSession(ctx context.Context) context.Context { return mongox.WithoutSession(ctx) }
 
-// validatedCtxForNonTxnWrite returns the context for a write that must run outside any transaction. It fails if
+// requireNoTransaction returns the context for a write that must run outside any transaction. It fails if
 // Config.Clock is out of range, or if ctx has an open transaction, whose locks could block the write.
-func (s *Store) validatedCtxForNonTxnWrite(ctx context.Context) (context.Context, error) {
+func (s *Store) requireNoTransaction(ctx context.Context) (context.Context, error) {
 	if err := s.requireValidClock(); err != nil {
 		return nil, err
 	}

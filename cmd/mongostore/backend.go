@@ -18,13 +18,13 @@ type backend interface {
 	listColumns() []string
 	listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error]
 	// stuckEntries yields the entries whose handler is failing or long-running, the longest stuck first.
-	stuckEntries(ctx context.Context) iter.Seq2[entry, error]
-	deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[entry, error]
+	stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error]
+	deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[pendingOrDeadEntry, error]
 	// findDeadLetter and findPendingEntry look up an entry by ID. If there is none, they return an *exitError.
-	findDeadLetter(ctx context.Context, id string) (entry, error)
-	findPendingEntry(ctx context.Context, id string) (entry, error)
-	requeue(ctx context.Context, some []entry) (int, error)
-	bury(ctx context.Context, e entry, cause error) error
+	findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error)
+	findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error)
+	requeue(ctx context.Context, some []pendingOrDeadEntry) (int, error)
+	moveToDeadLetters(ctx context.Context, e pendingOrDeadEntry, cause error) error
 	countPurgeable(ctx context.Context, p purgeFilter) (int64, error)
 	purge(ctx context.Context, p purgeFilter) (int64, error)
 }
@@ -32,9 +32,9 @@ type backend interface {
 // listRow is one line of the list subcommand's output. With -json, the row itself is encoded as JSON.
 type listRow interface{ tableCells(a *app) []string }
 
-// entry is a pending or dead-lettered unit of work, as the command prints it. It is an outbox delivery, or an
+// pendingOrDeadEntry is a pending or dead-lettered unit of work, as the command prints it. It is an outbox delivery, or an
 // execution's event, timer or request for a child. Scripts depend on its JSON field names.
-type entry struct {
+type pendingOrDeadEntry struct {
 	ID        string `json:"id"`
 	Kind      string `json:"kind"`                // "event", "child", "timer" or "delivery"; "execution" if only the execution is known
 	Execution string `json:"execution,omitempty"` // ID of the execution that holds the entry
@@ -57,7 +57,7 @@ type entry struct {
 }
 
 // withoutPayload drops the entry's payload and error text, to save memory when many entries are requeued.
-func (e entry) withoutPayload() entry {
+func (e pendingOrDeadEntry) withoutPayload() pendingOrDeadEntry {
 	switch source := e.storeEntry.(type) {
 	case mongostore.OutboxEntry:
 		source.Event = nil
@@ -71,7 +71,7 @@ func (e entry) withoutPayload() entry {
 }
 
 // statusSummary describes the entry's target, attempts and delivery state in a few words.
-func (e entry) statusSummary(a *app) string {
+func (e pendingOrDeadEntry) statusSummary(a *app) string {
 	var words []string
 	if e.Target != "" && e.Kind != "timer" { // a timer's Target is its name, which the printed ID already contains
 		words = append(words, "for "+shellQuoteID(e.Target))
@@ -108,7 +108,7 @@ func (e entry) statusSummary(a *app) string {
 }
 
 // print writes the entry's ID and summary, on two lines if the terminal is too narrow, followed by its error.
-func (e entry) print(a *app) {
+func (e pendingOrDeadEntry) print(a *app) {
 	id, separator, summary := shellQuoteID(e.ID), "  ", e.statusSummary(a)
 	if a.terminalColumns > 0 && utf8.RuneCountInString(id+separator+summary) > a.terminalColumns {
 		separator = "\n    "

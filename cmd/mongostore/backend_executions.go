@@ -83,8 +83,8 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 	}
 }
 
-func newEntry(source mongostore.Entry, attempts int) entry {
-	e := entry{ID: source.EntryID(), Attempts: attempts, storeEntry: source}
+func newEntry(source mongostore.Entry, attempts int) pendingOrDeadEntry {
+	e := pendingOrDeadEntry{ID: source.EntryID(), Attempts: attempts, storeEntry: source}
 	switch source := source.(type) {
 	case mongostore.OutboxEntry:
 		e.Kind, e.Execution, e.Target = "event", source.ExecutionID, source.TargetID
@@ -97,7 +97,7 @@ func newEntry(source mongostore.Entry, attempts int) entry {
 }
 
 // withPayloadJSON returns e with Content set to the event's payload or the child execution's input.
-func (e entry) withPayloadJSON() entry {
+func (e pendingOrDeadEntry) withPayloadJSON() pendingOrDeadEntry {
 	switch source := e.storeEntry.(type) {
 	case mongostore.OutboxEntry:
 		e.Content = jsonOrBase64(source.Event)
@@ -124,7 +124,7 @@ func toExtendedJSON(doc bson.Raw) json.RawMessage {
 	return text
 }
 
-func entryFromStuckReport(s mongostore.Stuck) entry {
+func entryFromStuckReport(s mongostore.Stuck) pendingOrDeadEntry {
 	e := newEntry(s.Entry, s.Attempts)
 	if s.EntryGone {
 		// The entry was removed while its handler was running, so only the execution can be shown.
@@ -135,13 +135,13 @@ func entryFromStuckReport(s mongostore.Stuck) entry {
 	return e
 }
 
-func entryFromDeadLetter(l mongostore.DeadLetter) entry {
+func entryFromDeadLetter(l mongostore.DeadLetter) pendingOrDeadEntry {
 	e := newEntry(l.Entry, l.Attempts)
 	e.Error, e.BuriedAt, e.DueAt = l.Cause, l.BuriedAt, time.Time{}
 	return e
 }
 
-func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, error] {
+func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error] {
 	return entriesFromAllPages(entryFromStuckReport, func(cursor string) ([]mongostore.Stuck, string, error) {
 		page, err := x.Stuck(ctx, mongostore.StuckOptions{Cursor: cursor})
 		if err != nil {
@@ -151,7 +151,7 @@ func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, er
 	})
 }
 
-func (x *executionBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[entry, error] {
+func (x *executionBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[pendingOrDeadEntry, error] {
 	return filter.filterByCause(entriesFromAllPages(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
 		page, err := x.DeadLetters(ctx, mongostore.DeadLetterOptions{ExecutionID: filter.executionID, Cursor: cursor})
 		if err != nil {
@@ -162,12 +162,12 @@ func (x *executionBackend) deadLetters(ctx context.Context, filter deadLetterFil
 }
 
 // entriesFromAllPages iterates over all pages that fetchPage returns, and converts each item to an entry.
-func entriesFromAllPages[T any](toEntry func(T) entry, fetchPage func(cursor string) ([]T, string, error)) iter.Seq2[entry, error] {
-	return func(yield func(entry, error) bool) {
+func entriesFromAllPages[T any](toEntry func(T) pendingOrDeadEntry, fetchPage func(cursor string) ([]T, string, error)) iter.Seq2[pendingOrDeadEntry, error] {
+	return func(yield func(pendingOrDeadEntry, error) bool) {
 		for cursor, more := "", true; more; more = cursor != "" {
 			items, after, err := fetchPage(cursor)
 			if err != nil {
-				yield(entry{}, err)
+				yield(pendingOrDeadEntry{}, err)
 				return
 			}
 			for _, item := range items {
@@ -180,7 +180,7 @@ func entriesFromAllPages[T any](toEntry func(T) entry, fetchPage func(cursor str
 	}
 }
 
-func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (entry, error) {
+func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	if owner := executionIDFromEntryID(id); owner != "" {
 		for e, err := range x.deadLetters(ctx, deadLetterFilter{executionID: owner}) {
 			if err != nil || e.ID == id {
@@ -188,28 +188,28 @@ func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (entry
 			}
 		}
 	}
-	return entry{}, notFoundError("dead letter", id, "dead")
+	return pendingOrDeadEntry{}, notFoundError("dead letter", id, "dead")
 }
 
-func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (entry, error) {
+func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	inspection, err := x.Inspect(ctx, executionIDFromEntryID(id))
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
-		return entry{}, notFoundError("entry", id, "stuck")
+		return pendingOrDeadEntry{}, notFoundError("entry", id, "stuck")
 	}
 	if err != nil {
-		return entry{}, err
+		return pendingOrDeadEntry{}, err
 	}
 	for _, e := range pendingEntries(inspection) {
 		if e.ID == id {
 			return e, nil
 		}
 	}
-	return entry{}, notFoundError("entry", id, "stuck")
+	return pendingOrDeadEntry{}, notFoundError("entry", id, "stuck")
 }
 
 // pendingEntries returns an execution's undelivered entries in delivery order. Attempts and errors are known
 // only for the entry that the execution is stuck on, if any.
-func pendingEntries(inspection *mongostore.Inspection) (all []entry) {
+func pendingEntries(inspection *mongostore.Inspection) (all []pendingOrDeadEntry) {
 	for _, e := range inspection.Spawns {
 		all = append(all, newEntry(e, 0))
 	}
@@ -221,7 +221,7 @@ func pendingEntries(inspection *mongostore.Inspection) (all []entry) {
 	}
 	if inspection.Stuck != nil && !inspection.Stuck.EntryGone {
 		first := entryFromStuckReport(*inspection.Stuck)
-		if i := slices.IndexFunc(all, func(e entry) bool { return e.ID == first.ID }); i >= 0 {
+		if i := slices.IndexFunc(all, func(e pendingOrDeadEntry) bool { return e.ID == first.ID }); i >= 0 {
 			all[i] = first
 		}
 	}
@@ -249,7 +249,7 @@ func executionIDFromEntryID(id string) string {
 	return strings.Join(parts[:len(parts)-suffixParts], ":")
 }
 
-func (x *executionBackend) requeue(ctx context.Context, batch []entry) (int, error) {
+func (x *executionBackend) requeue(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {
 	entries := make([]mongostore.Entry, len(batch))
 	for i, e := range batch {
 		entries[i] = e.storeEntry
@@ -257,7 +257,7 @@ func (x *executionBackend) requeue(ctx context.Context, batch []entry) (int, err
 	return x.Requeue(ctx, entries...)
 }
 
-func (x *executionBackend) bury(ctx context.Context, e entry, cause error) error {
+func (x *executionBackend) moveToDeadLetters(ctx context.Context, e pendingOrDeadEntry, cause error) error {
 	return x.Bury(ctx, e.storeEntry, cause)
 }
 

@@ -36,8 +36,8 @@ func (d *outboxBackend) readStats(ctx context.Context) (storeStats, error) {
 	}}, err
 }
 
-func entryFromDelivery(d outbox.Delivery) entry {
-	return entry{
+func entryFromDelivery(d outbox.Delivery) pendingOrDeadEntry {
+	return pendingOrDeadEntry{
 		ID: d.ID, Kind: "delivery", Handler: d.Handler, Type: d.Message.Type, Key: d.Message.Key, Status: d.Status,
 		Attempts: d.Attempt, Error: d.LastError, FailingSince: d.StuckSince, DueAt: d.DueAt, LeasedUntil: d.Until,
 		RunningSince: d.RunningSince,
@@ -46,7 +46,7 @@ func entryFromDelivery(d outbox.Delivery) entry {
 
 func (d *outboxBackend) listColumns() []string { return []string{"STATUS", "ATTEMPTS", "TYPE", "ID"} }
 
-func (e entry) tableCells(*app) []string {
+func (e pendingOrDeadEntry) tableCells(*app) []string {
 	const maxTypeWidth = 32
 	return []string{e.Status, strconv.Itoa(e.Attempts), truncate(escapeLine(e.Type), maxTypeWidth), shellQuoteID(e.ID)}
 }
@@ -61,7 +61,7 @@ func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[li
 	}
 }
 
-func (d *outboxBackend) listEntries(ctx context.Context, opts outbox.ListOptions) iter.Seq2[entry, error] {
+func (d *outboxBackend) listEntries(ctx context.Context, opts outbox.ListOptions) iter.Seq2[pendingOrDeadEntry, error] {
 	return entriesFromAllPages(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
 		opts.Cursor = cursor
 		return pageItemsAndCursor(d.List(ctx, opts))
@@ -75,17 +75,17 @@ func pageItemsAndCursor(page *outbox.Page, err error) ([]outbox.Delivery, string
 	return page.Items, page.Next, nil
 }
 
-func (d *outboxBackend) stuckEntries(ctx context.Context) iter.Seq2[entry, error] {
+func (d *outboxBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error] {
 	return entriesFromAllPages(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
 		return pageItemsAndCursor(d.Stuck(ctx, outbox.StuckOptions{Cursor: cursor}))
 	})
 }
 
-func (d *outboxBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[entry, error] {
+func (d *outboxBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[pendingOrDeadEntry, error] {
 	return filter.filterByCause(d.listEntries(ctx, outbox.ListOptions{Status: "dead", Handler: filter.handlerName}))
 }
 
-func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (entry, error) {
+func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	e, err := d.findDelivery(ctx, id)
 	if err == nil && e.Status != "dead" {
 		err = notFoundError("dead letter", id, "dead -outbox")
@@ -93,7 +93,7 @@ func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (entry, e
 	return e, err
 }
 
-func (d *outboxBackend) findPendingEntry(ctx context.Context, id string) (entry, error) {
+func (d *outboxBackend) findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	e, err := d.findDelivery(ctx, id)
 	if err == nil && (e.Status == "dead" || e.Status == "completed") {
 		err = notFoundError("unfinished delivery", id, "stuck -outbox")
@@ -101,18 +101,18 @@ func (d *outboxBackend) findPendingEntry(ctx context.Context, id string) (entry,
 	return e, err
 }
 
-func (d *outboxBackend) findDelivery(ctx context.Context, id string) (entry, error) {
+func (d *outboxBackend) findDelivery(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	found, err := d.Delivery(ctx, id)
 	switch {
 	case err != nil:
-		return entry{}, err
+		return pendingOrDeadEntry{}, err
 	case found == nil:
-		return entry{}, notFoundError("delivery", id, "list -outbox")
+		return pendingOrDeadEntry{}, notFoundError("delivery", id, "list -outbox")
 	}
 	return entryFromDelivery(*found), nil
 }
 
-func (d *outboxBackend) requeue(ctx context.Context, batch []entry) (int, error) {
+func (d *outboxBackend) requeue(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {
 	ids := make([]string, len(batch))
 	for i, e := range batch {
 		ids[i] = e.ID
@@ -120,7 +120,7 @@ func (d *outboxBackend) requeue(ctx context.Context, batch []entry) (int, error)
 	return d.Requeue(ctx, ids...)
 }
 
-func (d *outboxBackend) bury(ctx context.Context, e entry, cause error) error {
+func (d *outboxBackend) moveToDeadLetters(ctx context.Context, e pendingOrDeadEntry, cause error) error {
 	err := d.Bury(ctx, &outbox.Delivery{ID: e.ID}, cause)
 	if errors.Is(err, mongostore.ErrLeaseLost) {
 		return &exitError{exitNotFound, "cannot bury " + shellQuoteID(e.ID) + ", which is being processed or is waiting behind another delivery", "check with `mongostore show -outbox` and try again"}

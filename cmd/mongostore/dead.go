@@ -21,9 +21,9 @@ func (s *deadLetterFilter) addFlags(flags *flag.FlagSet) {
 
 // filterByCause yields the entries whose error text contains the value of the -cause flag. The value may be
 // pasted from the command's output, so it may contain escapes or end in "...".
-func (s deadLetterFilter) filterByCause(all iter.Seq2[entry, error]) iter.Seq2[entry, error] {
+func (s deadLetterFilter) filterByCause(all iter.Seq2[pendingOrDeadEntry, error]) iter.Seq2[pendingOrDeadEntry, error] {
 	text := strings.TrimSuffix(s.causeSubstring, "...")
-	return func(yield func(entry, error) bool) {
+	return func(yield func(pendingOrDeadEntry, error) bool) {
 		for e, err := range all {
 			if err == nil && !strings.Contains(e.Error, text) && !strings.Contains(escapeLine(e.Error), text) {
 				continue
@@ -51,9 +51,9 @@ func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {
 		}
 		letters := store.deadLetters(ctx, filter)
 		if *causes {
-			return a.printCauseCounts(*limit, emptyMessage, letters, func(e entry) time.Time { return e.BuriedAt })
+			return a.printCauseCounts(*limit, emptyMessage, letters, func(e pendingOrDeadEntry) time.Time { return e.BuriedAt })
 		}
-		return printItems(a, *limit, emptyMessage, letters, func(e entry) { e.print(a) })
+		return printItems(a, *limit, emptyMessage, letters, func(e pendingOrDeadEntry) { e.print(a) })
 	}
 }
 
@@ -64,7 +64,7 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		var found []entry
+		var found []pendingOrDeadEntry
 		for _, id := range uniqueIDs(ids) {
 			e, err := store.findPendingEntry(ctx, id)
 			if err != nil {
@@ -77,7 +77,7 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 			commandName: "bury", affectedCount: int64(len(found)), singularNoun: "entry", pluralNoun: "entries", effectDescription: "be dead-lettered", doneCount: &done,
 			perform: func(ctx context.Context) (int64, error) {
 				for _, e := range found {
-					if err := store.bury(ctx, e, errors.New(*cause)); err != nil {
+					if err := store.moveToDeadLetters(ctx, e, errors.New(*cause)); err != nil {
 						return done.Load(), err
 					}
 					done.Add(1)
@@ -128,7 +128,7 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 }
 
 // findDeadLetters returns the dead letters with the given IDs or, if ids is empty, those that match filter.
-func findDeadLetters(ctx context.Context, store backend, ids []string, filter deadLetterFilter) (found []entry, err error) {
+func findDeadLetters(ctx context.Context, store backend, ids []string, filter deadLetterFilter) (found []pendingOrDeadEntry, err error) {
 	for _, id := range uniqueIDs(ids) {
 		e, err := store.findDeadLetter(ctx, id)
 		if err != nil {
@@ -160,7 +160,7 @@ func uniqueIDs(ids []string) (all []string) {
 }
 
 // requeueInBatches requeues 100 entries at a time, and updates the progress counter after each batch.
-func requeueInBatches(ctx context.Context, store backend, all []entry, done *atomic.Int64) error {
+func requeueInBatches(ctx context.Context, store backend, all []pendingOrDeadEntry, done *atomic.Int64) error {
 	for batch := range slices.Chunk(all, 100) {
 		n, err := store.requeue(ctx, batch)
 		done.Add(int64(n))

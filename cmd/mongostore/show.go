@@ -57,20 +57,20 @@ func (x *executionBackend) inspectByExecutionOrEntryID(ctx context.Context, id s
 // executionDetails is the output of the show subcommand. Scripts depend on its JSON field names.
 type executionDetails struct {
 	executionRow
-	Why             string          `json:"why"` // the reason why the execution is waiting
-	Bytes           int             `json:"bytes"`
-	ProcessedEvents int             `json:"handled_events"` // number of event IDs kept for deduplication
-	LeasedUntil     time.Time       `json:"leased_until,omitzero"`
-	RunningSince    time.Time       `json:"running_since,omitzero"`
-	Pending         []entry         `json:"owes"`
-	Dead            []entry         `json:"dead"`
-	State           json.RawMessage `json:"state"`
+	Why             string               `json:"why"` // the reason why the execution is waiting
+	Bytes           int                  `json:"bytes"`
+	ProcessedEvents int                  `json:"handled_events"` // number of event IDs kept for deduplication
+	LeasedUntil     time.Time            `json:"leased_until,omitzero"`
+	RunningSince    time.Time            `json:"running_since,omitzero"`
+	Pending         []pendingOrDeadEntry `json:"owes"`
+	Dead            []pendingOrDeadEntry `json:"dead"`
+	State           json.RawMessage      `json:"state"`
 }
 
 func newExecutionDetails(inspection *mongostore.Inspection, now time.Time) executionDetails {
 	d := executionDetails{
 		executionRow: newExecutionRow(inspection.Summary), Bytes: inspection.Bytes, ProcessedEvents: inspection.Processed, LeasedUntil: inspection.LeasedUntil,
-		Pending: []entry{}, Dead: []entry{}, State: jsonOrBase64(inspection.Data),
+		Pending: []pendingOrDeadEntry{}, Dead: []pendingOrDeadEntry{}, State: jsonOrBase64(inspection.Data),
 	}
 	for _, e := range pendingEntries(inspection) {
 		d.Pending = append(d.Pending, e.withPayloadJSON())
@@ -139,7 +139,7 @@ func (d executionDetails) print(a *app) {
 }
 
 // printEntries prints a title, followed by the first 10 entries and their payloads.
-func (a *app) printEntries(title string, all []entry) {
+func (a *app) printEntries(title string, all []pendingOrDeadEntry) {
 	if len(all) == 0 {
 		return
 	}
@@ -180,12 +180,12 @@ func (a *app) printJSONSection(title string, state json.RawMessage) {
 
 // eventDetails is the output of `mongostore show -outbox`. Scripts depend on its JSON field names.
 type eventDetails struct {
-	ID         string          `json:"id"`
-	Type       string          `json:"type"`
-	Key        string          `json:"key,omitempty"`
-	Payload    json.RawMessage `json:"payload,omitempty"`
-	Headers    map[string]any  `json:"headers,omitempty"`
-	Deliveries []entry         `json:"deliveries"` // one delivery per subscribed handler
+	ID         string               `json:"id"`
+	Type       string               `json:"type"`
+	Key        string               `json:"key,omitempty"`
+	Payload    json.RawMessage      `json:"payload,omitempty"`
+	Headers    map[string]any       `json:"headers,omitempty"`
+	Deliveries []pendingOrDeadEntry `json:"deliveries"` // one delivery per subscribed handler
 }
 
 // showEvent prints an outbox event, given its own ID or the ID of one of its deliveries.

@@ -21,16 +21,16 @@ func listStuckEntriesCommand(flags *flag.FlagSet) commandFunc {
 		}
 		const emptyMessage = "nothing is stuck"
 		if *causes {
-			return a.printCauseCounts(*limit, emptyMessage, withStillRunningErrorText(store.stuckEntries(ctx)), func(e entry) time.Time { return e.FailingSince })
+			return a.printCauseCounts(*limit, emptyMessage, labelRunningEntries(store.stuckEntries(ctx)), func(e pendingOrDeadEntry) time.Time { return e.FailingSince })
 		}
-		return printItems(a, *limit, emptyMessage, store.stuckEntries(ctx), func(e entry) { e.print(a) })
+		return printItems(a, *limit, emptyMessage, store.stuckEntries(ctx), func(e pendingOrDeadEntry) { e.print(a) })
 	}
 }
 
-// withStillRunningErrorText sets a placeholder error text on entries whose handler is still running. Otherwise
+// labelRunningEntries sets a placeholder error text on entries whose handler is still running. Otherwise
 // -causes, which groups by error text, would count them with entries whose process crashed and left no error.
-func withStillRunningErrorText(entries iter.Seq2[entry, error]) iter.Seq2[entry, error] {
-	return func(yield func(entry, error) bool) {
+func labelRunningEntries(entries iter.Seq2[pendingOrDeadEntry, error]) iter.Seq2[pendingOrDeadEntry, error] {
+	return func(yield func(pendingOrDeadEntry, error) bool) {
 		for e, err := range entries {
 			if e.Error == "" && !e.RunningSince.IsZero() {
 				e.Error, e.FailingSince = "(the handler is still running)", e.RunningSince
@@ -55,7 +55,7 @@ type errorCauseCount struct {
 
 // printCauseCounts prints each distinct error text, with the number of entries that have it and the time of
 // their latest failure.
-func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2[entry, error], failedAt func(entry) time.Time) error {
+func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2[pendingOrDeadEntry, error], failedAt func(pendingOrDeadEntry) time.Time) error {
 	byCause := map[string]*errorCauseCount{}
 	var read atomic.Int64
 	end := a.showProgress("entries read", &read)

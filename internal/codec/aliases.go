@@ -17,9 +17,9 @@ var bsonTagOptions = []string{"inline", "omitempty", "minsize", "truncate"}
 
 const escapedKeyPrefix = "json:"
 
-// escapeKeysNamedLikeTagOptions builds a copy of the struct type in which JSON names such as "inline" get a
+// buildTypeAvoidingReservedNames builds a copy of the struct type in which JSON names such as "inline" get a
 // prefix, so that the BSON driver does not mistake them for tag options.
-func (s *structEncodingInfo) escapeKeysNamedLikeTagOptions(fields []reflect.StructField) {
+func (s *structEncodingInfo) buildTypeAvoidingReservedNames(fields []reflect.StructField) {
 	for i, f := range fields {
 		tag := strings.Split(bsonOrJSONTag(f), ",")
 		_, isBSON := f.Tag.Lookup("bson")
@@ -35,15 +35,15 @@ func (s *structEncodingInfo) escapeKeysNamedLikeTagOptions(fields []reflect.Stru
 		if inner.Kind() != reflect.Struct || !slices.Contains(tag, "inline") {
 			continue
 		}
-		if part := structEncodingInfoOf(inner); part.typeWithEscapedKeys != nil {
+		if part := structEncodingInfoOf(inner); part.typeCopyAvoidingReservedNames != nil {
 			s.keysToEscape, s.hasFieldNamedInline = append(s.keysToEscape, part.keysToEscape...), s.hasFieldNamedInline || part.hasFieldNamedInline
-			if fields[i].Type = part.typeWithEscapedKeys; inner != f.Type {
-				fields[i].Type = reflect.PointerTo(part.typeWithEscapedKeys)
+			if fields[i].Type = part.typeCopyAvoidingReservedNames; inner != f.Type {
+				fields[i].Type = reflect.PointerTo(part.typeCopyAvoidingReservedNames)
 			}
 		}
 	}
 	if len(s.keysToEscape) > 0 {
-		s.typeWithEscapedKeys = reflect.StructOf(fields)
+		s.typeCopyAvoidingReservedNames = reflect.StructOf(fields)
 	}
 }
 
@@ -78,16 +78,16 @@ func (c structCodec) decodeWithEscapedKeys(dc bson.DecodeContext, vr bson.ValueR
 			return err
 		}
 		vr = bson.NewDocumentReader(bytes.NewReader(raw.Value))
-		if _, err := bson.Raw(raw.Value).LookupErr("inline"); err != nil && c.tryDecodeWithFlattenedField(dc, raw.Value, v, s) {
+		if _, err := bson.Raw(raw.Value).LookupErr("inline"); err != nil && c.tryDecodeInlineTaggedField(dc, raw.Value, v, s) {
 			return nil
 		}
 	}
-	return c.ValueDecoder.DecodeValue(dc, keyEscapingReader{vr, s.keysToEscape}, reinterpretAs(v, s.typeWithEscapedKeys))
+	return c.ValueDecoder.DecodeValue(dc, keyEscapingReader{vr, s.keysToEscape}, reinterpretAs(v, s.typeCopyAvoidingReservedNames))
 }
 
-// tryDecodeWithFlattenedField decodes a document in which the driver flattened a field tagged json:"inline" into its
+// tryDecodeInlineTaggedField decodes a document in which the driver flattened a field tagged json:"inline" into its
 // parent. If decoding fails, it returns false and leaves v unchanged.
-func (c structCodec) tryDecodeWithFlattenedField(dc bson.DecodeContext, doc []byte, v reflect.Value, s structEncodingInfo) bool {
+func (c structCodec) tryDecodeInlineTaggedField(dc bson.DecodeContext, doc []byte, v reflect.Value, s structEncodingInfo) bool {
 	trial := reflect.New(v.Type()).Elem()
 	trial.Set(v)
 	if c.ValueDecoder.DecodeValue(dc, bson.NewDocumentReader(bytes.NewReader(doc)), reinterpretAs(trial, s.typeForDriver(v.Type()))) != nil {
@@ -101,21 +101,21 @@ func (c structCodec) tryDecodeWithFlattenedField(dc bson.DecodeContext, doc []by
 // stored as "inline".
 type keyUnescapingWriter struct {
 	bson.ValueWriter
-	keysToEscape []string
+	keysToUnescape []string
 }
 
 func (w keyUnescapingWriter) WriteDocument() (bson.DocumentWriter, error) {
 	doc, err := w.ValueWriter.WriteDocument()
-	return keyUnescapingDocumentWriter{doc, w.keysToEscape}, err
+	return keyUnescapingDocumentWriter{doc, w.keysToUnescape}, err
 }
 
 type keyUnescapingDocumentWriter struct {
 	bson.DocumentWriter
-	keysToEscape []string
+	keysToUnescape []string
 }
 
 func (w keyUnescapingDocumentWriter) WriteDocumentElement(key string) (bson.ValueWriter, error) {
-	if name, ok := strings.CutPrefix(key, escapedKeyPrefix); ok && slices.Contains(w.keysToEscape, name) {
+	if name, ok := strings.CutPrefix(key, escapedKeyPrefix); ok && slices.Contains(w.keysToUnescape, name) {
 		key = name
 	}
 	return w.DocumentWriter.WriteDocumentElement(key)

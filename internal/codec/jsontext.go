@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	invalidUTF8Reason      = "contains text that is not UTF-8"
-	maxJSONDepth           = 10_000 // nesting limit of the encoding/json decoder
-	minJSONBytesAtMaxDepth = 2 * maxJSONDepth
+	invalidUTF8Reason             = "contains text that is not UTF-8"
+	maxJSONDepth                  = 10_000 // nesting limit of the encoding/json decoder
+	minBytesToReachJSONDepthLimit = 2 * maxJSONDepth
 )
 
 // jsonEscapesInvalidUTF8 is true if encoding/json writes an invalid UTF-8 byte as the escape \ufffd. The escape
@@ -35,7 +35,7 @@ func JSONTextProblem(text []byte, v any) (reason string) {
 	if !utf8.Valid(text) {
 		return invalidUTF8Reason
 	}
-	if len(text) > minJSONBytesAtMaxDepth && countOpeningBrackets(text) > maxJSONDepth && !json.Valid(text) {
+	if len(text) > minBytesToReachJSONDepthLimit && countOpeningBrackets(text) > maxJSONDepth && !json.Valid(text) {
 		return "is nested too deeply to be decoded"
 	}
 	lone, replaced := scanUnicodeEscapes(text)

@@ -82,10 +82,10 @@ func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 			}
 		}
 		return unexportedFieldsError(v.Type())
-	case s.typeWithEscapedKeys != nil:
-		v, vw = reinterpretAs(ensureAddressable(v), s.typeWithEscapedKeys), keyUnescapingWriter{vw, s.keysToEscape}
-	case s.typeWithEmbeddedExported != nil:
-		v = reinterpretAs(ensureAddressable(v), s.typeWithEmbeddedExported)
+	case s.typeCopyAvoidingReservedNames != nil:
+		v, vw = reinterpretAs(ensureAddressable(v), s.typeCopyAvoidingReservedNames), keyUnescapingWriter{vw, s.keysToEscape}
+	case s.typeCopyExposingEmbeddedStructs != nil:
+		v = reinterpretAs(ensureAddressable(v), s.typeCopyExposingEmbeddedStructs)
 	}
 	return c.ValueEncoder.EncodeValue(ec, vw, v)
 }
@@ -101,10 +101,10 @@ func (c structCodec) DecodeValue(dc bson.DecodeContext, vr bson.ValueReader, v r
 	case s.driverEncodesAllFields() || !v.CanSet():
 	case (!s.hasEncodedFields || vr.Type() == bson.TypeString) && hasUnmarshaler(v):
 		return decodeWithOwnUnmarshaler(dc, vr, v)
-	case s.typeWithEscapedKeys != nil:
+	case s.typeCopyAvoidingReservedNames != nil:
 		return c.decodeWithEscapedKeys(dc, vr, v, s)
-	case s.typeWithEmbeddedExported != nil:
-		v = reinterpretAs(v, s.typeWithEmbeddedExported)
+	case s.typeCopyExposingEmbeddedStructs != nil:
+		v = reinterpretAs(v, s.typeCopyExposingEmbeddedStructs)
 	}
 	return c.ValueDecoder.DecodeValue(dc, vr, v)
 }

@@ -12,15 +12,15 @@ import (
 
 // structEncodingInfo records which fields of a struct type the driver encodes and which it skips.
 type structEncodingInfo struct {
-	hasEncodedFields         bool         // the driver encodes at least one field
-	skippedFieldIndexes      []int        // indexes of data fields that the driver skips
-	embeddedPointerIndexes   []int        // indexes of the skipped fields that are embedded struct pointers
-	typeWithEmbeddedExported reflect.Type // a copy of the type in which unexported embedded structs are exported; nil if it has none
-	hasLockFields            bool
+	hasEncodedFields                bool         // the driver encodes at least one field
+	skippedFieldIndexes             []int        // indexes of data fields that the driver skips
+	embeddedPointerIndexes          []int        // indexes of the skipped fields that are embedded struct pointers
+	typeCopyExposingEmbeddedStructs reflect.Type // a copy of the type in which unexported embedded structs are exported; nil if it has none
+	hasLockFields                   bool
 
-	typeWithEscapedKeys reflect.Type // a copy of the type that renames fields tagged json:"inline" or similar; nil if it has none
-	keysToEscape        []string     // the original JSON names of the fields that typeWithEscapedKeys renames
-	hasFieldNamedInline bool         // a field is tagged json:"inline", which the driver mistakes for the option to flatten it
+	typeCopyAvoidingReservedNames reflect.Type // a copy of the type that renames fields tagged json:"inline" or similar; nil if it has none
+	keysToEscape                  []string     // the original JSON names of the fields that typeCopyAvoidingReservedNames renames
+	hasFieldNamedInline           bool         // a field is tagged json:"inline", which the driver mistakes for the option to flatten it
 }
 
 var structEncodingInfoCache sync.Map // keyed by reflect.Type
@@ -34,7 +34,7 @@ func structEncodingInfoOf(t reflect.Type) structEncodingInfo {
 }
 
 func (s structEncodingInfo) driverEncodesAllFields() bool {
-	return len(s.skippedFieldIndexes) == 0 && s.typeWithEmbeddedExported == nil && s.typeWithEscapedKeys == nil
+	return len(s.skippedFieldIndexes) == 0 && s.typeCopyExposingEmbeddedStructs == nil && s.typeCopyAvoidingReservedNames == nil
 }
 
 func computeStructEncodingInfo(t reflect.Type) (s structEncodingInfo) {
@@ -65,9 +65,9 @@ func computeStructEncodingInfo(t reflect.Type) (s structEncodingInfo) {
 		}
 	}
 	if differs {
-		s.typeWithEmbeddedExported = reflect.StructOf(flat)
+		s.typeCopyExposingEmbeddedStructs = reflect.StructOf(flat)
 	}
-	s.escapeKeysNamedLikeTagOptions(flat)
+	s.buildTypeAvoidingReservedNames(flat)
 	return s
 }
 
@@ -90,8 +90,8 @@ func withoutFuncAndChanFields(t reflect.Type) reflect.Type {
 // typeForDriver returns the type to give the BSON driver in place of t. The driver skips unexported embedded
 // structs, so the returned type declares them as exported.
 func (s structEncodingInfo) typeForDriver(t reflect.Type) reflect.Type {
-	if s.typeWithEmbeddedExported != nil {
-		return s.typeWithEmbeddedExported
+	if s.typeCopyExposingEmbeddedStructs != nil {
+		return s.typeCopyExposingEmbeddedStructs
 	}
 	return t
 }

@@ -2,9 +2,9 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// adoptProjection selects the fields that Adopt needs to validate and repair a document. The snapshot is
+// validateAndRepairProjection selects the fields that Adopt needs to validate and repair a document. The snapshot is
 // fetched only if the fields copied from it, such as status, are damaged or may be out of date.
-var adoptProjection = bson.D{
+var validateAndRepairProjection = bson.D{
 	e("version", 1), e("commits", 1), e("outbox", 1), e("spawns", 1), e("timers", 1),
 	e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
 	e("updated_at", 1), e("finished_at", 1), e("due_at", 1), e("timer_at", 1),
@@ -32,7 +32,7 @@ var lastCommitByThisLibraryExpr = func() bson.D {
 
 // AdoptQuery returns a query for the next page of documents to validate and repair, in ID order.
 func AdoptQuery(after string, limit int) Query {
-	return Query{Filter: op("_id", Listing{}.idRangeFilter(after)), Fields: adoptProjection, Sort: ascendingSort("_id"), Limit: limit}
+	return Query{Filter: op("_id", Listing{}.idRangeFilter(after)), Fields: validateAndRepairProjection, Sort: ascendingSort("_id"), Limit: limit}
 }
 
 // Adopt returns the filter and update that recompute due_at and the other derived fields of a document found

@@ -55,12 +55,12 @@ func (k Key) timerMetadataExpr() bson.D {
 	return cond(compare(path+".at", "$eq", "$timers."+k.Names[0]), path+".carried", removeField)
 }
 
-// copyTimerMetadataFromDeadLetters returns a $set field that restores a dead-lettered timer's metadata on
+// requeuedTimerMetadataField returns a $set field that restores a dead-lettered timer's metadata on
 // requeue. The expression pathInUse tests whether a new timer has the same name. If so, the new timer's
 // metadata is kept.
-func (k Key) copyTimerMetadataFromDeadLetters(letters, pathInUse bson.D) bson.E {
+func (k Key) requeuedTimerMetadataField(letters, timerNameTakenExpr bson.D) bson.E {
 	kept := filterExpr(letters, hasType("$$this.carried", "string"))
 	restored := mapExpr(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})
-	unchanged := or(pathInUse, compare(kept, "$eq", bson.A{}))
+	unchanged := or(timerNameTakenExpr, compare(kept, "$eq", bson.A{}))
 	return e("timers_carried", cond(unchanged, "$timers_carried", op("$arrayToObject", concatArrays(timerMetadataArrayExpr, restored))))
 }

@@ -88,7 +88,7 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	}
 	fields := claimCandidateProjection
 	if dueRange.Shallow {
-		fields = cheapClaimCandidateProjection
+		fields = claimCandidateFewEntriesFields
 	}
 	return Query{Filter: filter, Fields: fields, Sort: op("due_at", order), Hint: dueIndexHint(definitions), Skip: dueRange.Skip, Limit: dueRange.Limit}
 }
@@ -118,17 +118,17 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 //   - $$head: the name of the first pending entry.
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
-	round, head := and(isSubdocumentExpr("$lease.round"), not(leaseExpiredExpr)), any("$$head")
+	round, head := and(isSubdocumentExpr("$lease.round"), not(leaseStillHasTokenExpr)), any("$$head")
 	// A crash is counted against the entry named in lease.head, normally the first pending entry. But if the
 	// previous relay ran out of time, this relay starts with the leftover entries (lease.round). The first
 	// pending entry may not be among them, so store a placeholder that names no entry.
 	if claim.Relay {
-		head = cond(round, noEntryNamePlaceholder, head)
+		head = cond(round, idMatchingNoEntry, head)
 	}
 	lease := bson.D{
 		e("token", literal(token)), e("until", claim.Until),
 		e("attempts", cond("$$tried", op("$add", bson.A{"$lease.attempts", 1}), 1)), e("head", head),
-		e("since", cond("$$tried", "$lease.since", removeField)), e("deaths", crashCountExpr), e("excused", cond("$$tried", expiredWhileQueuedCountExpr, removeField)),
+		e("since", cond("$$tried", "$lease.since", removeField)), e("deaths", crashCountExpr), e("excused", cond("$$tried", expiriesAwaitingWorkerCountExpr, removeField)),
 		e("stuck", cond("$$tried", stuckSinceExpr(now), removeField)), e("cause", cond("$$tried", "$lease.cause", removeField)),
 	}
 	if !claim.Relay {
@@ -137,8 +137,8 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 	limit := leaseEntryLimitExpr(now)
 	// A retry normally reads only one event. Lift that limit if a timer fires while a failed event waits for
 	// its retry, because the timer's handler may list the waiting events (PassedEntries) to cancel them.
-	if r.separateTimerBackoff {
-		limit = cond(isSubdocumentExpr(eventAwaitingRetryPath), removeField, limit)
+	if r.timersBackOffApartFromEvents {
+		limit = cond(isSubdocumentExpr(failedEventRetryStatePath), removeField, limit)
 	}
 	return append(lease,
 		e("queued", cond(or(claim.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
@@ -155,61 +155,61 @@ func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, s
 	pending, due := compare(ifNull("$due_at", nil), "$ne", nil), compare("$due_at", "$lte", now)
 	last := recomputeStuckAtStage
 	if size != FullLease {
-		last = shrinkLeaseStage(size)
+		last = dropOptionalLeaseFieldsStage(size)
 	}
 	return bson.A{
 		op("$set", bson.D{ // without cond, $set would merge the new lease into the old lease instead of replacing it
-			e("lease", cond(and(pending, due), letExpr("head", r.firstEntryNameExpr(), letExpr("tried", tried, lease)), ifNull("$lease", removeField))),
+			e("lease", cond(and(pending, due), letExpr("head", r.nextEntryToDeliverIDExpr(), letExpr("tried", tried, lease)), ifNull("$lease", removeField))),
 			e("due_at", cond(pending, cond(due, claim.Until, "$due_at"), removeField)),
 		}),
 		last,
 	}
 }
 
-// firstEntryNameExpr returns an expression for the name of the next entry to deliver, such as "outbox:7",
+// nextEntryToDeliverIDExpr returns an expression for the ID of the next entry to deliver, such as "outbox:7",
 // "spawn:3" or "timer:<time>:<key>". The lease stores the name to tie its attempt count to that entry.
-func (r *Rules) firstEntryNameExpr() any {
-	head := firstTimerNameExpr
+func (r *Rules) nextEntryToDeliverIDExpr() any {
+	head := earliestTimerEntryIDExpr
 	// The priority is spawns (requests for child executions), then events, then timers. The expression is
 	// built from the lowest priority up: each iteration overrides the result so far if its kind is pending.
 	for _, kind := range SequencedKinds {
 		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
 			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
-			if r.separateTimerBackoff {
-				conditions = append(conditions, not(isSubdocumentExpr(eventAwaitingRetryPath)))
+			if r.timersBackOffApartFromEvents {
+				conditions = append(conditions, not(isSubdocumentExpr(failedEventRetryStatePath)))
 			}
-			head = cond(and(conditions...), entryNameExpr(kind, op("$arrayElemAt", bson.A{path + ".seq", 0})), head)
+			head = cond(and(conditions...), entryIDExpr(kind, op("$arrayElemAt", bson.A{path + ".seq", 0})), head)
 		}
 	}
 	return head
 }
 
-// firstTimerNameExpr identifies the earliest timer in the form that lease.head stores: "timer:<time>:<key>".
-var firstTimerNameExpr = letExpr("timer", earliestTimerWithNameExpr, timerNameExpr("$$timer.v", ifNull("$$timer.k", "")))
+// earliestTimerEntryIDExpr identifies the earliest timer in the form that lease.head stores: "timer:<time>:<key>".
+var earliestTimerEntryIDExpr = letExpr("timer", earliestTimerWithNameExpr, timerEntryIDExpr("$$timer.v", ifNull("$$timer.k", "")))
 
-func entryNameExpr(kind Kind, number any) bson.D {
+func entryIDExpr(kind Kind, number any) bson.D {
 	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // convert only numbers: $toString can fail on a damaged value, which would fail the whole batch
 }
 
-// possibleEntryNameExprs returns expressions for the names by which a lease may refer to entry k. A timer can
+// entryIDSpellingExprs returns expressions for the names by which a lease may refer to entry k. A timer can
 // have two, because mongostore and the Python library harel may escape its name differently.
-func (k Key) possibleEntryNameExprs() (all bson.A) {
+func (k Key) entryIDSpellingExprs() (all bson.A) {
 	if k.Kind != Timers {
-		return bson.A{entryNameExpr(k.Kind, k.Seq)}
+		return bson.A{entryIDExpr(k.Kind, k.Seq)}
 	}
 	for _, name := range k.Names {
-		all = append(all, timerNameExpr(k.At, literal(name)))
+		all = append(all, timerEntryIDExpr(k.At, literal(name)))
 	}
 	return all
 }
 
-func timerNameExpr(at, key any) bson.D {
-	return op("$concat", bson.A{entryNameExpr(Timers, at), ":", key})
+func timerEntryIDExpr(at, key any) bson.D {
+	return op("$concat", bson.A{entryIDExpr(Timers, at), ":", key})
 }
 
-// noEntryNamePlaceholder matches no entry. A lease counts attempts for the entry named in lease.head. Storing
+// idMatchingNoEntry matches no entry. A lease counts attempts for the entry named in lease.head. Storing
 // the placeholder there, for example after that entry is acked, makes the next entry count from zero.
-const noEntryNamePlaceholder = "acked"
+const idMatchingNoEntry = "acked"
 
 // attemptsBelongToEntryExpr tests whether the attempts counted in the lease were made for the named entry. A
 // lease that does not record an entry's name matches every entry.
@@ -219,7 +219,7 @@ func attemptsBelongToEntryExpr(entryName any) bson.D {
 
 // RecomputeDueAt returns the update that corrects due_at, timer_at and stuck_at.
 func (r *Rules) RecomputeDueAt(now float64) bson.A {
-	return bson.A{r.WithSplitLeases().dropOutdatedAttemptsAndBackoffStage(now, isUnset("$lease.token")), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
+	return bson.A{r.WithSplitLeases().stageToResetRetryIfEntryChanged(now, isUnset("$lease.token")), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
 // Every claim counts one attempt. If the previous lease expired, the claim also counts one crash, unless that
@@ -229,18 +229,18 @@ func (r *Rules) RecomputeDueAt(now float64) bson.A {
 // uncounted, but at most once per entry: after a lease has expired, relays remove the mark first.
 
 var (
-	leaseExpiredExpr   = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired
-	leaseWasQueuedExpr = compare("$lease.queued", "$eq", true)
+	leaseStillHasTokenExpr       = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired
+	leaseWasWaitingForWorkerExpr = compare("$lease.queued", "$eq", true)
 
 	// claimFollowsCrashExpr tests whether the last delivery attempt may have crashed. An expired lease is the
 	// sign of a crash. The result stays true for later claims of the entry, until a handler returns an error.
-	claimFollowsCrashExpr = or(leaseExpiredExpr, and("$$tried", not(isUnset("$lease.deaths"))))
+	claimFollowsCrashExpr = or(leaseStillHasTokenExpr, and("$$tried", not(isUnset("$lease.deaths"))))
 
 	// crashCountExpr is the new value of lease.deaths: the number of consecutive lease holders that crashed
 	// or lost the lease after starting a handler. Storing a handler error resets the count.
-	crashCountExpr = cond(claimFollowsCrashExpr, cond("$$tried", conditionalIncrementExpr("$lease.deaths", and(leaseExpiredExpr, not(leaseWasQueuedExpr))), 0), removeField)
+	crashCountExpr = cond(claimFollowsCrashExpr, cond("$$tried", conditionalIncrementExpr("$lease.deaths", and(leaseStillHasTokenExpr, not(leaseWasWaitingForWorkerExpr))), 0), removeField)
 
-	expiredWhileQueuedCountExpr = cond(and(leaseExpiredExpr, leaseWasQueuedExpr), conditionalIncrementExpr("$lease.excused", true), "$lease.excused")
+	expiriesAwaitingWorkerCountExpr = cond(and(leaseStillHasTokenExpr, leaseWasWaitingForWorkerExpr), conditionalIncrementExpr("$lease.excused", true), "$lease.excused")
 )
 
 func conditionalIncrementExpr(counterPath string, when any) bson.D {

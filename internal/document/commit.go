@@ -131,12 +131,12 @@ type Commit struct {
 	RemovesDeadLetters bool  // the update also deletes the dead letters of acked entries; set if the document has dead letters
 	AckedTimers        []AckedTimer
 
-	docHasTraceNextField bool
+	docHasTraceStepCounter bool
 }
 
 // NewCommit returns the first attempt to write c to a document last seen in state base.
 func NewCommit(c *Contents, base KnownState) Commit {
-	commit := Commit{Contents: c, CommitID: NewCommitID(c.OldVersion + 1), Base: base, TraceIndex: base.TraceNext, docHasTraceNextField: base.TraceNext >= 0}
+	commit := Commit{Contents: c, CommitID: NewCommitID(c.OldVersion + 1), Base: base, TraceIndex: base.TraceNext, docHasTraceStepCounter: base.TraceNext >= 0}
 	if c.OldVersion == 0 {
 		commit.Mode = ModeInsert
 	}

@@ -47,7 +47,7 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isSubdocumentExpr("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
 	}
 	if !k.Leased {
-		stages = slices.Concat(bson.A{r.storeFirstEntryNameInLeaseStage()}, stages, r.updateBackoffAndDueAtStages(now))
+		stages = slices.Concat(bson.A{r.stageToStoreNextEntryIDInLease()}, stages, r.updateBackoffAndDueAtStages(now))
 	}
 	return stages
 }
@@ -55,20 +55,20 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 // updateBackoffAndDueAtStages returns the stages that correct the retry delay and due_at after an entry was
 // dead-lettered or requeued by a caller that does not hold the lease.
 func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
-	return bson.A{r.dropOutdatedAttemptsAndBackoffStage(now, isUnset("$lease.token")), r.endStaleBackoffStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
+	return bson.A{r.stageToResetRetryIfEntryChanged(now, isUnset("$lease.token")), r.endBackoffOfRemovedEntryStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
 }
 
-// storeFirstEntryNameInLeaseStage returns a stage that records which entry the lease's attempt count belongs
+// stageToStoreNextEntryIDInLease returns a stage that records which entry the lease's attempt count belongs
 // to. A lease that names no entry counts for whichever is first, so run the stage before entries change.
-func (r *Rules) storeFirstEntryNameInLeaseStage() bson.D {
-	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.firstEntryNameExpr())})
+func (r *Rules) stageToStoreNextEntryIDInLease() bson.D {
+	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.nextEntryToDeliverIDExpr())})
 	return op("$set", op("lease", cond(and(isSubdocumentExpr("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
 }
 
-// endStaleBackoffStage returns a stage that ends a backoff once the failed entry is no longer first in line,
+// endBackoffOfRemovedEntryStage returns a stage that ends a backoff once the failed entry is no longer first in line,
 // because the new first entry has not failed. A lease that has a holder is left unchanged.
-func (r *Rules) endStaleBackoffStage() bson.D {
-	stale := and(isUnset("$lease.token"), not(attemptsBelongToEntryExpr(r.firstEntryNameExpr())))
+func (r *Rules) endBackoffOfRemovedEntryStage() bson.D {
+	stale := and(isUnset("$lease.token"), not(attemptsBelongToEntryExpr(r.nextEntryToDeliverIDExpr())))
 	return op("$set", op("lease", cond(stale, removeField, ifNull("$lease", removeField))))
 }
 
@@ -158,20 +158,20 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	}
 	rest := filterExpr("$dead", not(matches))
 	none := compare(rest, "$eq", bson.A{})
-	set := append(k.copyEntryFromDeadLetters(filterExpr("$dead", matches)), e("dead", cond(none, removeField, rest)), e("dead_at", cond(none, removeField, "$dead_at")), resetAttemptCount(k.possibleEntryNameExprs()[0]))
+	set := append(k.fieldsToRequeueDeadLetter(filterExpr("$dead", matches)), e("dead", cond(none, removeField, rest)), e("dead_at", cond(none, removeField, "$dead_at")), resetAttemptCount(k.entryIDSpellingExprs()[0]))
 	conditions = bson.D{e("dead", op("$elemMatch", match)), e("$expr", isUnsetOrType("$"+k.Kind.Field(), fieldType))}
-	return conditions, append(bson.A{r.storeFirstEntryNameInLeaseStage(), op("$set", set), resetAttemptsInLeaseSubdocumentStage(k)}, r.updateBackoffAndDueAtStages(now)...)
+	return conditions, append(bson.A{r.stageToStoreNextEntryIDInLease(), op("$set", set), stageToResetSavedEntryAttempts(k)}, r.updateBackoffAndDueAtStages(now)...)
 }
 
 func resetAttemptCount(entryName any) bson.E {
-	return e("lease", cond(compare("$lease.head", "$eq", entryName), op("$mergeObjects", bson.A{"$lease", op("head", noEntryNamePlaceholder)}), ifNull("$lease", removeField)))
+	return e("lease", cond(compare("$lease.head", "$eq", entryName), op("$mergeObjects", bson.A{"$lease", op("head", idMatchingNoEntry)}), ifNull("$lease", removeField)))
 }
 
-func (k Key) copyEntryFromDeadLetters(letters bson.D) bson.D {
+func (k Key) fieldsToRequeueDeadLetter(letters bson.D) bson.D {
 	if k.Kind == Timers {
 		pathInUse := op("$anyElementTrue", bson.A{mapExpr(timersArrayExpr, k.elementHasTimerNameExpr())})
 		restored := bson.A{bson.D{e("k", literal(k.Names[0])), e("v", k.At)}}
-		return bson.D{e("timers", op("$arrayToObject", concatArrays(timersArrayExpr, cond(pathInUse, bson.A{}, restored)))), k.copyTimerMetadataFromDeadLetters(letters, pathInUse)}
+		return bson.D{e("timers", op("$arrayToObject", concatArrays(timersArrayExpr, cond(pathInUse, bson.A{}, restored)))), k.requeuedTimerMetadataField(letters, pathInUse)}
 	}
 	return op(k.Kind.Field(), sortArrayExpr(concatArrays(orEmptyArray("$"+k.Kind.Field()), mapExpr(letters, "$$this.entry")), "seq"))
 }

@@ -40,5 +40,5 @@ type Rules struct {
 	ProcessedMax  int             // number of processed event IDs to keep; negative keeps all
 	TraceMax      int             // number of trace steps to keep; negative keeps all
 
-	separateTimerBackoff bool // a failed event and a failed timer each have their own retry delay; see lease_split.go
+	timersBackOffApartFromEvents bool // a failed event and a failed timer each have their own retry delay; see lease_split.go
 }

@@ -14,13 +14,13 @@ import (
 //   - otherwise the time of the earliest timer;
 //   - null, if nothing is pending.
 //
-// If r.separateTimerBackoff is set, events and timers each wait for the end of their own backoff. The lease
+// If r.timersBackOffApartFromEvents is set, events and timers each wait for the end of their own backoff. The lease
 // has no other effect on the result.
 func (r *Rules) nextDeliveryTimeExpr(now any) bson.D {
 	var times bson.A
 	events := now
-	if r.separateTimerBackoff {
-		events = nextEventDeliveryExpr(now)
+	if r.timersBackOffApartFromEvents {
+		events = nextEventDeliveryTimeExpr(now)
 	}
 	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
@@ -29,8 +29,8 @@ func (r *Rules) nextDeliveryTimeExpr(now any) bson.D {
 	}
 	switch {
 	case !r.Relayed.Has(Timers):
-	case r.separateTimerBackoff:
-		times = append(times, nextTimerDeliveryExpr(now))
+	case r.timersBackOffApartFromEvents:
+		times = append(times, nextTimerDeliveryTimeExpr(now))
 	default:
 		times = append(times, cond(timersAreDamagedExpr, now, nil), earliestTimerOrNullExpr)
 	}

@@ -26,9 +26,9 @@ func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 		})
 	}
 	if c.Trace != nil && !c.ServerTraceIndex {
-		dst = c.appendTraceIndexCondition(dst)
+		dst = c.appendTraceUnchangedCondition(dst)
 	}
-	dst = c.appendSeqOrderConditions(dst)
+	dst = c.appendSeqAboveStoredConditions(dst)
 	if c.Acks.Token != "" {
 		dst = bsoncore.AppendStringElement(dst, "lease.token", c.Acks.Token)
 	}
@@ -92,18 +92,18 @@ func mayContainCommitIDFilter(version int64, id CommitID) bson.E {
 	return e("$or", bson.A{op("commits."+SlotKey(version), bson.ObjectID(id)), op("version", op("$gte", version+CommitSlots))})
 }
 
-// appendTraceIndexCondition makes the commit fail if another writer has appended to the execution's trace
+// appendTraceUnchangedCondition makes the commit fail if another writer has appended to the execution's trace
 // (its history of steps). Otherwise two steps would get the same index.
-func (c *Commit) appendTraceIndexCondition(dst []byte) []byte {
-	if c.docHasTraceNextField {
+func (c *Commit) appendTraceUnchangedCondition(dst []byte) []byte {
+	if c.docHasTraceStepCounter {
 		return rawbson.AppendInt(dst, "trace_next", c.TraceIndex)
 	}
 	return bsoncore.AppendNullElement(dst, "trace_next")
 }
 
-// appendSeqOrderConditions appends filter conditions that keep an execution's events and spawns in order: the
+// appendSeqAboveStoredConditions appends filter conditions that keep an execution's events and spawns in order: the
 // commit's sequence numbers must be higher than all stored numbers.
-func (c *Commit) appendSeqOrderConditions(dst []byte) []byte {
+func (c *Commit) appendSeqAboveStoredConditions(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
 		// Skip the order check if the highest stored sequence number is known, because the commit's numbers
 		// were chosen above it. If another commit has raised it since, the version and commit ID check fails.

@@ -15,8 +15,8 @@ const (
 	MinimalLease           // token and expiry only; also removes updated_at
 )
 
-// shrinkLeaseStage returns a stage that removes optional fields, so that a nearly full document fits a lease.
-func shrinkLeaseStage(size LeaseSize) bson.D {
+// dropOptionalLeaseFieldsStage returns a stage that removes optional fields, so that a nearly full document fits a lease.
+func dropOptionalLeaseFieldsStage(size LeaseSize) bson.D {
 	lease := bson.D{e("token", "$lease.token"), e("until", "$lease.until")}
 	set := append(bson.D{e("stuck_at", removeField)}, removeDefaultValuedFields...)
 	if size == CompactLease {

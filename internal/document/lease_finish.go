@@ -40,8 +40,8 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 	if set := removeAckedEntries(acked); len(set) > 0 {
 		stages, last = bson.A{op("$set", set)}, slices.Clone(removeDeadLetterFieldsIfEmpty)
 	}
-	if r.separateTimerBackoff { // the new lease depends on which entries are still pending, so compute it in later pipeline stages
-		stages = append(stages, r.storeLeaseAfterAttemptStages(lease, now)...)
+	if r.timersBackOffApartFromEvents { // the new lease depends on which entries are still pending, so compute it in later pipeline stages
+		stages = append(stages, r.stagesToRecordDeliveryOutcome(lease, now)...)
 	} else {
 		last = append(last, e("lease", lease))
 	}
@@ -74,25 +74,25 @@ func (r *Rules) ReleasedLease(now float64) bson.D {
 func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {
-		names = append(names, k.possibleEntryNameExprs()...)
+		names = append(names, k.entryIDSpellingExprs()...)
 	}
 	// A handler may ack its entry and then return an error. The next entry must not be blamed for that, so
 	// count the attempt only if the first pending entry is among those that failed.
-	counts := or(len(names) == 0, op("$in", bson.A{r.firstEntryNameExpr(), names}))
+	counts := or(len(names) == 0, op("$in", bson.A{r.nextEntryToDeliverIDExpr(), names}))
 	tried := letExpr("tried", r.firstEntryWasAttemptedExpr(), bson.D{
 		e("attempts", cond("$$tried", "$lease.attempts", 1)), e("excused", cond("$$tried", "$lease.excused", removeField)),
 		e("since", op("$min", bson.A{cond("$$tried", timeOrNullExpr("$lease.since"), nil), now})),
 		e("stuck", op("$min", bson.A{cond("$$tried", timeOrNullExpr("$lease.stuck"), nil), now})),
 	})
 	return op("$mergeObjects", bson.A{
-		bson.D{e("until", until), e("attempts", 0), e("head", r.firstEntryNameExpr()), e("cause", literal(cause))},
+		bson.D{e("until", until), e("attempts", 0), e("head", r.nextEntryToDeliverIDExpr()), e("cause", literal(cause))},
 		cond(counts, tried, nil),
 	})
 }
 
 // firstEntryWasAttemptedExpr tests whether the lease's attempt count belongs to the first pending entry.
 func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
-	return and(attemptsBelongToEntryExpr(r.firstEntryNameExpr()), isValidCountExpr("$lease.attempts"))
+	return and(attemptsBelongToEntryExpr(r.nextEntryToDeliverIDExpr()), isValidCountExpr("$lease.attempts"))
 }
 
 // AckAll returns the filter and update that finish leases whose entries were all delivered. The update

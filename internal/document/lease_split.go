@@ -18,17 +18,17 @@ import (
 // therefore counted as in any other lease. Between attempts, the top-level fields describe the event, because
 // code that does not know about split leases expects the event there.
 const (
-	eventRetryAtPath        = "$lease.retry_at"       // when the failed event may be retried; unlike lease.until, it does not delay timers
-	eventAwaitingRetryPath  = "$lease.passed"         // holds the failed event's attempt count and backoff while a timer is being delivered
-	timerRetryStatePath     = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
-	lastAttemptWasTimerPath = "$lease.timer_was_last" // a timer was tried last, so the failed event goes first if both are due
+	eventRetryAtPath          = "$lease.retry_at"       // when the failed event may be retried; unlike lease.until, it does not delay timers
+	failedEventRetryStatePath = "$lease.passed"         // holds the failed event's attempt count and backoff while a timer is being delivered
+	timerRetryStatePath       = "$lease.timer"          // the timer's attempts and backoff after it failed or crashed
+	lastAttemptWasTimerPath   = "$lease.timer_was_last" // a timer was tried last, so the failed event goes first if both are due
 )
 
 // WithSplitLeases returns a copy of r whose updates handle leases that store separate backoffs for events and
 // timers. Those updates are more expensive.
 func (r *Rules) WithSplitLeases() *Rules {
 	split := *r
-	split.separateTimerBackoff = true
+	split.timersBackOffApartFromEvents = true
 	return &split
 }
 
@@ -45,16 +45,16 @@ func timerDueDuringEventBackoffFilter(now float64) bson.D {
 	return bson.D{e("lease.retry_at", op("$exists", true)), e("lease.timer", nil), e("timer_at", op("$lte", now))}
 }
 
-// nextTimerDeliveryExpr returns an expression for when the earliest timer can be delivered: at its fire time,
+// nextTimerDeliveryTimeExpr returns an expression for when the earliest timer can be delivered: at its fire time,
 // but not before its backoff ends. The value is null if there is no timer.
-func nextTimerDeliveryExpr(now any) bson.D {
+func nextTimerDeliveryTimeExpr(now any) bson.D {
 	at := op("$min", bson.A{cond(timersAreDamagedExpr, now, nil), earliestTimerOrNullExpr})
 	return letExpr("at", at, cond(compare("$$at", "$eq", nil), nil, op("$max", bson.A{"$$at", timeOrNullExpr(timerRetryStatePath + ".until")})))
 }
 
-// nextEventDeliveryExpr returns an expression for when the first event can be delivered: now, or at the end
+// nextEventDeliveryTimeExpr returns an expression for when the first event can be delivered: now, or at the end
 // of its backoff if that is later.
-func nextEventDeliveryExpr(now any) bson.D {
+func nextEventDeliveryTimeExpr(now any) bson.D {
 	return op("$max", bson.A{now, timeOrNullExpr(eventRetryAtPath)})
 }
 
@@ -66,12 +66,12 @@ func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token st
 	// the crash happened during a timer's delivery, keep a placeholder token in lease.timer, so that the
 	// timer's next attempt counts the crash. Keeping the real token would let the old holder use the lease
 	// again.
-	crashed := mergeObjects("$lease", op("token", cond(leaseExpiredExpr, "expired", removeField)))
-	stages := bson.A{switchLeaseToFailedEventStage(now, crashed), r.dropOutdatedAttemptsAndBackoffStage(now, true), op("$set", r.dueAtAndTimerAtFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
+	crashed := mergeObjects("$lease", op("token", cond(leaseStillHasTokenExpr, "expired", removeField)))
+	stages := bson.A{restoreEventRetryStateStage(now, crashed), r.stageToResetRetryIfEntryChanged(now, true), op("$set", r.dueAtAndTimerAtFields(now, op("$max", bson.A{dueAtKeepingQueuePositionExpr(now), activeLeaseEndExpr(now)})))}
 	if size == FullLease {
 		stages = append(stages, chooseTimerOrEventStage(now))
 	}
-	lease := append(r.newLeaseExpr(now, claim, token), e("passed", subdocumentIfPresentExpr(eventAwaitingRetryPath)), e("timer", subdocumentIfPresentExpr(timerRetryStatePath)))
+	lease := append(r.newLeaseExpr(now, claim, token), e("passed", subdocumentIfPresentExpr(failedEventRetryStatePath)), e("timer", subdocumentIfPresentExpr(timerRetryStatePath)))
 	return append(stages, r.grantLeaseStages(now, claim, lease, size)...)
 }
 
@@ -79,55 +79,55 @@ func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token st
 // failed event. If both are due, they take turns, so that neither starves. If the timer is chosen, the
 // event's attempt count and backoff are set aside in lease.passed, so that the timer's do not overwrite them.
 func chooseTimerOrEventStage(now float64) bson.D {
-	due := compare(ifNull(nextTimerDeliveryExpr(now), float64(maxUnixSeconds)), "$lte", now)
+	due := compare(ifNull(nextTimerDeliveryTimeExpr(now), float64(maxUnixSeconds)), "$lte", now)
 	timerIsNext := and(isTimeExpr(eventRetryAtPath), due, or(compare(eventRetryAtPath, "$gt", now), compare(lastAttemptWasTimerPath, "$ne", true)))
 	return setLeaseStage(cond(timerIsNext, mergeObjects(subdocumentIfPresentExpr(timerRetryStatePath), op("passed", withoutField("timer", "$lease"))), "$lease"))
 }
 
-// storeLeaseAfterAttemptStages returns the stages that record the outcome of a delivery in the lease.
+// stagesToRecordDeliveryOutcome returns the stages that record the outcome of a delivery in the lease.
 // Delivering a timer does not overwrite the attempt count and backoff of a failed event, and vice versa.
-func (r *Rules) storeLeaseAfterAttemptStages(next any, now float64) bson.A {
-	kept := cond(isSubdocumentExpr(eventAwaitingRetryPath), mergeObjects("$$next", op("passed", eventAwaitingRetryPath)),
+func (r *Rules) stagesToRecordDeliveryOutcome(newLease any, now float64) bson.A {
+	kept := cond(isSubdocumentExpr(failedEventRetryStatePath), mergeObjects("$$next", op("passed", failedEventRetryStatePath)),
 		cond(isSubdocumentExpr(timerRetryStatePath), mergeObjects(op("until", now), "$$next", op("timer", timerRetryStatePath)), "$$next"))
-	return bson.A{setLeaseStage(letExpr("next", next, kept)), switchLeaseToFailedEventStage(now, "$lease"), r.dropOutdatedAttemptsAndBackoffStage(now, true)}
+	return bson.A{setLeaseStage(letExpr("next", newLease, kept)), restoreEventRetryStateStage(now, "$lease"), r.stageToResetRetryIfEntryChanged(now, true)}
 }
 
-// switchLeaseToFailedEventStage returns a stage that moves a failed event's attempt count and backoff back to
+// restoreEventRetryStateStage returns a stage that moves a failed event's attempt count and backoff back to
 // the top level of the lease. They are set aside in lease.passed while a due timer is delivered. The timer's
 // own count and backoff (the timer argument) go to lease.timer. Without lease.passed, the stage does nothing.
-func switchLeaseToFailedEventStage(now float64, timer any) bson.D {
-	restored := mergeObjects(eventAwaitingRetryPath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
-	return setLeaseStage(cond(isSubdocumentExpr(eventAwaitingRetryPath), restored, "$lease"))
+func restoreEventRetryStateStage(now float64, timer any) bson.D {
+	restored := mergeObjects(failedEventRetryStatePath, bson.D{e("until", now), e("timer_was_last", true), e("timer", withoutField("passed", timer))})
+	return setLeaseStage(cond(isSubdocumentExpr(failedEventRetryStatePath), restored, "$lease"))
 }
 
-// dropOutdatedAttemptsAndBackoffStage returns a stage that forgets the attempt count and backoff of a failed
+// stageToResetRetryIfEntryChanged returns a stage that forgets the attempt count and backoff of a failed
 // event or timer once that entry is no longer the next to deliver. The stage applies only if the expression
 // passed as "when" is true, and the lease has a separate backoff for events or timers (see IsSplit).
-func (r *Rules) dropOutdatedAttemptsAndBackoffStage(now float64, when any) bson.D {
+func (r *Rules) stageToResetRetryIfEntryChanged(now float64, onlyIfExpr any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
 			pending = append(pending, hasEntriesExpr(kind.Field()))
 		}
 	}
-	current := and(isTimeExpr(timerRetryStatePath+".until"), or(isUnset(timerRetryStatePath+".head"), compare(timerRetryStatePath+".head", "$eq", firstTimerNameExpr)))
-	event := cond(attemptsBelongToEntryExpr(r.firstEntryNameExpr()), withoutField("timer", "$lease"), cond(isSubdocumentExpr("$$timer"), op("until", now), removeField))
+	current := and(isTimeExpr(timerRetryStatePath+".until"), or(isUnset(timerRetryStatePath+".head"), compare(timerRetryStatePath+".head", "$eq", earliestTimerEntryIDExpr)))
+	event := cond(attemptsBelongToEntryExpr(r.nextEntryToDeliverIDExpr()), withoutField("timer", "$lease"), cond(isSubdocumentExpr("$$timer"), op("until", now), removeField))
 	both := letExpr("event", event, cond(isSubdocumentExpr("$$event"), mergeObjects("$$event", op("timer", "$$timer")), removeField))
-	split := and(when, isSubdocumentExpr("$lease"), not(and(isUnset(eventRetryAtPath), isUnset(timerRetryStatePath))))
+	split := and(onlyIfExpr, isSubdocumentExpr("$lease"), not(and(isUnset(eventRetryAtPath), isUnset(timerRetryStatePath))))
 	return setLeaseStage(cond(split, letExpr("timer", cond(current, timerRetryStatePath, removeField), cond(op("$or", pending), both, "$$timer")), "$lease"))
 }
 
-// resetAttemptsInLeaseSubdocumentStage returns a stage that restarts the attempt count of the requeued entry
+// stageToResetSavedEntryAttempts returns a stage that restarts the attempt count of the requeued entry
 // k. A lease can hold two counts, because an event and a timer can fail independently. This stage resets the
 // count that is set aside in a subdocument. The caller resets the top-level count.
-func resetAttemptsInLeaseSubdocumentStage(k Key) bson.D {
+func stageToResetSavedEntryAttempts(requeued Key) bson.D {
 	field := "passed"
-	if k.Kind == Timers {
+	if requeued.Kind == Timers {
 		field = "timer"
 	}
 	state := "$lease." + field
-	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", noEntryNamePlaceholder))))
-	return setLeaseStage(cond(compare(state+".head", "$eq", k.possibleEntryNameExprs()[0]), reset, "$lease"))
+	reset := mergeObjects("$lease", op(field, mergeObjects(state, op("head", idMatchingNoEntry))))
+	return setLeaseStage(cond(compare(state+".head", "$eq", requeued.entryIDSpellingExprs()[0]), reset, "$lease"))
 }
 
 func setLeaseStage(to bson.D) bson.D { return op("$set", op("lease", to)) }
@@ -177,7 +177,7 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 		w.More, w.Split = true, true
 		return w
 	}
-	return r.readEntriesLeftByPreviousLease(doc, now, rawbson.Field(lease, "round"))
+	return r.readUndeliveredFromPreviousLease(doc, now, rawbson.Field(lease, "round"))
 }
 
 // OnlyTimers returns a copy of r for which ReadPending ignores events and spawns.

@@ -43,28 +43,28 @@ func YieldedLease(now float64, deliveredCount int, undelivered []Key) bson.D {
 	if first, last := undelivered[0], undelivered[len(undelivered)-1]; first.Kind == Outbox && last.Kind == Outbox {
 		lease = append(lease, e("carry", int32(min(2*deliveredCount, MaxLeaseEntries))))
 	} else {
-		lease = append(lease, e("round", lastEntryOfEachKind(undelivered)))
+		lease = append(lease, e("round", lastSeqOrFireTimeByKind(undelivered)))
 	}
 	return literal(lease) // $set would merge a plain document into the stored lease, and keep the token
 }
 
-func lastEntryOfEachKind(undelivered []Key) (round bson.D) {
+func lastSeqOrFireTimeByKind(undelivered []Key) (lastByKind bson.D) {
 	for i, k := range undelivered {
 		switch {
 		case i+1 < len(undelivered) && undelivered[i+1].Kind == k.Kind:
 		case k.Kind == Timers:
-			round = append(round, e(k.Kind.Field(), k.At))
+			lastByKind = append(lastByKind, e(k.Kind.Field(), k.At))
 		default:
-			round = append(round, e(k.Kind.Field(), k.Seq))
+			lastByKind = append(lastByKind, e(k.Kind.Field(), k.Seq))
 		}
 	}
-	return round
+	return lastByKind
 }
 
-// readEntriesLeftByPreviousLease returns the entries that the previous lease holder had no time to deliver.
+// readUndeliveredFromPreviousLease returns the entries that the previous lease holder had no time to deliver.
 // lastOfEachKind marks where those spawns, events and timers end, so that newer ones are excluded. If no such
 // leftover is pending, the function returns all due entries.
-func (r *Rules) readEntriesLeftByPreviousLease(doc bson.Raw, now float64, lastOfEachKind bson.RawValue) Work {
+func (r *Rules) readUndeliveredFromPreviousLease(doc bson.Raw, now float64, lastOfEachKind bson.RawValue) Work {
 	if lastOfEachKind.Type != bson.TypeEmbeddedDocument {
 		return r.ReadPending(doc, now)
 	}

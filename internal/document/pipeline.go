@@ -50,7 +50,7 @@ func (r *Rules) buildCommitPipeline(c *Commit) bson.A {
 		stages = append(stages, op("$set", bson.D{removeDeadLetters(newEntrySet(c.Acks.Keys...).matchesDeadLetterExpr())}), op("$set", removeDeadLetterFieldsIfEmpty))
 	}
 	stages = append(stages, op("$set", r.pipelineSetFields(c)))
-	unset, dollarTimers := r.pipelineUnsetFields(c)
+	unset, dollarTimers := r.fieldsToRemoveInPipeline(c)
 	if len(unset) > 0 {
 		stages = append(stages, op("$unset", unset))
 	}
@@ -75,14 +75,14 @@ func (r *Rules) pipelineSetFields(c *Commit) bson.D {
 	set = append(set, removeAckedAndAppendItems("spawns", c.Acks.Seqs[Spawns], literal(buildArray(c.appendSpawns)), 0))
 	switch {
 	case c.ServerTraceIndex:
-		set = append(set, removeAckedAndAppendItems("trace", nil, bson.A{traceStepWithIndexExpr(c.Trace)}, r.TraceMax), e("trace_next", toInt32OrInt64Expr(incrementedTraceIndexExpr)))
+		set = append(set, removeAckedAndAppendItems("trace", nil, bson.A{addPositionToTraceStepExpr(c.Trace)}, r.TraceMax), e("trace_next", toInt32OrInt64Expr(incrementedTraceIndexExpr)))
 	case c.Trace != nil:
 		set = append(set, removeAckedAndAppendItems("trace", nil, literal(buildArray(c.appendTraceStep)), r.TraceMax))
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
 		set = append(set, removeAckedAndAppendItems("processed", nil, literal(buildArray(c.appendProcessedEventID)), r.ProcessedMax))
 	}
-	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendDecreaseOnlyTimeFields(dst, c) })) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendDueTimerAndFinishTimes(dst, c) })) {
 		set = append(set, e(field.Key(), op("$min", bson.A{"$" + field.Key(), field.Value()})))
 	}
 	return set
@@ -106,17 +106,17 @@ func lastElementsExpr(array any, keep int) any {
 	return op("$slice", bson.A{array, -keep})
 }
 
-// pipelineUnsetFields returns the fields to remove. Timer names that begin with "$", which the Python library
+// fieldsToRemoveInPipeline returns the fields to remove. Timer names that begin with "$", which the Python library
 // harel can write, are returned separately, because $unset rejects them.
-func (r *Rules) pipelineUnsetFields(c *Commit) (unset, dollarTimers []string) {
+func (r *Rules) fieldsToRemoveInPipeline(c *Commit) (unset, timerNamesWithDollarPrefix []string) {
 	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })) {
 		if key, found := strings.CutPrefix(field.Key(), "timers.$"); found {
-			dollarTimers = append(dollarTimers, "$"+key)
+			timerNamesWithDollarPrefix = append(timerNamesWithDollarPrefix, "$"+key)
 			continue
 		}
 		unset = append(unset, field.Key())
 	}
-	return unset, dollarTimers
+	return unset, timerNamesWithDollarPrefix
 }
 
 func unsetDollarPrefixedTimersStage(names []string) bson.D {

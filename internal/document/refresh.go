@@ -60,14 +60,14 @@ func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 // RefreshTraceIndex positions the commit's trace step after the last step that doc stores.
 func (c *Commit) RefreshTraceIndex(doc bson.Raw) {
 	if next, ok := rawbson.WholeNumber(doc.Lookup("trace_next")); ok && next >= 0 {
-		c.TraceIndex, c.docHasTraceNextField = next, true
+		c.TraceIndex, c.docHasTraceStepCounter = next, true
 		return
 	}
 	last, ok := rawbson.WholeNumber(doc.Lookup("last_index"))
 	if !ok {
 		last = -1
 	}
-	c.TraceIndex, c.docHasTraceNextField = last+1, false
+	c.TraceIndex, c.docHasTraceStepCounter = last+1, false
 }
 
 // RefreshAckedTimers limits the commit's acks to timers whose stored time is unchanged. A timer that has been
@@ -105,20 +105,20 @@ func highestSeq(doc bson.Raw, kind Kind) int64 {
 	return highest
 }
 
-// arrayOrSubdocumentField is an array or subdocument field that commits modify in place. The server rejects the update if
+// fieldModifiedInPlace is an array or subdocument field that commits modify in place. The server rejects the update if
 // the field has any other type, including null.
-type arrayOrSubdocumentField struct {
+type fieldModifiedInPlace struct {
 	name, bsonType string
 	emptyValue     any
 }
 
-var arrayAndSubdocumentFields = []arrayOrSubdocumentField{
+var fieldsCommitsModifyInPlace = []fieldModifiedInPlace{
 	{"outbox", "array", bson.A{}}, {"spawns", "array", bson.A{}}, {"processed", "array", bson.A{}}, {"trace", "array", bson.A{}},
 	{"timers", "object", bson.D{}}, {"commits", "object", bson.D{}}, {"seq_hi", "object", bson.D{}},
 }
 
 var arrayAndSubdocumentTypesProjection = func() (types bson.D) {
-	for _, c := range arrayAndSubdocumentFields {
+	for _, c := range fieldsCommitsModifyInPlace {
 		types = append(types, e(c.name, op("$type", "$"+c.name)))
 	}
 	return types
@@ -128,7 +128,7 @@ var arrayAndSubdocumentTypesProjection = func() (types bson.D) {
 // DiagnosticFields. nulls lists the fields that another writer has set to null; RepairNull can fix them. If a
 // field has any other wrong type, only damage is returned, and it describes the first such field.
 func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
-	for _, c := range arrayAndSubdocumentFields {
+	for _, c := range fieldsCommitsModifyInPlace {
 		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.name)); found {
 		case c.bsonType, "missing":
 		case "null", "undefined":
@@ -142,7 +142,7 @@ func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 
 // RepairNull returns the filter and update that replace a null field with an empty array or subdocument.
 func RepairNull(id, field string) (filter, update bson.D) {
-	for _, c := range arrayAndSubdocumentFields {
+	for _, c := range fieldsCommitsModifyInPlace {
 		if c.name == field {
 			update = op("$set", op(field, c.emptyValue))
 		}
@@ -180,7 +180,7 @@ func IsCount(v bson.RawValue) bool {
 // hasValidArrayAndSubdocumentTypesExpr checks the type of each array or subdocument field that commits modify.
 var hasValidArrayAndSubdocumentTypesExpr = func() bson.Raw {
 	var all bson.A
-	for _, c := range arrayAndSubdocumentFields {
+	for _, c := range fieldsCommitsModifyInPlace {
 		all = append(all, isUnsetOrType("$"+c.name, c.bsonType))
 	}
 	return rawbson.MustMarshal(op("$and", all))
@@ -194,7 +194,7 @@ var hasValidNextTraceIndexExpr = rawbson.MustMarshal(cond(op("$isNumber", "$trac
 
 // replaceNullArraysAndSubdocuments holds $set fields that turn null arrays and subdocuments into empty ones.
 var replaceNullArraysAndSubdocuments = func() (set bson.D) {
-	for _, c := range arrayAndSubdocumentFields {
+	for _, c := range fieldsCommitsModifyInPlace {
 		set = append(set, e(c.name, cond(hasType("$"+c.name, "null", "undefined"), literal(c.emptyValue), "$"+c.name)))
 	}
 	return set

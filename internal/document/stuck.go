@@ -33,7 +33,7 @@ var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+h
 
 // firstEntryStuckSinceExpr is the time at which the first pending entry began to fail. A failed event that
 // waits for its retry still counts as the first entry while a timer is delivered ahead of it.
-var firstEntryStuckSinceExpr = ifNull(eventAwaitingRetryPath+".stuck", "$lease.stuck")
+var firstEntryStuckSinceExpr = ifNull(failedEventRetryStatePath+".stuck", "$lease.stuck")
 
 // StuckQuery returns a query for executions that may be stuck, ordered by stuck_at and ID. It fetches only
 // the first event and spawn of each. For the next page, set since to the last result's stuck_at and after to
@@ -62,12 +62,12 @@ func (l Lease) IsStuckOn(first Key, now float64) bool {
 	if l.IsHeld(now) {
 		ended--
 	}
-	return ended > 0 && l.isAttemptCountForEntry(first)
+	return ended > 0 && l.attemptsBelongToEntry(first)
 }
 
-// isAttemptCountForEntry reports whether the lease's attempt count belongs to entry k. It must agree with the
+// attemptsBelongToEntry reports whether the lease's attempt count belongs to entry k. It must agree with the
 // server-side attemptsBelongToEntryExpr.
-func (l Lease) isAttemptCountForEntry(k Key) bool {
+func (l Lease) attemptsBelongToEntry(k Key) bool {
 	if l.Head == "" {
 		return true
 	}

@@ -12,7 +12,7 @@ var TraceOnly = op("trace", 1)
 // AppendStep returns the update that appends a step to an execution's trace. If the step has no "index"
 // field, the server fills in its position, which saves a read. A trace that is not an array is left as is.
 func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
-	numbered, after := any(traceStepWithIndexExpr(step)), any(incrementedTraceIndexExpr)
+	numbered, after := any(addPositionToTraceStepExpr(step)), any(incrementedTraceIndexExpr)
 	if given, err := step.LookupErr("index"); err == nil {
 		numbered, after = literal(step), "$trace_next"
 		if n, ok := rawbson.WholeNumber(given); ok {
@@ -43,9 +43,9 @@ var nextTraceIndexExpr = toInt32OrInt64Expr(op("$ifNull", bson.A{
 	cond(isValidCountExpr("$trace_next"), "$trace_next", nil), op("$add", bson.A{lastTraceIndexExpr, 1}), 0,
 }))
 
-// traceStepWithIndexExpr returns an expression for step with an added index field, its position in the trace.
+// addPositionToTraceStepExpr returns an expression for step with an added index field, its position in the trace.
 // An earlier pipeline stage must have stored that position in trace_next.
-func traceStepWithIndexExpr(step bson.Raw) bson.D {
+func addPositionToTraceStepExpr(step bson.Raw) bson.D {
 	return op("$mergeObjects", bson.A{literal(step), op("index", "$trace_next")})
 }
 

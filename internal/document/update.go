@@ -21,7 +21,7 @@ func (r *Rules) CommitUpdate(c *Commit) any {
 		dst = rawbson.AppendNonEmptyDocument(dst, "$pull", func(dst []byte) []byte { return c.appendPullFields(dst) })
 	}
 	dst = rawbson.AppendNonEmptyDocument(dst, "$unset", func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })
-	dst = rawbson.AppendNonEmptyDocument(dst, "$min", func(dst []byte) []byte { return r.appendDecreaseOnlyTimeFields(dst, c) })
+	dst = rawbson.AppendNonEmptyDocument(dst, "$min", func(dst []byte) []byte { return r.appendDueTimerAndFinishTimes(dst, c) })
 	return rawbson.EndDocument(dst, start)
 }
 
@@ -49,7 +49,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 		}
 	}
 	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the commit acks the entry being delivered, so reset the attempt count
-		dst = bsoncore.AppendStringElement(dst, "lease.head", noEntryNamePlaceholder)
+		dst = bsoncore.AppendStringElement(dst, "lease.head", idMatchingNoEntry)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
 			dst = bsoncore.AppendBooleanElement(dst, ackedTimersField+"."+name, true)
 		}
@@ -243,8 +243,8 @@ func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 	return dst
 }
 
-// appendDecreaseOnlyTimeFields appends due_at, timer_at and finished_at, which a commit may only lower.
-func (r *Rules) appendDecreaseOnlyTimeFields(dst []byte, c *Commit) []byte {
+// appendDueTimerAndFinishTimes appends due_at, timer_at and finished_at, which a commit may only lower.
+func (r *Rules) appendDueTimerAndFinishTimes(dst []byte, c *Commit) []byte {
 	if due, ok := r.DueAt(c); ok {
 		dst = bsoncore.AppendDoubleElement(dst, "due_at", due)
 	}
@@ -307,10 +307,10 @@ func (r *Rules) NewDocument(c *Commit) bson.Raw {
 		}
 		return dst
 	})
-	return rawbson.EndDocument(r.appendMongostoreOnlyFields(dst, c), start)
+	return rawbson.EndDocument(r.appendFieldsPythonLibraryLacks(dst, c), start)
 }
 
-func (r *Rules) appendMongostoreOnlyFields(dst []byte, c *Commit) []byte {
+func (r *Rules) appendFieldsPythonLibraryLacks(dst []byte, c *Commit) []byte {
 	dst = bsoncore.AppendStringElement(dst, "status", c.Promoted.Status)
 	dst = rawbson.AppendStringOrNull(dst, "parent_id", c.Promoted.ParentID)
 	dst = bsoncore.AppendStringElement(dst, "outcome", c.Promoted.Outcome)
@@ -342,5 +342,5 @@ func (r *Rules) appendMongostoreOnlyFields(dst []byte, c *Commit) []byte {
 			return dst
 		})
 	}
-	return r.appendDecreaseOnlyTimeFields(c.appendLabels(dst), c)
+	return r.appendDueTimerAndFinishTimes(c.appendLabels(dst), c)
 }

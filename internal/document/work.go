@@ -35,12 +35,12 @@ func pendingEntriesProjection(maxEntries any) bson.D {
 // are fetched, which is enough to show what is pending.
 var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
-// ShallowEntries is the most events, and the most spawns, that cheapClaimCandidateProjection fetches.
+// ShallowEntries is the most events, and the most spawns, that claimCandidateFewEntriesFields fetches.
 const ShallowEntries = 2
 
-// cheapClaimCandidateProjection is a faster claimCandidateProjection without expressions. It fetches two
+// claimCandidateFewEntriesFields is a faster claimCandidateProjection without expressions. It fetches two
 // events and two spawns: enough to deliver a single pending entry, and to detect that there are more.
-var cheapClaimCandidateProjection = rawbson.MustMarshal(bson.D{
+var claimCandidateFewEntriesFields = rawbson.MustMarshal(bson.D{
 	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
 })

@@ -78,7 +78,7 @@ func TestProbingStopsAtBudget(t *testing.T) {
 	t.Parallel()
 	items := listOf(300, func(i int) string { return fmt.Sprintf(`{"Name":"a","Card":"4111-%0100d"}`, i) })
 	merged, times := measureMerge(t, `{"L":`+items+`,"x":1}`, func(*struct{ L longList }) {})
-	assert.Less(t, times, 2*decodeBudgetPerInputByte)
+	assert.Less(t, times, 2*maxDecodedBytesPerInputByte)
 	assert.NotContains(t, merged, "4111-")
 	assert.Contains(t, merged, `"x":1`, "members near the root are tested first")
 }

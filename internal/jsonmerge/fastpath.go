@@ -5,9 +5,9 @@ import "bytes"
 // Most commits have no unknown JSON data to preserve, because the same Go type wrote the stored text. The
 // fast path in this file detects that case while decoding as little as possible.
 
-// differsOnlyInLosslessScalars reports whether the stored and the new JSON differ only in simple top-level values
+// differsOnlyInOverwritableValues reports whether the stored and the new JSON differ only in simple top-level values
 // that are known to be safe to overwrite (typ.ScalarKeys).
-func (typ Type) differsOnlyInLosslessScalars(stored, new []byte) bool {
+func (typ Type) differsOnlyInOverwritableValues(stored, new []byte) bool {
 	storedScan, _ := newScanner(stored, '{')
 	newScan, _ := newScanner(new, '{')
 	for {
@@ -17,7 +17,7 @@ func (typ Type) differsOnlyInLosslessScalars(stored, new []byte) bool {
 		case !more || !moreNew || !bytes.Equal(storedMember.quotedName, newMember.quotedName):
 			return more == moreNew && !more
 		case bytes.Equal(storedMember.value, newMember.value):
-		case !typ.isLosslessScalar(storedMember.quotedName[1:len(storedMember.quotedName)-1], storedMember, newMember):
+		case !typ.isSafeToOverwrite(storedMember.quotedName[1:len(storedMember.quotedName)-1], storedMember, newMember):
 			return false
 		case bytes.Equal(storedScan.remaining(), newScan.remaining()):
 			return true
@@ -25,9 +25,9 @@ func (typ Type) differsOnlyInLosslessScalars(stored, new []byte) bool {
 	}
 }
 
-// isLosslessScalar reports whether a stored JSON member can be overwritten without losing data that the Go
+// isSafeToOverwrite reports whether a stored JSON member can be overwritten without losing data that the Go
 // struct does not know. That holds for the keys in typ.ScalarKeys, unless a value is an object or an array.
-func (typ Type) isLosslessScalar(name []byte, storedMember, newMember member) bool {
+func (typ Type) isSafeToOverwrite(name []byte, storedMember, newMember member) bool {
 	for _, key := range typ.ScalarKeys {
 		if key == string(name) {
 			return !isObjectOrArray(storedMember.value) && !isObjectOrArray(newMember.value)
@@ -39,17 +39,17 @@ func (typ Type) isLosslessScalar(name []byte, storedMember, newMember member) bo
 func isObjectOrArray(value []byte) bool { return value[0] == '{' || value[0] == '[' }
 
 // changedMembers returns the stored JSON members that the new object changes or lacks. So that Merge decodes
-// less, valuePartToDecode omits the unchanged ends of a stored array, unless typ.CustomJSON is set.
+// less, valueMinusUnchangedArrayEnds omits the unchanged ends of a stored array, unless typ.CustomJSON is set.
 func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
 	for i := range stored.members {
 		storedMember := &stored.members[i]
 		newMember := new.findMember(storedMember.name)
 		if newMember != nil {
-			if bytes.Equal(storedMember.value, newMember.value) || typ.isLosslessScalar(storedMember.name, *storedMember, *newMember) {
+			if bytes.Equal(storedMember.value, newMember.value) || typ.isSafeToOverwrite(storedMember.name, *storedMember, *newMember) {
 				continue
 			}
 			if !typ.CustomJSON && storedMember.value[0] == '[' && newMember.value[0] == '[' {
-				if storedMember.valuePartToDecode = trimCommonItems(storedMember.value, newMember.value); string(storedMember.valuePartToDecode) == "[]" {
+				if storedMember.valueMinusUnchangedArrayEnds = trimCommonPrefixAndSuffixItems(storedMember.value, newMember.value); string(storedMember.valueMinusUnchangedArrayEnds) == "[]" {
 					continue // the new array has all the stored items
 				}
 			}
@@ -59,8 +59,8 @@ func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
 	return members
 }
 
-// trimCommonItems returns array a without the items that it shares with b at either end.
-func trimCommonItems(a, b []byte) []byte {
+// trimCommonPrefixAndSuffixItems returns array a without the items that it shares with b at either end.
+func trimCommonPrefixAndSuffixItems(a, b []byte) []byte {
 	as, bs := splitArray(a), splitArray(b)
 	for len(as) > 0 && len(bs) > 0 && bytes.Equal(as[0], bs[0]) {
 		as, bs = as[1:], bs[1:]
@@ -89,7 +89,7 @@ func joinArray(items [][]byte) []byte {
 func encodeObject(members []member) []byte {
 	dst := append(make([]byte, 0, 128), '{')
 	for _, m := range members {
-		dst = appendMember(dst, m.quotedName, m.valuePartToDecode)
+		dst = appendMember(dst, m.quotedName, m.valueMinusUnchangedArrayEnds)
 	}
 	return append(dst, '}')
 }
@@ -105,7 +105,7 @@ func appendMember(dst, key, value []byte) []byte {
 // containsMembers reports whether the JSON object has all the given members, byte for byte.
 func (o *parsedObject) containsMembers(members []member) bool {
 	for _, m := range members {
-		if same := o.findMember(m.name); same == nil || !bytes.Equal(same.quotedName, m.quotedName) || !bytes.Equal(same.value, m.valuePartToDecode) {
+		if same := o.findMember(m.name); same == nil || !bytes.Equal(same.quotedName, m.quotedName) || !bytes.Equal(same.value, m.valueMinusUnchangedArrayEnds) {
 			return false
 		}
 	}

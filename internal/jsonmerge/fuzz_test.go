@@ -42,7 +42,7 @@ func (o orderedMap) MarshalJSON() ([]byte, error) { return encodeObject(o), nil 
 func (o *orderedMap) UnmarshalJSON(text []byte) error {
 	*o = nil
 	for _, m := range parseObject(text, nil).members {
-		m.quotedName, m.valuePartToDecode = bytes.Clone(m.quotedName), bytes.Clone(m.value)
+		m.quotedName, m.valueMinusUnchangedArrayEnds = bytes.Clone(m.quotedName), bytes.Clone(m.value)
 		*o = append(*o, m)
 	}
 	return nil

@@ -50,7 +50,7 @@ type Type struct {
 //   - If the program removed a value, the unknown members inside it are dropped too. They are kept only if
 //     decoding them does not bring the removed value back.
 func Merge(storedText, new []byte, typ Type) []byte {
-	if !isObject(storedText) || !isObject(new) || typ.differsOnlyInLosslessScalars(storedText, new) {
+	if !isObject(storedText) || !isObject(new) || typ.differsOnlyInOverwritableValues(storedText, new) {
 		return new
 	}
 	storedObject := parseObject(storedText, nil)
@@ -67,7 +67,7 @@ func Merge(storedText, new []byte, typ Type) []byte {
 	if ok && parseObject(fastPathResult.reencodedText, nil).containsMembers(changed) {
 		return new
 	}
-	return typ.mergeSlowPath(storedText, new, fastPathResult)
+	return typ.copyUnknownDataIntoNewJSON(storedText, new, fastPathResult)
 }
 
 // Load decodes text into a new value of typ and returns a pointer to the value. It returns false if the

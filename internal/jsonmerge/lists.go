@@ -12,10 +12,10 @@ import (
 
 const noMatchIndex = -1
 
-// findRestorableDataInList records the data in stored list items that the Go type would lose, for copying to
+// tryRecordListPartsToKeep records the data in stored list items that the Go type would lose, for copying to
 // the matching new items. It returns false if the caller should keep the whole stored list instead.
-func (m *merger) findRestorableDataInList(storedList, reencodedList, newList *node) bool {
-	if storedList.equals(reencodedList) || m.isChangedListWithoutUnknownData(storedList, reencodedList, newList) {
+func (m *merger) tryRecordListPartsToKeep(storedList, reencodedList, newList *node) bool {
+	if storedList.equals(reencodedList) || m.canSkipItemsOfRandomisedList(storedList, reencodedList, newList) {
 		return true
 	}
 	origins, inOrder := m.mapReencodedItemsToStored(storedList.elements(), reencodedList.elements())
@@ -38,17 +38,17 @@ func (m *merger) findRestorableDataInList(storedList, reencodedList, newList *no
 	}
 	for j, i := range matches {
 		if i != noMatchIndex && origins[i] != nil {
-			m.findRestorableDataInValue(origins[i], reencodedList.elements()[i], newList.elements()[j])
+			m.recordValuePartsToKeep(origins[i], reencodedList.elements()[i], newList.elements()[j])
 		}
 	}
 	return true
 }
 
-// isChangedListWithoutUnknownData reports whether the item-by-item comparison of a changed list can be
+// canSkipItemsOfRandomisedList reports whether the item-by-item comparison of a changed list can be
 // skipped, because the stored list has no data that the Go type would lose. It checks only types that encode
 // the same value differently each time, as encryption does, and returns false for all others.
-func (m *merger) isChangedListWithoutUnknownData(storedList, reencodedList, newList *node) bool {
-	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomParts(reencodedList, reencodedList.findAtSamePathIn(m.storedRoundTrip.secondEncoding), storedList)
+func (m *merger) canSkipItemsOfRandomisedList(storedList, reencodedList, newList *node) bool {
+	return !reencodedList.equals(newList) && m.storedRoundTrip.isEncodingRandomised() && equalIgnoringRandomizedValues(reencodedList, reencodedList.findAtSamePathIn(m.storedRoundTrip.reencodingToDetectRandomness), storedList)
 }
 
 // mapReencodedItemsToStored maps the items of a JSON list that was decoded and encoded again back to the stored
@@ -59,7 +59,7 @@ func (m *merger) mapReencodedItemsToStored(storedItems, reencodedItems []*node) 
 		return storedItems, true
 	}
 	origins = make([]*node, len(reencodedItems))
-	for j, i := range matchUniqueStrings(fingerprintItemsBySharedValues(storedItems, reencodedItems)) {
+	for j, i := range matchUniqueStrings(joinItemScalarsFoundInBothLists(storedItems, reencodedItems)) {
 		if i != noMatchIndex {
 			origins[j] = storedItems[i]
 		}
@@ -76,13 +76,13 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 	// The encoder changed values in some items, for example by encrypting them, which could hide a move. Such
 	// an item has not moved if its remaining values identify it, or if it decodes to the same data as the
 	// stored item at its index.
-	identified := matchUniqueStrings(fingerprintItemsBySharedValues(storedItems, reencodedItems))
+	identified := matchUniqueStrings(joinItemScalarsFoundInBothLists(storedItems, reencodedItems))
 	return !slices.ContainsFunc(rewritten, func(i int) bool {
 		if identified[i] == i {
 			return false
 		}
-		r, fullLevels, ok := m.storedRoundTrip.typ.roundTripExcerpt(storedItems[i], m.decodeRetryBudget)
-		return !ok || !hasSameEncoding(&r, buildExcerptAroundNode(storedItems[i], nil, reencodedItems[i].value, fullLevels))
+		r, fullLevels, ok := m.storedRoundTrip.typ.reencodeJSONPrunedToNode(storedItems[i], m.decodeRetryBudget)
+		return !ok || !hasSameEncoding(&r, buildJSONPrunedToNode(storedItems[i], nil, reencodedItems[i].value, fullLevels))
 	})
 }
 
@@ -95,7 +95,7 @@ func findMovedOrRewrittenItems(storedItems, reencodedItems []*node) (moved bool,
 			continue
 		}
 		storedLeaves, reencodedLeaves := sortedScalarsWithPaths(storedItems[i]), sortedScalarsWithPaths(reencodedItems[i])
-		loses, gains := addMissingStringsToSet(lost, storedLeaves, reencodedLeaves), addMissingStringsToSet(gained, reencodedLeaves, storedLeaves)
+		loses, gains := addDifferenceToSet(lost, storedLeaves, reencodedLeaves), addDifferenceToSet(gained, reencodedLeaves, storedLeaves)
 		if loses && gains && storedItems[i].isContainer() {
 			rewritten = append(rewritten, i)
 		}
@@ -108,11 +108,11 @@ func findMovedOrRewrittenItems(storedItems, reencodedItems []*node) (moved bool,
 	return false, rewritten
 }
 
-// addMissingStringsToSet adds to set the strings that are in leaves but not in sorted, and reports whether
+// addDifferenceToSet adds to set the strings that are in leaves but not in sorted, and reports whether
 // there were any.
-func addMissingStringsToSet(set map[string]bool, leaves, sorted []string) (missing bool) {
-	for _, leaf := range leaves {
-		if _, found := slices.BinarySearch(sorted, leaf); !found {
+func addDifferenceToSet(set map[string]bool, include, sortedExclude []string) (missing bool) {
+	for _, leaf := range include {
+		if _, found := slices.BinarySearch(sortedExclude, leaf); !found {
 			set[leaf], missing = true, true
 		}
 	}
@@ -136,16 +136,16 @@ func sortedScalarsWithPaths(item *node) (all []string) {
 	return all
 }
 
-// fingerprintItemsBySharedValues returns a fingerprint for each item of two JSON lists, for matching items between the
+// joinItemScalarsFoundInBothLists returns a fingerprint for each item of two JSON lists, for matching items between the
 // lists. A fingerprint joins those scalar values of the item that also occur in the other list.
-func fingerprintItemsBySharedValues(a, b []*node) (ofA, ofB []string) {
+func joinItemScalarsFoundInBothLists(a, b []*node) (ofA, ofB []string) {
 	var all [2][][]string
 	occurs := [2]map[string]bool{{}, {}}
 	for side, items := range [][]*node{a, b} {
 		for _, item := range items {
 			own := sortedScalarsWithPaths(item)
 			all[side] = append(all[side], own)
-			addMissingStringsToSet(occurs[side], own, nil)
+			addDifferenceToSet(occurs[side], own, nil)
 		}
 	}
 	var joined [2][]string
@@ -285,7 +285,7 @@ func (m *merger) itemEqualityKeys(reencodedList, newList *node) (oldKeys, newKey
 		if count := len(reencodedList.elements()); startsWithEqualValues(values[count:], values[:count]) {
 			copy(keys[count:], keys[:count])
 		} else {
-			oldSignatures, newSignatures := fingerprintItemsBySharedValues(reencodedList.elements(), newList.elements())
+			oldSignatures, newSignatures := joinItemScalarsFoundInBothLists(reencodedList.elements(), newList.elements())
 			assignSameKeyToEqualValues(keys, slices.Concat(oldSignatures, newSignatures), values)
 		}
 	}
@@ -295,10 +295,10 @@ func (m *merger) itemEqualityKeys(reencodedList, newList *node) (oldKeys, newKey
 // decodeItemsSeparately decodes each JSON list item as if it were the only item of its list. An item's result
 // is nil if the decoder rejects or ignores the item.
 func (typ Type) decodeItemsSeparately(items []*node) []any {
-	absent, _ := typ.Load(buildExcerptAroundNode(items[0], nil, nil, 0))
+	absent, _ := typ.Load(buildJSONPrunedToNode(items[0], nil, nil, 0))
 	values := make([]any, len(items))
 	for i, item := range items {
-		if v, ok := typ.Load(buildExcerptAroundNode(items[0], nil, item.value, 0)); ok && !reflect.DeepEqual(v, absent) {
+		if v, ok := typ.Load(buildJSONPrunedToNode(items[0], nil, item.value, 0)); ok && !reflect.DeepEqual(v, absent) {
 			values[i] = v
 		}
 	}

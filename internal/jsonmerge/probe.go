@@ -9,28 +9,28 @@ import (
 	"unicode/utf8"
 )
 
-// excludeDataWrittenInOtherForm excludes stored JSON data from the merge if the Go struct reads the data and
+// discardDataThatStructConverts excludes stored JSON data from the merge if the Go struct reads the data and
 // writes it in another form. Examples are a plaintext value that the struct now encrypts, and a renamed
 // member that the struct still reads under its old name.
-func (m *merger) excludeDataWrittenInOtherForm(storedRoot *node) {
-	for _, c := range slices.Concat(m.findMembersReadButNotWritten(storedRoot), m.findLosslesslyConvertedValues(storedRoot)) {
+func (m *merger) discardDataThatStructConverts(storedRoot *node) {
+	for _, c := range slices.Concat(m.findMembersStructOnlyDecodes(storedRoot), m.findValuesReencodedWithoutLoss(storedRoot)) {
 		c.storedNode.markCannotCopyVerbatim()
-		if c.kind == kindMemberMissingFromEncoding && isZeroJSON(c.storedNode) {
-			c.kind = kindOmittedZero
+		if c.kind == storedMemberNotWrittenByStruct && isZeroJSON(c.storedNode) {
+			c.kind = storedZeroOmittedByStruct
 		} else {
-			c.kind = kindWrittenInOtherForm
+			c.kind = storedDataConvertedByStruct
 		}
 	}
 }
 
-func (m *merger) restorableDataOfKind(k storedDataKind) []*restorableStoredData {
-	return slices.DeleteFunc(slices.Clone(m.restorableData), func(c *restorableStoredData) bool { return c.kind != k })
+func (m *merger) storedJSONWithDifference(k storedVsNewJSONDifference) []*storedJSONToKeep {
+	return slices.DeleteFunc(slices.Clone(m.storedJSONToKeep), func(c *storedJSONToKeep) bool { return c.kind != k })
 }
 
-// findMembersReadButNotWritten returns the stored JSON members that the Go struct reads, even in part, but
+// findMembersStructOnlyDecodes returns the stored JSON members that the Go struct reads, even in part, but
 // does not write, such as a field's old name. Keeping such a member would leave a stale copy of the data.
-func (m *merger) findMembersReadButNotWritten(storedRoot *node) []*restorableStoredData {
-	members := m.restorableDataOfKind(kindMemberMissingFromEncoding)
+func (m *merger) findMembersStructOnlyDecodes(storedRoot *node) []*storedJSONToKeep {
+	members := m.storedJSONWithDifference(storedMemberNotWrittenByStruct)
 	removals := make([]*patch, len(members))
 	for i, c := range members {
 		removals[i] = &patch{target: c.storedNode}
@@ -39,44 +39,44 @@ func (m *merger) findMembersReadButNotWritten(storedRoot *node) []*restorableSto
 	for _, p := range m.storedRoundTrip.appendValuePreservingPatches(storedRoot, nil, removals, decodesToSameValue) {
 		unread[p.target] = true
 	}
-	return slices.DeleteFunc(members, func(c *restorableStoredData) bool { return unread[c.storedNode] })
+	return slices.DeleteFunc(members, func(c *storedJSONToKeep) bool { return unread[c.storedNode] })
 }
 
-// findLosslesslyConvertedValues returns the stored JSON values that change when decoded and encoded again,
+// findValuesReencodedWithoutLoss returns the stored JSON values that change when decoded and encoded again,
 // but lose no information. An example is plaintext that the Go type now encrypts.
-func (m *merger) findLosslesslyConvertedValues(storedRoot *node) []*restorableStoredData {
-	candidates := m.restorableDataOfKind(kindEncodedDifferently)
-	for alterationIndex := range maxAlterationsPerScalar {
-		candidates = m.selectValuesDecodedWithoutLoss(storedRoot, candidates, alterationIndex)
+func (m *merger) findValuesReencodedWithoutLoss(storedRoot *node) []*storedJSONToKeep {
+	candidates := m.storedJSONWithDifference(storedValueChangedByReencoding)
+	for alterationIndex := range maxRoundingTestsPerScalar {
+		candidates = m.selectValuesDecoderDoesNotRound(storedRoot, candidates, alterationIndex)
 	}
 	// Exclude values that the decoder rounds: a stored 1.23 that is written as 1.2, where both decode to the
 	// same Go value. Test each value separately, because several changes could cancel each other out.
-	return slices.DeleteFunc(candidates, func(c *restorableStoredData) bool {
+	return slices.DeleteFunc(candidates, func(c *storedJSONToKeep) bool {
 		written := c.patchForNewJSON.target
 		return looksLikeLossyCopy(c.storedNode, written) &&
-			!m.storedRoundTrip.typ.patchChangesDecodedExcerpt(&patch{target: c.storedNode, newValue: written.value}, decodesToSameValue, m.decodeRetryBudget)
+			!m.storedRoundTrip.typ.doesPatchChangeDecodedValue(&patch{target: c.storedNode, newValue: written.value}, decodesToSameValue, m.decodeRetryBudget)
 	})
 }
 
-// selectValuesDecodedWithoutLoss returns the stored JSON values that the Go type decodes without losing detail. It
+// selectValuesDecoderDoesNotRound returns the stored JSON values that the Go type decodes without losing detail. It
 // changes a digit or letter of each value and decodes again: if the result is the same, that detail is lost.
 // alterationIndex selects which of several possible changes is tried.
-func (m *merger) selectValuesDecodedWithoutLoss(storedRoot *node, candidates []*restorableStoredData, alterationIndex int) []*restorableStoredData {
+func (m *merger) selectValuesDecoderDoesNotRound(storedRoot *node, candidates []*storedJSONToKeep, testVariantIndex int) []*storedJSONToKeep {
 	var patches []*patch
-	owners := map[*patch]*restorableStoredData{}
+	owners := map[*patch]*storedJSONToKeep{}
 	for _, c := range candidates {
 		for _, scalar := range appendScalars(nil, c.storedNode) {
-			if others := slightlyAlteredValues(scalar.value); alterationIndex < len(others) && (scalar == c.storedNode || !isZeroJSON(scalar)) {
-				p := &patch{target: scalar, newValue: others[alterationIndex]}
+			if others := scalarVariantsToDetectRounding(scalar.value); testVariantIndex < len(others) && (scalar == c.storedNode || !isZeroJSON(scalar)) {
+				p := &patch{target: scalar, newValue: others[testVariantIndex]}
 				patches, owners[p] = append(patches, p), c
 			}
 		}
 	}
-	partlyRead := map[*restorableStoredData]bool{}
+	partlyRead := map[*storedJSONToKeep]bool{}
 	for _, p := range m.storedRoundTrip.appendValuePreservingPatches(storedRoot, nil, patches, decodesToSameValue) {
 		partlyRead[owners[p]] = true
 	}
-	return slices.DeleteFunc(candidates, func(c *restorableStoredData) bool { return partlyRead[c] })
+	return slices.DeleteFunc(candidates, func(c *storedJSONToKeep) bool { return partlyRead[c] })
 }
 
 func appendScalars(dst []*node, n *node) []*node {
@@ -89,11 +89,11 @@ func appendScalars(dst []*node, n *node) []*node {
 	return dst
 }
 
-const maxAlterationsPerScalar = 2
+const maxRoundingTestsPerScalar = 2
 
-// slightlyAlteredValues returns copies of a JSON scalar with the last digit or letter changed. If a copy
+// scalarVariantsToDetectRounding returns copies of a JSON scalar with the last digit or letter changed. If a copy
 // decodes to the same Go value as the original, the decoder loses data, for example by rounding.
-func slightlyAlteredValues(scalar []byte) [][]byte {
+func scalarVariantsToDetectRounding(scalar []byte) [][]byte {
 	switch scalar[0] {
 	case 'n':
 		return nil
@@ -103,20 +103,20 @@ func slightlyAlteredValues(scalar []byte) [][]byte {
 		return [][]byte{[]byte("true")}
 	case '"':
 		if inner := scalar[1 : len(scalar)-1]; bytes.Contains(inner, []byte{'.'}) && isNumber(inner) {
-			return slightlyAlteredNumbers(scalar)
+			return numbersWithLastDigitOffByOne(scalar)
 		}
-		return slightlyAlteredStrings(string(unquote(scalar)))
+		return stringsWithOneCharChanged(string(unquote(scalar)))
 	}
-	return slightlyAlteredNumbers(scalar)
+	return numbersWithLastDigitOffByOne(scalar)
 }
 
 func isNumber(text []byte) bool {
 	return (text[0] == '-' || text[0] >= '0' && text[0] <= '9') && json.Valid(text)
 }
 
-// slightlyAlteredNumbers raises and lowers the last significant digit of a number: 1.26 and 1.24 for 1.25.
+// numbersWithLastDigitOffByOne raises and lowers the last significant digit of a number: 1.26 and 1.24 for 1.25.
 // They test whether a decoder rounds. Both are needed, because one may fall across a rounding boundary.
-func slightlyAlteredNumbers(number []byte) (others [][]byte) {
+func numbersWithLastDigitOffByOne(number []byte) (others [][]byte) {
 	digits := bytes.TrimSuffix(number, []byte{'"'})
 	if exponent := bytes.IndexAny(digits, "eE"); exponent >= 0 {
 		digits = digits[:exponent]
@@ -133,9 +133,9 @@ func slightlyAlteredNumbers(number []byte) (others [][]byte) {
 	return others
 }
 
-// slightlyAlteredStrings returns up to two JSON copies of s, with the last digit or the last letter replaced.
+// stringsWithOneCharChanged returns up to two JSON copies of s, with the last digit or the last letter replaced.
 // The new character is very different, because base64 decoding ignores the low bits of the last character.
-func slightlyAlteredStrings(s string) (others [][]byte) {
+func stringsWithOneCharChanged(s string) (others [][]byte) {
 	add := func(other string) {
 		text, _ := json.Marshal(other) // a string always encodes
 		others = append(others, text)
@@ -145,7 +145,7 @@ func slightlyAlteredStrings(s string) (others [][]byte) {
 	}
 	if at := strings.LastIndexFunc(s, unicode.IsLetter); at >= 0 {
 		letter, size := utf8.DecodeRuneInString(s[at:])
-		add(s[:at] + string(nextLetterSwappingCase(letter)) + s[at+size:])
+		add(s[:at] + string(nextAlphabetLetterInOppositeCase(letter)) + s[at+size:])
 	}
 	if len(others) == 0 {
 		add(s + "x")
@@ -153,8 +153,8 @@ func slightlyAlteredStrings(s string) (others [][]byte) {
 	return others
 }
 
-// nextLetterSwappingCase returns the letter after r, in the opposite case if r is ASCII.
-func nextLetterSwappingCase(r rune) rune {
+// nextAlphabetLetterInOppositeCase returns the letter after r, in the opposite case if r is ASCII.
+func nextAlphabetLetterInOppositeCase(r rune) rune {
 	switch {
 	case r >= 'a' && r <= 'z':
 		return 'A' + (r-'a'+1)%26

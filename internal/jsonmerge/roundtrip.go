@@ -5,29 +5,29 @@ import (
 	"reflect"
 )
 
-// roundTrip is a JSON text together with the result of decoding it and encoding it again.
-type roundTrip struct {
-	typ            Type
-	inputText      []byte
-	decodedValue   any
-	reencodedText  []byte // decodedValue, encoded again
-	secondEncoding *node  // decodedValue encoded a second time, on demand, to detect output that changes with every encoding
+// jsonRoundTripResult is a JSON text together with the result of decoding it and encoding it again.
+type jsonRoundTripResult struct {
+	typ                          Type
+	inputText                    []byte
+	decodedValue                 any
+	reencodedText                []byte // decodedValue, encoded again
+	reencodingToDetectRandomness *node  // decodedValue encoded a second time, on demand, to detect output that changes with every encoding
 }
 
-func (typ Type) roundTrip(text []byte) (r roundTrip, ok bool) {
-	r = roundTrip{typ: typ, inputText: text}
+func (typ Type) roundTrip(text []byte) (r jsonRoundTripResult, ok bool) {
+	r = jsonRoundTripResult{typ: typ, inputText: text}
 	if r.decodedValue, ok = typ.Load(text); ok {
 		r.reencodedText, ok = typ.encode(r.decodedValue)
 	}
 	if !ok {
-		return roundTrip{}, false
+		return jsonRoundTripResult{}, false
 	}
 	return r, true
 }
 
 // roundTripSkippingUndecodable decodes and re-encodes root. If that fails and the type has no custom JSON
 // methods, it retries without the top-level members that do not decode.
-func (typ Type) roundTripSkippingUndecodable(root *node) (roundTrip, bool) {
+func (typ Type) roundTripSkippingUndecodable(root *node) (jsonRoundTripResult, bool) {
 	if r, ok := typ.roundTrip(root.value); ok || typ.CustomJSON {
 		return r, ok
 	}
@@ -39,28 +39,32 @@ func (typ Type) roundTripSkippingUndecodable(root *node) (roundTrip, bool) {
 }
 
 // isEncodingRandomised reports whether the encoding varies between calls, as ciphertext with a nonce does.
-func (r *roundTrip) isEncodingRandomised() bool {
-	if r.secondEncoding == nil {
+func (r *jsonRoundTripResult) isEncodingRandomised() bool {
+	if r.reencodingToDetectRandomness == nil {
 		second, ok := r.typ.encode(r.decodedValue)
 		if !ok {
 			second = r.reencodedText
 		}
-		r.secondEncoding = newTree(second)
+		r.reencodingToDetectRandomness = newTree(second)
 	}
-	return !bytes.Equal(bytes.TrimSpace(r.reencodedText), r.secondEncoding.value)
+	return !bytes.Equal(bytes.TrimSpace(r.reencodedText), r.reencodingToDetectRandomness.value)
 }
 
 // equivalenceFunc reports whether two JSON texts, r.inputText and other, mean the same to the Go type.
-type equivalenceFunc func(r *roundTrip, other []byte) bool
+type equivalenceFunc func(r *jsonRoundTripResult, other []byte) bool
 
 // hasSameEncoding reports whether two JSON texts, r.inputText and other, re-encode to the same JSON.
-func hasSameEncoding(r *roundTrip, other []byte) bool { return r.isEquivalentToInput(other, true) }
+func hasSameEncoding(r *jsonRoundTripResult, other []byte) bool {
+	return r.meansSameAsInputText(other, true)
+}
 
 // decodesToSameValue reports whether two JSON texts, r.inputText and other, decode to the same Go value.
 // Comparing Go values also reveals differences in data that the encoder omits or redacts.
-func decodesToSameValue(r *roundTrip, other []byte) bool { return r.isEquivalentToInput(other, false) }
+func decodesToSameValue(r *jsonRoundTripResult, other []byte) bool {
+	return r.meansSameAsInputText(other, false)
+}
 
-func (r *roundTrip) isEquivalentToInput(other []byte, byEncoding bool) bool {
+func (r *jsonRoundTripResult) meansSameAsInputText(other []byte, acceptSameReencodedJSON bool) bool {
 	v, ok := r.typ.Load(other)
 	if !ok || reflect.DeepEqual(r.decodedValue, v) {
 		return ok
@@ -70,10 +74,10 @@ func (r *roundTrip) isEquivalentToInput(other []byte, byEncoding bool) bool {
 		return false
 	}
 	equal := bytes.Equal(encoded, r.reencodedText)
-	if byEncoding && (equal || bytes.Equal(encoded, r.inputText)) {
+	if acceptSameReencodedJSON && (equal || bytes.Equal(encoded, r.inputText)) {
 		return true
 	}
-	if !equal && (!r.isEncodingRandomised() || !equalIgnoringRandomParts(newTree(r.reencodedText), r.secondEncoding, newTree(encoded))) {
+	if !equal && (!r.isEncodingRandomised() || !equalIgnoringRandomizedValues(newTree(r.reencodedText), r.reencodingToDetectRandomness, newTree(encoded))) {
 		return false
 	}
 	// Ignore fields that differ on every decoding, such as the current time or a copy of the raw JSON. To
@@ -86,10 +90,10 @@ func (r *roundTrip) isEquivalentToInput(other []byte, byEncoding bool) bool {
 	return equalIgnoringNondeterministicFields(r.decodedValue, control, v)
 }
 
-// equalIgnoringRandomParts reports whether its first and last arguments are equal JSON, ignoring random parts
+// equalIgnoringRandomizedValues reports whether its first and last arguments are equal JSON, ignoring random parts
 // such as ciphertext. The first two arguments must encode the same Go value: the parts in which they differ
 // count as random.
-func equalIgnoringRandomParts(first, second, other *node) bool {
+func equalIgnoringRandomizedValues(first, second, other *node) bool {
 	switch {
 	case first.equals(second):
 		return first.equals(other)
@@ -103,7 +107,7 @@ func equalIgnoringRandomParts(first, second, other *node) bool {
 		if !bytes.Equal(child.quotedName, again.quotedName) {
 			return true // the map keys are random too (for example encrypted), so the members cannot be paired
 		}
-		if !bytes.Equal(child.quotedName, compared.quotedName) || !equalIgnoringRandomParts(child, again, compared) {
+		if !bytes.Equal(child.quotedName, compared.quotedName) || !equalIgnoringRandomizedValues(child, again, compared) {
 			return false
 		}
 	}

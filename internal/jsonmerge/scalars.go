@@ -74,41 +74,43 @@ func isZeroJSON(n *node) bool {
 }
 
 // Kept describes the stored JSON data that Merge preserved because the Go type cannot represent it.
-type Kept struct{ countByName, countByValue map[string]int }
+type Kept struct{ preservedMemberNameCounts, preservedValueCounts map[string]int }
 
 // KeptIn returns the stored data that Merge preserved. merged is Merge's result, and new was its input.
 func KeptIn(merged, new []byte) Kept {
-	k := Kept{countByName: map[string]int{}, countByValue: map[string]int{}}
-	k.countNamesAndValues(newTree(merged), 1)
-	k.countNamesAndValues(newTree(new), -1)
+	k := Kept{preservedMemberNameCounts: map[string]int{}, preservedValueCounts: map[string]int{}}
+	k.adjustPreservedCounts(newTree(merged), 1)
+	k.adjustPreservedCounts(newTree(new), -1)
 	return k
 }
 
-func (k Kept) countNamesAndValues(n *node, delta int) {
+func (k Kept) adjustPreservedCounts(n *node, delta int) {
 	if n.isNull() || string(n.value) == `""` {
 		return
 	}
 	if n.quotedName != nil {
-		k.countByName[foldCaseAndDropPunctuation(string(n.name))] += delta
+		k.preservedMemberNameCounts[foldCaseAndDropPunctuation(string(n.name))] += delta
 	}
 	switch {
 	case n.startsWith('"'):
-		k.countByValue[string(unquote(n.value))] += delta
+		k.preservedValueCounts[string(unquote(n.value))] += delta
 	case !n.isContainer():
-		k.countByValue[string(n.value)] += delta
+		k.preservedValueCounts[string(n.value)] += delta
 	}
 	for _, child := range n.elements() {
-		k.countNamesAndValues(child, delta)
+		k.adjustPreservedCounts(child, delta)
 	}
 }
 
 // HasName reports whether Merge preserved a stored member with the given name, ignoring case and punctuation.
 // Members that are null or "" do not count.
-func (k Kept) HasName(name string) bool { return k.countByName[foldCaseAndDropPunctuation(name)] > 0 }
+func (k Kept) HasName(name string) bool {
+	return k.preservedMemberNameCounts[foldCaseAndDropPunctuation(name)] > 0
+}
 
 // HasValue reports whether Merge preserved a stored string, number or boolean with the given text. Pass
 // strings without quotes.
-func (k Kept) HasValue(value string) bool { return k.countByValue[value] > 0 }
+func (k Kept) HasValue(value string) bool { return k.preservedValueCounts[value] > 0 }
 
 func foldCaseAndDropPunctuation(name string) string {
 	return strings.Map(func(r rune) rune {

@@ -28,9 +28,9 @@ type member struct {
 	name       []byte // the name without quotes or escapes
 	quotedName []byte // raw JSON of the name, including quotes
 	value      []byte
-	// valuePartToDecode is the part of value that is checked for data that the Go type cannot represent. It
+	// valueMinusUnchangedArrayEnds is the part of value that is checked for data that the Go type cannot represent. It
 	// is normally all of value. For an array, this field may leave out unchanged items at both ends.
-	valuePartToDecode []byte
+	valueMinusUnchangedArrayEnds []byte
 }
 
 // nextMember returns the next object member, or the next array item if inObject is false. It returns false at
@@ -59,7 +59,7 @@ func (s *scanner) nextMember(inObject bool, similar *parsedObject) (m member, ok
 	} else {
 		m.value = s.scanValue()
 	}
-	m.valuePartToDecode = m.value
+	m.valueMinusUnchangedArrayEnds = m.value
 	return m, true
 }
 
@@ -127,7 +127,7 @@ func (s *scanner) skipString() {
 
 type parsedObject struct {
 	members                        []member
-	nextLookupIndex                int            // index after the last member found; lookups usually come in order
+	memberSearchStartIndex         int            // index after the last member found; lookups usually come in order
 	indexByName, indexByFoldedName map[string]int // built lazily
 }
 
@@ -174,18 +174,18 @@ func (o *parsedObject) indexOf(name []byte) int {
 	if o == nil {
 		return -1
 	}
-	if o.nextLookupIndex < len(o.members) && bytes.Equal(o.members[o.nextLookupIndex].name, name) {
-		return o.advanceLookupIndex(o.nextLookupIndex, true)
+	if o.memberSearchStartIndex < len(o.members) && bytes.Equal(o.members[o.memberSearchStartIndex].name, name) {
+		return o.rememberMemberIndexIfFound(o.memberSearchStartIndex, true)
 	}
 	if len(o.members) <= maxItemsForLinearScan {
 		at := slices.IndexFunc(o.members, func(m member) bool { return bytes.Equal(m.name, name) })
-		return o.advanceLookupIndex(at, at >= 0)
+		return o.rememberMemberIndexIfFound(at, at >= 0)
 	}
 	if o.indexByName == nil {
 		o.indexByName = o.buildIndex(func(name string) string { return name })
 	}
 	at, ok := o.indexByName[string(name)]
-	return o.advanceLookupIndex(at, ok)
+	return o.rememberMemberIndexIfFound(at, ok)
 }
 
 // indexOfIgnoringCase is like indexOf but ignores case, as encoding/json does if no name matches exactly.
@@ -194,15 +194,15 @@ func (o *parsedObject) indexOfIgnoringCase(name []byte) int {
 		o.indexByFoldedName = o.buildIndex(foldCase)
 	}
 	at, ok := o.indexByFoldedName[foldCase(string(name))]
-	return o.advanceLookupIndex(at, ok)
+	return o.rememberMemberIndexIfFound(at, ok)
 }
 
-func (o *parsedObject) advanceLookupIndex(at int, ok bool) int {
-	if !ok {
+func (o *parsedObject) rememberMemberIndexIfFound(foundIndex int, found bool) int {
+	if !found {
 		return -1
 	}
-	o.nextLookupIndex = at + 1
-	return at
+	o.memberSearchStartIndex = foundIndex + 1
+	return foundIndex
 }
 
 func (o *parsedObject) buildIndex(normalize func(string) string) map[string]int {

@@ -11,9 +11,9 @@ type node struct {
 	parent        *node
 	indexInParent int
 
-	memberIndex        *parsedObject
-	children           []*node
-	placeholderMembers []*node // members that the JSON object lacks, but that the merge may add
+	memberIndex                *parsedObject
+	children                   []*node
+	absentMembersPatchesMayAdd []*node // members that the JSON object lacks, but that the merge may add
 
 	omitFromDecoding   bool // do not decode this top-level member: it is irrelevant to the merge, or undecodable
 	cannotCopyVerbatim bool // true if this stored value cannot be copied to the merged JSON byte for byte
@@ -65,11 +65,11 @@ func (n *node) findMemberUsingIndexFunc(indexOf func(*parsedObject, []byte) int,
 	return nil
 }
 
-// addPlaceholder adds a member without a value to a JSON object, as a target for later edits. The member is
+// addValuelessMemberToPatch adds a member without a value to a JSON object, as a target for later edits. The member is
 // left out of the output unless an edit gives it content.
-func (n *node) addPlaceholder(key []byte) *node {
+func (n *node) addValuelessMemberToPatch(key []byte) *node {
 	p := &node{member: member{quotedName: key, name: unquote(key)}, parent: n}
-	n.placeholderMembers = append(n.placeholderMembers, p)
+	n.absentMembersPatchesMayAdd = append(n.absentMembersPatchesMayAdd, p)
 	return p
 }
 
@@ -119,24 +119,24 @@ type patch struct {
 }
 
 type patchRenderer struct {
-	patchedKeys, patchedValues map[*node][]byte
-	hasPatchedDescendant       map[*node]bool
-	includeOmittedMembers      bool
+	replacementKeyByNode, replacementValueByNode map[*node][]byte
+	hasPatchedDescendant                         map[*node]bool
+	includeOmittedMembers                        bool
 }
 
 // renderPatchedJSON returns the JSON text of root with the patches applied. If a patch replaces a whole object or array,
 // patches inside it are ignored. Members marked omitFromDecoding are written only if includeOmitted is true.
 func renderPatchedJSON(root *node, patches []*patch, includeOmitted bool) []byte {
-	r := patchRenderer{patchedKeys: map[*node][]byte{}, patchedValues: map[*node][]byte{},
+	r := patchRenderer{replacementKeyByNode: map[*node][]byte{}, replacementValueByNode: map[*node][]byte{},
 		hasPatchedDescendant: map[*node]bool{}, includeOmittedMembers: includeOmitted}
 	for _, child := range root.elements() {
 		r.hasPatchedDescendant[root] = r.hasPatchedDescendant[root] || child.omitFromDecoding && !includeOmitted
 	}
 	for _, p := range patches {
 		if p.newKey != nil {
-			r.patchedKeys[p.target] = p.newKey
+			r.replacementKeyByNode[p.target] = p.newKey
 		} else {
-			r.patchedValues[p.target] = p.newValue
+			r.replacementValueByNode[p.target] = p.newValue
 		}
 		for n := p.target.parent; n != nil && !r.hasPatchedDescendant[n]; n = n.parent {
 			r.hasPatchedDescendant[n] = true
@@ -151,7 +151,7 @@ func renderPatchedJSON(root *node, patches []*patch, includeOmitted bool) []byte
 func (r *patchRenderer) appendContainer(dst []byte, n *node) []byte {
 	opening, closing := n.brackets()
 	dst = append(dst, opening)
-	for _, children := range [][]*node{n.elements(), n.placeholderMembers} {
+	for _, children := range [][]*node{n.elements(), n.absentMembersPatchesMayAdd} {
 		for _, child := range children {
 			if r.includeOmittedMembers || !child.omitFromDecoding {
 				dst = r.appendChild(dst, child)
@@ -162,11 +162,11 @@ func (r *patchRenderer) appendContainer(dst []byte, n *node) []byte {
 }
 
 func (r *patchRenderer) appendChild(dst []byte, n *node) []byte {
-	key, renamed := r.patchedKeys[n]
+	key, renamed := r.replacementKeyByNode[n]
 	if !renamed {
 		key = n.quotedName
 	}
-	value, patched := r.patchedValues[n]
+	value, patched := r.replacementValueByNode[n]
 	switch {
 	case patched:
 		return appendElement(dst, key, value)

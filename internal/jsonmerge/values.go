@@ -20,43 +20,43 @@ type visitedPair struct {
 // fields that differ on every decoding, such as the current time. To reveal those fields, control must be
 // decoded from the same JSON as the first value.
 func equalIgnoringNondeterministicFields(a, control, b any) bool {
-	return valueComparer{seen: map[visitedPair]bool{}}.equal(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
+	return valueComparer{seen: map[visitedPair]bool{}}.equalWhereDeterministic(reflect.ValueOf(a), reflect.ValueOf(control), reflect.ValueOf(b))
 }
 
-func (c valueComparer) equal(a, control, b reflect.Value) bool {
+func (c valueComparer) equalWhereDeterministic(a, aDecodedAgain, b reflect.Value) bool {
 	switch {
-	case !shallowEqual(a, control):
+	case !shallowEqual(a, aDecodedAgain):
 		return true
 	case !shallowEqual(a, b):
 		return false
-	case !a.IsValid() || c.isAlreadyComparedOrShared(a, b):
+	case !a.IsValid() || c.isAlreadyComparedOrSamePointer(a, b):
 		return true
 	}
 	equal := true
 	switch a.Kind() {
 	case reflect.Pointer, reflect.Interface:
-		equal = c.equal(a.Elem(), control.Elem(), b.Elem())
+		equal = c.equalWhereDeterministic(a.Elem(), aDecodedAgain.Elem(), b.Elem())
 	case reflect.Struct:
 		for i := 0; equal && i < a.NumField(); i++ {
-			equal = isTimeLocationField(a, i) || c.equal(a.Field(i), control.Field(i), b.Field(i))
+			equal = isTimeLocationField(a, i) || c.equalWhereDeterministic(a.Field(i), aDecodedAgain.Field(i), b.Field(i))
 		}
 	case reflect.Slice, reflect.Array:
 		for i := 0; equal && i < a.Len(); i++ {
-			equal = c.equal(a.Index(i), control.Index(i), b.Index(i))
+			equal = c.equalWhereDeterministic(a.Index(i), aDecodedAgain.Index(i), b.Index(i))
 		}
 	case reflect.Map:
 		for entries := a.MapRange(); equal && entries.Next(); {
-			equal = c.equal(entries.Value(), control.MapIndex(entries.Key()), b.MapIndex(entries.Key()))
+			equal = c.equalWhereDeterministic(entries.Value(), aDecodedAgain.MapIndex(entries.Key()), b.MapIndex(entries.Key()))
 		}
 	default:
 	}
 	return equal
 }
 
-// isAlreadyComparedOrShared reports whether two pointers, maps or slices need no comparison, because they were compared
+// isAlreadyComparedOrSamePointer reports whether two pointers, maps or slices need no comparison, because they were compared
 // before or share memory. It marks them as compared. Shared memory must not be read, because other goroutines
 // may be writing to it.
-func (c valueComparer) isAlreadyComparedOrShared(a, b reflect.Value) bool {
+func (c valueComparer) isAlreadyComparedOrSamePointer(a, b reflect.Value) bool {
 	if kind := a.Kind(); kind != reflect.Pointer && kind != reflect.Map && kind != reflect.Slice {
 		return false
 	}

@@ -8,9 +8,9 @@ import (
 
 // selectSafePatches returns the patches that can be applied to the new JSON without changing the value that
 // it decodes to.
-func (m *merger) selectSafePatches(newRoot *node, byKind *[numStoredDataKinds][]*patch) []*patch {
-	typ, content := m.storedRoundTrip.typ, slices.Concat(byKind[kindMemberMissingFromEncoding], byKind[kindEncodedDifferently])
-	all := slices.Concat(content, byKind[kindSpelledDifferently], byKind[kindUnchangedContainer])
+func (m *merger) selectSafePatches(newRoot *node, byKind *[numJSONDifferenceKinds][]*patch) []*patch {
+	typ, content := m.storedRoundTrip.typ, slices.Concat(byKind[storedMemberNotWrittenByStruct], byKind[storedValueChangedByReencoding])
+	all := slices.Concat(content, byKind[sameMeaningDifferentJSONText], byKind[storedContainerUnchanged])
 	if len(all) == 0 || m.patchesPreserveDecodedValue(newRoot, all) {
 		return all
 	}
@@ -28,10 +28,10 @@ func (m *merger) selectSafePatches(newRoot *node, byKind *[numStoredDataKinds][]
 	// Restore a stored spelling, such as 1.0 for 1, if both spellings give the same JSON when decoded and
 	// encoded again. Comparing the decoded values is too strict: a decimal type may hold 1 and 1.0
 	// differently.
-	accepted = want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[kindSpelledDifferently]), hasSameEncoding)
+	accepted = want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[sameMeaningDifferentJSONText]), hasSameEncoding)
 	// Copy unchanged objects and arrays from the stored JSON, to keep their order and whitespace. Skip any
 	// copy that changes the decoded value, as it may bring back stored data that earlier steps left out.
-	return want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[kindUnchangedContainer]), decodesToSameValue)
+	return want.appendValuePreservingPatches(newRoot, accepted, verifiable(byKind[storedContainerUnchanged]), decodesToSameValue)
 }
 
 // patchesPreserveDecodedValue reports whether the new JSON decodes to the same value with and without the patches. For
@@ -56,11 +56,11 @@ func (m *merger) patchesPreserveDecodedValue(newRoot *node, patches []*patch) bo
 	return ok && reflect.DeepEqual(want, got)
 }
 
-// renderWithZerosOverridingDefaults applies the patches to newRoot and returns the JSON. It also restores
+// renderKeepingNeededStoredZeros applies the patches to newRoot and returns the JSON. It also restores
 // stored zeros that the encoder left out, such as "retries":0, if a missing member would decode to a default.
-func (typ Type) renderWithZerosOverridingDefaults(newRoot *node, patches, zeros []*patch) []byte {
+func (typ Type) renderKeepingNeededStoredZeros(newRoot *node, patches, storedZeroPatches []*patch) []byte {
 	merged := renderPatchedJSON(newRoot, patches, true)
-	if len(zeros) == 0 {
+	if len(storedZeroPatches) == 0 {
 		return merged
 	}
 	r, ok := typ.roundTrip(merged)
@@ -71,14 +71,14 @@ func (typ Type) renderWithZerosOverridingDefaults(newRoot *node, patches, zeros 
 	// decoder set a default, so restore the zero. Check only for presence, because encrypted values differ
 	// every time.
 	reencoded := newTree(r.reencodedText)
-	defaults := slices.DeleteFunc(slices.Clone(zeros), func(p *patch) bool { return p.target.findAtSamePathIn(reencoded) == nil })
+	defaults := slices.DeleteFunc(slices.Clone(storedZeroPatches), func(p *patch) bool { return p.target.findAtSamePathIn(reencoded) == nil })
 	withOverrides := renderPatchedJSON(newRoot, slices.Concat(patches, defaults), true)
 	if r, ok = typ.roundTrip(withOverrides); ok {
 		merged = withOverrides
 	}
 	// A decoder may set a default for member A because member B is missing, which the check above cannot
 	// detect. So if decoding and encoding still changes the JSON, try restoring all the stored zeros.
-	if all := renderPatchedJSON(newRoot, slices.Concat(patches, zeros), true); !bytes.Equal(r.reencodedText, newRoot.value) && typ.roundTripsTo(all, newRoot.value) {
+	if all := renderPatchedJSON(newRoot, slices.Concat(patches, storedZeroPatches), true); !bytes.Equal(r.reencodedText, newRoot.value) && typ.roundTripsTo(all, newRoot.value) {
 		return all
 	}
 	return merged

@@ -207,7 +207,7 @@ func (n *Notifier) initCollection(ctx context.Context) error {
 	defer cancel()
 	err := n.createCappedCollection(ctx)
 	if err == nil || mongox.HasCode(err, mongox.CodeNamespaceExists) {
-		err = n.insertFirstDocument(ctx)
+		err = n.ensureCollectionNotEmpty(ctx)
 	}
 	return err
 }

@@ -28,12 +28,12 @@ import (
 const Collection = "bell"
 
 const (
-	minSendInterval            = 20 * time.Millisecond // minimum time between two notifications from one Notifier
-	sendTimeout                = 5 * time.Second       // enough for a new connection and a write on a slow server
-	sendPauseDuration          = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
-	cappedCollectionBytes      = 64 << 10              // fits more than a thousand notifications
-	maxPlausibleCappedDocCount = 10_000                // a higher count means that the collection is not capped
-	sendsPerSizeCheck          = 100
+	minSendInterval             = 20 * time.Millisecond // minimum time between two notifications from one Notifier
+	sendTimeout                 = 5 * time.Second       // enough for a new connection and a write on a slow server
+	pauseAfterRejectedSend      = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
+	cappedCollectionBytes       = 64 << 10              // fits more than a thousand notifications
+	maxPlausibleCappedDocCount  = 10_000                // a higher count means that the collection is not capped
+	sendsPerCollectionSizeCheck = 100
 )
 
 // neverDue is the due time that means "no work is due". Listeners ignore notifications that carry it.
@@ -71,7 +71,7 @@ func New(db *mongo.Database, prefix string, logger *slog.Logger) *Notifier {
 func (n *Notifier) CreateCollection(ctx context.Context) error {
 	err := n.createCappedCollection(ctx)
 	if err == nil {
-		err = n.insertFirstDocument(ctx)
+		err = n.ensureCollectionNotEmpty(ctx)
 	}
 	if mongox.HasCode(err, mongox.CodeNamespaceExists) {
 		return nil
@@ -79,8 +79,8 @@ func (n *Notifier) CreateCollection(ctx context.Context) error {
 	return err
 }
 
-// insertFirstDocument inserts a document, because a tailable cursor on an empty collection closes at once.
-func (n *Notifier) insertFirstDocument(ctx context.Context) error {
+// ensureCollectionNotEmpty inserts a document, because a tailable cursor on an empty collection closes at once.
+func (n *Notifier) ensureCollectionNotEmpty(ctx context.Context) error {
 	// As a retryable write, the insert also updates its session's entry in config.transactions. The driver
 	// may reuse that session for a transaction, which writes the same entry. Wait for a majority, or else the
 	// transaction's snapshot could be older than the insert, which causes a write conflict.
@@ -147,7 +147,7 @@ func (n *Notifier) shouldSendLoopContinue() bool {
 // isCollectionUncapped reports whether the notification collection has outgrown its size cap. Copying a
 // database document by document loses the cap. To save commands, most calls return false without checking.
 func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
-	if n.sentCount++; n.sentCount%sendsPerSizeCheck != 1 {
+	if n.sentCount++; n.sentCount%sendsPerCollectionSizeCheck != 1 {
 		return false
 	}
 	count, err := n.coll.EstimatedDocumentCount(ctx)
@@ -161,7 +161,7 @@ func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 func (n *Notifier) pauseSending() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.sendPausedUntil, n.unsentDueTime = time.Now().Add(sendPauseDuration), neverDue
+	n.sendPausedUntil, n.unsentDueTime = time.Now().Add(pauseAfterRejectedSend), neverDue
 }
 
 // insertNotification inserts a notification only if the collection already contains one. A plain insert would

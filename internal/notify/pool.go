@@ -15,7 +15,7 @@ const maxListenersPerClient = 4
 
 var (
 	errPoolTooSmall     = errors.New("connection pool is too small to listen for notifications: raise MaxPoolSize")
-	errPoolSizeUnknown  = errors.New("cannot read the connection pool size from this driver version")
+	errPoolSizeUnknown  = errors.New("cannot listen for notifications safely: this driver version does not reveal its connection pool size")
 	errTooManyListeners = errors.New("too many stores on this client are already listening for notifications")
 )
 

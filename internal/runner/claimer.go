@@ -52,10 +52,10 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 // claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed.
 func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll bool) (claimed int, err error) {
 	// If the runner was woken for just one ID, claim that ID directly, which saves a command.
-	if ids := st.takeWorkIDsToClaimOnWake(); len(ids) == 1 && ids[0] != "" && !isPoll {
+	if ids := st.drainIDsFromWakeCalls(); len(ids) == 1 && ids[0] != "" && !isPoll {
 		sent := time.Now()
 		d.FirstAttempts = false
-		st.takeDueTimeOfUnannouncedWork(sent)
+		st.popDueTimeToNotifyPeersOf(sent)
 		leases, err := st.source.ClaimOne(st.inFlightWriteCtx, ids[0], d)
 		st.enqueueLeases(leases, d, sent)
 		return len(leases), err
@@ -68,7 +68,7 @@ func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll
 		if d, more = st.awaitWorkerCapacity(ctx); !more {
 			return claimed, nil
 		}
-		st.takeWorkIDsToClaimOnWake()
+		st.drainIDsFromWakeCalls()
 	}
 }
 
@@ -79,7 +79,7 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 		if !ok {
 			return ctx.Err()
 		}
-		st.takeWorkIDsToClaimOnWake()
+		st.drainIDsFromWakeCalls()
 		busy := st.numHeldLeases() > 0
 		switch n, more, err := st.claimAndEnqueue(d); {
 		case err != nil:
@@ -100,7 +100,7 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 // claim finish, because only the server's reply says which leases were taken and must be released.
 func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
 	sent := time.Now()
-	unnotifiedDueAt := st.takeDueTimeOfUnannouncedWork(sent)
+	unnotifiedDueAt := st.popDueTimeToNotifyPeersOf(sent)
 	leases, more, err := st.source.Claim(st.inFlightWriteCtx, d)
 	st.enqueueLeases(leases, d, sent)
 	if more = more || d.FirstAttempts; more && !unnotifiedDueAt.IsZero() {
@@ -125,7 +125,7 @@ func (st *runState[T]) awaitWorkerCapacity(ctx context.Context) (d Demand, ok bo
 		case <-st.workerCapacityChanged:
 		case <-ctx.Done():
 		case now := <-recheck.C:
-			if !st.takeDueTimeOfUnannouncedWork(now.Add(-notifyOtherProcessesAfter)).IsZero() {
+			if !st.popDueTimeToNotifyPeersOf(now.Add(-notifyOtherProcessesAfter)).IsZero() {
 				st.source.Notify()
 			}
 		}

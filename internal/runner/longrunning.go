@@ -17,7 +17,7 @@ type MarkFunc func(ctx context.Context, since time.Time) error
 type handlerAttempt struct {
 	entryID              string
 	startedAt            time.Time
-	saveStartTimeIfStuck MarkFunc // saves startedAt in the database; nil if already saved or not supported
+	persistStartTime     MarkFunc // saves startedAt in the database; nil if already saved or not supported
 	elapsedAtLastWarning time.Duration
 }
 
@@ -25,7 +25,7 @@ type handlerAttempt struct {
 // returns. If the handler runs longer than Config.StuckAfter, the runner logs a warning. The runner also
 // saves the start time with the MarkFunc, if one is given, and retries until the save succeeds.
 func (j *Job) BeginAttempt(id string, mark MarkFunc) (end func()) {
-	j.currentAttempt.Store(&handlerAttempt{entryID: id, startedAt: j.clock(), saveStartTimeIfStuck: mark})
+	j.currentAttempt.Store(&handlerAttempt{entryID: id, startedAt: j.clock(), persistStartTime: mark})
 	return func() { j.currentAttempt.Store(nil) }
 }
 
@@ -64,7 +64,7 @@ func (st *runState[T]) reportIfLongRunning(ctx context.Context, job *Job) {
 		a.elapsedAtLastWarning = running
 		st.cfg.Logger.Warn("mongostore: a handler has been running for a long time", "entry", a.entryID, "since", a.startedAt, "running_for", running)
 	}
-	if a.saveStartTimeIfStuck != nil && job.ctx.Err() == nil && a.saveStartTimeIfStuck(ctx, a.startedAt) == nil {
-		a.saveStartTimeIfStuck = nil
+	if a.persistStartTime != nil && job.ctx.Err() == nil && a.persistStartTime(ctx, a.startedAt) == nil {
+		a.persistStartTime = nil
 	}
 }

@@ -27,16 +27,16 @@ const (
 	minClaimSizeWhenSlow          = 10  // a slow claim halves the leases per claim, down to this minimum
 	slowClaimThreshold            = 500 * time.Millisecond
 	maxClaimBytes                 = 16 << 20 // approximate limit on the data that one claim reads
-	maxQueueWaitInPrefetchWindows = 4        // a lease is released after this many times its planned wait for a worker
+	maxMultipleOfPlannedQueueWait = 4        // a lease is released after this many times its planned wait for a worker
 
 	// If retries occupy more than half of the workers, the runner claims only new work for a while.
-	maxTimeToPrioritizeNewWork         = 30 * time.Second // longest time that new work keeps priority after a burst of retries
-	maxDelayBeforeSkippingRetriesAgain = 2 * time.Second  // longest time to stop skipping retries when new work runs out
+	maxTimeToPrioritizeNewWork    = 30 * time.Second // longest time that new work keeps priority after a burst of retries
+	maxBackoffOfNewWorkOnlyClaims = 2 * time.Second  // longest time to stop skipping retries when new work runs out
 )
 
 type leaseTask[T any] struct {
 	Item
-	lease                           T
+	leaseHandle                     T
 	releaseIfUnstartedAt, startedAt time.Time
 }
 
@@ -62,12 +62,12 @@ type schedulingPolicy[T any] struct {
 	prefetchLimit    int // maximum leases to claim in advance; reset to 0 when a lease waits too long for a worker
 	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
 
-	heldRetryCount int
+	countOfLeasesForRetries int
 	// This duration grows while retries of failed work occupy over half of the workers, and shrinks while
-	// they occupy fewer. While it is positive, claims skip retries, except before maySkipRetriesAgainAt.
-	timeRetriesExceededWorkerShare time.Duration
-	retryWorkerShareMeasuredAt     time.Time
-	maySkipRetriesAgainAt          time.Time // earliest time at which a claim may skip retries again
+	// they occupy fewer. While it is positive, claims skip retries, except before newWorkOnlyClaimsBackoffUntil.
+	retriesOverHalfOfWorkersDuration time.Duration
+	workersOnRetriesLastCountedAt    time.Time
+	newWorkOnlyClaimsBackoffUntil    time.Time // earliest time at which a claim may skip retries again
 }
 
 func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
@@ -77,7 +77,7 @@ func newSchedulingPolicy[T any](cfg Config) *schedulingPolicy[T] {
 
 // computeAmountToClaim returns how much work to claim now, or a zero Demand if nothing should be claimed.
 func (p *schedulingPolicy[T]) computeAmountToClaim(now time.Time) Demand {
-	if p.crashSuspects.isOtherWorkPaused(now) {
+	if p.crashSuspects.isPausedToIsolateCrashSuspect(now) {
 		return Demand{}
 	}
 	batch := p.currentClaimSize
@@ -91,8 +91,8 @@ func (p *schedulingPolicy[T]) computeAmountToClaim(now time.Time) Demand {
 	if limit < max(min(prefetch/2, batch), 1) {
 		return Demand{}
 	}
-	p.adjustHeldRetryCount(now, 0)
-	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.timeRetriesExceededWorkerShare > 0 && !now.Before(p.maySkipRetriesAgainAt)}
+	p.adjustCountOfLeasesForRetries(now, 0)
+	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retriesOverHalfOfWorkersDuration > 0 && !now.Before(p.newWorkOnlyClaimsBackoffUntil)}
 }
 
 // desiredQueueLength returns how many leases to keep queued so that no worker runs out of work, up to limit.
@@ -104,12 +104,12 @@ func (p *schedulingPolicy[T]) desiredQueueLength(now time.Time, limit int) int {
 	return min(n, limit)
 }
 
-// adjustHeldRetryCount updates how many of this runner's leases are for retries of failed work. It also
+// adjustCountOfLeasesForRetries updates how many of this runner's leases are for retries of failed work. It also
 // measures how long retries have occupied over half of the workers, so that they do not starve new work.
-func (p *schedulingPolicy[T]) adjustHeldRetryCount(now time.Time, change int) {
-	excess := 2*float64(min(p.heldRetryCount, p.workerCount))/float64(p.workerCount) - 1
-	lead := float64(p.timeRetriesExceededWorkerShare) + excess*float64(now.Sub(p.retryWorkerShareMeasuredAt))
-	p.timeRetriesExceededWorkerShare, p.retryWorkerShareMeasuredAt, p.heldRetryCount = time.Duration(min(max(lead, 0), float64(maxTimeToPrioritizeNewWork))), now, p.heldRetryCount+change
+func (p *schedulingPolicy[T]) adjustCountOfLeasesForRetries(now time.Time, change int) {
+	excess := 2*float64(min(p.countOfLeasesForRetries, p.workerCount))/float64(p.workerCount) - 1
+	lead := float64(p.retriesOverHalfOfWorkersDuration) + excess*float64(now.Sub(p.workersOnRetriesLastCountedAt))
+	p.retriesOverHalfOfWorkersDuration, p.workersOnRetriesLastCountedAt, p.countOfLeasesForRetries = time.Duration(min(max(lead, 0), float64(maxTimeToPrioritizeNewWork))), now, p.countOfLeasesForRetries+change
 }
 
 // enqueueClaimedTasks queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
@@ -118,7 +118,7 @@ func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d 
 	// This claim asked only for work that was never attempted, and found too little. Such a claim is slow,
 	// because the server scans past all failed work that is due for a retry. Do not repeat it for a while.
 	if d.FirstAttempts && len(tasks) < d.Limit {
-		p.maySkipRetriesAgainAt = now.Add(min(max(10*took, maxPrefetchWindow), maxDelayBeforeSkippingRetriesAgain))
+		p.newWorkOnlyClaimsBackoffUntil = now.Add(min(max(10*took, maxPrefetchWindow), maxBackoffOfNewWorkOnlyClaims))
 	}
 	if len(tasks) == 0 {
 		return
@@ -126,12 +126,12 @@ func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d 
 	p.forecast.recordClaimLatency(took)
 	bytes := 0
 	for _, t := range tasks {
-		t.releaseIfUnstartedAt, bytes = now.Add(maxQueueWaitInPrefetchWindows*p.forecast.prefetchWindow()), bytes+t.Bytes
+		t.releaseIfUnstartedAt, bytes = now.Add(maxMultipleOfPlannedQueueWait*p.forecast.prefetchWindow()), bytes+t.Bytes
 		if t.isSuspectedOfCrashing() { // these tasks run a few at a time, so allow them the longest wait
-			t.releaseIfUnstartedAt = now.Add(maxQueueWaitInPrefetchWindows * maxPrefetchWindow)
+			t.releaseIfUnstartedAt = now.Add(maxMultipleOfPlannedQueueWait * maxPrefetchWindow)
 		}
 		if t.Retry {
-			p.adjustHeldRetryCount(now, 1)
+			p.adjustCountOfLeasesForRetries(now, 1)
 		}
 	}
 	p.queue, p.heldLeaseCount = append(p.queue, tasks...), p.heldLeaseCount+len(tasks)
@@ -174,7 +174,7 @@ func (p *schedulingPolicy[T]) startNextTask(now time.Time) *leaseTask[T] {
 // dequeueStartableTask removes and returns the first queued task that may start now, or nil. It skips a task
 // that may have crashed the process if too many such tasks are already running.
 func (p *schedulingPolicy[T]) dequeueStartableTask(now time.Time) *leaseTask[T] {
-	if len(p.queue) == 0 || p.crashSuspects.isOtherWorkPaused(now) {
+	if len(p.queue) == 0 || p.crashSuspects.isPausedToIsolateCrashSuspect(now) {
 		return nil
 	}
 	for i, t := range p.queue {
@@ -200,7 +200,7 @@ func (p *schedulingPolicy[T]) completeTask(now time.Time, t *leaseTask[T]) {
 // untrackTask removes a task from the counts of held leases, after its lease is finished or released.
 func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
 	if p.heldLeaseCount--; t.Retry {
-		p.adjustHeldRetryCount(now, -1)
+		p.adjustCountOfLeasesForRetries(now, -1)
 	}
 }
 

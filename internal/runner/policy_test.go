@@ -80,7 +80,7 @@ func (s *simulation) dispatch() {
 }
 
 func (s *simulation) checkInvariants() {
-	p, paused := s.p, s.p.crashSuspects.isOtherWorkPaused(s.now)
+	p, paused := s.p, s.p.crashSuspects.isPausedToIsolateCrashSuspect(s.now)
 	s.require(len(p.running) <= p.workerCount, "running tasks must not exceed the workers")
 	s.require(p.heldLeaseCount == len(s.claimedAt) && p.heldLeaseCount <= p.workerCount+2*p.maxClaimSize, "held leases are counted and bounded")
 	if len(p.running) < p.workerCount && !paused {

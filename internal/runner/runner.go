@@ -72,16 +72,16 @@ type Runner[T comparable] struct {
 	source Source[T]
 	cfg    Config
 
-	mu                         sync.Mutex
-	running                    bool
-	heldLeases                 map[T]*heldLease[T]
-	heldLeasesByID             map[string]*heldLease[T]
-	workIDsToClaimOnWake       []string      // IDs passed to Wake, at most maxWakeRequestIDs
-	oldestUnannouncedWorkDueAt time.Time     // due time of the oldest work that other processes have not been notified of; zero if none
-	nextPollAt                 time.Time     // zero while a poll is in progress
-	wakeSignal                 chan struct{} // signaled by Wake
-	pollRescheduled            chan struct{} // signaled when nextPollAt moves earlier
-	workerCapacityChanged      chan struct{} // signaled when the workers may be able to take more work
+	mu                             sync.Mutex
+	running                        bool
+	heldLeases                     map[T]*heldLease[T]
+	heldLeasesByID                 map[string]*heldLease[T]
+	idsFromWakeCalls               []string      // IDs passed to Wake, at most maxWakeRequestIDs
+	earliestDueTimeToNotifyPeersOf time.Time     // due time of the oldest work that other processes have not been notified of; zero if none
+	nextPollAt                     time.Time     // zero while a poll is in progress
+	wakeSignal                     chan struct{} // signaled by Wake
+	pollRescheduled                chan struct{} // signaled when nextPollAt moves earlier
+	workerCapacityChanged          chan struct{} // signaled when the workers may be able to take more work
 }
 
 // New returns a Runner for source.
@@ -109,11 +109,11 @@ func (r *Runner[T]) Drain(ctx context.Context) error {
 type runState[T comparable] struct {
 	*Runner[T]
 	*shutdownContexts
-	policy                  *schedulingPolicy[*heldLease[T]]
-	leaseAndWorkerWaitGroup sync.WaitGroup // counts held leases and worker goroutines
-	dispatchTimer           *time.Timer    // calls dispatchLeases at nextDispatchAt
-	nextDispatchAt          time.Time
-	earlyRenewalSignal      chan struct{} // signaled if claiming was so slow that the new leases need early renewal
+	policy                 *schedulingPolicy[*heldLease[T]]
+	activeLeasesAndWorkers sync.WaitGroup // counts held leases and worker goroutines
+	dispatchTimer          *time.Timer    // calls dispatchLeases at nextDispatchAt
+	nextDispatchAt         time.Time
+	earlyRenewalSignal     chan struct{} // signaled if claiming was so slow that the new leases need early renewal
 }
 
 // shutdownContexts holds the contexts of a run, in the order in which a shutdown cancels them.
@@ -160,7 +160,7 @@ func (r *Runner[T]) run(ctx context.Context, claimWork func(*runState[T]) error)
 	background.Go(func() { st.watchLongRunningAttempts(renewCtx) })
 
 	err := claimWork(st)
-	st.leaseAndWorkerWaitGroup.Wait()
+	st.activeLeasesAndWorkers.Wait()
 	stopRenewing()
 	background.Wait()
 	return err
@@ -172,7 +172,7 @@ func (r *Runner[T]) trySetRunning() bool {
 	if r.running {
 		return false
 	}
-	r.running, r.workIDsToClaimOnWake, r.oldestUnannouncedWorkDueAt = true, nil, time.Time{}
+	r.running, r.idsFromWakeCalls, r.earliestDueTimeToNotifyPeersOf = true, nil, time.Time{}
 	return true
 }
 

@@ -57,12 +57,12 @@ func (s *Suspects) tryReserveSlotForCrashRetry(now time.Time, item *Item, worker
 		s.runningCrashSuspects = map[*Item]crashSuspectConcurrencyLimit{}
 	}
 	if s.runningCrashSuspects[item] = own; item.LastAttempt {
-		s.pauseOtherWork(now, leaseFor)
+		s.pauseWorkToIsolateCrashSuspect(now, leaseFor)
 	}
 	return true
 }
 
-func (s *Suspects) pauseOtherWork(now time.Time, leaseFor time.Duration) {
+func (s *Suspects) pauseWorkToIsolateCrashSuspect(now time.Time, leaseFor time.Duration) {
 	p := &s.otherWorkPause
 	// Other work is paused for at most one lease duration in total; after that, new pauses have zero length.
 	// The total is reset after a long time without a pause.
@@ -88,8 +88,8 @@ func (s *Suspects) addBusyWorkers(change int) {
 	s.busyWorkerCount += change
 }
 
-// isOtherWorkPaused reports whether work must wait so that a task that may crash the process can run alone.
-func (s *Suspects) isOtherWorkPaused(now time.Time) bool {
+// isPausedToIsolateCrashSuspect reports whether work must wait so that a task that may crash the process can run alone.
+func (s *Suspects) isPausedToIsolateCrashSuspect(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return now.Before(s.otherWorkPause.end)

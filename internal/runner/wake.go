@@ -24,8 +24,8 @@ func (r *Runner[T]) Wake(id string) {
 }
 
 func (r *Runner[T]) wakeLocked(id string) {
-	if len(r.workIDsToClaimOnWake) < maxWakeRequestIDs {
-		r.workIDsToClaimOnWake = append(r.workIDsToClaimOnWake, id)
+	if len(r.idsFromWakeCalls) < maxWakeRequestIDs {
+		r.idsFromWakeCalls = append(r.idsFromWakeCalls, id)
 	}
 	trySignal(r.wakeSignal)
 }
@@ -77,24 +77,24 @@ func (r *Runner[T]) numHeldLeases() int {
 func (r *Runner[T]) NotifyIfDelayed(due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.oldestUnannouncedWorkDueAt = earlierTime(r.oldestUnannouncedWorkDueAt, due)
+	r.earliestDueTimeToNotifyPeersOf = earlierTime(r.earliestDueTimeToNotifyPeersOf, due)
 }
 
-// takeDueTimeOfUnannouncedWork returns and clears the earliest due time recorded by NotifyIfDelayed. If there
+// popDueTimeToNotifyPeersOf returns and clears the earliest due time recorded by NotifyIfDelayed. If there
 // is none, or it is after cutoff, the method clears nothing and returns the zero time.
-func (r *Runner[T]) takeDueTimeOfUnannouncedWork(cutoff time.Time) (due time.Time) {
+func (r *Runner[T]) popDueTimeToNotifyPeersOf(cutoff time.Time) (due time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.oldestUnannouncedWorkDueAt.After(cutoff) {
-		due, r.oldestUnannouncedWorkDueAt = r.oldestUnannouncedWorkDueAt, time.Time{}
+	if !r.earliestDueTimeToNotifyPeersOf.After(cutoff) {
+		due, r.earliestDueTimeToNotifyPeersOf = r.earliestDueTimeToNotifyPeersOf, time.Time{}
 	}
 	return due
 }
 
-func (r *Runner[T]) takeWorkIDsToClaimOnWake() (ids []string) {
+func (r *Runner[T]) drainIDsFromWakeCalls() (ids []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	ids, r.workIDsToClaimOnWake = r.workIDsToClaimOnWake, nil
+	ids, r.idsFromWakeCalls = r.idsFromWakeCalls, nil
 	return ids
 }
 

@@ -19,7 +19,7 @@ type heldLease[T any] struct {
 // between processes, and one quarter for the cancelled handler to return.
 func (st *runState[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLease[T] {
 	h := &heldLease[T]{sourceLease: lease}
-	h.Item, h.lease = st.source.Describe(lease), h
+	h.Item, h.leaseHandle = st.source.Describe(lease), h
 	h.ctx, h.cancel = context.WithCancelCause(st.handlerCtx)
 	h.shutdown, h.clock, h.onLeaseFinished = st.shutdownContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
 	validFor := st.cfg.LeaseFor/2 - time.Since(claimSentAt)
@@ -35,11 +35,11 @@ func (st *runState[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.Time
 	for i, l := range leases {
 		tasks[i] = &st.newHeldLease(l, claimSentAt).leaseTask
 	}
-	st.leaseAndWorkerWaitGroup.Add(len(tasks))
+	st.activeLeasesAndWorkers.Add(len(tasks))
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, t := range tasks {
-		st.heldLeases[t.lease.sourceLease], st.heldLeasesByID[t.ID] = t.lease, t.lease
+		st.heldLeases[t.leaseHandle.sourceLease], st.heldLeasesByID[t.ID] = t.leaseHandle, t.leaseHandle
 	}
 	st.policy.enqueueClaimedTasks(time.Now(), claimSentAt, d, tasks)
 	st.dispatchLeasesLocked(false)
@@ -68,9 +68,9 @@ func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) 
 	}
 	for t := st.policy.startNextTask(now); t != nil; t = st.policy.startNextTask(now) {
 		if isWorker && next == nil {
-			next = t.lease
+			next = t.leaseHandle
 		} else {
-			st.leaseAndWorkerWaitGroup.Go(func() { st.runWorker(t.lease) })
+			st.activeLeasesAndWorkers.Go(func() { st.runWorker(t.leaseHandle) })
 		}
 	}
 	if at := st.policy.nextDispatchTime(now); !at.IsZero() && (!st.nextDispatchAt.After(now) || at.Before(st.nextDispatchAt)) {
@@ -97,7 +97,7 @@ func (st *runState[T]) runWorker(held *heldLease[T]) {
 func (st *runState[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]]) {
 	leases, holds := make([]T, len(tasks)), make(map[T]*heldLease[T], len(tasks))
 	for i, t := range tasks {
-		leases[i], holds[t.lease.sourceLease] = t.lease.sourceLease, t.lease
+		leases[i], holds[t.leaseHandle.sourceLease] = t.leaseHandle.sourceLease, t.leaseHandle
 	}
 	st.source.Release(st.leaseCleanupCtx, leases, func(l T) {
 		st.source.Notify()
@@ -117,7 +117,7 @@ func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
 	}
 	if due = due || held.newWorkNotifications > 0; due {
 		st.wakeLocked(held.ID)
-		st.oldestUnannouncedWorkDueAt = earlierTime(st.oldestUnannouncedWorkDueAt, now)
+		st.earliestDueTimeToNotifyPeersOf = earlierTime(st.earliestDueTimeToNotifyPeersOf, now)
 	}
 	st.pollNoLaterThanLocked(now.Add(minPollInterval)) // the finished work may have scheduled a retry or timer that is due soon
 	st.mu.Unlock()
@@ -127,5 +127,5 @@ func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
 	held.expiryTimer.Stop()
 	held.cancel(nil)
 	trySignal(st.workerCapacityChanged)
-	st.leaseAndWorkerWaitGroup.Done()
+	st.activeLeasesAndWorkers.Done()
 }

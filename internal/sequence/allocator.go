@@ -15,10 +15,10 @@ type Counts [2]int64
 
 // Source stores the sequence counters on the server.
 type Source interface {
-	// Increment allocates n numbers from a counter and returns the highest. All exceed the argument "above".
+	// Increment allocates n numbers from a counter and returns the highest. All exceed mustExceed.
 	// A non-zero reservation is stored as Counter.ReservationID, so that the caller can recognize its own
 	// write later.
-	Increment(ctx context.Context, counter int, n, above int64, reservation bson.ObjectID) (last int64, err error)
+	Increment(ctx context.Context, counter int, n, mustExceed int64, reservation bson.ObjectID) (last int64, err error)
 	// Read returns the stored state of the event and spawn counters. It may skip counter i if wanted[i] is
 	// zero. It returns nil if the server cannot guarantee an up-to-date answer.
 	Read(ctx context.Context, wanted Counts) (*[2]Counter, error)
@@ -36,39 +36,39 @@ type Counter struct {
 }
 
 type incrementResult struct {
-	lastAllocated Counts
-	errsByCounter [2]error
+	lastAllocated            Counts
+	eventAndSpawnCounterErrs [2]error
 }
 
 // Allocator allocates ranges of sequence numbers by incrementing counters on the server. It sends one
 // increment at a time; callers that arrive meanwhile share the next increment. It is safe for concurrent use.
 type Allocator struct {
-	incrementCounters func(ctx context.Context, count, above Counts) incrementResult
+	incrementCounters func(ctx context.Context, count, mustExceed Counts) incrementResult
 	isOutcomeUnknown  func(error) bool // reports whether a failed increment may have been applied
 	blockSize         int64
 
-	mu                       sync.Mutex
-	nextInBlock, lastInBlock Counts                  // the unused range of each counter's preallocated block
-	queuedBatch              *allocationRequestBatch // callers that wait for the next increment, which is sent when the current one returns
-	idleCh                   chan struct{}           // closed when the last increment returns; nil while idle
+	mu                                        sync.Mutex
+	nextPreallocatedSeqs, lastPreallocatedSeq Counts                  // the unused range of each counter's preallocated block
+	queuedBatch                               *allocationRequestBatch // callers that wait for the next increment, which is sent when the current one returns
+	idleCh                                    chan struct{}           // closed when the last increment returns; nil while idle
 }
 
 // allocationRequestBatch is a group of Allocate calls that share one counter increment.
 type allocationRequestBatch struct {
-	totalRequested   Counts
-	highestSeqsInUse Counts // the allocated numbers must exceed these values
-	waitingCallers   int
-	done             chan struct{}
-	incrementCtx     context.Context // detached from the callers' contexts
-	cancelIncrement  context.CancelFunc
-	firstAllocated   Counts
-	errsByCounter    [2]error
+	totalRequested           Counts
+	highestSeqsInUse         Counts // the allocated numbers must exceed these values
+	waitingCallers           int
+	done                     chan struct{}
+	incrementCtx             context.Context // detached from the callers' contexts
+	cancelIncrement          context.CancelFunc
+	firstAllocated           Counts
+	eventAndSpawnCounterErrs [2]error
 }
 
 // New returns an Allocator that takes numbers from the server in blocks of at least the given size. Later
 // callers get the rest of a block without a round trip. With size 1, nothing is left over for them.
 func New(source Source, block int) *Allocator {
-	return &Allocator{incrementCounters: newSpareNumberReserver(source, block).allocate, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
+	return &Allocator{incrementCounters: newSequenceNumberPrefetcher(source, block).allocate, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
 }
 
 // pendingAllocation records the progress of one Allocate call: the sequence numbers that the call already has,
@@ -80,20 +80,20 @@ type pendingAllocation struct {
 }
 
 // Allocate takes consecutive sequence numbers from each counter, and returns the first number of each range.
-// Counter i supplies count[i] numbers, all greater than above[i].
-func (a *Allocator) Allocate(ctx context.Context, count, above Counts) (Counts, error) {
-	return a.awaitNumbers(ctx, a.enqueueRequest(count, above))
+// Counter i supplies count[i] numbers, all greater than mustExceed[i].
+func (a *Allocator) Allocate(ctx context.Context, count, mustExceed Counts) (Counts, error) {
+	return a.awaitNumbers(ctx, a.enqueueRequest(count, mustExceed))
 }
 
 // enqueueRequest starts allocating sequence numbers; pass the result to awaitNumbers. It uses numbers left
 // over from an earlier counter increment if it can, and otherwise joins the next increment.
-func (a *Allocator) enqueueRequest(count, above Counts) pendingAllocation {
+func (a *Allocator) enqueueRequest(count, mustExceed Counts) pendingAllocation {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	t := pendingAllocation{requested: count}
 	want := Counts{}
 	for counter, n := range count {
-		if n > 0 && !a.tryTakePreallocatedNumbers(counter, n, above[counter], &t) {
+		if n > 0 && !a.tryTakePreallocatedNumbers(counter, n, mustExceed[counter], &t) {
 			want[counter] = n
 		}
 	}
@@ -113,7 +113,7 @@ func (a *Allocator) enqueueRequest(count, above Counts) pendingAllocation {
 	for counter, n := range want {
 		b.totalRequested[counter] += n
 		if n > 0 {
-			b.highestSeqsInUse[counter] = max(b.highestSeqsInUse[counter], above[counter])
+			b.highestSeqsInUse[counter] = max(b.highestSeqsInUse[counter], mustExceed[counter])
 		}
 	}
 	b.waitingCallers++
@@ -121,17 +121,17 @@ func (a *Allocator) enqueueRequest(count, above Counts) pendingAllocation {
 }
 
 // tryTakePreallocatedNumbers tries to take n sequence numbers from those left over from an earlier counter
-// increment. It returns false if too few are left, or if they do not all exceed the argument "above".
-func (a *Allocator) tryTakePreallocatedNumbers(counter int, n, above int64, ticket *pendingAllocation) bool {
+// increment. It returns false if too few are left, or if they do not all exceed mustExceed.
+func (a *Allocator) tryTakePreallocatedNumbers(counter int, n, mustExceed int64, destination *pendingAllocation) bool {
 	// Sequence numbers must increase, so discard the leftover numbers if the caller already has a higher one.
-	if a.nextInBlock[counter] <= above {
-		a.nextInBlock[counter], a.lastInBlock[counter] = 0, -1
+	if a.nextPreallocatedSeqs[counter] <= mustExceed {
+		a.nextPreallocatedSeqs[counter], a.lastPreallocatedSeq[counter] = 0, -1
 	}
-	if a.nextInBlock[counter] == 0 || a.lastInBlock[counter]-a.nextInBlock[counter]+1 < n {
+	if a.nextPreallocatedSeqs[counter] == 0 || a.lastPreallocatedSeq[counter]-a.nextPreallocatedSeqs[counter]+1 < n {
 		return false
 	}
-	ticket.firstAllocated[counter] = a.nextInBlock[counter]
-	a.nextInBlock[counter] += n
+	destination.firstAllocated[counter] = a.nextPreallocatedSeqs[counter]
+	a.nextPreallocatedSeqs[counter] += n
 	return true
 }
 
@@ -154,7 +154,7 @@ func (a *Allocator) awaitNumbers(ctx context.Context, ticket pendingAllocation) 
 		if n == 0 || ticket.firstAllocated[counter] != 0 {
 			continue
 		}
-		if err := ticket.batch.errsByCounter[counter]; err != nil {
+		if err := ticket.batch.eventAndSpawnCounterErrs[counter]; err != nil {
 			return Counts{}, cmp.Or(ctx.Err(), err)
 		}
 		ticket.firstAllocated[counter] = ticket.batch.firstAllocated[counter] + ticket.offsetInBatch[counter]
@@ -217,7 +217,7 @@ func (a *Allocator) incrementForBatch(batch *allocationRequestBatch) {
 	}
 	got := a.incrementCounters(batch.incrementCtx, size, batch.highestSeqsInUse)
 	var again Counts
-	for counter, err := range got.errsByCounter {
+	for counter, err := range got.eventAndSpawnCounterErrs {
 		if err != nil && a.isOutcomeUnknown(err) && batch.incrementCtx.Err() == nil {
 			again[counter] = size[counter] // retrying is safe: at worst it leaves a gap in the numbers
 		}
@@ -226,7 +226,7 @@ func (a *Allocator) incrementForBatch(batch *allocationRequestBatch) {
 		second := a.incrementCounters(batch.incrementCtx, again, batch.highestSeqsInUse)
 		for counter, n := range again {
 			if n > 0 {
-				got.lastAllocated[counter], got.errsByCounter[counter] = second.lastAllocated[counter], second.errsByCounter[counter]
+				got.lastAllocated[counter], got.eventAndSpawnCounterErrs[counter] = second.lastAllocated[counter], second.eventAndSpawnCounterErrs[counter]
 			}
 		}
 	}
@@ -239,12 +239,12 @@ func (a *Allocator) distributeNumbers(batch *allocationRequestBatch, size Counts
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for counter, n := range size {
-		if batch.errsByCounter[counter] = got.errsByCounter[counter]; n == 0 || got.errsByCounter[counter] != nil {
+		if batch.eventAndSpawnCounterErrs[counter] = got.eventAndSpawnCounterErrs[counter]; n == 0 || got.eventAndSpawnCounterErrs[counter] != nil {
 			continue
 		}
 		batch.firstAllocated[counter] = got.lastAllocated[counter] - n + 1
 		if a.blockSize > 1 && n > batch.totalRequested[counter] {
-			a.nextInBlock[counter], a.lastInBlock[counter] = batch.firstAllocated[counter]+batch.totalRequested[counter], got.lastAllocated[counter]
+			a.nextPreallocatedSeqs[counter], a.lastPreallocatedSeq[counter] = batch.firstAllocated[counter]+batch.totalRequested[counter], got.lastAllocated[counter]
 		}
 	}
 }

@@ -29,10 +29,10 @@ func (g *gatedCounter) increment(ctx context.Context, count, _ Counts) increment
 	select {
 	case err := <-g.pass:
 		if err != nil {
-			return incrementResult{errsByCounter: [2]error{0: err}}
+			return incrementResult{eventAndSpawnCounterErrs: [2]error{0: err}}
 		}
 	case <-ctx.Done():
-		return incrementResult{errsByCounter: [2]error{0: ctx.Err()}}
+		return incrementResult{eventAndSpawnCounterErrs: [2]error{0: ctx.Err()}}
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()

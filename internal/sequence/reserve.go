@@ -7,7 +7,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// spareNumberReserver speeds up the allocation of sequence numbers by replacing most counter writes with
+// reservingSeqSource speeds up the allocation of sequence numbers by replacing most counter writes with
 // reads. A write waits for MongoDB's journal, and a read does not.
 //
 // A write can take more numbers than were requested. Later requests use these spare numbers once a read
@@ -15,8 +15,8 @@ import (
 // are discarded, because they would be out of order.
 //
 // Spares are used only on a standalone server, because in a replica set the read could be stale. The
-// Allocator never calls a spareNumberReserver concurrently.
-type spareNumberReserver struct {
+// Allocator never calls a reservingSeqSource concurrently.
+type reservingSeqSource struct {
 	source           Source
 	sparesToReserve  int64 // how many numbers an increment takes in advance for later requests; 0 disables this
 	sparesByCounter  [2]spareNumberRange
@@ -36,12 +36,12 @@ type spareNumberRange struct {
 }
 
 const (
-	spareNumbersPerReservation              = 100
-	maxUncontendedIncrementsBeforeReserving = 1024
+	spareNumbersPerReservation     = 100
+	maxWriteStreakNeededToPrefetch = 1024
 )
 
-func newSpareNumberReserver(source Source, blockSize int) *spareNumberReserver {
-	r := &spareNumberReserver{source: source, uncontendedIncrementsBeforeReserving: 1}
+func newSequenceNumberPrefetcher(source Source, blockSize int) *reservingSeqSource {
+	r := &reservingSeqSource{source: source, uncontendedIncrementsBeforeReserving: 1}
 	if blockSize == 1 { // reserve extra numbers only if the Allocator does not already take them in blocks
 		r.sparesToReserve = spareNumbersPerReservation
 	}
@@ -49,8 +49,8 @@ func newSpareNumberReserver(source Source, blockSize int) *spareNumberReserver {
 }
 
 // allocate takes count[i] sequence numbers from each counter i, and returns the last number of each range.
-func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts) (got incrementResult) {
-	if r.hasEnoughSpareNumbers(count, above) {
+func (r *reservingSeqSource) allocate(ctx context.Context, count, mustExceed Counts) (got incrementResult) {
+	if r.hasEnoughSpareNumbers(count, mustExceed) {
 		unchanged, err := r.areCountersUnchanged(ctx, count)
 		if unchanged {
 			return r.takeSpareNumbers(count)
@@ -66,7 +66,7 @@ func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts)
 		} else {
 			// The server is not known to be a standalone. Using spare numbers requires reading the counter,
 			// and a replica set read could be stale. Reserve none, and do not check the server again soon.
-			r.consecutiveUncontendedIncrements, r.uncontendedIncrementsBeforeReserving = 0, maxUncontendedIncrementsBeforeReserving
+			r.consecutiveUncontendedIncrements, r.uncontendedIncrementsBeforeReserving = 0, maxWriteStreakNeededToPrefetch
 		}
 	}
 	before := r.sparesByCounter
@@ -74,21 +74,21 @@ func (r *spareNumberReserver) allocate(ctx context.Context, count, above Counts)
 	for counter, n := range count {
 		if n > 0 {
 			wg.Go(func() {
-				got.lastAllocated[counter], got.errsByCounter[counter] = r.incrementCounter(ctx, counter, n, spares, above[counter])
+				got.lastAllocated[counter], got.eventAndSpawnCounterErrs[counter] = r.incrementCounter(ctx, counter, n, spares, mustExceed[counter])
 			})
 		}
 	}
 	wg.Wait()
 	r.consecutiveUncontendedIncrements++
 	for counter, n := range count {
-		if n > 0 && (got.errsByCounter[counter] != nil || got.lastAllocated[counter]-n != before[counter].lastWrittenCounter.Last) {
+		if n > 0 && (got.eventAndSpawnCounterErrs[counter] != nil || got.lastAllocated[counter]-n != before[counter].lastWrittenCounter.Last) {
 			r.consecutiveUncontendedIncrements = 0
 		}
 	}
 	return got
 }
 
-func (r *spareNumberReserver) takeSpareNumbers(count Counts) (got incrementResult) {
+func (r *reservingSeqSource) takeSpareNumbers(count Counts) (got incrementResult) {
 	r.requestsServedFromSpares++
 	for counter, n := range count {
 		r.sparesByCounter[counter].nextUnused += n
@@ -100,17 +100,17 @@ func (r *spareNumberReserver) takeSpareNumbers(count Counts) (got incrementResul
 // adjustThresholdAfterLostReservation sets how many increments in a row this process must make before it
 // reserves spare numbers again. It is called when another process has taken higher numbers than the spares.
 // The count doubles, but halves instead if the spares served more requests than the doubled count.
-func (r *spareNumberReserver) adjustThresholdAfterLostReservation() {
+func (r *reservingSeqSource) adjustThresholdAfterLostReservation() {
 	if r.uncontendedIncrementsBeforeReserving *= 2; r.requestsServedFromSpares > r.uncontendedIncrementsBeforeReserving {
 		r.uncontendedIncrementsBeforeReserving /= 4
 	}
-	r.uncontendedIncrementsBeforeReserving = min(max(r.uncontendedIncrementsBeforeReserving, 1), maxUncontendedIncrementsBeforeReserving)
+	r.uncontendedIncrementsBeforeReserving = min(max(r.uncontendedIncrementsBeforeReserving, 1), maxWriteStreakNeededToPrefetch)
 	r.consecutiveUncontendedIncrements, r.requestsServedFromSpares = 0, 0
 }
 
-func (r *spareNumberReserver) hasEnoughSpareNumbers(count, above Counts) bool {
+func (r *reservingSeqSource) hasEnoughSpareNumbers(count, mustExceed Counts) bool {
 	for counter, n := range count {
-		if b := r.sparesByCounter[counter]; n > 0 && (b.nextUnused+n-1 > b.lastWrittenCounter.Last || b.nextUnused <= above[counter]) {
+		if b := r.sparesByCounter[counter]; n > 0 && (b.nextUnused+n-1 > b.lastWrittenCounter.Last || b.nextUnused <= mustExceed[counter]) {
 			return false
 		}
 	}
@@ -119,12 +119,12 @@ func (r *spareNumberReserver) hasEnoughSpareNumbers(count, above Counts) bool {
 
 // incrementCounter takes the caller's numbers from one counter, plus some spare numbers to keep for later
 // requests. It returns the highest of the caller's numbers.
-func (r *spareNumberReserver) incrementCounter(ctx context.Context, counter int, count, spares, above int64) (last int64, err error) {
+func (r *reservingSeqSource) incrementCounter(ctx context.Context, counter int, count, spares, mustExceed int64) (last int64, err error) {
 	b := spareNumberRange{}
 	if spares > 0 {
 		b.lastWrittenCounter.ReservationID = bson.NewObjectID()
 	}
-	b.lastWrittenCounter.Last, err = r.source.Increment(ctx, counter, count+spares, max(above, r.highestAllocated[counter]), b.lastWrittenCounter.ReservationID)
+	b.lastWrittenCounter.Last, err = r.source.Increment(ctx, counter, count+spares, max(mustExceed, r.highestAllocated[counter]), b.lastWrittenCounter.ReservationID)
 	if err != nil {
 		r.sparesByCounter[counter] = spareNumberRange{}
 		return 0, err
@@ -136,7 +136,7 @@ func (r *spareNumberReserver) incrementCounter(ctx context.Context, counter int,
 }
 
 // areCountersUnchanged reports whether the requested counters are still as our last increment left them.
-func (r *spareNumberReserver) areCountersUnchanged(ctx context.Context, count Counts) (bool, error) {
+func (r *reservingSeqSource) areCountersUnchanged(ctx context.Context, count Counts) (bool, error) {
 	counters, err := r.source.Read(ctx, count)
 	if err != nil || counters == nil {
 		return false, err

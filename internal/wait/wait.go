@@ -18,19 +18,19 @@ func For(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-type detachedWorkLimitCtxKey struct{}
+type keyOfCtxThatEndsCancelGrace struct{}
 
 // WithLimit returns a copy of ctx that limits how long work started with [Detach] may continue. Such work is
 // cancelled once both ctx and the limit context are done.
 func WithLimit(ctx, limit context.Context) context.Context {
-	return context.WithValue(ctx, detachedWorkLimitCtxKey{}, limit)
+	return context.WithValue(ctx, keyOfCtxThatEndsCancelGrace{}, limit)
 }
 
 // Detach returns a context for work that must continue after ctx is done, such as checking whether a write
 // was applied. The context has no time limit unless one was set with [WithLimit]. A relay sets a limit so
 // that an unavailable server cannot delay its shutdown.
 func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
-	limit, limited := ctx.Value(detachedWorkLimitCtxKey{}).(context.Context)
+	limit, limited := ctx.Value(keyOfCtxThatEndsCancelGrace{}).(context.Context)
 	if !limited {
 		return context.WithoutCancel(ctx), func() {}
 	}

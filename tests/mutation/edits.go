@@ -8,7 +8,7 @@ var Edits = slices.Concat(outboxEdits, rootEdits)
 var outboxEdits = []Edit{
 	{
 		Rule: "outbox: waiting delivery is not marked for repair", File: "outbox/append.go",
-		Old: "wait && !txn.hasWaitingDeliveryByKeyQueue[keyQueue], now)",
+		Old: "wait && !txn.hasBlockedDeliveryByHandlerKey[keyQueue], now)",
 		New: "false, now)",
 	},
 	{
@@ -41,8 +41,8 @@ var rootEdits = []Edit{
 	},
 	{
 		Rule: "in-flight commit is reported as failed", File: "commit_outcome.go",
-		Old: "h.rememberUnknownOutcomeCommit(a) // store the attempt again",
-		New: `return false, errors.New("the version has not moved"), nil // store the attempt again`,
+		Old: "matched, err := s.sendCommit(ctx, a)",
+		New: `return false, errors.New("the version has not moved"), nil; matched, err := s.sendCommit(ctx, a)`,
 	},
 	{
 		Rule: "commit does not compare the commit ID", File: "internal/document/filter.go",
