@@ -261,8 +261,8 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 		return claimable, nil, nil
 	}
 	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && writeMayHaveApplied(err) {
-		// The update of due_at may have timed out because the server is slow. awaitWritesDurable times a
-		// no-op write, and that measurement sets the timeout for repeating the update.
+		// The update of due_at may have timed out because the server is slow. Measure the server's latency
+		// with a no-op write, so that the retry below gets a long enough timeout.
 		if err := s.awaitWritesDurable(ctx); err != nil {
 			return nil, nil, err
 		}

@@ -201,7 +201,7 @@ func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, ha
 	}
 	next, malformed := r.store.decodeLease(sc.lease.ExecutionID, docs[0], now)
 	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], storedKeysOfEntries(next.entries())) {
-		return nil // e.g. a timer was acked and set again; a lease can ack each timer path only once
+		return nil // these entries need a new lease: one lease cannot ack the same timer twice, even if it was set again
 	}
 	return next
 }

@@ -156,9 +156,9 @@ func isResolvableUnknownOutcome(err error) bool {
 // canRerunWithoutDuplicatingEvent reports whether Update can start over without handling the event twice, after a commit
 // that may have been applied. That requires the execution to still remember the event's ID.
 func (s *Store) canRerunWithoutDuplicatingEvent(unknown *unknownOutcomeError) bool {
-	// A document keeps only its last 8 commit IDs. After 8 newer commits, a retry cannot tell whether ours
-	// was applied, and only the event ID prevents a duplicate. The last ProcessedMax event IDs are kept (all,
-	// if negative). A ProcessedMax above 100 is assumed to be enough, but is no guarantee.
+	// If resending cannot reveal the outcome, only the stored event ID can prevent a duplicate. Newer commits
+	// evict that ID after ProcessedMax events (never, if negative). A window above 100 events is assumed, but
+	// not guaranteed, to still hold it.
 	return !unknown.retryCannotResolve || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 

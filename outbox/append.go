@@ -167,7 +167,8 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 	snapshot.keyQueuesWithActiveDelivery, errs[0] = s.findKeyQueuesWithActiveDelivery(ctx, keyQueues)
 	snapshot.maxSequenceByKey, errs[1] = s.readMaxSequenceByKey(ctx, keys)
 	if callerTxn {
-		// A key's counter will differ inside the transaction if the transaction has already appended to it.
+		// Comparing these committed values with the transaction's own shows whether it has already appended
+		// to a key.
 		snapshot.committedSequenceCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
 	}
 	return snapshot, errors.Join(errs[:]...)

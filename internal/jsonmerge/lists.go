@@ -205,9 +205,11 @@ func indexesByValue(list []string) map[string][]int {
 }
 
 // matchEqualItems returns, for each item of the new list, the index of an equal item in the old list, or
-// noMatchIndex. Duplicates may differ in stored fields that the Go type ignores, so they are paired in order
-// only if their number is unchanged, or if some were removed and all were stored alike. If duplicates were
-// added, only those in the unchanged start and end of the list are paired.
+// noMatchIndex. Equal items may hide different unknown fields, so duplicates are paired only where that is
+// safe:
+//   - If their number is unchanged, they are paired in order.
+//   - If some were removed, they are paired in order only if their stored JSON is identical.
+//   - If some were added, only those in the unchanged start and end of the list are paired.
 func matchEqualItems(oldKeys, newKeys []string, storedItems []*node) []int {
 	head, tail := commonPrefixSuffixLengths(oldKeys, newKeys)
 	after := indexesByValue(newKeys)
