@@ -212,7 +212,7 @@ var relayTests = tests{
 		<-begun
 		stop()
 		require.NoError(t, <-ended)
-		require.ErrorContains(t, cause, "stops")
+		require.ErrorContains(t, cause, "StopTimeout has elapsed")
 		require.Equal(t, 1, b.claimOnly(t).Attempt, "the lease was released")
 	},
 
