@@ -167,10 +167,16 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 }
 
 // findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
+// Outside a transaction it retries a failed read once, even if the client has retryable reads disabled.
 func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	return s.executions.FindOne(ctx, filter, options.FindOne().SetProjection(fields)).Raw()
+	opts := options.FindOne().SetProjection(fields)
+	doc, err := s.executions.FindOne(ctx, filter, opts).Raw()
+	if err == nil || errors.Is(err, mongo.ErrNoDocuments) || mongox.IsNotSent(err) || mongo.SessionFromContext(ctx) != nil {
+		return doc, err
+	}
+	return s.executions.FindOne(ctx, filter, opts).Raw()
 }
 
 func (s *Store) executionExists(ctx context.Context, filter bson.D) (bool, error) {

@@ -37,6 +37,16 @@ var loadTests = tests{
 		}
 	},
 
+	"SurvivesALostReplyWithoutRetryableReads": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1")
+		h := b.withProxy(t)
+		h.proxy.OnReply(mongotest.Once(mongotest.Cut, "find"))
+		o := newOrder("")
+		require.NoError(t, h.store.Load(t.Context(), "o-1", o))
+		require.Equal(t, "o-1", o.ID)
+		require.Equal(t, 1, h.proxy.Replies().Cut)
+	},
+
 	"WaitsForServerSelectionOnlyOnce": func(t *testing.T, _ *bundle) {
 		var failures selectionFailures
 		logger := options.Logger().SetSink(&failures).SetComponentLevel(options.LogComponentServerSelection, options.LogLevelDebug)
