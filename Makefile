@@ -41,7 +41,7 @@ ALL_PKGS = ./tests/store ./outbox ./...
 NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
 
 # Benchmarks use local mongod processes, even if Docker is available.
-bench bench/relay bench/peers bench/peers/slow: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
+bench bench/peers bench/peers/slow: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
 
 .DEFAULT_GOAL := help
 .PHONY: help
@@ -133,23 +133,24 @@ fuzz: ## fuzz each target for FUZZTIME
 	@$(WITHMONGO) -only standalone -memory -- env GO='$(GO)' scripts/fuzz $(FUZZTIME)
 
 .PHONY: bench
-bench: ## benchmark against raw driver calls and write bench/results.json; BENCH_SHORT=1 runs a smoke test
-	@cd bench && $(GO) run .
-
-.PHONY: bench/relay
-bench/relay: ## benchmark the default RelayConfig (drain rate, commands sent by eight relays) and update those rows of bench/results.json
-	@cd bench && BENCH=relay/default $(GO) run .
+bench: ## benchmark on a replica set and write bench/results.json; BENCH_BASE=revision also measures that revision, BENCH_SHORT=1 runs a smoke test
+	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench .bin/bench
+	@cd bench && ../$(WITHMONGO) -only replicaset -cache 4 $(if $(BENCH_SHORT),-memory) -- ../.bin/bench
 
 .PHONY: bench/peers
-bench/peers: ## benchmark against river and DBOS for Go on PostgreSQL and write bench/peers/results.json; BENCH_SHORT=1 runs a smoke test
+bench/peers: ## benchmark against river and DBOS for Go on PostgreSQL and write bench/peers/results.json; takes BENCH_BASE and BENCH_SHORT too
 	@echo "mongostore: building the benchmark (the first build takes minutes)"
-	@$(TOOLS) && cd bench/peers && $(GO) build -o ../../.bin/peers .
-	@cd bench/peers && ../../$(WITHMONGO) -only standalone -cache 4 -- ../../.bin/peers
+	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
+	@cd bench/peers && ../../$(WITHMONGO) -cache 4 -- ../../.bin/peers
 
 .PHONY: bench/peers/slow
 bench/peers/slow: ## benchmark slow handlers in four processes against river and write the results and table; BENCH_ROUNDS=1 runs one round and writes nothing
-	@$(TOOLS) && cd bench/peers && $(GO) build -o ../../.bin/peers .
+	@$(TOOLS) && GO='$(GO)' BENCH_BASE= scripts/build-bench bench/peers .bin/peers
 	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 2 -- ../../.bin/peers slow
+
+.PHONY: bench/pages
+bench/pages: ## regenerate the tables in docs/performance.md and the README from the results of the benchmarks
+	@$(GO) -C bench run . pages && $(GO) -C bench/peers run . pages
 
 .PHONY: fmt
 fmt: ## format the code

@@ -1,19 +1,15 @@
-// Bench compares mongostore with raw driver calls and with harel's algorithm on a real server.
-// See README.md.
+// Bench measures mongostore on a replica set. `make bench` builds it and starts the server; see README.md.
 //
-//	go run .                    run everything; write results.json and the plots
-//	BENCH=prefix go run .       run the rows whose names have this prefix
-//	BENCH_SHORT=1 go run .      smoke test; write nothing
-//	BASE=old.json go run .      also print a comparison with an earlier run
-//	go run . table|plot|pages   render results.json without measuring
+//	bench         measure the rows that BENCH selects, and write them to results.json
+//	bench pages   write the tables of the README and docs/performance.md from the results files
 package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/signal"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -23,232 +19,90 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx); err != nil {
+	if err := run(ctx, os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		stop()
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context) error {
-	if role := os.Getenv(envChildRole); role != "" {
-		return runChild(ctx, role)
+func run(ctx context.Context, args []string) error {
+	switch {
+	case len(args) == 0:
+		return runBenchmarks(ctx, os.Getenv("BENCH"))
+	case args[0] == "pages":
+		return writePages()
+	case args[0] == drainCommand && len(args) == 2:
+		return runDrainChild(ctx, args[1])
 	}
-	if len(os.Args) > 1 {
-		return render(os.Args[1])
-	}
-	b := &benchRun{
-		short:        os.Getenv("BENCH_SHORT") != "",
-		rowPrefix:    os.Getenv("BENCH"),
-		onlyTopology: os.Getenv("BENCH_TOPOLOGY"),
-		start:        time.Now(),
-	}
-	if err := b.runAll(ctx); err != nil {
-		return err
-	}
-	return b.finish()
+	return fmt.Errorf("unknown command %q: want pages", args[0])
 }
 
-const resultsFile = "results.json"
-
-func render(command string) error {
-	results, err := readResults(resultsFile)
-	if err != nil {
-		return err
+// runBenchmarks measures the rows whose names have the prefix.
+func runBenchmarks(ctx context.Context, prefix string) error {
+	selected := selectBenchmarks(prefix)
+	if len(selected) == 0 {
+		return fmt.Errorf("no row starts with BENCH=%q (the rows default/latency need BENCH_BASE)", prefix)
 	}
-	switch command {
-	case "table":
-		printMarkdown(os.Stdout, results)
-		return nil
-	case "plot":
-		return drawPlots(results)
-	case "pages":
-		return writePages("..", results)
-	}
-	return fmt.Errorf("unknown command %q: want table, plot or pages", command)
-}
-
-// benchRun holds the options and results of one invocation.
-type benchRun struct {
-	short                   bool
-	rowPrefix, onlyTopology string
-	start                   time.Time
-	results                 []Result
-	failures                []string // deterministic rows that missed their target
-}
-
-// benchmark is a group of rows that are measured together because they share data or a variant.
-type benchmark struct {
-	rows       []rowSpec
-	topologies []string
-	run        func(ctx context.Context, b *benchRun, t *testbed, rows []rowSpec) error
-}
-
-func allBenchmarks() []benchmark {
-	return append([]benchmark{
-		noiseBenchmark(1), noiseBenchmark(64),
-		snapshotCommitBenchmark(1), snapshotCommitBenchmark(64),
-		fullCommitBenchmark(1), fullCommitBenchmark(64),
-		updateBenchmark(1), updateBenchmark(64),
-		firstCommitBenchmark(), largeSnapshotBenchmark(), hopBenchmark(), historyBenchmark(),
-		loadBenchmark(), allocsBenchmark(), throughputCurveBenchmark(), memoryBenchmark(), sweepBenchmark(),
-	}, slices.Concat(relayBenchmarks(), outboxBenchmarks())...)
-}
-
-// runAll runs the selected benchmarks, with one server at a time.
-func (b *benchRun) runAll(ctx context.Context) error {
-	fmt.Printf("%d cores, %s, %s/%s, server cache %d GiB\n", runtime.NumCPU(), runtime.Version(), runtime.GOOS, runtime.GOARCH, cacheGB)
-	for _, served := range [][]string{{standalone, standaloneW1}, {replicaset}} {
-		if err := b.runOnServer(ctx, served); err != nil {
-			return err
-		}
-	}
-	if len(b.results) == 0 {
-		return fmt.Errorf("no rows match BENCH=%q and BENCH_TOPOLOGY=%q", b.rowPrefix, b.onlyTopology)
-	}
-	return nil
-}
-
-// runOnServer runs the selected benchmarks on topologies that share a server. It starts no server if none is
-// selected.
-func (b *benchRun) runOnServer(ctx context.Context, served []string) error {
-	var wanted []func(uri string) error
-	for _, topology := range served {
-		for _, p := range allBenchmarks() {
-			if rows := b.selectedRows(p, topology); len(rows) > 0 {
-				wanted = append(wanted, func(uri string) error { return b.runBenchmark(ctx, p, topology, uri, rows) })
-			}
-		}
-	}
-	if len(wanted) == 0 {
-		return nil
-	}
-	server, err := openServer(ctx, served[0])
-	if err != nil {
-		return err
-	}
-	defer server.Stop()
-	b.printServer(ctx, served[0], server.URI())
-	for _, run := range wanted {
-		if err := run(server.URI()); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (b *benchRun) printServer(ctx context.Context, topology, uri string) {
-	if t, err := newTestbed(topology, uri); err == nil {
-		fmt.Printf("mongod %s\n", t.serverVersion(ctx))
-		t.close()
-	}
-	printHeader(os.Stdout)
-}
-
-func (b *benchRun) selectedRows(p benchmark, topology string) (rows []rowSpec) {
-	for _, on := range p.topologies {
-		if on != topology || b.onlyTopology != "" && b.onlyTopology != topology {
-			continue
-		}
-		for _, r := range p.rows {
-			if strings.HasPrefix(r.name, b.rowPrefix) {
-				rows = append(rows, r)
-			}
-		}
-	}
-	return rows
-}
-
-func (b *benchRun) runBenchmark(ctx context.Context, p benchmark, topology, uri string, rows []rowSpec) error {
-	t, err := newTestbed(topology, uri)
+	t, err := openTestbed(ctx, os.Getenv("BENCH_SHORT") != "")
 	if err != nil {
 		return err
 	}
 	defer t.close()
-	if err := p.run(ctx, b, t, rows); err != nil {
-		return fmt.Errorf("%s on %s: %w", rows[0].name, topology, err)
-	}
-	return nil
-}
-
-// size selects the workload size for a full or a smoke run.
-func (b *benchRun) size(full, short int) int {
-	if b.short {
-		return short
-	}
-	return full
-}
-
-// measureRows runs the variants of m that the rows need, and reports the rows.
-func (b *benchRun) measureRows(ctx context.Context, t *testbed, m measurement, rows []rowSpec) error {
-	needed := map[string]bool{}
-	for _, r := range rows {
-		for _, name := range r.variantNames() {
-			needed[name] = true
-		}
-	}
-	var variants []variant
-	for _, s := range m.variants {
-		if needed[s.name] {
-			variants = append(variants, s)
-		}
-	}
-	m.variants = variants
-	got, err := m.run(ctx)
-	if err != nil {
-		return err
-	}
-	for _, r := range rows {
-		b.report(r, r.result(t.topology, m, got))
-	}
-	return nil
-}
-
-// report prints and records a result. A smoke run checks only the targets of deterministic rows.
-func (b *benchRun) report(r rowSpec, res Result) {
-	if b.short && !r.deterministic {
-		res.Target = 0
-	}
-	res.print(os.Stdout)
-	b.results = append(b.results, res)
-	if r.deterministic && res.missesTarget() {
-		b.failures = append(b.failures, res.Name)
-	}
-}
-
-// finish saves the results, and returns an error if a deterministic row missed its target.
-func (b *benchRun) finish() error {
-	fmt.Printf("%d rows in %s\n", len(b.results), time.Since(b.start).Round(time.Second))
-	if base := os.Getenv("BASE"); base != "" {
-		old, err := readResults(base)
+	fmt.Println(t.environment)
+	printHeader()
+	var missed []error
+	for _, b := range selected {
+		results, err := b.measure(ctx, t)
 		if err != nil {
-			return err
+			return fmt.Errorf("%s: %w", b.rows[0].name, err)
 		}
-		printComparison(os.Stdout, old, b.results)
+		for i, result := range results {
+			if row := b.rows[i]; row.deterministic && row.misses(result.Ratio) {
+				missed = append(missed, fmt.Errorf("%s missed its target", row.name))
+			}
+		}
+		if !t.short {
+			if err := mergeResults(resultsFile, results); err != nil {
+				return err
+			}
+		}
 	}
-	if err := b.saveResults(); err != nil {
-		return err
-	}
-	if len(b.failures) > 0 {
-		return fmt.Errorf("deterministic rows missed their targets: %s", strings.Join(b.failures, ", "))
-	}
-	return nil
+	return errors.Join(missed...)
 }
 
-func (b *benchRun) saveResults() error {
-	path := os.Getenv("BENCH_OUT")
-	if path == "" && !b.short {
-		path = resultsFile
+// benchmark is a group of rows that are measured in the same rounds.
+type benchmark struct {
+	rows []row
+	run  func(ctx context.Context, t *testbed, rows []row) (samples, error)
+}
+
+func selectBenchmarks(prefix string) (selected []benchmark) {
+	for _, b := range allBenchmarks() {
+		b.rows = slices.DeleteFunc(b.rows, func(r row) bool {
+			return !strings.HasPrefix(r.name, prefix) || strings.HasPrefix(r.baseline, basePrefix) && baseRevision == ""
+		})
+		if len(b.rows) > 0 {
+			selected = append(selected, b)
+		}
 	}
-	if path == "" {
-		return nil
-	}
-	if err := writeResults(path, b.results); err != nil || path != resultsFile {
-		return err
-	}
-	all, err := readResults(path)
+	return selected
+}
+
+// measure runs the benchmark, and prints and returns a result for each row.
+func (b benchmark) measure(ctx context.Context, t *testbed) (results []result, err error) {
+	start := time.Now()
+	got, err := b.run(ctx, t, b.rows)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return drawPlots(all)
+	if err := t.dropDatabases(ctx); err != nil {
+		return nil, err
+	}
+	for _, r := range b.rows {
+		measured := r.result(got, t.environment)
+		r.print(measured, !t.short || r.deterministic, time.Since(start))
+		results = append(results, measured)
+	}
+	return results, nil
 }

@@ -1,193 +1,169 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"math"
+	"math/rand/v2"
 	"runtime"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
-// variant is one of the implementations or configurations that a measurement compares.
-type variant struct {
-	name    string
-	setup   func(ctx context.Context) error // untimed setup before each round
-	op      func(ctx context.Context, worker, i int) error
-	timedOp func(ctx context.Context, i int) (time.Duration, error) // replaces op if set, and returns its own latency
-	value   func() float64                                          // if set, supplies the round's value instead of measurement.metric
-}
+// samples holds one value per round for each series.
+type samples map[string][]float64
 
-// measurement runs its variants in short rounds. Within a round the variants alternate in chunks of a few
-// operations, reversing their order each time, so that noise affects all variants alike.
-type measurement struct {
-	workers  int
-	ops      int // operations per variant and round, shared by the workers
-	chunks   int // chunks per round; 0 means 1
-	rounds   int
-	variants []variant
-	metric   func(roundStats) float64
-}
+func (s samples) add(series string, value float64) { s[series] = append(s[series], value) }
 
+// Suffixes of the series that a throughput measurement records beside an operation's rate.
 const (
-	warmUpRounds = 1 // rounds whose results are discarded
-
-	// A measurement that exceeds timeBudget stops early, but not before minRounds.
-	minRounds  = 7
-	timeBudget = 45 * time.Second
+	timeSuffix  = " time"  // elapsed µs per item
+	bytesSuffix = " bytes" // allocated bytes per item
 )
 
-// roundStats holds the raw data of one variant in one round.
-type roundStats struct {
-	elapsed   time.Duration
-	latencies []time.Duration
-	mallocs   uint64
+// operation is a call that can be measured for latency or throughput.
+type operation struct {
+	name         string
+	call         func(ctx context.Context, execution int) error
+	executions   int                                        // call accepts indexes below this number; 0 if it ignores them
+	callers      int                                        // concurrent callers in a throughput measurement
+	itemsPerCall int                                        // 0 means 1
+	beforeRound  func(items int)                            // optional and untimed
+	afterCall    func(ctx context.Context) error            // optional and untimed; only in a latency measurement
+	afterRound   func(ctx context.Context, items int) error // optional and untimed; verifies and resets
 }
 
-// samples holds a variant's value for each round, and the latency of every operation.
-type samples struct {
-	values    []float64
-	latencies []time.Duration
-}
-
-// add records a variant's result for one round.
-func (s *samples) add(m measurement, v variant, seg roundStats) {
-	if v.value != nil {
-		s.values = append(s.values, v.value())
-		return
+func (o operation) startRound(items int) {
+	if o.beforeRound != nil {
+		o.beforeRound(items)
 	}
-	s.values = append(s.values, m.metric(seg))
-	s.latencies = append(s.latencies, seg.latencies...)
 }
 
-func (s samples) p99() float64 { return micros(quantile(s.latencies, 0.99)) }
-
-func (m measurement) run(ctx context.Context) (map[string]*samples, error) {
-	got := map[string]*samples{}
-	for _, s := range m.variants {
-		got[s.name] = &samples{}
+func (o operation) finishRound(ctx context.Context, items int) error {
+	if o.afterRound == nil {
+		return nil
 	}
-	start := time.Now()
-	for round := -warmUpRounds; round < m.rounds; round++ {
-		if round >= minRounds && time.Since(start) > timeBudget {
-			break
-		}
-		segments, err := m.runRound(ctx)
-		if err != nil {
+	return o.afterRound(ctx, items)
+}
+
+// variant measures one round and adds its values to got.
+type variant func(ctx context.Context, got samples) error
+
+// alternate runs the variants in turn, after a warm-up round. It reverses their order in each round, so
+// that drift affects all alike.
+func (t *testbed) alternate(ctx context.Context, rounds int, variants ...variant) (samples, error) {
+	if !t.short {
+		if _, err := runRounds(ctx, 1, variants); err != nil {
 			return nil, err
 		}
-		for i, s := range m.variants {
-			if round >= 0 {
-				got[s.name].add(m, s, segments[i])
+	}
+	return runRounds(ctx, t.size(rounds, 1), variants)
+}
+
+func runRounds(ctx context.Context, rounds int, variants []variant) (samples, error) {
+	got := samples{}
+	for range rounds {
+		for _, measure := range variants {
+			runtime.GC() // do not charge this variant for the previous variant's garbage
+			if err := measure(ctx, got); err != nil {
+				return nil, err
 			}
 		}
-		slices.Reverse(m.variants)
+		slices.Reverse(variants)
 	}
 	return got, nil
 }
 
-// runRound runs every variant once and returns the results in the order of m.variants.
-func (m measurement) runRound(ctx context.Context) ([]roundStats, error) {
-	segments := make([]roundStats, len(m.variants))
-	chunks := max(m.chunks, 1)
-	for i, s := range m.variants {
-		segments[i].latencies = make([]time.Duration, m.ops)
-		if s.setup == nil {
-			continue
+// latencies returns a variant that records each operation's median latency in µs. The operations take
+// turns call by call in random order, so that none always follows the same other.
+func latencies(calls int, operations ...operation) variant {
+	return func(ctx context.Context, got samples) error {
+		for _, o := range operations {
+			o.startRound(calls)
 		}
-		if err := s.setup(ctx); err != nil {
-			return nil, fmt.Errorf("%s: %w", s.name, err)
-		}
-	}
-	for chunk := range chunks {
-		for i := range m.variants {
-			if chunk%2 == 1 {
-				i = len(m.variants) - 1 - i
+		took := samples{}
+		for i := range calls {
+			for _, k := range rand.Perm(len(operations)) {
+				o := operations[k]
+				start := time.Now()
+				err := o.call(ctx, i%max(o.executions, 1))
+				took.add(o.name, micros(time.Since(start)))
+				if err == nil && o.afterCall != nil {
+					err = o.afterCall(ctx)
+				}
+				if err != nil {
+					return fmt.Errorf("%s: %w", o.name, err)
+				}
 			}
-			from, to := m.ops*chunk/chunks, m.ops*(chunk+1)/chunks
-			if err := m.runChunk(ctx, m.variants[i], &segments[i], from, to); err != nil {
-				return nil, fmt.Errorf("%s: %w", m.variants[i].name, err)
+		}
+		for _, o := range operations {
+			got.add(o.name, median(took[o.name]))
+			if err := o.finishRound(ctx, calls); err != nil {
+				return fmt.Errorf("%s: %w", o.name, err)
 			}
 		}
+		return nil
 	}
-	return segments, nil
 }
 
-// runChunk runs and times a variant's operations with indexes in [from, to).
-func (m measurement) runChunk(ctx context.Context, s variant, seg *roundStats, from, to int) error {
-	var before, after runtime.MemStats
-	if m.chunks <= 1 {
-		runtime.GC() // do not charge this variant for the previous variant's garbage
+// throughput returns a variant that records the operation's items per second, and its time and allocated
+// bytes per item. Each caller has its own executions, so callers contend only in the server.
+func throughput(items int, o operation) variant {
+	executionsPerCaller := max(o.executions/o.callers, 1)
+	return func(ctx context.Context, got samples) error {
+		o.startRound(items)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		start := time.Now()
+		err := runConcurrently(ctx, o.callers, items/cmp.Or(o.itemsPerCall, 1), func(ctx context.Context, caller, i int) error {
+			return o.call(ctx, caller*executionsPerCaller+i%executionsPerCaller)
+		})
+		took := time.Since(start)
+		runtime.ReadMemStats(&after)
+		got.add(o.name, float64(items)/took.Seconds())
+		got.add(o.name+timeSuffix, micros(took)/float64(items))
+		got.add(o.name+bytesSuffix, float64(after.TotalAlloc-before.TotalAlloc)/float64(items))
+		if err == nil {
+			err = o.finishRound(ctx, items)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", o.name, err)
+		}
+		return nil
 	}
-	runtime.ReadMemStats(&before)
-	start := time.Now()
-	err := m.runOps(ctx, s, seg.latencies, from, to)
-	seg.elapsed += time.Since(start)
-	runtime.ReadMemStats(&after)
-	seg.mallocs += after.Mallocs - before.Mallocs
+}
+
+// runConcurrently calls do once for each i below n, from a fixed number of goroutines.
+func runConcurrently(ctx context.Context, callers, n int, do func(ctx context.Context, caller, i int) error) error {
+	var next atomic.Int64
+	var group errgroup.Group
+	for caller := range callers {
+		group.Go(func() error {
+			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
+				if err := do(ctx, caller, i); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	return group.Wait()
+}
+
+// expectCount returns err, or an error if a workload did not do the expected amount of work.
+func expectCount(what string, got, want int, err error) error {
+	if err == nil && got != want {
+		return fmt.Errorf("got %d %s, want %d", got, what, want)
+	}
 	return err
 }
 
-// runOps distributes the operations with indexes in [from, to) over the workers.
-func (m measurement) runOps(ctx context.Context, s variant, latencies []time.Duration, from, to int) (err error) {
-	if m.workers == 1 {
-		for i := from; i < to && err == nil; i++ {
-			latencies[i], err = s.timeOp(ctx, 0, i)
-		}
-		return err
-	}
-	next := atomic.Int64{}
-	next.Store(int64(from))
-	errs := make([]error, m.workers)
-	var wg sync.WaitGroup
-	for w := range m.workers {
-		wg.Go(func() {
-			for i := int(next.Add(1)) - 1; i < to && errs[w] == nil; i = int(next.Add(1)) - 1 {
-				latencies[i], errs[w] = s.timeOp(ctx, w, i)
-			}
-		})
-	}
-	wg.Wait()
-	return errors.Join(errs...)
-}
-
-func (s variant) timeOp(ctx context.Context, worker, i int) (time.Duration, error) {
-	if s.timedOp != nil {
-		return s.timedOp(ctx, i)
-	}
-	start := time.Now()
-	err := s.op(ctx, worker, i)
-	return time.Since(start), err
-}
-
-func medianLatency(s roundStats) float64 { return micros(quantile(s.latencies, 0.5)) }
-
-func opsPerSecond(s roundStats) float64 { return float64(len(s.latencies)) / s.elapsed.Seconds() }
-
-func mallocsPerOp(s roundStats) float64 { return float64(s.mallocs) / float64(len(s.latencies)) }
-
 func micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1e3 }
 
-// quantile returns the q-quantile of values, with linear interpolation.
-func quantile[T ~int64 | ~float64](values []T, q float64) T {
-	if len(values) == 0 {
-		return 0
-	}
-	sorted := slices.Clone(values)
-	slices.Sort(sorted)
-	at := q * float64(len(sorted)-1)
-	low, high := sorted[int(math.Floor(at))], sorted[int(math.Ceil(at))]
-	return low + T(float64(high-low)*(at-math.Floor(at)))
-}
-
-// ratios returns a[i] / b[i] for each i.
-func ratios(a, b []float64) []float64 {
-	out := make([]float64, len(a))
-	for i := range a {
-		out[i] = a[i] / b[i]
-	}
-	return out
+func median(values []float64) float64 {
+	sorted := slices.Sorted(slices.Values(values))
+	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }

@@ -4,101 +4,63 @@ import (
 	"context"
 	"os"
 	"path/filepath"
-	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
-	"time"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
+	"github.com/stretchr/testify/require"
 )
 
-// Every operation runs once per round, including the warm-up round, and the variants alternate.
-func TestVariantsAlternateAndRunEveryOp(t *testing.T) {
-	var trail []string
-	took := map[string]time.Duration{"a": 30 * time.Microsecond, "b": 10 * time.Microsecond}
-	make := func(name string) variant {
-		return variant{name: name, timedOp: func(_ context.Context, i int) (time.Duration, error) {
-			trail = append(trail, name)
-			return took[name], nil
-		}}
+func TestVariantsAlternateAndWarmUpIsDiscarded(t *testing.T) {
+	var order []string
+	named := func(name string) variant {
+		return func(_ context.Context, got samples) error {
+			order = append(order, name)
+			got.add(name, float64(len(order)))
+			return nil
+		}
 	}
-	m := measurement{workers: 1, ops: 4, chunks: 2, rounds: 7, metric: medianLatency, variants: []variant{make("a"), make("b")}}
-	got, err := m.run(t.Context())
-	if err != nil {
-		t.Fatal(err)
+	got, err := (&testbed{}).alternate(t.Context(), 2, named("a"), named("b"))
+	require.NoError(t, err)
+	require.Equal(t, "abbaab", strings.Join(order, ""))
+	require.Equal(t, samples{"a": {4, 5}, "b": {3, 6}}, got)
+}
+
+func TestThroughputCountsItemsNotCalls(t *testing.T) {
+	var calls atomic.Int64
+	verified := 0
+	o := operation{
+		name: "a", callers: 4, itemsPerCall: 16,
+		call:       func(context.Context, int) error { calls.Add(1); return nil },
+		afterRound: func(_ context.Context, items int) error { verified = items; return nil },
 	}
-	if want := (7 + warmUpRounds) * 2 * 4; len(trail) != want {
-		t.Fatalf("got %d operations, want %d", len(trail), want)
-	}
-	first := []string{"a", "a", "b", "b", "b", "b", "a", "a", "b", "b", "a", "a"}
-	if !slices.Equal(trail[:len(first)], first) {
-		t.Fatalf("variants ran in order %v, want %v", trail[:len(first)], first)
-	}
-	res := rowSpec{name: "x", ours: "a", baseline: "b", better: lowerIsBetter, target: 2}.result(standalone, m, got)
-	if res.Ours != 30 || res.Baseline != 10 || res.Ratio != 3 || res.P99Ours != 30 || !res.missesTarget() {
-		t.Fatalf("%+v", res)
+	require.NoError(t, throughput(160, o)(t.Context(), samples{}))
+	require.EqualValues(t, 10, calls.Load())
+	require.Equal(t, 160, verified)
+}
+
+func TestRatioBeforeUsesBaselineOfSameRevision(t *testing.T) {
+	got := samples{"a": {2, 9, 4}, "b": {1, 3, 1}, "raw": {1, 1, 1}, "base a": {5, 5, 5}, "base b": {10, 10, 10}}
+	for baseline, want := range map[string][2]float64{"b": {3, 0.5}, "raw": {4, 5}, "base a": {0.8, 0}} {
+		res := row{measured: "a", baseline: baseline}.result(got, environment{})
+		require.Equal(t, want, [2]float64{res.Ratio, res.RatioBefore}, baseline)
 	}
 }
 
-func TestWorkersShareOperations(t *testing.T) {
-	done := make(chan int, 100)
-	m := measurement{workers: 8, ops: 100, rounds: 1, metric: opsPerSecond}
-	s := variant{name: "a", op: func(_ context.Context, _, i int) error { done <- i; return nil }}
-	var seg roundStats
-	seg.latencies = make([]time.Duration, m.ops)
-	if err := m.runChunk(t.Context(), s, &seg, 0, m.ops); err != nil {
-		t.Fatal(err)
-	}
-	seen := map[int]bool{}
-	for range m.ops {
-		seen[<-done] = true
-	}
-	if len(seen) != m.ops {
-		t.Fatalf("got %d distinct operations, want %d", len(seen), m.ops)
-	}
+func TestTargetDirectionFollowsUnit(t *testing.T) {
+	require.True(t, row{unit: "commits/s", target: 1}.misses(0.9))
+	require.False(t, row{unit: "µs", target: 1}.misses(0.9))
+	require.False(t, row{unit: "µs"}.misses(2))
 }
 
-func TestWorseQuartileFollowsDirectionOfMetric(t *testing.T) {
-	got := map[string]*samples{"a": {values: []float64{1, 2, 3, 4, 5}}, "b": {values: []float64{1, 1, 1, 1, 1}}}
-	r := rowSpec{ours: "a", baseline: "b", better: lowerIsBetter}
-	if res := r.result(standalone, measurement{}, got); res.Ratio != 3 || res.RatioWorse != 4 {
-		t.Fatalf("%+v", res)
-	}
-	r.better = higherIsBetter
-	if res := r.result(standalone, measurement{}, got); res.RatioWorse != 2 {
-		t.Fatalf("%+v", res)
-	}
-}
+func TestMergeResultsKeepsOtherRows(t *testing.T) {
+	path := filepath.Join(t.TempDir(), resultsFile)
+	require.NoError(t, mergeResults(path, []result{{Name: "a", Ratio: 1}, {Name: "b", Ratio: 2}}))
+	require.NoError(t, mergeResults(path, []result{{Name: "a", Ratio: 3}}))
+	var got []result
+	require.NoError(t, readJSON(path, &got))
+	require.Equal(t, []result{{Name: "a", Ratio: 3}, {Name: "b", Ratio: 2}}, got)
 
-func TestWriteResultsKeepsOtherRows(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "results.json")
-	first := []Result{{Name: "a", Topology: replicaset, Ours: 1}, {Name: "a", Topology: standalone, Ours: 2}}
-	if err := writeResults(path, first); err != nil {
-		t.Fatal(err)
-	}
-	if err := writeResults(path, []Result{{Name: "a", Topology: standalone, Ours: 3}}); err != nil {
-		t.Fatal(err)
-	}
-	got, err := readResults(path)
-	if err != nil || len(got) != 2 || got[0].Ours != 3 || got[1].Ours != 1 {
-		t.Fatalf("%+v, %v", got, err)
-	}
-	if err := os.WriteFile(path, []byte("{"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := writeResults(path, first); err == nil {
-		t.Fatal("writeResults overwrote a file that it could not parse")
-	}
-}
-
-func TestTemplateReplacesIDAndTime(t *testing.T) {
-	at := float64(farFuture.Unix())
-	raw := mustBSON(bson.D{{Key: "_id", Value: nthID(0)}, {Key: "data", Value: "x" + nthID(0)}, {Key: "timer_at", Value: at}})
-	m := &docTemplate{raw: raw, idOffsets: findOffsets(raw, []byte(nthID(0))), timeOffsets: findOffsets(raw, encodeDouble(at))}
-	doc := m.withIDAndTime(nthID(7), 5)
-	if doc.Lookup("_id").StringValue() != nthID(7) || doc.Lookup("data").StringValue() != "x"+nthID(7) || doc.Lookup("timer_at").Double() != 5 {
-		t.Fatal(doc)
-	}
-	if raw.Lookup("_id").StringValue() != nthID(0) {
-		t.Fatal("withIDAndTime modified the template")
-	}
+	require.NoError(t, os.WriteFile(path, []byte("{"), 0o600))
+	require.Error(t, mergeResults(path, got), "a file that cannot be parsed must not be overwritten")
 }

@@ -1,173 +1,156 @@
 package main
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"math"
 	"os"
 	"slices"
-	"strings"
+	"time"
+
+	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
-// Result is one row of results.json.
-type Result struct {
-	Name       string  `json:"name"`
-	Topology   string  `json:"topology"`
-	Unit       string  `json:"unit"`
-	Ours       float64 `json:"ours"`
-	Baseline   float64 `json:"floor"`
-	Harel      float64 `json:"seed,omitempty"` // value of harel's algorithm, if measured
-	Ratio      float64 `json:"ratio"`          // median of the per-round ratios of Ours to Baseline
-	RatioWorse float64 `json:"ratio_worse"`    // quartile of those ratios in the unfavourable direction
-	Better     string  `json:"better"`         // "lower" or "higher"
-	Target     float64 `json:"bar,omitempty"`  // limit for Ratio on this topology; 0 if none
-	P99Ours    float64 `json:"p99_ours"`       // in µs; 0 if the row does not time operations
-	Note       string  `json:"note"`
+const resultsFile = "results.json"
+
+// result is one row of results.json. Values are medians over the rounds.
+type result struct {
+	Name        string      `json:"name"`
+	Unit        string      `json:"unit"`
+	Measured    float64     `json:"ours"`
+	Baseline    float64     `json:"floor"`
+	Ratio       float64     `json:"ratio"` // median of the per-round ratios of Measured to Baseline
+	MinRatio    float64     `json:"ratio_min"`
+	MaxRatio    float64     `json:"ratio_max"`
+	RatioBefore float64     `json:"ratio_before,omitempty"` // Ratio of the base revision
+	Target      float64     `json:"bar,omitempty"`
+	Rounds      int         `json:"rounds"`
+	Environment environment `json:"environment"`
 }
 
-const (
-	lowerIsBetter  = "lower"
-	higherIsBetter = "higher"
-)
-
-// rowSpec describes how to compute a Result from the variants of a measurement.
-type rowSpec struct {
-	name, unit, better    string
-	ours, baseline, harel string             // variant names; harel may be empty
-	target                float64            // limit for the ratio on a standalone; 0 if none
-	targetOn              map[string]float64 // targets by topology; replaces target if not nil
-	deterministic         bool               // free of noise, so a missed target fails even a smoke run
-	note                  string
+// environment is stored with each row, because a partial run replaces only some rows.
+type environment struct {
+	Commit string `json:"commit"`
+	Base   string `json:"base,omitempty"`
+	Server string `json:"server"`
+	Go     string `json:"go"`
+	Cores  int    `json:"cores"`
 }
 
-func (r rowSpec) targetFor(topology string) float64 {
-	if r.targetOn != nil {
-		return r.targetOn[topology]
+func (e environment) String() string {
+	text := fmt.Sprintf("%d cores with Go %s, MongoDB %s, mongostore %s", e.Cores, e.Go, e.Server, e.Commit)
+	if e.Base != "" {
+		text += ", base revision " + e.Base
 	}
-	if topology == standalone {
-		return r.target
-	}
-	return 0
+	return text
 }
 
-func (r rowSpec) variantNames() []string { return []string{r.ours, r.baseline, r.harel} }
-
-// result computes the row from the samples of its variants.
-func (r rowSpec) result(topology string, m measurement, got map[string]*samples) Result {
-	ours, base := got[r.ours], got[r.baseline]
-	res := Result{
-		Name: r.name, Topology: topology, Unit: r.unit, Better: r.better, Target: r.targetFor(topology),
-		Ours: roundSignificant(quantile(ours.values, 0.5)), Baseline: roundSignificant(quantile(base.values, 0.5)),
-		P99Ours: roundSignificant(ours.p99()),
-		Note:    fmt.Sprintf("%d rounds of %d ops, %d warm-up", len(ours.values), m.ops, warmUpRounds),
+func (r row) result(got samples, env environment) result {
+	measured, baseline := got[r.measured], got[r.baseline]
+	all := ratios(measured, baseline)
+	res := result{
+		Name: r.name, Unit: r.unit, Target: r.target, Rounds: len(all), Environment: env,
+		Measured: roundSignificant(median(measured)), Baseline: roundSignificant(median(baseline)),
+		Ratio: roundSignificant(median(all)), MinRatio: roundSignificant(slices.Min(all)), MaxRatio: roundSignificant(slices.Max(all)),
 	}
-	if r.note != "" {
-		res.Note += "; " + r.note
+	if before := got[basePrefix+r.measured]; before != nil && r.baseline != basePrefix+r.measured {
+		if own := got[basePrefix+r.baseline]; own != nil {
+			baseline = own // the baseline also calls the library
+		}
+		res.RatioBefore = roundSignificant(median(ratios(before, baseline)))
 	}
-	if third := got[r.harel]; third != nil {
-		res.Harel = roundSignificant(quantile(third.values, 0.5))
-	}
-	worse := 0.75
-	if r.better == higherIsBetter {
-		worse = 0.25
-	}
-	all := ratios(ours.values, base.values)
-	res.Ratio, res.RatioWorse = roundSignificant(quantile(all, 0.5)), roundSignificant(quantile(all, worse))
 	return res
 }
 
-// verdict describes whether the target is met, or returns "" if there is no target.
-func (r Result) verdict() string {
-	switch {
-	case r.Target == 0:
-		return ""
-	case r.Better == lowerIsBetter && r.Ratio <= r.Target:
-		return fmt.Sprintf("ok (≤ %.2f)", r.Target)
-	case r.Better == higherIsBetter && r.Ratio >= r.Target:
-		return fmt.Sprintf("ok (≥ %.2f)", r.Target)
-	case r.Better == lowerIsBetter:
-		return fmt.Sprintf("MISSED (≤ %.2f)", r.Target)
-	default:
-		return fmt.Sprintf("MISSED (≥ %.2f)", r.Target)
+func ratios(dividends, divisors []float64) (all []float64) {
+	for i := range dividends {
+		all = append(all, dividends[i]/divisors[i])
 	}
+	return all
 }
-
-func (r Result) missesTarget() bool { return strings.HasPrefix(r.verdict(), "MISSED") }
 
 // roundSignificant rounds to four significant digits; further digits would be noise.
 func roundSignificant(v float64) float64 {
-	if v == 0 || math.IsNaN(v) || math.IsInf(v, 0) {
+	if v == 0 {
 		return 0
 	}
-	scale := math.Pow(10, 3-math.Floor(math.Log10(math.Abs(v))))
+	scale := math.Pow(10, 3-math.Floor(math.Log10(v)))
 	return math.Round(v*scale) / scale
 }
 
-func (r Result) formatHarel() string {
-	if r.Harel == 0 {
-		return ""
-	}
-	return formatNumber(r.Harel)
+const lineFormat = "%-26s %10s %10s %-23s %-22s %6s  %-18s %s\n"
+
+func printHeader() {
+	fmt.Printf(lineFormat, "row", "measured", "baseline", "unit", "ratio", "before", "target", "took")
 }
 
-func formatNumber(v float64) string {
+func (r row) print(res result, showTarget bool, took time.Duration) {
+	target := ""
+	if showTarget {
+		target = r.formatTarget(res.Ratio)
+	}
+	fmt.Printf(lineFormat, r.name, formatValue(res.Measured), formatValue(res.Baseline), r.unit,
+		res.formatRatio(), formatValue(res.RatioBefore), target, took.Round(100*time.Millisecond))
+}
+
+// formatValue rounds to an integer, or to two decimals below 10. It returns "" for a missing value.
+func formatValue(v float64) string {
 	switch {
-	case v >= 1000:
-		return fmt.Sprintf("%.0f", v)
-	case v >= 10:
-		return fmt.Sprintf("%.1f", v)
-	default:
+	case v == 0:
+		return ""
+	case v < 10:
 		return fmt.Sprintf("%.2f", v)
 	}
+	return markdown.FormatInt(int64(math.Round(v)))
 }
 
-const lineFormat = "%-28s %-13s %-15s %9s %9s %9s  %6s %6s  %9s  %s\n"
-
-func printHeader(w io.Writer) {
-	fmt.Fprintf(w, lineFormat, "name", "topology", "unit", "measured", "baseline", "harel", "ratio", "worse", "p99 µs", "target")
-}
-
-func (r Result) print(w io.Writer) {
-	p99 := ""
-	if r.P99Ours != 0 {
-		p99 = formatNumber(r.P99Ours)
+func (r result) formatRatio() string {
+	if r.Rounds == 1 {
+		return fmt.Sprintf("%.2f", r.Ratio)
 	}
-	fmt.Fprintf(w, lineFormat, r.Name, r.Topology, r.Unit, formatNumber(r.Ours), formatNumber(r.Baseline), r.formatHarel(),
-		fmt.Sprintf("%.3f", r.Ratio), fmt.Sprintf("%.3f", r.RatioWorse), p99, r.verdict())
+	return fmt.Sprintf("%.2f (%.2f to %.2f)", r.Ratio, r.MinRatio, r.MaxRatio)
 }
 
-func readResults(path string) ([]Result, error) {
+func (r row) formatTarget(ratio float64) string {
+	if r.target == 0 {
+		return ""
+	}
+	text := fmt.Sprint("≤ ", r.target)
+	if r.higherIsBetter() {
+		text = fmt.Sprint("≥ ", r.target)
+	}
+	if r.misses(ratio) {
+		text += " **missed**"
+	}
+	return text
+}
+
+func readJSON(path string, v any) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	var results []Result
-	if err := json.Unmarshal(text, &results); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
+	if err := json.Unmarshal(text, v); err != nil {
+		return fmt.Errorf("%s: %w", path, err)
 	}
-	return results, nil
+	return nil
 }
 
-// writeResults merges results into the file by name and topology, so that a partial run keeps the other rows.
-func writeResults(path string, results []Result) error {
-	all, err := readResults(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+// mergeResults replaces rows of the file by name, so that a partial run keeps the other rows.
+func mergeResults(path string, results []result) error {
+	var all []result
+	if err := readJSON(path, &all); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	for _, r := range results {
-		if i := slices.IndexFunc(all, r.isSameRow); i >= 0 {
+		if i := indexOfResult(all, r.Name); i >= 0 {
 			all[i] = r
 		} else {
 			all = append(all, r)
 		}
 	}
-	slices.SortStableFunc(all, func(a, b Result) int {
-		return cmp.Compare(topologyRank(a.Topology), topologyRank(b.Topology))
-	})
 	text, err := json.MarshalIndent(all, "", "  ")
 	if err != nil {
 		return err
@@ -175,33 +158,6 @@ func writeResults(path string, results []Result) error {
 	return os.WriteFile(path, append(text, '\n'), 0o644)
 }
 
-func (r Result) isSameRow(other Result) bool {
-	return r.Name == other.Name && r.Topology == other.Topology
-}
-
-func topologyRank(name string) int { return slices.Index(topologies, name) }
-
-// printComparison prints the results of two runs in adjacent columns.
-func printComparison(w io.Writer, base, now []Result) {
-	const format = "%-28s %-13s %-15s %9s %9s  %6s %6s\n"
-	fmt.Fprintf(w, "\n"+format, "name", "topology", "unit", "old value", "new value", "old", "new")
-	for _, r := range now {
-		i := slices.IndexFunc(base, r.isSameRow)
-		if i < 0 {
-			continue
-		}
-		b := base[i]
-		fmt.Fprintf(w, format, r.Name, r.Topology, r.Unit, formatNumber(b.Ours), formatNumber(r.Ours),
-			fmt.Sprintf("%.3f", b.Ratio), fmt.Sprintf("%.3f", r.Ratio))
-	}
-}
-
-// printMarkdown prints all results as one table.
-func printMarkdown(w io.Writer, results []Result) {
-	fmt.Fprintln(w, "| name | topology | unit | measured | baseline | harel | ratio | worse quartile | p99 µs | target |")
-	fmt.Fprintln(w, "|---|---|---|--:|--:|--:|--:|--:|--:|---|")
-	for _, r := range results {
-		fmt.Fprintf(w, "| %s | %s | %s | %s | %s | %s | %.2f | %.2f | %s | %s |\n", r.Name, r.Topology, r.Unit,
-			formatNumber(r.Ours), formatNumber(r.Baseline), r.formatHarel(), r.Ratio, r.RatioWorse, formatNumber(r.P99Ours), r.verdict())
-	}
+func indexOfResult(results []result, name string) int {
+	return slices.IndexFunc(results, func(r result) bool { return r.Name == name })
 }

@@ -2,114 +2,96 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"sync/atomic"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
-	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/testenv/mongod"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/bench/internal/sample"
 )
 
-// The first two topologies use the same server with different write concerns.
-const (
-	standalone   = "standalone"    // journaled, which is the store's default
-	standaloneW1 = "standalone-w1" // w:1
-	replicaset   = "replicaset"    // one member; majority, journaled
-)
+// durable is the store's default write concern on a replica set. All raw writes use it too.
+var durable = func() *writeconcern.WriteConcern {
+	concern := writeconcern.Journaled()
+	concern.W = writeconcern.WCMajority
+	return concern
+}()
 
-var topologies = []string{standalone, standaloneW1, replicaset}
-
-// cacheGB is the size of each server's WiredTiger cache.
-const cacheGB = 4
-
-// testbed is a connection to a server, with write concerns that make all variants equally durable.
+// testbed is the server and the settings of a run.
 type testbed struct {
-	topology     string
-	uri          string
-	client       *mongo.Client
-	storeConcern *writeconcern.WriteConcern // nil selects the store's default
-	rawConcern   *writeconcern.WriteConcern // for the baseline and harel
+	short       bool
+	client      *mongo.Client
+	environment environment
+	databases   []*mongo.Database // dropped after each benchmark
+	manyTimers  *dataset          // kept between benchmarks, because it is slow to insert
 }
 
-// setWriteConcerns selects the write concerns of a topology.
-func (t *testbed) setWriteConcerns(topology string) {
-	journal := true
-	switch topology {
-	case standaloneW1:
-		t.storeConcern, t.rawConcern = writeconcern.W1(), writeconcern.W1()
-	case standalone:
-		t.rawConcern = &writeconcern.WriteConcern{W: 1, Journal: &journal}
-	case replicaset:
-		t.rawConcern = &writeconcern.WriteConcern{W: writeconcern.WCMajority, Journal: &journal}
+// connect returns a client of the replica set. If commands is not nil, it counts the commands sent.
+func connect(commands *atomic.Int64) (*mongo.Client, error) {
+	uri := os.Getenv("MONGOSTORE_TEST_RS_URI")
+	if uri == "" {
+		return nil, errors.New("MONGOSTORE_TEST_RS_URI is not set: run `make bench`, which starts a server")
 	}
-}
-
-// openServer finds or starts a server for a topology, as the tests do.
-func openServer(ctx context.Context, topology string) (*mongotest.Server, error) {
-	kind := mongod.StandaloneServer
-	if topology == replicaset {
-		kind = mongod.ReplicaSetOfOne
+	opts := options.Client().ApplyURI(uri)
+	if commands != nil {
+		opts.SetMonitor(&event.CommandMonitor{Started: func(context.Context, *event.CommandStartedEvent) { commands.Add(1) }})
 	}
-	return mongotest.Open(ctx, kind, mongod.OpenOptions{CacheGB: cacheGB})
+	return mongo.Connect(opts)
 }
 
-func newTestbed(topology, uri string, opts ...*options.ClientOptions) (*testbed, error) {
-	client, err := mongo.Connect(append([]*options.ClientOptions{options.Client().ApplyURI(uri)}, opts...)...)
+func disconnect(client *mongo.Client) { _ = client.Disconnect(context.Background()) }
+
+func openTestbed(ctx context.Context, short bool) (*testbed, error) {
+	client, err := connect(nil)
 	if err != nil {
 		return nil, err
 	}
-	t := &testbed{topology: topology, uri: uri, client: client}
-	t.setWriteConcerns(topology)
-	return t, nil
+	var server struct{ Version string }
+	err = client.Database("admin").RunCommand(ctx, bson.M{"buildInfo": 1}).Decode(&server)
+	return &testbed{short: short, client: client, environment: environment{
+		Commit: commit, Base: baseRevision, Server: server.Version, Go: strings.TrimPrefix(runtime.Version(), "go"), Cores: runtime.NumCPU(),
+	}}, err
 }
 
-func (t *testbed) close() { _ = t.client.Disconnect(context.Background()) }
-
-// withW1 returns a copy of t that writes with w:1, for untimed setup.
-func (t *testbed) withW1() *testbed {
-	other := *t
-	other.setWriteConcerns(standaloneW1)
-	return &other
-}
-
-// database returns the name of a benchmark's database.
-func (t *testbed) database(name string) string { return "mongostore_bench_" + name }
-
-// openStore returns a store for the database, after running Setup.
-func (t *testbed) openStore(ctx context.Context, database string, cfg mongostore.Config) (*mongostore.Store, error) {
-	cfg.Database, cfg.WriteConcern = database, t.storeConcern
-	s, err := mongostore.New(t.client, cfg)
-	if err != nil {
-		return nil, err
+func (t *testbed) close() {
+	if t.manyTimers != nil {
+		t.databases = append(t.databases, t.manyTimers.db)
 	}
-	return s, s.Setup(ctx)
+	if err := t.dropDatabases(context.Background()); err != nil {
+		fmt.Fprintln(os.Stderr, "bench: failed to drop databases:", err)
+	}
+	disconnect(t.client)
 }
 
-// rawCollection returns a collection with the testbed's write concern and otherwise default options.
-func (t *testbed) rawCollection(database, collection string) *mongo.Collection {
-	return t.client.Database(database, options.Database().SetWriteConcern(t.rawConcern)).Collection(collection)
+// size selects a quantity for a full or a smoke run.
+func (t *testbed) size(full, short int) int {
+	if t.short {
+		return short
+	}
+	return full
 }
 
-func (t *testbed) drop(database string) {
-	if err := t.client.Database(database).Drop(context.Background()); err != nil {
-		fmt.Println("failed to drop database", database+":", err)
-	}
+// newDatabase returns an empty database that lasts until the end of the benchmark.
+func (t *testbed) newDatabase() *mongo.Database {
+	db := t.client.Database("mongostore_bench_"+sample.NewID()[:12], options.Database().SetWriteConcern(durable))
+	t.databases = append(t.databases, db)
+	return db
 }
 
-func (t *testbed) serverVersion(ctx context.Context) string {
-	var info struct {
-		Version string
-		Debug   bool
+func (t *testbed) dropDatabases(ctx context.Context) (err error) {
+	for _, db := range t.databases {
+		err = errors.Join(err, db.Drop(ctx))
 	}
-	if err := t.client.Database("admin").RunCommand(ctx, bson.D{{Key: "buildInfo", Value: 1}}).Decode(&info); err != nil {
-		return "of unknown version: " + err.Error()
-	}
-	if info.Debug {
-		return info.Version + " (debug build: results are not representative)"
-	}
-	return info.Version
+	t.databases = nil
+	return err
 }
+
+func executionsOf(db *mongo.Database) *mongo.Collection { return db.Collection("executions") }

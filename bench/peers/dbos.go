@@ -7,6 +7,8 @@ import (
 
 	"github.com/dbos-inc/dbos-transact-golang/dbos"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // dbosEngine runs DBOS for Go with default settings, except that its queue is polled as often as river's.
@@ -22,7 +24,7 @@ const dbosQueue = "jobs"
 // discardLogger silences DBOS, which logs its own shutdown as an error.
 var discardLogger = slog.New(slog.DiscardHandler)
 
-func openDBOS(ctx context.Context, uri string) (engine, error) {
+func openDBOS(ctx context.Context, uri string) (jobs.Engine, error) {
 	pool, err := pgxpool.New(ctx, uri)
 	if err != nil {
 		return nil, err
@@ -38,7 +40,7 @@ func openDBOS(ctx context.Context, uri string) (engine, error) {
 	return d, err
 }
 
-func (d *dbosEngine) close() {
+func (d *dbosEngine) Close() {
 	_ = dbos.Shutdown(d.client, time.Second)
 	d.pool.Close()
 }
@@ -61,14 +63,14 @@ func stopDBOS(running dbos.Context) {
 	_ = dbos.Shutdown(running, 10*time.Second) // all workflows have finished, or the run has already failed
 }
 
-func (d *dbosEngine) job(dbos.Context, payload) (int, error) {
+func (d *dbosEngine) job(dbos.Context, jobs.Payload) (int, error) {
 	d.started()
 	return 0, nil
 }
 
-func fiveStepWorkflow(ctx dbos.Context, input payload) (done int, err error) {
-	for range stepsPerWorkflow {
-		if _, err := dbos.RunAsStep(ctx, func(context.Context) (payload, error) { return input, nil }); err != nil {
+func fiveStepWorkflow(ctx dbos.Context, input jobs.Payload) (done int, err error) {
+	for range jobs.StepsPerWorkflow {
+		if _, err := dbos.RunAsStep(ctx, func(context.Context) (jobs.Payload, error) { return input, nil }); err != nil {
 			return done, err
 		}
 		done++
@@ -76,23 +78,23 @@ func fiveStepWorkflow(ctx dbos.Context, input payload) (done int, err error) {
 	return done, nil
 }
 
-func (d *dbosEngine) enqueue(ctx context.Context) error {
-	_, err := dbos.Enqueue[int](d.client, dbosQueue, "job", samplePayload)
+func (d *dbosEngine) Enqueue(ctx context.Context) error {
+	_, err := dbos.Enqueue[int](d.client, dbosQueue, "job", jobs.SamplePayload)
 	return err
 }
 
-func (d *dbosEngine) drain(ctx context.Context, m *meter) error {
-	begun := make(chan struct{}, m.jobs)
+func (d *dbosEngine) Drain(ctx context.Context, m jobs.Meter) error {
+	begun := make(chan struct{}, m.Jobs())
 	running, err := d.newRuntime(ctx, func() { begun <- struct{}{} })
 	if err != nil {
 		return err
 	}
 	defer stopDBOS(running)
-	return m.measure(ctx, func() error {
+	return m.Measure(ctx, func() error {
 		if err := dbos.Launch(running); err != nil {
 			return err
 		}
-		if err := receiveN(ctx, m.jobs, begun); err != nil {
+		if err := jobs.ReceiveN(ctx, m.Jobs(), begun); err != nil {
 			return err
 		}
 		return d.waitUntilFinished(ctx)
@@ -110,10 +112,10 @@ func (d *dbosEngine) waitUntilFinished(ctx context.Context) error {
 	return nil
 }
 
-// runChains is the same as runSteps, because DBOS stores a step's result before it starts the next step.
-func (d *dbosEngine) runChains(ctx context.Context, m *meter) error { return d.runSteps(ctx, m) }
+// RunChains is the same as RunSteps, because DBOS stores a step's result before it starts the next step.
+func (d *dbosEngine) RunChains(ctx context.Context, m jobs.Meter) error { return d.RunSteps(ctx, m) }
 
-func (d *dbosEngine) runSteps(ctx context.Context, m *meter) error {
+func (d *dbosEngine) RunSteps(ctx context.Context, m jobs.Meter) error {
 	running, err := d.newRuntime(ctx, func() {})
 	if err != nil {
 		return err
@@ -123,25 +125,29 @@ func (d *dbosEngine) runSteps(ctx context.Context, m *meter) error {
 		return err
 	}
 	one := func(context.Context) error {
-		handle, err := dbos.RunWorkflow(running, fiveStepWorkflow, samplePayload)
+		handle, err := dbos.RunWorkflow(running, fiveStepWorkflow, jobs.SamplePayload)
 		if err != nil {
 			return err
 		}
 		_, err = handle.GetResult()
 		return err
 	}
-	return m.measure(ctx, func() error { return runConcurrently(ctx, m.jobs, one) })
+	return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.Jobs(), one) })
 }
 
-// startWorker starts local workflows with a direct call, as DBOS programs do. Other processes use the queue.
-func (d *dbosEngine) startWorker(ctx context.Context, started func()) (*worker, error) {
+// Publish and DrainPublished measure nothing, because the outbox is compared only with river.
+func (d *dbosEngine) Publish(context.Context, jobs.Meter) error        { return nil }
+func (d *dbosEngine) DrainPublished(context.Context, jobs.Meter) error { return nil }
+
+// StartWorker starts local workflows with a direct call, as DBOS programs do. Other processes use the queue.
+func (d *dbosEngine) StartWorker(ctx context.Context, started func()) (*jobs.Worker, error) {
 	running, err := d.newRuntime(ctx, started)
 	if err != nil {
 		return nil, err
 	}
 	begin := func(context.Context) error {
-		_, err := dbos.RunWorkflow(running, d.job, samplePayload)
+		_, err := dbos.RunWorkflow(running, d.job, jobs.SamplePayload)
 		return err
 	}
-	return &worker{submit: begin, stop: func() { stopDBOS(running) }}, dbos.Launch(running)
+	return &jobs.Worker{Submit: begin, Stop: func() { stopDBOS(running) }}, dbos.Launch(running)
 }

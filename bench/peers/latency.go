@@ -20,12 +20,12 @@ import (
 
 func localLatency(ctx context.Context, s openPeer, m *meter) error {
 	starts := make(chan time.Time, 1)
-	w, err := s.engine.startWorker(ctx, func() { starts <- time.Now() })
+	w, err := s.engine.StartWorker(ctx, func() { starts <- time.Now() })
 	if err != nil {
 		return err
 	}
-	defer w.stop()
-	return m.measureLatency(ctx, w.submit, func() (time.Time, error) {
+	defer w.Stop()
+	return m.measureLatency(ctx, w.Submit, func() (time.Time, error) {
 		select {
 		case at := <-starts:
 			return at, nil
@@ -41,7 +41,7 @@ func remoteLatency(ctx context.Context, s openPeer, m *meter) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(m.measureLatency(ctx, s.engine.enqueue, child.readStartTime), child.stop())
+	return errors.Join(m.measureLatency(ctx, s.engine.Enqueue, child.readStartTime), child.stop())
 }
 
 // measureLatency enqueues jobs one at a time and records their median latency.
@@ -103,17 +103,17 @@ func (c *childProcess) stop() error {
 }
 
 func runChild(ctx context.Context, name string) error {
-	engine, err := engineOpeners[name](ctx, os.Getenv(envChildURI))
+	engine, err := openEngine(ctx, name, os.Getenv(envChildURI))
 	if err != nil {
 		return err
 	}
-	defer engine.close()
+	defer engine.Close()
 	printTime := func() { fmt.Println(time.Now().UnixNano()) }
-	w, err := engine.startWorker(ctx, printTime)
+	w, err := engine.StartWorker(ctx, printTime)
 	if err != nil {
 		return err
 	}
-	defer w.stop()
+	defer w.Stop()
 	printTime()
 	_, err = io.Copy(io.Discard, os.Stdin)
 	return err

@@ -1,14 +1,11 @@
 // Peers compares mongostore with river and DBOS for Go, which store their jobs in PostgreSQL.
 // See ../README.md.
 //
-//	go run .                 run the rows with no-op handlers; write results.json
-//	BENCH=prefix go run .    run the rows whose names have this prefix; write nothing
-//	BENCH_SHORT=1 go run .   smoke test; write nothing
-//	go run . slow            run the rows with slow handlers; write their results and table
-//	go run . pages           write the tables of docs/performance.md from results.json
+//	peers         run the rows with no-op handlers, and write results.json
+//	peers slow    run the rows with slow handlers, and write their results and table
+//	peers pages   write the tables of docs/performance.md from results.json
 //
-// The no-op rows need a MongoDB server in MONGOSTORE_TEST_URI, and the slow rows a replica set in
-// MONGOSTORE_TEST_RS_URI. `make bench/peers` and `make bench/peers/slow` start these servers.
+// `make bench/peers` and `make bench/peers/slow` build the program and start the MongoDB servers.
 package main
 
 import (
@@ -51,30 +48,35 @@ func run(ctx context.Context) error {
 
 // runNoop measures the rows whose handlers do nothing.
 func runNoop(ctx context.Context) error {
-	mongo, err := openMongo("MONGOSTORE_TEST_URI", "bench/peers")
+	standalone, err := openMongo("MONGOSTORE_TEST_URI", "bench/peers")
 	if err != nil {
 		return err
 	}
-	defer mongo.close()
+	defer standalone.close()
+	replicaSet, err := openMongo("MONGOSTORE_TEST_RS_URI", "bench/peers")
+	if err != nil {
+		return err
+	}
+	defer replicaSet.close()
 	postgres, err := startPostgres(ctx)
 	if err != nil {
 		return err
 	}
 	defer postgres.stop()
-	b := &noopBench{
-		short: os.Getenv("BENCH_SHORT") != "", prefix: os.Getenv("BENCH"),
-		peers: []peer{{mongostoreName, mongo}, {"river", postgres}, {"DBOS", postgres}},
+	b, err := noopBenchFromEnv(standalone, replicaSet, postgres)
+	if err != nil {
+		return err
 	}
 	got, err := b.run(ctx)
 	if err != nil {
 		return err
 	}
-	results, err := resultsOf(ctx, got, mongo, postgres)
+	results, err := resultsOf(ctx, got, replicaSet, postgres)
 	if err != nil {
 		return err
 	}
-	results.print(os.Stdout)
-	if b.short || b.prefix != "" {
+	fmt.Print("\n", results.markdown())
+	if !b.publish {
 		return nil
 	}
 	if old, err := readResults(); err == nil {

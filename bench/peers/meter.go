@@ -20,8 +20,10 @@ type sample struct {
 	LogBytes float64 // bytes written to the journal or write-ahead log
 }
 
-// measure calls run and records its time, CPU and log volume per job.
-func (m *meter) measure(ctx context.Context, run func() error) error {
+func (m *meter) Jobs() int { return m.jobs }
+
+// Measure calls run and records its time, CPU and log volume per job.
+func (m *meter) Measure(ctx context.Context, run func() error) error {
 	before, err := m.usage(ctx)
 	if err != nil {
 		return err

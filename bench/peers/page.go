@@ -10,20 +10,25 @@ import (
 
 const performancePage = "../../docs/performance.md"
 
-// rowLabels maps the row names of results.json to their labels in the docs, in table order.
-var rowLabels = []struct{ name, label string }{
-	{"enqueue", "enqueue, jobs/s"},
-	{"enqueue/cpu", "… CPU per job, µs"},
-	{"enqueue/logged", "… log bytes per job"},
-	{"drain", "drain, jobs/s"},
-	{"drain/cpu", "… CPU per job, µs"},
-	{"drain/logged", "… log bytes per job"},
-	{"chain", "five chained steps, workflows/s"},
-	{"chain/cpu", "… CPU per workflow, µs"},
-	{"steps", "five steps in one function, workflows/s"},
-	{"steps/cpu", "… CPU per workflow, µs"},
-	{"latency/local", "latency from enqueue to handler, same process, µs"},
-	{"latency/remote", "… another process, µs"},
+// tableRows maps the row names of results.json to their labels in the docs, and to the minimum ratio of
+// their rate to river's.
+var tableRows = []struct {
+	name, label string
+	target      float64
+}{
+	{"enqueue", "enqueue, jobs/s", 3},
+	{"enqueue/cpu", "… CPU per job, µs", 0},
+	{"enqueue/logged", "… log bytes per job", 0},
+	{"drain", "drain, jobs/s", 1},
+	{"drain/cpu", "… CPU per job, µs", 0},
+	{"drain/logged", "… log bytes per job", 0},
+	{"chain", "five chained steps, workflows/s", 2},
+	{"chain/cpu", "… CPU per workflow, µs", 0},
+	{"steps", "five steps in one function, workflows/s", 0},
+	{"latency/local", "latency from enqueue to handler, same process, µs", 0},
+	{"latency/remote", "… another process, µs", 0},
+	{"outbox/publish", "outbox: publish in a transaction, events/s", 0},
+	{"outbox/drain", "outbox: drain, events/s", 0},
 }
 
 // slowBlock names the markers around the table of the rows with slow handlers.
@@ -42,15 +47,38 @@ func writePage() error {
 }
 
 func (r *Results) markdown() string {
-	t := markdown.NewTable("", mongostoreName, "river", "DBOS", "ratio to river", "ratio to DBOS")
-	for _, shown := range rowLabels {
+	if len(r.Rows) == 0 {
+		return "Not measured yet.\n"
+	}
+	t := markdown.NewTable("", defaultName, tunedName, riverName, dbosName, "default ÷ river", "tuned ÷ river", "target")
+	for _, shown := range tableRows {
 		for _, row := range r.Rows {
-			if row.Name == shown.name {
-				t.Row(shown.label, row.formatMedian(mongostoreName), row.formatMedian("river"), row.formatMedian("DBOS"), row.Ratios["river"], row.Ratios["DBOS"])
+			if row.Name != shown.name {
+				continue
 			}
+			target := ""
+			if shown.target != 0 {
+				target = fmt.Sprint("≥ ", shown.target)
+			}
+			t.Row(shown.label, row.formatMedian(defaultName), row.formatMedian(tunedName), row.formatMedian(riverName), row.formatMedian(dbosName),
+				row.formatRatio(defaultName, shown.target), row.formatRatio(tunedName, shown.target), target)
 		}
 	}
-	return t.String() + fmt.Sprintf("\nMeasured on %d cores with %s.\n", r.Cores, strings.Join(r.Versions, ", "))
+	text := t.String() + fmt.Sprintf("\nMeasured on %d cores with %s.", r.Cores, strings.Join(r.Versions, ", "))
+	if r.Base != "" {
+		text += " \"Before\" is mongostore " + r.Base + "."
+	}
+	return text + "\n"
+}
+
+// formatRatio returns a peer's ratio to river, followed by that of the base revision if it was measured.
+func (r Result) formatRatio(peer string, target float64) string {
+	ratio, ok := r.Ratios[peer]
+	text := ratio.String() + missedIf(ok && ratio.Median < target)
+	if before, ok := r.Ratios[peer+beforeSuffix]; ok {
+		text += fmt.Sprintf("; before %.2f", before.Median)
+	}
+	return text
 }
 
 func formatNumber(v float64) string {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
@@ -148,7 +149,7 @@ func (p *postgresServer) recreateDatabase(ctx context.Context, database string) 
 			return "", err
 		}
 	}
-	return p.uri(database) + "&pool_max_conns=" + strconv.Itoa(concurrency), nil
+	return p.uri(database) + "&pool_max_conns=" + strconv.Itoa(jobs.Concurrency), nil
 }
 
 func (p *postgresServer) usage(ctx context.Context) (u usage, err error) {

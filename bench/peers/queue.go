@@ -3,12 +3,14 @@ package main
 import (
 	"context"
 	"time"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // queue is the interface of an engine in the scenarios with slow handlers.
 type queue interface {
 	// fill enqueues the jobs in order.
-	fill(ctx context.Context, jobs []sleepJob) error
+	fill(ctx context.Context, backlog []sleepJob) error
 	// work runs workersPerProcess workers until ctx is done, and then stops gracefully.
 	work(ctx context.Context, handle func(sleepJob)) error
 	// countUnfinished returns the number of jobs that the database does not record as complete.
@@ -22,7 +24,7 @@ var queueOpeners = map[string]func(ctx context.Context, uri string) (queue, erro
 
 // sleepJob is a job whose handler sleeps for the given duration.
 type sleepJob struct {
-	payload
+	jobs.Payload
 	Index int           `json:"index"`
 	Sleep time.Duration `json:"sleep"`
 }
@@ -31,9 +33,9 @@ type sleepJob struct {
 func (sleepJob) Kind() string { return "sleep" }
 
 func sleepJobs(durations []time.Duration) []sleepJob {
-	jobs := make([]sleepJob, len(durations))
+	backlog := make([]sleepJob, len(durations))
 	for i, d := range durations {
-		jobs[i] = sleepJob{samplePayload, i, d}
+		backlog[i] = sleepJob{jobs.SamplePayload, i, d}
 	}
-	return jobs
+	return backlog
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -38,7 +39,8 @@ func (q *mongostoreQueue) close() { _ = q.db.Client().Disconnect(context.Backgro
 // fill commits one job at a time, because the commit time decides the order of delivery.
 func (q *mongostoreQueue) fill(ctx context.Context, jobs []sleepJob) error {
 	for _, job := range jobs {
-		if _, err := q.store.Commit(ctx, newWorkflow(), mongostore.Changes{Emits: []mongostore.Emit{{Event: job}}}); err != nil {
+		execution := &struct{ mongostore.Header }{mongostore.Header{ID: rand.Text(), DefinitionID: "ship", Status: "RUNNING"}}
+		if _, err := q.store.Commit(ctx, execution, mongostore.Changes{Emits: []mongostore.Emit{{Event: job}}}); err != nil {
 			return err
 		}
 	}

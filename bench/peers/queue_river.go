@@ -6,6 +6,8 @@ import (
 
 	"github.com/riverqueue/river"
 	"github.com/riverqueue/river/riverdriver/riverpgxv5"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // river fetches only as many jobs as it has free workers, so its defaults (100 ms between fetches, one poll
@@ -23,9 +25,11 @@ func openRiverQueue(ctx context.Context, uri string) (queue, error) {
 }
 
 // fill relies on river running jobs with the same scheduled time in the order of their IDs.
-func (q riverQueue) fill(ctx context.Context, jobs []sleepJob) error {
-	params := make([]river.InsertManyParams, len(jobs))
-	for i, job := range jobs {
+func (q riverQueue) close() { q.Close() }
+
+func (q riverQueue) fill(ctx context.Context, backlog []sleepJob) error {
+	params := make([]river.InsertManyParams, len(backlog))
+	for i, job := range backlog {
 		params[i].Args = job
 	}
 	_, err := q.inserter.InsertMany(ctx, params)
@@ -41,7 +45,7 @@ func (q riverQueue) work(ctx context.Context, handle func(sleepJob)) error {
 	client, err := river.NewClient(riverpgxv5.New(q.pool), &river.Config{
 		FetchCooldown:     riverFetchCooldown,
 		FetchPollInterval: riverFetchPollInterval,
-		Logger:            errorLogger,
+		Logger:            jobs.ErrorLogger,
 		Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workersPerProcess}},
 		Workers:           workers,
 	})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"math"
 	"os"
 	"runtime"
@@ -16,20 +15,21 @@ import (
 // Results is the content of results.json.
 type Results struct {
 	Versions []string     `json:"versions"`
+	Base     string       `json:"base,omitempty"` // revision of the peers whose names end in beforeSuffix
 	Cores    int          `json:"cores"`
 	Rows     []Result     `json:"rows"`
 	Slow     *SlowResults `json:"slow,omitempty"`
 }
 
-// Result is one metric of a row: each peer's median, and the ratio of mongostore to each other peer.
+// Result is one metric of a row: each peer's median, and the ratio of each mongostore peer to river.
 type Result struct {
 	Name    string             `json:"name"` // such as drain/cpu
 	Unit    string             `json:"unit"`
 	Medians map[string]float64 `json:"medians"`
-	Ratios  map[string]Ratio   `json:"ratios"`
+	Ratios  map[string]Ratio   `json:"ratios_to_river"`
 }
 
-// Ratio is the median and range, over the rounds, of mongostore's value divided by a peer's.
+// Ratio is the median and range, over the rounds, of mongostore's value divided by river's.
 type Ratio struct {
 	Median float64 `json:"median"`
 	Min    float64 `json:"min"`
@@ -59,7 +59,7 @@ func resultsOf(ctx context.Context, all samples, mongo *mongoServer, postgres *p
 	if err != nil {
 		return nil, err
 	}
-	r := &Results{Versions: append(clientVersions("river", "DBOS"), servers...), Cores: runtime.NumCPU()}
+	r := &Results{Versions: append(clientVersions(riverName, dbosName), servers...), Base: baseRevision, Cores: runtime.NumCPU()}
 	for _, row := range noopRows {
 		for _, g := range metricsOf(row.name) {
 			if byPeer := all[row.name]; byPeer != nil {
@@ -72,14 +72,17 @@ func resultsOf(ctx context.Context, all samples, mongo *mongoServer, postgres *p
 
 func resultOf(name string, g metric, byPeer map[string][]sample) Result {
 	r := Result{Name: name, Unit: g.unit, Medians: map[string]float64{}, Ratios: map[string]Ratio{}}
+	river := byPeer[riverName]
 	for peer, got := range byPeer {
-		values, ratios := make([]float64, len(got)), make([]float64, len(got))
+		var values, ratios []float64
 		for round, s := range got {
-			values[round] = g.value(s)
-			ratios[round] = g.value(byPeer[mongostoreName][round]) / values[round]
+			values = append(values, g.value(s))
+			if river != nil && peer != riverName && peer != dbosName {
+				ratios = append(ratios, g.value(s)/g.value(river[round]))
+			}
 		}
 		r.Medians[peer] = roundSignificant(median(values))
-		if peer != mongostoreName {
+		if ratios != nil {
 			r.Ratios[peer] = Ratio{roundSignificant(median(ratios)), roundSignificant(slices.Min(ratios)), roundSignificant(slices.Max(ratios))}
 		}
 	}
@@ -104,11 +107,11 @@ func roundSignificant(v float64) float64 {
 	return math.Round(v*scale) / scale
 }
 
-var modulePaths = map[string]string{"river": "github.com/riverqueue/river", "DBOS": "github.com/dbos-inc/dbos-transact-golang"}
+var modulePaths = map[string]string{riverName: "github.com/riverqueue/river", dbosName: "github.com/dbos-inc/dbos-transact-golang"}
 
-// clientVersions returns the versions of Go and of the named engines.
+// clientVersions returns the versions of Go, of mongostore and of the named engines.
 func clientVersions(engines ...string) []string {
-	all := []string{"Go " + strings.TrimPrefix(runtime.Version(), "go")}
+	all := []string{"Go " + strings.TrimPrefix(runtime.Version(), "go"), mongostoreName + " " + commit}
 	info, _ := debug.ReadBuildInfo()
 	for _, engine := range engines {
 		for _, m := range info.Deps {
@@ -127,15 +130,6 @@ func serverVersions(ctx context.Context, mongo *mongoServer, postgres *postgresS
 	}
 	postgresVersion, err := postgres.version(ctx)
 	return []string{mongoVersion, postgresVersion}, err
-}
-
-func (r *Results) print(w io.Writer) {
-	fmt.Fprintf(w, "%d cores, %s\n", r.Cores, strings.Join(r.Versions, ", "))
-	const format = "%-16s %-13s %10s %10s %10s  %-20s %-20s\n"
-	fmt.Fprintf(w, format, "row", "unit", mongostoreName, "river", "DBOS", "ratio to river", "ratio to DBOS")
-	for _, row := range r.Rows {
-		fmt.Fprintf(w, format, row.Name, row.Unit, row.formatMedian(mongostoreName), row.formatMedian("river"), row.formatMedian("DBOS"), row.Ratios["river"], row.Ratios["DBOS"])
-	}
 }
 
 // formatMedian returns a peer's median, or "" if the peer does not support the row.

@@ -9,6 +9,8 @@ import (
 	"github.com/riverqueue/river"
 	"github.com/riverqueue/river/riverdriver/riverpgxv5"
 	"github.com/riverqueue/river/rivermigrate"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // riverEngine runs river with the settings of river's own benchmark.
@@ -18,13 +20,13 @@ type riverEngine struct {
 }
 
 type riverJob struct {
-	payload
+	jobs.Payload
 	Left int `json:"left"` // number of steps after this job
 }
 
 func (riverJob) Kind() string { return "job" }
 
-func openRiver(ctx context.Context, uri string) (engine, error) { return connectRiver(ctx, uri) }
+func openRiver(ctx context.Context, uri string) (jobs.Engine, error) { return connectRiver(ctx, uri) }
 
 func connectRiver(ctx context.Context, uri string) (*riverEngine, error) {
 	pool, err := pgxpool.New(ctx, uri)
@@ -32,43 +34,63 @@ func connectRiver(ctx context.Context, uri string) (*riverEngine, error) {
 		return nil, err
 	}
 	r := &riverEngine{pool: pool}
-	migrator, err := rivermigrate.New(riverpgxv5.New(pool), &rivermigrate.Config{Logger: errorLogger})
+	migrator, err := rivermigrate.New(riverpgxv5.New(pool), &rivermigrate.Config{Logger: jobs.ErrorLogger})
 	if err != nil {
 		return nil, err
 	}
 	if _, err := migrator.Migrate(ctx, rivermigrate.DirectionUp, nil); err != nil {
 		return nil, err
 	}
-	r.inserter, err = river.NewClient(riverpgxv5.New(pool), &river.Config{Logger: errorLogger})
+	r.inserter, err = river.NewClient(riverpgxv5.New(pool), &river.Config{Logger: jobs.ErrorLogger})
 	return r, err
 }
 
-func (r *riverEngine) close() { r.pool.Close() }
+func (r *riverEngine) Close() { r.pool.Close() }
 
 func (r *riverEngine) insert(ctx context.Context, left int) error {
-	_, err := r.inserter.Insert(ctx, riverJob{samplePayload, left}, nil)
+	_, err := r.inserter.Insert(ctx, riverJob{jobs.SamplePayload, left}, nil)
 	return err
 }
 
-func (r *riverEngine) enqueue(ctx context.Context) error { return r.insert(ctx, 0) }
+func (r *riverEngine) Enqueue(ctx context.Context) error { return r.insert(ctx, 0) }
 
-func (r *riverEngine) drain(ctx context.Context, m *meter) error {
-	client, finished, err := r.newWorkerClient(m.jobs, func() {})
+func (r *riverEngine) Drain(ctx context.Context, m jobs.Meter) error {
+	client, finished, err := r.newWorkerClient(m.Jobs(), func() {})
 	if err != nil {
 		return err
 	}
 	defer r.stop(client)
-	return m.measure(ctx, func() error {
+	return m.Measure(ctx, func() error {
 		if err := client.Start(ctx); err != nil {
 			return err
 		}
-		return receiveN(ctx, m.jobs, finished)
+		return jobs.ReceiveN(ctx, m.Jobs(), finished)
 	})
 }
 
-// runChains has each job insert the job for the next step.
-func (r *riverEngine) runChains(ctx context.Context, m *meter) error {
-	client, finished, err := r.newWorkerClient(m.jobs*stepsPerWorkflow, func() {})
+func (r *riverEngine) Publish(ctx context.Context, m jobs.Meter) error {
+	one := func(ctx context.Context) error {
+		return pgx.BeginFunc(ctx, r.pool, func(tx pgx.Tx) error {
+			_, err := r.inserter.InsertTx(ctx, tx, riverJob{Payload: jobs.SamplePayload}, nil)
+			return err
+		})
+	}
+	return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.Jobs(), one) })
+}
+
+// DrainPublished first removes finished jobs, so that the table is as in Drain.
+func (r *riverEngine) DrainPublished(ctx context.Context, m jobs.Meter) error {
+	for _, command := range []string{"DELETE FROM river_job WHERE state <> 'available'", "VACUUM river_job"} {
+		if _, err := r.pool.Exec(ctx, command); err != nil {
+			return err
+		}
+	}
+	return r.Drain(ctx, m)
+}
+
+// RunChains has each job insert the job for the next step.
+func (r *riverEngine) RunChains(ctx context.Context, m jobs.Meter) error {
+	client, finished, err := r.newWorkerClient(m.Jobs()*jobs.StepsPerWorkflow, func() {})
 	if err != nil {
 		return err
 	}
@@ -76,23 +98,23 @@ func (r *riverEngine) runChains(ctx context.Context, m *meter) error {
 		return err
 	}
 	defer r.stop(client)
-	return m.measure(ctx, func() error {
-		if err := runConcurrently(ctx, m.jobs, func(ctx context.Context) error { return r.insert(ctx, stepsPerWorkflow-1) }); err != nil {
+	return m.Measure(ctx, func() error {
+		if err := jobs.RunConcurrently(ctx, m.Jobs(), func(ctx context.Context) error { return r.insert(ctx, jobs.StepsPerWorkflow-1) }); err != nil {
 			return err
 		}
-		return receiveN(ctx, m.jobs*stepsPerWorkflow, finished)
+		return jobs.ReceiveN(ctx, m.Jobs()*jobs.StepsPerWorkflow, finished)
 	})
 }
 
-// runSteps measures nothing, because river persists a job's steps only when the job fails.
-func (r *riverEngine) runSteps(context.Context, *meter) error { return nil }
+// RunSteps measures nothing, because river persists a job's steps only when the job fails.
+func (r *riverEngine) RunSteps(context.Context, jobs.Meter) error { return nil }
 
-func (r *riverEngine) startWorker(ctx context.Context, started func()) (*worker, error) {
+func (r *riverEngine) StartWorker(ctx context.Context, started func()) (*jobs.Worker, error) {
 	client, _, err := r.newWorkerClient(1000, started)
 	if err != nil {
 		return nil, err
 	}
-	return &worker{submit: r.enqueue, stop: func() { r.stop(client) }}, client.Start(ctx)
+	return &jobs.Worker{Submit: r.Enqueue, Stop: func() { r.stop(client) }}, client.Start(ctx)
 }
 
 func (r *riverEngine) stop(client *river.Client[pgx.Tx]) {
@@ -112,7 +134,7 @@ func (r *riverEngine) newWorkerClient(n int, started func()) (*river.Client[pgx.
 	client, err := river.NewClient(riverpgxv5.New(r.pool), &river.Config{
 		FetchCooldown:     2 * time.Millisecond,
 		FetchPollInterval: 20 * time.Millisecond,
-		Logger:            errorLogger,
+		Logger:            jobs.ErrorLogger,
 		Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: 2_000}},
 		Workers:           workers,
 	})

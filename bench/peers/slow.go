@@ -6,7 +6,6 @@ import (
 	"os"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -20,16 +19,12 @@ type slowPlan struct {
 }
 
 func slowPlanFromEnv() (slowPlan, error) {
-	prefix, rounds, short := os.Getenv("BENCH"), os.Getenv("BENCH_ROUNDS"), os.Getenv("BENCH_SHORT") != ""
-	plan := slowPlan{rounds: slowRounds, publish: prefix == "" && rounds == "" && !short}
-	if short {
-		plan.rounds = 1
+	prefix, short := os.Getenv("BENCH"), os.Getenv("BENCH_SHORT") != ""
+	rounds, err := roundsFromEnv(slowRounds)
+	if err != nil {
+		return slowPlan{}, err
 	}
-	if rounds != "" {
-		if plan.rounds, _ = strconv.Atoi(rounds); plan.rounds < 1 {
-			return plan, fmt.Errorf("BENCH_ROUNDS=%q is not a positive number", rounds)
-		}
-	}
+	plan := slowPlan{rounds: rounds, publish: isCompleteRun()}
 	for _, s := range scenarios {
 		if short {
 			s = s.shortened()
@@ -66,7 +61,7 @@ func runSlow(ctx context.Context) error {
 	}
 	results.Versions = append(clientVersions("river"), results.Versions...)
 	for _, s := range plan.scenarios {
-		scores, err := runRounds(ctx, s, []peer{{mongostoreName, mongo}, {"river", postgres}}, plan.rounds)
+		scores, err := runRounds(ctx, s, []peer{{mongostoreName, mongo}, {riverName, postgres}}, plan.rounds)
 		if err != nil {
 			return err
 		}

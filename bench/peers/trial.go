@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // trialTimeout ends a trial in which a job never runs.
@@ -68,7 +70,7 @@ func workBacklog(ctx context.Context, engine, uri string, s scenario) (schedule,
 		if joins, err = startProcesses(all, s.joinAfter); err != nil {
 			return err
 		}
-		return receiveN(ctx, 1, log.complete)
+		return jobs.ReceiveN(ctx, 1, log.complete)
 	})
 	err := group.Wait()
 	return log.schedule(joins), err

@@ -1,9 +1,0 @@
-package main
-
-import (
-	"testing"
-
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
-)
-
-func TestMain(m *testing.M) { mongotest.Main(m) }

@@ -1,0 +1,59 @@
+package workload
+
+import (
+	"context"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
+	"github.com/execstore/mongostore/outbox"
+)
+
+type event struct{ jobs.Payload }
+
+// EventType implements outbox.Payload.
+func (event) EventType() string { return "job" }
+
+// openBus returns an outbox store, and a bus with default settings and one no-op handler.
+func (o *engine) openBus(ctx context.Context) (*outbox.Store, *outbox.Bus, error) {
+	store, err := outbox.New(o.db.Client(), outbox.Config{Database: o.db.Name()})
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := store.Setup(ctx); err != nil {
+		return nil, nil, err
+	}
+	bus, err := outbox.NewBus(store, outbox.BusConfig{})
+	if err != nil {
+		return nil, nil, err
+	}
+	handle := func(context.Context, outbox.Event[event]) error { return nil }
+	return store, bus, outbox.Subscribe(bus, "worker", handle, outbox.SubscribeOptions{})
+}
+
+// Publish uses no key, because river's jobs are not ordered either. It measures nothing for the tuned engine,
+// whose standalone server has no transactions.
+func (o *engine) Publish(ctx context.Context, m jobs.Meter) error {
+	if o.tuned {
+		return nil
+	}
+	store, bus, err := o.openBus(ctx)
+	if err != nil {
+		return err
+	}
+	one := func(ctx context.Context) error {
+		return store.Transaction(ctx, func(ctx context.Context) error {
+			return bus.Publish(ctx, outbox.PublishOptions{}, event{jobs.SamplePayload})
+		})
+	}
+	return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.Jobs(), one) })
+}
+
+func (o *engine) DrainPublished(ctx context.Context, m jobs.Meter) error {
+	if o.tuned {
+		return nil
+	}
+	_, bus, err := o.openBus(ctx)
+	if err != nil {
+		return err
+	}
+	return measureDrain(ctx, m, bus.Drain)
+}
