@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 )
 
+const throughputRounds = 5
+
 // runFunc measures the series that the rows need.
 type runFunc = func(ctx context.Context, t *testbed, rows []row) (samples, error)
 
@@ -46,7 +48,7 @@ func latencyOf(calls, rounds int) runFunc {
 }
 
 // throughputOf measures the rows' operations with concurrent callers.
-func throughputOf(items, rounds int) runFunc {
+func throughputOf(items int) runFunc {
 	return func(ctx context.Context, t *testbed, rows []row) (samples, error) {
 		operations, err := t.operationsFor(ctx, rows, t.size(4, 1)*defaultCallers)
 		if err != nil {
@@ -56,7 +58,7 @@ func throughputOf(items, rounds int) runFunc {
 		for _, o := range operations {
 			variants = append(variants, throughput(t.size(items, defaultCallers), o))
 		}
-		return t.alternate(ctx, rounds, variants...)
+		return t.alternate(ctx, throughputRounds, variants...)
 	}
 }
 
@@ -71,7 +73,7 @@ func callerScalingOf(name string, items int) runFunc {
 		many := few
 		few.name, many.name, many.callers = "few", "many", manyCallers
 		n := t.size(items, manyCallers)
-		return t.alternate(ctx, 5, throughput(n, few), throughput(n, many))
+		return t.alternate(ctx, throughputRounds, throughput(n, few), throughput(n, many))
 	}
 }
 

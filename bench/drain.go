@@ -23,7 +23,7 @@ func measureTimerDrain(ctx context.Context, t *testbed, _ []row) (samples, error
 		variants = append(variants,
 			t.drainRate(revision, "timers", sample.Shape{DueTimer: true}), t.drainRate(revision, "events", sample.Shape{Event: true}))
 	}
-	return t.alternate(ctx, 5, variants...)
+	return t.alternate(ctx, throughputRounds, variants...)
 }
 
 // drainRate uses a new database in each round, so that old versions of documents do not slow the next round.

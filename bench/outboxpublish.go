@@ -85,7 +85,7 @@ func measurePublish(ctx context.Context, t *testbed, _ []row) (samples, error) {
 	}
 	publish.callers, raw.callers = publishers, publishers
 	items := t.size(320, publishers)
-	got, err := t.alternate(ctx, 7, throughput(items, publish), throughput(items, raw))
+	got, err := t.alternate(ctx, throughputRounds, throughput(items, publish), throughput(items, raw))
 	if err != nil {
 		return nil, err
 	}

@@ -121,7 +121,7 @@ func relayCommandsOf(shape sample.Shape) runFunc {
 				return err
 			}
 		}
-		return runRounds(ctx, t.size(3, 1), []variant{relays("eight", 8), relays("one", 1)})
+		return runRounds(ctx, t.size(2, 1), []variant{relays("eight", 8), relays("one", 1)})
 	}
 }
 

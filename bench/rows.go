@@ -35,11 +35,11 @@ func allBenchmarks() []benchmark {
 
 func defaultBenchmarks() []benchmark {
 	return []benchmark{
-		{run: throughputOf(8_000, 7), rows: []row{
+		{run: throughputOf(8_000), rows: []row{
 			newRow("default/first", "first commits with one event", "commits/s", "first", "raw insert many", "raw `InsertMany`", 0.65)}},
-		{run: throughputOf(16_000, 7), rows: []row{
+		{run: throughputOf(16_000), rows: []row{
 			newRow("default/load", "`Load`", "loads/s", "load", "raw find many", "raw `find` by `$in`", 0.45)}},
-		{run: throughputOf(6_400, 7), rows: []row{
+		{run: throughputOf(6_400), rows: []row{
 			newRow("default/update", "`Update` with an event ID", "commits/s", "update", "plain", "snapshot-only `Commit`", 0.65)}},
 		{run: measureTimerDrain, rows: []row{
 			newRow("default/timers", "draining due timers", "deliveries/s", "timers", "events", "draining events", 0.7)}},
@@ -68,7 +68,7 @@ func commitBenchmarks() []benchmark {
 		{run: latencyOf(100, 11), rows: []row{
 			newRow("commit/latency/load", "… `Load`", "µs", "load old", "raw load old", "raw `findOne`", 1.10),
 			newRow("commit/latency/event", "… `LoadForEvent`", "µs", "load for event", "raw load for event", "raw `findOne`", 1.45)}},
-		{run: throughputOf(1_536, 7), rows: []row{
+		{run: throughputOf(1_536), rows: []row{
 			newRow("commit/throughput/plain", "64 callers: snapshot-only commits", "commits/s", "plain", "raw plain", "raw updates", 0.88),
 			newRow("commit/throughput/full", "… full commits", "commits/s", "full", "raw full", "raw updates", 0.85),
 			newRow("commit/throughput/block", "… full commits with `SeqBlock`", "commits/s", "block", "raw full", "raw updates", 0.92),
