@@ -11,7 +11,6 @@ import (
 
 	"github.com/execstore/mongostore/bench/internal/sample"
 	"github.com/execstore/mongostore/bench/internal/workload"
-	"github.com/execstore/mongostore/internal/document"
 )
 
 // The raw baselines are plain driver calls with the store's content and write concern.
@@ -48,10 +47,20 @@ func (f fixture) rawInsertMany(ctx context.Context) (operation, error) {
 	}, nil
 }
 
+// loadProjection repeats the projection of Load, so that a change to the library cannot move the baseline.
+var loadProjection = bson.M{
+	"data": 1, "version": 1, "commits": 1, "definition_id": 1, "parent_id": 1, "status": 1, "outcome": 1,
+	"active_path": 1, "labels": 1, "trace_next": 1, "seq_hi": 1,
+}
+
 // rawFindMany reads the fields that Load reads, and does not decode them.
 func (f fixture) rawFindMany(ctx context.Context) (operation, error) {
+	fields, err := bson.Marshal(loadProjection)
+	if err != nil {
+		return operation{}, err
+	}
 	ids, err := f.insertExecutions(ctx)
-	coll, projection := executionsOf(f.db), options.Find().SetProjection(document.LoadFields)
+	coll, projection := executionsOf(f.db), options.Find().SetProjection(bson.Raw(fields))
 	return operation{callers: rawBatchCallers, itemsPerCall: rawBatchSize, call: func(ctx context.Context, k int) error {
 		first := k * rawBatchSize % len(ids)
 		cursor, err := coll.Find(ctx, bson.M{"_id": bson.M{"$in": ids[first : first+rawBatchSize]}}, projection)
