@@ -240,7 +240,7 @@ func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, par
 	var doc bson.Raw
 	err := s.runWriteWithLockTimeout(ctx, func(ctx context.Context) (err error) {
 		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
-			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields)).Raw()
+			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields))
 		return err
 	})
 	switch {

@@ -8,6 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/sequence"
@@ -113,7 +114,8 @@ func (s *Store) prepareAndApplyCommit(ctx context.Context, h *Header, contents *
 // commitAttempt is one commit being sent to the server, with its commit ID and sequence numbers.
 type commitAttempt struct {
 	document.Commit
-	sendUnbatched        bool // the commit was sent before, so it is not batched with other commits
+	sendUnbatched        bool // the commit has had its one chance to be batched with other commits
+	insertWasProcessed   bool // the server has processed the commit's insert, but the result was lost
 	resendOutcomeUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
 }
 
@@ -218,34 +220,40 @@ func (s *Store) applyCommitInTransaction(ctx context.Context, h *Header, a *comm
 	return s.diagnoseUnmatchedCommit(ctx, a)
 }
 
-// maxBatchedCommitBytes limits an update that is batched with other commits, because a large update would
-// delay the whole batch.
+// maxBatchedCommitBytes limits a write that is batched with other commits, because a large write would delay
+// the whole batch.
 const maxBatchedCommitBytes = 64 << 10
+
+func (a *commitAttempt) mayBatch(ctx context.Context, write bson.Raw) bool {
+	return len(write) <= maxBatchedCommitBytes && !a.sendUnbatched && mongo.SessionFromContext(ctx) == nil
+}
 
 // sendCommit writes the commit once and reports whether the document was at the expected version.
 func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	if a.Mode == document.ModeInsert {
-		err = s.insertExecution(ctx, a)
-		return err == nil, err
+		return s.insertExecution(ctx, a)
 	}
 	filter, update := s.documentRules.CommitFilter(&a.Commit), s.documentRules.CommitUpdate(&a.Commit)
-	// Concurrent commits are batched, and a batched update may be sent twice. A late copy must not change an
-	// execution that was deleted and recreated meanwhile. So batch an update only if its filter checks the
-	// previous commit's ID, which a recreated execution does not have.
-	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && len(raw) <= maxBatchedCommitBytes && !a.sendUnbatched && a.Base.CommitID != (document.CommitID{}) && mongo.SessionFromContext(ctx) == nil {
-		return s.commitBatcher.Update(ctx, filter, raw)
+	// A batched update may be sent twice. A late copy must not change an execution that was deleted and
+	// recreated meanwhile. So batch an update only if its filter checks the previous commit's ID, which a
+	// recreated execution does not have.
+	if raw, isUpdateDoc := update.(bson.Raw); isUpdateDoc && a.mayBatch(ctx, raw) && a.Base.CommitID != (document.CommitID{}) {
+		return s.updateBatcher.Do(ctx, batch.Update{Filter: filter, Change: raw})
 	}
 	res, err := s.executions.UpdateOne(ctx, filter, update)
 	return err == nil && res.MatchedCount == 1, err
 }
 
-func (s *Store) insertExecution(ctx context.Context, a *commitAttempt) error {
+func (s *Store) insertExecution(ctx context.Context, a *commitAttempt) (inserted bool, err error) {
 	doc := s.documentRules.NewDocument(&a.Commit)
 	if len(doc) > maxDocumentBytes { // the server has no distinct error code for an oversized insert
-		return newTooLargeError("commit", a.ID, len(doc))
+		return false, newTooLargeError("commit", a.ID, len(doc))
 	}
-	_, err := s.executions.InsertOne(ctx, doc)
-	return err
+	if !a.mayBatch(ctx, doc) {
+		return batch.Inserts{Coll: s.executions}.SendOne(ctx, doc)
+	}
+	a.sendUnbatched = true // a batch does not say which unique index a document violates, so a resend goes alone
+	return s.insertBatcher.Do(ctx, doc)
 }

@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/groupcommit"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/wait"
@@ -24,17 +24,30 @@ import (
 // resends the commit until the outcome is known or time runs out, even while the server is unreachable. An
 // unchanged version does not prove that the write failed, because the write may still arrive.
 func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitAttempt, cause error) error {
-	var grouped *groupcommit.PendingError // not nil if the commit was sent in a batch whose reply may still arrive
+	var grouped *batch.PendingError[bool] // not nil if the commit was sent in a batch whose reply may still arrive
 	errors.As(cause, &grouped)
 	a.sendUnbatched, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
+	wasUncertain := h.commitsWithUnknownOutcome() != nil
 	h.rememberUnknownOutcomeCommit(a)
 	resolveCtx, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
 	seen := false                                            // true once a read has found the commit in the document; the commit may not be journaled yet
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
-	for pause := 5 * time.Millisecond; !grouped.Matched(); pause = min(2*pause, 100*time.Millisecond) {
+	for pause := 5 * time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
+		reply, inFlight := grouped.Poll()
+		switch {
+		case reply.Value:
+			return nil
+		case mongox.IsNotSent(reply.Err) && !a.resendOutcomeUnknown && !wasUncertain:
+			h.forgetUnknownOutcomeCommit(a)
+			return reply.Err
+		}
+		a.insertWasProcessed = a.insertWasProcessed || errors.As(cmp.Or(reply.Err, cause), new(*mongox.BlockedError))
+		// An insert has no filter. If a resend overtook the batch, the batch could later recreate the execution
+		// after its deletion.
+		mayResend := !inFlight || a.OldVersion > 0
 		round, cancel := context.WithTimeout(resolveCtx, timeout)
-		applied, finalErr, err := s.tryResolveOutcome(round, h, a, &seen)
+		applied, finalErr, err := s.tryResolveOutcome(round, h, a, mayResend, &seen)
 		cancel()
 		if mongo.IsTimeout(err) && !mongox.IsNotSent(err) { // the server may be slow
 			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
@@ -52,14 +65,16 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, grouped, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
 		}
 	}
-	return nil
 }
 
 // recheckCommitErrAgainstLateReply returns the result of a commit whose reply was overdue. finalErr is what
 // reading the document and resending concluded; nil means applied. If the commit was first sent in a batch,
 // that batch's reply may still arrive, and can show that a seemingly failed commit succeeded.
-func (s *Store) recheckCommitErrAgainstLateReply(ctx context.Context, h *Header, a *commitAttempt, firstBatch *groupcommit.PendingError, finalErr error) error {
-	if firstBatch == nil || finalErr == nil || errors.Is(finalErr, ErrConflict) { // no reply is pending, or the outcome is certain: after a conflict, the batch's update cannot match either
+func (s *Store) recheckCommitErrAgainstLateReply(ctx context.Context, h *Header, a *commitAttempt, firstBatch *batch.PendingError[bool], finalErr error) error {
+	// After a conflict, the batch's update cannot match either. Its insert still can, if the other writer's
+	// execution is deleted.
+	conflict := errors.Is(finalErr, ErrConflict)
+	if firstBatch == nil || finalErr == nil || conflict && a.OldVersion > 0 {
 		return finalErr
 	}
 	// Later commits may have pushed this commit's ID out of the document. The batch's reply is then the only
@@ -67,13 +82,17 @@ func (s *Store) recheckCommitErrAgainstLateReply(ctx context.Context, h *Header,
 	reply := firstBatch.Wait(ctx)
 	unknown := errors.Is(finalErr, ErrUnknownOutcome)
 	switch {
-	case reply.Matched:
+	case reply.Value:
 		return nil
+	case conflict && errors.Is(reply.Err, firstBatch): // the batch is still in flight
+		return &unknownOutcomeError{executionID: a.ID, cause: firstBatch}
+	case conflict:
+		return finalErr
 	case reply.Err != nil && !unknown:
 		return &unknownOutcomeError{executionID: a.ID, cause: finalErr}
 	case reply.Err != nil || !unknown || a.resendOutcomeUnknown:
 		return finalErr
-	case reply.Rejected: // not proof of failure: the driver's first try may have succeeded before its retry was rejected
+	case reply.SendAlone: // not proof of failure: the driver's first try may have succeeded before its retry was rejected
 		return finalErr
 	}
 	// The batch's reply proves that this attempt was not applied. Diagnose the failure again, on a copy of h
@@ -88,10 +107,10 @@ func (s *Store) recheckCommitErrAgainstLateReply(ctx context.Context, h *Header,
 	return finalErr
 }
 
-// tryResolveOutcome looks for a commit in the document, and resends the commit if it is not there. The caller
-// must try again unless applied is true or finalErr reports a permanent failure. err only explains why this
-// try was inconclusive. commitSeen remembers between calls that the commit was found.
-func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, commitSeen *bool) (applied bool, finalErr, err error) {
+// tryResolveOutcome looks for a commit in the document, and may resend the commit if it is not there. The
+// caller must try again unless applied is true or finalErr reports a permanent failure. err only explains why
+// this try was inconclusive. commitSeen remembers between calls that the commit was found.
+func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, mayResend bool, commitSeen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*commitSeen {
 		status, err = s.checkCommitStatusAndPrepareResend(ctx, h, a, nil)
@@ -104,7 +123,7 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 		return applied, nil, err
 	case isNonRetryableStoreError(err):
 		return false, err, nil
-	case err != nil:
+	case err != nil || !mayResend:
 		return false, nil, err
 	}
 	h.rememberUnknownOutcomeCommit(a) // update h's copy of the attempt, because preparing the resend may have changed it
@@ -245,10 +264,11 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 }
 
 // classifyMissingDocument classifies a write whose document does not exist. A first commit must be resent as
-// an insert. Any other commit fails, because its execution was deleted.
+// an insert, unless the server is known to have processed it. Any other commit fails, because its execution was
+// deleted.
 func (a *commitAttempt) classifyMissingDocument(h *Header) writeClassification {
 	switch {
-	case a.OldVersion == 0:
+	case a.OldVersion == 0 && !a.insertWasProcessed:
 		return writeClassification{status: writeNeedsResend, resendMode: document.ModeInsert}
 	case h.commitsWithUnknownOutcome() != nil:
 		return newFailedWriteClassification(&unknownOutcomeError{executionID: a.ID, retryCannotResolve: true, cause: errors.New("cannot confirm whether the commit was applied: the execution has been deleted")})

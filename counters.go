@@ -103,7 +103,7 @@ func (c *sequenceCounters) Standalone(ctx context.Context) bool { return c.store
 func (c *sequenceCounters) updateCounter(ctx context.Context, kind document.Kind, change bson.D) (int64, error) {
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
-	doc, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), change, options.FindOneAndUpdate().SetReturnDocument(options.After)).Raw()
+	doc, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), change, options.FindOneAndUpdate().SetReturnDocument(options.After))
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return 0, err
 	}
@@ -133,7 +133,7 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
 	update := rawbson.Op(operator, rawbson.Op("n", n))
-	err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, options.FindOneAndUpdate().SetUpsert(true)).Err()
+	_, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, options.FindOneAndUpdate().SetUpsert(true))
 	if errors.Is(err, mongo.ErrNoDocuments) || mongo.IsDuplicateKeyError(err) {
 		return nil // this upsert or another process created the counter
 	}

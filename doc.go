@@ -31,7 +31,7 @@
 // value with Version 0 is inserted. After any error the Version in memory is unchanged.
 //
 // A commit takes one round trip, plus one to allocate sequence numbers if it emits events or spawns
-// children. Concurrent commits are batched into shared commands.
+// children. Concurrent commits and loads are batched into shared commands.
 //
 // # Conflicts and retries
 //

@@ -19,6 +19,9 @@ import (
 // document's top-level fields. exe remembers the loaded JSON, so that the next Commit can preserve JSON
 // fields that its Go type lacks.
 //
+// Concurrent calls outside a session may share a command. A call never joins a command that was already sent,
+// so it sees every commit that was acknowledged before it began.
+//
 // During a failover Load may return an outdated version; committing that value fails with a conflict. With
 // the default WriteConcern, Load never returns a version that is later rolled back. A standalone server may
 // show a commit a few milliseconds before journaling it, and a crash in that window loses the commit.
@@ -31,7 +34,7 @@ func (s *Store) Load(ctx context.Context, id string, exe Execution) error {
 	if err != nil {
 		return err
 	}
-	doc, err := s.readExecutionFields(ctx, "load", id, document.LoadFields)
+	doc, err := s.readExecution(ctx, loadRequest{id: id})
 	if err != nil {
 		return err
 	}
@@ -57,13 +60,13 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 	if err != nil {
 		return false, err
 	}
-	fields, inSession := document.LoadFieldsFor(eventID), mongo.SessionFromContext(ctx) != nil
+	inSession := mongo.SessionFromContext(ctx) != nil
 	for {
-		doc, err := s.readExecutionFields(ctx, "load", id, fields)
+		doc, err := s.readExecution(ctx, loadRequest{id, eventID})
 		if err != nil {
 			return false, err
 		}
-		if seen = document.HasHandled(doc); seen && !inSession {
+		if seen = document.HasProcessed(doc, eventID); seen && !inSession {
 			found, err := s.awaitDocumentDurable(withoutSession(ctx), document.HandledFilter(id, eventID), id)
 			if err != nil {
 				return false, wrapDriverError("confirm processed event of", id, err)
@@ -88,6 +91,17 @@ func (s *Store) IsProcessed(ctx context.Context, id, eventID string) (bool, erro
 	}
 	found, err := s.executionExists(ctx, document.HandledFilter(id, eventID))
 	return found, wrapDriverError("read processed events of", id, err)
+}
+
+func (s *Store) readExecution(ctx context.Context, request loadRequest) (bson.Raw, error) {
+	if err := validateRequiredText("id", request.id); err != nil {
+		return nil, err
+	}
+	doc, err := s.readForLoad(ctx, request)
+	if doc == nil && err == nil {
+		return nil, &opError{op: "load", executionID: request.id, sentinel: ErrNotFound}
+	}
+	return doc, wrapDriverError("load", request.id, err)
 }
 
 func (s *Store) readExecutionFields(ctx context.Context, op, id string, fields any) (bson.Raw, error) {

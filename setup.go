@@ -123,7 +123,7 @@ func (s *Store) recordSettings(ctx context.Context) {
 	own := s.sharedSettings()
 	last := bson.D{{Key: "$each", Value: bson.A{append(own[:len(own):len(own)], bson.E{Key: "at", Value: s.now()})}}, {Key: "$slice", Value: -10}}
 	update := bson.D{{Key: "$set", Value: own}, {Key: "$push", Value: rawbson.Op("set_up", last)}}
-	before, err := s.counters.FindOneAndUpdate(ctx, document.ByID(settingsDocumentID), update, options.FindOneAndUpdate().SetUpsert(true)).Raw()
+	before, err := s.counters.FindOneAndUpdate(ctx, document.ByID(settingsDocumentID), update, options.FindOneAndUpdate().SetUpsert(true))
 	if err == nil { // otherwise there were no previous settings, or they are inaccessible
 		s.logSettingsMismatch(before)
 	}

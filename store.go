@@ -14,9 +14,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/groupcommit"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/notify"
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -36,9 +36,13 @@ type Store struct {
 	executions *mongox.DurableCollection
 	counters   *mongox.DurableCollection
 
+	// Concurrent calls share commands.
+	insertBatcher *batch.Group[bson.Raw, bool]
+	updateBatcher *batch.Group[batch.Update, bool]
+	loadBatcher   *batch.Group[loadRequest, bson.Raw]
+
 	documentRules       document.Rules
 	usesJSON            bool                     // true if snapshots and events are stored as JSON text
-	commitBatcher       *groupcommit.Group       // batches concurrent commits into one command
 	seqAllocator        *sequence.Allocator      // allocates sequence numbers for events and spawns
 	relays              relaySet                 // the relays running on this store
 	notifier            *notify.Notifier         // wakes relays in other processes
@@ -75,10 +79,23 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		documentRules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger),
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
-	s.commitBatcher = groupcommit.New(groupcommit.Config{Coll: s.executions, WithTimeout: s.withOpTimeout, IsStandalone: s.isStandalone})
+	s.initBatchers(batch.Config{})
 	s.seqAllocator = sequence.New(newSequenceCounters(s), cfg.SeqBlock)
 	s.notifier = notify.New(db, cfg.Prefix, cfg.Logger)
 	return s, nil
+}
+
+func (s *Store) initBatchers(cfg batch.Config) {
+	cfg.WithTimeout = s.withOpTimeout
+	loads, inserts, updates := cfg, cfg, cfg
+	loads.ReadOnly = true
+	inserts.KeepWaiting = func(context.Context) bool { return true } // batch.Inserts itself interrupts a blocked command
+	// A transaction that locks one document blocks a whole batch of updates. A standalone has no transactions,
+	// so it is only slow, and resolving each update on its own would add load.
+	updates.KeepWaiting = s.isStandalone
+	s.loadBatcher = batch.New(loadSender{s}, loads)
+	s.insertBatcher = batch.New(batch.Inserts{Coll: s.executions}, inserts)
+	s.updateBatcher = batch.New(batch.Updates{Coll: s.executions}, updates)
 }
 
 // readConcern returns read concern majority if writes use majority, and local otherwise. A majority read can
@@ -104,7 +121,7 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 // passed to New stays connected.
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
-	for _, idle := range []func(context.Context) error{s.seqAllocator.WaitIdle, s.commitBatcher.WaitIdle, s.notifier.Flush} {
+	for _, idle := range []func(context.Context) error{s.seqAllocator.WaitIdle, s.loadBatcher.WaitIdle, s.insertBatcher.WaitIdle, s.updateBatcher.WaitIdle, s.notifier.Flush} {
 		if err := idle(ctx); err != nil {
 			return wrapDriverError("close", "", err)
 		}
@@ -136,13 +153,11 @@ func (s *Store) validatedNowSeconds() (float64, error) {
 }
 
 // isStandalone reports whether the server is known to be a standalone and not a replica set member. On a
-// standalone, reads are never stale and the driver does not retry writes. The result is not cached, because
-// the server may be restarted as a replica set member.
+// standalone, reads are never stale and the driver does not retry writes.
 func (s *Store) isStandalone(ctx context.Context) bool {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	standalone, err := mongox.IsStandalone(ctx, s.client)
-	return err == nil && standalone
+	return s.executions.IsStandalone(ctx)
 }
 
 // findExecutionDocs returns all results of q, usually in one round trip.

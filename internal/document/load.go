@@ -34,19 +34,37 @@ var loadProjection = bson.D{
 	e("labels", 1), e("trace_next", 1), e("seq_hi", 1),
 }
 
-// LoadFields is the projection for Load: the snapshot and the KnownState fields, but no arrays that can grow.
-var LoadFields = rawbson.MustMarshal(loadProjection)
+var encodedLoadProjection = rawbson.MustMarshal(loadProjection)
 
-// LoadFieldsFor returns the projection LoadFields, extended so that HasHandled can tell whether eventID was
-// processed. The server returns only that ID, not the whole list of processed IDs.
-func LoadFieldsFor(eventID string) bson.D {
-	return append(loadProjection[:len(loadProjection):len(loadProjection)], e("processed", op("$elemMatch", op("$eq", eventID)))) // $elemMatch costs half as much as an $in expression
+// LoadFields returns the projection for Load: the snapshot and the KnownState fields, but no arrays that can
+// grow. Of the processed event IDs, it includes only the first that is among eventIDs.
+func LoadFields(eventIDs []string) any {
+	if len(eventIDs) == 0 {
+		return encodedLoadProjection
+	}
+	return append(loadProjection[:len(loadProjection):len(loadProjection)], e("processed", op("$elemMatch", op("$in", eventIDs)))) // $elemMatch costs half as much as an $in expression
 }
 
-// HasHandled reports whether doc lists the event ID that was passed to LoadFieldsFor as processed.
-func HasHandled(doc bson.Raw) bool {
+// LoadQuery returns a query for the LoadFields of several executions.
+func LoadQuery(ids, eventIDs []string) Query {
+	return Query{Filter: AnyID(ids), Fields: LoadFields(eventIDs), Hint: OnlyID}
+}
+
+// projectedEventID returns the processed event ID that LoadFields selected, or "" if it selected none.
+func projectedEventID(doc bson.Raw) string {
 	found, _ := doc.Lookup("processed").ArrayOK() // the projection omits the field unless it is an array with a match
-	return len(found) > len(rawbson.Empty)
+	id, _ := rawbson.OptionalString(bson.Raw(found).Lookup("0"))
+	return id
+}
+
+// HasProcessed reports whether doc, as projected by LoadFields, lists eventID as processed.
+func HasProcessed(doc bson.Raw, eventID string) bool { return projectedEventID(doc) == eventID }
+
+// MayHideProcessed reports whether LoadFields selected another of its event IDs. The execution may then have
+// processed eventID as well.
+func MayHideProcessed(doc bson.Raw, eventID string) bool {
+	found := projectedEventID(doc)
+	return found != "" && found != eventID
 }
 
 // HandledFilter matches an execution that lists eventID as processed.

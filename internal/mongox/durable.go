@@ -2,6 +2,9 @@ package mongox
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -18,32 +21,29 @@ import (
 type DurableCollection struct {
 	*mongo.Collection // for reads, and for writes to servers other than a standalone
 
-	standaloneColl *mongo.Collection // has the write concern for a standalone server
-	topology       *topologyCache    // nil if the write concern is the same on every topology
+	standaloneColl *mongo.Collection // has the write concern for a standalone server; nil if that is the configured one
+	topology       *topologyCache
 }
 
 // DurableDatabase creates DurableCollections that share one topology cache.
 type DurableDatabase struct {
-	db                     *mongo.Database
-	standaloneWriteConcern *writeconcern.WriteConcern
-	topology               *topologyCache
+	db       *mongo.Database
+	concern  *writeconcern.WriteConcern
+	topology *topologyCache
 }
 
 // NewDurableDatabase wraps db. concern must be the write concern that db is configured with.
 func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) DurableDatabase {
-	d := DurableDatabase{db: db, standaloneWriteConcern: standaloneWriteConcern(concern)}
-	if d.standaloneWriteConcern != concern {
-		d.topology = &topologyCache{client: db.Client()}
-	}
-	return d
+	return DurableDatabase{db: db, concern: concern, topology: &topologyCache{client: db.Client()}}
 }
 
 // Collection returns the named collection.
 func (d DurableDatabase) Collection(name string) *DurableCollection {
-	return &DurableCollection{
-		Collection: d.db.Collection(name), topology: d.topology,
-		standaloneColl: d.db.Collection(name, options.Collection().SetWriteConcern(d.standaloneWriteConcern)),
+	c := &DurableCollection{Collection: d.db.Collection(name), topology: d.topology}
+	if concern := standaloneWriteConcern(d.concern); concern != d.concern {
+		c.standaloneColl = d.db.Collection(name, options.Collection().SetWriteConcern(concern))
 	}
+	return c
 }
 
 // standaloneWriteConcern returns the write concern to use on a standalone server. Majority becomes w: 1 with
@@ -59,84 +59,73 @@ func standaloneWriteConcern(concern *writeconcern.WriteConcern) *writeconcern.Wr
 // MayReadUnjournaled reports whether a read may see a write that is not yet journaled, although the
 // collection has majority write concern. This happens on a standalone server.
 func (c *DurableCollection) MayReadUnjournaled(ctx context.Context) (bool, error) {
-	if c.topology == nil {
+	if c.standaloneColl == nil {
 		return false, nil
 	}
 	return c.topology.isStandalone(ctx)
 }
 
-// collectionForWrite returns the collection whose write concern suits the current topology. It returns
+// IsStandalone reports whether the server is known to be a standalone. It sends no command if the server was
+// last seen to be a replica set member or a mongos.
+func (c *DurableCollection) IsStandalone(ctx context.Context) bool {
+	if c.topology.last.Load().isReplicated() {
+		return false
+	}
+	standalone, _ := c.topology.isStandalone(ctx) // false after an error
+	return standalone
+}
+
+// writeFunc sends one write to coll.
+type writeFunc func(ctx context.Context, coll *mongo.Collection) error
+
+// write calls send with the collection whose write concern suits the current topology. It returns
 // [ErrNotSent] if the topology cannot be determined.
-func (c *DurableCollection) collectionForWrite(ctx context.Context) (*mongo.Collection, error) {
-	if c.topology == nil || mongo.SessionFromContext(ctx) != nil { // inside a transaction, only the write concern of the commit matters
-		return c.Collection, nil
+func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
+	if c.standaloneColl == nil || mongo.SessionFromContext(ctx) != nil { // inside a transaction, only the write concern of the commit matters
+		return send(ctx, c.Collection)
+	}
+	if last := c.topology.last.Load(); last.isReplicated() && !last.isFresh() {
+		return c.writeInSession(ctx, send)
 	}
 	standalone, err := c.topology.isStandalone(ctx)
-	if standalone {
-		return c.standaloneColl, nil
+	switch {
+	case err != nil:
+		return err
+	case standalone:
+		return send(ctx, c.standaloneColl)
 	}
-	return c.Collection, err
+	return send(ctx, c.Collection)
 }
 
-// InsertOne calls [mongo.Collection.InsertOne] with the durable write concern.
-func (c *DurableCollection) InsertOne(ctx context.Context, doc any, opts ...options.Lister[options.InsertOneOptions]) (*mongo.InsertOneResult, error) {
-	coll, err := c.collectionForWrite(ctx)
+// writeInSession sends a write to a server that was last seen to be replicated. The session shows whether that
+// is still true, which saves a hello command.
+func (c *DurableCollection) writeInSession(ctx context.Context, send writeFunc) error {
+	session, err := c.topology.client.StartSession(options.Session().SetCausalConsistency(false))
 	if err != nil {
-		return nil, err
+		return fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
-	return coll.InsertOne(ctx, doc, opts...)
+	defer session.EndSession(ctx)
+	last, sentAt := c.topology.last.Load(), time.Now()
+	err = send(mongo.NewSessionContext(ctx, session), c.Collection)
+	switch hasOperationTime := session.OperationTime() != nil; {
+	case hasOperationTime && last.isReplicated():
+		c.topology.last.Store(&observedTopology{last.ServerInfo, sentAt})
+	case hasOperationTime, IsNotSent(err), IsOutcomeUnknown(err), IsCommandError(err):
+	default: // the server has been restarted as a standalone, and may not have journaled the write
+		c.topology.last.Store(nil)
+		if journalErr := c.awaitJournal(ctx); journalErr != nil {
+			return errors.New("cannot confirm that the write is journaled: " + journalErr.Error()) // not wrapped, so that the outcome counts as unknown
+		}
+	}
+	return err
 }
 
-// UpdateOne calls [mongo.Collection.UpdateOne] with the durable write concern.
-func (c *DurableCollection) UpdateOne(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateOneOptions]) (*mongo.UpdateResult, error) {
-	coll, err := c.collectionForWrite(ctx)
-	if err != nil {
-		return nil, err
+// awaitJournal waits until a standalone server has journaled all earlier writes, using a write that matches
+// nothing.
+func (c *DurableCollection) awaitJournal(ctx context.Context) error {
+	if c.standaloneColl == nil {
+		return nil
 	}
-	return coll.UpdateOne(ctx, filter, update, opts...)
-}
-
-// UpdateMany calls [mongo.Collection.UpdateMany] with the durable write concern.
-func (c *DurableCollection) UpdateMany(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateManyOptions]) (*mongo.UpdateResult, error) {
-	coll, err := c.collectionForWrite(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return coll.UpdateMany(ctx, filter, update, opts...)
-}
-
-// FindOneAndUpdate calls [mongo.Collection.FindOneAndUpdate] with the durable write concern.
-func (c *DurableCollection) FindOneAndUpdate(ctx context.Context, filter, update any, opts ...options.Lister[options.FindOneAndUpdateOptions]) *mongo.SingleResult {
-	coll, err := c.collectionForWrite(ctx)
-	if err != nil {
-		return mongo.NewSingleResultFromDocument(bson.D{}, err, nil)
-	}
-	return coll.FindOneAndUpdate(ctx, filter, update, opts...)
-}
-
-// DeleteOne calls [mongo.Collection.DeleteOne] with the durable write concern.
-func (c *DurableCollection) DeleteOne(ctx context.Context, filter any, opts ...options.Lister[options.DeleteOneOptions]) (*mongo.DeleteResult, error) {
-	coll, err := c.collectionForWrite(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return coll.DeleteOne(ctx, filter, opts...)
-}
-
-// DeleteMany calls [mongo.Collection.DeleteMany] with the durable write concern.
-func (c *DurableCollection) DeleteMany(ctx context.Context, filter any, opts ...options.Lister[options.DeleteManyOptions]) (*mongo.DeleteResult, error) {
-	coll, err := c.collectionForWrite(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return coll.DeleteMany(ctx, filter, opts...)
-}
-
-// BulkWrite calls [mongo.Collection.BulkWrite] with the durable write concern.
-func (c *DurableCollection) BulkWrite(ctx context.Context, models []mongo.WriteModel, opts ...options.Lister[options.BulkWriteOptions]) (*mongo.BulkWriteResult, error) {
-	coll, err := c.collectionForWrite(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return coll.BulkWrite(ctx, models, opts...)
+	_, err := c.standaloneColl.UpdateOne(ctx, bson.D{{Key: "_id", Value: ""}}, bson.D{{Key: "$set", Value: bson.D{{Key: "_id", Value: ""}}}})
+	return err
 }

@@ -28,22 +28,36 @@ func TestStandaloneWriteConcern(t *testing.T) {
 	}
 }
 
-// The cached topology is expired and wrong, so the write must refresh it.
+// The cached topology is expired and wrong. A majority write that turns out to have reached a standalone is
+// followed by one that waits for the journal.
 func TestWriteConcernMatchesTopology(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		server        *mongotest.Server
 		wasStandalone bool
-		w             any
+		w             []any
 	}{
-		"standalone":  {mongotest.Standalone(t), false, int32(1)},
-		"replica set": {mongotest.ReplicaSet(t), true, "majority"},
+		"standalone":  {mongotest.Standalone(t), false, []any{"majority", int32(1)}},
+		"replica set": {mongotest.ReplicaSet(t), true, []any{"majority"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			require.Equal(t, c.w, sentWriteConcern(t, t.Context(), c.server, c.wasStandalone, nil))
+			require.Equal(t, c.w, sentWriteConcerns(t, t.Context(), c.server, c.wasStandalone, nil))
 		})
 	}
+}
+
+func TestWriteToReplicaSetSendsNoHello(t *testing.T) {
+	t.Parallel()
+	var hellos atomic.Int32
+	concerns := sentWriteConcerns(t, t.Context(), mongotest.ReplicaSet(t), false, func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "hello" && m.Request.Lookup("lsid").Type != 0 { // the driver's own hello commands have no session
+			hellos.Add(1)
+		}
+		return mongotest.Pass
+	})
+	require.Equal(t, []any{"majority"}, concerns)
+	require.Zero(t, hellos.Load())
 }
 
 // If the cached topology is an expired "standalone", a write waits for a reply to the hello command, because
@@ -53,17 +67,17 @@ func TestWriteWhenHelloIsLost(t *testing.T) {
 	for name, c := range map[string]struct {
 		wasStandalone bool
 		lost          int
-		w             any
+		w             []any
 	}{
-		"some hellos are lost":    {true, 5, int32(1)},
+		"some hellos are lost":    {true, 5, []any{int32(1)}},
 		"all hellos are lost":     {true, 1000, nil},
-		"cached as a replica set": {false, 1000, "majority"},
+		"cached as a replica set": {false, 1000, []any{"majority", int32(1)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var hellos atomic.Int32
 			ctx, expire := mongotest.ManualDeadline(t)
-			require.Equal(t, c.w, sentWriteConcern(t, ctx, mongotest.Standalone(t), c.wasStandalone, func(m *mongotest.Message) mongotest.Action {
+			require.Equal(t, c.w, sentWriteConcerns(t, ctx, mongotest.Standalone(t), c.wasStandalone, func(m *mongotest.Message) mongotest.Action {
 				if m.Command != "hello" || m.Request.Lookup("lsid").Type == 0 || int(hellos.Add(1)) > c.lost { // the driver's own hello commands have no session
 					return mongotest.Pass
 				}
@@ -76,8 +90,8 @@ func TestWriteWhenHelloIsLost(t *testing.T) {
 	}
 }
 
-// sentWriteConcern writes with an expired topology cache, and returns the w value sent, or nil if none was.
-func sentWriteConcern(t *testing.T, ctx context.Context, server *mongotest.Server, wasStandalone bool, onRequest mongotest.Hook) (w any) {
+// sentWriteConcerns writes with an expired topology cache, and returns the w value of each command sent.
+func sentWriteConcerns(t *testing.T, ctx context.Context, server *mongotest.Server, wasStandalone bool, onRequest mongotest.Hook) (concerns []any) {
 	_, name := server.Database(t)
 	proxy := mongotest.NewProxy(t, server.Addr(t))
 	proxy.ShowHousekeeping(true)
@@ -87,12 +101,16 @@ func sentWriteConcern(t *testing.T, ctx context.Context, server *mongotest.Serve
 	concern := writeconcern.Majority()
 	coll := mongox.NewDurableDatabase(client.Database(name, options.Database().SetWriteConcern(concern)), concern).Collection("c")
 	coll.SetExpiredTopology(wasStandalone)
-	err := coll.FindOneAndUpdate(ctx, bson.D{{Key: "_id", Value: 1}}, bson.D{{Key: "$set", Value: bson.D{{Key: "n", Value: 1}}}}).Err()
+	_, err := coll.FindOneAndUpdate(ctx, bson.D{{Key: "_id", Value: 1}}, bson.D{{Key: "$set", Value: bson.D{{Key: "n", Value: 1}}}})
 	if len(sent.Commands()) == 0 {
 		require.ErrorIs(t, err, mongox.ErrNotSent)
 		return nil
 	}
 	require.ErrorIs(t, err, mongo.ErrNoDocuments)
-	require.NoError(t, sent.Commands()[0].Body.Lookup("writeConcern", "w").Unmarshal(&w))
-	return w
+	for _, command := range sent.Commands() {
+		var w any
+		require.NoError(t, command.Body.Lookup("writeConcern", "w").Unmarshal(&w))
+		concerns = append(concerns, w)
+	}
+	return concerns
 }

@@ -20,9 +20,11 @@ const (
 	CodeImmutableField        = 66    // an update would change an _id
 	CodeIndexOptionsConflict  = 85    // an index with the same name or keys has different options
 	CodeIndexKeySpecsConflict = 86    // an index with the same name has different keys
+	CodeWriteConflict         = 112   // a transaction tried to write a document that another has changed or locked
 	CodeMechanismUnavailable  = 334   // the authentication mechanism is not supported
 	CodeAtlasError            = 8000  // any Atlas-specific error: authentication, privileges, quota
 	CodeObjectTooLarge        = 10334 // the document would exceed 16 MiB
+	CodeInterrupted           = 11601 // the operation was killed
 	CodeIndexBuildInProgress  = 12587
 	CodeUpdateTooLarge        = 17419 // the updated document would exceed 16 MiB
 )
@@ -87,6 +89,19 @@ func IsOutcomeUnknown(err error) bool {
 	var marshal mongo.MarshalError
 	var argument mongo.InvalidArgumentError
 	return !errors.As(err, &marshal) && !errors.As(err, &argument)
+}
+
+// WithoutRejectedWrites removes from a bulk write's error the writes that the server has definitely rejected. The
+// rest concerns every write in the command, and can be shown to callers who do not own those writes.
+func WithoutRejectedWrites(err error) error {
+	var bulk mongo.BulkWriteException
+	if !errors.As(err, &bulk) {
+		return err
+	}
+	bulk.WriteErrors = slices.DeleteFunc(slices.Clone(bulk.WriteErrors), func(e mongo.BulkWriteError) bool {
+		return !slices.Contains(unknownOutcomeCodes, e.Code)
+	})
+	return bulk
 }
 
 // IsCommandError reports whether the server failed a whole command, as opposed to one write in it.

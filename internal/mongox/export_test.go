@@ -6,5 +6,5 @@ var StandaloneConcern = standaloneWriteConcern
 
 // SetExpiredTopology caches a reply to hello that has just expired.
 func (c *DurableCollection) SetExpiredTopology(standalone bool) {
-	c.topology.lastReply.Store(&topologyReply{isStandalone: standalone, sentAt: time.Now().Add(-topologyTTL)})
+	c.topology.last.Store(&observedTopology{ServerInfo{Standalone: standalone, SupportsSessions: true}, time.Now().Add(-topologyTTL)})
 }

@@ -49,45 +49,43 @@ func IsStandalone(ctx context.Context, client *mongo.Client) (bool, error) {
 	return server.Standalone, err
 }
 
-// topologyTTL is how long the client remembers whether the server is a standalone, which decides the write
-// concern. A standalone needs longer than this to restart as a replica set primary, so no write uses an
-// outdated answer.
+// topologyTTL is how long the client trusts its knowledge of whether the server is a standalone, which decides
+// the write concern. A standalone needs longer than this to restart as a replica set primary, so no write uses
+// an outdated answer.
 const topologyTTL = time.Second
 
 type topologyCache struct {
-	client     *mongo.Client
-	lastReply  atomic.Pointer[topologyReply] // nil until the first reply
-	refreshing atomic.Bool
+	client *mongo.Client
+	last   atomic.Pointer[observedTopology] // nil if unknown
 }
 
-type topologyReply struct {
-	isStandalone bool
-	sentAt       time.Time // when the hello command was sent
+type observedTopology struct {
+	ServerInfo
+	sentAt time.Time // when the command that showed the topology was sent
 }
 
-// isStandalone reports whether the next write will go to a standalone server.
+func (o *observedTopology) isFresh() bool { return o != nil && time.Since(o.sentAt) < topologyTTL }
+
+// isReplicated reports whether the server was a replica set member or a mongos. The replies of such a server
+// carry an operation time, which confirms the topology without a hello command.
+func (o *observedTopology) isReplicated() bool {
+	return o != nil && !o.Standalone && o.SupportsSessions
+}
+
+// isStandalone reports whether the next command will go to a standalone server.
 func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
-	last := c.lastReply.Load()
-	if last != nil && time.Since(last.sentAt) < topologyTTL {
-		return last.isStandalone, nil
-	}
-	// If the server was a replica set, only one caller asks again, and the others do not wait. An outdated
-	// "replica set" answer merely keeps the configured majority write concern.
-	if last != nil && !last.isStandalone {
-		if !c.refreshing.CompareAndSwap(false, true) {
-			return false, nil
-		}
-		defer c.refreshing.Store(false)
+	last := c.last.Load()
+	if last.isFresh() {
+		return last.Standalone, nil
 	}
 	for {
-		reply := topologyReply{sentAt: time.Now()}
-		var err error
-		reply.isStandalone, err = IsStandalone(ctx, c.client)
+		sentAt := time.Now()
+		server, err := Hello(ctx, c.client)
 		switch {
 		case err == nil:
-			c.lastReply.Store(&reply)
-			return reply.isStandalone, nil
-		case last != nil && !last.isStandalone: // assume it is still a replica set, rather than fail a write that the driver could retry
+			c.last.Store(&observedTopology{server, sentAt})
+			return server.Standalone, nil
+		case last != nil && !last.Standalone: // assume it is still a replica set, rather than fail a command that the driver could retry
 			return false, nil
 		case IsRejection(err):
 			// The server rejected the hello command. Answering "not standalone" is safe: the caller's write

@@ -5,9 +5,12 @@ package sequence
 import (
 	"cmp"
 	"context"
+	"math"
 	"sync"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Counts holds one value for each of the two counters: events and spawns.
@@ -50,6 +53,7 @@ type Allocator struct {
 	mu                                        sync.Mutex
 	nextPreallocatedSeqs, lastPreallocatedSeq Counts                  // the unused range of each counter's preallocated block
 	queuedBatch                               *allocationRequestBatch // callers that wait for the next increment, which is sent when the current one returns
+	expectsBurst                              bool                    // the latest increment was shared, so the next caller is unlikely to be alone
 	idleCh                                    chan struct{}           // closed when the last increment returns; nil while idle
 }
 
@@ -82,12 +86,12 @@ type pendingAllocation struct {
 // Allocate takes consecutive sequence numbers from each counter, and returns the first number of each range.
 // Counter i supplies count[i] numbers, all greater than mustExceed[i].
 func (a *Allocator) Allocate(ctx context.Context, count, mustExceed Counts) (Counts, error) {
-	return a.awaitNumbers(ctx, a.enqueueRequest(count, mustExceed))
+	return a.awaitNumbers(ctx, a.enqueueRequest(ctx, count, mustExceed))
 }
 
 // enqueueRequest starts allocating sequence numbers; pass the result to awaitNumbers. It uses numbers left
 // over from an earlier counter increment if it can, and otherwise joins the next increment.
-func (a *Allocator) enqueueRequest(count, mustExceed Counts) pendingAllocation {
+func (a *Allocator) enqueueRequest(ctx context.Context, count, mustExceed Counts) pendingAllocation {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	t := pendingAllocation{requested: count}
@@ -104,10 +108,15 @@ func (a *Allocator) enqueueRequest(count, mustExceed Counts) pendingAllocation {
 	if b == nil {
 		b = &allocationRequestBatch{done: make(chan struct{})}
 	}
-	if t.mustSendIncrement = a.idleCh == nil; t.mustSendIncrement {
+	idle := a.idleCh == nil
+	if idle {
 		a.idleCh = make(chan struct{})
-	} else {
+	}
+	if t.mustSendIncrement = idle && !a.expectsBurst; !t.mustSendIncrement {
 		a.queuedBatch = b
+	}
+	if idle && a.expectsBurst {
+		go a.incrementForQueuedBatches(context.WithoutCancel(ctx))
 	}
 	t.batch, t.offsetInBatch = b, b.totalRequested
 	for counter, n := range want {
@@ -177,12 +186,8 @@ func (a *Allocator) removeCallerFromBatch(batch *allocationRequestBatch) {
 func (a *Allocator) incrementOnCallerGoroutine(ctx context.Context, batch *allocationRequestBatch) {
 	detached := context.WithoutCancel(ctx) // increments for queued Allocate calls use it too, so drop this call's deadline
 	defer func() {                         // serve the waiting callers even if the increment panics in a user's driver hook
-		if next := a.takeNextBatch(detached); next != nil {
-			go func() {
-				for ; next != nil; next = a.takeNextBatch(detached) {
-					a.incrementForBatch(next)
-				}
-			}()
+		if !a.markIdleIfNoneQueued() {
+			go a.incrementForQueuedBatches(detached)
 		}
 	}()
 	batch.incrementCtx, batch.cancelIncrement = context.WithCancel(detached)
@@ -190,16 +195,41 @@ func (a *Allocator) incrementOnCallerGoroutine(ctx context.Context, batch *alloc
 	a.incrementForBatch(batch)
 }
 
-// takeNextBatch dequeues the group of callers that is waiting for the next counter increment. If no caller is
-// waiting, it returns nil and marks the Allocator idle.
-func (a *Allocator) takeNextBatch(ctx context.Context) *allocationRequestBatch {
+// incrementForQueuedBatches sends one increment after another, until no caller is waiting.
+func (a *Allocator) incrementForQueuedBatches(ctx context.Context) {
+	for !a.markIdleIfNoneQueued() {
+		wait.ForBurst(a.queuedCallers, math.MaxInt)
+		if batch := a.takeQueuedBatch(ctx); batch != nil {
+			a.incrementForBatch(batch)
+		}
+	}
+}
+
+func (a *Allocator) queuedCallers() int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.queuedBatch.waitingCallers
+}
+
+// markIdleIfNoneQueued marks the Allocator idle and returns true, unless a caller waits for the next increment.
+func (a *Allocator) markIdleIfNoneQueued() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.queuedBatch != nil && a.queuedBatch.waitingCallers > 0 {
+		return false
+	}
+	close(a.idleCh)
+	a.queuedBatch, a.idleCh = nil, nil
+	return true
+}
+
+// takeQueuedBatch dequeues the callers that wait for the next increment. It returns nil if all have left.
+func (a *Allocator) takeQueuedBatch(ctx context.Context) *allocationRequestBatch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	b := a.queuedBatch
-	a.queuedBatch = nil
-	if b == nil || b.waitingCallers == 0 {
-		close(a.idleCh)
-		a.idleCh = nil
+	a.queuedBatch, a.expectsBurst = nil, b.waitingCallers > 1
+	if b.waitingCallers == 0 {
 		return nil
 	}
 	b.incrementCtx, b.cancelIncrement = context.WithCancel(ctx)

@@ -56,7 +56,7 @@ type allocation struct {
 
 // allocateAsync requests n event sequence numbers and waits for them in the background.
 func allocateAsync(ctx context.Context, a *Allocator, n int64) <-chan allocation {
-	got, ticket := make(chan allocation, 1), a.enqueueRequest(events(n), Counts{})
+	got, ticket := make(chan allocation, 1), a.enqueueRequest(ctx, events(n), Counts{})
 	go func() {
 		first, err := a.awaitNumbers(ctx, ticket)
 		got <- allocation{first[0], err}

@@ -85,9 +85,9 @@ var rootEdits = []Edit{
 		New: "counters[counter].Last < 0",
 	},
 	{
-		Rule: "group commit hides conflicts", File: "internal/groupcommit/command.go",
-		Old: "results[e.Index] = Result{",
-		New: "results[e.Index] = Result{Matched: true, ",
+		Rule: "group commit hides conflicts", File: "internal/batch/updates.go",
+		Old: "results[e.Index] = Result[bool]{",
+		New: "results[e.Index] = Result[bool]{Value: true, ",
 	},
 	{
 		Rule: "writes use w:1 without the journal", File: "store.go",

@@ -11,72 +11,19 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/groupcommit"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// groupCommitFixture is a store whose commits queue behind one that the proxy holds back, and then share one
-// command.
-type groupCommitFixture struct {
-	t      *testing.T
-	store  *Store
-	direct *Store // bypasses the proxy, to act as another writer
-	proxy  *mongotest.Proxy
-	held   chan struct{} // close it to release the first commit
-	first  <-chan commitReturn
-	timers chan *time.Timer // timeouts of the commits that wait for a shared command
-}
-
-type commitReturn struct {
-	res CommitResult
-	err error
-}
-
-// noTimeouts makes commits wait for the first one indefinitely.
-var noTimeouts = groupcommit.Config{SlotTimeout: time.Hour, MinBatchTimeout: time.Hour}
-
-// newGroupCommitFixture blocks the store with one commit in flight, so that later commits are grouped per cfg.
-func newGroupCommitFixture(t *testing.T, server *mongotest.Server, cfg groupcommit.Config) *groupCommitFixture {
-	t.Helper()
-	client, database := server.Database(t)
-	c := &groupCommitFixture{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
-	var err error
-	c.direct, err = New(client, Config{Database: database})
-	require.NoError(t, err)
-	c.store, err = New(server.Client(t, mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)),
-		Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})
-	require.NoError(t, err)
-	cfg.Coll, cfg.WithTimeout, cfg.IsStandalone, cfg.MaxInFlight = c.store.executions, c.store.withOpTimeout, c.store.isStandalone, 1
-	c.timers = make(chan *time.Timer, 1000)
-	cfg.NewTimer = func(d time.Duration) *time.Timer {
-		timer := time.NewTimer(d)
-		c.timers <- timer
-		return timer
-	}
-	c.store.commitBatcher = groupcommit.New(cfg)
-	first, seen := c.create("first"), make(chan struct{})
-	hold := mongotest.Once(mongotest.Hold(c.held), "update")
-	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-		action := hold(m)
-		if action != mongotest.Pass {
-			close(seen)
-		}
-		return action
-	})
-	c.first = c.startCommit(t.Context(), first, Changes{}, 0)
-	<-seen
-	return c
-}
-
 // timeOutSharedCommand waits until the shared command is in flight, makes its n commits stop waiting for the
 // reply, and returns when the commit of id has read its document.
-func (c *groupCommitFixture) timeOutSharedCommand(n int, id string) {
+func (c *batchFixture) timeOutSharedCommand(n int, id string) {
 	c.t.Helper()
 	require.NoError(c.t, (<-c.first).err)
+	require.Eventually(c.t, func() bool { return c.store.updateBatcher.QueueLen() == 0 }, mongotest.Timeout, time.Millisecond)
 	var read atomic.Bool
 	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 		if m.Command == "find" && bytes.Contains(m.Request, []byte(id)) {
@@ -90,44 +37,10 @@ func (c *groupCommitFixture) timeOutSharedCommand(n int, id string) {
 	require.Eventually(c.t, read.Load, mongotest.Timeout, time.Millisecond)
 }
 
-func (c *groupCommitFixture) create(id string) *plainExecution {
-	c.t.Helper()
-	run := &plainExecution{Header{ID: id}}
-	_, err := c.direct.Commit(c.t.Context(), run, Changes{Processed: "before"})
-	require.NoError(c.t, err)
-	return run
-}
-
-func (c *groupCommitFixture) load(id string) *plainExecution {
-	c.t.Helper()
-	var run plainExecution
-	require.NoError(c.t, c.store.Load(c.t.Context(), id, &run))
-	return &run
-}
-
-// startCommit starts a commit in a goroutine, and returns once at least waiting commits are queued.
-func (c *groupCommitFixture) startCommit(ctx context.Context, run *plainExecution, ch Changes, waiting int) <-chan commitReturn {
-	c.t.Helper()
-	got := make(chan commitReturn, 1)
-	go func() {
-		res, err := c.store.Commit(ctx, run, ch)
-		got <- commitReturn{res, err}
-	}()
-	require.Eventually(c.t, func() bool { return c.store.commitBatcher.QueueLen() >= waiting }, mongotest.Timeout, time.Millisecond)
-	return got
-}
-
-func onBothTopologies(t *testing.T, test func(t *testing.T, server *mongotest.Server)) {
-	t.Parallel()
-	for name, server := range map[string]func(testing.TB) *mongotest.Server{"standalone": mongotest.Standalone, "replica set": mongotest.ReplicaSet} {
-		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, server(t)) })
-	}
-}
-
 // Each commit in a shared command gets its own result.
 func TestQueuedCommitsShareOneCommand(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupCommitFixture(t, server, noTimeouts)
+		c := newBatchFixture(t, server, "update", noTimeouts)
 		spawn := Changes{Spawns: []Spawn{{ChildID: "c"}}}
 		stale, gone, null, damaged := c.create("stale"), c.create("gone"), c.create("null"), c.create("damaged")
 		ahead := *stale
@@ -171,7 +84,7 @@ func TestQueuedCommitsShareOneCommand(t *testing.T) {
 
 func TestGroupCommitResolvesLostReply(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupCommitFixture(t, server, noTimeouts)
+		c := newBatchFixture(t, server, "update", noTimeouts)
 		var all []<-chan commitReturn
 		for i := range 5 {
 			all = append(all, c.startCommit(t.Context(), c.create(fmt.Sprint("o-", i)), Changes{Emits: []Emit{{}}}, i+1))
@@ -199,7 +112,7 @@ func TestGroupCommitResolvesLostReply(t *testing.T) {
 }
 
 // createLocked creates an execution that a transaction locks until unlock is called.
-func (c *groupCommitFixture) createLocked(id string) (run *plainExecution, unlock func()) {
+func (c *batchFixture) createLocked(id string) (run *plainExecution, unlock func()) {
 	c.t.Helper()
 	run = c.create(id)
 	session, err := c.direct.client.StartSession()
@@ -214,7 +127,7 @@ func (c *groupCommitFixture) createLocked(id string) (run *plainExecution, unloc
 }
 
 // awaitApplied waits until an execution is at version 2.
-func (c *groupCommitFixture) awaitApplied(id string) *plainExecution {
+func (c *batchFixture) awaitApplied(id string) *plainExecution {
 	c.t.Helper()
 	var run plainExecution
 	require.Eventually(c.t, func() bool { return c.direct.Load(c.t.Context(), id, &run) == nil && run.Version == 2 }, mongotest.Timeout, time.Millisecond)
@@ -223,7 +136,7 @@ func (c *groupCommitFixture) awaitApplied(id string) *plainExecution {
 
 // overwriteCommitID waits for version 2, then commits until the document no longer holds that version's
 // commit ID.
-func (c *groupCommitFixture) overwriteCommitID(id string) {
+func (c *batchFixture) overwriteCommitID(id string) {
 	c.t.Helper()
 	run := c.awaitApplied(id)
 	for range document.CommitSlots + 1 {
@@ -235,7 +148,7 @@ func (c *groupCommitFixture) overwriteCommitID(id string) {
 // A document locked by a transaction blocks the whole shared command.
 func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 	t.Parallel()
-	c := newGroupCommitFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+	c := newBatchFixture(t, mongotest.ReplicaSet(t), "update", noTimeouts)
 	locked, unlock := c.createLocked("locked")
 	emit := Changes{Emits: []Emit{{}}}
 	for id, container := range map[string]any{"o-0": nil, "damaged": 5} {
@@ -273,13 +186,13 @@ func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 // The late reply of a blocked command confirms a commit that the document no longer shows.
 func TestLateReplyConfirmsCommit(t *testing.T) {
 	t.Parallel()
-	for name, meanwhile := range map[string]func(t *testing.T, c *groupCommitFixture, id string){
-		"other writers committed later": func(_ *testing.T, c *groupCommitFixture, id string) { c.overwriteCommitID(id) },
-		"it was deleted": func(t *testing.T, c *groupCommitFixture, id string) {
+	for name, meanwhile := range map[string]func(t *testing.T, c *batchFixture, id string){
+		"other writers committed later": func(_ *testing.T, c *batchFixture, id string) { c.overwriteCommitID(id) },
+		"it was deleted": func(t *testing.T, c *batchFixture, id string) {
 			c.overwriteCommitID(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 3+document.CommitSlots))
 		},
-		"it was recreated": func(t *testing.T, c *groupCommitFixture, id string) {
+		"it was recreated": func(t *testing.T, c *batchFixture, id string) {
 			c.awaitApplied(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 2))
 			_, err := c.direct.Commit(t.Context(), c.create(id), Changes{})
@@ -288,7 +201,7 @@ func TestLateReplyConfirmsCommit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := newGroupCommitFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+			c := newBatchFixture(t, mongotest.ReplicaSet(t), "update", noTimeouts)
 			locked, unlock := c.createLocked("locked")
 			ours := c.startCommit(t.Context(), c.create("ours"), Changes{}, 1)
 			waits := c.startCommit(t.Context(), locked, Changes{}, 2)
@@ -308,23 +221,23 @@ func TestLateReplyConfirmsCommit(t *testing.T) {
 func TestLateReplyProvesConflict(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		meanwhile func(t *testing.T, c *groupCommitFixture, id string)
+		meanwhile func(t *testing.T, c *batchFixture, id string)
 		actual    int64
 	}{
-		"others have committed": {func(t *testing.T, c *groupCommitFixture, id string) {
+		"others have committed": {func(t *testing.T, c *batchFixture, id string) {
 			run := c.load(id)
 			for range document.CommitSlots + 1 {
 				_, err := c.direct.Commit(t.Context(), run, Changes{})
 				require.NoError(t, err)
 			}
 		}, 2 + document.CommitSlots},
-		"it was deleted": {func(t *testing.T, c *groupCommitFixture, id string) {
+		"it was deleted": {func(t *testing.T, c *batchFixture, id string) {
 			require.NoError(t, c.direct.Delete(t.Context(), id, 1))
 		}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			group := newGroupCommitFixture(t, mongotest.ReplicaSet(t), noTimeouts)
+			group := newBatchFixture(t, mongotest.ReplicaSet(t), "update", noTimeouts)
 			locked, unlock := group.createLocked("locked")
 			run := group.create("ours")
 			waits := group.startCommit(t.Context(), locked, Changes{}, 1)
@@ -346,7 +259,7 @@ func TestLateReplyProvesConflict(t *testing.T) {
 // recreated under its ID.
 func TestUpdateWithoutCommitIDIsNotGrouped(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupCommitFixture(t, server, noTimeouts)
+		c := newBatchFixture(t, server, "update", noTimeouts)
 		c.create("o")
 		_, err := c.direct.executions.UpdateByID(t.Context(), "o", rawbson.Op("$unset", rawbson.Op("commits", "")))
 		require.NoError(t, err, "remove the commit IDs, as in a harel document")
@@ -362,7 +275,7 @@ func TestUpdateWithoutCommitIDIsNotGrouped(t *testing.T) {
 // A hanging commit must not block the process's later commits.
 func TestSlowCommandFreesItsSlot(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupCommitFixture(t, server, groupcommit.Config{SlotTimeout: time.Nanosecond, MinBatchTimeout: time.Minute})
+		c := newBatchFixture(t, server, "update", batch.Config{SlotTimeout: time.Nanosecond, MinBatchTimeout: time.Minute})
 		run := c.create("o")
 		for range 3 {
 			_, err := c.store.Commit(t.Context(), run, Changes{})
@@ -370,15 +283,17 @@ func TestSlowCommandFreesItsSlot(t *testing.T) {
 		}
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
-		require.Zero(t, c.store.commitBatcher.QueueLen())
+		require.Zero(t, c.store.updateBatcher.QueueLen())
 	})
 }
 
 // A hanging commit must not block commits that are already queued.
 func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupCommitFixture(t, server, groupcommit.Config{SlotTimeout: time.Minute, MinBatchTimeout: 100 * time.Millisecond})
-		require.NoError(t, (<-c.startCommit(t.Context(), c.create("o"), Changes{}, 0)).err, "while the first commit is in flight")
+		c := newBatchFixture(t, server, "update", noTimeouts)
+		queued := c.startCommit(t.Context(), c.create("o"), Changes{}, 1)
+		(<-c.timers).Reset(0)
+		require.NoError(t, (<-queued).err, "while the first commit is in flight")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
 	})
@@ -386,7 +301,7 @@ func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
 
 func TestCloseWaitsForQueuedCommits(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupCommitFixture(t, server, noTimeouts)
+		c := newBatchFixture(t, server, "update", noTimeouts)
 		waits := c.startCommit(t.Context(), c.create("o"), Changes{}, 1)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
@@ -400,7 +315,7 @@ func TestCloseWaitsForQueuedCommits(t *testing.T) {
 
 func TestCancelledQueuedCommitIsNotSent(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newGroupCommitFixture(t, server, noTimeouts)
+		c := newBatchFixture(t, server, "update", noTimeouts)
 		ctx, cancel := context.WithCancel(t.Context())
 		run := c.create("cancelled")
 		got := c.startCommit(ctx, run, Changes{}, 1)

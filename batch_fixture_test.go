@@ -1,0 +1,132 @@
+package mongostore
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// batchFixture is a store whose calls queue behind one that the proxy holds back, and then share one command.
+type batchFixture struct {
+	t      *testing.T
+	store  *Store
+	direct *Store // bypasses the proxy, to act as another writer
+	proxy  *mongotest.Proxy
+	held   chan struct{} // close it to release the first call
+	first  <-chan commitReturn
+	timers chan *time.Timer // timeouts of the calls that wait for a shared command
+}
+
+type commitReturn struct {
+	res CommitResult
+	err error
+}
+
+// noTimeouts makes calls wait for the first one indefinitely.
+var noTimeouts = batch.Config{SlotTimeout: time.Hour, MinBatchTimeout: time.Hour}
+
+// newBatchFixture blocks the store with one "update", "insert" or "find" command in flight, so that later
+// calls of that kind are batched per cfg.
+func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg batch.Config) *batchFixture {
+	t.Helper()
+	client, database := server.Database(t)
+	c := &batchFixture{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
+	var err error
+	c.direct, err = New(client, Config{Database: database})
+	require.NoError(t, err)
+	c.store, err = New(server.Client(t, mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)),
+		Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})
+	require.NoError(t, err)
+	cfg.MaxInFlight = 1
+	c.timers = make(chan *time.Timer, 1000)
+	cfg.NewTimer = func(time.Duration) *time.Timer {
+		timer := time.NewTimer(time.Hour) // tests expire it by hand
+		c.timers <- timer
+		return timer
+	}
+	c.store.initBatchers(cfg)
+	first, seen := c.create("first"), make(chan struct{})
+	hold := mongotest.Once(mongotest.Hold(c.held), command)
+	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		action := hold(m)
+		if action != mongotest.Pass {
+			close(seen)
+		}
+		return action
+	})
+	switch command {
+	case "update":
+		c.first = c.startCommit(t.Context(), first, Changes{}, 0)
+	case "insert":
+		c.first = c.startCommit(t.Context(), &plainExecution{Header{ID: "first insert"}}, Changes{}, 0)
+	case "find":
+		c.first = startCall(c, 0, func() commitReturn { return commitReturn{err: c.store.Load(t.Context(), "first", first)} })
+	}
+	<-seen
+	return c
+}
+
+func (c *batchFixture) create(id string) *plainExecution {
+	c.t.Helper()
+	run := &plainExecution{Header{ID: id}}
+	_, err := c.direct.Commit(c.t.Context(), run, Changes{Processed: "before"})
+	require.NoError(c.t, err)
+	return run
+}
+
+func (c *batchFixture) load(id string) *plainExecution {
+	c.t.Helper()
+	var run plainExecution
+	require.NoError(c.t, c.store.Load(c.t.Context(), id, &run))
+	return &run
+}
+
+// startCall runs call in a goroutine, and returns once at least waiting calls are queued.
+func startCall[T any](c *batchFixture, waiting int, call func() T) <-chan T {
+	c.t.Helper()
+	got, s := make(chan T, 1), c.store
+	go func() { got <- call() }()
+	require.Eventually(c.t, func() bool {
+		return s.updateBatcher.QueueLen()+s.insertBatcher.QueueLen()+s.loadBatcher.QueueLen() >= waiting
+	}, mongotest.Timeout, time.Millisecond)
+	return got
+}
+
+func (c *batchFixture) startCommit(ctx context.Context, run Execution, ch Changes, waiting int) <-chan commitReturn {
+	c.t.Helper()
+	return startCall(c, waiting, func() commitReturn {
+		res, err := c.store.Commit(ctx, run, ch)
+		return commitReturn{res, err}
+	})
+}
+
+// holdSharedCommand makes the proxy hold the next request or reply of a command, depending on setHook, until
+// release is called. reached is closed when the proxy has the message.
+func holdSharedCommand(setHook func(mongotest.Hook), command string) (reached <-chan struct{}, release func()) {
+	seen, released := make(chan struct{}), make(chan struct{})
+	hold := mongotest.Once(mongotest.Hold(released), command)
+	setHook(func(m *mongotest.Message) mongotest.Action {
+		if m.Command != command || m.N == 1 { // the fixture's own command is the first
+			return mongotest.Pass
+		}
+		action := hold(m)
+		if action != mongotest.Pass {
+			close(seen)
+		}
+		return action
+	})
+	return seen, func() { close(released) }
+}
+
+func onBothTopologies(t *testing.T, test func(t *testing.T, server *mongotest.Server)) {
+	t.Parallel()
+	for name, server := range map[string]func(testing.TB) *mongotest.Server{"standalone": mongotest.Standalone, "replica set": mongotest.ReplicaSet} {
+		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, server(t)) })
+	}
+}

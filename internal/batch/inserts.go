@@ -1,0 +1,49 @@
+package batch
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// Inserts is a Sender whose value says whether a document was inserted. A duplicate key is reported as the
+// driver's error by SendOne, and as false without an error in a batch.
+type Inserts struct{ Coll *mongox.DurableCollection }
+
+// SendOne implements Sender.
+func (s Inserts) SendOne(ctx context.Context, doc bson.Raw) (inserted bool, err error) {
+	_, err = s.Coll.InsertOne(ctx, doc)
+	return err == nil, err
+}
+
+// SendBatch implements Sender. Its callers must not resend while the command is in flight, because a late copy
+// of an insert could recreate a deleted document. So a command that a transaction blocks is interrupted.
+func (s Inserts) SendBatch(ctx context.Context, docs []bson.Raw, overdueAfter time.Duration) []Result[bool] {
+	return splitInsertReply(len(docs), s.Coll.InsertUnordered(ctx, docs, 4*overdueAfter))
+}
+
+// splitInsertReply turns the error of an unordered insert into one Result per document. A document gets a
+// *mongox.BlockedError if the server has processed it, but the result was lost.
+func splitInsertReply(count int, err error) []Result[bool] {
+	var failed mongo.BulkWriteException
+	var blocked *mongox.BlockedError
+	switch {
+	case errors.As(err, &blocked):
+		return append(slices.Repeat([]Result[bool]{{Err: err}}, blocked.Index), slices.Repeat([]Result[bool]{{SendAlone: true}}, count-blocked.Index)...)
+	case mongox.IsNotSent(err):
+		return slices.Repeat([]Result[bool]{{SendAlone: true, Err: err}}, count)
+	case mongox.IsOutcomeUnknown(err), err != nil && !errors.As(err, &failed): // even a rejected command may be the driver's retry of an applied one
+		return slices.Repeat([]Result[bool]{{Err: mongox.WithoutRejectedWrites(err)}}, count)
+	}
+	results := slices.Repeat([]Result[bool]{{Value: true}}, count)
+	for _, e := range failed.WriteErrors {
+		results[e.Index] = Result[bool]{SendAlone: !mongo.IsDuplicateKeyError(e.WriteError)}
+	}
+	return results
+}

@@ -1,0 +1,77 @@
+package batch
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
+
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// Update is a conditional update of one document. Filter must select by _id, and Change must consist of
+// update operators other than $setOnInsert.
+type Update struct{ Filter, Change bson.Raw }
+
+// Updates is a Sender whose value says whether an update matched its document.
+type Updates struct{ Coll *mongox.DurableCollection }
+
+// SendOne implements Sender.
+func (s Updates) SendOne(ctx context.Context, u Update) (matched bool, err error) {
+	res, err := s.Coll.UpdateOne(ctx, u.Filter, u.Change)
+	return err == nil && res.MatchedCount == 1, err
+}
+
+// SendBatch implements Sender. An update that the server rejects must be sent alone, to get the exact error.
+func (s Updates) SendBatch(ctx context.Context, updates []Update, _ time.Duration) []Result[bool] {
+	models := make([]mongo.WriteModel, len(updates))
+	for i, u := range updates {
+		models[i] = u.toBulkWriteModel()
+	}
+	res, err := s.Coll.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(false))
+	return splitUpdateReply(len(updates), res, err)
+}
+
+// toBulkWriteModel converts the update for a bulk write. A bulk write does not say which updates matched a
+// document, but it does say which failed. The update is therefore made to fail if nothing matches: it becomes
+// an upsert whose insert illegally changes _id.
+func (u Update) toBulkWriteModel() mongo.WriteModel {
+	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(u.Change)+32))
+	update = append(update, u.Change[4:len(u.Change)-1]...)
+	update = rawbson.AppendDocument(update, "$setOnInsert", func(dst []byte) []byte {
+		return bsoncore.AppendStringElement(dst, "_id", "")
+	})
+	return mongo.NewUpdateOneModel().SetFilter(u.Filter).SetUpdate(rawbson.EndDocument(update, start)).SetUpsert(true)
+}
+
+// splitUpdateReply turns the reply to a bulk write into one Result per update.
+func splitUpdateReply(count int, res *mongo.BulkWriteResult, err error) []Result[bool] {
+	results := slices.Repeat([]Result[bool]{{Value: true}}, count)
+	var failed mongo.BulkWriteException
+	switch {
+	case err == nil:
+	case mongox.IsOutcomeUnknown(err):
+		return slices.Repeat([]Result[bool]{{Err: mongox.WithoutRejectedWrites(err)}}, count)
+	case mongox.IsNotSent(err):
+		return slices.Repeat([]Result[bool]{{SendAlone: true, Err: err}}, count)
+	case !errors.As(err, &failed):
+		return slices.Repeat([]Result[bool]{{SendAlone: true}}, count)
+	}
+	if res != nil {
+		// MongoDB rejects the inserts that toBulkWriteModel provokes, but an emulator may perform them.
+		for i := range res.UpsertedIDs {
+			results[i] = Result[bool]{SendAlone: true}
+		}
+	}
+	for _, e := range failed.WriteErrors {
+		// ImmutableField only means "no match": toBulkWriteModel provokes it with an upsert that changes _id.
+		results[e.Index] = Result[bool]{SendAlone: e.Code != mongox.CodeImmutableField}
+	}
+	return results
+}

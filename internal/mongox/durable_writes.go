@@ -1,0 +1,79 @@
+package mongox
+
+import (
+	"context"
+	"errors"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+)
+
+// InsertOne calls [mongo.Collection.InsertOne] with the durable write concern.
+func (c *DurableCollection) InsertOne(ctx context.Context, doc any, opts ...options.Lister[options.InsertOneOptions]) (res *mongo.InsertOneResult, err error) {
+	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) (err error) {
+		res, err = coll.InsertOne(ctx, doc, opts...)
+		return err
+	})
+	return res, err
+}
+
+// UpdateOne calls [mongo.Collection.UpdateOne] with the durable write concern.
+func (c *DurableCollection) UpdateOne(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateOneOptions]) (res *mongo.UpdateResult, err error) {
+	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) (err error) {
+		res, err = coll.UpdateOne(ctx, filter, update, opts...)
+		return err
+	})
+	return res, err
+}
+
+// UpdateMany calls [mongo.Collection.UpdateMany] with the durable write concern.
+func (c *DurableCollection) UpdateMany(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateManyOptions]) (res *mongo.UpdateResult, err error) {
+	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) (err error) {
+		res, err = coll.UpdateMany(ctx, filter, update, opts...)
+		return err
+	})
+	return res, err
+}
+
+// DeleteOne calls [mongo.Collection.DeleteOne] with the durable write concern.
+func (c *DurableCollection) DeleteOne(ctx context.Context, filter any, opts ...options.Lister[options.DeleteOneOptions]) (res *mongo.DeleteResult, err error) {
+	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) (err error) {
+		res, err = coll.DeleteOne(ctx, filter, opts...)
+		return err
+	})
+	return res, err
+}
+
+// DeleteMany calls [mongo.Collection.DeleteMany] with the durable write concern.
+func (c *DurableCollection) DeleteMany(ctx context.Context, filter any, opts ...options.Lister[options.DeleteManyOptions]) (res *mongo.DeleteResult, err error) {
+	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) (err error) {
+		res, err = coll.DeleteMany(ctx, filter, opts...)
+		return err
+	})
+	return res, err
+}
+
+// BulkWrite calls [mongo.Collection.BulkWrite] with the durable write concern.
+func (c *DurableCollection) BulkWrite(ctx context.Context, models []mongo.WriteModel, opts ...options.Lister[options.BulkWriteOptions]) (res *mongo.BulkWriteResult, err error) {
+	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) (err error) {
+		res, err = coll.BulkWrite(ctx, models, opts...)
+		return err
+	})
+	return res, err
+}
+
+// FindOneAndUpdate calls [mongo.Collection.FindOneAndUpdate] with the durable write concern, and returns the
+// document. It returns [mongo.ErrNoDocuments] if there is none.
+func (c *DurableCollection) FindOneAndUpdate(ctx context.Context, filter, update any, opts ...options.Lister[options.FindOneAndUpdateOptions]) (doc bson.Raw, err error) {
+	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) (err error) {
+		if doc, err = coll.FindOneAndUpdate(ctx, filter, update, opts...).Raw(); errors.Is(err, mongo.ErrNoDocuments) {
+			return nil // the write succeeded
+		}
+		return err
+	})
+	if err == nil && doc == nil {
+		err = mongo.ErrNoDocuments
+	}
+	return doc, err
+}

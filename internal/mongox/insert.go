@@ -1,0 +1,107 @@
+package mongox
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// lockCommandTimeout limits each command that finds or escapes a lock.
+const lockCommandTimeout = 2 * time.Second
+
+// BlockedError reports that an insert ended while it was waiting for a transaction's lock. The server inserts
+// documents in order, so it has processed those before Index, with unknown results, and none of the others.
+type BlockedError struct {
+	Index int
+	cause error
+}
+
+func (e *BlockedError) Error() string {
+	return fmt.Sprintf("a transaction blocked the shared insert: %v", e.cause)
+}
+
+// InsertUnordered calls [mongo.Collection.InsertMany], unordered and with the durable write concern. ctx must
+// not have a session.
+//
+// A transaction that has inserted or deleted one of the IDs blocks the whole command. InsertUnordered looks for
+// such a lock once per interval. If it finds one, it interrupts the command and returns a *BlockedError.
+func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw, interval time.Duration) error {
+	insert := func(ctx context.Context, coll *mongo.Collection) error {
+		_, err := coll.InsertMany(ctx, docs, options.InsertMany().SetOrdered(false))
+		return err
+	}
+	if c.IsStandalone(ctx) || !c.topology.last.Load().isReplicated() {
+		return c.write(ctx, insert)
+	}
+	return c.writeInSession(ctx, func(sessionCtx context.Context, coll *mongo.Collection) error {
+		stop := c.interruptIfBlocked(ctx, mongo.SessionFromContext(sessionCtx).ID(), docs, interval)
+		err := insert(sessionCtx, coll)
+		locked := stop()
+		if locked < 0 || !HasCode(err, CodeInterrupted) && !mongo.IsTimeout(err) || IsNotSent(err) {
+			return err
+		}
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)
+		defer cancel()
+		if !c.isLocked(ctx, docs[locked]) { // the command may have continued before it ended
+			return err
+		}
+		return &BlockedError{locked, err}
+	})
+}
+
+// interruptIfBlocked kills a session whenever one of docs is locked. That needs no privilege and, unlike a
+// timeout, leaves the insert waiting for the server's reply. stop returns the index of the last lock found, or -1.
+func (c *DurableCollection) interruptIfBlocked(ctx context.Context, sessionID bson.Raw, docs []bson.Raw, interval time.Duration) (stop func() int) {
+	running, endRunning := context.WithCancel(ctx)
+	result := make(chan int, 1)
+	go func() {
+		locked := -1
+		for wait.For(running, interval) {
+			i := slices.IndexFunc(docs, func(doc bson.Raw) bool { return running.Err() == nil && c.isLocked(running, doc) })
+			if i >= 0 && running.Err() == nil {
+				locked = i
+				killSession(ctx, c.Database().Client(), sessionID)
+			}
+		}
+		result <- locked
+	}()
+	return func() int { endRunning(); return <-result }
+}
+
+// killSession waits for the server's reply, because a late request would interrupt the session's next user. It
+// ignores errors: a strict Stable API client cannot send the command, so its insert runs until it times out.
+func killSession(ctx context.Context, client *mongo.Client, id bson.Raw) {
+	ctx, cancel := context.WithTimeout(ctx, lockCommandTimeout)
+	defer cancel()
+	_ = client.Database("admin").RunCommand(ctx, bson.D{{Key: "killSessions", Value: bson.A{id}}}).Err()
+}
+
+// isLocked reports whether inserting doc would wait for a transaction. It tries the insert in a transaction of
+// its own, which fails instead of waiting, and which is always aborted.
+func (c *DurableCollection) isLocked(ctx context.Context, doc bson.Raw) bool {
+	session, err := c.Database().Client().StartSession()
+	if err != nil {
+		return false
+	}
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)
+		defer cancel()
+		session.EndSession(ctx) // aborts the transaction
+	}()
+	opts := options.Transaction().SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary())
+	if err := session.StartTransaction(opts); err != nil {
+		return false
+	}
+	_, err = c.Collection.InsertOne(mongo.NewSessionContext(ctx, session), doc)
+	return HasCode(err, CodeWriteConflict)
+}
