@@ -42,26 +42,32 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	if len(candidates) == 0 {
 		return nil, nil
 	}
-	var fullyRead, rest []*Lease
+	var withoutTimers, withTimers, slowPath []*Lease
 	order := make(map[string]int, len(candidates))
 	size := func(c claimableExecution) int {
-		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize
+		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + len(c.observed.Timers)
 	}
+	isLongLease := document.IsLongLease(s.now(), params.Until)
+	missedRecently := !s.claimsMatchByCommit.isAllowed(s.now())
 	for i, c := range mongox.SplitBatches(candidates, size)[0] {
-		order[c.ExecutionID] = i
-		if c.allEntriesRead && !document.IsLongLease(s.now(), params.Until) {
-			fullyRead = append(fullyRead, c.Lease)
-		} else {
-			rest = append(rest, c.Lease)
+		switch order[c.ExecutionID] = i; {
+		case !c.allEntriesRead || isLongLease || missedRecently && c.canStarveOnFastPath():
+			slowPath = append(slowPath, c.Lease)
+		case len(c.Timers) > 0:
+			withTimers = append(withTimers, c.Lease)
+		default:
+			withoutTimers = append(withoutTimers, c.Lease)
 		}
 	}
-	if len(fullyRead) > 0 {
-		leases, err = s.leaseIfEntriesUnchanged(ctx, fullyRead, params)
+	lease := func(group []*Lease, write func(context.Context, []*Lease, document.ClaimParams) ([]*Lease, error)) {
+		if len(group) > 0 && (err == nil || isClaimInterrupted(err)) {
+			taken, groupErr := write(ctx, group, params)
+			leases, err = append(leases, taken...), firstFatalError(err, groupErr)
+		}
 	}
-	if (err == nil || isClaimInterrupted(err)) && len(rest) > 0 {
-		more, restErr := s.leaseExecutionsIfStillDue(ctx, rest, params)
-		leases, err = append(leases, more...), firstFatalError(err, restErr)
-	}
+	lease(withoutTimers, s.leaseIfEntriesUnchanged)
+	lease(withTimers, s.leaseIfEntriesUnchanged)
+	lease(slowPath, s.leaseExecutionsIfStillDue)
 	slices.SortFunc(leases, func(a, b *Lease) int { return order[a.ExecutionID] - order[b.ExecutionID] })
 	return leases, err
 }
@@ -80,15 +86,18 @@ func executionIDs(leases []*Lease) []string {
 // leaseIfEntriesUnchanged leases each execution only if its pending entries are still those that the claim
 // has read. This usually saves reading the entries again after the write.
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
-	var entries document.EntrySet
+	entries := document.EntrySet{MayMatchByCommit: s.claimsMatchByCommit.isAllowed(s.now())}
 	for _, l := range read {
-		entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()))
+		entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.observed)
 	}
 	token := rand.Text()
 	filter, update := s.documentRules.FastClaim(&entries, s.now(), params, token)
 	taken, err := s.updateUnlessLocked(ctx, filter, update)
 	if err != nil {
 		return s.readBackLeases(ctx, read, token, params, err)
+	}
+	if taken < len(read) {
+		s.claimsMatchByCommit.recordMiss()
 	}
 	if taken == 0 {
 		return nil, nil

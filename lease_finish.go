@@ -24,6 +24,8 @@ type leaseFinishUpdate struct {
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
 }
 
+func isTimerKey(k document.Key) bool { return k.Kind == document.Timers }
+
 func storedKeysOfEntries(entries []Entry) (keys []document.Key) {
 	for _, e := range entries {
 		key, _ := entryKeyOf(e)
@@ -44,6 +46,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	case err != nil && single && !writeMayHaveApplied(err) && !isDocumentFull(err):
 		return nil, err
 	}
+	s.completionsMatchByCommit.recordMiss()
 	replyLost := err != nil
 	docs, err := s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
 	if err != nil {
@@ -134,7 +137,7 @@ func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 	// If the update's reply was lost, a commit may have armed an acked timer again before the document was
 	// read. Finding that timer does not show that the update failed, so ignore timers.
 	if free && replyLost {
-		acked = slices.DeleteFunc(slices.Clone(acked), func(k document.Key) bool { return k.Kind == document.Timers })
+		acked = slices.DeleteFunc(slices.Clone(acked), isTimerKey)
 	}
 	if len(acked) == 0 {
 		return free
@@ -146,10 +149,10 @@ func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, now float64) (matched int, err error) {
 	var writes []mongo.WriteModel
 	for _, group := range groupCompatibleUpdates(leases, finishUpdates) {
-		var acked document.EntrySet
+		acked := document.EntrySet{MayMatchByCommit: s.completionsMatchByCommit.isAllowed(now)}
 		var tokens []string
 		for _, i := range group {
-			acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys)
+			acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys, leases[i].observed)
 			tokens = append(tokens, leases[i].Token)
 		}
 		tokens = slices.Compact(tokens)
@@ -178,9 +181,9 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 // ack all their entries. Each group is a list of indexes into leases.
 func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) (groups [][]int) {
 	type groupKey struct {
-		acksAll, released bool
-		split             bool
-		unique            int // nonzero for a lease that needs its own update
+		acksAll, acksAllTimers, released bool
+		split                            bool
+		unique                           int // nonzero for a lease that needs its own update
 		// token keeps leases from different batch claims in separate updates. An update matches "ID in ids
 		// and token in tokens", not pairs. If claims A and B shared an update, and B had taken over one of
 		// A's executions, finishing A's lease would end B's.
@@ -192,10 +195,10 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 		k := groupKey{unique: i + 1}
 		switch {
 		case finishUpdate.acksAllEntries:
-			k = groupKey{acksAll: true}
+			k = groupKey{acksAll: true, acksAllTimers: slices.ContainsFunc(finishUpdate.ackedKeys, isTimerKey)}
 		case finishUpdate.isRelease && len(finishUpdate.ackedKeys) == 0:
 			k = groupKey{released: true}
-		case finishUpdate.newLeaseExpr == document.NoLease && !slices.ContainsFunc(finishUpdate.ackedKeys, func(k document.Key) bool { return k.Kind == document.Timers }):
+		case finishUpdate.newLeaseExpr == document.NoLease:
 			k = groupKey{}
 		}
 		k.split = !finishUpdate.acksAllEntries && leases[i].mightRetryTimersApartFromEvents()
@@ -208,8 +211,12 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 		byKey[k] = append(byKey[k], i)
 	}
 	size := func(i int) int {
-		const idOccurrences = 5 // how often an execution ID appears in the update
-		return idOccurrences*estimateIDBytes(leases[i].ExecutionID) + len(finishUpdates[i].ackedKeys)*document.SeqSize
+		const idOccurrences = 8 // how often an execution ID appears in the update
+		bytes := idOccurrences * estimateIDBytes(leases[i].ExecutionID)
+		for _, k := range finishUpdates[i].ackedKeys {
+			bytes += k.SizeInUpdate()
+		}
+		return bytes
 	}
 	for _, k := range keys {
 		groups = append(groups, mongox.SplitBatches(byKey[k], size)...)
@@ -218,9 +225,13 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 }
 
 // canCompleteWithoutUpdatePipeline reports whether the lease can be completed by simply emptying the stored
-// lists of entries, which is cheaper than removing each entry with an aggregation pipeline.
-func canCompleteWithoutUpdatePipeline(l *Lease) bool {
-	return l.hadNoTimersAtClaim && !l.hasMoreDueEntries && len(l.Outbox)+len(l.Spawns) <= document.MaxFastPathEntries
+// lists of entries, which is cheaper than removing each entry with an aggregation pipeline. That requires the
+// keys to include all events and spawns, and either all timers or, if the handlers have removed them, none.
+func canCompleteWithoutUpdatePipeline(l *Lease, keys []document.Key) bool {
+	sequenced := len(l.Outbox) + len(l.Spawns)
+	coversEntries := len(keys) == l.numEntries() || len(keys) == sequenced && !slices.ContainsFunc(keys, isTimerKey)
+	coversTimers := l.hadNoTimersAtClaim || l.hasAllTimers && !l.hasSeparateTimerBackoff
+	return coversEntries && coversTimers && !l.hasMoreDueEntries && sequenced <= document.MaxFastPathEntries
 }
 
 // leaseFinisher batches a relay's writes that complete, retry or release leases, to save round trips.

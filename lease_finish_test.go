@@ -37,7 +37,8 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 	}
 	var finishUpdates []leaseFinishUpdate
 	for _, l := range leases {
-		finishUpdates = append(finishUpdates, leaseFinishUpdate{ackedKeys: storedKeysOfEntries(l.entries()), newLeaseExpr: document.NoLease, acksAllEntries: canCompleteWithoutUpdatePipeline(l)})
+		keys := storedKeysOfEntries(l.entries())
+		finishUpdates = append(finishUpdates, leaseFinishUpdate{ackedKeys: keys, newLeaseExpr: document.NoLease, acksAllEntries: canCompleteWithoutUpdatePipeline(l, keys)})
 	}
 	sent.Reset()
 	lost, err := s.finishLeases(t.Context(), leases, finishUpdates, s.now())

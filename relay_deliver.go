@@ -280,8 +280,11 @@ func (r *Relay) tryWriteElseAbandonLease(sc *leaseScope, write func(context.Cont
 // completeLease finishes a lease whose entries have all been delivered or dead-lettered.
 func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	l := sc.lease
-	allHandled := len(handled) == l.numEntries()
-	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: allHandled && canCompleteWithoutUpdatePipeline(l)}, func() {
+	if sc.consecutiveStepsUnderLease > 0 || sc.hasHandlerCommitted() {
+		l.observed.CommitID = document.CommitID{} // a filter on the claim's commit ID would miss
+	}
+	leavesNothing := canCompleteWithoutUpdatePipeline(l, handled) && !sc.hasHandlerArmedTimer()
+	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: leavesNothing}, func() {
 		if l.hasMoreDueEntries {
 			r.runner.Wake(l.ExecutionID)
 		}

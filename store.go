@@ -55,6 +55,8 @@ type Store struct {
 	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
 	timedOutClaims         timedOutClaims
 	lockedExecutions       lockedExecutions
+
+	claimsMatchByCommit, completionsMatchByCommit matchByCommitPolicy
 }
 
 // New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store

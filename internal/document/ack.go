@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
 
 	"github.com/execstore/mongostore/internal/rawbson"
 )
@@ -25,13 +26,23 @@ func isAckedTimer(doc bson.Raw, name string) bool {
 	return acked
 }
 
-// timerNotYetAckedExpr tests that timer k has not been acked under the current lease. Without this test, a
-// repeated ack could delete a new timer that was set under the same name after the first ack.
-func (k Key) timerNotYetAckedExpr() any {
-	if !k.Leased {
-		return true
-	}
-	return compare("$"+ackedTimersField+"."+k.Names[0], "$ne", true)
+// anyTimerExpr returns an expression that tests whether the condition holds for any of the document's timers
+// in s. The condition finds that timer's fire time in $$timer.at, and the result of name in $$timer.name. Names
+// can be long, so the expression holds only the form that the condition needs.
+//
+// A timer that has been acked under the current lease is left out. Otherwise a repeated ack could delete a new
+// timer that was set under the same name.
+func (s *EntrySet) anyTimerExpr(name func(Key) any, conditions ...any) bson.D {
+	timers := s.entriesExpr(Timers, func(dst []byte, index string, k Key) []byte {
+		timer := bson.D{e("name", name(k)), e("at", k.At)}
+		if k.Leased {
+			timer = append(timer, e("ack", bson.D{e("k", k.Names[0]), e("v", true)}))
+		}
+		return bsoncore.AppendDocumentElement(dst, index, rawbson.MustMarshal(timer))
+	})
+	recordedAcks := cond(isSubdocumentExpr("$"+ackedTimersField), op("$objectToArray", "$"+ackedTimersField), bson.A{})
+	matches := and(append(conditions, not(op("$in", bson.A{"$$timer.ack", recordedAcks})))...)
+	return op("$anyElementTrue", bson.A{op("$map", bson.D{e("input", timers), e("as", "timer"), e("in", matches)})})
 }
 
 // AckUpdate returns the update that removes delivered entries and keeps the lease. If record is true, the
@@ -65,10 +76,13 @@ func removeAckedEntries(acked *EntrySet) (set bson.D) {
 			set = append(set, removeEntriesBySeq(kind, seqs))
 		}
 	}
-	if timers := acked.timerKeys(); len(timers) > 0 {
-		set = append(set, removeTimersFrom("timers", "$$this.v", timers))
-		if slices.ContainsFunc(timers, func(k Key) bool { return k.Carried }) {
-			set = append(set, removeTimersFrom("timers_carried", "$$this.v.at", timers))
+	if acked.has(Timers) {
+		set = append(set, removeTimersFrom("timers", "$$this.v", acked))
+	}
+	for k := range acked.keys(Timers) {
+		if k.Carried {
+			set = append(set, removeTimersFrom("timers_carried", "$$this.v.at", acked))
+			break
 		}
 	}
 	if len(set) == 0 {
@@ -83,18 +97,23 @@ func removeEntriesBySeq(kind Kind, seqs any) bson.E {
 	return e(kind.Field(), cond(op("$isArray", path), rest, path))
 }
 
-// removeTimersFrom returns a $set field that removes the given timers from a subdocument, unless they have
+// removeTimersFrom returns a $set field that removes the timers in s from a subdocument, unless they have
 // been rescheduled. timePath locates the fire time in each $objectToArray element, for example "$$this.v".
-func removeTimersFrom(field, timePath string, timers []Key) bson.E {
+func removeTimersFrom(field, timePath string, s *EntrySet) bson.E {
 	latest := math.Inf(-1)
-	var matches bson.A
-	for _, t := range timers {
-		latest = max(latest, t.At)
-		matches = append(matches, and(
-			t.elementHasTimerNameExpr(), isTimeExpr(timePath), compare(timePath, "$gte", t.At-TimeTolerance), compare(timePath, "$lte", t.At+TimeTolerance), t.timerNotYetAckedExpr(),
-		))
+	for k := range s.keys(Timers) {
+		latest = max(latest, k.At)
 	}
-	acked := and(compare(timePath, "$lte", latest+TimeTolerance), op("$or", matches)) // compare the time first, which is cheap: thousands of later timers may be stored
+	acked := and(
+		compare(timePath, "$lte", latest+TimeTolerance), // compare the time first, which is cheap: thousands of later timers may be stored
+		isTimeExpr(timePath),
+		s.anyTimerExpr(
+			func(k Key) any { return k.Names },
+			op("$in", bson.A{"$$this.k", "$$timer.name"}),
+			compare(timePath, "$gte", op("$subtract", bson.A{"$$timer.at", TimeTolerance})),
+			compare(timePath, "$lte", op("$add", bson.A{"$$timer.at", TimeTolerance})),
+		),
+	)
 	rest := op("$arrayToObject", filterExpr(op("$objectToArray", "$"+field), not(acked)))
 	return e(field, cond(isSubdocumentExpr("$"+field), rest, "$"+field))
 }

@@ -94,15 +94,21 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 }
 
 // FastClaim returns the filter and update that lease executions at half the cost of ClaimUpdate, because the
-// update needs no pipeline and changes no index. The caller must already have read all their pending entries.
-// The filter matches only if those entries are unchanged.
-func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token string) (filter, update bson.D) {
+// update changes no index. The caller must already have read all their pending entries. The filter matches
+// only if those entries are unchanged. Either every execution in read has a due timer, or none has.
+func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token string) (filter bson.D, update any) {
 	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(claim.Definitions, e("lease", nil), e("due_at", op("$lte", now)))...)
+	filter = append(filter, r.pendingEntriesFilter("$eq", read)...)
 	lease := bson.D{e("token", token), e("until", claim.Until), e("attempts", 1)}
 	if claim.Queued {
 		lease = append(lease, e("queued", true))
 	}
-	return append(filter, r.pendingSeqsFilter("$eq", read)...), op("$set", op("lease", lease))
+	if !read.has(Timers) {
+		return filter, op("$set", op("lease", lease))
+	}
+	// A commit can replace a timer at any time. Name the first entry, so that its replacement does not inherit
+	// the attempt. Only the server can format that name.
+	return filter, bson.A{op("$set", op("lease", mergeObjects(literal(lease), op("head", r.nextEntryToDeliverIDExpr()))))}
 }
 
 // ClaimUpdate returns the update that leases an execution if one of its entries is due, and otherwise

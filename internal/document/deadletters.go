@@ -28,11 +28,11 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	}
 	var set bson.D
 	if k.Kind == Timers {
-		rest := removeTimersFrom("timers", "$$this.v", []Key{k})
+		rest := removeTimersFrom("timers", "$$this.v", newEntrySet(k))
 		letter = append(letter, e("path", literal(k.Path)), e("fire_at", k.At), e("carried", k.timerMetadataExpr()))
 		set = bson.D{
 			addDeadLetters(cond(compare(rest.Value, "$ne", "$timers"), bson.A{letter}, bson.A{})), rest,
-			removeTimersFrom("timers_carried", "$$this.v.at", []Key{k}),
+			removeTimersFrom("timers_carried", "$$this.v.at", newEntrySet(k)),
 		}
 	} else {
 		matches := filterExpr(orEmptyArray("$"+k.Kind.Field()), compare("$$this.seq", "$eq", k.Seq))
@@ -126,8 +126,9 @@ func (s *EntrySet) matchesDeadLetterExpr() bson.D {
 			all = append(all, and(compare("$$this.kind", "$eq", kind.Name()), op("$in", bson.A{"$$this.seq", seqs})))
 		}
 	}
-	for _, k := range s.timerKeys() {
-		all = append(all, and(compare("$$this.path", "$eq", literal(k.Path)), compare("$$this.fire_at", "$eq", k.At), k.timerNotYetAckedExpr()))
+	if s.has(Timers) {
+		path := func(k Key) any { return k.Path }
+		all = append(all, s.anyTimerExpr(path, compare("$$this.path", "$eq", "$$timer.name"), compare("$$this.fire_at", "$eq", "$$timer.at")))
 	}
 	return op("$or", all)
 }

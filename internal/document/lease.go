@@ -29,6 +29,9 @@ type Lease struct {
 func LeaseOf(doc bson.Raw) Lease { return readLease(doc.Lookup("lease")) }
 
 func readLease(lease bson.RawValue) (l Lease) {
+	if lease.Type != bson.TypeEmbeddedDocument {
+		return l
+	}
 	l.Token, _ = rawbson.OptionalString(rawbson.Field(lease, "token"))
 	l.Until, l.HasUntil = ReadSeconds(rawbson.Field(lease, "until"))
 	attempts, _ := rawbson.WholeNumber(rawbson.Field(lease, "attempts"))

@@ -101,10 +101,10 @@ func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 //
 // To protect undelivered work, the filter matches only if the entries argument includes everything in those
 // arrays. Entries that were already acked may be included too. If relays are configured to deliver timers,
-// the document must also have no timers.
+// then either entries includes all timers of each execution, or no execution may have any.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)))
-	filter = append(filter, r.pendingSeqsFilter("$setIsSubset", entries)...)
+	filter = append(filter, r.pendingEntriesFilter("$setIsSubset", entries)...)
 	var set bson.D
 	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {
@@ -113,7 +113,12 @@ func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.
 	}
 	unset := bson.D{e("lease", ""), e("due_at", ""), e("stuck_at", "")}
 	if r.Relayed.Has(Timers) {
-		filter, unset = append(filter, e("timers", bson.D{})), append(unset, e("timer_at", ""), e("timers_carried", ""))
+		unset = append(unset, e("timer_at", ""), e("timers_carried", ""))
+		if entries.has(Timers) { // a timer that was acked and then set again looks unchanged
+			filter, set = append(filter, e(ackedTimersField, nil)), append(set, e("timers", bson.D{}))
+		} else {
+			filter = append(filter, e("timers", bson.D{}))
+		}
 	}
 	if len(set) == 0 {
 		return filter, op("$unset", unset)

@@ -16,11 +16,18 @@ const (
 	// MaxFastPathEntries is the most events and spawns that are claimed or acknowledged with a plain update.
 	// Such an update lists every entry in its filter, so for more entries a pipeline update is cheaper.
 	MaxFastPathEntries = 20
+	// MaxFastPathTimerBytes is the same limit for timers, as the size of the field that stores them.
+	MaxFastPathTimerBytes = 1 << 10
 )
+
+// claimScalarFields are the fields that a claim reads, other than the arrays of events and spawns.
+var claimScalarFields = bson.D{
+	e("version", 1), e("commits", 1), e("definition_id", 1), e("due_at", 1), e("dead_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
+}
 
 // pendingEntriesProjection selects an execution's lease, timers, and first maxEntries events and spawns.
 func pendingEntriesProjection(maxEntries any) bson.D {
-	fields := bson.D{e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1)}
+	fields := slices.Clone(claimScalarFields)
 	for _, kind := range SequencedKinds {
 		path := "$" + kind.Field()
 		fields = append(fields, e(kind.Field(), cond(op("$isArray", path), op("$slice", bson.A{path, maxEntries}), path)))
@@ -40,15 +47,14 @@ const ShallowEntries = 2
 
 // claimCandidateFewEntriesFields is a faster claimCandidateProjection without expressions. It fetches two
 // events and two spawns: enough to deliver a single pending entry, and to detect that there are more.
-var claimCandidateFewEntriesFields = rawbson.MustMarshal(bson.D{
-	e("version", 1), e("definition_id", 1), e("due_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
+var claimCandidateFewEntriesFields = rawbson.MustMarshal(append(slices.Clone(claimScalarFields),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
-})
+))
 
 // LeasedFields is the projection for reading an execution and its entries after it has been claimed.
 var LeasedFields = func() bson.Raw {
 	n := cond(and(hasType("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", MaxLeaseEntries}), MaxLeaseEntries)
-	fields := append(pendingEntriesProjection(n), e("commits", 1), e("claimed", literal(true)))
+	fields := append(pendingEntriesProjection(n), e("claimed", literal(true)))
 	for _, kind := range SequencedKinds {
 		fields = append(fields, e(hasMoreEntriesFieldByKind[kind], compare(op("$size", orEmptyArray("$"+kind.Field())), "$gt", n)))
 	}
@@ -63,6 +69,8 @@ type Work struct {
 	Timers         []StoredTimer // due timers, earliest first
 	More           bool          // further entries may be pending
 	NoTimers       bool          // the document has no timers, due or not
+	AllTimersDue   bool          // Timers is not empty, and holds every stored timer
+	Observed       Observed
 	Malformed      []MalformedEntry
 	Split          bool  // the lease covers only events or only timers, because a failure gave them different retry times
 	Passed         *Work // events and spawns that a due timer overtakes while they wait for a retry; usually nil
@@ -81,6 +89,7 @@ type MalformedEntry struct {
 // be delivered in that order, so that a child exists before it gets an event. At most MaxLeaseEntries of each
 // kind are returned. If any entries of one kind are left out, the later kinds are left out entirely.
 func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
+	w.Observed = observe(doc)
 	for _, target := range []struct {
 		kind Kind
 		to   *[]bson.RawValue
@@ -117,8 +126,9 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 		w.Malformed = append(w.Malformed, MalformedEntry{Damage: damage, Kind: Timers, WholeField: true})
 		return
 	}
-	read, malformed := Read("", nil), ""
+	read, malformed, stored := Read("", nil), "", 0
 	for e := range rawbson.Elements(armed) {
+		stored++
 		switch at, ok := read.readTimerTime(e.Key(), e.Value()); {
 		case ok && at <= now:
 			w.Timers = append(w.Timers, StoredTimer{Field: e.Key(), At: at})
@@ -131,10 +141,11 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	}
 	slices.SortFunc(w.Timers, func(a, b StoredTimer) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), MaxLeaseEntries)]
-	// Keep only as many timers as one MongoDB command can ack. That update repeats each timer's name, so
-	// count every name several times.
-	const copiesPerName = 8
-	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return copiesPerName * len(t.Field) }); len(batches) > 1 {
+	if len(w.Timers) > 0 && len(armed) <= MaxFastPathTimerBytes {
+		w.Observed.Timers, w.AllTimersDue = slices.Clone(armed), len(w.Timers) == stored
+	}
+	// Keep only as many timers as one MongoDB command can ack.
+	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return timerSizeInUpdate(t.Field) }); len(batches) > 1 {
 		w.Timers, w.More = batches[0], true
 	}
 }

@@ -71,8 +71,8 @@ var rootEdits = []Edit{
 	},
 	{
 		Rule: "claim returns entries from a stale read", File: "internal/document/claim.go",
-		Old: "return append(filter, r.pendingSeqsFilter(\"$eq\", read)...), op(",
-		New: "return filter, op(",
+		Old: `filter = append(filter, r.pendingEntriesFilter("$eq", read)...)`,
+		New: "",
 	},
 	{
 		Rule: "concurrent commits share sequence numbers", File: "internal/sequence/allocator.go",
