@@ -32,6 +32,8 @@ type commitWorkload struct {
 	slots int            // number of executions in use at a time
 	gens  []atomic.Int64 // current generation of each slot; an execution takes generationSize commits
 
+	loadsMayBeStale bool // true during failovers, when a load may miss an acknowledged commit
+
 	mu       sync.Mutex
 	acked    map[string]ackedCommit // by operation ID
 	record   *faultRecord
@@ -64,12 +66,54 @@ func (c *commitWorkload) runWorker(ctx context.Context, t *testing.T, store *mon
 	}
 }
 
+// runBursts creates executions in bursts, and loads each right after its commit. A caller that loses the race
+// for an ID commits the next version instead. Each series of bursts needs its own number.
+func (c *commitWorkload) runBursts(ctx context.Context, t *testing.T, store *mongostore.Store, batches *batchCoverage, series int, rnd *rand.Rand) {
+	batches.runBursts(ctx, t, rnd, func(burst, member, target int, rnd *rand.Rand) {
+		id := fmt.Sprintf("burst-%d-%d-%d", series, burst, target)
+		op := fmt.Sprintf("%d-%d", 1000+series*burstSize+member, burst) // above the numbers of the workers
+		if err := c.commitToExecution(store, func() string { return id }, nil, op, rnd); err != nil {
+			t.Errorf("operation %s: %v", op, err)
+			return
+		}
+		c.checkLoadSeesCommit(t, store, op, rnd)
+	})
+}
+
+// checkLoadSeesCommit calls Load or LoadForEvent, which must show the acknowledged operation op.
+func (c *commitWorkload) checkLoadSeesCommit(t *testing.T, store *mongostore.Store, op string, rnd *rand.Rand) {
+	c.mu.Lock()
+	ack := c.acked[op]
+	c.mu.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	var err error
+	x, seen := &counter{}, true
+	if rnd.IntN(2) == 0 {
+		seen, err = store.LoadForEvent(ctx, ack.execution, op, x)
+	} else {
+		err = store.Load(ctx, ack.execution, x)
+	}
+	answered := err == nil || errors.Is(err, mongostore.ErrNotFound)
+	if answered && !c.loadsMayBeStale && (!seen || x.Version < max(ack.version, 1)) {
+		t.Logf("a load of %s at version %d missed the acknowledged operation %s", ack.execution, x.Version, op)
+		c.increment(&c.record.Wrong)
+	}
+}
+
 // retryTimeout limits how long the suite retries an operation or waits for a result.
 const retryTimeout = 2 * time.Minute
 
-// commitUntilApplied loads and commits, reloading after each conflict, until the operation is known to be
-// applied.
+// commitUntilApplied applies the operation to the slot's current execution.
 func (c *commitWorkload) commitUntilApplied(store *mongostore.Store, slot int, op string, rnd *rand.Rand) error {
+	currentID := func() string { return fmt.Sprintf("x-%d-%d", slot, c.gens[slot].Load()) }
+	retire := func(id string) { c.gens[slot].CompareAndSwap(parseGeneration(id), parseGeneration(id)+1) }
+	return c.commitToExecution(store, currentID, retire, op, rnd)
+}
+
+// commitToExecution loads and commits, reloading after each conflict, until the operation is known to be
+// applied. If the execution has generationSize commits, retire must change the result of currentID.
+func (c *commitWorkload) commitToExecution(store *mongostore.Store, currentID func() string, retire func(id string), op string, rnd *rand.Rand) error {
 	ctx, cancel := context.WithTimeout(context.Background(), retryTimeout)
 	defer cancel()
 	maybeApplied := false // an earlier attempt may have been applied
@@ -82,7 +126,7 @@ func (c *commitWorkload) commitUntilApplied(store *mongostore.Store, slot int, o
 	}
 	for id := ""; ; {
 		if !maybeApplied { // otherwise stay on the execution that may hold the commit
-			id = fmt.Sprintf("x-%d-%d", slot, c.gens[slot].Load())
+			id = currentID()
 		}
 		x := &counter{Header: mongostore.Header{ID: id, DefinitionID: "counter", Status: "RUNNING"}}
 		callCtx, done := context.WithTimeout(ctx, 5*time.Second)
@@ -103,7 +147,7 @@ func (c *commitWorkload) commitUntilApplied(store *mongostore.Store, slot int, o
 			c.recordAck(op, ackedCommit{execution: id, recovered: true})
 			return nil
 		case x.Version >= generationSize:
-			c.gens[slot].CompareAndSwap(parseGeneration(id), parseGeneration(id)+1)
+			retire(id)
 			resolved()
 			maybeApplied = false // attempts at an earlier version can no longer be applied
 			continue

@@ -44,9 +44,11 @@ func TestPrimaryFailover(t *testing.T) {
 			seed := testSeed(t)
 			rnd := rand.New(rand.NewPCG(seed, 1000))
 			cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
+			batches := &batchCoverage{database: "executions"}
 			w := workloadConfig{
 				fault: fault.fault, kind: "failover", topology: setOfThree, seed: seed, committers: 32, workersPerRole: 4, transactions: true, requireSlowPaths: true,
-				checkClient: cluster.Client(longSelectionTimeout), client: roundRobin(cluster.Client(shortSelectionTimeout), cluster.Client(shortSelectionTimeout)),
+				checkClient: cluster.Client(longSelectionTimeout), client: roundRobin(cluster.Client(shortSelectionTimeout, batches.monitor()), cluster.Client(shortSelectionTimeout, batches.monitor())),
+				batches: batches,
 			}.start(t)
 			for range faultCount(t, 2) {
 				randomPause(rnd)
@@ -73,9 +75,11 @@ func TestStalePrimary(t *testing.T) {
 	m := startProxiedSet(t)
 	p := &pinnedDialer{}
 	p.pinTo(m.Primary())
+	batches := &batchCoverage{database: "executions"}
 	w := workloadConfig{
 		fault: "partitioned primary that still answers clients", kind: "failover", topology: setOfThree, seed: seed, committers: 32, workersPerRole: 4, transactions: true,
-		checkClient: m.client(t, longSelectionTimeout), client: roundRobin(m.client(t, shortSelectionTimeout), p.client(t, shortSelectionTimeout)),
+		checkClient: m.client(t, longSelectionTimeout), client: roundRobin(m.client(t, shortSelectionTimeout, batches.monitor()), p.client(t, shortSelectionTimeout, batches.monitor())),
+		batches: batches,
 	}.start(t)
 	for n := range faultCount(t, 2) {
 		randomPause(rnd)

@@ -4,11 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -20,6 +24,10 @@ import (
 type contentExecution struct {
 	mongostore.Header
 	Content string `json:"content"`
+}
+
+func newContentExecution(id string) *contentExecution {
+	return &contentExecution{Header: mongostore.Header{ID: id, DefinitionID: "history", Status: "RUNNING"}}
 }
 
 func (c *contentExecution) register() register { return register{c.Version, c.Content} }
@@ -53,7 +61,7 @@ func (r *registerWorkload) runClient(ctx context.Context, t *testing.T, store *m
 			slot = r.shared + number
 		}
 		gen := r.gens[slot].Load()
-		x := &contentExecution{Header: mongostore.Header{ID: fmt.Sprintf("h-%d-%d", slot, gen), DefinitionID: "history", Status: "RUNNING"}}
+		x := newContentExecution(fmt.Sprintf("h-%d-%d", slot, gen))
 		if !r.load(ctx, store, number, last, x, rnd) {
 			continue
 		}
@@ -75,15 +83,39 @@ func (r *registerWorkload) runClient(ctx context.Context, t *testing.T, store *m
 	}
 }
 
-// load calls Load or LoadForEvent, records the result and reports whether the call succeeded.
+// runBursts creates executions in bursts, and loads each right after its commit. Half of the callers race for
+// an ID, with each other and with the bursts of other stores. Their client numbers start at firstClient.
+func (r *registerWorkload) runBursts(ctx context.Context, t *testing.T, store *mongostore.Store, batches *batchCoverage, firstClient int, rnd *rand.Rand) {
+	batches.runBursts(ctx, t, rnd, func(burst, member, target int, rnd *rand.Rand) {
+		client := firstClient + member
+		id := fmt.Sprintf("private-%d-%d", client, burst)
+		if member < racersInBurst {
+			id = fmt.Sprintf("raced-%d-%d", target, burst)
+		}
+		content := fmt.Sprintf("%d-%d", client, burst)
+		r.commit(ctx, store, client, newContentExecution(id), content, rnd)
+		r.load(ctx, store, client, content, newContentExecution(id), rnd)
+	})
+}
+
+// load calls Load or LoadForEvent at random, with a random timeout, and reports whether the call succeeded.
 func (r *registerWorkload) load(ctx context.Context, store *mongostore.Store, client int, event string, x *contentExecution, rnd *rand.Rand) bool {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), randomCallTimeout(rnd))
 	defer cancel()
+	if rnd.IntN(2) == 0 {
+		event = ""
+	}
+	return r.recordLoad(ctx, store, client, event, x)
+}
+
+// recordLoad calls LoadForEvent, or Load if event is empty. If the call succeeds, it records the result and
+// returns true.
+func (r *registerWorkload) recordLoad(ctx context.Context, store *mongostore.Store, client int, event string, x *contentExecution) bool {
 	q := request{kind: "load", execution: x.ID}
 	var a response
 	var err error
 	called := r.now()
-	if event != "" && rnd.IntN(2) == 0 {
+	if event != "" {
 		q.kind, q.content = "seen", event
 		a.seen, err = store.LoadForEvent(ctx, x.ID, event, x)
 	} else {
@@ -160,12 +192,7 @@ func (r *registerWorkload) countResolved(open bool) {
 func (r *registerWorkload) check(t *testing.T, store *mongostore.Store, db *mongo.Database) {
 	t.Helper()
 	stored := r.readStored(t, db)
-	for id := range stored {
-		x := &contentExecution{}
-		called := r.now()
-		require.NoError(t, store.Load(t.Context(), id, x))
-		r.add(-1, called, request{kind: "load", execution: id}, response{found: x.register()})
-	}
+	r.loadAll(t, store, slices.Collect(maps.Keys(stored)))
 	places := map[string][]string{}
 	for id, contents := range stored {
 		for i, text := range contents {
@@ -196,6 +223,24 @@ func (r *registerWorkload) check(t *testing.T, store *mongostore.Store, db *mong
 	}
 	r.history.check(t, stored, &historyRecord{History: r.record.Fault, Kind: r.record.Kind, Topology: r.record.Topology})
 	t.Logf("%d calls failed before anything was written", r.failures.Load())
+}
+
+// loadAll ends the history of each execution with a load. The loads are concurrent, because bursts leave many
+// executions.
+func (r *registerWorkload) loadAll(t *testing.T, store *mongostore.Store, ids []string) {
+	for chunk := range slices.Chunk(ids, 64) {
+		var loads sync.WaitGroup
+		for _, id := range chunk {
+			loads.Go(func() {
+				x := &contentExecution{}
+				called := r.now()
+				if assert.NoError(t, store.Load(t.Context(), id, x)) {
+					r.add(-1, called, request{kind: "load", execution: id}, response{found: x.register()})
+				}
+			})
+		}
+		loads.Wait()
+	}
 }
 
 // readStored returns each execution's contents in version order, and checks that sequence numbers are unique.

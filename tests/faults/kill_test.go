@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -16,14 +15,16 @@ import (
 
 const minKills = 20
 
-// TestCommitsSurviveStandaloneKill repeatedly kills and restarts the server while 32 goroutines commit.
+// TestCommitsSurviveStandaloneKill repeatedly kills and restarts the server while 32 goroutines commit and
+// others create executions in bursts.
 func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &faultRecord{Kind: "server-kill", Fault: "SIGKILL of the server", Topology: "standalone"}
 	work := newCommitWorkload(64, r)
-	client := cluster.Client(options.Client().SetServerSelectionTimeout(2 * time.Second))
+	batches := &batchCoverage{database: "faults"}
+	client := cluster.Client(shortSelectionTimeout, batches.monitor())
 	store, err := mongostore.New(client, mongostore.Config{Database: "faults"})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
@@ -34,6 +35,7 @@ func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	for w := range 32 {
 		workers.Go(func() { work.runWorker(ctx, t, store, w, rand.New(rand.NewPCG(seed, uint64(w)))) })
 	}
+	workers.Go(func() { work.runBursts(ctx, t, store, batches, 0, rand.New(rand.NewPCG(seed, 2000))) })
 	rnd := rand.New(rand.NewPCG(seed, 1000))
 	began := time.Now()
 	for n := 0; n < minKills || time.Since(began) < faultDuration(t); n++ {
@@ -50,5 +52,6 @@ func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	stop()
 	workers.Wait()
 	work.check(t, client.Database("faults"))
+	batches.check(t)
 	reportAndCheck(t, r)
 }

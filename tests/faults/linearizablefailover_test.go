@@ -19,13 +19,15 @@ func TestLinearizableDuringFailover(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	t.Run("Killed", func(t *testing.T) {
 		t.Parallel()
+		batches := &batchCoverage{database: historyDatabase}
 		cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
-		checkFailoverHistory(t, cluster, "SIGKILL and step-down of the primary; histories", cluster.Client(), shortTimeoutClients(cluster, 3), killOrStepDown(t))
+		checkFailoverHistory(t, cluster, "SIGKILL and step-down of the primary; histories", cluster.Client(), shortTimeoutClients(cluster, 3, batches), batches, killOrStepDown(t))
 	})
 	t.Run("Frozen", func(t *testing.T) {
 		t.Parallel()
+		batches := &batchCoverage{database: historyDatabase}
 		cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
-		checkFailoverHistory(t, cluster, "SIGSTOP of the primary for longer than an election; histories", cluster.Client(), shortTimeoutClients(cluster, 3), func(primary *mongotest.Node) func() {
+		checkFailoverHistory(t, cluster, "SIGSTOP of the primary for longer than an election; histories", cluster.Client(), shortTimeoutClients(cluster, 3, batches), batches, func(primary *mongotest.Node) func() {
 			primary.Pause()
 			time.Sleep(3 * time.Second) // an election takes two seconds
 			return primary.Resume
@@ -33,11 +35,12 @@ func TestLinearizableDuringFailover(t *testing.T) {
 	})
 	t.Run("Partitioned", func(t *testing.T) {
 		t.Parallel()
+		batches := &batchCoverage{database: historyDatabase}
 		m := startProxiedSet(t)
 		p := &pinnedDialer{}
 		p.pinTo(m.Primary())
-		clients := []*mongo.Client{m.client(t, shortSelectionTimeout), m.client(t, shortSelectionTimeout), p.client(t, shortSelectionTimeout)}
-		checkFailoverHistory(t, m.Cluster, "partitioned primary that still answers clients; histories", m.client(t), clients, func(primary *mongotest.Node) func() {
+		clients := []*mongo.Client{m.client(t, shortSelectionTimeout, batches.monitor()), m.client(t, shortSelectionTimeout, batches.monitor()), p.client(t, shortSelectionTimeout, batches.monitor())}
+		checkFailoverHistory(t, m.Cluster, "partitioned primary that still answers clients; histories", m.client(t), clients, batches, func(primary *mongotest.Node) func() {
 			p.pinTo(primary)
 			heal := m.partition(m.index(primary))
 			next := m.elect(t, primary)
@@ -53,10 +56,10 @@ func TestLinearizableDuringFailover(t *testing.T) {
 
 // checkFailoverHistory records and checks a history while inject disrupts the primary. The function that
 // inject returns undoes the fault.
-func checkFailoverHistory(t *testing.T, cluster *mongotest.Cluster, fault string, direct *mongo.Client, clients []*mongo.Client, inject func(primary *mongotest.Node) (restore func())) {
+func checkFailoverHistory(t *testing.T, cluster *mongotest.Cluster, fault string, direct *mongo.Client, clients []*mongo.Client, batches *batchCoverage, inject func(primary *mongotest.Node) (restore func())) {
 	seed := testSeed(t)
 	r := &faultRecord{Kind: "failover", Fault: fault, Topology: setOfThree}
-	rec := startRecording(t, direct, seed, r, untilStopped, clients...)
+	rec := startRecording(t, direct, seed, r, untilStopped, batches, clients...)
 	rnd := rand.New(rand.NewPCG(seed, 1000))
 	for range faultCount(t, 2) {
 		time.Sleep(time.Duration(500+rnd.IntN(500)) * time.Millisecond) // let the clients run before the next fault
@@ -73,6 +76,7 @@ func checkFailoverHistory(t *testing.T, cluster *mongotest.Cluster, fault string
 	time.Sleep(500 * time.Millisecond)
 	rec.stop()
 	rec.check(t, rec.directStore, rec.db)
+	batches.check(t)
 	reportAndCheck(t, r)
 }
 

@@ -27,6 +27,8 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"concurrent commits share sequence numbers", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
 	{"reserved sequence numbers ignore other writers", ".", "TestSeqReserveIsUsedWithoutContention"},
 	{"group commit hides conflicts", "tests/faults", "TestCommitsSurviveStandaloneKill"},
+	{"a read joins a command in flight", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
+	{"a batched insert hides a duplicate ID", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
 	{"writes use w:1 without the journal", "tests/faults", "TestUnreplicatedWritesAreRolledBack"},
 	{"outbox: waiting delivery is not marked for repair", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
 	{"outbox: claim does not recheck the key", "outbox", propertyTest},

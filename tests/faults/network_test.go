@@ -22,6 +22,8 @@ type lossyProxy struct {
 	proxy *mongotest.Proxy
 	mu    sync.Mutex
 	rnd   *rand.Rand
+
+	batches *batchCoverage // if set before start, replies to its batches get more faults, and lost ones are counted
 }
 
 func newLossyProxy(t *testing.T, addr string, seed, stream uint64) *lossyProxy {
@@ -33,12 +35,20 @@ func newLossyProxy(t *testing.T, addr string, seed, stream uint64) *lossyProxy {
 type faultRates struct {
 	cut, strand, drop, delay, twice int // requests
 	replyCut, replyDrop, replyDelay int
+
+	batchReplyCut, batchReplyDrop, batchReplyDelay int // higher, because few commands are batches
 }
 
 var (
-	moderateFaults = faultRates{cut: 50, strand: 30, drop: 4, delay: 96, twice: 80, replyCut: 80, replyDrop: 4, replyDelay: 96}
+	moderateFaults = faultRates{
+		cut: 50, strand: 30, drop: 4, delay: 96, twice: 80, replyCut: 80, replyDrop: 4, replyDelay: 96,
+		batchReplyCut: 800, batchReplyDrop: 4, batchReplyDelay: 1000,
+	}
 	// heavyFaults mainly raises the rates of cut replies and of writes that arrive after a disconnect.
-	heavyFaults = faultRates{cut: 50, strand: 150, drop: 20, delay: 50, twice: 30, replyCut: 200, replyDrop: 20, replyDelay: 80}
+	heavyFaults = faultRates{
+		cut: 50, strand: 150, drop: 20, delay: 50, twice: 30, replyCut: 200, replyDrop: 20, replyDelay: 80,
+		batchReplyCut: 800, batchReplyDrop: 400, batchReplyDelay: 2000,
+	}
 )
 
 // start begins injecting faults at the given rates.
@@ -60,7 +70,12 @@ func (l *lossyProxy) start(w faultRates) {
 		}
 		return mongotest.Pass
 	})
-	l.proxy.OnReply(func(*mongotest.Message) mongotest.Action {
+	l.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if l.batches != nil {
+			if count := l.batches.countFor(m.Request); count != nil {
+				return l.disturbBatchReply(w, count)
+			}
+		}
 		switch l.pick(w.replyCut, w.replyDrop, w.replyDelay) {
 		case 0:
 			return mongotest.Cut
@@ -71,6 +86,23 @@ func (l *lossyProxy) start(w faultRates) {
 		}
 		return mongotest.Pass
 	})
+}
+
+// disturbBatchReply chooses the fault for the reply to a batch. It cuts off the first replies, so that a short
+// run does not depend on chance to lose some.
+func (l *lossyProxy) disturbBatchReply(w faultRates, count *batchCount) mongotest.Action {
+	fault := l.pick(w.batchReplyCut, w.batchReplyDrop, w.batchReplyDelay)
+	switch {
+	case fault == 0 || count.repliesLost.Load() < l.batches.minRepliesLost:
+		count.repliesLost.Add(1)
+		return mongotest.Cut
+	case fault == 1:
+		count.repliesLost.Add(1)
+		return mongotest.Drop
+	case fault == 2: // long enough for other commits to be acknowledged, and at times for the batch to be overdue
+		return mongotest.Delay(time.Duration(l.randIntN(400)) * time.Millisecond)
+	}
+	return mongotest.Pass
 }
 
 // pick returns index i with probability chances[i]/10,000, and otherwise -1.
@@ -149,6 +181,7 @@ func lossyClients(t *testing.T, cluster *mongotest.Cluster, seed uint64, n int, 
 		l := newLossyProxy(t, cluster.Node(0).Addr(), seed, uint64(100+i))
 		through := append([]*options.ClientOptions{mongotest.Through(l.proxy), options.Client().SetServerSelectionTimeout(2 * time.Second)}, opts...)
 		clients, proxies = append(clients, cluster.Client(through...)), append(proxies, l)
+		t.Cleanup(l.proxy.CutAll) // a batch whose reply was dropped would delay the client's disconnect
 	}
 	return clients, proxies
 }
@@ -184,7 +217,8 @@ func TestWorkloadsOnLossyNetwork(t *testing.T) {
 func startLossyCommits(ctx context.Context, t *testing.T, cluster *mongotest.Cluster, seed uint64, retries bool, r faultRecord) (finish func()) {
 	t.Helper()
 	database := fmt.Sprintf("commits_%t", retries)
-	clients, proxies := lossyClients(t, cluster, seed, 6, options.Client().SetRetryWrites(retries))
+	batches := &batchCoverage{database: database, minRepliesLost: minBatchRepliesLost}
+	clients, proxies := lossyClients(t, cluster, seed, 6, options.Client().SetRetryWrites(retries), batches.monitor())
 	work := newCommitWorkload(8, &r)
 	direct, err := mongostore.New(cluster.Client(), mongostore.Config{Database: database})
 	require.NoError(t, err)
@@ -193,7 +227,11 @@ func startLossyCommits(ctx context.Context, t *testing.T, cluster *mongotest.Clu
 	for i, client := range clients {
 		store, err := mongostore.New(client, mongostore.Config{Database: database})
 		require.NoError(t, err)
+		proxies[i].batches = batches
 		proxies[i].start(moderateFaults)
+		if i < 2 { // bursts on every client would take the CPU from the other workers
+			workers.Go(func() { work.runBursts(ctx, t, store, batches, i, rand.New(rand.NewPCG(seed, uint64(2000+i)))) })
+		}
 		for w := range 4 {
 			w += 4 * i
 			workers.Go(func() { work.runWorker(ctx, t, store, w, rand.New(rand.NewPCG(seed, uint64(w)))) })
@@ -203,6 +241,7 @@ func startLossyCommits(ctx context.Context, t *testing.T, cluster *mongotest.Clu
 		workers.Wait()
 		stopFaults(&r, proxies)
 		work.check(t, cluster.Client().Database(database))
+		batches.check(t)
 		reportAndCheck(t, &r)
 	}
 }

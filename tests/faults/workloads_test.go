@@ -27,6 +27,8 @@ type workloadConfig struct {
 	requireSlowPaths      bool                                         // fail, rather than only log, if a scheduler slow path is never taken
 	checkClient           *mongo.Client                                // used for setup and checks
 	client                func(store string, worker int) *mongo.Client // returns a worker's client
+	// If batches is set, the committers of a client share a Store and are joined by bursts. The clients need its monitor.
+	batches *batchCoverage
 }
 
 // roundRobin distributes workers evenly over clients.
@@ -80,11 +82,26 @@ func (c workloadConfig) startCommits(ctx context.Context, t *testing.T, w *workl
 	work := newCommitWorkload(64, r)
 	w.failed = func() int64 { return work.failures.Load() + atomic.LoadInt64(&r.Unknown) }
 	require.NoError(t, newExecutionStore(t, c.checkClient, r.Store).Setup(t.Context()))
+	work.loadsMayBeStale = c.kind == "failover"
+	sharedStores := map[*mongo.Client]*mongostore.Store{}
 	for i := range c.committers {
-		s := newExecutionStore(t, c.client(r.Store, i), r.Store)
+		client := c.client(r.Store, i)
+		s := sharedStores[client]
+		if s == nil {
+			s = newExecutionStore(t, client, r.Store)
+			if c.batches != nil {
+				sharedStores[client] = s
+				w.workers.Go(func() { work.runBursts(ctx, t, s, c.batches, i, c.random(2000+i)) })
+			}
+		}
 		w.workers.Go(func() { work.runWorker(ctx, t, s, i, c.random(i)) })
 	}
-	w.checks = append(w.checks, func(t *testing.T) { work.check(t, c.checkClient.Database(r.Store)) })
+	w.checks = append(w.checks, func(t *testing.T) {
+		work.check(t, c.checkClient.Database(r.Store))
+		if c.batches != nil {
+			c.batches.check(t)
+		}
+	})
 }
 
 func (c workloadConfig) watchSlowPaths(w *workloads, name string, slow *slowHandlers, taken func(slowCounts) bool) {

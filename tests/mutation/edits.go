@@ -90,8 +90,60 @@ var rootEdits = []Edit{
 		New: "results[e.Index] = Result[bool]{Value: true, ",
 	},
 	{
+		Rule: "a batched insert hides a duplicate ID", File: "internal/batch/inserts.go",
+		Old: "results[e.Index] = Result[bool]{",
+		New: "results[e.Index] = Result[bool]{Value: true, ",
+	},
+	{
+		Rule: "a read joins a command in flight", File: "reads_batch.go",
+		Old: "func (s *Store) readForLoad(",
+		New: "func (s *Store) readWithoutJoining(",
+	},
+	{
+		Rule: "a read joins a command in flight", File: "reads_batch.go",
+		Old: "\t\"time\"\n",
+		New: "\t\"sync\"\n\t\"time\"\n",
+	},
+	{
+		Rule: "a read joins a command in flight", File: "reads_batch.go",
+		Old: "type loadSender struct{ store *Store }",
+		New: "type loadSender struct{ store *Store }\n" + joiningReadForLoad,
+	},
+	{
 		Rule: "writes use w:1 without the journal", File: "store.go",
 		Old: "return options.Database().\n\t\tSetWriteConcern(cfg.WriteConcern).",
 		New: "one := *cfg.WriteConcern\n\tone.W, one.Journal = 1, new(bool)\n\treturn options.Database().\n\t\tSetWriteConcern(&one).",
 	},
 }
+
+// joiningReadForLoad lets equal loads on a Store share one result, as the singleflight package would. That result
+// may have been read before a commit that was acknowledged before the later call.
+const joiningReadForLoad = `
+type sharedLoad struct {
+	done chan struct{}
+	doc  bson.Raw
+	err  error
+}
+
+var loadsInFlight sync.Map
+
+func (s *Store) readForLoad(ctx context.Context, request loadRequest) (bson.Raw, error) {
+	key, own := [2]any{s, request}, &sharedLoad{done: make(chan struct{})}
+	if found, inFlight := loadsInFlight.LoadOrStore(key, own); inFlight {
+		other := found.(*sharedLoad)
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-other.done:
+		}
+		if other.err != nil {
+			return s.readWithoutJoining(ctx, request)
+		}
+		return slices.Clone(other.doc), nil
+	}
+	own.doc, own.err = s.readWithoutJoining(ctx, request)
+	loadsInFlight.Delete(key)
+	close(own.done)
+	return slices.Clone(own.doc), own.err
+}
+`
