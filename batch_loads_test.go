@@ -48,10 +48,12 @@ func (c *batchFixture) createNoted(id, note string, processed ...string) *notedE
 func TestQueuedLoadsShareOneCommand(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
 		c := newBatchFixture(t, server, "find", noTimeouts)
-		for id, processed := range map[string][]string{"a": nil, "$b": {"$e"}, "c": {"e1", "e2"}, "d": {"e1"}, "damaged": nil} {
+		for id, processed := range map[string][]string{"a": nil, "$b": {"$e"}, "c": {"e1", "e2"}, "d": {"e1"}, "damaged": nil, "no list": nil} {
 			c.createNoted(id, id, processed...)
 		}
 		_, err := c.direct.executions.UpdateByID(t.Context(), "damaged", rawbson.Op("$set", rawbson.Op("version", "x")))
+		require.NoError(t, err)
+		_, err = c.direct.executions.UpdateByID(t.Context(), "no list", rawbson.Op("$set", rawbson.Op("processed", "e1")))
 		require.NoError(t, err)
 		require.NoError(t, c.direct.AppendTrace(t.Context(), "traced", bson.D{{Key: "a", Value: 1}}))
 		loads := []struct {
@@ -60,7 +62,7 @@ func TestQueuedLoadsShareOneCommand(t *testing.T) {
 			err         error
 		}{
 			{id: "a"}, {id: "a"}, {id: "a", eventID: "e1"}, {id: "$b", eventID: "$e", seen: true}, {id: "c"}, {id: "c", eventID: "e1", seen: true},
-			{id: "c", eventID: "e2", seen: true}, {id: "d", eventID: "e2"}, // e1 hides the answer, so these two are read again
+			{id: "c", eventID: "e2", seen: true}, {id: "d", eventID: "e2"}, {id: "no list", eventID: "e1"},
 			{id: "missing", err: ErrNotFound}, {id: "missing", eventID: "e1", err: ErrNotFound}, {id: "traced", err: ErrNotFound}, {id: "damaged", err: ErrDamaged},
 		}
 		var started []<-chan loadReturn
@@ -76,7 +78,7 @@ func TestQueuedLoadsShareOneCommand(t *testing.T) {
 				require.Equal(t, want.id, got.run.Note)
 			}
 		}
-		require.Equal(t, 1+1+2, c.proxy.Seen("find"))
+		require.Equal(t, 1+1, c.proxy.Seen("find"), "shared event IDs cost no extra read")
 	})
 }
 

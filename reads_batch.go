@@ -37,11 +37,7 @@ func (s *Store) readForLoad(ctx context.Context, request loadRequest) (bson.Raw,
 type loadSender struct{ store *Store }
 
 func (l loadSender) SendOne(ctx context.Context, request loadRequest) (bson.Raw, error) {
-	var eventIDs []string
-	if request.eventID != "" {
-		eventIDs = []string{request.eventID}
-	}
-	doc, err := l.store.findOne(ctx, document.ByID(request.id), document.LoadFields(eventIDs))
+	doc, err := l.store.findOne(ctx, document.ByID(request.id), document.LoadFields(request.eventID))
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
 	}
@@ -59,7 +55,7 @@ func (l loadSender) SendBatch(ctx context.Context, requests []loadRequest, _ tim
 	taken := make(map[string]bool, len(requests))
 	for i, request := range requests {
 		doc := docByID[request.id]
-		if doc == nil && truncated || request.eventID != "" && document.MayHideProcessed(doc, request.eventID) {
+		if doc == nil && truncated {
 			continue
 		}
 		if taken[request.id] {
@@ -71,13 +67,15 @@ func (l loadSender) SendBatch(ctx context.Context, requests []loadRequest, _ tim
 }
 
 func (l loadSender) findAll(ctx context.Context, requests []loadRequest) (docByID map[string]bson.Raw, truncated bool, err error) {
-	ids, eventIDs := make([]string, len(requests)), []string(nil)
-	for i, request := range requests {
-		if ids[i] = request.id; request.eventID != "" {
+	eventIDsByExecution := make(map[string][]string, len(requests))
+	for _, request := range requests {
+		eventIDs := eventIDsByExecution[request.id]
+		if request.eventID != "" {
 			eventIDs = append(eventIDs, request.eventID)
 		}
+		eventIDsByExecution[request.id] = eventIDs
 	}
-	q := document.LoadQuery(ids, eventIDs)
+	q := document.LoadQuery(eventIDsByExecution)
 	cursor, err := l.store.executions.Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 	if err != nil {
 		return nil, false, err

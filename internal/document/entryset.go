@@ -102,7 +102,7 @@ func (s *EntrySet) perExecutionExpr(valueOf func(executionEntries) bson.RawValue
 		}
 		return dst
 	})
-	return op("$arrayElemAt", bson.A{literal(all), op("$indexOfArray", bson.A{literal(s.executionIDs), "$_id"})})
+	return valueForExecutionExpr(s.executionIDs, all)
 }
 
 // entriesExpr returns an expression for an array with one element for each of the document's entries of one

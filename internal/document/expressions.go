@@ -49,6 +49,11 @@ func isTimeExpr(expr string) bson.D {
 	return and(hasType(expr, "double", "int", "long"), compare(expr, "$gt", float64(minUnixSeconds)), compare(expr, "$lt", float64(maxUnixSeconds)))
 }
 
+// valueForExecutionExpr selects the element of the array values that has the same index as the document in ids.
+func valueForExecutionExpr(ids []string, values any) bson.D {
+	return op("$arrayElemAt", bson.A{literal(values), op("$indexOfArray", bson.A{literal(ids), "$_id"})})
+}
+
 func orEmptyArray(path string) bson.D { return cond(op("$isArray", path), path, bson.A{}) }
 
 // toInt32OrInt64Expr converts n to int32 if it fits and to int64 otherwise, as drivers do.

@@ -1,6 +1,8 @@
 package document
 
 import (
+	"slices"
+
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -37,34 +39,41 @@ var loadProjection = bson.D{
 var encodedLoadProjection = rawbson.MustMarshal(loadProjection)
 
 // LoadFields returns the projection for Load: the snapshot and the KnownState fields, but no arrays that can
-// grow. Of the processed event IDs, it includes only the first that is among eventIDs.
-func LoadFields(eventIDs []string) any {
-	if len(eventIDs) == 0 {
+// grow. If eventID is not empty, HasProcessed can tell from the result whether that event was processed.
+func LoadFields(eventID string) any {
+	if eventID == "" {
 		return encodedLoadProjection
 	}
-	return append(loadProjection[:len(loadProjection):len(loadProjection)], e("processed", op("$elemMatch", op("$in", eventIDs)))) // $elemMatch costs half as much as an $in expression
+	return loadProjectionWith(op("$elemMatch", op("$eq", eventID))) // $elemMatch costs half as much as an $in expression
 }
 
-// LoadQuery returns a query for the LoadFields of several executions.
-func LoadQuery(ids, eventIDs []string) Query {
-	return Query{Filter: AnyID(ids), Fields: LoadFields(eventIDs), Hint: OnlyID}
+func loadProjectionWith(processed bson.D) bson.D {
+	return append(slices.Clip(loadProjection), e("processed", processed))
 }
 
-// projectedEventID returns the processed event ID that LoadFields selected, or "" if it selected none.
-func projectedEventID(doc bson.Raw) string {
-	found, _ := doc.Lookup("processed").ArrayOK() // the projection omits the field unless it is an array with a match
-	id, _ := rawbson.OptionalString(bson.Raw(found).Lookup("0"))
-	return id
+// LoadQuery returns a query for the LoadFields of several executions. Each is checked only for its own event
+// IDs, because executions often share such IDs.
+func LoadQuery(eventIDsByExecution map[string][]string) Query {
+	ids, eventIDs, hasEvents := make([]string, 0, len(eventIDsByExecution)), bson.A{}, false
+	for id, own := range eventIDsByExecution {
+		ids, eventIDs, hasEvents = append(ids, id), append(eventIDs, append([]string{}, own...)), hasEvents || len(own) > 0
+	}
+	q := Query{Filter: AnyID(ids), Fields: encodedLoadProjection, Hint: OnlyID}
+	if hasEvents {
+		q.Fields = loadProjectionWith(filterExpr(valueForExecutionExpr(ids, eventIDs), op("$in", bson.A{"$$this", orEmptyArray("$processed")})))
+	}
+	return q
 }
 
-// HasProcessed reports whether doc, as projected by LoadFields, lists eventID as processed.
-func HasProcessed(doc bson.Raw, eventID string) bool { return projectedEventID(doc) == eventID }
-
-// MayHideProcessed reports whether LoadFields selected another of its event IDs. The execution may then have
-// processed eventID as well.
-func MayHideProcessed(doc bson.Raw, eventID string) bool {
-	found := projectedEventID(doc)
-	return found != "" && found != eventID
+// HasProcessed reports whether doc, as projected for eventID, lists that event as processed.
+func HasProcessed(doc bson.Raw, eventID string) bool {
+	found, _ := doc.Lookup("processed").ArrayOK()
+	for element := range rawbson.Elements(bson.Raw(found)) {
+		if id, _ := element.Value().StringValueOK(); id == eventID {
+			return true
+		}
+	}
+	return false
 }
 
 // HandledFilter matches an execution that lists eventID as processed.
