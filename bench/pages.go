@@ -110,5 +110,5 @@ func headlineTable(results []result, peers peerResults) string {
 		}
 	}
 	return table.String() + "\nMedians. mongostore has its default settings on a replica set of one; river is tuned, on PostgreSQL. " +
-		"Client and server share one machine. [Performance](docs/performance.md) names the hardware, versions and commits that were measured.\n"
+		"Client and server share one machine. [Performance](docs/performance.md) has the method, and names the versions and commits that were measured.\n"
 }
