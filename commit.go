@@ -114,7 +114,7 @@ func (s *Store) prepareAndApplyCommit(ctx context.Context, h *Header, contents *
 // commitAttempt is one commit being sent to the server, with its commit ID and sequence numbers.
 type commitAttempt struct {
 	document.Commit
-	sendUnbatched        bool // the commit has had its one chance to be batched with other commits
+	sendUnbatched        bool // this is a resend, which must not share a command with other commits
 	insertWasProcessed   bool // the server has processed the commit's insert, but the result was lost
 	resendOutcomeUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
 }

@@ -24,8 +24,8 @@ import (
 // resends the commit until the outcome is known or time runs out, even while the server is unreachable. An
 // unchanged version does not prove that the write failed, because the write may still arrive.
 func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitAttempt, cause error) error {
-	var grouped *batch.PendingError[bool] // not nil if the commit was sent in a batch whose reply may still arrive
-	errors.As(cause, &grouped)
+	var firstBatch *batch.PendingError[bool] // not nil if the commit was sent in a batch whose reply may still arrive
+	errors.As(cause, &firstBatch)
 	a.sendUnbatched, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
 	wasUncertain := h.commitsWithUnknownOutcome() != nil
 	h.rememberUnknownOutcomeCommit(a)
@@ -34,7 +34,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	seen := false                                            // true once a read has found the commit in the document; the commit may not be journaled yet
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
 	for pause := 5 * time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
-		reply, inFlight := grouped.Poll()
+		reply, inFlight := firstBatch.Poll()
 		switch {
 		case reply.Value:
 			return nil
@@ -53,7 +53,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
 		}
 		if applied || finalErr != nil {
-			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, grouped, finalErr)
+			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, firstBatch, finalErr)
 		}
 		if mongox.IsWriteConcernUnsatisfiable(err) {
 			return err // retrying cannot satisfy the write concern
@@ -62,7 +62,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 			cause = err
 		}
 		if !wait.For(resolveCtx, pause) {
-			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, grouped, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
+			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, firstBatch, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
 		}
 	}
 }

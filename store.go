@@ -27,8 +27,9 @@ import (
 )
 
 // Store keeps executions in one collection, one document per execution. It is safe for concurrent use. It
-// owns its MongoDB client only if Connect created the client. It runs no goroutines between calls, except for
-// a few milliseconds after a commit that notifies other processes.
+// owns its MongoDB client only if Connect created the client. It runs no goroutines between calls, except to
+// notify other processes of a commit, or to finish a shared command whose callers have returned. Close waits
+// for both.
 type Store struct {
 	cfg        Config
 	client     *mongo.Client

@@ -127,7 +127,7 @@ func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked b
 		return cmp.Or(s.writeToDeliveriesToDetectLocks(ctx, ids), errNotLocked)
 	})
 	switch {
-	case mongox.HasCode(err, codeWriteConflict):
+	case mongox.HasCode(err, mongox.CodeWriteConflict):
 		return true, nil
 	case !errors.Is(err, errNotLocked) && !errors.Is(err, mongo.ErrNoDocuments):
 		return false, err

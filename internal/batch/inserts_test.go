@@ -15,7 +15,7 @@ func TestSplitInsertReply(t *testing.T) {
 	secondFails := func(code int) mongo.BulkWriteException {
 		return mongo.BulkWriteException{WriteErrors: []mongo.BulkWriteError{{WriteError: mongo.WriteError{Index: 1, Code: code}}}}
 	}
-	const duplicateKey, interrupted = 11000, 11601
+	const duplicateKey, interrupted = 11000, mongox.CodeInterrupted
 	concernErr, rejected := secondFails(duplicateKey), mongo.CommandError{Code: mongox.CodeUnauthorized}
 	concernErr.WriteConcernError = &mongo.WriteConcernError{Code: 64}
 	sharedConcernErr := mongo.BulkWriteException{WriteConcernError: concernErr.WriteConcernError, WriteErrors: []mongo.BulkWriteError{}}

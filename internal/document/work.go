@@ -20,14 +20,14 @@ const (
 	MaxFastPathTimerBytes = 1 << 10
 )
 
-// claimScalarFields are the fields that a claim reads, other than the arrays of events and spawns.
-var claimScalarFields = bson.D{
+// claimCommonFields are the fields that a claim reads, other than the arrays of events and spawns.
+var claimCommonFields = bson.D{
 	e("version", 1), e("commits", 1), e("definition_id", 1), e("due_at", 1), e("dead_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 }
 
 // pendingEntriesProjection selects an execution's lease, timers, and first maxEntries events and spawns.
 func pendingEntriesProjection(maxEntries any) bson.D {
-	fields := slices.Clone(claimScalarFields)
+	fields := slices.Clone(claimCommonFields)
 	for _, kind := range SequencedKinds {
 		path := "$" + kind.Field()
 		fields = append(fields, e(kind.Field(), cond(op("$isArray", path), op("$slice", bson.A{path, maxEntries}), path)))
@@ -47,7 +47,7 @@ const ShallowEntries = 2
 
 // claimCandidateFewEntriesFields is a faster claimCandidateProjection without expressions. It fetches two
 // events and two spawns: enough to deliver a single pending entry, and to detect that there are more.
-var claimCandidateFewEntriesFields = rawbson.MustMarshal(append(slices.Clone(claimScalarFields),
+var claimCandidateFewEntriesFields = rawbson.MustMarshal(append(slices.Clone(claimCommonFields),
 	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
 ))
 

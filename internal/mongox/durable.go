@@ -110,7 +110,7 @@ func (c *DurableCollection) writeInSession(ctx context.Context, send writeFunc) 
 	switch hasOperationTime := session.OperationTime() != nil; {
 	case hasOperationTime && last.isReplicated():
 		c.topology.last.Store(&observedTopology{last.ServerInfo, sentAt})
-	case hasOperationTime, IsNotSent(err), IsOutcomeUnknown(err), IsCommandError(err):
+	case hasOperationTime, IsNotSent(err), IsOutcomeUnknown(err), IsCommandError(err): // the topology is unchanged, or the reply does not show it
 	default: // the server has been restarted as a standalone, and may not have journaled the write
 		c.topology.last.Store(nil)
 		if journalErr := c.awaitJournal(ctx); journalErr != nil {

@@ -36,7 +36,7 @@ var unknownOutcomeCodes = []int{
 	50, 262, // MaxTimeMSExpired, ExceededTimeLimit
 	64, 91, // WriteConcernFailed, ShutdownInProgress
 	189, 10107, 13435, 13436, // stepped down, not primary
-	9001, 11600, 11601, 11602, // socket error, operation interrupted
+	9001, 11600, CodeInterrupted, 11602, // socket error, operation interrupted
 }
 
 // atlasMessagesByCode maps a standard error code to the messages that Atlas sends for the same error. Atlas

@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// lockCommandTimeout limits each command that finds or escapes a lock.
+// lockCommandTimeout limits the commands that check for a lock or interrupt a blocked insert.
 const lockCommandTimeout = 2 * time.Second
 
 // BlockedError reports that an insert ended while it was waiting for a transaction's lock. The server inserts
