@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -232,4 +233,72 @@ func (u unsentInserts) SendOne(context.Context, bson.Raw) (bool, error) {
 func (u unsentInserts) SendBatch(ctx context.Context, docs []bson.Raw, _ time.Duration) []batch.Result[bool] {
 	_, err := u.SendOne(ctx, nil)
 	return slices.Repeat([]batch.Result[bool]{{SendAlone: true, Err: err}}, len(docs))
+}
+
+// A transaction that deletes a document which the batch has already inserted must not look like the blocking one.
+func TestLockOnInsertedDocumentIsNotWhereBatchStopped(t *testing.T) {
+	t.Parallel()
+	c := newBatchFixture(t, mongotest.ReplicaSet(t), "insert", batch.Config{SlotTimeout: time.Hour, MinBatchTimeout: 10 * time.Millisecond})
+	abort := c.insertInTransaction("locked")
+	done, locked := c.startCommit(t.Context(), newNoted("done", ""), oneEvent, 1), c.startCommit(t.Context(), newNoted("locked", ""), oneEvent, 2)
+	deleting := make(chan struct{})
+	var resends atomic.Int32
+	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		switch {
+		case m.Command != "insert" || m.N <= 2:
+		case m.Request.Lookup("startTransaction").Type != 0:
+			return mongotest.Hold(deleting)
+		default:
+			resends.Add(1)
+		}
+		return mongotest.Pass
+	})
+	close(c.held)
+	require.Eventually(t, func() bool { return c.direct.Load(t.Context(), "done", &notedExecution{}) == nil }, mongotest.Timeout, time.Millisecond)
+	session, err := c.direct.client.StartSession()
+	require.NoError(t, err)
+	defer session.EndSession(t.Context())
+	require.NoError(t, session.StartTransaction())
+	_, err = c.direct.executions.DeleteOne(mongo.NewSessionContext(t.Context(), session), rawbson.Op("_id", "done"))
+	require.NoError(t, err)
+	close(deleting)
+	require.Eventually(t, func() bool { return resends.Load() > 0 }, mongotest.Timeout, time.Millisecond)
+	require.NoError(t, session.CommitTransaction(t.Context()))
+	abort()
+
+	c.requireCreatedOnce("locked", <-locked)
+	if err := (<-done).err; err != nil { // the commit may look for its document before or after the deletion
+		require.ErrorIs(t, err, ErrUnknownOutcome)
+	}
+	require.ErrorIs(t, c.direct.Load(t.Context(), "done", &notedExecution{}), ErrNotFound, "the deleted execution is not recreated")
+}
+
+// The execution that caused a conflict can be deleted while the batch is in flight, so that the insert succeeds.
+func TestConflictBeforeUnansweredInsertIsNotFinal(t *testing.T) {
+	t.Parallel()
+	c := newBatchFixture(t, mongotest.Standalone(t), "insert", noTimeouts)
+	c.create("o")
+	ctx, cancel := context.WithCancel(t.Context())
+	got, other := c.startCommit(ctx, newNoted("o", ""), oneEvent, 1), c.startCommit(t.Context(), newNoted("other", ""), oneEvent, 2)
+	reached, release := holdSharedCommand(c.proxy.OnRequest, "insert")
+	close(c.held)
+	<-reached
+	var read atomic.Bool
+	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "find" && m.Request.Lookup("find").StringValue() == "executions" {
+			read.Store(true)
+		}
+		if m.Command == "insert" && m.N == 2 {
+			return mongotest.Cut
+		}
+		return mongotest.Pass
+	})
+	cancel()
+	require.Eventually(t, read.Load, mongotest.Timeout, time.Millisecond)
+	require.NoError(t, c.direct.Delete(t.Context(), "o", 1))
+	release()
+	err := (<-got).err
+	require.ErrorIs(t, err, ErrUnknownOutcome)
+	require.NotErrorIs(t, err, ErrConflict)
+	c.requireCreatedOnce("other", <-other)
 }

@@ -84,8 +84,8 @@ func (s *Store) recheckCommitErrAgainstLateReply(ctx context.Context, h *Header,
 	switch {
 	case reply.Value:
 		return nil
-	case conflict && errors.Is(reply.Err, firstBatch): // the batch is still in flight
-		return &unknownOutcomeError{executionID: a.ID, cause: firstBatch}
+	case conflict && reply.Err != nil && !mongox.IsNotSent(reply.Err): // the insert may have been applied since the read
+		return &unknownOutcomeError{executionID: a.ID, cause: reply.Err}
 	case conflict:
 		return finalErr
 	case reply.Err != nil && !unknown:

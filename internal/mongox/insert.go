@@ -33,7 +33,7 @@ func (e *BlockedError) Error() string {
 // InsertUnordered calls [mongo.Collection.InsertMany], unordered and with the durable write concern. ctx must
 // not have a session.
 //
-// A transaction that has inserted or deleted one of the IDs blocks the whole command. InsertUnordered looks for
+// A transaction that has inserted one of the IDs blocks the whole command. InsertUnordered looks for
 // such a lock once per interval. If it finds one, it interrupts the command and returns a *BlockedError.
 func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw, interval time.Duration) error {
 	insert := func(ctx context.Context, coll *mongo.Collection) error {
@@ -87,7 +87,8 @@ func killSession(ctx context.Context, client *mongo.Client, id bson.Raw) {
 }
 
 // isLocked reports whether inserting doc would wait for a transaction. It tries the insert in a transaction of
-// its own, which fails instead of waiting, and which is always aborted.
+// its own, which fails instead of waiting, and which is always aborted. A stored document never counts as
+// locked, even while a transaction deletes it, because the server reports a duplicate key first.
 func (c *DurableCollection) isLocked(ctx context.Context, doc bson.Raw) bool {
 	session, err := c.Database().Client().StartSession()
 	if err != nil {
