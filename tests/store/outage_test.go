@@ -52,7 +52,10 @@ var outageTests = tests{
 		var log lockedBuffer
 		var sent mongotest.Commands
 		client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
-		b.store = b.newStoreOn(t, client, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		b.store = b.newStoreOn(t, client, func(c *mongostore.Config) {
+			c.Logger = slog.New(slog.NewTextHandler(&log, nil))
+			c.OpTimeout = time.Hour // a batch that times out on a slow machine is resent as one command per lease
+		})
 		executions := numberedIDs("o-", b.rounds(1000))
 		for _, id := range executions {
 			b.create(t, id, emit("1", "2", "3"))
