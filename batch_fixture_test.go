@@ -33,15 +33,15 @@ var noTimeouts = batch.Config{SlotTimeout: time.Hour, MinBatchTimeout: time.Hour
 
 // newBatchFixture blocks the store with one "update", "insert" or "find" command in flight, so that later
 // calls of that kind are batched per cfg.
-func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg batch.Config) *batchFixture {
+func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg batch.Config, opts ...*options.ClientOptions) *batchFixture {
 	t.Helper()
 	client, database := server.Database(t)
 	c := &batchFixture{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
 	var err error
 	c.direct, err = New(client, Config{Database: database})
 	require.NoError(t, err)
-	c.store, err = New(server.Client(t, mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)),
-		Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})
+	opts = append([]*options.ClientOptions{mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)}, opts...)
+	c.store, err = New(server.Client(t, opts...), Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	cfg.MaxInFlight = 1
 	c.timers = make(chan *time.Timer, 1000)

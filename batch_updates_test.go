@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
@@ -109,6 +110,48 @@ func TestGroupCommitResolvesLostReply(t *testing.T) {
 		}
 		require.Equal(t, 1, c.proxy.Replies().Cut)
 	})
+}
+
+// The server applies a shared command, its reply is lost, and the server rejects the driver's retry.
+func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server for its fail point")
+	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Node(0).Server()
+	c := newBatchFixture(t, server, "update", noTimeouts, options.Client().SetRetryWrites(true).SetAppName("retrying"))
+	stale := c.create("stale")
+	_, err := c.direct.Commit(t.Context(), c.load("stale"), Changes{})
+	require.NoError(t, err)
+	results := map[string]<-chan commitReturn{}
+	for i, run := range []*plainExecution{c.create("applied"), c.create("overwritten"), c.create("deleted"), stale} {
+		results[run.ID] = c.startCommit(t.Context(), run, Changes{}, i+1)
+	}
+	applied, loseReply := make(chan struct{}), make(chan struct{})
+	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command != "update" || m.N != 2 {
+			return mongotest.Pass
+		}
+		close(applied)
+		select {
+		case <-loseReply:
+		case <-t.Context().Done():
+		}
+		return mongotest.Cut
+	})
+	close(c.held)
+	<-applied
+	c.overwriteCommitID("overwritten")
+	require.NoError(t, c.direct.Delete(t.Context(), "deleted", 2))
+	const overloaded = 462
+	mongotest.FailCommand(t, c.direct.client, mongotest.FailPoint{Commands: []string{"update"}, AppName: "retrying", Times: 1, ErrorCode: overloaded, ErrorLabels: []string{}})
+	close(loseReply)
+
+	require.NoError(t, (<-results["applied"]).err)
+	require.ErrorIs(t, (<-results["stale"]).err, ErrConflict)
+	for _, id := range []string{"overwritten", "deleted"} {
+		err := (<-results[id]).err
+		require.ErrorIs(t, err, ErrUnknownOutcome, id)
+		require.NotErrorIs(t, err, ErrConflict, id)
+	}
 }
 
 // createLocked creates an execution that a transaction locks until unlock is called.

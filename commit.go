@@ -3,6 +3,7 @@ package mongostore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -168,6 +169,11 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0
 		var matched bool
 		matched, sendErr = s.sendCommit(ctx, a)
+		if errors.Is(sendErr, batch.ErrRejected) {
+			s.rememberIfDriverMayHaveRetried(ctx, h, a)
+			a.sendUnbatched = true
+			matched, sendErr = s.sendCommit(ctx, a)
+		}
 		if matched {
 			return nil
 		}

@@ -235,9 +235,7 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	switch {
 	case writeErr == nil:
 	case mongox.IsCommandError(writeErr):
-		if !s.isStandalone(ctx) { // on a replica set the driver retries writes, so an earlier try may have succeeded
-			h.rememberUnknownOutcomeCommit(a)
-		}
+		s.rememberIfDriverMayHaveRetried(ctx, h, a)
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
 		return newFailedWriteClassification(writeErr)
 	}
@@ -261,6 +259,14 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 		h.cache.unknownOutcomeCommits = nil // another writer has committed, so our unconfirmed commits can no longer be applied
 	}
 	return c
+}
+
+// rememberIfDriverMayHaveRetried records that a commit may have been applied although the server rejected its
+// command. On a replica set the driver retries writes, so an earlier try may have succeeded.
+func (s *Store) rememberIfDriverMayHaveRetried(ctx context.Context, h *Header, a *commitAttempt) {
+	if !s.isStandalone(ctx) {
+		h.rememberUnknownOutcomeCommit(a)
+	}
 }
 
 // classifyMissingDocument classifies a write whose document does not exist. A first commit must be resent as

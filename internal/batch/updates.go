@@ -19,6 +19,10 @@ import (
 // update operators other than $setOnInsert.
 type Update struct{ Filter, Change bson.Raw }
 
+// ErrRejected means that the server rejected a whole batch of updates, so each must be sent alone. An update may
+// have been applied nonetheless, because the rejected command can be the driver's retry of an applied one.
+var ErrRejected = errors.New("the server rejected the command that concurrent calls share")
+
 // Updates is a Sender whose value says whether an update matched its document.
 type Updates struct{ Coll *mongox.DurableCollection }
 
@@ -60,6 +64,9 @@ func splitUpdateReply(count int, res *mongo.BulkWriteResult, err error) []Result
 		return slices.Repeat([]Result[bool]{{Err: mongox.WithoutRejectedWrites(err)}}, count)
 	case mongox.IsNotSent(err):
 		return slices.Repeat([]Result[bool]{{SendAlone: true, Err: err}}, count)
+	// A user who may update but not insert is never authorized to send a batch, which consists of upserts.
+	case mongox.IsCommandError(err) && !mongox.HasCode(err, mongox.CodeUnauthorized):
+		return slices.Repeat([]Result[bool]{{Err: ErrRejected}}, count)
 	case !errors.As(err, &failed):
 		return slices.Repeat([]Result[bool]{{SendAlone: true}}, count)
 	}

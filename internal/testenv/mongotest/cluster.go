@@ -156,6 +156,13 @@ func (n *Node) Client(opts ...*options.ClientOptions) *mongo.Client {
 	return Connect(n.c.tb, n.URI(), opts...)
 }
 
+// Server returns the node as a [Server], for fixtures that take one.
+func (n *Node) Server() *Server {
+	server := &Server{uri: n.URI()}
+	n.c.tb.Cleanup(server.Stop)
+	return server
+}
+
 // Kill sends SIGKILL and waits for the node to exit.
 func (n *Node) Kill() {
 	n.c.tb.Helper()
