@@ -120,7 +120,7 @@ func TestBatchedLoadSurvivesOtherCallersAndLostReplies(t *testing.T) {
 		"the reply arrives":    func(_ *batchFixture, release func()) { release() },
 		"the connection drops": func(c *batchFixture, _ func()) { c.proxy.CutAll() },
 		"the reply is overdue": func(c *batchFixture, _ func()) {
-			for len(c.timers) > 0 {
+			for range 3 { // one timer for each load
 				(<-c.timers).Reset(0)
 			}
 		},

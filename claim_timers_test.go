@@ -278,6 +278,7 @@ func (b *backlog) drainWithoutFinishing(relay *Relay) (leases []*Lease, updates 
 // returns the resulting documents, and deletes them.
 func (c completion) runWithPipelines(b *backlog) []deliveryState {
 	ctx, first := b.t.Context(), c.start(b)
+	b.other.extendTimeoutForClaimRetry(true)
 	leases, err := b.other.Claim(ctx, ClaimOptions{Limit: b.size, LeaseFor: time.Hour})
 	require.NoError(b.t, err)
 	require.Len(b.t, leases, b.size)

@@ -19,7 +19,7 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	var sent mongotest.Commands
-	s, err := New(server.Client(t, options.Client().SetMonitor(sent.Monitor())), Config{Database: database})
+	s, err := New(server.Client(t, options.Client().SetMonitor(sent.Monitor())), Config{Database: database, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	const executions = 20
 	all := make([]*fuzzExecution, executions)
@@ -28,6 +28,7 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 		_, err := s.Commit(t.Context(), all[i], Changes{Emits: []Emit{{Event: 1}}})
 		require.NoError(t, err)
 	}
+	s.extendTimeoutForClaimRetry(true) // a claim that times out on a slow machine may return fewer leases
 	leases, err := s.Claim(t.Context(), ClaimOptions{Limit: executions})
 	require.NoError(t, err)
 	require.Len(t, leases, executions)

@@ -90,7 +90,7 @@ func orders(n int) (ps []outbox.Payload) {
 
 func drain(t testing.TB, bus *outbox.Bus) int {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
 	n, err := bus.Drain(ctx)
 	require.NoError(t, err)

@@ -85,7 +85,7 @@ func (b *bundle) relay(t *testing.T, d *deliveries, cfg mongostore.RelayConfig) 
 
 func drain(t *testing.T, r *mongostore.Relay) int {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
 	n, err := r.Drain(ctx)
 	require.NoError(t, err)
