@@ -118,6 +118,7 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 	mongotest.SkipIfShort(t, "starts a server for its fail point")
 	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Node(0).Server()
 	c := newBatchFixture(t, server, "update", noTimeouts, options.Client().SetRetryWrites(true).SetAppName("retrying"))
+	const overloaded = 462
 	stale := c.create("stale")
 	_, err := c.direct.Commit(t.Context(), c.load("stale"), Changes{})
 	require.NoError(t, err)
@@ -126,7 +127,11 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 		results[run.ID] = c.startCommit(t.Context(), run, Changes{}, i+1)
 	}
 	applied, loseReply := make(chan struct{}), make(chan struct{})
+	var batchWasRejected atomic.Bool
 	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if code, _ := m.Reply.Lookup("code").AsInt64OK(); code == overloaded && bytes.Contains(m.Request, []byte("$setOnInsert")) {
+			batchWasRejected.Store(true)
+		}
 		if m.Command != "update" || m.N != 2 {
 			return mongotest.Pass
 		}
@@ -141,7 +146,6 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 	<-applied
 	c.overwriteCommitID("overwritten")
 	require.NoError(t, c.direct.Delete(t.Context(), "deleted", 2))
-	const overloaded = 462
 	mongotest.FailCommand(t, c.direct.client, mongotest.FailPoint{Commands: []string{"update"}, AppName: "retrying", Times: 1, ErrorCode: overloaded, ErrorLabels: []string{}})
 	close(loseReply)
 
@@ -152,6 +156,7 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 		require.ErrorIs(t, err, ErrUnknownOutcome, id)
 		require.NotErrorIs(t, err, ErrConflict, id)
 	}
+	require.True(t, batchWasRejected.Load())
 }
 
 // createLocked creates an execution that a transaction locks until unlock is called.

@@ -241,6 +241,8 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	}
 	doc, err := s.readCommitDiagnosticFields(ctx, a)
 	switch {
+	case mongox.IsRejection(err) && !mongox.IsAccessDenied(err) && h.commitsWithUnknownOutcome() != nil:
+		return newFailedWriteClassification(rejectedReadError{err})
 	case err != nil && writeErr != nil && !isOutcomeUnknown(err) && !mongox.IsNotSent(err):
 		return newFailedWriteClassification(writeErr) // the server rejected the read as well
 	case err != nil:
@@ -260,6 +262,12 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	}
 	return c
 }
+
+// rejectedReadError means that the server rejected the read that would show whether a commit was applied, for
+// example under overload. The outcome stays unknown, so the read must be repeated.
+type rejectedReadError struct{ error }
+
+func (e rejectedReadError) Unwrap() error { return e.error }
 
 // rememberIfDriverMayHaveRetried records that a commit may have been applied although the server rejected its
 // command. On a replica set the driver retries writes, so an earlier try may have succeeded.

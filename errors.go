@@ -276,7 +276,7 @@ func newTooLargeError(op, id string, bytes int) error {
 
 // isOutcomeUnknown reports whether a write that failed with err may have been applied, or may still be.
 func isOutcomeUnknown(err error) bool {
-	return !isNonRetryableStoreError(err) && mongox.IsOutcomeUnknown(err)
+	return !isNonRetryableStoreError(err) && (mongox.IsOutcomeUnknown(err) || errors.As(err, new(rejectedReadError)))
 }
 
 // writeMayHaveApplied is like isOutcomeUnknown, but is also true if the server rejected the write. The driver

@@ -64,7 +64,7 @@ func splitUpdateReply(count int, res *mongo.BulkWriteResult, err error) []Result
 		return slices.Repeat([]Result[bool]{{Err: mongox.WithoutRejectedWrites(err)}}, count)
 	case mongox.IsNotSent(err):
 		return slices.Repeat([]Result[bool]{{SendAlone: true, Err: err}}, count)
-	// A user who may update but not insert is never authorized to send a batch, which consists of upserts.
+	// A batch consists of upserts, so for a user who may not insert, the server rejects even its first try.
 	case mongox.IsCommandError(err) && !mongox.HasCode(err, mongox.CodeUnauthorized):
 		return slices.Repeat([]Result[bool]{{Err: ErrRejected}}, count)
 	case !errors.As(err, &failed):

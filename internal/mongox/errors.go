@@ -64,6 +64,9 @@ func IsLoginFailure(err error) bool {
 	return HasCode(err, CodeAuthenticationFailed, CodeMechanismUnavailable)
 }
 
+// IsAccessDenied reports whether the login failed or the user lacks a privilege.
+func IsAccessDenied(err error) bool { return IsLoginFailure(err) || HasCode(err, CodeUnauthorized) }
+
 // IsRejection reports whether the server rejected a command, as opposed to a timeout, an
 // interruption or a lost connection. It is false for nil.
 func IsRejection(err error) bool { return IsCommandError(err) && !IsOutcomeUnknown(err) }

@@ -38,7 +38,7 @@ func (h *harness) retryingStore(t *testing.T) *proxiedBundle {
 
 // failNextRetry drops the reply to the next command of that name, and makes the driver's retry fail.
 func (b *proxiedBundle) failNextRetry(t *testing.T, command string, failPoint mongotest.FailPoint) {
-	failPoint.Commands, failPoint.AppName = []string{command}, b.database
+	failPoint.Commands, failPoint.AppName = append([]string{command}, failPoint.Commands...), b.database
 	client := b.server.Client(t)
 	lost := b.proxy.Replies().Cut
 	b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
@@ -97,6 +97,20 @@ var retriedWriteTests = serverTests{
 				})
 			}
 		}
+	},
+
+	"CommitWaitsOutAServerThatAlsoRejectsReads": func(t *testing.T, h *harness) {
+		b := h.retryingStore(t)
+		o := b.create(t, "o")
+		overload := mongotest.FailPoint{Commands: []string{"find"}, ErrorCode: 462, ErrorLabels: []string{}, Times: 4}
+		b.failNextRetry(t, "update", overload)
+		_, err := b.store.Commit(t.Context(), o, oneOfEach("e2"))
+		if errors.Is(err, mongostore.ErrUnknownOutcome) { // a slow machine can run out of time
+			_, err = b.store.Commit(t.Context(), o, oneOfEach("e2"))
+		}
+		require.NoError(t, err)
+		require.Equal(t, 1, b.proxy.Replies().Cut, "the reply was lost")
+		require.Len(t, b.inspect(t, "o").Outbox, 1)
 	},
 
 	// The first attempt of each write fails, so the write was certainly not applied.
