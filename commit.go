@@ -40,7 +40,8 @@ import (
 // Returns ErrTooLarge if the document would exceed 16 MiB.
 // Returns ErrLeaseLost if the Token of an acked entry no longer holds the lease.
 // Returns ErrDamaged if the document or a counter has a field of the wrong type.
-// Returns ErrUnknownOutcome if the outcome could not be determined in time.
+// Returns ErrUnknownOutcome if the outcome could not be determined in time. On a replica set, it also
+// wraps the error of a server that rejects both the write and the read that would show its outcome.
 func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitResult, error) {
 	c, err := s.encodeCommit(ctx, exe, &ch)
 	if err != nil {
@@ -185,6 +186,9 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 			writeErr = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.checkCommitStatusAndPrepareResend(ctx, h, a, writeErr)
+		if errors.As(err, new(rejectedReadError)) { // do not wait for a server that may reject commands for good
+			return &unknownOutcomeError{executionID: a.ID, serverRejectsCommands: true, cause: cmp.Or(writeErr, err)}
+		}
 		// The call above reads the document to learn whether the commit was applied. If that read could not
 		// be sent, the outcome is unknown: a write error describes only the last of the driver's tries.
 		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)

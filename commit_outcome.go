@@ -264,7 +264,7 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 }
 
 // rejectedReadError means that the server rejected the read that would show whether a commit was applied, for
-// example under overload. The outcome stays unknown, so the read must be repeated.
+// example under overload. The commit's outcome therefore stays unknown.
 type rejectedReadError struct{ error }
 
 func (e rejectedReadError) Unwrap() error { return e.error }

@@ -21,7 +21,7 @@ var (
 	// ErrExists is returned when a first commit finds that the execution already exists. The error is a
 	// *ConflictError and also matches ErrConflict.
 	ErrExists = errors.New("mongostore: exists")
-	// ErrUnknownOutcome is returned when the store could not determine in time whether a write was applied.
+	// ErrUnknownOutcome is returned when the store could not determine whether a write was applied.
 	// Call Commit again with the same value and changes: the commit is applied at most once.
 	ErrUnknownOutcome = errors.New("mongostore: unknown outcome")
 	// ErrTooLarge is returned when a document would exceed the server's limit of 16 MiB. Nothing was written.
@@ -161,10 +161,11 @@ func errorIfDocumentDamaged(r *document.Reader) error {
 }
 
 type unknownOutcomeError struct {
-	executionID        string
-	retryCannotResolve bool // even a retry cannot tell whether the write was applied, e.g. the execution was deleted
-	cause              error
-	ctxErr             error
+	executionID           string
+	serverRejectsCommands bool // the server rejected both the write and the read that would show its outcome
+	retryCannotResolve    bool // even a retry cannot tell whether the write was applied, e.g. the execution was deleted
+	cause                 error
+	ctxErr                error
 }
 
 func (e *unknownOutcomeError) Error() string {

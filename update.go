@@ -41,7 +41,8 @@ type UpdateOptions struct {
 //
 // Returns ErrNotFound if the execution does not exist and opts.Create is not set.
 // Returns ErrInvalid if fn is nil or changes the ID or Version.
-// Returns ErrUnknownOutcome if ctx ended before the outcome was known, or it can no longer be determined.
+// Returns ErrUnknownOutcome if ctx ended before the outcome was known, if it can no longer be determined, or
+// if the server rejects both the write and the read that would show it.
 // Other errors are as for Load and Commit.
 func (s *Store) Update(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (CommitResult, error) {
 	if fn == nil {
@@ -150,7 +151,7 @@ func resetExecution(exe Execution, id string) error {
 // resending the commit can reveal whether it was.
 func isResolvableUnknownOutcome(err error) bool {
 	unknown, ok := err.(*unknownOutcomeError)
-	return ok && !unknown.retryCannotResolve
+	return ok && !unknown.retryCannotResolve && !unknown.serverRejectsCommands
 }
 
 // canRerunWithoutDuplicatingEvent reports whether Update can start over without handling the event twice, after a commit

@@ -28,6 +28,9 @@ var retryErrors = map[string]mongotest.FailPoint{
 	"unauthorized":        {ErrorCode: 13, Times: 1},
 }
 
+// triesPerRead is how often the store sends a read that fails.
+const triesPerRead = 2
+
 // retryingStore returns a proxied store with retryable writes, whose fail points affect no other test.
 func (h *harness) retryingStore(t *testing.T) *proxiedBundle {
 	t.Helper()
@@ -99,18 +102,33 @@ var retriedWriteTests = serverTests{
 		}
 	},
 
-	"CommitWaitsOutAServerThatAlsoRejectsReads": func(t *testing.T, h *harness) {
+	"RejectedRetryAndReadLeaveTheOutcomeUnknown": func(t *testing.T, h *harness) {
 		b := h.retryingStore(t)
 		o := b.create(t, "o")
-		overload := mongotest.FailPoint{Commands: []string{"find"}, ErrorCode: 462, ErrorLabels: []string{}, Times: 4}
-		b.failNextRetry(t, "update", overload)
+		b.failNextRetry(t, "update", mongotest.FailPoint{Commands: []string{"find"}, ErrorCode: 462, ErrorLabels: []string{}, Times: 1 + triesPerRead})
 		_, err := b.store.Commit(t.Context(), o, oneOfEach("e2"))
-		if errors.Is(err, mongostore.ErrUnknownOutcome) { // a slow machine can run out of time
-			_, err = b.store.Commit(t.Context(), o, oneOfEach("e2"))
-		}
+		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
+		require.ErrorContains(t, err, "failCommand")
+		_, err = b.store.Commit(t.Context(), o, oneOfEach("e2"))
 		require.NoError(t, err)
 		require.Equal(t, 1, b.proxy.Replies().Cut, "the reply was lost")
 		require.Len(t, b.inspect(t, "o").Outbox, 1)
+	},
+
+	"UpdateDoesNotWaitForAServerThatRejectsEverything": func(t *testing.T, h *harness) {
+		b := h.retryingStore(t)
+		b.create(t, "o")
+		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
+		defer cancel()
+		var readsBefore int
+		_, err := b.store.Update(ctx, "o", new(order), mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
+			readsBefore = b.proxy.Seen("find")
+			mongotest.FailCommand(t, b.server.Client(t), mongotest.FailPoint{Commands: []string{"update", "find"}, AppName: b.database, ErrorCode: 8000})
+			return nil
+		})
+		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
+		require.ErrorContains(t, err, "failCommand")
+		require.Equal(t, triesPerRead, b.proxy.Seen("find")-readsBefore, "the store reads once")
 	},
 
 	// The first attempt of each write fails, so the write was certainly not applied.
