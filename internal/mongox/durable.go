@@ -10,6 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore/internal/sharding"
 )
 
 // DurableCollection is a collection whose majority writes are journaled before they are acknowledged, on any
@@ -75,14 +77,23 @@ func (c *DurableCollection) IsStandalone(ctx context.Context) bool {
 	return standalone
 }
 
+// Routing returns the Routing for the server, or sharding.Direct while the server does not answer. Only the first
+// successful call sends a command.
+func (c *DurableCollection) Routing(ctx context.Context) sharding.Routing {
+	return c.topology.routing(ctx)
+}
+
 // writeFunc sends one write to coll.
 type writeFunc func(ctx context.Context, coll *mongo.Collection) error
 
 // write calls send with the collection whose write concern suits the current topology. It returns
 // [ErrNotSent] if the topology cannot be determined.
 func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
-	if c.standaloneColl == nil || mongo.SessionFromContext(ctx) != nil { // inside a transaction, only the write concern of the commit matters
+	if mongo.SessionFromContext(ctx) != nil { // inside a transaction, only the outcome and write concern of the commit matter
 		return send(ctx, c.Collection)
+	}
+	if c.standaloneColl == nil {
+		return c.Routing(ctx).WriteError(send(ctx, c.Collection))
 	}
 	if last := c.topology.last.Load(); last.isReplicated() && !last.isFresh() {
 		return c.writeInSession(ctx, send)
@@ -94,7 +105,7 @@ func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 	case standalone:
 		return send(ctx, c.standaloneColl)
 	}
-	return send(ctx, c.Collection)
+	return c.topology.knownRouting().WriteError(send(ctx, c.Collection))
 }
 
 // writeInSession sends a write to a server that was last seen to be replicated. The session shows whether that
@@ -106,7 +117,7 @@ func (c *DurableCollection) writeInSession(ctx context.Context, send writeFunc) 
 	}
 	defer session.EndSession(ctx)
 	last, sentAt := c.topology.last.Load(), time.Now()
-	err = send(mongo.NewSessionContext(ctx, session), c.Collection)
+	err = c.topology.knownRouting().WriteError(send(mongo.NewSessionContext(ctx, session), c.Collection))
 	switch hasOperationTime := session.OperationTime() != nil; {
 	case hasOperationTime && last.isReplicated():
 		c.topology.last.Store(&observedTopology{last.ServerInfo, sentAt})

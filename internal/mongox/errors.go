@@ -6,6 +6,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
+
+	"github.com/execstore/mongostore/internal/sharding"
 )
 
 // MongoDB server error codes, for use with HasCode.
@@ -37,6 +39,8 @@ var unknownOutcomeCodes = []int{
 	64, 91, // WriteConcernFailed, ShutdownInProgress
 	189, 10107, 13435, 13436, // stepped down, not primary
 	9001, 11600, CodeInterrupted, 11602, // socket error, operation interrupted
+	65, 82, 83, 133, 175, 202, // a router lost a shard, or gave up on a moving chunk
+	70, 90, 150, 384, 13388,
 }
 
 // atlasMessagesByCode maps a standard error code to the messages that Atlas sends for the same error. Atlas
@@ -77,6 +81,9 @@ func IsOutcomeUnknown(err error) bool {
 	if err == nil || IsNotSent(err) {
 		return false
 	}
+	if errors.As(err, new(*sharding.UnconfirmedError)) {
+		return true
+	}
 	var we mongo.WriteException
 	if errors.As(err, &we) {
 		return len(we.WriteErrors) == 0 || HasCode(err, unknownOutcomeCodes...)
@@ -101,9 +108,13 @@ func WithoutRejectedWrites(err error) error {
 	if !errors.As(err, &bulk) {
 		return err
 	}
+	unconfirmed := errors.As(err, new(*sharding.UnconfirmedError))
 	bulk.WriteErrors = slices.DeleteFunc(slices.Clone(bulk.WriteErrors), func(e mongo.BulkWriteError) bool {
-		return !slices.Contains(unknownOutcomeCodes, e.Code)
+		return !slices.Contains(unknownOutcomeCodes, e.Code) && (!unconfirmed || sharding.IsFinal(e.Code))
 	})
+	if unconfirmed {
+		return &sharding.UnconfirmedError{Err: bulk}
+	}
 	return bulk
 }
 

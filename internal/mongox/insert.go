@@ -34,7 +34,8 @@ func (e *BlockedError) Error() string {
 // not have a session.
 //
 // A transaction that has inserted one of the IDs blocks the whole command. InsertUnordered looks for
-// such a lock once per interval. If it finds one, it interrupts the command and returns a *BlockedError.
+// such a lock once per interval. If it finds one, it interrupts the command and returns a *BlockedError. Behind a
+// router it returns the interruption itself, because shards insert in parallel and not in order.
 func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw, interval time.Duration) error {
 	insert := func(ctx context.Context, coll *mongo.Collection) error {
 		_, err := coll.InsertMany(ctx, docs, options.InsertMany().SetOrdered(false))
@@ -47,7 +48,7 @@ func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw
 		stop := c.interruptIfBlocked(ctx, mongo.SessionFromContext(sessionCtx).ID(), docs, interval)
 		err := insert(sessionCtx, coll)
 		locked := stop()
-		if locked < 0 || !HasCode(err, CodeInterrupted) && !mongo.IsTimeout(err) || IsNotSent(err) {
+		if locked < 0 || !HasCode(err, CodeInterrupted) && !mongo.IsTimeout(err) || IsNotSent(err) || c.Routing(ctx).IsSharded() {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)

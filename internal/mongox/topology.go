@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/sharding"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -57,6 +58,24 @@ const topologyTTL = time.Second
 type topologyCache struct {
 	client *mongo.Client
 	last   atomic.Pointer[observedTopology] // nil if unknown
+	chosen atomic.Pointer[sharding.Routing] // nil until the first hello reply
+}
+
+// routing returns the Routing for the server. It is chosen once, because a router never becomes another kind of
+// server. While the server does not answer, the result is sharding.Direct.
+func (c *topologyCache) routing(ctx context.Context) sharding.Routing {
+	if c.chosen.Load() == nil {
+		_, _ = c.isStandalone(WithoutSession(ctx)) // the caller's own command reports an unavailable server
+	}
+	return c.knownRouting()
+}
+
+// knownRouting is like routing, but sends no command.
+func (c *topologyCache) knownRouting() sharding.Routing {
+	if chosen := c.chosen.Load(); chosen != nil {
+		return *chosen
+	}
+	return sharding.Direct
 }
 
 type observedTopology struct {
@@ -83,6 +102,8 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 		server, err := Hello(ctx, c.client)
 		switch {
 		case err == nil:
+			routing := sharding.For(server.Router)
+			c.chosen.CompareAndSwap(nil, &routing)
 			c.last.Store(&observedTopology{server, sentAt})
 			return server.Standalone, nil
 		case last != nil && !last.Standalone: // assume it is still a replica set, rather than fail a command that the driver could retry

@@ -20,6 +20,7 @@ type Demand struct {
 	Limit         int  // maximum number of leases
 	Idle          int  // number of idle workers; this many leases can start immediately
 	FirstAttempts bool // claim only work that has never been attempted
+	Exhaustive    bool // a claim that finds nothing ends Drain, so it must not skip an unavailable shard
 }
 
 const (

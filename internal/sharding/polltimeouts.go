@@ -1,0 +1,59 @@
+package sharding
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	normalPollTimeout   = 500 * time.Millisecond
+	degradedPollTimeout = 100 * time.Millisecond
+	minLongPollTimeout  = time.Second
+	maxLongPollTimeout  = 8 * time.Second // below the default timeout of a command
+	longPollSpacing     = 5               // a long poll starts at most once per this many times its timeout
+)
+
+// pollTimeouts chooses how long a poll waits for the shards. While a shard is silent, every poll takes its whole
+// timeout, so polls are short. The shard may only be slow, so an occasional poll is long.
+type pollTimeouts struct {
+	now func() time.Time
+
+	mu             sync.Mutex
+	degraded       bool
+	longTimeout    time.Duration
+	nextLongPollAt time.Time
+	foundWork      bool // a poll has found work since the last long poll
+}
+
+func (p *pollTimeouts) next() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch now := p.now(); {
+	case !p.degraded:
+		return normalPollTimeout
+	case now.Before(p.nextLongPollAt):
+		return degradedPollTimeout
+	default:
+		// A longer poll would delay the healthy shards' work, so it grows only while they have none.
+		if p.longTimeout = min(max(2*p.longTimeout, minLongPollTimeout), maxLongPollTimeout); p.foundWork {
+			p.longTimeout = minLongPollTimeout
+		}
+		p.nextLongPollAt, p.foundWork = now.Add(longPollSpacing*p.longTimeout), false
+		return p.longTimeout
+	}
+}
+
+func (p *pollTimeouts) record(partial, foundWork bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !partial {
+		p.longTimeout, p.nextLongPollAt = 0, time.Time{}
+	}
+	p.degraded, p.foundWork = partial, partial && (p.foundWork || foundWork)
+}
+
+func (p *pollTimeouts) isDegraded() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.degraded
+}

@@ -1,0 +1,45 @@
+package sharding
+
+import (
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+)
+
+// router is the Routing behind a mongos.
+type router struct{ pollTimeouts pollTimeouts }
+
+func newRouter() *router { return &router{pollTimeouts: pollTimeouts{now: time.Now}} }
+
+// Updates uses one statement per document. A router broadcasts an updateMany without checking which shard owns
+// what, so a document in a moving chunk is updated never, once or twice (SERVER-20361).
+func (*router) Updates(n int, hint any, build func(from, to int) (bson.D, any)) []mongo.WriteModel {
+	models := make([]mongo.WriteModel, n)
+	for i := range models {
+		filter, update := build(i, i+1)
+		models[i] = mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update).SetHint(hint)
+	}
+	return models
+}
+
+// Barrier reaches the shard of each document, because every shard has its own majority.
+func (*router) Barrier(filters []bson.D) []mongo.WriteModel {
+	models := make([]mongo.WriteModel, len(filters))
+	for i, filter := range filters {
+		models[i] = noOpUpdate(append(slices.Clip(filter), bson.E{Key: absentField, Value: true}))
+	}
+	return models
+}
+
+// WholeTransactionReader uses linearizable reads. Shards commit their parts of a transaction at different
+// times, and a local or majority read does not wait for a late one. A snapshot read would, but it reads at the
+// router's time, and so can miss a write that another router has just acknowledged.
+func (*router) WholeTransactionReader(coll *mongo.Collection) *mongo.Collection {
+	return coll.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
+}
+
+func (*router) IsSharded() bool { return true }
