@@ -30,7 +30,7 @@ const (
 )
 
 // installFromArchive downloads MongoDB's official archive, verifies its published checksum and
-// extracts mongod.
+// extracts mongod and mongos.
 func installFromArchive(ctx context.Context, dir string) error {
 	address, err := archiveURL()
 	if err != nil {
@@ -44,7 +44,7 @@ func installFromArchive(ctx context.Context, dir string) error {
 		return err
 	}
 	if err = downloadVerified(ctx, address, archive); err == nil {
-		err = extractMongod(archive, filepath.Join(dir, "bin", "mongod"))
+		err = extractServers(archive, filepath.Join(dir, "bin"))
 	}
 	if err := errors.Join(err, archive.Close(), os.Remove(archive.Name())); err != nil {
 		return fmt.Errorf("cannot download %s: %w; retry or set %s", address.Redacted(), err, EnvMirror)
@@ -150,8 +150,9 @@ func (p *progressWriter) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// extractMongod writes the archive's bin/mongod to path. Names from the archive are never used as file paths.
-func extractMongod(archive io.ReadSeeker, path string) error {
+// extractServers writes the archive's bin/mongod and bin/mongos to dir. Only mongod is required, because most
+// tests need no router. Names from the archive are never used as file paths.
+func extractServers(archive io.ReadSeeker, dir string) error {
 	if _, err := archive.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
@@ -159,17 +160,28 @@ func extractMongod(archive io.ReadSeeker, path string) error {
 	if err != nil {
 		return err
 	}
-	for files := tar.NewReader(unzipped); ; {
+	missing := map[string]bool{"mongod": true, "mongos": true}
+	for files := tar.NewReader(unzipped); len(missing) > 0; {
 		header, err := files.Next()
-		switch {
-		case errors.Is(err, io.EOF):
-			return errors.New("the archive has no bin/mongod")
-		case err != nil:
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
 			return err
-		case header.Typeflag == tar.TypeReg && strings.HasSuffix("/"+header.Name, "/bin/mongod"):
-			return writeExecutable(path, files)
+		}
+		for name := range missing {
+			if header.Typeflag == tar.TypeReg && strings.HasSuffix("/"+header.Name, "/bin/"+name) {
+				delete(missing, name)
+				if err := writeExecutable(filepath.Join(dir, name), files); err != nil {
+					return err
+				}
+			}
 		}
 	}
+	if missing["mongod"] {
+		return errors.New("the archive has no bin/mongod")
+	}
+	return nil
 }
 
 func writeExecutable(path string, from io.Reader) error {
