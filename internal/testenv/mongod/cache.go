@@ -39,6 +39,19 @@ func Find() (string, error) {
 	return filepath.Join(dir, "bin", "mongod"), nil
 }
 
+// findRouter returns the path of the mongos next to a mongod. One from elsewhere might be of another version.
+func findRouter(binary string) (string, error) {
+	bin := filepath.Dir(binary)
+	router, err := exec.LookPath(filepath.Join(bin, "mongos"))
+	if err == nil {
+		return router, nil
+	}
+	if dir, err := cacheDir(); err == nil && dir == filepath.Dir(bin) {
+		return "", fmt.Errorf("no mongos in the cached installation: delete %s to install it again", dir)
+	}
+	return "", fmt.Errorf("no mongos next to %s", binary)
+}
+
 // installedMarker is the name of the file that marks a finished installation.
 const installedMarker = "complete"
 

@@ -31,6 +31,9 @@ type Launcher func(ctx context.Context, c Container) (addr string, remove func()
 // OpenContainer starts a server with launch and waits until it accepts writes. Every error is an
 // *UnavailableError.
 func OpenContainer(ctx context.Context, launch Launcher, topology Topology, opts OpenOptions) (*Server, error) {
+	if topology == ShardedServer {
+		return nil, &UnavailableError{Reason: "a sharded cluster is not started in Docker"}
+	}
 	c := Container{
 		Name:   fmt.Sprintf("mongostore-mongod-%d-%016x", os.Getpid(), rand.Uint64()),
 		Image:  cmp.Or(os.Getenv(EnvImage), defaultImage),

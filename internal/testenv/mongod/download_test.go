@@ -104,6 +104,13 @@ func TestDownloadIsCached(t *testing.T) {
 	requireInstalled(t)
 }
 
+func TestCacheWithoutRouterSaysWhatToDelete(t *testing.T) {
+	useEmptyMachine(t, "")
+	useMirror(t, validMirrorHandler(buildArchive(t, "mongod", fakeMongod)))
+	_, err := allSources.ShardedBinary(t.Context())
+	require.ErrorContains(t, err, "no mongos in the cached installation: delete ")
+}
+
 func TestFailedDownloadReportsOneLineAndCachesNothing(t *testing.T) {
 	good := buildArchive(t, "mongod", fakeMongod)
 	half := good[:len(good)/2]

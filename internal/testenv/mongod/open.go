@@ -11,10 +11,11 @@ import (
 
 // Environment variables that select the test server.
 const (
-	EnvURI    = "MONGOSTORE_TEST_URI"    // URI of a running standalone server or replica set
-	EnvRSURI  = "MONGOSTORE_TEST_RS_URI" // URI of a running replica set
-	EnvImage  = "MONGOSTORE_TEST_IMAGE"  // Docker image
-	EnvServer = "MONGOSTORE_TEST_SERVER" // comma-separated names of the allowed sources
+	EnvURI        = "MONGOSTORE_TEST_URI"         // URI of a running standalone server or replica set
+	EnvRSURI      = "MONGOSTORE_TEST_RS_URI"      // URI of a running replica set
+	EnvShardedURI = "MONGOSTORE_TEST_SHARDED_URI" // URI of the routers of a running sharded cluster
+	EnvImage      = "MONGOSTORE_TEST_IMAGE"       // Docker image
+	EnvServer     = "MONGOSTORE_TEST_SERVER"      // comma-separated names of the allowed sources
 )
 
 // Topology is the kind of MongoDB deployment that a test needs.
@@ -24,6 +25,7 @@ type Topology string
 const (
 	StandaloneServer Topology = "standalone"
 	ReplicaSetOfOne  Topology = "replica set of one"
+	ShardedServer    Topology = "sharded cluster"
 )
 
 // OpenOptions configures a server that is started for tests.
@@ -48,10 +50,11 @@ func logf(format string, args ...any) {
 
 // openURI returns the server whose URI is set in the environment, if it has the requested topology.
 func openURI(ctx context.Context, topology Topology, _ OpenOptions) (*Server, error) {
-	names := []string{EnvURI}
-	if topology == ReplicaSetOfOne {
-		names = []string{EnvRSURI, EnvURI}
-	}
+	names := map[Topology][]string{
+		StandaloneServer: {EnvURI},
+		ReplicaSetOfOne:  {EnvRSURI, EnvURI},
+		ShardedServer:    {EnvShardedURI},
+	}[topology]
 	var mismatched []string
 	for _, name := range names {
 		uri := os.Getenv(name)
@@ -62,8 +65,7 @@ func openURI(ctx context.Context, topology Topology, _ OpenOptions) (*Server, er
 		if err != nil {
 			return nil, fmt.Errorf("cannot query the server at %s: %w", name, err)
 		}
-		isSet := hello.SetName != ""
-		if hello.Msg != "isdbgrid" && isSet == (topology == ReplicaSetOfOne) {
+		if hello.topology() == topology {
 			return &Server{URI: uri, From: "using the server at " + name}, nil
 		}
 		mismatched = append(mismatched, name)
@@ -100,6 +102,20 @@ func openProcess(ctx context.Context, binary string, topology Topology, opts Ope
 		server.URI = SetURI(p)
 	}
 	return server, nil
+}
+
+func openSharded(ctx context.Context, binary string, opts OpenOptions) (*Server, error) {
+	if _, err := findRouter(binary); err != nil {
+		return nil, &UnavailableError{Reason: err.Error(), Warn: true}
+	}
+	ctx, cancel := context.WithTimeout(ctx, ShardedStartTimeout)
+	defer cancel()
+	c, err := StartSharded(ctx, ShardedConfig{Binary: binary, CacheGB: opts.CacheGB, Memory: opts.Memory})
+	if err != nil {
+		return nil, err
+	}
+	from := abbreviateHome(binary) + " with routers on " + strings.Join(addrsOf(c.routers), " and ")
+	return &Server{URI: c.URI(), Stop: c.Stop, From: from}, nil
 }
 
 // abbreviateHome replaces the home directory at the start of path with "~".

@@ -1,6 +1,7 @@
 // Package mongod provides real MongoDB servers for tests and demos. [Sources.Open] uses the first source
 // available on the machine. [Start] runs a private mongod on a free port of 127.0.0.1, which can be killed,
-// restarted on the same data, paused, and joined with others in a replica set.
+// restarted on the same data, paused, and joined with others in a replica set. [StartSharded] runs a sharded
+// cluster of such processes, and [ShardCollection], [Distribute] and [MoveChunkOf] place data on its shards.
 //
 // A mongod and its data directory never outlive the process that started them, even after SIGKILL: a shell in
 // a separate session reads a pipe from that process and cleans up when the pipe closes (supervisor.sh).
@@ -18,6 +19,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -37,14 +39,17 @@ type Config struct {
 	CacheGB    float64  // WiredTiger cache size; defaults to 0.25
 	Args       []string // additional mongod arguments
 	ParentDir  string   // parent of the data directory; defaults to os.TempDir
+
+	configDB string // if set, Binary is a mongos, and this is the address of its config servers
 }
 
-// Process is a mongod with its port and data directory. It is safe for concurrent use, except that calls that
-// start or stop it must not overlap.
+// Process is a mongod or mongos with its port and directory. It is safe for concurrent use, except that calls
+// that start or stop it must not overlap.
 type Process struct {
-	addr  string
-	dir   string
-	shell supervisorShell
+	addr    string
+	dir     string
+	setName string // empty unless the process is a member of a replica set
+	shell   supervisorShell
 
 	mu      sync.Mutex
 	pid     int // 0 if not running
@@ -87,6 +92,7 @@ func startOnFreePort(ctx context.Context, cfg Config) (*Process, error) {
 
 func startOnPort(ctx context.Context, cfg Config, port int) (*Process, error) {
 	p := newProcess(port, cfg.ParentDir)
+	p.setName = cfg.ReplicaSet
 	if err := p.shell.start(p.dir, p.commandLine(cfg, port)); err != nil {
 		return nil, err
 	}
@@ -107,7 +113,6 @@ func newProcess(port int, dir string) *Process {
 func (p *Process) commandLine(cfg Config, port int) []string {
 	command := []string{
 		cfg.Binary,
-		"--dbpath", p.dataPath(),
 		"--bind_ip", "127.0.0.1",
 		"--port", strconv.Itoa(port),
 		"--nounixsocket",
@@ -115,6 +120,10 @@ func (p *Process) commandLine(cfg Config, port int) []string {
 		"--logpath", p.logPath(),
 		"--logappend",
 	}
+	if cfg.configDB != "" {
+		return slices.Concat(command, []string{"--configdb", cfg.configDB}, testParameters, cfg.Args)
+	}
+	command = append(command, "--dbpath", p.dataPath())
 	command = append(command, TestArgs(cfg.CacheGB)...)
 	if cfg.ReplicaSet != "" {
 		command = append(command, "--replSet", cfg.ReplicaSet, "--oplogSize", "256")
@@ -129,11 +138,13 @@ func TestArgs(cacheGB float64) []string {
 	if cacheGB == 0 {
 		cacheGB = 0.25
 	}
-	return []string{
-		"--wiredTigerCacheSizeGB", strconv.FormatFloat(cacheGB, 'f', -1, 64),
-		"--setParameter", "enableTestCommands=1",
-		"--setParameter", "diagnosticDataCollectionEnabled=false",
-	}
+	return append([]string{"--wiredTigerCacheSizeGB", strconv.FormatFloat(cacheGB, 'f', -1, 64)}, testParameters...)
+}
+
+// testParameters are the test arguments that both mongod and mongos accept.
+var testParameters = []string{
+	"--setParameter", "enableTestCommands=1",
+	"--setParameter", "diagnosticDataCollectionEnabled=false",
 }
 
 // launch starts mongod and waits until it accepts commands.
@@ -178,20 +189,18 @@ func (p *Process) waitReady(ctx context.Context) error {
 		}
 		_ = conn.Close()
 		// Retry on other errors: a replica set member closes its connections again during a rollback.
-		if last = p.checkDataPath(ctx); last == nil || errors.Is(last, errPortTaken) {
+		if last = p.checkLogPath(ctx); last == nil || errors.Is(last, errPortTaken) {
 			return last
 		}
 	}
 }
 
-// checkDataPath returns errPortTaken if the server on the port uses another data directory, which happens if
+// checkLogPath returns errPortTaken if the server on the port writes another log file, which happens if
 // another process started a mongod on the same port concurrently.
-func (p *Process) checkDataPath(ctx context.Context) error {
+func (p *Process) checkLogPath(ctx context.Context) error {
 	var opts struct {
 		Parsed struct {
-			Storage struct {
-				DBPath string `bson:"dbPath"`
-			}
+			SystemLog struct{ Path string } `bson:"systemLog"`
 		}
 	}
 	err := withClient(ctx, p.URI(), func(client *mongo.Client) error {
@@ -203,7 +212,7 @@ func (p *Process) checkDataPath(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if opts.Parsed.Storage.DBPath != p.dataPath() {
+	if opts.Parsed.SystemLog.Path != p.logPath() {
 		return errPortTaken
 	}
 	return nil

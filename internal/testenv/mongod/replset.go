@@ -10,18 +10,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// SetName is the name of the replica sets that this package creates.
+// SetName is the name of the replica sets that this package creates outside a sharded cluster.
 const SetName = "rs0"
 
-// Initiate forms a replica set from processes, which must have been started with Config.ReplicaSet set to
-// SetName. It waits until there is a primary and all other members are secondaries, or until ctx ends. The
+// Initiate forms a replica set from processes, which must have been started with the same
+// Config.ReplicaSet. It waits until there is a primary and all other members are secondaries, or until ctx ends. The
 // set elects a new primary within about three seconds of losing one.
 func Initiate(ctx context.Context, processes ...*Process) error {
-	hosts := make([]string, len(processes))
-	for i, p := range processes {
-		hosts[i] = p.addr
-	}
-	if err := InitiateAt(ctx, processes[0].URI(), hosts...); err != nil {
+	if err := initiateSet(ctx, processes[0].URI(), processes[0].setName, addrsOf(processes)); err != nil {
 		return err
 	}
 	if _, err := WaitPrimary(ctx, processes...); err != nil {
@@ -39,12 +35,17 @@ func Initiate(ctx context.Context, processes ...*Process) error {
 // InitiateAt runs replSetInitiate on the server at uri. The hosts are the addresses at which the members
 // reach each other.
 func InitiateAt(ctx context.Context, uri string, hosts ...string) error {
+	return initiateSet(ctx, uri, SetName, hosts)
+}
+
+func initiateSet(ctx context.Context, uri, name string, hosts []string) error {
 	members := bson.A{}
 	for i, host := range hosts {
 		members = append(members, bson.D{{Key: "_id", Value: i}, {Key: "host", Value: host}})
 	}
 	initiate := bson.D{{Key: "replSetInitiate", Value: bson.D{
-		{Key: "_id", Value: SetName},
+		{Key: "_id", Value: name},
+		{Key: "configsvr", Value: name == configSetName},
 		{Key: "members", Value: members},
 		{Key: "settings", Value: bson.D{
 			{Key: "electionTimeoutMillis", Value: 2000},
@@ -125,6 +126,17 @@ type Hello struct {
 	Msg       string `bson:"msg"` // "isdbgrid" for a mongos
 }
 
+func (h Hello) topology() Topology {
+	switch {
+	case h.Msg == "isdbgrid":
+		return ShardedServer
+	case h.SetName != "":
+		return ReplicaSetOfOne
+	default:
+		return StandaloneServer
+	}
+}
+
 // RunHello runs the hello command on the server at uri.
 func RunHello(ctx context.Context, uri string) (Hello, error) {
 	var hello Hello
@@ -136,9 +148,13 @@ func RunHello(ctx context.Context, uri string) (Hello, error) {
 
 // SetURI returns a connection string for a replica set of processes.
 func SetURI(processes ...*Process) string {
-	hosts := make([]string, len(processes))
+	return "mongodb://" + strings.Join(addrsOf(processes), ",") + "/?replicaSet=" + processes[0].setName + "&" + heartbeatOption
+}
+
+func addrsOf(processes []*Process) []string {
+	addrs := make([]string, len(processes))
 	for i, p := range processes {
-		hosts[i] = p.addr
+		addrs[i] = p.addr
 	}
-	return "mongodb://" + strings.Join(hosts, ",") + "/?replicaSet=" + SetName + "&" + heartbeatOption
+	return addrs
 }

@@ -71,11 +71,16 @@ func (s Sources) Open(ctx context.Context, topology Topology, opts OpenOptions) 
 		}
 		reasons = append(reasons, unavailable.Reason)
 	}
-	return nil, noServerError(reasons)
+	return nil, noServerError(topology, reasons)
 }
 
 // Binary returns the path of a mongod executable, and installs one if necessary.
-func (s Sources) Binary(ctx context.Context) (string, error) {
+func (s Sources) Binary(ctx context.Context) (string, error) { return s.findBinary(ctx, false) }
+
+// ShardedBinary is like [Sources.Binary] but passes over a mongod that has no mongos next to it.
+func (s Sources) ShardedBinary(ctx context.Context) (string, error) { return s.findBinary(ctx, true) }
+
+func (s Sources) findBinary(ctx context.Context, needRouter bool) (string, error) {
 	sources, err := s.allowed()
 	if err != nil {
 		return "", err
@@ -86,6 +91,9 @@ func (s Sources) Binary(ctx context.Context) (string, error) {
 			continue
 		}
 		binary, err := source.binary(ctx)
+		if err == nil && needRouter {
+			_, err = findRouter(binary)
+		}
 		if err == nil {
 			return binary, nil
 		}
@@ -127,8 +135,11 @@ func AllowURI(value string) string {
 	return FromURI.Name + "," + value
 }
 
-func noServerError(reasons []string) error {
+func noServerError(topology Topology, reasons []string) error {
 	slices.Reverse(reasons) // the last reason, such as a failed download, is the most useful
+	if topology == ShardedServer {
+		return fmt.Errorf("no sharded cluster: install mongod and mongos, or micromamba, or set %s (%s)", EnvShardedURI, oneLine(strings.Join(reasons, "; ")))
+	}
 	return fmt.Errorf("no MongoDB server: install Docker, a local mongod, or micromamba, or set %s (%s)", EnvURI, oneLine(strings.Join(reasons, "; ")))
 }
 
@@ -144,6 +155,9 @@ func processSource(name string, find func(context.Context) (string, error)) Sour
 		path, err := binary(ctx)
 		if err != nil {
 			return nil, &UnavailableError{Reason: err.Error()}
+		}
+		if topology == ShardedServer {
+			return openSharded(ctx, path, opts)
 		}
 		return openProcess(ctx, path, topology, opts)
 	}

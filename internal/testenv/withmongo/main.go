@@ -1,9 +1,11 @@
 // Withmongo runs a command with temporary MongoDB servers.
 //
-//	go run ./internal/testenv/withmongo [-only standalone|replicaset] [-cache GB] [-memory] [--] command [argument...]
+//	go run ./internal/testenv/withmongo [-only standalone|replicaset|sharded] [-cache GB] [-memory] [--] command [argument...]
 //
 // It starts a standalone and a single-node replica set from the first source that package mongotest finds,
 // passes their URIs in MONGOSTORE_TEST_URI and MONGOSTORE_TEST_RS_URI, and stops them when the command exits.
+// With -only sharded it starts a sharded cluster instead, and passes MONGOSTORE_TEST_SHARDED_URI.
+//
 // It exits with the command's exit code. Signals are forwarded to the command and its descendants. If
 // withmongo is killed, the servers and the command are killed too.
 package main
@@ -33,7 +35,7 @@ type server struct {
 }
 
 func run() int {
-	only := flag.String("only", "", "start one server only: standalone or replicaset")
+	only := flag.String("only", "", "start one server only: standalone, replicaset or sharded")
 	cacheGB := flag.Float64("cache", 1, "WiredTiger cache size of each server in GB; must be large enough for the tests' 16 MiB documents")
 	memory := flag.Bool("memory", false, "keep the data in memory if there is space, which is faster; the data survives a server crash but not a reboot")
 	flag.Usage = usage
@@ -41,6 +43,7 @@ func run() int {
 	servers := map[string][]*server{
 		"standalone": {{topology: mongod.StandaloneServer, env: mongod.EnvURI}},
 		"replicaset": {{topology: mongod.ReplicaSetOfOne, env: mongod.EnvRSURI}},
+		"sharded":    {{topology: mongod.ShardedServer, env: mongod.EnvShardedURI}},
 	}
 	servers[""] = append(servers["standalone"], servers["replicaset"]...)
 	wanted := servers[*only]
@@ -58,7 +61,7 @@ func run() int {
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: withmongo [-only standalone|replicaset] [-cache GB] [-memory] [--] command [argument...]")
+	fmt.Fprintln(os.Stderr, "usage: withmongo [-only standalone|replicaset|sharded] [-cache GB] [-memory] [--] command [argument...]")
 	flag.PrintDefaults()
 }
 
