@@ -25,12 +25,13 @@ type Options struct {
 // Cluster is a standalone or replica set that is private to one test, which may kill, restart and pause its
 // nodes. It is stopped when the test ends.
 type Cluster struct {
-	tb    testing.TB
-	opts  Options
-	nodes []*Node
+	tb     testing.TB
+	opts   Options
+	nodes  []*Node
+	router bool // the only node is a mongos
 }
 
-// Node is one mongod of a [Cluster]. Its methods fail the test on error.
+// Node is one mongod of a [Cluster], or a router of a [ShardedCluster]. Its methods fail the test on error.
 type Node struct {
 	c *Cluster
 	p *mongod.Process
@@ -158,7 +159,7 @@ func (n *Node) Client(opts ...*options.ClientOptions) *mongo.Client {
 
 // Server returns the node as a [Server], for fixtures that take one.
 func (n *Node) Server() *Server {
-	server := &Server{uri: n.URI()}
+	server := &Server{uri: n.URI(), sharded: n.c.router}
 	n.c.tb.Cleanup(server.Stop)
 	return server
 }

@@ -14,6 +14,10 @@
 // drops, delays or holds individual commands and replies. [Commands] counts round trips, and [Explain]
 // reports the cost of a captured command.
 //
+// [Sharded] is a shared cluster of two shards and two routers, and [StartSharded] creates a private one, with
+// methods that place and move chunks. Neither runs in Docker: they need a local mongod and mongos, or for
+// [Sharded] a URI in MONGOSTORE_TEST_SHARDED_URI.
+//
 // Each package's TestMain calls [Main], which stops the servers and checks for leaked goroutines. No server
 // outlives the test process, even after SIGKILL.
 package mongotest

@@ -8,13 +8,16 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // FailPoint configures MongoDB's failCommand fail point, which injects a failure into the named commands.
 type FailPoint struct {
-	Commands []string
-	Times    int    // number of commands to affect; 0 means all until the fail point is cleared
-	AppName  string // affect only clients with this name; empty means all, including those of other tests
+	Commands  []string
+	Times     int    // number of commands to affect; 0 means all until the fail point is cleared
+	AppName   string // affect only clients with this name; empty means all, including those of other tests
+	Namespace string // affect only commands on this "database.collection"; empty means all
+	Internal  bool   // also affect commands from routers and other cluster members; needed on a shard
 
 	ErrorCode         int           // fails the command without running it
 	ErrorLabels       []string      // labels of the error; nil means the server's default labels
@@ -51,6 +54,24 @@ func FailCommand(tb testing.TB, client *mongo.Client, fp FailPoint) (clear func(
 	return clear
 }
 
+// FailCommand is like the function [FailCommand], but on a sharded cluster it sets the fail point on every
+// router, because a client may use any of them. Each router counts Times separately.
+func (s *Server) FailCommand(tb testing.TB, fp FailPoint) (clear func()) {
+	tb.Helper()
+	if !s.sharded {
+		return FailCommand(tb, s.Client(tb), fp)
+	}
+	var clears []func()
+	for _, host := range options.Client().ApplyURI(s.uri).Hosts {
+		clears = append(clears, FailCommand(tb, s.Client(tb, options.Client().SetHosts([]string{host})), fp))
+	}
+	return func() {
+		for _, clearRouter := range clears {
+			clearRouter()
+		}
+	}
+}
+
 func (fp FailPoint) data() bson.D {
 	data := bson.D{{Key: "failCommands", Value: fp.Commands}}
 	add := func(given bool, key string, value any) {
@@ -59,6 +80,8 @@ func (fp FailPoint) data() bson.D {
 		}
 	}
 	add(fp.AppName != "", "appName", fp.AppName)
+	add(fp.Namespace != "", "namespace", fp.Namespace)
+	add(fp.Internal, "failInternalCommands", true)
 	add(fp.ErrorCode != 0, "errorCode", fp.ErrorCode)
 	add(fp.ErrorLabels != nil, "errorLabels", fp.ErrorLabels)
 	add(fp.WriteConcernError != nil, "writeConcernError", fp.WriteConcernError)

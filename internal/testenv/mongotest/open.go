@@ -21,5 +21,5 @@ func Open(ctx context.Context, topology mongod.Topology, opts mongod.OpenOptions
 	if err != nil {
 		return nil, err
 	}
-	return &Server{uri: server.URI, stop: server.Stop}, nil
+	return &Server{uri: server.URI, stop: server.Stop, sharded: topology == mongod.ShardedServer}, nil
 }

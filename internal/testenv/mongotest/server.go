@@ -17,8 +17,9 @@ import (
 
 // Server is a running MongoDB server that tests share. It is safe for concurrent use.
 type Server struct {
-	uri  string
-	stop func() // nil if this process did not start the server
+	uri     string
+	sharded bool
+	stop    func() // nil if this process did not start the server
 
 	mu     sync.Mutex
 	client *mongo.Client                // shared client that Database returns
@@ -26,7 +27,9 @@ type Server struct {
 }
 
 // sharedServers holds the shared server of each topology, which is started on first use.
-var sharedServers = map[mongod.Topology]*lazyServer{mongod.StandaloneServer: {}, mongod.ReplicaSetOfOne: {}}
+var sharedServers = map[mongod.Topology]*lazyServer{
+	mongod.StandaloneServer: {}, mongod.ReplicaSetOfOne: {}, mongod.ShardedServer: {},
+}
 
 type lazyServer struct {
 	mu     sync.Mutex
@@ -48,6 +51,13 @@ func ReplicaSet(tb testing.TB) *Server {
 	return sharedServer(tb, mongod.ReplicaSetOfOne)
 }
 
+// Sharded returns the cluster of two shards and two routers that all tests of this process share. It fails
+// the test if no cluster is available. A collection stays on one shard until [mongod.ShardCollection] is called.
+func Sharded(tb testing.TB) *Server {
+	tb.Helper()
+	return sharedServer(tb, mongod.ShardedServer)
+}
+
 func sharedServer(tb testing.TB, topology mongod.Topology) *Server {
 	tb.Helper()
 	server, err := Shared(topology)
@@ -57,8 +67,8 @@ func sharedServer(tb testing.TB, topology mongod.Topology) *Server {
 	return server
 }
 
-// Shared is like [Standalone] and [ReplicaSet] but returns an error, for runnable examples, which have no
-// testing.TB.
+// Shared is like [Standalone], [ReplicaSet] and [Sharded] but returns an error, for runnable examples, which
+// have no testing.TB.
 func Shared(topology mongod.Topology) (*Server, error) {
 	s := sharedServers[topology]
 	s.mu.Lock()
@@ -70,12 +80,13 @@ func Shared(topology mongod.Topology) (*Server, error) {
 	return s.server, s.err
 }
 
-// checkSharedServers calls CheckBeforeStop for each shared server that this process started.
+// checkSharedServers calls CheckBeforeStop for each shared server that this process started, except the
+// sharded cluster, whose members keep cursors and sessions open on each other.
 func checkSharedServers() error {
 	var errs []error
 	for _, s := range sharedServers {
 		s.mu.Lock()
-		if CheckBeforeStop != nil && s.server != nil && s.server.stop != nil {
+		if CheckBeforeStop != nil && s.server != nil && s.server.stop != nil && !s.server.sharded {
 			errs = append(errs, CheckBeforeStop(s.server.uri))
 		}
 		s.mu.Unlock()
@@ -119,7 +130,11 @@ func (s *Server) Stop() {
 // URI returns the connection string.
 func (s *Server) URI() string { return s.uri }
 
-// Addr returns the host:port of the server, or of the primary of a replica set, for use with [NewProxy].
+// IsSharded reports whether the URI leads to the routers of a sharded cluster.
+func (s *Server) IsSharded() bool { return s.sharded }
+
+// Addr returns the host:port of the server, the primary of a replica set, or the first router, for use with
+// [NewProxy]. With several routers, connect to the proxy's URI: a client with [Through] also uses the others.
 func (s *Server) Addr(tb testing.TB) string {
 	tb.Helper()
 	addr, err := proxy.AddrOf(tb.Context(), s.uri)
