@@ -3,6 +3,7 @@ package mongotest
 import (
 	"context"
 	"errors"
+	"os"
 	"sync"
 	"testing"
 	"time"
@@ -195,3 +196,7 @@ func (s *Server) sharedClient() (*mongo.Client, error) {
 	s.client = client
 	return client, nil
 }
+
+// WantsSharded reports whether the store contract and the outbox suite must run on the [Sharded] cluster. That is
+// so if its URI is set in the environment, as make test/sharded does.
+func WantsSharded() bool { return os.Getenv(mongod.EnvShardedURI) != "" }
