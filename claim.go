@@ -45,7 +45,8 @@ const (
 // locked an execution, the Store prefers other executions for the next 30 s.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
-// executions are due but none could be claimed in time, as when open transactions have locked them all.
+// executions are due but none could be claimed in time, as when open transactions have locked them all. While
+// a shard is unavailable, Claim leases executions on the other shards, and fails once they have none due.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) {
 	if opts.Limit < 0 {
 		return nil, invalidFieldError("ClaimOptions.Limit", "must not be negative")
@@ -61,7 +62,7 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err != nil {
 		return nil, err
 	}
-	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip), queuePosition: &s.claimPosition}
+	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip), queuePosition: &s.claimPosition, isExhaustive: true}
 	if opts.DefinitionID != "" {
 		c.params.Definitions, c.queuePosition = []string{opts.DefinitionID}, new(claimQueuePosition) // each definition has its own queue
 	}
@@ -78,16 +79,21 @@ type claimRequest struct {
 	raisedMaxLeasesIfDocLocked int
 	firstAttemptsOnly          bool
 	queuePosition              *claimQueuePosition
+	isExhaustive               bool // an empty result must prove that nothing is due on any shard
 
 	moreExecutionsDue bool // set by the claim: another claim would probably find due executions too
+	skippedShard      bool // set by the claim: a shard did not answer a query in time
 }
 
-// claimWithRetry claims due executions, and retries with a longer timeout if the server may be slow.
-// Executions that a transaction had locked recently are tried only if no others are due.
+func (c *claimRequest) mustWaitForAllShards() bool { return c.isExhaustive && c.skippedShard }
+
+// claimWithRetry claims due executions, and retries with a longer timeout if the server may be slow. Executions
+// that a transaction had locked recently, or whose shard is slow to answer, are tried only if no others are due.
 func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
 	for range maxClaimAttempts {
 		locked := s.lockedExecutions.recentlyLockedIDs()
-		if leases, err = s.claimDueExecutions(ctx, c, locked); len(leases) == 0 && err == nil && len(locked) > 0 && !c.firstAttemptsOnly {
+		leases, err = s.claimDueExecutions(ctx, c, locked)
+		if skippedAny := len(locked) > 0 && !c.firstAttemptsOnly || c.mustWaitForAllShards(); len(leases) == 0 && err == nil && skippedAny {
 			leases, err = s.claimDueExecutions(ctx, c, nil)
 		}
 		if err != nil && !isClaimInterrupted(err) {
@@ -116,7 +122,7 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	var unclaimed error
 	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
 	for attempts, stalePages, rereads := 0, 0, 0; attempts < maxClaimAttempts; {
-		query.FirstAttempts, query.Except = c.firstAttemptsOnly, except
+		query.FirstAttempts, query.IDs, query.Except = c.firstAttemptsOnly, c.params.IDs, except
 		page, err := s.claimPageOfDueExecutions(ctx, c, query)
 		if isClaimInterrupted(err) {
 			unclaimed, err = err, nil
@@ -170,7 +176,7 @@ type claimPageResult struct {
 
 // claimPageOfDueExecutions reads one page of due executions, and claims those that have pending entries.
 func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, query document.DueRange) (p claimPageResult, err error) {
-	docs, err := s.findExecutionDocs(ctx, document.DueQuery(s.now(), c.params.Definitions, query))
+	docs, err := s.findDueExecutions(ctx, c, query)
 	if query.Backwards {
 		slices.Reverse(docs)
 	}
@@ -205,6 +211,16 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 		p.lockedExecutionIDs = append(p.lockedExecutionIDs, executionIDs(candidatesNotLeased(targets, p.leases))...)
 	}
 	return p, err
+}
+
+func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due document.DueRange) (docs []bson.Raw, err error) {
+	query := document.DueQuery(s.now(), c.params.Definitions, due)
+	if c.mustWaitForAllShards() {
+		return s.findExecutionDocs(ctx, query)
+	}
+	docs, partial, err := s.pollExecutionDocs(ctx, query)
+	c.skippedShard = c.skippedShard || partial
+	return docs, err
 }
 
 // claimableExecution is an execution that a claim has found due but not leased yet, with its due entries.
@@ -264,7 +280,7 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 	if err = s.recomputeDueAt(ctx, notDue, now); len(claimable) == 0 && writeMayHaveApplied(err) {
 		// The update of due_at may have timed out because the server is slow. Measure the server's latency
 		// with a no-op write, so that the retry below gets a long enough timeout.
-		if err := s.awaitWritesDurable(ctx); err != nil {
+		if err := s.awaitWritesDurable(ctx, notDue...); err != nil {
 			return nil, nil, err
 		}
 		err = s.recomputeDueAt(ctx, notDue, now)
@@ -280,7 +296,9 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 
 func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) error {
 	for _, batch := range mongox.SplitBatches(ids, estimateIDBytes) {
-		if _, err := s.updateUnlessLocked(ctx, document.AnyID(batch), s.documentRules.RecomputeDueAt(now)); err != nil {
+		if _, err := s.updateUnlessLocked(ctx, len(batch), func(from, to int) (bson.D, any) {
+			return document.AnyID(batch[from:to]), s.documentRules.RecomputeDueAt(now)
+		}); err != nil {
 			return err
 		}
 	}

@@ -5,9 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -86,13 +84,14 @@ func executionIDs(leases []*Lease) []string {
 // leaseIfEntriesUnchanged leases each execution only if its pending entries are still those that the claim
 // has read. This usually saves reading the entries again after the write.
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
-	entries := document.EntrySet{MayMatchByCommit: s.claimsMatchByCommit.isAllowed(s.now())}
-	for _, l := range read {
-		entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.observed)
-	}
-	token := rand.Text()
-	filter, update := s.documentRules.FastClaim(&entries, s.now(), params, token)
-	taken, err := s.updateUnlessLocked(ctx, filter, update)
+	token, now := rand.Text(), s.now()
+	taken, err := s.updateUnlessLocked(ctx, len(read), func(from, to int) (bson.D, any) {
+		entries := document.EntrySet{MayMatchByCommit: s.claimsMatchByCommit.isAllowed(now)}
+		for _, l := range read[from:to] {
+			entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.observed)
+		}
+		return s.documentRules.FastClaim(&entries, now, params, token)
+	})
 	if err != nil {
 		return s.readBackLeases(ctx, read, token, params, err)
 	}
@@ -115,19 +114,20 @@ func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, para
 
 func (s *Store) leaseExecutionsIfStillDue(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
-	filter := append(document.AnyID(executionIDs(candidates)), params.ClaimableFilter(now)...)
-	taken, err := s.updateUnlessLocked(ctx, filter, s.documentRules.ClaimUpdate(now, params, token, document.FullLease))
+	update := s.documentRules.ClaimUpdate(now, params, token, document.FullLease)
+	taken, err := s.updateUnlessLocked(ctx, len(candidates), func(from, to int) (bson.D, any) {
+		return append(document.AnyID(executionIDs(candidates[from:to])), params.ClaimableFilter(now)...), update
+	})
 	if err == nil && taken == 0 {
 		return nil, nil
 	}
 	return s.readBackLeases(ctx, candidates, token, params, err)
 }
 
-// updateUnlessLocked runs UpdateMany, but gives up soon if a transaction has locked a document. The filter
-// must select by _id.
-func (s *Store) updateUnlessLocked(ctx context.Context, filter bson.D, update any) (modified int, err error) {
+// updateUnlessLocked is like updateExecutions, but gives up soon if a transaction has locked a document.
+func (s *Store) updateUnlessLocked(ctx context.Context, n int, build func(from, to int) (bson.D, any)) (modified int, err error) {
 	err = s.runWriteWithLockTimeout(ctx, func(ctx context.Context) error {
-		res, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID))
+		res, err := s.updateExecutions(ctx, n, build)
 		if err == nil {
 			modified = int(res.ModifiedCount)
 		}
@@ -144,8 +144,8 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	case cause != nil && !isOutcomeUnknown(cause) && !isDocumentFull(cause):
 		return nil, cause
 	case isOutcomeUnknown(cause):
-		if err := s.awaitWritesDurable(ctx); err != nil { // otherwise the read could miss a lease that was granted
-			return nil, err
+		if err := s.awaitClaimDurable(ctx, token, executionIDs(candidates)...); err != nil {
+			return s.salvageLeases(ctx, candidates, token, err)
 		}
 	}
 	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
@@ -171,6 +171,22 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 		err = claimInterruptedError{cause}
 	}
 	return append(leases, more...), err
+}
+
+// salvageLeases returns the leases that a claim has taken on the available shards, after cause showed that another
+// shard cannot confirm its writes. Without them, every claim that included that shard would deliver nothing.
+func (s *Store) salvageLeases(ctx context.Context, candidates []*Lease, token string, cause error) ([]*Lease, error) {
+	if !s.isSharded() {
+		return nil, cause
+	}
+	ids := executionIDs(candidates)
+	docs, _, err := s.pollExecutionDocs(ctx, document.LeasedQuery(ids, token))
+	if err != nil || len(docs) == 0 {
+		return nil, claimInterruptedError{cause}
+	}
+	leases := s.decodeLeases(ctx, docs, ids, s.now())
+	s.untrackTimedOutClaim(token, executionIDs(leases))
+	return leases, claimInterruptedError{cause}
 }
 
 func candidatesNotLeased(candidates, taken []*Lease) []*Lease {
@@ -275,7 +291,7 @@ func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, par
 // readBackLeasedDocument checks whether a claim that returned an error has leased the execution anyway. It
 // returns the document if the document holds the given lease token, and an error otherwise.
 func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
-	if err := s.awaitWritesDurable(ctx); err != nil {
+	if err := s.awaitClaimDurable(ctx, token, id); err != nil {
 		return nil, err
 	}
 	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery([]string{id}, token))
@@ -325,147 +341,4 @@ func (s *Store) tryKeepLeaseWithoutMalformedEntries(ctx context.Context, l *Leas
 		return false
 	}
 	return true
-}
-
-const (
-	lockedExecutionSkipDuration = 30 * time.Second
-	maxTrackedLockedExecutions  = 1000
-)
-
-// lockedExecutions tracks executions whose claim recently timed out, probably because a user's transaction
-// has locked the document. Waiting for such a lock delays the rest of the claim. These executions are
-// therefore claimed only when nothing else is due.
-type lockedExecutions struct {
-	mu        sync.Mutex
-	skipUntil map[string]time.Time
-}
-
-// recentlyLockedIDs returns the IDs of recently locked executions, as many as fit in one command.
-func (l *lockedExecutions) recentlyLockedIDs() []string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	maps.DeleteFunc(l.skipUntil, func(_ string, at time.Time) bool { return time.Now().After(at) })
-	if len(l.skipUntil) == 0 {
-		return nil
-	}
-	return mongox.SplitBatches(slices.Collect(maps.Keys(l.skipUntil)), estimateIDBytes)[0]
-}
-
-func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.skipUntil == nil {
-		l.skipUntil = map[string]time.Time{}
-	}
-	for _, lease := range claimed {
-		delete(l.skipUntil, lease.ExecutionID)
-	}
-	for _, id := range locked[:min(len(locked), maxTrackedLockedExecutions-len(l.skipUntil))] {
-		l.skipUntil[id] = time.Now().Add(lockedExecutionSkipDuration)
-	}
-}
-
-// A user's open transaction locks the execution's document. A write to that document waits, and so do all
-// other updates in the same command. A relay's batched writes therefore have a short timeout, which grows
-// with the server's write latency. After a timeout, the executions are written one by one.
-
-// maxTransactionLockWait is how long a claim's write waits for a transaction's lock, on top of the server's
-// write latency.
-const maxTransactionLockWait = time.Second
-
-func (s *Store) timeoutForLockWaitAndWrite() time.Duration {
-	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
-}
-
-// extendTimeoutForClaimRetry gives the retry of a timed-out claim more time than the usual second or so. The retry
-// gets Config.OpTimeout if the server is known to be slow, and about half of OpTimeout otherwise.
-func (s *Store) extendTimeoutForClaimRetry(knownSlow bool) {
-	latency := s.cfg.OpTimeout / 5
-	if knownSlow {
-		latency = s.cfg.OpTimeout
-	}
-	s.writeLatencyNanos.Store(int64(latency))
-}
-
-// mayRetryWithLongerTimeout allows one timed-out claim per minute to be retried with a longer timeout. Such
-// retries are rationed because they help only on a slow server. On a locked document they just delay claims.
-func (s *Store) mayRetryWithLongerTimeout() bool {
-	last, now := s.lastSlowClaimRetriedAt.Load(), time.Now()
-	return (last == nil || now.Sub(*last) > time.Minute) && s.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
-}
-
-func (s *Store) runWriteWithLockTimeout(ctx context.Context, write func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, s.timeoutForLockWaitAndWrite())
-	defer cancel()
-	return s.runWriteAndRecordLatency(ctx, write)
-}
-
-// awaitWritesDurable waits until all earlier writes are as durable as Config.WriteConcern requires. It also
-// measures the server's write latency, using a no-op write that no transaction can block.
-func (s *Store) awaitWritesDurable(ctx context.Context) error {
-	return s.runWriteAndRecordLatency(ctx, func(ctx context.Context) error {
-		_, err := s.awaitDocumentDurable(ctx, document.ByID(""), "") // a no-op write: no execution has an empty ID
-		return err
-	})
-}
-
-func (s *Store) runWriteAndRecordLatency(ctx context.Context, write func(context.Context) error) error {
-	start := time.Now()
-	err := write(ctx)
-	if err == nil {
-		s.writeLatencyNanos.Store(int64(time.Since(start)))
-	}
-	return err
-}
-
-// timedOutClaims remembers claims that timed out but that the server may still apply, so that the store can
-// release their leases. No worker would use such a lease. It would block the execution until it expired, and
-// the expiry would be mistaken for a worker's crash.
-type timedOutClaims struct {
-	mu           sync.Mutex
-	trackedUntil map[timedOutClaim]time.Time
-}
-
-type timedOutClaim struct{ executionID, leaseToken string }
-
-func (l *timedOutClaims) unexpiredClaims() map[timedOutClaim]time.Time {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	maps.DeleteFunc(l.trackedUntil, func(_ timedOutClaim, at time.Time) bool { return time.Now().After(at) })
-	return maps.Clone(l.trackedUntil)
-}
-
-func (s *Store) trackTimedOutClaim(token string, ids ...string) {
-	s.timedOutClaims.mu.Lock()
-	defer s.timedOutClaims.mu.Unlock()
-	if s.timedOutClaims.trackedUntil == nil {
-		s.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{}
-	}
-	for _, id := range ids {
-		s.timedOutClaims.trackedUntil[timedOutClaim{id, token}] = time.Now().Add(2 * s.cfg.OpTimeout)
-	}
-}
-
-func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
-	expected := s.timedOutClaims.unexpiredClaims()
-	var ids []string
-	for l := range expected {
-		ids = append(ids, l.executionID)
-	}
-	slices.Sort(ids)
-	docs, err := s.readLeaseAndEntryKeys(ctx, slices.Compact(ids)...) // sends no command if ids is empty
-	var leases []*Lease
-	for id, doc := range docs {
-		token := document.LeaseOf(doc).Token
-		if _, late := expected[timedOutClaim{id, token}]; late {
-			leases = append(leases, &Lease{ExecutionID: id, Token: token})
-		}
-	}
-	if len(leases) > 0 {
-		now := s.now()
-		// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
-		// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
-		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
-	}
-	return len(leases) > 0, err
 }

@@ -325,20 +325,24 @@ func (s *Store) extendLeases(ctx context.Context, leases []*Lease, until float64
 	return lost, nil
 }
 
-func (s *Store) extendLeaseBatch(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
-	ids, tokens := make([]string, len(leases)), make([]string, len(leases))
+// heldFilter matches the executions of leases that still have one of these leases' tokens.
+func heldFilter(leases []*Lease) bson.D {
+	tokens := make([]string, len(leases))
 	for i, l := range leases {
-		ids[i], tokens[i] = l.ExecutionID, l.Token
+		tokens[i] = l.Token
 	}
 	slices.Sort(tokens)
-	held := document.HeldByAny(ids, slices.Compact(tokens))
-	opCtx, cancel := s.withOpTimeout(ctx)
-	res, err := s.executions.UpdateMany(opCtx, held, document.ExtendUpdate(until))
-	cancel()
+	return document.HeldByAny(executionIDs(leases), slices.Compact(tokens))
+}
+
+func (s *Store) extendLeaseBatch(ctx context.Context, leases []*Lease, until float64) (lost []*Lease, err error) {
+	res, err := s.updateExecutions(ctx, len(leases), func(from, to int) (bson.D, any) {
+		return heldFilter(leases[from:to]), document.ExtendUpdate(until)
+	})
 	if err != nil || res.MatchedCount == int64(len(leases)) {
 		return nil, err
 	}
-	docs, err := s.findExecutionDocs(ctx, document.Query{Filter: held, Fields: document.TokenOnly})
+	docs, err := s.findExecutionDocs(ctx, document.Query{Filter: heldFilter(leases), Fields: document.TokenOnly})
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,6 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -147,34 +146,39 @@ func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 
 // sendFinishUpdates finishes the leases in one bulk write, with one update per group of similar leases.
 func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, now float64) (matched int, err error) {
-	var writes []mongo.WriteModel
-	for _, group := range groupCompatibleUpdates(leases, finishUpdates) {
-		acked := document.EntrySet{MayMatchByCommit: s.completionsMatchByCommit.isAllowed(now)}
-		var tokens []string
-		for _, i := range group {
-			acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys, leases[i].observed)
-			tokens = append(tokens, leases[i].Token)
-		}
-		tokens = slices.Compact(tokens)
-		write := mongo.NewUpdateManyModel().SetHint(document.OnlyID)
-		finishUpdate, rules := finishUpdates[group[0]], s.documentRulesForFinishingLease(leases[group[0]])
-		if finishUpdate.allowsTimersDuringBackoff {
-			rules = rules.WithSplitLeases()
-		}
-		if finishUpdate.acksAllEntries {
-			filter, update := rules.AckAll(&acked, tokens)
-			writes = append(writes, write.SetFilter(filter).SetUpdate(update))
-		} else {
-			writes = append(writes, write.SetFilter(document.HeldByAny(acked.IDs(), tokens)).SetUpdate(rules.FinishLease(&acked, finishUpdate.newLeaseExpr, now, finishUpdate.isRelease)))
-		}
-	}
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	res, err := s.executions.BulkWrite(ctx, writes, options.BulkWrite().SetOrdered(false))
+	routing := s.executions.Routing(ctx)
+	var writes []mongo.WriteModel
+	for _, group := range groupCompatibleUpdates(leases, finishUpdates) {
+		writes = append(writes, routing.Updates(len(group), document.OnlyID, func(from, to int) (bson.D, any) {
+			return s.buildFinishUpdate(leases, finishUpdates, group[from:to], now)
+		})...)
+	}
+	res, err := s.executions.UpdateUnordered(ctx, writes)
 	if err != nil {
 		return 0, err
 	}
 	return int(res.MatchedCount), nil
+}
+
+// buildFinishUpdate returns the filter and update that finish a group of leases, given by their indexes.
+func (s *Store) buildFinishUpdate(leases []*Lease, finishUpdates []leaseFinishUpdate, group []int, now float64) (filter bson.D, update any) {
+	acked := document.EntrySet{MayMatchByCommit: s.completionsMatchByCommit.isAllowed(now)}
+	var tokens []string
+	for _, i := range group {
+		acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys, leases[i].observed)
+		tokens = append(tokens, leases[i].Token)
+	}
+	tokens = slices.Compact(tokens)
+	finishUpdate, rules := finishUpdates[group[0]], s.documentRulesForFinishingLease(leases[group[0]])
+	if finishUpdate.allowsTimersDuringBackoff {
+		rules = rules.WithSplitLeases()
+	}
+	if finishUpdate.acksAllEntries {
+		return rules.AckAll(&acked, tokens)
+	}
+	return document.HeldByAny(acked.IDs(), tokens), rules.FinishLease(&acked, finishUpdate.newLeaseExpr, now, finishUpdate.isRelease)
 }
 
 // groupCompatibleUpdates groups the leases that one update statement can finish together, such as those that

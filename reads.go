@@ -20,7 +20,8 @@ import (
 // fields that its Go type lacks.
 //
 // Concurrent calls outside a session may share a command. A call never joins a command that was already sent,
-// so it sees every commit that was acknowledged before it began.
+// so it sees every commit that was acknowledged before it began. On a sharded cluster the read is linearizable,
+// so it also waits for a transaction that other shards have already committed.
 //
 // During a failover Load may return an outdated version; committing that value fails with a conflict. With
 // the default WriteConcern, Load never returns a version that is later rolled back. A standalone server may
@@ -108,7 +109,7 @@ func (s *Store) readExecutionFields(ctx context.Context, op, id string, fields a
 	if err := validateRequiredText("id", id); err != nil {
 		return nil, err
 	}
-	doc, err := s.findOne(ctx, document.ByID(id), fields)
+	doc, err := s.findOneForCaller(ctx, document.ByID(id), fields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, &opError{op: op, executionID: id, sentinel: ErrNotFound}
 	}

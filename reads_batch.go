@@ -37,7 +37,7 @@ func (s *Store) readForLoad(ctx context.Context, request loadRequest) (bson.Raw,
 type loadSender struct{ store *Store }
 
 func (l loadSender) SendOne(ctx context.Context, request loadRequest) (bson.Raw, error) {
-	doc, err := l.store.findOne(ctx, document.ByID(request.id), document.LoadFields(request.eventID))
+	doc, err := l.store.findOneForCaller(ctx, document.ByID(request.id), document.LoadFields(request.eventID))
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
 	}
@@ -76,7 +76,7 @@ func (l loadSender) findAll(ctx context.Context, requests []loadRequest) (docByI
 		eventIDsByExecution[request.id] = eventIDs
 	}
 	q := document.LoadQuery(eventIDsByExecution)
-	cursor, err := l.store.executions.Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
+	cursor, err := l.store.readerByID(ctx).Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 	if err != nil {
 		return nil, false, err
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Handlers are the functions that a Relay calls to deliver entries. If a handler returns nil, the entry is
@@ -55,6 +56,10 @@ type RelayConfig struct {
 	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. It may have
 	// at most 100 IDs, and requires Config.ClaimByDefinition.
 	Definitions []string
+	// IDRange limits the relay to the executions in a range of IDs. The default is all. If Store.Shard has put the
+	// range on one shard, the relay polls only that shard. The ranges of all relays must cover every ID: nothing
+	// delivers the entries of other executions. Ranges may overlap.
+	IDRange IDRange
 	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered; see also
 	// GiveUpAfter. An attempt counts if the process crashed during it, but not if it had not started or a
 	// graceful stop interrupted it. A relay claims many entries at once, so it cannot always tell which entry
@@ -100,6 +105,20 @@ type RelayConfig struct {
 	TimersPassBackoff bool
 	// Observe, if not nil, is called for each RelayEvent. It is called concurrently and must not block.
 	Observe func(RelayEvent)
+}
+
+// IDRange is the range of execution IDs from From up to, but excluding, To. IDs are compared bytewise. An empty
+// From or To leaves that end open. If both are set, From must be less than To.
+type IDRange struct{ From, To string }
+
+func (r IDRange) validate(field string) error {
+	if err := cmp.Or(validateOptionalText(field+".From", r.From), validateOptionalText(field+".To", r.To)); err != nil {
+		return err
+	}
+	if r.To != "" && r.From >= r.To {
+		return invalidFieldError(field+".To", "must be greater than From")
+	}
+	return nil
 }
 
 // RelayEvent reports a change in the state of an entry or a lease to RelayConfig.Observe.
@@ -189,7 +208,7 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 	case c.Workers > maxWorkersOrBatchSize || c.Batch > maxWorkersOrBatchSize:
 		return c, invalidFieldError("RelayConfig.Workers and Batch", fmt.Sprintf("must be at most %d", maxWorkersOrBatchSize))
 	}
-	return c, nil
+	return c, c.IDRange.validate("RelayConfig.IDRange")
 }
 
 const (
@@ -203,8 +222,9 @@ const (
 // cancelled and Run waits for them. Unless a handler ignores its ctx, Run returns within StopTimeout plus 2
 // s, even if the server is unavailable.
 //
-// Server errors do not stop Run. It logs a warning if Setup was never called, or was called with a Config
-// that differs in a setting that all processes must share. Only one Run or Drain may be active at a time.
+// Server errors do not stop Run. While a shard is unavailable, it delivers the entries on the others. It
+// logs a warning if Setup was never called, or was called with a Config that differs in a setting that all
+// processes must share. Only one Run or Drain may be active at a time.
 //
 // Returns ErrInvalid if the relay is already running, ctx has an open transaction, or Config.Clock is outside
 // the years 1 to 9999.
@@ -216,8 +236,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	if _, err := r.store.validatedNowSeconds(); err != nil { // an out-of-range clock would fail every claim
 		return err
 	}
-	r.warnMissingIndexes(ctx)
-	r.store.warnIfSettingsDiffer(withoutSession(ctx))
+	defer r.startSetupChecks(ctx)()
 	unregister := r.store.relays.add(r)
 	defer unregister()
 	defer context.AfterFunc(ctx, unregister)() // commits must not wake a relay that is stopping
@@ -265,8 +284,27 @@ func translateAlreadyRunningError(err error) error {
 	return err
 }
 
+// maxWaitForSetupChecks limits how long Run delays its first claim. The checks need the primary shard, and claims
+// do not.
+const maxWaitForSetupChecks = time.Second
+
+// startSetupChecks logs a warning if Setup is missing or used other settings. Slow checks continue in the
+// background until stop is called.
+func (r *Relay) startSetupChecks(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(withoutSession(ctx))
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer cancel()
+		r.warnMissingIndexes(ctx)
+		r.store.warnIfSettingsDiffer(ctx)
+	}()
+	wait.For(ctx, maxWaitForSetupChecks)
+	return func() { cancel(); <-done }
+}
+
 func (r *Relay) warnMissingIndexes(ctx context.Context) {
-	opCtx, cancel := r.store.withOpTimeout(withoutSession(ctx))
+	opCtx, cancel := r.store.withOpTimeout(ctx)
 	defer cancel()
 	if missing := indexes.MissingNames(opCtx, r.store.executions.Collection, r.store.requiredIndexes()); len(missing) > 0 {
 		r.store.cfg.Logger.Warn("mongostore: indexes are missing, so queries scan the collection: call Store.Setup",
@@ -334,6 +372,7 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 	var eligible []*Relay
 	for _, r := range s.relays.all() {
 		switch {
+		case !r.idRange().Contains(id):
 		case len(r.cfg.Definitions) == 0, definition != nil && r.servesDefinition(*definition):
 			eligible = append(eligible, r)
 		case definition == nil:
@@ -395,6 +434,9 @@ func (r *Relay) onNotification(due float64) {
 // idleSleepDuration returns how long an idle relay sleeps: until the next execution is due, but at most the
 // poll interval. The interval is longer while the relay receives notifications of new work.
 func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) time.Duration {
+	if r.store.executions.KnownRouting().IsDegraded() { // each further query would wait for the unavailable shard
+		return interval
+	}
 	now := r.store.now()
 	first, err := r.nextDueAt(ctx, math.Inf(-1))
 	// An overdue execution may be leased by a crashed process. Lease expiry sends no notification, so keep
@@ -413,7 +455,7 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 
 // nextDueAt returns when work for this relay next becomes due after the given Unix time, or +Inf if never.
 func (r *Relay) nextDueAt(ctx context.Context, after float64) (float64, error) {
-	docs, err := r.store.findExecutionDocs(ctx, document.NextDueQuery(after, r.cfg.Definitions))
+	docs, _, err := r.store.pollExecutionDocs(ctx, document.NextDueQuery(after, r.cfg.Definitions, r.idRange()))
 	if err != nil || len(docs) == 0 {
 		return math.Inf(1), err
 	}

@@ -15,11 +15,11 @@ type relayLeaseSource struct{ *Relay }
 
 func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
 	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", r.cfg.LeaseFor)
-	return document.ClaimParams{Until: until, Definitions: r.cfg.Definitions, Relay: true, TimersPass: r.deliversTimersDuringBackoff()}, err
+	return document.ClaimParams{Until: until, Definitions: r.cfg.Definitions, IDs: r.idRange(), Relay: true, TimersPass: r.deliversTimersDuringBackoff()}, err
 }
 
 func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
-	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, firstAttemptsOnly: d.FirstAttempts, queuePosition: &r.queuePositions.all}
+	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, firstAttemptsOnly: d.FirstAttempts, queuePosition: &r.queuePositions.all, isExhaustive: d.Exhaustive}
 	c.raisedMaxLeasesIfDocLocked = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
 	if d.FirstAttempts {
 		c.queuePosition = &r.queuePositions.firstAttempts
@@ -28,6 +28,9 @@ func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []
 		return nil, false, err
 	}
 	leases, err = r.store.claimWithRetry(withoutSession(ctx), c)
+	if c.skippedShard {
+		r.rateLimitedLog.Warn("mongostore: a shard did not answer in time; delivering the work on the other shards", "collection", r.store.executions.Name())
+	}
 	for _, l := range leases {
 		r.reportClaimed(l)
 	}
@@ -185,6 +188,8 @@ func DefinitionID(ctx context.Context) string {
 	}
 	return ""
 }
+
+func (r *Relay) idRange() document.IDRange { return document.IDRange(r.cfg.IDRange) }
 
 func (r *Relay) servesDefinition(definition string) bool {
 	return len(r.cfg.Definitions) == 0 || slices.Contains(r.cfg.Definitions, definition)

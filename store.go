@@ -2,7 +2,6 @@ package mongostore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"sync/atomic"
@@ -19,7 +18,6 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/notify"
-	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/sequence"
 	"github.com/execstore/mongostore/internal/texts"
@@ -89,10 +87,11 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 }
 
 func (s *Store) initBatchers(cfg batch.Config) {
-	cfg.WithTimeout = s.withOpTimeout
+	cfg.WithTimeout, cfg.PauseIfOverdue = s.withOpTimeout, s.isSharded // one unavailable shard would delay every batch
 	loads, inserts, updates := cfg, cfg, cfg
 	loads.ReadOnly = true
-	inserts.KeepWaiting = func(context.Context) bool { return true } // batch.Inserts itself interrupts a blocked command
+	// batch.Inserts itself interrupts a command that a transaction blocks, but not one that waits for a shard.
+	inserts.KeepWaiting = func(context.Context) bool { return !s.isSharded() }
 	// A transaction that locks one document blocks a whole batch of updates. A standalone has no transactions,
 	// so it is only slow, and resolving each update on its own would add load.
 	updates.KeepWaiting = s.isStandalone
@@ -163,64 +162,8 @@ func (s *Store) isStandalone(ctx context.Context) bool {
 	return s.executions.IsStandalone(ctx)
 }
 
-// findExecutionDocs returns all results of q, usually in one round trip.
-func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson.Raw, error) {
-	ctx, cancel := s.withOpTimeout(ctx)
-	defer cancel()
-	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetBatchSize(rawbson.MaxBatchSize)
-	if q.Limit > 0 {
-		opts.SetLimit(int64(q.Limit))
-	}
-	if q.Skip > 0 {
-		opts.SetSkip(int64(q.Skip))
-	}
-	cursor, err := s.executions.Find(ctx, q.Filter, opts, options.Find().SetHint(q.Hint))
-	if q.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) { // the hinted index is missing, as before Setup
-		cursor, err = s.executions.Find(ctx, q.Filter, opts)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return rawbson.ReadAll(ctx, cursor)
-}
-
-// findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
-// Outside a transaction it retries a failed read once, even if the client has retryable reads disabled.
-func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, error) {
-	ctx, cancel := s.withOpTimeout(ctx)
-	defer cancel()
-	opts := options.FindOne().SetProjection(fields)
-	doc, err := s.executions.FindOne(ctx, filter, opts).Raw()
-	if err == nil || errors.Is(err, mongo.ErrNoDocuments) || mongox.IsNotSent(err) || mongo.SessionFromContext(ctx) != nil {
-		return doc, err
-	}
-	return s.executions.FindOne(ctx, filter, opts).Raw()
-}
-
-func (s *Store) executionExists(ctx context.Context, filter bson.D) (bool, error) {
-	_, err := s.findOne(ctx, filter, document.OnlyID)
-	if errors.Is(err, mongo.ErrNoDocuments) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// updateWithRetry runs an update, and retries it once after an error that leaves the outcome unknown. The
-// update must be idempotent.
-func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) (matched int64, err error) {
-	for range 2 {
-		opCtx, cancel := s.withOpTimeout(ctx)
-		res, updateErr := s.executions.UpdateOne(opCtx, filter, update)
-		cancel()
-		if updateErr == nil {
-			return res.MatchedCount, nil
-		}
-		if err = updateErr; !writeMayHaveApplied(err) || ctx.Err() != nil {
-			break
-		}
-	}
-	return 0, err
-}
+// isSharded reports whether the server is known to be a router. It sends no command.
+func (s *Store) isSharded() bool { return s.executions.KnownRouting().IsSharded() }
 
 // hasOpenTransaction reports whether ctx carries an open transaction. It returns an error for a session without
 // a transaction, because the caller may wrongly expect the writes to be atomic.

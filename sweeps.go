@@ -385,8 +385,9 @@ func (s *Store) recomputeTimerAt(ctx context.Context, ids []bson.RawValue, now f
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	for _, batch := range mongox.SplitBatches(ids, func(id bson.RawValue) int { return estimateIDBytes("") + len(id.Value) }) {
-		filter, update := document.RecomputeTimerAt(batch, now)
-		if _, err := s.executions.UpdateMany(ctx, filter, update, options.UpdateMany().SetHint(document.OnlyID)); err != nil {
+		if _, err := s.updateExecutions(ctx, len(batch), func(from, to int) (bson.D, any) {
+			return document.RecomputeTimerAt(batch[from:to], now)
+		}); err != nil {
 			return err
 		}
 	}

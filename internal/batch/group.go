@@ -42,6 +42,8 @@ type Config struct {
 	WithTimeout func(context.Context) (context.Context, context.CancelFunc) // applies the timeout of one command
 	// KeepWaiting, if not nil, reports whether a caller should go on waiting for an overdue batch.
 	KeepWaiting func(context.Context) bool
+	// PauseIfOverdue, if not nil, reports whether requests should go alone for a while after an overdue batch.
+	PauseIfOverdue func() bool
 	// ReadOnly means that requests have no effect. An overdue request is then sent again, and a batch is
 	// cancelled once no caller waits for it.
 	ReadOnly bool
@@ -67,6 +69,7 @@ type Group[Request, Value any] struct {
 
 	mu          sync.Mutex
 	load        load
+	pause       pause
 	queue       []*call[Request, Value]
 	collecting  bool          // a batch is about to take the queued requests
 	recheck     *time.Timer   // starts a batch when a stalled command stops counting as in flight; nil if not armed
@@ -112,7 +115,7 @@ func (g *Group[Request, Value]) Do(ctx context.Context, request Request) (Value,
 func (g *Group[Request, Value]) startOrEnqueue(ctx context.Context, request Request) (own *command, queued *call[Request, Value], overdueAfter time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.queue) == 0 && !g.load.expectsBurst && g.load.mayStart(1) {
+	if g.pause.isActive(time.Now) || len(g.queue) == 0 && !g.load.expectsBurst && g.load.mayStart(1) {
 		return g.load.start(1), nil, 0
 	}
 	queued = &call[Request, Value]{request: request, ctx: ctx, reply: reply[Value]{done: make(chan struct{})}}
@@ -157,6 +160,9 @@ func (g *Group[Request, Value]) stopWaiting(c *call[Request, Value], cause error
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	overdue := errors.Is(cause, errOverdue)
+	if overdue && c.command != nil && c.command.requests > 1 && g.cfg.PauseIfOverdue != nil && g.cfg.PauseIfOverdue() {
+		g.pause.start(time.Now())
+	}
 	switch {
 	case c.command == nil:
 		g.queue = slices.DeleteFunc(g.queue, func(other *call[Request, Value]) bool { return other == c })

@@ -27,6 +27,7 @@ func excludeLeasesEndingBetween(after, before float64) bson.E {
 type ClaimParams struct {
 	Until       float64  // expiry time of the new leases
 	Definitions []string // definition IDs to claim; empty means all
+	IDs         IDRange  // executions that the claim looks for
 	Relay       bool     // the caller is a Relay, so the lease also stores relay settings, such as how many entries to read
 	Queued      bool     // the claimed executions may have to wait for a free worker
 	TimersPass  bool     // due timers may be delivered while a failed event waits for its retry
@@ -50,6 +51,7 @@ type DueRange struct {
 	Skip          int      // number of executions to skip
 	Backwards     bool     // read the highest due_at first
 	FirstAttempts bool     // exclude executions whose delivery is a retry
+	IDs           IDRange  // execution IDs to include
 	Except        []string // execution IDs to exclude
 	Shallow       bool     // return at most ShallowEntries events and spawns per execution
 	Limit         int
@@ -58,11 +60,14 @@ type DueRange struct {
 // DefinitionDueIndex is the key pattern of the index for claims that are limited to certain definitions.
 var DefinitionDueIndex = ascendingSort("definition_id", "due_at")
 
-// dueIndexHint returns the index hint for a query that is limited to the given definitions, or nil if there
-// are none. Without the hint, the server may use the due_at index and scan the work of all other definitions.
-func dueIndexHint(definitions []string) any {
-	if len(definitions) > 0 {
+// dueIndexHint returns the index hint for a query that is limited to definitions or IDs, or else nil. Without
+// the hint, the server may scan the work of all other definitions, or all executions in the range.
+func dueIndexHint(definitions []string, ids IDRange) any {
+	switch {
+	case len(definitions) > 0:
 		return DefinitionDueIndex
+	case ids != IDRange{}:
+		return ascendingSort("due_at")
 	}
 	return nil
 }
@@ -80,9 +85,7 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 		order = -1
 	}
 	filter := filterByDefinitionIDs(definitions, e("due_at", bounds), excludeLeasesEndingBetween(now, now+longLeaseThresholdSeconds))
-	if len(dueRange.Except) > 0 {
-		filter = append(filter, e("_id", op("$nin", dueRange.Except)))
-	}
+	filter = append(filter, dueRange.IDs.filter(dueRange.Except)...)
 	if dueRange.FirstAttempts {
 		filter = append(filter, e("$or", bson.A{op("lease.attempts", op("$not", op("$gt", 0))), timerDueDuringEventBackoffFilter(now)}))
 	}
@@ -90,7 +93,7 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	if dueRange.Shallow {
 		fields = claimCandidateFewEntriesFields
 	}
-	return Query{Filter: filter, Fields: fields, Sort: op("due_at", order), Hint: dueIndexHint(definitions), Skip: dueRange.Skip, Limit: dueRange.Limit}
+	return Query{Filter: filter, Fields: fields, Sort: op("due_at", order), Hint: dueIndexHint(definitions, dueRange.IDs), Skip: dueRange.Skip, Limit: dueRange.Limit}
 }
 
 // FastClaim returns the filter and update that lease executions at half the cost of ClaimUpdate, because the

@@ -72,12 +72,12 @@ func (r *Rules) dueAtAndTimerAtFields(now float64, dueAtExpr bson.D) bson.D {
 
 func timeOrNullExpr(path string) bson.D { return cond(isTimeExpr(path), path, nil) }
 
-// NextDueQuery returns a query for the earliest due_at that is later than after. The index alone can answer
-// it. Earlier values are skipped, because a leased execution can keep a due_at in the past.
-func NextDueQuery(after float64, definitions []string) Query {
+// NextDueQuery returns a query for the earliest due_at that is later than after. Without a range of IDs, the
+// index alone can answer it. Earlier values are skipped, because a leased execution can keep a due_at in the past.
+func NextDueQuery(after float64, definitions []string, ids IDRange) Query {
 	return Query{
-		Filter: filterByDefinitionIDs(definitions, e("due_at", op("$gt", after))), Fields: bson.D{e("_id", 0), e("due_at", 1)},
-		Sort: ascendingSort("due_at"), Hint: dueIndexHint(definitions), Limit: 1,
+		Filter: append(filterByDefinitionIDs(definitions, e("due_at", op("$gt", after))), ids.filter(nil)...),
+		Fields: bson.D{e("_id", 0), e("due_at", 1)}, Sort: ascendingSort("due_at"), Hint: dueIndexHint(definitions, ids), Limit: 1,
 	}
 }
 

@@ -21,6 +21,30 @@ func ByID(id string) bson.D { return bson.D{e("_id", id)} }
 // AnyID matches the executions with the given IDs.
 func AnyID[T string | bson.RawValue](ids []T) bson.D { return bson.D{e("_id", op("$in", ids))} }
 
+// IDRange selects the executions with From <= ID < To, compared bytewise. An empty bound is no bound.
+type IDRange struct{ From, To string }
+
+// Contains reports whether id is in the range.
+func (r IDRange) Contains(id string) bool { return id >= r.From && (r.To == "" || id < r.To) }
+
+// filter matches the IDs in the range, other than those in except. It is empty if that is every ID.
+func (r IDRange) filter(except []string) bson.D {
+	var conditions bson.D
+	if r.From != "" {
+		conditions = append(conditions, e("$gte", r.From))
+	}
+	if r.To != "" {
+		conditions = append(conditions, e("$lt", r.To))
+	}
+	if len(except) > 0 {
+		conditions = append(conditions, e("$nin", except))
+	}
+	if conditions == nil {
+		return nil
+	}
+	return op("_id", conditions)
+}
+
 func ascendingSort(fields ...string) (sort bson.D) {
 	for _, field := range fields {
 		sort = append(sort, e(field, 1))

@@ -83,6 +83,9 @@ func (c *DurableCollection) Routing(ctx context.Context) sharding.Routing {
 	return c.topology.routing(ctx)
 }
 
+// KnownRouting is like Routing, but never sends a command.
+func (c *DurableCollection) KnownRouting() sharding.Routing { return c.topology.knownRouting() }
+
 // writeFunc sends one write to coll.
 type writeFunc func(ctx context.Context, coll *mongo.Collection) error
 
@@ -105,7 +108,7 @@ func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 	case standalone:
 		return send(ctx, c.standaloneColl)
 	}
-	return c.topology.knownRouting().WriteError(send(ctx, c.Collection))
+	return c.KnownRouting().WriteError(send(ctx, c.Collection))
 }
 
 // writeInSession sends a write to a server that was last seen to be replicated. The session shows whether that
@@ -117,7 +120,7 @@ func (c *DurableCollection) writeInSession(ctx context.Context, send writeFunc) 
 	}
 	defer session.EndSession(ctx)
 	last, sentAt := c.topology.last.Load(), time.Now()
-	err = c.topology.knownRouting().WriteError(send(mongo.NewSessionContext(ctx, session), c.Collection))
+	err = c.KnownRouting().WriteError(send(mongo.NewSessionContext(ctx, session), c.Collection))
 	switch hasOperationTime := session.OperationTime() != nil; {
 	case hasOperationTime && last.isReplicated():
 		c.topology.last.Store(&observedTopology{last.ServerInfo, sentAt})

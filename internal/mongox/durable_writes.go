@@ -27,12 +27,14 @@ func (c *DurableCollection) UpdateOne(ctx context.Context, filter, update any, o
 	return res, err
 }
 
-// UpdateMany calls [mongo.Collection.UpdateMany] with the durable write concern.
-func (c *DurableCollection) UpdateMany(ctx context.Context, filter, update any, opts ...options.Lister[options.UpdateManyOptions]) (res *mongo.UpdateResult, err error) {
-	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) (err error) {
-		res, err = coll.UpdateMany(ctx, filter, update, opts...)
-		return err
-	})
+// UpdateUnordered sends updates in one unordered bulk write. If only the write concern fails, the error is a
+// [mongo.WriteException], because [mongo.IsTimeout] does not look into the error of a bulk write.
+func (c *DurableCollection) UpdateUnordered(ctx context.Context, updates []mongo.WriteModel) (*mongo.BulkWriteResult, error) {
+	res, err := c.BulkWrite(ctx, updates, options.BulkWrite().SetOrdered(false))
+	var bulk mongo.BulkWriteException
+	if errors.As(err, &bulk) && len(bulk.WriteErrors) == 0 {
+		err = mongo.WriteException{WriteConcernError: bulk.WriteConcernError, Labels: bulk.Labels}
+	}
 	return res, err
 }
 

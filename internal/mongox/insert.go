@@ -48,7 +48,7 @@ func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw
 		stop := c.interruptIfBlocked(ctx, mongo.SessionFromContext(sessionCtx).ID(), docs, interval)
 		err := insert(sessionCtx, coll)
 		locked := stop()
-		if locked < 0 || !HasCode(err, CodeInterrupted) && !mongo.IsTimeout(err) || IsNotSent(err) || c.Routing(ctx).IsSharded() {
+		if locked < 0 || !HasCode(err, CodeInterrupted) && !mongo.IsTimeout(err) || IsNotSent(err) || c.KnownRouting().IsSharded() {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)

@@ -81,7 +81,7 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 		}
 		st.drainIDsFromWakeCalls()
 		busy := st.numHeldLeases() > 0
-		d.Exhaustive = true
+		d.Exhaustive = !busy
 		switch n, more, err := st.claimAndEnqueue(d); {
 		case err != nil:
 			return err

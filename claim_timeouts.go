@@ -1,0 +1,189 @@
+package mongostore
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// This file limits how long a claim's write waits, and cleans up after one that timed out.
+
+const (
+	lockedExecutionSkipDuration = 30 * time.Second
+	maxTrackedLockedExecutions  = 1000
+)
+
+// lockedExecutions tracks executions whose claim recently timed out, probably because a user's transaction
+// has locked the document. Waiting for such a lock delays the rest of the claim. These executions are
+// therefore claimed only when nothing else is due.
+type lockedExecutions struct {
+	mu        sync.Mutex
+	skipUntil map[string]time.Time
+}
+
+// recentlyLockedIDs returns the IDs of recently locked executions, as many as fit in one command.
+func (l *lockedExecutions) recentlyLockedIDs() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.skipUntil, func(_ string, at time.Time) bool { return time.Now().After(at) })
+	if len(l.skipUntil) == 0 {
+		return nil
+	}
+	return mongox.SplitBatches(slices.Collect(maps.Keys(l.skipUntil)), estimateIDBytes)[0]
+}
+
+func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.skipUntil == nil {
+		l.skipUntil = map[string]time.Time{}
+	}
+	for _, lease := range claimed {
+		delete(l.skipUntil, lease.ExecutionID)
+	}
+	for _, id := range locked[:min(len(locked), maxTrackedLockedExecutions-len(l.skipUntil))] {
+		l.skipUntil[id] = time.Now().Add(lockedExecutionSkipDuration)
+	}
+}
+
+// A user's open transaction locks the execution's document. A write to that document waits, and so do all
+// other updates in the same command. A relay's batched writes therefore have a short timeout, which grows
+// with the server's write latency. After a timeout, the executions are written one by one.
+
+// maxTransactionLockWait is how long a claim's write waits for a transaction's lock, on top of the server's
+// write latency.
+const maxTransactionLockWait = time.Second
+
+func (s *Store) timeoutForLockWaitAndWrite() time.Duration {
+	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
+}
+
+// extendTimeoutForClaimRetry gives the retry of a timed-out claim more time than the usual second or so. The retry
+// gets Config.OpTimeout if the server is known to be slow, and about half of OpTimeout otherwise.
+func (s *Store) extendTimeoutForClaimRetry(knownSlow bool) {
+	latency := s.cfg.OpTimeout / 5
+	if knownSlow {
+		latency = s.cfg.OpTimeout
+	}
+	s.writeLatencyNanos.Store(int64(latency))
+}
+
+// mayRetryWithLongerTimeout allows one timed-out claim per minute to be retried with a longer timeout. Such
+// retries are rationed because they help only on a slow server. On a locked document they just delay claims.
+func (s *Store) mayRetryWithLongerTimeout() bool {
+	last, now := s.lastSlowClaimRetriedAt.Load(), time.Now()
+	return (last == nil || now.Sub(*last) > time.Minute) && s.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
+}
+
+func (s *Store) runWriteWithLockTimeout(ctx context.Context, write func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, s.timeoutForLockWaitAndWrite())
+	defer cancel()
+	return s.runWriteAndRecordLatency(ctx, write)
+}
+
+// awaitClaimDurable waits until a read can see every lease that a failed claim has taken. If the wait fails, as
+// when one shard of several is lost, a later claim releases these leases.
+func (s *Store) awaitClaimDurable(ctx context.Context, token string, ids ...string) error {
+	err := s.awaitWritesDurable(ctx, ids...)
+	if err != nil {
+		s.trackTimedOutClaim(token, ids...)
+	}
+	return err
+}
+
+// awaitWritesDurable waits until earlier writes to the executions are as durable as Config.WriteConcern requires.
+// Only a sharded cluster needs the IDs. It also measures the server's write latency, using a no-op write that no
+// transaction can block.
+func (s *Store) awaitWritesDurable(ctx context.Context, ids ...string) error {
+	filters := make([]bson.D, len(ids))
+	for i, id := range ids {
+		filters[i] = document.ByID(id)
+	}
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	return s.runWriteAndRecordLatency(ctx, func(ctx context.Context) error {
+		_, err := s.executions.UpdateUnordered(ctx, s.executions.Routing(ctx).Barrier(filters))
+		return err
+	})
+}
+
+func (s *Store) runWriteAndRecordLatency(ctx context.Context, write func(context.Context) error) error {
+	start := time.Now()
+	err := write(ctx)
+	if err == nil {
+		s.writeLatencyNanos.Store(int64(time.Since(start)))
+	}
+	return err
+}
+
+// timedOutClaims remembers claims that timed out but that the server may still apply, so that the store can
+// release their leases. No worker would use such a lease. It would block the execution until it expired, and
+// the expiry would be mistaken for a worker's crash.
+type timedOutClaims struct {
+	mu           sync.Mutex
+	trackedUntil map[timedOutClaim]time.Time
+}
+
+type timedOutClaim struct{ executionID, leaseToken string }
+
+func (l *timedOutClaims) unexpiredClaims() map[timedOutClaim]time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.trackedUntil, func(_ timedOutClaim, at time.Time) bool { return time.Now().After(at) })
+	return maps.Clone(l.trackedUntil)
+}
+
+func (s *Store) trackTimedOutClaim(token string, ids ...string) {
+	s.timedOutClaims.mu.Lock()
+	defer s.timedOutClaims.mu.Unlock()
+	if s.timedOutClaims.trackedUntil == nil {
+		s.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{}
+	}
+	for _, id := range ids {
+		s.timedOutClaims.trackedUntil[timedOutClaim{id, token}] = time.Now().Add(2 * s.cfg.OpTimeout)
+	}
+}
+
+func (s *Store) untrackTimedOutClaim(token string, ids []string) {
+	s.timedOutClaims.mu.Lock()
+	defer s.timedOutClaims.mu.Unlock()
+	for _, id := range ids {
+		delete(s.timedOutClaims.trackedUntil, timedOutClaim{id, token})
+	}
+}
+
+func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
+	expected := s.timedOutClaims.unexpiredClaims()
+	var ids []string
+	for l := range expected {
+		ids = append(ids, l.executionID)
+	}
+	slices.Sort(ids)
+	var leases []*Lease
+	for _, batch := range mongox.SplitBatches(slices.Compact(ids), estimateIDBytes) {
+		docs, _, err := s.pollExecutionDocs(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.TokenOnly})
+		if err != nil {
+			return false, err
+		}
+		for _, doc := range docs {
+			id, token := lookupString(doc, "_id"), document.LeaseOf(doc).Token
+			if _, late := expected[timedOutClaim{id, token}]; late {
+				leases = append(leases, &Lease{ExecutionID: id, Token: token})
+			}
+		}
+	}
+	if len(leases) > 0 {
+		now := s.now()
+		// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
+		// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
+		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
+	}
+	return len(leases) > 0, err
+}

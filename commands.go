@@ -1,0 +1,115 @@
+package mongostore
+
+import (
+	"context"
+	"errors"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/sharding"
+)
+
+// This file has the finds and updates on the executions collection that many methods share.
+
+// findExecutionDocs returns all results of q, usually in one round trip.
+func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson.Raw, error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	opts := options.Find().SetProjection(q.Fields).SetSort(q.Sort).SetBatchSize(rawbson.MaxBatchSize)
+	if q.Limit > 0 {
+		opts.SetLimit(int64(q.Limit))
+	}
+	if q.Skip > 0 {
+		opts.SetSkip(int64(q.Skip))
+	}
+	cursor, err := s.executions.Find(ctx, q.Filter, opts, options.Find().SetHint(q.Hint))
+	if q.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) { // the hinted index is missing, as before Setup
+		cursor, err = s.executions.Find(ctx, q.Filter, opts)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return rawbson.ReadAll(ctx, cursor)
+}
+
+// pollExecutionDocs is like findExecutionDocs, but does not wait for an unavailable shard. If partial is true, docs
+// lacks that shard's documents.
+func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs []bson.Raw, partial bool, err error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	return s.executions.Routing(ctx).Poll(ctx, sharding.Poll{
+		Coll: s.executions.Collection, ReadConcern: readConcern(s.cfg).Level,
+		Filter: q.Filter, Fields: q.Fields, Sort: q.Sort, Hint: q.Hint, Skip: q.Skip, Limit: q.Limit,
+		ReadAll: func(ctx context.Context) ([]bson.Raw, error) { return s.findExecutionDocs(ctx, q) },
+	})
+}
+
+// readerByID returns the collection from which a caller's executions are read by ID. Such a read must see a
+// transaction on every shard once it has seen it on one. A session, or a weaker write concern, sets its own terms.
+func (s *Store) readerByID(ctx context.Context) *mongo.Collection {
+	if s.cfg.WriteConcern.W != "majority" || mongo.SessionFromContext(ctx) != nil {
+		return s.executions.Collection
+	}
+	return s.executions.Routing(ctx).WholeTransactionReader(s.executions.Collection)
+}
+
+// findOneForCaller is like findOne, for a result that the caller gets to see.
+func (s *Store) findOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	return findOneWithRetry(ctx, s.readerByID(ctx), filter, fields)
+}
+
+// findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
+func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	return findOneWithRetry(ctx, s.executions.Collection, filter, fields)
+}
+
+// findOneWithRetry retries a failed read once outside a transaction, even if the client has retryable reads disabled.
+func findOneWithRetry(ctx context.Context, coll *mongo.Collection, filter, fields any) (bson.Raw, error) {
+	opts := options.FindOne().SetProjection(fields)
+	doc, err := coll.FindOne(ctx, filter, opts).Raw()
+	if err == nil || errors.Is(err, mongo.ErrNoDocuments) || mongox.IsNotSent(err) || mongo.SessionFromContext(ctx) != nil {
+		return doc, err
+	}
+	return coll.FindOne(ctx, filter, opts).Raw()
+}
+
+func (s *Store) executionExists(ctx context.Context, filter bson.D) (bool, error) {
+	_, err := s.findOneForCaller(ctx, filter, document.OnlyID)
+	if errors.Is(err, mongo.ErrNoDocuments) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// updateWithRetry runs an update, and retries it once after an error that leaves the outcome unknown. The
+// update must be idempotent.
+func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) (matched int64, err error) {
+	for range 2 {
+		opCtx, cancel := s.withOpTimeout(ctx)
+		res, updateErr := s.executions.UpdateOne(opCtx, filter, update)
+		cancel()
+		if updateErr == nil {
+			return res.MatchedCount, nil
+		}
+		if err = updateErr; !writeMayHaveApplied(err) || ctx.Err() != nil {
+			break
+		}
+	}
+	return 0, err
+}
+
+// updateExecutions updates n executions in one command. See sharding.Routing.Updates for build.
+func (s *Store) updateExecutions(ctx context.Context, n int, build func(from, to int) (bson.D, any)) (*mongo.BulkWriteResult, error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	return s.executions.UpdateUnordered(ctx, s.executions.Routing(ctx).Updates(n, document.OnlyID, build))
+}

@@ -1,0 +1,117 @@
+package sharded_test
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+func TestADeadShardFailsNoCallForAHealthyOne(t *testing.T) {
+	t.Parallel()
+	const callers, rounds = 32, 10
+	c := startExecutionsCluster(t)
+	var commands mongotest.Commands
+	store := c.open(options.Client().SetMonitor(commands.Monitor()))
+	healthy, dead := c.idsOn(0, callers*rounds), c.idsOn(1, 2*callers)
+	existing := make([]*execution, callers)
+	for i := range existing {
+		existing[i] = c.create(store, dead[i], 0)
+	}
+	c.Shard(1).Node(0).Kill()
+	commands.Reset()
+
+	// Each round starts a call for the dead shard beside each healthy one, so that they share commands.
+	var doomed, working sync.WaitGroup
+	doomedCtx, stopDoomed := context.WithCancel(t.Context())
+	for i := range callers {
+		working.Go(func() {
+			for round, id := range healthy[i*rounds : (i+1)*rounds] {
+				beside := func(call func()) {
+					if round == 0 && i%2 == 0 {
+						doomed.Go(call)
+					}
+				}
+				exe := newExecution(id)
+				beside(func() { _, _ = store.Commit(doomedCtx, newExecution(dead[callers+i]), mongostore.Changes{}) })
+				_, err := store.Commit(t.Context(), exe, mongostore.Changes{})
+				assert.NoError(t, err, "first commit")
+				beside(func() { _ = store.Load(doomedCtx, dead[i], &execution{}) })
+				assert.NoError(t, store.Load(t.Context(), id, exe), "load")
+				beside(func() { _, _ = store.Commit(doomedCtx, existing[i], mongostore.Changes{}) })
+				_, err = store.Commit(t.Context(), exe, mongostore.Changes{})
+				assert.NoError(t, err, "second commit")
+				assert.EqualValues(t, 2, exe.Version)
+			}
+		})
+	}
+	working.Wait()
+	stopDoomed()
+	c.Shard(1).Node(0).Restart()
+	doomed.Wait()
+
+	require.True(t, slices.ContainsFunc(commands.Commands(), func(command mongotest.Command) bool {
+		return !command.Body.Lookup("documents", "1").IsZero()
+	}), "no insert was shared")
+}
+
+func TestClaimAndDrainReportAnUnavailableShard(t *testing.T) {
+	t.Parallel()
+	c := startExecutionsCluster(t)
+	store := c.open()
+	healthy := c.idsOn(0, 2)
+	for _, id := range append(c.idsOn(1, 1), healthy...) {
+		c.create(store, id, 1)
+	}
+	c.Shard(1).Node(0).Kill()
+
+	leases, err := store.Claim(patientContext(t), mongostore.ClaimOptions{Limit: 1})
+	require.NoError(t, err)
+	require.Len(t, leases, 1)
+	require.Equal(t, healthy[0], leases[0].ExecutionID)
+
+	relay, err := store.NewRelay(mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil }}, mongostore.RelayConfig{})
+	require.NoError(t, err)
+	delivered, err := relay.Drain(t.Context())
+	require.Error(t, err, "the dead shard may have due work")
+	require.Equal(t, 1, delivered)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	defer cancel()
+	leases, err = store.Claim(ctx, mongostore.ClaimOptions{})
+	require.Error(t, err)
+	require.Empty(t, leases)
+}
+
+// A shard without a majority answers polls, but never confirms a claim.
+func TestRelayDeliversWhileAShardHasNoMajority(t *testing.T) {
+	t.Parallel()
+	c := startExecutionsCluster(t)
+	store := c.openOn(c.Client(), mongostore.Config{OpTimeout: 2 * time.Second})
+	healthy, lagging := c.idsOn(0, 3), c.idsOn(1, 3)
+	for i := range healthy {
+		c.create(store, lagging[i], 1)
+		c.create(store, healthy[i], 1)
+	}
+	shard := c.Shard(1).Client()
+	setFailPoint(t, shard, "disableSnapshotting", "alwaysOn")
+
+	delivered := make(chan string, 100)
+	runRelay(t, store, mongostore.RelayConfig{}, func(_ context.Context, e mongostore.OutboxEntry) error {
+		delivered <- e.ExecutionID
+		return nil
+	})
+	require.ElementsMatch(t, healthy, receiveDistinct(t, delivered, healthy))
+
+	setFailPoint(t, shard, "disableSnapshotting", "off")
+	c.create(store, c.idsOn(1, 4)[3], 0)
+	receiveDistinct(t, delivered, lagging)
+}
