@@ -1,0 +1,47 @@
+package outbox
+
+import (
+	"context"
+
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/shardkey"
+)
+
+// Shard does what Setup does, and shards the collections: events and keys by {_id: "hashed"}, and deliveries
+// by {key: "hashed"}. So the deliveries of one Message.Key are on one shard, and so are all deliveries without a
+// key. The collections may hold data and be in use. Shard is idempotent and safe to call from many processes at
+// once. After an interruption, call it again to continue.
+//
+// An empty collection is spread over all shards at once. Existing documents stay on their shard until the
+// cluster's balancer moves them. Only a deadline of ctx or the client's Timeout limits the index builds. Shard
+// needs more privileges than Setup; see docs/reference.md.
+//
+// Returns ErrInvalid, and changes nothing, if ctx has an open transaction, the server is not a router (mongos),
+// a collection is already sharded by another key, or it has a unique index that does not start with the field
+// of its shard key. Also returns the errors of Setup.
+func (s *Store) Shard(ctx context.Context) error {
+	ctx, err := rejectTransaction(ctx)
+	if err == nil {
+		err = shardkey.Shard(ctx, s.withOpTimeout, s.Setup,
+			shardkey.Request{Collection: s.deliveries, Key: shardkey.Hashed(shardkey.ByOrderingKey.Field)},
+			shardkey.Request{Collection: s.events, Key: shardkey.Hashed(shardkey.ByID.Field)},
+			shardkey.Request{Collection: s.sequenceCounters, Key: shardkey.Hashed(shardkey.ByID.Field)})
+	}
+	if mongox.HasCode(err, codeIllegalOperation) { // from a router, this code does not mean ErrNoTransactions
+		return &opError{op: "shard", cause: err}
+	}
+	return wrapErr("shard", err)
+}
+
+// checkShardKeys rejects shard keys that break deduplication or ordering. The server's kind must be known.
+func (s *Store) checkShardKeys(ctx context.Context) error {
+	if !s.isMongos() {
+		return nil
+	}
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	if err := shardkey.ByOrderingKey.Check(ctx, s.deliveries); err != nil {
+		return err
+	}
+	return shardkey.ByID.Check(ctx, s.events, s.sequenceCounters)
+}
