@@ -34,7 +34,9 @@ import (
 //
 // Returns ErrInvalid if an existing index conflicts with a required one: it has the same name, or the same
 // keys and filter, but differs otherwise. The error names the collection, the index and the difference. Also
-// returns ErrInvalid if a collection has a collation that does not compare IDs bytewise.
+// returns ErrInvalid if a collection has a collation that does not compare IDs bytewise, or a shard key
+// other than _id alone. The shard keys are checked only if the user may read config.collections. Setup does not
+// shard anything; see Shard.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {
@@ -44,6 +46,9 @@ func (s *Store) Setup(ctx context.Context) error {
 		if err := s.createCollection(ctx, coll); err != nil {
 			return wrapSetupErr(coll, err)
 		}
+	}
+	if err := s.checkShardKeys(ctx); err != nil {
+		return wrapSetupErr(s.executions.Collection, err)
 	}
 	if err := indexes.Create(ctx, s.withOpTimeout, s.executions.Collection, s.requiredIndexes()); err != nil {
 		return wrapSetupErr(s.executions.Collection, err)

@@ -20,10 +20,17 @@ import (
 // open transaction, if a collection's collation does not compare IDs byte by byte, or if an existing index
 // conflicts with a required one. Indexes conflict if they share a name, or keys and filter, but differ
 // otherwise. The error names the collection, the index and the difference.
+//
+// Also returns ErrInvalid if deliveries is sharded by anything but key alone, or events or keys by anything but
+// _id alone. This is checked only if the user may read config.collections. Setup does not shard anything; see
+// Shard.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err == nil {
 		err = s.createCollections(ctx)
+	}
+	if err == nil {
+		err = s.checkShardKeys(ctx)
 	}
 	if err == nil {
 		err = indexes.Create(ctx, s.withOpTimeout, s.deliveries, indexes.Deliveries)
