@@ -32,7 +32,7 @@ type Spec struct {
 // MismatchError reports that an existing collection or index conflicts with the required definition. The
 // existing definition is left unchanged.
 type MismatchError struct {
-	// Name is the collection, or the index as collection.index.
+	// Name is the collection, the index as collection.index, or "client" for the wrong kind of server.
 	Name string
 	// Reason describes the difference. It continues a sentence that starts with Name.
 	Reason string
