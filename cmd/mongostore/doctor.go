@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"strings"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/shardkey"
 )
 
 // doctorChecks lists the doctor subcommand's checks in the order they run. A check passes if it reports no
@@ -18,11 +20,14 @@ var doctorChecks = []struct {
 	run  func(ctx context.Context, x *doctorRun) error
 }{
 	{"server", checkPrimaryReachable},
+	{"shards", routerOnly(checkShardsAvailable)},
 	{"version", checkServerVersion},
 	{"clocks", checkLocalClock},
 	{"database", checkDatabaseHasStore},
 	{"rights", checkPrivileges},
 	{"majority", checkMajorityWrites},
+	{"shard-keys", routerOnly(checkShardKeys)},
+	{"distribution", routerOnly(checkDistribution)},
 	{"setup", checkExecutionSetup},
 	{"settings", checkApplicationSettings},
 	{"process-clocks", checkClockSkewBetweenProcesses},
@@ -32,11 +37,26 @@ var doctorChecks = []struct {
 	{"outbox-work", checkOutboxBacklog},
 }
 
+// errNotApplicable leaves a check out of the report.
+var errNotApplicable = errors.New("the check does not apply")
+
+// routerOnly restricts a check to sharded clusters.
+func routerOnly(check func(context.Context, *doctorRun) error) func(context.Context, *doctorRun) error {
+	return func(ctx context.Context, x *doctorRun) error {
+		if !x.isRouter {
+			return errNotApplicable
+		}
+		return check(ctx, x)
+	}
+}
+
 type doctorRun struct {
 	*app
 	database            *mongo.Database
 	collections         map[string]*mongo.CollectionSpecification // by name; nil if the user may not list collections
 	settings            *storedSettings
+	isRouter            bool
+	cluster             *shardkey.Cluster // nil unless the server is a router and the user may read its catalog
 	currentCheckName    string
 	findings            []finding
 	skipRemainingChecks bool // true after a failure that makes the remaining checks meaningless
@@ -92,6 +112,7 @@ func (x *doctorRun) runCheck(ctx context.Context, name string, check func(contex
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
+	case errors.Is(err, errNotApplicable):
 	case mongox.HasCode(err, mongox.CodeUnauthorized):
 		x.addFinding(severityNote, "check skipped: "+toExitError(err).problem, "connect as a user with the read role on the database")
 	case err != nil:
@@ -119,6 +140,7 @@ func (x *doctorRun) printReport() error {
 	if !x.jsonOutput {
 		x.printFindings(severityBad, "BAD ")
 		x.printFindings(severityNote, "note")
+		x.printFindings(severityOK, "ok  ")
 		x.printPassedChecks()
 	}
 	if problems > 0 {
@@ -130,7 +152,7 @@ func (x *doctorRun) printReport() error {
 func (x *doctorRun) printFindings(level severity, label string) {
 	const indent = "      "
 	for _, f := range x.findings {
-		if f.Level != level {
+		if f.Level != level || f.Problem == "" {
 			continue
 		}
 		x.printf("%s  %s\n", label, wrapText(f.Check+": "+escapeLine(f.Problem)+".", indent))
@@ -143,7 +165,7 @@ func (x *doctorRun) printFindings(level severity, label string) {
 func (x *doctorRun) printPassedChecks() {
 	var names []string
 	for _, f := range x.findings {
-		if f.Level == severityOK {
+		if f.Level == severityOK && f.Problem == "" {
 			names = append(names, f.Check)
 		}
 	}

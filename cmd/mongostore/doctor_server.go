@@ -13,11 +13,17 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 func checkPrimaryReachable(ctx context.Context, x *doctorRun) error {
 	err := x.client.Ping(ctx, readpref.Primary())
 	x.skipRemainingChecks = err != nil
+	if err == nil {
+		server, _ := mongox.Hello(ctx, x.client) // the clocks check reports a failure of this command
+		x.isRouter = server.Router
+	}
 	return err
 }
 
@@ -111,10 +117,16 @@ func (p privilege) allows(db, coll, action string) bool {
 	return slices.Contains(p.Actions, action) && (p.Resource.AnyResource || matches(p.Resource.DB, db) && matches(p.Resource.Collection, coll))
 }
 
+// probeTimeout limits a command that a healthy server answers at once. The findings state it as 5 s.
+const probeTimeout = 5 * time.Second
+
 // checkMajorityWrites sends a no-op update to test whether a majority of the replica set acknowledges writes.
 func checkMajorityWrites(ctx context.Context, x *doctorRun) error {
+	if x.isRouter {
+		return checkMajorityOfEachShard(ctx, x)
+	}
 	unreachable := x.unreachableMembers(ctx)
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	coll := x.database.Collection(x.requiredCollections()[0], options.Collection().SetWriteConcern(writeconcern.Majority()))
 	matchNothing := bson.D{{Key: "_id", Value: ""}}

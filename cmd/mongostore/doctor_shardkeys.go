@@ -1,0 +1,130 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/shardkey"
+)
+
+type shardableCollection struct {
+	name    string
+	rule    shardkey.Rule
+	isSmall bool // Store.Shard leaves it unsharded
+}
+
+// shardableCollections returns the collections of both stores, those of the selected store first.
+func (x *doctorRun) shardableCollections() []shardableCollection {
+	executions := []shardableCollection{
+		{name: x.collectionPrefix + "executions", rule: shardkey.ByID},
+		{name: x.collectionPrefix + "counters", rule: shardkey.ByID, isSmall: true},
+	}
+	outbox := []shardableCollection{
+		{name: x.outboxPrefix + "deliveries", rule: shardkey.ByOrderingKey},
+		{name: x.outboxPrefix + "events", rule: shardkey.ByID},
+		{name: x.outboxPrefix + "keys", rule: shardkey.ByID},
+	}
+	if x.useOutbox {
+		return append(outbox, executions...)
+	}
+	return append(executions, outbox...)
+}
+
+// skipWithoutCatalog reports whether the catalog is unavailable, and if so notes that the check was skipped.
+func (x *doctorRun) skipWithoutCatalog() bool {
+	if x.cluster == nil {
+		x.addFinding(severityNote, "check skipped: cannot read the config database", catalogAdvice)
+	}
+	return x.cluster == nil
+}
+
+func checkShardKeys(_ context.Context, x *doctorRun) error {
+	if x.skipWithoutCatalog() {
+		return nil
+	}
+	var unsharded []string
+	for _, c := range x.shardableCollections() {
+		switch key := x.cluster.Keys[c.name]; {
+		case !c.rule.Allows(key):
+			x.addFinding(severityBad, x.dbName+"."+c.name+" "+c.rule.Problem(key), "change the key with reshardCollection; until then, Store.Setup fails")
+		case key != nil:
+			x.addFinding(severityOK, fmt.Sprintf("%s.%s is sharded by %s", x.dbName, c.name, key), "")
+		case !c.isSmall && slices.Contains(x.requiredCollections(), c.name):
+			unsharded = append(unsharded, c.name)
+		}
+	}
+	if len(unsharded) > 0 {
+		x.addFinding(severityNote, "not sharded, so each is stored on a single shard: "+strings.Join(unsharded, ", "), "call Store.Shard if one shard is not enough")
+	}
+	return nil
+}
+
+// checkDistribution reports how many documents of each sharded collection are on each shard.
+func checkDistribution(ctx context.Context, x *doctorRun) error {
+	if x.skipWithoutCatalog() {
+		return nil
+	}
+	for _, c := range x.shardableCollections() {
+		if x.cluster.Keys[c.name] == nil {
+			continue
+		}
+		counts, err := x.countByShard(ctx, c.name)
+		if err != nil {
+			return err
+		}
+		if summary := x.dbName + "." + c.name + " has " + counts.String(); counts.isSkewed() {
+			x.addFinding(severityNote, summary+", so one shard does nearly all the work",
+				"check that the balancer runs; it moves data only if shards differ by three times the chunk size, which configureCollectionBalancing can lower")
+		} else {
+			x.addFinding(severityOK, summary, "")
+		}
+	}
+	return nil
+}
+
+// shardCounts holds a collection's number of documents by shard.
+type shardCounts map[string]int64
+
+// countByShard reads the shards' statistics, so it scans nothing, and includes orphaned documents.
+func (x *doctorRun) countByShard(ctx context.Context, collection string) (shardCounts, error) {
+	cursor, err := x.database.Collection(collection).Aggregate(ctx, bson.A{bson.M{"$collStats": bson.M{"count": bson.M{}}}})
+	if err != nil {
+		return nil, err
+	}
+	var stats []struct {
+		Shard string `bson:"shard"`
+		Count int64  `bson:"count"`
+	}
+	err = cursor.All(ctx, &stats)
+	counts := shardCounts{}
+	for _, shard := range x.cluster.Shards { // a shard without a chunk sends no statistics
+		counts[shard] = 0
+	}
+	for _, s := range stats {
+		counts[s.Shard] = s.Count
+	}
+	return counts, err
+}
+
+// isSkewed reports whether one of several shards has over 90% of too many documents for that to be chance.
+func (c shardCounts) isSkewed() bool {
+	const minDocuments = 100
+	var total, largest int64
+	for _, n := range c {
+		total, largest = total+n, max(largest, n)
+	}
+	return len(c) > 1 && total >= minDocuments && largest*10 > total*9
+}
+
+func (c shardCounts) String() string {
+	var parts []string
+	for _, shard := range slices.Sorted(maps.Keys(c)) {
+		parts = append(parts, fmt.Sprintf("%s on %s", pluralize(c[shard], "document", "documents"), shard))
+	}
+	return strings.Join(parts, ", ")
+}

@@ -1,0 +1,151 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/shardkey"
+)
+
+const catalogAdvice = "connect as a user who also has the read role on the config database"
+
+// checkShardsAvailable asks all shards, and skips the remaining checks if one does not answer. It asks through
+// the router, because the shards may not accept this machine or this user.
+func checkShardsAvailable(ctx context.Context, x *doctorRun) error {
+	if err := x.readCluster(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	broadcast := make(chan error, 1) // also reaches the shards without a probe
+	go func() { broadcast <- x.database.RunCommand(ctx, bson.D{{Key: "dbStats", Value: 1}}).Err() }()
+	silent, probeErr := x.probeShards(func(p shardkey.Probe) error {
+		coll := x.database.Collection(p.Collection, options.Collection().SetReadPreference(readpref.Primary()))
+		_, err := coll.Find(ctx, p.Filter) // nothing matches, so no cursor stays open
+		return err
+	})
+	broadcastErr := <-broadcast
+	for _, shard := range silent {
+		x.reportUnavailable("shard " + shard)
+	}
+	switch {
+	case len(silent) > 0:
+	case isShardUnavailable(broadcastErr):
+		x.reportUnavailable(x.describeUnprobedShard())
+	default:
+		return cmp.Or(probeErr, broadcastErr)
+	}
+	return nil
+}
+
+// readCluster sets x.cluster if the user may read the catalog. Otherwise it reports what that means.
+func (x *doctorRun) readCluster(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	var names []string
+	for _, c := range x.shardableCollections() {
+		names = append(names, c.name)
+	}
+	x.cluster, err = shardkey.ReadCluster(ctx, x.database, names)
+	switch {
+	case shardkey.IsForbidden(err):
+		x.addFinding(severityNote, "this user may not read the config database, so an unavailable shard cannot be named", catalogAdvice)
+	case isShardUnavailable(err):
+		x.addFinding(severityBad, "the config servers did not answer within 5 s", "start their members, and check that they have a primary")
+	default:
+		return err
+	}
+	return nil
+}
+
+func (x *doctorRun) reportUnavailable(shard string) {
+	x.skipRemainingChecks = true
+	x.addFinding(severityBad, shard+" did not answer within 5 s, so calls that need it fail or hang; the remaining checks were skipped",
+		"start or resume its members, and check that it has a primary that the routers can reach; sh.status() lists the members")
+}
+
+// describeUnprobedShard names an unavailable shard as exactly as possible, given that all probes were answered.
+func (x *doctorRun) describeUnprobedShard() string {
+	var candidates []string
+	if x.cluster != nil {
+		candidates = slices.DeleteFunc(slices.Clone(x.cluster.Shards), x.cluster.HasProbe)
+	}
+	if len(candidates) == 0 {
+		return "a shard"
+	}
+	return "shard " + strings.Join(candidates, " or ")
+}
+
+// probeShards calls send for all probes at once. It returns the shards that did not answer, and the first other
+// error.
+func (x *doctorRun) probeShards(send func(shardkey.Probe) error) (silent []string, err error) {
+	if x.cluster == nil {
+		return nil, nil
+	}
+	errs := make([]error, len(x.cluster.Probes))
+	var wg sync.WaitGroup
+	for i, p := range x.cluster.Probes {
+		wg.Go(func() { errs[i] = send(p) })
+	}
+	wg.Wait()
+	for i, probeErr := range errs {
+		if isShardUnavailable(probeErr) {
+			silent = append(silent, x.cluster.Probes[i].Shard)
+		} else if err == nil {
+			err = probeErr
+		}
+	}
+	return silent, err
+}
+
+// unavailableCodes are the codes with which a router reports a shard that is unreachable, has no primary, is
+// shutting down, or did not answer in time.
+var unavailableCodes = []int{6, 7, 50, 64, 89, 91, 133, 189, 202, 262, 9001, 10107, 11600, 11602, 13435, 13436}
+
+func isShardUnavailable(err error) bool {
+	return mongo.IsTimeout(err) || mongox.HasCode(err, unavailableCodes...)
+}
+
+// checkMajorityOfEachShard sends a no-op update to each shard, because each has its own majority.
+func checkMajorityOfEachShard(ctx context.Context, x *doctorRun) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	update := bson.D{{Key: "$set", Value: bson.D{{Key: "version", Value: 0}}}}
+	majority := options.Collection().SetWriteConcern(writeconcern.Majority())
+	if x.cluster == nil {
+		// No ID is a boolean. A range of IDs reaches all shards if the key is hashed.
+		matchNothing := bson.D{{Key: "_id", Value: bson.D{{Key: "$gte", Value: false}, {Key: "$lte", Value: true}}}}
+		switch _, err := x.database.Collection(x.requiredCollections()[0], majority).UpdateMany(ctx, matchNothing, update); {
+		case isShardUnavailable(err):
+			x.reportNoMajority("a shard")
+		case err != nil:
+			return err
+		default:
+			x.addFinding(severityNote, "a majority acknowledged a write, but it may not have reached every shard", catalogAdvice)
+		}
+		return nil
+	}
+	silent, err := x.probeShards(func(p shardkey.Probe) error {
+		_, err := x.database.Collection(p.Collection, majority).UpdateOne(ctx, p.Filter, update)
+		return err
+	})
+	for _, shard := range silent {
+		x.reportNoMajority("shard " + shard)
+	}
+	return err
+}
+
+func (x *doctorRun) reportNoMajority(shard string) {
+	x.addFinding(severityBad, "a majority of "+shard+" did not acknowledge a write within 5 s, so every commit on it hangs",
+		"start its unreachable members, and check the replication lag of the others")
+}

@@ -1,0 +1,144 @@
+package sharded_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// doctorProgram is the path of the mongostore command.
+type doctorProgram string
+
+// doctorReport maps "check level" to the problems of those findings, one per line.
+type doctorReport map[string]string
+
+func (p doctorProgram) run(t *testing.T, cluster *mongotest.ShardedCluster, db string, wantExitCode int) doctorReport {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), string(p), "doctor", "-json", "-uri", cluster.URI(), "-db", db)
+	out, err := cmd.Output()
+	require.Equal(t, wantExitCode, cmd.ProcessState.ExitCode(), "%v\n%s", err, out)
+	report := doctorReport{}
+	for line := range bytes.Lines(out) {
+		var f struct{ Check, Level, What string }
+		require.NoError(t, json.Unmarshal(line, &f))
+		report[f.Check+" "+f.Level] += f.What + "\n"
+	}
+	return report
+}
+
+// doctorDatabase sets up a store whose primary shard is shard 0, and then shards its executions.
+func doctorDatabase(t *testing.T, cluster *mongotest.ShardedCluster, key bson.D) string {
+	t.Helper()
+	db := cluster.Database(0)
+	store, err := mongostore.New(cluster.Client(), mongostore.Config{Database: db})
+	require.NoError(t, err)
+	require.NoError(t, store.Setup(t.Context()))
+	if key != nil {
+		cluster.ShardCollection(db, "executions", key)
+	}
+	return db
+}
+
+var doctorHashedID = bson.D{{Key: "_id", Value: "hashed"}}
+
+func TestDoctorOnShardedCluster(t *testing.T) {
+	t.Parallel()
+	mongotest.RequireMongod(t)
+	program := filepath.Join(t.TempDir(), "mongostore")
+	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", program, "github.com/execstore/mongostore/cmd/mongostore").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	for name, test := range map[string]func(*testing.T, doctorProgram){
+		"keys and distribution": testDoctorReportsLayout,
+		"unavailable shards":    testDoctorNamesUnavailableShards,
+		"lagging majority":      testDoctorNamesLaggingShard,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, doctorProgram(program))
+		})
+	}
+}
+
+func testDoctorReportsLayout(t *testing.T, doctor doctorProgram) {
+	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1})
+	report := doctor.run(t, cluster, doctorDatabase(t, cluster, bson.D{{Key: "definition_id", Value: 1}}), 1)
+	require.Regexp(t, `executions is sharded by \{definition_id: 1\}.* must be \{_id: "hashed"\}`, report["shard-keys bad"])
+
+	report = doctor.run(t, cluster, doctorDatabase(t, cluster, doctorHashedID), 0)
+	require.Contains(t, report["shard-keys ok"], `executions is sharded by {_id: "hashed"}`)
+	require.Contains(t, report, "shards ok")
+	require.Contains(t, report, "majority ok")
+
+	db := doctorDatabase(t, cluster, nil)
+	require.Contains(t, doctor.run(t, cluster, db, 0)["shard-keys note"], "single shard: executions\n")
+
+	cluster.ShardCollection(db, "executions", bson.D{{Key: "_id", Value: 1}})
+	store, err := mongostore.New(cluster.Client(), mongostore.Config{Database: db})
+	require.NoError(t, err)
+	for i := range 100 {
+		execution := struct {
+			mongostore.Header `bson:",inline"`
+		}{mongostore.Header{ID: fmt.Sprintf("%02d", i)}}
+		_, err := store.Commit(t.Context(), &execution, mongostore.Changes{})
+		require.NoError(t, err)
+	}
+	require.Contains(t, doctor.run(t, cluster, db, 0)["distribution note"], "100 documents on s0, 0 documents on s1")
+	cluster.Distribute(db, "executions", "50")
+	require.Contains(t, doctor.run(t, cluster, db, 0)["distribution ok"], "50 documents on s0, 50 documents on s1")
+}
+
+func testDoctorNamesUnavailableShards(t *testing.T, doctor doctorProgram) {
+	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Shards: 3, Routers: 1})
+	hashed, unsharded := doctorDatabase(t, cluster, doctorHashedID), doctorDatabase(t, cluster, nil)
+	ranged := doctorDatabase(t, cluster, bson.D{{Key: "_id", Value: 1}})
+	cluster.Distribute(ranged, "executions", "5", "a")
+	cluster.Shard(1).Node(0).Pause()
+	cluster.Shard(2).Node(0).Kill()
+	for name, tc := range map[string]struct{ db, want string }{
+		"hashed":    {hashed, "^shard s1 did not answer.*\nshard s2 did not answer.*\n$"},
+		"ranged":    {ranged, "^shard s1 did not answer.*\nshard s2 did not answer.*\n$"},
+		"unsharded": {unsharded, "^shard s1 or s2 did not answer.*\n$"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			report := doctor.run(t, cluster, tc.db, 1)
+			require.Regexp(t, tc.want, report["shards bad"])
+			require.Len(t, report, 2, "only the server check precedes, and none follows: %v", report)
+		})
+	}
+}
+
+func testDoctorNamesLaggingShard(t *testing.T, doctor doctorProgram) {
+	mongotest.SkipIfShort(t, "needs shards with several members")
+	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1, Members: 2})
+	db := doctorDatabase(t, cluster, doctorHashedID)
+	doctor.run(t, cluster, db, 0)                        // the shards load their routing tables, for which they need a majority
+	lagging := 1 - cluster.ShardOf(db, "executions", "") // not the shard that a query for an empty ID reaches
+	shard := cluster.Shard(lagging)
+	primary := shard.Primary()
+	for _, node := range shard.Nodes() {
+		if node != primary { // a locked secondary still answers heartbeats, but replicates nothing
+			require.NoError(t, node.Client().Database("admin").RunCommand(t.Context(), bson.D{{Key: "fsync", Value: 1}, {Key: "lock", Value: true}}).Err())
+		}
+	}
+	unreplicated := primary.Client(options.Client().SetWriteConcern(writeconcern.W1())).Database("lag").Collection("lag")
+	_, err := unreplicated.InsertOne(t.Context(), bson.D{})
+	require.NoError(t, err)
+
+	problems := doctor.run(t, cluster, db, 1)["majority bad"]
+
+	require.Contains(t, problems, fmt.Sprintf("a majority of shard s%d did not acknowledge", lagging))
+	require.Equal(t, 1, strings.Count(problems, "\n"))
+}
