@@ -28,8 +28,8 @@ const (
 type subscriber struct{ onNotify func(due float64) }
 
 // Listen calls onNotify with the due time of each notification, until ctx is done or leave is called. It also
-// calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed.
-// onNotify must not block.
+// calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed,
+// and repeatedly while a busy sender is quiet. onNotify must not block.
 //
 // All listeners share one cursor. The last listener's call to leave waits for that cursor to close, for at
 // most the shorter of grace and maxCursorCloseWait.
@@ -132,14 +132,16 @@ func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	defer n.markListeningInterrupted(ctx)
 	n.listening.Store(true)
 	n.notifySubscribers(0)
+	var quiet time.Duration // the longest quiet period in the current batch
 	for ctx.Err() == nil {
 		switch {
 		case awaitNotification(graceCtx, cursor):
 			if due, _ := cursor.Current.Lookup("due").AsFloat64OK(); due != neverDue {
 				n.notifySubscribers(due)
 			}
-			if cursor.RemainingBatchLength() == 0 {
-				wait.For(ctx, minCursorReadInterval)
+			if quiet = max(quiet, announcedQuietPeriod(cursor.Current)); cursor.RemainingBatchLength() == 0 {
+				n.pauseBetweenReads(ctx, quiet)
+				quiet = 0
 			}
 		case cursor.Err() != nil:
 			return cursor.Err()
@@ -176,7 +178,7 @@ func (n *Notifier) markListeningInterrupted(ctx context.Context) {
 // unblockCursor sends a dummy notification to end the server's wait for new documents (getMore). The server
 // would otherwise keep waiting, even after the client disconnects or the cursor is killed.
 func (n *Notifier) unblockCursor(ctx context.Context) {
-	for n.insertNotification(ctx, neverDue) != nil && wait.For(ctx, cursorCloseRetryInterval) {
+	for n.insertNotification(ctx, neverDue, 0) != nil && wait.For(ctx, cursorCloseRetryInterval) {
 	}
 }
 

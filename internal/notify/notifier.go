@@ -21,6 +21,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/sharding"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -50,7 +51,8 @@ type Notifier struct {
 	cancelPausesBetweenSends context.CancelFunc // makes sendLoop stop pausing between notifications
 	sendLoopDone             chan struct{}      // closed when sendLoop exits; nil if it is not running
 	sendPausedUntil          time.Time
-	lastSentAt               time.Time
+	pacer                    sendPacer
+	routing                  sharding.Routing // nil until sustained load makes it matter
 	sentCount                int
 
 	subscribers     map[*subscriber]bool
@@ -95,7 +97,8 @@ func (n *Notifier) createCappedCollection(ctx context.Context) error {
 func notificationDoc(due float64) bson.D { return bson.D{{Key: "due", Value: due}} }
 
 // Notify asynchronously notifies other processes that work is due at the given time. Calls within
-// minSendInterval are coalesced into one notification with the earliest due time.
+// minSendInterval are coalesced into one notification with the earliest due time. Behind a router, that
+// interval grows to maxQuietPeriod under sustained load.
 func (n *Notifier) Notify(due float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -110,13 +113,14 @@ func (n *Notifier) Notify(due float64) {
 	go n.sendLoop(throttle)
 }
 
-// sendLoop sends pending notifications, minSendInterval apart. Cancelling throttle removes the pauses.
+// sendLoop sends pending notifications, as far apart as the pacer says. Cancelling throttle removes the pauses.
 func (n *Notifier) sendLoop(throttle context.Context) {
 	for pending := true; pending; pending = n.shouldSendLoopContinue() {
-		wait.For(throttle, time.Until(n.lastSentAt.Add(minSendInterval)))
+		wait.For(throttle, time.Until(n.pacer.nextSendAt))
 		ctx, cancel := context.WithTimeout(context.Background(), sendTimeout)
-		err := n.insertNotification(ctx, n.takeUnsentDueTime())
-		n.lastSentAt = time.Now()
+		quiet := n.pacer.beginSend(time.Now(), func() bool { return n.isSharded(ctx) })
+		err := n.insertNotification(ctx, n.takeUnsentDueTime(), quiet)
+		n.pacer.endSend(time.Now(), err)
 		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.isCollectionUncapped(ctx) {
 			n.pauseSending()
 		}
@@ -166,12 +170,16 @@ func (n *Notifier) pauseSending() {
 
 // insertNotification inserts a notification only if the collection already contains one. A plain insert would
 // recreate a dropped collection without its cap, and the collection would grow forever.
-func (n *Notifier) insertNotification(ctx context.Context, due float64) error {
+func (n *Notifier) insertNotification(ctx context.Context, due float64, quiet time.Duration) error {
+	doc := append(notificationDoc(due), bson.E{Key: "_id", Value: bson.NewObjectID()})
+	if quiet > 0 {
+		doc = append(doc, bson.E{Key: "quiet_ms", Value: quiet.Milliseconds()})
+	}
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
 	cursor, err := n.coll.Aggregate(ctx, mongo.Pipeline{
 		stage("$limit", 1),
 		stage("$match", stage("due", stage("$type", "number"))),
-		stage("$replaceWith", stage("$literal", append(notificationDoc(due), bson.E{Key: "_id", Value: bson.NewObjectID()}))),
+		stage("$replaceWith", stage("$literal", doc)),
 		stage("$merge", bson.D{{Key: "into", Value: n.coll.Name()}, {Key: "whenMatched", Value: "fail"}}),
 	})
 	if err != nil {
