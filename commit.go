@@ -147,12 +147,19 @@ func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *d
 	return a, s.allocateSequenceNumbers(ctx, a)
 }
 
-func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) (err error) {
+func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) error {
 	count := sequence.Counts{a.Count(document.Outbox), a.Count(document.Spawns)}
 	if count == (sequence.Counts{}) {
 		return nil
 	}
-	a.FirstSeq, err = s.seqAllocator.Allocate(withoutSession(ctx), count, a.Base.SeqHigh)
+	ctx = withoutSession(ctx)
+	if s.usesRuns(ctx) {
+		return s.runAllocators.allocate(ctx, &a.Commit)
+	}
+	first, err := s.seqAllocator.Allocate(ctx, count, a.Base.SeqHigh)
+	if err == nil {
+		a.SetSeqs(first, [2]int64{})
+	}
 	return err
 }
 

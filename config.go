@@ -74,6 +74,10 @@ type Config struct {
 	// SeqBlock is how many sequence numbers for events and spawns the store reserves at once, from 0 to
 	// 1,000,000. Reserving several saves a round trip on most commits that need numbers. With 0 or 1, numbers
 	// are assigned in increasing order across all executions, not only within each.
+	//
+	// On a sharded cluster, a SeqBlock above 1 counts runs of numbers. An execution takes a run that lasts for
+	// 512 commits, and every process continues within it. Commits then rarely need the database's primary
+	// shard, and numbers have large gaps. After restoring a backup, end all runs as docs/operations.md describes.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.

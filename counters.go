@@ -21,6 +21,8 @@ import (
 type sequenceCounters struct {
 	store        *Store
 	findCommands [4]bson.Raw // prebuilt commands that read the event counter, the spawn counter or both, indexed by document.Kinds
+
+	restartEndsRuns bool // a restarted counter also gets a floor, because the executions may have been restored too
 }
 
 func newSequenceCounters(s *Store) *sequenceCounters {
@@ -110,9 +112,14 @@ func (c *sequenceCounters) updateCounter(ctx context.Context, kind document.Kind
 	if err != nil {
 		return 0, wrapCounterErr(kind, err)
 	}
-	n, ok := rawbson.WholeNumber(doc.Lookup("n"))
+	return counterField(kind, doc, "n")
+}
+
+// counterField returns an integer field of a counter's document, or a *DamagedError.
+func counterField(kind document.Kind, doc bson.Raw, field string) (int64, error) {
+	n, ok := rawbson.WholeNumber(doc.Lookup(field))
 	if !ok {
-		return 0, &DamagedError{ExecutionID: kind.Name(), Field: "counters.n", Reason: "is not an integer: " + doc.Lookup("n").String()}
+		return 0, &DamagedError{ExecutionID: kind.Name(), Field: "counters." + field, Reason: "is not an integer: " + doc.Lookup(field).String()}
 	}
 	return n, nil
 }
@@ -132,7 +139,11 @@ func (c *sequenceCounters) createCounter(ctx context.Context, kind document.Kind
 func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind, operator string, n int64) error {
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
-	update := rawbson.Op(operator, rawbson.Op("n", n))
+	fields := rawbson.Op("n", n)
+	if c.restartEndsRuns && n > 0 {
+		fields = append(fields, bson.E{Key: "floor", Value: n})
+	}
+	update := rawbson.Op(operator, fields)
 	_, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, options.FindOneAndUpdate().SetUpsert(true))
 	if errors.Is(err, mongo.ErrNoDocuments) || mongo.IsDuplicateKeyError(err) {
 		return nil // this upsert or another process created the counter
@@ -142,7 +153,8 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 
 // safeCounterRestartValue returns a value from which a lost counter can restart without reusing a number: the
 // Unix time in microseconds, or minValue if that is larger. Counters grow by less than one per microsecond,
-// so they never overtake the clock. It uses the system clock, because Config.Clock may be frozen.
+// or are held back by TakeBlock, so they never overtake the clock. It uses the system clock, because
+// Config.Clock may be frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
 // mayHaveUsedSequenceNumbers reports whether any execution may have been given a sequence number of this

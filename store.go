@@ -43,6 +43,7 @@ type Store struct {
 	documentRules       document.Rules
 	usesJSON            bool                     // true if snapshots and events are stored as JSON text
 	seqAllocator        *sequence.Allocator      // allocates sequence numbers for events and spawns
+	runAllocators       runAllocators            // replace seqAllocator behind a router, if Config.SeqBlock is set
 	relays              relaySet                 // the relays running on this store
 	notifier            *notify.Notifier         // wakes relays in other processes
 	entriesPerDocByKind [3]entriesPerDocEstimate // sizes the queries of PendingOutbox, PendingSpawns and DueTimers; indexed by document.Kind
@@ -81,7 +82,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
 	s.initBatchers(batch.Config{})
-	s.seqAllocator = sequence.New(newSequenceCounters(s), cfg.SeqBlock)
+	s.seqAllocator, s.runAllocators = sequence.New(newSequenceCounters(s), cfg.SeqBlock), newRunAllocators(s)
 	s.notifier = notify.New(db, cfg.Prefix, cfg.Logger)
 	return s, nil
 }

@@ -123,6 +123,7 @@ type Commit struct {
 	Base     KnownState
 	Mode     Mode
 	FirstSeq [2]int64 // first allocated sequence number, indexed by Kind
+	runLast  [2]int64 // end of the run that holds the allocated numbers, indexed by Kind; 0 if runs are not used
 
 	TraceIndex         int64 // position of the commit's step in the execution's trace; negative if not yet known
 	ServerTraceIndex   bool  // the server chooses the position of the step in the trace, and TraceIndex is ignored
@@ -132,6 +133,7 @@ type Commit struct {
 	AckedTimers        []AckedTimer
 
 	docHasTraceStepCounter bool
+	runHasChanged          bool // FirstSeq may come from a run that the document no longer has
 }
 
 // NewCommit returns the first attempt to write c to a document last seen in state base.
@@ -152,6 +154,11 @@ func (c *Commit) Count(kind Kind) int64 {
 		return int64(len(c.Emits))
 	}
 	return int64(len(c.Spawns))
+}
+
+// SetSeqs gives the commit its first sequence numbers, and the ends of the runs that hold them, if any.
+func (c *Commit) SetSeqs(first, runLast [2]int64) {
+	c.FirstSeq, c.runLast, c.runHasChanged = first, runLast, false
 }
 
 // LastSeq returns the sequence number of the commit's last event or spawn, or 0 if it adds none of that kind.
@@ -185,6 +192,7 @@ func (c *Commit) StateAfter() KnownState {
 	}
 	for _, kind := range SequencedKinds {
 		k.SeqHigh[kind] = max(c.Base.SeqHigh[kind], c.LastSeq(kind))
+		k.Runs[kind] = c.runAfter(kind)
 	}
 	return k
 }

@@ -22,6 +22,7 @@ type KnownState struct {
 	Labels          Labels   // stored labels, or UnknownLabels
 	TraceNext       int64    // position for the next step in the trace; may also be AbsentTrace or UnknownTrace
 	SeqHigh         [2]int64 // highest sequence number used, indexed by Kind
+	Runs            [2]Run   // sequence numbers that the execution owns, indexed by Kind
 }
 
 // Special values of KnownState.TraceNext.
@@ -94,9 +95,11 @@ func (r *Reader) KnownState(version int64) KnownState {
 			r.SetDamage("trace_next", "is negative")
 		}
 	}
-	if high := r.Field("seq_hi"); !rawbson.IsMissing(high) {
-		for _, kind := range SequencedKinds {
-			k.SeqHigh[kind], _ = rawbson.WholeNumber(rawbson.Field(high, kind.Name()))
+	high := r.Field("seq_hi")
+	for _, kind := range SequencedKinds {
+		k.SeqHigh[kind], _ = rawbson.WholeNumber(rawbson.Field(high, kind.Name()))
+		if k.Runs[kind] = readRun(r.ID, kind, version, high); !k.StoredIsCurrent { // another library made the last commit
+			k.Runs[kind].Interrupted = true
 		}
 	}
 	return k

@@ -36,7 +36,8 @@ func (c *Commit) DiagnosticFields() bson.D {
 
 // Refresh prepares a failed commit for a retry, using doc as read with DiagnosticFields. leaseLost is true if
 // the commit requires a lease that is no longer held. needsNewSeqs is true if the commit's events or spawns
-// need new sequence numbers, because theirs are not above all those that the document has used.
+// need new sequence numbers, because theirs are not above all those that the document has used, or come
+// from a run that it no longer has.
 func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
@@ -52,7 +53,8 @@ func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	for _, kind := range SequencedKinds {
 		high := highestSeq(doc, kind)
 		c.Base.SeqHigh[kind] = max(c.Base.SeqHigh[kind], high)
-		needsNewSeqs = needsNewSeqs || c.Count(kind) > 0 && c.FirstSeq[kind] != 0 && high >= c.FirstSeq[kind]
+		c.refreshRun(doc, kind)
+		needsNewSeqs = needsNewSeqs || c.Count(kind) > 0 && c.FirstSeq[kind] != 0 && (high >= c.FirstSeq[kind] || c.runHasChanged)
 	}
 	return false, needsNewSeqs
 }

@@ -48,6 +48,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 			dst = rawbson.AppendInt(dst, "seq_hi."+kind.Name(), c.LastSeq(kind))
 		}
 	}
+	dst = c.appendRuns(dst, "seq_hi.")
 	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the commit acks the entry being delivered, so reset the attempt count
 		dst = bsoncore.AppendStringElement(dst, "lease.head", idMatchingNoEntry)
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
@@ -330,7 +331,7 @@ func (r *Rules) appendFieldsPythonLibraryLacks(dst []byte, c *Commit) []byte {
 				dst = rawbson.AppendInt(dst, kind.Name(), c.LastSeq(kind))
 			}
 		}
-		return dst
+		return c.appendRuns(dst, "")
 	})
 	if _, armed := c.EarliestTimer(); armed && c.Carried != "" {
 		dst = rawbson.AppendDocument(dst, "timers_carried", func(dst []byte) []byte {
