@@ -1,0 +1,164 @@
+package sharded_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// The test runs one workload on 1, 2 and 4 shards. With -v it prints the counts that docs/scaling.md publishes.
+//
+// The number of commands depends on how many calls share one, and so on the machine's speed. The test therefore
+// compares a shard's commands with the total of the same run, and its documents with the run on one shard.
+func TestLoadPerShard(t *testing.T) {
+	t.Parallel()
+	var single shardLoad
+	for _, shards := range mongotest.Scale([]int{1, 2, 4}, []int{1, 4}) {
+		t.Run(fmt.Sprint(shards), func(t *testing.T) {
+			cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Shards: shards, Routers: 1})
+			if !testing.Short() {
+				measureLoad(t, cluster, shards, loadLayout{name: "hashed"})
+				measureLoad(t, cluster, shards, loadLayout{name: "hashed, SeqBlock", seqBlock: 1000})
+			}
+			busiest, total := measureLoad(t, cluster, shards, loadLayout{name: "ranges, SeqBlock", seqBlock: 1000, splitAt: []string{"4", "8", "c"}})
+			if shards == 1 {
+				single = busiest
+			}
+			if shards == 4 {
+				assert.LessOrEqual(t, busiest.commands/total.commands, 0.35)
+				assert.LessOrEqual(t, busiest.documents/single.documents, 0.35)
+			}
+		})
+	}
+}
+
+type loadLayout struct {
+	name     string
+	seqBlock int
+	splitAt  []string // one range for each process; nil for a hashed key
+}
+
+const loadProcesses, loadWriters, loadRounds = 4, 4, 8
+
+// measureLoad returns the highest count of any shard and the sum over all shards, per 1,000 steps.
+func measureLoad(t *testing.T, cluster *mongotest.ShardedCluster, shards int, layout loadLayout) (busiest, total shardLoad) {
+	t.Run(layout.name, func(t *testing.T) {
+		executions := mongotest.Scale(512, 128)
+		w := startLoadWorkload(t, &executionsCluster{ShardedCluster: cluster, t: t, db: cluster.Database(0)}, layout)
+		w.run(t, executions, 0, 1) // creates the executions and the counter
+		w.sent.Reset()
+		before := readShardLoads(t, cluster, shards)
+		w.run(t, executions, 1, 1+loadRounds)
+		scale := 1000 / float64(executions*loadRounds)
+		for i, after := range readShardLoads(t, cluster, shards) {
+			l := after.combine(before[i], func(a, b float64) float64 { return (a - b) * scale })
+			busiest = busiest.combine(l, func(a, b float64) float64 { return max(a, b) })
+			total = total.combine(l, func(a, b float64) float64 { return a + b })
+		}
+		polls, counters, bell := w.countSharedCommands()
+		t.Logf("busiest shard: %.0f; all shards: %.0f; sent: %.0f polls, %.1f counter writes, %.0f bell commands",
+			busiest, total, polls*scale, counters*scale, bell*scale)
+	})
+	return busiest, total
+}
+
+// loadWorkload is four processes, each with four writers and a relay with default settings.
+type loadWorkload struct {
+	stores    []*mongostore.Store
+	sent      *mongotest.Commands
+	delivered chan struct{}
+}
+
+func startLoadWorkload(t *testing.T, c *executionsCluster, layout loadLayout) *loadWorkload {
+	w := &loadWorkload{sent: &mongotest.Commands{IncludeNotifier: true}, delivered: make(chan struct{}, 1<<16)}
+	require.NoError(t, c.open().Shard(patientContext(t), mongostore.ShardOptions{SplitAt: layout.splitAt}))
+	bounds := slices.Concat([]string{""}, layout.splitAt, []string{""})
+	for i := range loadProcesses {
+		store := c.openOn(c.Client(options.Client().SetMonitor(w.sent.Monitor())), mongostore.Config{SeqBlock: layout.seqBlock})
+		var cfg mongostore.RelayConfig
+		if layout.splitAt != nil {
+			cfg.IDRange = mongostore.IDRange{From: bounds[i], To: bounds[i+1]}
+		}
+		runRelay(t, store, cfg, func(context.Context, mongostore.OutboxEntry) error {
+			w.delivered <- struct{}{}
+			return nil
+		})
+		w.stores = append(w.stores, store)
+	}
+	return w
+}
+
+// run takes one step per round in each execution, and waits for the deliveries. A step loads the execution and
+// commits an event. The processes take turns on an execution.
+func (w *loadWorkload) run(t *testing.T, executions, fromRound, toRound int) {
+	var wg sync.WaitGroup
+	for writer := range loadProcesses * loadWriters {
+		wg.Go(func() {
+			for round := fromRound; round < toRound; round++ {
+				for i := writer; i < executions; i += loadProcesses * loadWriters {
+					id := fmt.Sprintf("%x-%d", (i+i/16*5)%16, i) // each writer visits the ranges in turn
+					_, err := w.stores[(writer+round)%loadProcesses].Update(patientContext(t), id, &execution{}, mongostore.UpdateOptions{Create: true},
+						func(ch *mongostore.Changes) error {
+							ch.Emits = []mongostore.Emit{{Event: round}}
+							return nil
+						})
+					assert.NoError(t, err)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	for range executions * (toRound - fromRound) {
+		receive(t, w.delivered)
+	}
+}
+
+// countSharedCommands counts the commands that need not go to the shard of one execution.
+func (w *loadWorkload) countSharedCommands() (polls, counters, bell float64) {
+	for _, command := range w.sent.Commands() {
+		collection, _ := command.Body.Lookup(command.Name).StringValueOK()
+		switch {
+		case !command.Body.Lookup("allowPartialResults").IsZero():
+			polls++
+		case collection == "counters":
+			counters++
+		case collection == "bell" || command.Name == "getMore":
+			bell++
+		}
+	}
+	return polls, counters, bell
+}
+
+// shardLoad is the work of a shard. An operation is a read command or one statement of a write command.
+type shardLoad struct{ commands, operations, documents float64 }
+
+func (l shardLoad) combine(other shardLoad, f func(a, b float64) float64) shardLoad {
+	return shardLoad{f(l.commands, other.commands), f(l.operations, other.operations), f(l.documents, other.documents)}
+}
+
+func readShardLoads(t *testing.T, cluster *mongotest.ShardedCluster, shards int) []shardLoad {
+	loads := make([]shardLoad, shards)
+	for i := range loads {
+		status, err := cluster.Shard(i).Client().Database("admin").RunCommand(t.Context(), bson.D{{Key: "serverStatus", Value: 1}}).Raw()
+		require.NoError(t, err)
+		count := func(path ...string) float64 { return float64(status.Lookup(path...).AsInt64()) }
+		commands := func(name string) float64 { return count("metrics", "commands", name, "total") }
+		unbatched := commands("find") + commands("aggregate") + commands("getMore") + commands("killCursors") + commands("findAndModify")
+		loads[i] = shardLoad{
+			commands:   unbatched + commands("insert") + commands("update") + commands("delete"),
+			operations: unbatched + count("opcounters", "insert") + count("opcounters", "update") + count("opcounters", "delete"),
+			documents:  count("metrics", "queryExecutor", "scannedObjects"),
+		}
+	}
+	return loads
+}
