@@ -77,7 +77,7 @@ type Config struct {
 	//
 	// On a sharded cluster, a SeqBlock above 1 counts runs of numbers. An execution takes a run that lasts for
 	// 512 commits, and every process continues within it. Commits then rarely need the database's primary
-	// shard, and numbers have large gaps. After restoring a backup, end all runs as docs/operations.md describes.
+	// shard, and numbers have large gaps.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.

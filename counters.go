@@ -21,8 +21,6 @@ import (
 type sequenceCounters struct {
 	store        *Store
 	findCommands [4]bson.Raw // prebuilt commands that read the event counter, the spawn counter or both, indexed by document.Kinds
-
-	restartEndsRuns bool // a restarted counter also gets a floor, because the executions may have been restored too
 }
 
 func newSequenceCounters(s *Store) *sequenceCounters {
@@ -139,11 +137,7 @@ func (c *sequenceCounters) createCounter(ctx context.Context, kind document.Kind
 func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind, operator string, n int64) error {
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
-	fields := rawbson.Op("n", n)
-	if c.restartEndsRuns && n > 0 {
-		fields = append(fields, bson.E{Key: "floor", Value: n})
-	}
-	update := rawbson.Op(operator, fields)
+	update := rawbson.Op(operator, rawbson.Op("n", n))
 	_, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, options.FindOneAndUpdate().SetUpsert(true))
 	if errors.Is(err, mongo.ErrNoDocuments) || mongo.IsDuplicateKeyError(err) {
 		return nil // this upsert or another process created the counter

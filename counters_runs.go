@@ -1,15 +1,15 @@
 package mongostore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/sequence"
 )
 
@@ -17,7 +17,7 @@ import (
 type runAllocators [2]*sequence.RunAllocator
 
 func newRunAllocators(s *Store) (all runAllocators) {
-	counters := &sequenceCounters{store: s, restartEndsRuns: true}
+	counters := newSequenceCounters(s)
 	for _, kind := range document.SequencedKinds {
 		all[kind] = sequence.NewRunAllocator(counters, int(kind), s.cfg.SeqBlock)
 	}
@@ -59,7 +59,7 @@ const maxClockSkew = time.Minute
 func (c *sequenceCounters) TakeBlock(ctx context.Context, counter int, minSize, maxSize, above int64) (sequence.Block, error) {
 	kind := document.Kind(counter)
 	for {
-		block, err := c.raiseCounter(ctx, kind, minSize, maxSize, time.Now().Add(-maxClockSkew).UnixMicro())
+		block, err := c.raiseCounter(ctx, kind, minSize, maxSize)
 		switch {
 		case errors.Is(err, mongo.ErrNoDocuments):
 			err = c.createCounter(ctx, kind, above)
@@ -74,25 +74,21 @@ func (c *sequenceCounters) TakeBlock(ctx context.Context, counter int, minSize, 
 	}
 }
 
-// raiseCounter adds maxSize to a counter, or less if it would pass limit, but at least minSize. It returns
-// mongo.ErrNoDocuments if the counter does not exist.
-func (c *sequenceCounters) raiseCounter(ctx context.Context, kind document.Kind, minSize, maxSize, limit int64) (sequence.Block, error) {
+// raiseCounter applies document.TakeBlockUpdate. It returns mongo.ErrNoDocuments if the counter does not exist.
+func (c *sequenceCounters) raiseCounter(ctx context.Context, kind document.Kind, minSize, maxSize int64) (sequence.Block, error) {
 	ctx, cancel := c.store.withOpTimeout(ctx)
 	defer cancel()
-	plus := func(n int64) bson.D { return rawbson.Op("$add", bson.A{"$n", n}) }
-	raised := rawbson.Op("$max", bson.A{plus(minSize), rawbson.Op("$min", bson.A{plus(maxSize), limit})})
-	update := bson.A{rawbson.Op("$set", rawbson.Op("n", rawbson.Op("$cond", bson.A{rawbson.Op("$isNumber", "$n"), raised, "$n"})))}
-	before, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update)
+	now := time.Now()
+	update := document.TakeBlockUpdate(minSize, maxSize, now.Add(-maxClockSkew).UnixMicro(), now.UnixMicro())
+	doc, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, options.FindOneAndUpdate().SetReturnDocument(options.After))
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return sequence.Block{}, err
 	}
 	if err != nil {
 		return sequence.Block{}, wrapCounterErr(kind, err)
 	}
-	n, err := counterField(kind, before, "n")
-	block := sequence.Block{First: n + 1, Last: max(n+minSize, min(n+maxSize, limit))}
-	if err == nil && !rawbson.IsMissing(before.Lookup("floor")) {
-		block.Floor, err = counterField(kind, before, "floor")
-	}
-	return block, err
+	last, lastErr := counterField(kind, doc, "n")
+	above, aboveErr := counterField(kind, doc, "block_above")
+	floor, floorErr := counterField(kind, doc, "floor")
+	return sequence.Block{First: above + 1, Last: last, Floor: floor}, cmp.Or(lastErr, aboveErr, floorErr)
 }

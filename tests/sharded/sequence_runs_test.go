@@ -170,12 +170,16 @@ func seqRunAfterRestore(t *testing.T, f *seqFixture) {
 		backup[key] = f.document(key[0], key[1])
 	}
 	f.commit(s, exe, seqChanges(1, 1))
-	for range 2 { // the same backup can be restored again
+	raiseByAMillion := func() { // the step that release e20efd9 documents
+		_, err := f.db.Collection("counters").UpdateMany(t.Context(), bson.M{"n": bson.M{"$exists": true}}, bson.M{"$inc": bson.M{"n": 1_000_000}})
+		require.NoError(t, err)
+	}
+	for _, step := range []func(){raiseByAMillion, func() { f.endRuns(time.Now()) }} { // the same backup is restored twice
 		for key, doc := range backup {
 			_, err := f.db.Collection(key[0]).ReplaceOne(t.Context(), bson.M{"_id": key[1]}, doc)
 			require.NoError(t, err)
 		}
-		f.endRuns(time.Now())
+		step()
 		s = f.process(10)
 		f.commit(s, f.load(s, "e"), mongostore.Changes{})
 		f.commit(s, f.load(s, "e"), seqChanges(1, 1))
@@ -188,7 +192,7 @@ func (f *seqFixture) endRuns(now time.Time) {
 	f.t.Helper()
 	next := now.UnixMilli() * 1000
 	for _, id := range []string{"outbox", "spawn"} {
-		update := bson.M{"$max": bson.M{"n": next, "floor": next}}
+		update := bson.M{"$max": bson.M{"n": next}}
 		_, err := f.db.Collection("counters").UpdateByID(f.t.Context(), id, update, options.UpdateOne().SetUpsert(true))
 		require.NoError(f.t, err)
 	}
