@@ -70,7 +70,11 @@ const reshardAdvice = "; change it with reshardCollection"
 
 // Shards returns the sorted names of the shards of db's cluster, except those that are being removed.
 func Shards(ctx context.Context, db *mongo.Database) (names []string, err error) {
-	err = catalog(db, "shards").Distinct(ctx, "_id", bson.M{"draining": bson.M{"$ne": true}}).Decode(&names)
+	result := catalog(db, "shards").Distinct(ctx, "_id", bson.M{"draining": bson.M{"$ne": true}})
+	if err := result.Err(); err != nil { // Decode would hide this error
+		return nil, err
+	}
+	err = result.Decode(&names)
 	slices.Sort(names)
 	return names, err
 }

@@ -62,6 +62,7 @@ func TestDoctorOnShardedCluster(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, doctorProgram){
 		"keys and distribution": testDoctorReportsLayout,
 		"unavailable shards":    testDoctorNamesUnavailableShards,
+		"forbidden catalog":     testDoctorWithoutCatalog,
 		"lagging majority":      testDoctorNamesLaggingShard,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -118,6 +119,23 @@ func testDoctorNamesUnavailableShards(t *testing.T, doctor doctorProgram) {
 			require.Len(t, report, 2, "only the server check precedes, and none follows: %v", report)
 		})
 	}
+}
+
+func testDoctorWithoutCatalog(t *testing.T, doctor doctorProgram) {
+	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1})
+	db := doctorDatabase(t, cluster, doctorHashedID)
+	const unauthorized = 13
+	require.NoError(t, cluster.Client().Database("admin").RunCommand(t.Context(), bson.D{
+		{Key: "configureFailPoint", Value: "failCommand"}, {Key: "mode", Value: "alwaysOn"},
+		{Key: "data", Value: bson.M{"failCommands": bson.A{"distinct"}, "namespace": "config.shards", "errorCode": unauthorized}},
+	}).Err())
+	report := doctor.run(t, cluster, db, 0)
+	for _, check := range []string{"shards", "majority", "shard-keys", "distribution"} {
+		require.Contains(t, report, check+" note")
+	}
+
+	cluster.Shard(1).Node(0).Kill()
+	require.Contains(t, doctor.run(t, cluster, db, 1)["shards bad"], "a shard did not answer")
 }
 
 func testDoctorNamesLaggingShard(t *testing.T, doctor doctorProgram) {

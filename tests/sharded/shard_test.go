@@ -16,6 +16,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/shardkey"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -30,16 +31,16 @@ type shardFixture struct {
 	executions *mongostore.Store
 	events     *outbox.Store
 	commands   sync.Map // set of command names
-	onCommand  func(name string)
+	onCommand  func(*event.CommandStartedEvent)
 }
 
 func newShardFixture(t *testing.T, uri, db string) *shardFixture {
 	t.Helper()
-	f := &shardFixture{onCommand: func(string) {}}
+	f := &shardFixture{onCommand: func(*event.CommandStartedEvent) {}}
 	client := mongotest.Connect(t, uri, options.Client().SetMonitor(&event.CommandMonitor{
 		Started: func(_ context.Context, e *event.CommandStartedEvent) {
 			f.commands.Store(e.CommandName, true)
-			f.onCommand(e.CommandName)
+			f.onCommand(e)
 		},
 	}))
 	f.db = client.Database(db)
@@ -103,6 +104,7 @@ func TestShard(t *testing.T) {
 		"ranges":       testShardRanges,
 		"large range":  testShardLargeRange,
 		"other key":    testShardOtherKey,
+		"query plans":  testShardQueryPlans,
 		"unique index": testShardUniqueIndex,
 	} {
 		f := newShardFixture(t, cluster.URI(), cluster.Database(0))
@@ -156,8 +158,8 @@ func testShardRanges(t *testing.T, cluster *mongotest.ShardedCluster, f *shardFi
 	f.commit(t, "0", "4", "9", "f")
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
-	f.onCommand = func(name string) {
-		if name == "split" {
+	f.onCommand = func(e *event.CommandStartedEvent) {
+		if e.CommandName == "split" {
 			interrupt()
 		}
 	}
@@ -218,6 +220,45 @@ func testShardUniqueIndex(t *testing.T, _ *mongotest.ShardedCluster, f *shardFix
 
 	requireShardRejected(t, f.executions.Shard(t.Context(), mongostore.ShardOptions{}), "executions.order_1", "unique index")
 	f.requireNotSent(t, "create", "shardCollection")
+}
+
+// testShardQueryPlans explains the queries of the catalog, and the probes that the doctor subcommand sends.
+func testShardQueryPlans(t *testing.T, cluster *mongotest.ShardedCluster, f *shardFixture) {
+	var queries []bson.Raw
+	f.onCommand = func(e *event.CommandStartedEvent) {
+		if e.CommandName == "find" && e.DatabaseName == "config" {
+			queries = append(queries, slices.Clone(e.Command))
+		}
+	}
+	require.NoError(t, f.executions.Shard(t.Context(), mongostore.ShardOptions{SplitAt: []string{"8"}}))
+	require.NoError(t, f.events.Shard(t.Context()))
+	client := cluster.Client()
+	for _, coll := range []string{"executions", "outbox_deliveries", "outbox_events", "counters"} {
+		layout, err := shardkey.ReadCluster(t.Context(), f.db, []string{coll})
+		require.NoError(t, err)
+		require.True(t, layout.HasProbe("s0"), coll)
+		require.Equal(t, coll != "counters", layout.HasProbe("s1"), coll)
+		for _, p := range layout.Probes {
+			plan := explainShardQuery(t, client.Database(f.db.Name()), p.Collection, p.Filter)
+			require.Equal(t, "SINGLE_SHARD", plan.Lookup("stage").StringValue())
+			require.Equal(t, p.Shard, plan.Lookup("shards", "0", "shardName").StringValue())
+		}
+	}
+	require.NotEmpty(t, queries)
+	for _, q := range queries {
+		explainShardQuery(t, client.Database("config"), q.Lookup("find").StringValue(), q.Lookup("filter"))
+	}
+}
+
+// explainShardQuery returns the plan of a query, which must not scan the collection.
+func explainShardQuery(t *testing.T, db *mongo.Database, coll string, filter any) bson.Raw {
+	t.Helper()
+	find := bson.D{{Key: "find", Value: coll}, {Key: "filter", Value: filter}}
+	reply, err := db.RunCommand(t.Context(), bson.D{{Key: "explain", Value: find}}).Raw()
+	require.NoError(t, err)
+	plan := reply.Lookup("queryPlanner", "winningPlan").Document()
+	require.NotContains(t, plan.String(), "COLLSCAN")
+	return plan
 }
 
 func TestShardRejectsInvalidCalls(t *testing.T) {
