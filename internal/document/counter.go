@@ -1,0 +1,27 @@
+package document
+
+import "go.mongodb.org/mongo-driver/v2/bson"
+
+// minRestoreStep is the least by which an operator raises a counter after restoring a backup.
+const minRestoreStep = 1_000_000
+
+// TakeBlockUpdate returns the update that takes a block for runs from a counter: maxSize numbers, or fewer if the
+// counter would pass limit, but at least minSize. Afterwards the block is block_above+1 to n.
+//
+// A restored execution would issue the next numbers of its run again. So if the counter has been raised by hand
+// since the last block, the update moves it to restartAt and raises its floor, which ends all runs. A counter
+// that never gave a block, for example a recreated one, also ends them. A damaged n is left as it is.
+func TakeBlockUpdate(minSize, maxSize, limit, restartAt int64) bson.A {
+	ifValid := func(value any, otherwise string) bson.D { return cond(op("$isNumber", "$n"), value, otherwise) }
+	plus := func(path string, n int64) bson.D { return op("$add", bson.A{path, n}) }
+	hadBlock := op("$isNumber", "$block_last")
+	wasRaised := cond(hadBlock, compare("$n", "$gte", plus("$block_last", minRestoreStep)), false)
+	return bson.A{
+		op("$set", op("n", ifValid(cond(wasRaised, op("$max", bson.A{"$n", restartAt}), "$n"), "$n"))),
+		op("$set", bson.D{
+			e("floor", ifValid(cond(and(hadBlock, not(wasRaised)), "$floor", "$n"), "$floor")), e("block_above", ifValid("$n", "$block_above")),
+			e("n", ifValid(op("$max", bson.A{plus("$n", minSize), op("$min", bson.A{plus("$n", maxSize), limit})}), "$n")),
+		}),
+		op("$set", op("block_last", ifValid("$n", "$block_last"))),
+	}
+}
