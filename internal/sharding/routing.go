@@ -11,6 +11,8 @@ import (
 
 // Routing builds and sends commands in the way that is safe for a topology. It is safe for concurrent use.
 type Routing interface {
+	KeyedRouting
+
 	// Updates returns the statements that update the documents of n items. build returns the filter and update
 	// for the items from index from up to, but excluding, index to. Its filter must select by _id, and should
 	// include the shard key. hint may be nil.

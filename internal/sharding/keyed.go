@@ -1,0 +1,68 @@
+package sharding
+
+import (
+	"context"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+)
+
+// KeyedRouting is the part of Routing for a collection whose shard key is not its _id.
+type KeyedRouting interface {
+	// Target returns filter, restricted to the shards that own the given values of the shard key field. A nil
+	// value stands for an absent field. The filter must select only documents with those values.
+	Target(filter bson.D, field string, values []any) bson.D
+	// IDHint returns the hint for a statement that selects by _id and went through Target, or nil if it needs none.
+	IDHint() any
+	// UpdateInSteps applies each step after the one before it, and returns how many documents matched. The
+	// updates within a step must not depend on each other's order. Errors have passed through WriteError.
+	UpdateInSteps(ctx context.Context, coll *mongo.Collection, steps ...[]mongo.WriteModel) (matched int64, err error)
+}
+
+func (direct) Target(filter bson.D, _ string, _ []any) bson.D { return filter }
+
+func (*router) Target(filter bson.D, field string, values []any) bson.D {
+	condition := bson.E{Key: "$in", Value: values}
+	if len(values) == 1 {
+		condition = bson.E{Key: "$eq", Value: values[0]}
+	}
+	return append(slices.Clip(filter), bson.E{Key: field, Value: bson.D{condition}})
+}
+
+func (direct) IDHint() any { return nil }
+
+// IDHint keeps the planner from scanning all documents that share a value of the shard key.
+func (*router) IDHint() any { return bson.D{{Key: "_id", Value: 1}} }
+
+func (direct) UpdateInSteps(ctx context.Context, coll *mongo.Collection, steps ...[]mongo.WriteModel) (int64, error) {
+	return bulkUpdate(ctx, coll, slices.Concat(steps...))
+}
+
+// UpdateInSteps sends one unordered command per step. A router runs an ordered command one shard at a time, and
+// waits for a majority whenever the next statement belongs to another shard.
+func (r *router) UpdateInSteps(ctx context.Context, coll *mongo.Collection, steps ...[]mongo.WriteModel) (matched int64, err error) {
+	for _, step := range steps {
+		n, err := bulkUpdate(ctx, coll, step, options.BulkWrite().SetOrdered(false))
+		switch {
+		case err != nil && mongo.SessionFromContext(ctx) != nil: // only the commit decides a transaction's outcome
+			return 0, err
+		case err != nil:
+			return 0, r.WriteError(err)
+		}
+		matched += n
+	}
+	return matched, nil
+}
+
+func bulkUpdate(ctx context.Context, coll *mongo.Collection, models []mongo.WriteModel, opts ...options.Lister[options.BulkWriteOptions]) (matched int64, err error) {
+	if len(models) == 0 {
+		return 0, nil
+	}
+	res, err := coll.BulkWrite(ctx, models, opts...)
+	if err != nil {
+		return 0, err
+	}
+	return res.MatchedCount, nil
+}
