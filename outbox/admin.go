@@ -181,7 +181,8 @@ func (q adminQueries) KeyQueues(ctx context.Context, after string, limit int) (f
 
 // Head returns the pending or leased delivery of a handler and key, or nil if there is none.
 func (q adminQueries) Head(ctx context.Context, handler, key string) (*Delivery, error) {
-	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("active_lane", keyQueueName(handler, key)), options.Find().SetLimit(1))
+	filter := q.routing().Target(kv("active_lane", keyQueueName(handler, key)), shardKeyField, []any{key})
+	docs, err := q.find(withoutSession(ctx), q.deliveries, filter, options.Find().SetLimit(1))
 	if err != nil || len(docs) == 0 {
 		return nil, wrapErr("read first delivery of key", err)
 	}
@@ -216,11 +217,11 @@ func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n 
 // Waiting counts a handler's deliveries that are queued behind an earlier delivery with the same key. It
 // counts at most limit, and only those of the given key unless key is empty.
 func (q adminQueries) Waiting(ctx context.Context, handler, key string, limit int) (int, error) {
-	keyQueue := kv("$gte", handler+":", "$lt", handlerPrefixUpperBound(handler))
+	filter := kv("waiting_lane", kv("$gte", handler+":", "$lt", handlerPrefixUpperBound(handler)))
 	if key != "" {
-		keyQueue = kv("$eq", keyQueueName(handler, key))
+		filter = q.routing().Target(kv("waiting_lane", kv("$eq", keyQueueName(handler, key))), shardKeyField, []any{key})
 	}
-	return q.countDeliveriesUpTo(ctx, kv("waiting_lane", keyQueue), limit)
+	return q.countDeliveriesUpTo(ctx, filter, limit)
 }
 
 // Dead counts dead letters by handler. It examines at most limit dead letters, oldest first.

@@ -116,7 +116,8 @@ func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known
 	for key, n := range counts {
 		last[key] -= n // now the sequence number just before the first new event
 	}
-	_, err = s.deliveries.InsertMany(ctx, buildDeliveryDocs(fresh, last, snapshot, txn, now))
+	docs := buildDeliveryDocs(fresh, last, snapshot, txn, now)
+	_, err = s.deliveries.InsertMany(ctx, docs, options.InsertMany().SetOrdered(s.keepsWriteOrder(len(docs))))
 	return err
 }
 
@@ -165,7 +166,7 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 	}
 	var errs [3]error
 	snapshot.keyQueuesWithActiveDelivery, errs[0] = s.findKeyQueuesWithActiveDelivery(ctx, keyQueues)
-	snapshot.maxSequenceByKey, errs[1] = s.readMaxSequenceByKey(ctx, keys)
+	snapshot.maxSequenceByKey, errs[1] = s.queries().readMaxSequenceByKey(ctx, keys)
 	if callerTxn {
 		// Comparing these committed values with the transaction's own shows whether it has already appended
 		// to a key.
@@ -175,17 +176,8 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 }
 
 func (s *Store) findKeyQueuesWithActiveDelivery(ctx context.Context, keyQueues []string) (map[string]bool, error) {
-	docs, err := s.findByFieldValues(ctx, s.deliveries, "active_lane", keyQueues, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
+	docs, err := s.findActiveDeliveries(ctx, s.deliveries, keyQueues, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
 	return setOf(stringFieldValues(docs, "active_lane")), err
-}
-
-func (s *Store) readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error) {
-	docs, err := s.aggregateDeliveries(ctx, bson.A{
-		kv("$match", kv("key", inOperatorCondition(keys))),
-		kv("$sort", kv("key", -1, "sequence", -1)),
-		kv("$group", kv("_id", "$key", "n", kv("$first", "$sequence"))),
-	})
-	return decodeSequencesByKey(docs), err
 }
 
 // readPreAppendSnapshotForOneKey is a faster readPreAppendSnapshot for events that all have the same key.
@@ -235,7 +227,7 @@ func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) 
 	models := mapSlice(keys, func(key string) mongo.WriteModel {
 		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", key)).SetUpdate(sequenceCounterIncrementPipeline(counts[key]))
 	})
-	if _, err := s.sequenceCounters.BulkWrite(ctx, models); err != nil {
+	if _, err := s.sequenceCounters.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(s.keepsWriteOrder(len(models)))); err != nil {
 		return nil, err
 	}
 	return s.readSequenceCounters(ctx, keys)

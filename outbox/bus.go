@@ -94,6 +94,9 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 // cancels their contexts and waits for them. Unless a handler ignores its ctx, Run returns within StopTimeout
 // plus 2 s, even if the server is unavailable.
 //
+// While a shard is down, Run continues with the deliveries that are stored, together with their events, on other
+// shards. That needs MongoDB 7.0 or later.
+//
 // Server errors do not stop Run. It does not call Setup, but logs a warning if indexes are missing. Only one
 // Run or Drain may be active at a time. Returns ErrInvalid if the bus is already running or ctx has an open
 // transaction, and ErrNoTransactions on a standalone server.
@@ -103,10 +106,16 @@ func (b *Bus) Run(ctx context.Context) error {
 		return err
 	}
 	defer b.markStopped()
-	if err := b.store.verifyTxnSupportAndWarnOfMissingIndexes(ctx); errors.Is(err, ErrNoTransactions) {
-		return wrapErr("run bus", err)
-	}
 	var wg sync.WaitGroup
+	switch err := b.store.requireTransactionSupport(ctx); {
+	case errors.Is(err, ErrNoTransactions):
+		return wrapErr("run bus", err)
+	case err != nil: // the loops below retry until the server answers
+	case b.store.routing().IsSharded(): // the shard that lists the indexes may be down
+		wg.Go(func() { b.store.warnOfMissingIndexes(ctx) })
+	default:
+		b.store.warnOfMissingIndexes(ctx)
+	}
 	for _, sub := range subs {
 		b.store.runningSubscriptions.Store(sub, nil)
 		defer b.store.runningSubscriptions.Delete(sub)
@@ -126,7 +135,7 @@ func (b *Bus) Run(ctx context.Context) error {
 // Run or Drain may be active at a time.
 //
 // Returns ErrInvalid if the bus is already running or ctx has an open transaction, and ErrNoTransactions on a
-// standalone server. Any other error comes from ctx or from a failed claim.
+// standalone server. Any other error comes from ctx or from a failed claim, for example because a shard is down.
 func (b *Bus) Drain(ctx context.Context) (int, error) {
 	return b.runDrainAndCountCompleted(ctx, b.drainSubscriptions)
 }
@@ -137,13 +146,14 @@ func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.
 		return 0, err
 	}
 	defer b.markStopped()
-	if err := b.store.verifyTxnSupportAndWarnOfMissingIndexes(ctx); err != nil {
+	if err := b.store.requireTransactionSupport(ctx); err != nil {
 		return 0, wrapErr("drain", err)
 	}
+	b.store.warnOfMissingIndexes(ctx)
 	before := b.completedDeliveryCount.Load()
 	// A crash can leave a delivery queued behind an earlier one of the same key that has already finished.
 	// Make such deliveries claimable now. Claim does so only once a second, too rarely for tests.
-	if err = b.store.repairFlaggedKeyQueues(ctx); err == nil {
+	if err = b.store.repairFlaggedKeyQueues(ctx, b.store.newPoller(true)); err == nil {
 		err = drain(ctx, subs)
 	}
 	return int(b.completedDeliveryCount.Load() - before), wrapErr("drain", err)
@@ -167,10 +177,10 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 		if !claimedAny { // any remaining due deliveries are blocked by other workers
 			return nil
 		}
-		if err := b.store.repairFlaggedKeyQueues(ctx); err != nil { // wake any delivery that still waits for an earlier one that has already finished
+		if err := b.store.repairFlaggedKeyQueues(ctx, b.store.newPoller(true)); err != nil { // wake any delivery that still waits for an earlier one that has already finished
 			return err
 		}
-		if due, _, err := b.store.findDueHandlers(ctx, handlerIDs(subs), 0); err != nil || len(due) == 0 {
+		if due, _, err := b.store.findDueHandlers(ctx, b.store.newPoller(true), handlerIDs(subs), 0); err != nil || len(due) == 0 {
 			return err
 		}
 	}

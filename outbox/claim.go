@@ -50,6 +50,9 @@ const (
 // that wait behind an earlier one add no cost. A crash can leave a delivery waiting although the earlier one
 // has finished; Claim repairs such deliveries once a second.
 //
+// On a sharded cluster a claim takes more commands. It skips a shard that does not answer within about 500 ms if
+// the others have due deliveries. Otherwise it waits for that shard, and fails if the shard is down.
+//
 // If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries;
 // leases it had already taken expire normally. Returns ErrInvalid if opts is invalid or ctx has an open
 // transaction.
@@ -57,21 +60,32 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, erro
 	if err := opts.validate(); err != nil {
 		return nil, err
 	}
-	ds, _, err := s.claim(ctx, opts, false)
+	ds, _, err := s.claim(ctx, opts, claimDemand{exhaustive: true})
 	return ds, err
 }
 
-// claim implements Claim for validated options. If firstAttempts is set, it skips retries. The bool result
-// reports whether another claim would probably find due deliveries.
-func (s *Store) claim(ctx context.Context, opts ClaimOptions, firstAttempts bool) (_ []*Delivery, more bool, err error) {
+type claimDemand struct {
+	firstAttemptsOnly bool // skip deliveries that were attempted before
+	exhaustive        bool // an empty result must mean that no shard has a due delivery
+}
+
+// claim implements Claim for validated options. The bool result reports whether another claim would probably
+// find due deliveries.
+func (s *Store) claim(ctx context.Context, opts ClaimOptions, demand claimDemand) (_ []*Delivery, more bool, err error) {
 	if ctx, err = s.requireNoTransaction(ctx); err != nil {
 		return nil, false, err
 	}
+	if err := s.requireTopology(ctx); err != nil {
+		return nil, false, wrapErr("claim", err)
+	}
 	s.repairStalledKeyQueuesIfDue(ctx)
 	opts.Limit, opts.LeaseFor = cmp.Or(opts.Limit, defaultClaimLimit), cmp.Or(opts.LeaseFor, defaultLeaseDuration)
-	c := &claimOperation{Store: s, opts: opts, firstAttemptsOnly: firstAttempts, keyQueuesWithLeasedDelivery: map[string]bool{}, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
+	c := &claimOperation{Store: s, opts: opts, demand: demand, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
 	c.lockedDeliveries.resetIfSkipPeriodEnded()
-	err = c.claimDeliveriesPageByPage(ctx)
+	err = c.run(ctx, s.newPoller(false))
+	if demand.exhaustive && len(c.claimedDeliveries) == 0 && c.poller.skippedShard.Load() && ctx.Err() == nil {
+		err = c.run(ctx, s.newPoller(true))
+	}
 	// If some deliveries were claimed, only log the error. A caller that got an error would ignore them, and
 	// they would stay leased until expiry.
 	if err != nil && len(c.claimedDeliveries) > 0 {
@@ -104,10 +118,12 @@ type claimOperation struct {
 	claimedDeliveries           []*Delivery
 	keyQueuesWithLeasedDelivery map[string]bool // "handler:key" pairs for which this call has already leased a delivery
 
-	firstAttemptsOnly bool // skip deliveries that were attempted before
+	demand         claimDemand
+	poller         *poller
+	unavailableErr error // why leases were given back although their deliveries may be able to run
 
-	lockedDeliveries             *lockedDeliveryTracker
-	expiredLeaseIDsOverClaimSize []string // due deliveries whose leases have expired, but for which this claim had no room
+	lockedDeliveries           *lockedDeliveryTracker
+	expiredLeasesOverClaimSize []deliveryRef // due deliveries whose leases have expired, but for which this claim had no room
 }
 
 type claimPageResult struct {
@@ -116,6 +132,21 @@ type claimPageResult struct {
 	numLostToOtherClaims int  // candidates that concurrent claims leased first
 
 	skippedExpiredLeases bool // deliveries with expired leases were skipped, because a transaction may have locked them
+}
+
+func (c *claimOperation) run(ctx context.Context, p *poller) error {
+	c.poller, c.keyQueuesWithLeasedDelivery, c.unavailableErr = p, map[string]bool{}, nil
+	err := c.claimDeliveriesPageByPage(ctx)
+	return cmp.Or(err, c.unavailableErr)
+}
+
+// tolerateUnavailable returns err, unless it reports a read that has partly succeeded.
+func (c *claimOperation) tolerateUnavailable(err error) error {
+	if errors.As(err, new(*unavailableError)) {
+		c.unavailableErr = err
+		return nil
+	}
+	return err
 }
 
 // claimDeliveriesPageByPage reads due deliveries page by page and claims those that can run now.
@@ -167,7 +198,7 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	// Read the events only after leasing. Until its delivery is leased, an event can be deleted and published
 	// again with a new payload, so an earlier read could return the old payload.
 	events := func() (map[string]bson.Raw, error) {
-		return c.readEventsByID(ctx, mapSlice(candidates, func(d storedDelivery) string { return d.eventID }))
+		return c.queries().readLeasedEvents(ctx, c.poller, mapSlice(candidates, eventIDOf))
 	}
 	// Read the events in the background only if the lease write succeeded. After an error, the write may
 	// still be in flight, and an event that is not leased yet can be published again with a new payload.
@@ -178,6 +209,10 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	found, eventsErr := events()
 	if err != nil {
 		return p, err
+	}
+	if eventsErr != nil && c.tolerateUnavailable(eventsErr) == nil {
+		leased, blocked = blockDeliveriesWithoutEvent(leased, blocked, found)
+		eventsErr = nil
 	}
 	p.numLostToOtherClaims, p.numBlockedDeliveries = len(candidates)-len(leased)-len(blocked), p.numBlockedDeliveries+len(blocked)
 	if err := c.releaseBlockedDeliveries(ctx, blocked, now); err != nil {
@@ -196,15 +231,28 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	return p, err
 }
 
+// blockDeliveriesWithoutEvent moves the deliveries whose events could not be read from leased to blocked.
+func blockDeliveriesWithoutEvent(leased, blocked []leasedDelivery, events map[string]bson.Raw) (kept, _ []leasedDelivery) {
+	for _, h := range leased {
+		if events[h.eventID] != nil {
+			kept = append(kept, h)
+			continue
+		}
+		h.blockedBy = blockedByUnavailableShard
+		blocked = append(blocked, h)
+	}
+	return kept, blocked
+}
+
 // leaseSelectedDeliveries leases the given deliveries. Those with an expired lease get a separate write, because that
 // write can block: a crashed worker may have left a transaction open that locks their documents.
 func (c *claimOperation) leaseSelectedDeliveries(ctx context.Context, candidates []storedDelivery, now time.Time, token string) error {
-	var fresh, expired []string
+	var fresh, expired []deliveryRef
 	for _, d := range candidates {
 		if d.status == statusProcessing {
-			expired = append(expired, d.id)
+			expired = append(expired, d.ref)
 		} else {
-			fresh = append(fresh, d.id)
+			fresh = append(fresh, d.ref)
 		}
 	}
 	if len(expired) == 0 {
@@ -217,14 +265,11 @@ func (c *claimOperation) leaseSelectedDeliveries(ctx context.Context, candidates
 }
 
 // leaseIfDue leases the given deliveries, except those that another claim has leased or finished meanwhile.
-// It sends precedingUpdates in the same command, before the lease write.
-func (c *claimOperation) leaseIfDue(ctx context.Context, ids []string, now time.Time, token string, precedingUpdates ...mongo.WriteModel) error {
-	if len(ids) == 0 {
-		return nil
-	}
+// It applies precedingUpdates before the lease write.
+func (c *claimOperation) leaseIfDue(ctx context.Context, refs []deliveryRef, now time.Time, token string, precedingUpdates ...mongo.WriteModel) error {
 	until := c.now().Add(c.opts.LeaseFor).Truncate(time.Millisecond)
-	_, err := c.updateDeliveries(ctx, append(precedingUpdates, mongo.NewUpdateManyModel().SetFilter(kv("_id", inOperatorCondition(ids), "due_at", kv("$lte", now))).
-		SetUpdate(kv("$set", kv("status", statusProcessing, "token", token, "due_at", until), "$inc", kv("attempts", int64(1)))))...)
+	_, err := c.updateDeliveriesInSteps(ctx, precedingUpdates, c.updateEach(refs, kv("due_at", kv("$lte", now)),
+		kv("$set", kv("status", statusProcessing, "token", token, "due_at", until), "$inc", kv("attempts", int64(1)))))
 	return err
 }
 
@@ -240,22 +285,10 @@ type leasedDelivery struct {
 // The kept ones may run. The blocked ones must wait for another delivery with the same handler and key.
 // leaseErr is the error from the attempt to lease; the server may have applied that write anyway.
 func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string, leaseErr error) (kept, blocked []leasedDelivery, err error) {
-	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeaseIDs(candidates)) == 0 { // there was only one lease write and it definitely failed, so nothing was leased
+	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeases(candidates)) == 0 { // there was only one lease write and it definitely failed, so nothing was leased
 		return nil, nil, leaseErr
 	}
-	var keyQueues, unkeyed []string
-	for _, d := range candidates {
-		if d.keyQueueName != "" {
-			keyQueues = append(keyQueues, d.keyQueueName)
-		} else {
-			unkeyed = append(unkeyed, d.id)
-		}
-	}
-	var unkeyedFilters []bson.D
-	if len(unkeyed) > 0 {
-		unkeyedFilters = append(unkeyedFilters, kv("_id", inOperatorCondition(unkeyed), "token", token))
-	}
-	snapshots, err := c.readKeyQueues(ctx, keyQueues, unkeyedFilters...)
+	snapshots, err := c.readKeyQueuesOf(ctx, candidates, token)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -268,12 +301,16 @@ func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates
 	delete(snapshots, "")
 	for _, candidate := range candidates { // preserves the order, earliest due first
 		h := leasedDelivery{storedDelivery: found[candidate.id], stateBeforeClaim: candidate, keyQueueSnapshot: snapshots[candidate.keyQueueName]}
+		if h.keyQueueSnapshot != nil && h.keyQueueSnapshot.unavailable { // the lease may be held, and giving it back is harmless if not
+			h.storedDelivery, h.blockedBy = candidate, blockedByUnavailableShard
+			h.leaseToken, h.status = token, statusProcessing
+		}
 		if h.leaseToken != token || h.status != statusProcessing {
 			continue
 		}
 		if h.keyQueueSnapshot != nil {
 			c.keyQueuesWithLeasedDelivery[candidate.keyQueueName] = true
-			h.blockedBy = h.keyQueueSnapshot.blockReasonFor(h.storedDelivery, now)
+			h.blockedBy = cmp.Or(h.blockedBy, h.keyQueueSnapshot.blockReasonFor(h.storedDelivery, now))
 		}
 		if h.blockedBy == notBlocked {
 			kept = append(kept, h)
@@ -284,14 +321,34 @@ func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates
 	if leaseErr == nil || len(kept) == 0 {
 		return kept, blocked, nil
 	}
-	current, err := c.rereadDeliveries(ctx, mapSlice(kept, func(h leasedDelivery) string { return h.id }), leaseErr)
+	current, err := c.rereadDeliveries(ctx, mapSlice(kept, func(h leasedDelivery) deliveryRef { return h.ref }), leaseErr)
 	return slices.DeleteFunc(kept, func(h leasedDelivery) bool { return current[h.id].leaseToken != token }), blocked, err
 }
 
+// readKeyQueuesOf reads the queues of the candidates. Those without a key are returned under the name "" if
+// they have the token.
+func (c *claimOperation) readKeyQueuesOf(ctx context.Context, candidates []storedDelivery, token string) (map[string]*keyQueueSnapshot, error) {
+	var keyQueues []string
+	var unkeyed []deliveryRef
+	for _, d := range candidates {
+		if d.keyQueueName != "" {
+			keyQueues = append(keyQueues, d.keyQueueName)
+		} else {
+			unkeyed = append(unkeyed, d.ref)
+		}
+	}
+	var unkeyedFilter bson.D
+	if len(unkeyed) > 0 {
+		unkeyedFilter = c.filterByRefs(unkeyed, kv("token", token))
+	}
+	snapshots, err := c.queries().readLeasedKeyQueues(ctx, keyQueues, unkeyedFilter)
+	return snapshots, c.tolerateUnavailable(err)
+}
+
 // releaseBlockedDeliveries gives back the leases of deliveries that must wait for another with the same
-// handler and key. It restores each document to its state before the claim.
+// handler and key, or for a shard. It restores each document to its state before the claim.
 func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked []leasedDelivery, now time.Time) error {
-	var models []mongo.WriteModel
+	var restores, waits []mongo.WriteModel
 	var keyQueues []string
 	for _, h := range blocked {
 		restore := kv("status", h.stateBeforeClaim.status, "due_at", h.stateBeforeClaim.dueAt)
@@ -301,15 +358,14 @@ func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked [
 		} else {
 			change = append(change, kv("$unset", kv("token", ""))...)
 		}
-		models = append(models, mongo.NewUpdateOneModel().
-			SetFilter(leasedWithTokenFilter([]string{h.id}, h.leaseToken)).SetUpdate(append(change, kv("$set", restore)...)))
+		restores = append(restores, c.updateOne(h.ref, leasedWithToken(h.leaseToken), append(change, kv("$set", restore)...)))
 		if h.blockedBy == blockedByPredecessor && h.stateBeforeClaim.status == statusPending {
 			// Mark the delivery as waiting, so that claims ignore it until the earlier one finishes.
-			models = append(models, pendingToWaitingUpdate(h.id, now))
+			waits = append(waits, c.pendingToWaitingUpdate(h.ref, now))
 			keyQueues = append(keyQueues, h.keyQueueName)
 		}
 	}
-	_, err := c.updateDeliveries(ctx, models...)
+	_, err := c.updateDeliveriesInSteps(ctx, restores, waits)
 	c.claimScans.lowerScanStartToInclude(mapSlice(blocked, func(h leasedDelivery) time.Time { return h.stateBeforeClaim.dueAt })...)
 	if err != nil {
 		return err
@@ -322,7 +378,7 @@ func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked [
 func (c *claimOperation) addLeasedDeliveriesToResult(ctx context.Context, leased []leasedDelivery, events map[string]bson.Raw) error {
 	for _, h := range leased {
 		d := h.toDelivery()
-		d.Token, d.successorLoaded, d.claimedFromExpiredLease = h.leaseToken, true, h.stateBeforeClaim.status == statusProcessing
+		d.ref, d.Token, d.successorLoaded, d.claimedFromExpiredLease = h.ref, h.leaseToken, true, h.stateBeforeClaim.status == statusProcessing
 		if h.keyQueueSnapshot != nil {
 			d.successorID, d.nextInKeyQueueDueAt = h.keyQueueSnapshot.firstWaitingID, h.keyQueueSnapshot.firstWaitingDueAt
 		}

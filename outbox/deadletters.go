@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
 // Requeue schedules dead letters for delivery again, with their attempt counts reset, and returns how many it
@@ -22,7 +21,7 @@ func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error)
 }
 
 // applyToDeliveryIDBatches validates all IDs, calls do for each batch that fits in a command, and sums the results.
-func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []string) (int, error)) (int, error) {
+func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []deliveryRef) (int, error)) (int, error) {
 	for i, id := range deliveryIDs {
 		if err := validateDeliveryID(fmt.Sprintf("deliveryIDs[%d]", i), id); err != nil {
 			return 0, err
@@ -34,7 +33,11 @@ func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliver
 	}
 	total := 0
 	for chunk := range slices.Chunk(deliveryIDs, maxDeliveriesPerCommand) {
-		n, err := do(ctx, chunk)
+		refs, err := s.locateByID(ctx, chunk, nil)
+		if err != nil {
+			return total, wrapErr(op, err)
+		}
+		n, err := do(ctx, refs)
 		if total += n; err != nil {
 			return total, wrapErr(op, err)
 		}
@@ -44,13 +47,13 @@ func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliver
 
 // requeueBatch makes the given dead letters deliverable again. A dead letter with a key rejoins the queue of
 // its handler and key, so that it runs in order. One without a key is due at once.
-func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
+func (s *Store) requeueBatch(ctx context.Context, refs []deliveryRef) (int, error) {
 	now := s.now()
 	// Treat a delivery with a damaged handler or key as unordered, because no claim would find its queue.
 	keyed := kv("$and", bson.A{fieldIsStringExpr("$handler"), fieldIsStringExpr("$key"), kv("$gt", bson.A{"$key", ""})})
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
-	matched, err := s.updateDeadLetters(ctx, "requeue", ids, bson.A{
+	matched, err := s.updateDeadLetters(ctx, "requeue", refs, bson.A{
 		kv("$set", kv(
 			"status", either(statusWaitingForPredecessor, statusPending),
 			"available_at", now,
@@ -65,7 +68,7 @@ func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	docs, err := s.find(ctx, s.deliveries, kv("_id", inOperatorCondition(ids)))
+	docs, err := s.findByRefs(ctx, s.deliveries, refs, nil)
 	keyQueues, handlers := map[string]bool{}, map[string]bool{}
 	for _, d := range mapSlice(docs, decodeDelivery) {
 		handlers[d.handlerID] = true
@@ -80,9 +83,9 @@ func (s *Store) requeueBatch(ctx context.Context, ids []string) (int, error) {
 	return matched, err
 }
 
-// updateDeadLetters applies an update pipeline to the dead letters among ids, and returns how many matched.
-func (s *Store) updateDeadLetters(ctx context.Context, op string, ids []string, pipeline bson.A) (int, error) {
-	matched, err := s.updateDeliveries(ctx, mongo.NewUpdateManyModel().SetFilter(kv("_id", inOperatorCondition(ids), "status", statusDead)).SetUpdate(pipeline))
+// updateDeadLetters applies an update pipeline to the dead letters among refs, and returns how many matched.
+func (s *Store) updateDeadLetters(ctx context.Context, op string, refs []deliveryRef, pipeline bson.A) (int, error) {
+	matched, err := s.updateDeliveries(ctx, s.updateEach(refs, kv("status", statusDead), pipeline)...)
 	if isOutcomeUnknown(err) {
 		return 0, unknownOutcomeError(op, err, ctx.Err())
 	}
@@ -107,9 +110,9 @@ func (s *Store) Discard(ctx context.Context, deliveryIDs ...string) (int, error)
 
 // discardBatch marks dead letters as completed. It also removes their lease tokens. Otherwise a former lease
 // holder that calls Complete would find its token on a completed delivery, and wrongly report success.
-func (s *Store) discardBatch(ctx context.Context, ids []string) (int, error) {
+func (s *Store) discardBatch(ctx context.Context, refs []deliveryRef) (int, error) {
 	reason := kv("$cond", bson.A{fieldIsStringExpr("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
-	return s.updateDeadLetters(ctx, "discard", ids, bson.A{
+	return s.updateDeadLetters(ctx, "discard", refs, bson.A{
 		kv("$set", kv("status", statusCompleted, "finished_at", s.now(), "last_error", reason)),
 		kv("$unset", "token"),
 	})

@@ -43,11 +43,12 @@ type Delivery struct {
 	// deliveries, such as Store.List and Store.Stuck, set it.
 	RunningSince time.Time
 
-	claimedFromExpiredLease bool      // claimed after another worker's lease expired
-	successorLoaded         bool      // whether keyQueueName, successorID and nextInKeyQueueDueAt have been read from the database
-	keyQueueName            string    // "handler:key", or empty if the event has no key
-	successorID             string    // next waiting delivery with the same handler and key, or empty if none was seen
-	nextInKeyQueueDueAt     time.Time // when the delivery successorID becomes due
+	ref                     deliveryRef // set by Claim, so that later calls need not search the shards
+	claimedFromExpiredLease bool        // claimed after another worker's lease expired
+	successorLoaded         bool        // whether keyQueueName, successorID and nextInKeyQueueDueAt have been read from the database
+	keyQueueName            string      // "handler:key", or empty if the event has no key
+	successorID             string      // next waiting delivery with the same handler and key, or empty if none was seen
+	nextInKeyQueueDueAt     time.Time   // when the delivery successorID becomes due
 	publishedAt             time.Time
 
 	handlerCallCount   int       // handler calls started by the bus
@@ -85,6 +86,7 @@ type storedDelivery struct {
 	attempts, requeueCount, handlerCallCount, consecutiveCrashes int64
 	failingSince, stuckSince                                     time.Time
 	availableAt, dueAt                                           time.Time
+	ref                                                          deliveryRef
 	rawID                                                        bson.RawValue // raw _id, which may not be a string in a damaged document
 	malformedReason                                              string        // why the document is unusable; empty if it is valid
 }
@@ -94,7 +96,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 		id: asString(doc.Lookup("_id")), handlerID: asString(doc.Lookup("handler")), eventID: asString(doc.Lookup("event_id")),
 		eventType: asString(doc.Lookup("type")), orderingKey: asString(doc.Lookup("key")), status: asString(doc.Lookup("status")),
 		leaseToken: asString(doc.Lookup("token")), lastError: asString(doc.Lookup("last_error")), keyQueueName: asString(doc.Lookup("active_lane")),
-		availableAt: asTime(doc.Lookup("available_at")), dueAt: asTime(doc.Lookup("due_at")), rawID: doc.Lookup("_id"),
+		availableAt: asTime(doc.Lookup("available_at")), dueAt: asTime(doc.Lookup("due_at")), rawID: doc.Lookup("_id"), ref: refOf(doc),
 	}
 	var hasSequence, hasAttempts bool
 	d.sequence, hasSequence = doc.Lookup("sequence").AsInt64OK()
@@ -125,6 +127,8 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	return d
 }
 
+func eventIDOf(d storedDelivery) string { return d.eventID }
+
 // toDelivery converts d to a Delivery without the payload or the lease token, which only Claim exposes.
 func (d storedDelivery) toDelivery() *Delivery {
 	out := &Delivery{
@@ -145,9 +149,22 @@ func (s *Store) decodeDeliveryForListing(doc bson.Raw) *Delivery {
 	return d
 }
 
+// readEventsByID may miss an event whose shard commits late; see confirmMissingEvents.
 func (s *Store) readEventsByID(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
 	docs, err := s.findByFieldValues(ctx, s.events, "_id", ids)
 	return indexDocsByID(docs), err
+}
+
+// readCommittedEvents is readEventsByID for a caller that reports an omitted event as missing.
+func (s *Store) readCommittedEvents(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
+	if err := s.requireTopology(ctx); err != nil {
+		return nil, err
+	}
+	found, err := s.readEventsByID(ctx, ids)
+	if err != nil {
+		return nil, err
+	}
+	return found, s.queries().confirmMissingEvents(ctx, ids, found)
 }
 
 func indexDocsByID(docs []bson.Raw) map[string]bson.Raw {

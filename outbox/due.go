@@ -10,33 +10,27 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/sharding"
 )
 
 // findDueHandlers returns the handlers that have a due delivery. next is when a delivery of another handler
-// becomes due, but at most lookahead from now. The query reads one index key per handler.
-func (s *Store) findDueHandlers(ctx context.Context, handlers []string, lookahead time.Duration) (due []string, next time.Time, err error) {
+// becomes due, but at most lookahead from now. The cost does not depend on the number of deliveries.
+func (s *Store) findDueHandlers(ctx context.Context, p *poller, handlers []string, lookahead time.Duration) (due []string, next time.Time, err error) {
 	now := s.now()
 	next = now.Add(lookahead)
-	for chunk := range slices.Chunk(handlers, 500) { // a pipeline has at most 1,000 stages
-		docs, err := s.aggregateDeliveries(ctx, mapSlice(chunk, func(h string) bson.A {
-			return bson.A{
-				kv("$match", kv("handler", h, "due_at", kv("$lte", next))), kv("$sort", kv("due_at", 1)), kv("$limit", 1),
-				kv("$project", kv("_id", 0, "handler", 1, "due_at", 1)),
-			}
-		})...)
-		if err != nil {
-			return due, next, err
-		}
-		for _, doc := range docs {
-			if at := asTime(doc.Lookup("due_at")); at.After(now) {
-				next = minTime(next, at)
-			} else {
-				due = append(due, asString(doc.Lookup("handler")))
-			}
+	if err := s.requireTopology(ctx); err != nil {
+		return nil, next, err
+	}
+	docs, err := s.queries().readEarliestDue(ctx, p, handlers, next)
+	for _, doc := range docs {
+		if at := asTime(doc.Lookup("due_at")); at.After(now) {
+			next = minTime(next, at)
+		} else {
+			due = append(due, asString(doc.Lookup("handler")))
 		}
 	}
-	return due, next, nil
+	return due, next, err
 }
 
 // selectDeliveriesToLease reads one page of due deliveries and picks the ones to lease. Until unreserve is called,
@@ -50,7 +44,7 @@ func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.T
 		return nil, p, nil, ctx.Err()
 	}
 	reserved, from := scan.beginScan(c.wallClock(), now) // call this before the query, or a delivery that another claim leases during the query would look free
-	size += len(reserved)
+	size = c.queries().duePageSize(size) + len(reserved)
 	due, err := c.scanDueDeliveries(ctx, scan, from, now, skip, size)
 	if err != nil {
 		return nil, p, nil, err
@@ -58,13 +52,16 @@ func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.T
 	p.isLastPage = len(due) < size
 	due = slices.DeleteFunc(due, func(d storedDelivery) bool { return reserved[d.id] })
 	chosen, err := c.filterClaimableDeliveries(ctx, due, now)
+	if err == nil {
+		chosen, err = c.queries().omitUnavailable(ctx, c.poller, chosen, !p.isLastPage && !c.demand.exhaustive)
+	}
 	if err != nil {
 		return nil, p, nil, err
 	}
 	p.numBlockedDeliveries = len(due) - len(chosen)
-	c.expiredLeaseIDsOverClaimSize = nil
+	c.expiredLeasesOverClaimSize = nil
 	if len(chosen) > want {
-		chosen, c.expiredLeaseIDsOverClaimSize, p.isLastPage = chosen[:want], expiredLeaseIDs(chosen[want:]), false
+		chosen, c.expiredLeasesOverClaimSize, p.isLastPage = chosen[:want], expiredLeases(chosen[want:]), false
 	}
 	return chosen, p, scan.hideFromOtherClaims(chosen), nil
 }
@@ -84,8 +81,8 @@ func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanS
 	}
 	// Remember the due time at which the next scan can start.
 	switch {
-	case c.firstAttemptsOnly: // this scan skipped retries, so it does not know the earliest due time
-	case err != nil || len(due) <= want: // the scan failed or reached the end, so the next one starts from the beginning
+	case c.demand.firstAttemptsOnly: // this scan skipped retries, so it does not know the earliest due time
+	case err != nil || len(due) <= want || c.poller.skippedShard.Load(): // the scan failed, skipped a shard or reached the end, so the next one starts from the beginning
 		scan.setDueAtLowerBoundForNextScan(time.Time{})
 	case skip == 0:
 		scan.setDueAtLowerBoundForNextScan(minTime(due[0].dueAt, now.Add(-scanStartSafetyMargin)))
@@ -102,11 +99,10 @@ func (c *claimOperation) readDuePage(ctx context.Context, when bson.D, skip, lim
 	}
 	for _, handlers := range groups {
 		filter := kv("handler", inOperatorCondition(handlers), "due_at", when)
-		if c.firstAttemptsOnly {
+		if c.demand.firstAttemptsOnly {
 			filter = append(filter, kv("attempts", 0)...)
 		}
-		docs, err := c.find(ctx, c.deliveries, filter,
-			options.Find().SetSort(kv("due_at", 1, "_id", 1)).SetSkip(int64(skip)).SetLimit(int64(drop+limit)))
+		docs, err := c.poller.findDeliveries(ctx, sharding.Poll{Filter: filter, Sort: kv("due_at", 1, "_id", 1), Skip: skip, Limit: drop + limit})
 		if err != nil {
 			return nil, err
 		}

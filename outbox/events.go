@@ -59,7 +59,7 @@ func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (han
 	models := mapSlice(entries, func(e encodedMessage) mongo.WriteModel {
 		return mongo.NewUpdateOneModel().SetUpsert(true).SetFilter(kv("_id", e.id)).SetUpdate(kv("$setOnInsert", e.eventDoc))
 	})
-	res, err := s.events.BulkWrite(ctx, models)
+	res, err := s.events.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(s.keepsWriteOrder(len(models))))
 	if err != nil || len(res.UpsertedIDs) == len(entries) {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func (s *Store) insertNewEvents(ctx context.Context, entries []encodedMessage, k
 	if len(docs) == 0 {
 		return nil
 	}
-	_, err := s.events.InsertMany(ctx, docs)
+	_, err := s.events.InsertMany(ctx, docs, options.InsertMany().SetOrdered(s.keepsWriteOrder(len(docs))))
 	return err
 }
 
@@ -186,7 +186,7 @@ func (s *Store) addMissingHandlers(ctx context.Context, entries []encodedMessage
 	}
 	if len(models) > 0 {
 		// This write conflicts with a concurrent purge, so the events cannot be deleted meanwhile.
-		_, err = s.events.BulkWrite(ctx, models)
+		_, err = s.events.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(s.keepsWriteOrder(len(models))))
 	}
 	return fresh, err
 }

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -95,6 +94,7 @@ type finishRequest struct {
 	delivery    *Delivery
 	finalStatus string // statusCompleted or statusDead
 	errorText   string
+	ref         deliveryRef // set by prepareFinishRequests
 }
 
 const (
@@ -103,18 +103,18 @@ const (
 )
 
 // finishDeliveries completes or dead-letters deliveries. Deliveries with the same handler and key run one at
-// a time, so the same command also makes the next one in line claimable.
+// a time, so it also makes the next one in line claimable.
 func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) error {
-	if err := s.loadNextDeliveriesOfSameKey(ctx, requests); err != nil {
+	if err := s.prepareFinishRequests(ctx, requests); err != nil {
 		return err
 	}
 	defer s.makeClaimsSeeUnblockedDeliveries(requests) // even after an error, because the write may have been applied
 	remaining, lost := requests, []string(nil)
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
-		next := nextDeliveryIDsInKeyOrder(remaining)
+		next := successorRefs(remaining)
 		// Unblock each key's next delivery before finishing the current one. In the other order, a server
 		// crash in between would leave it waiting. It cannot run early, because claims check the order.
-		matched, err := s.updateDeliveries(ctx, append(waitingToPendingUpdates(next), s.buildFinishUpdates(remaining)...)...)
+		matched, err := s.updateDeliveriesInSteps(ctx, s.waitingToPendingUpdates(next), s.buildFinishUpdates(remaining))
 		switch {
 		case try > 0 && mongox.IsNotSent(err): // an earlier try was sent, and its outcome is still unknown
 			return unknownOutcomeError("finish deliveries", err, ctx.Err())
@@ -139,13 +139,25 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	return leaseLostError(lost...)
 }
 
+// prepareFinishRequests locates the deliveries and their successors.
+func (s *Store) prepareFinishRequests(ctx context.Context, requests []finishRequest) error {
+	leases, err := s.locateLeases(ctx, mapSlice(requests, func(f finishRequest) *Delivery { return f.delivery })...)
+	if err != nil {
+		return err
+	}
+	for i, l := range leases {
+		requests[i].ref = l.at
+	}
+	return s.loadNextDeliveriesOfSameKey(ctx, requests)
+}
+
 // loadNextDeliveriesOfSameKey looks up which delivery of the same key runs after each given one, unless already known.
 func (s *Store) loadNextDeliveriesOfSameKey(ctx context.Context, requests []finishRequest) error {
 	unknown := slices.DeleteFunc(slices.Clone(requests), func(f finishRequest) bool { return f.delivery.successorLoaded })
 	if len(unknown) == 0 {
 		return nil
 	}
-	docs, err := s.findByFieldValues(ctx, s.deliveries, "_id", mapSlice(unknown, finishRequest.deliveryID), options.Find().SetProjection(kv("active_lane", 1)))
+	docs, err := s.findByRefs(ctx, s.deliveries, finishRefs(unknown), kv("active_lane", 1, shardKeyField, 1))
 	if err != nil {
 		return err
 	}
@@ -168,15 +180,17 @@ func (s *Store) loadNextDeliveriesOfSameKey(ctx context.Context, requests []fini
 	return nil
 }
 
-func (f finishRequest) deliveryID() string { return f.delivery.ID }
+func finishRefs(requests []finishRequest) []deliveryRef {
+	return mapSlice(requests, func(f finishRequest) deliveryRef { return f.ref })
+}
 
-func nextDeliveryIDsInKeyOrder(requests []finishRequest) (ids []string) {
+func successorRefs(requests []finishRequest) (refs []deliveryRef) {
 	for _, f := range requests {
 		if f.delivery.successorID != "" {
-			ids = append(ids, f.delivery.successorID)
+			refs = append(refs, refInKeyQueue(f.delivery.successorID, f.delivery.keyQueueName))
 		}
 	}
-	return ids
+	return refs
 }
 
 // makeClaimsSeeUnblockedDeliveries makes claims find the deliveries that were waiting behind the finished
@@ -193,20 +207,17 @@ func (s *Store) makeClaimsSeeUnblockedDeliveries(requests []finishRequest) {
 // status and cause.
 func (s *Store) buildFinishUpdates(requests []finishRequest) (models []mongo.WriteModel) {
 	type kind struct{ token, status, cause string }
-	groups := make(map[kind][]string)
+	groups := make(map[kind][]deliveryRef)
 	for _, f := range requests {
 		k := kind{f.delivery.Token, f.finalStatus, f.errorText}
-		groups[k] = append(groups[k], f.delivery.ID)
+		groups[k] = append(groups[k], f.ref)
 	}
-	for k, ids := range groups {
+	for k, refs := range groups {
 		set := kv("status", k.status, "finished_at", s.now()) // the lease token stays in the document, so that this worker can recognize its write if the reply is lost
 		if k.cause != "" {
 			set = append(set, kv("last_error", k.cause)...)
 		}
-		for _, chunk := range splitIntoCommandBatches(ids) {
-			models = append(models, mongo.NewUpdateManyModel().SetFilter(leasedWithTokenFilter(chunk, k.token)).
-				SetUpdate(kv("$set", set, "$unset", kv("due_at", "", "active_lane", "", "stuck_at", ""))))
-		}
+		models = append(models, s.updateEach(refs, leasedWithToken(k.token), kv("$set", set, "$unset", kv("due_at", "", "active_lane", "", "stuck_at", "")))...)
 	}
 	return models
 }
@@ -214,7 +225,7 @@ func (s *Store) buildFinishUpdates(requests []finishRequest) (models []mongo.Wri
 // findStillLeasedOrLostDeliveries rereads deliveries after the write to finish them returned writeErr. It returns those
 // that are still leased and need the write again, and the IDs of those lost to another worker.
 func (s *Store) findStillLeasedOrLostDeliveries(ctx context.Context, requests []finishRequest, writeErr error) (stillLeased []finishRequest, lost []string, err error) {
-	current, err := s.rereadDeliveries(ctx, mapSlice(requests, finishRequest.deliveryID), writeErr)
+	current, err := s.rereadDeliveries(ctx, finishRefs(requests), writeErr)
 	for _, f := range requests {
 		switch doc := current[f.delivery.ID]; {
 		case doc.leaseToken == f.delivery.Token && doc.status == f.finalStatus:
@@ -247,10 +258,10 @@ func (s *Store) unblockDeliveriesAppendedSinceClaim(ctx context.Context, request
 // key claimable, outside the transaction. That is safe even if the transaction aborts: a claim that picks up
 // a delivery with an unfinished one ahead of it puts the delivery back without running it.
 func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) error {
-	if err := s.loadNextDeliveriesOfSameKey(withoutSession(ctx), requests); err != nil {
+	if err := s.prepareFinishRequests(withoutSession(ctx), requests); err != nil {
 		return err
 	}
-	_, err := s.updateDeliveries(withoutSession(ctx), waitingToPendingUpdates(nextDeliveryIDsInKeyOrder(requests))...)
+	_, err := s.updateDeliveries(withoutSession(ctx), s.waitingToPendingUpdates(successorRefs(requests))...)
 	s.makeClaimsSeeUnblockedDeliveries(requests)
 	if err != nil {
 		return err
@@ -282,12 +293,12 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 // complete. The list includes deliveries that were completed earlier, so that their handler's writes do not
 // commit twice.
 func (s *Store) requireCompletedInTxn(ctx context.Context, requests []finishRequest) error {
-	ids := mapSlice(requests, finishRequest.deliveryID)
-	inside, err := s.rereadDeliveries(ctx, ids, nil)
+	refs := finishRefs(requests)
+	inside, err := s.rereadDeliveries(ctx, refs, nil)
 	if err != nil {
 		return err
 	}
-	committed, err := s.rereadDeliveries(withoutSession(ctx), ids, nil)
+	committed, err := s.rereadDeliveries(withoutSession(ctx), refs, nil)
 	if err != nil {
 		return err
 	}
@@ -304,7 +315,7 @@ func (s *Store) requireCompletedInTxn(ctx context.Context, requests []finishRequ
 func (s *Store) deadLetterMalformed(ctx context.Context, d storedDelivery) error {
 	s.cfg.Logger.Error("outbox: dead-lettering malformed delivery", "delivery", d.rawID.String(), "reason", d.malformedReason)
 	_, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().
-		SetFilter(kv("_id", d.rawID, "due_at", kv("$lte", s.now()))).
+		SetFilter(s.filterByID(d.rawID, d.ref, kv("due_at", kv("$lte", s.now())))).SetHint(s.routing().IDHint()).
 		SetUpdate(kv(
 			"$set", kv("status", statusDead, "finished_at", s.now(), "last_error", "damaged: "+d.malformedReason),
 			"$unset", kv("due_at", "", "active_lane", "", "waiting_lane", "", "suspect_since", "", "stuck_at", ""),

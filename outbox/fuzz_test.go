@@ -75,7 +75,7 @@ func readDelivery(t *testing.T, delivery, event bson.Raw) {
 	if delivery.Validate() != nil || d.rawID.Type == 0 || delivery.Lookup("suspect_since").Type == 0 {
 		return
 	}
-	for _, model := range buildUpdatesToClearRepairFlags([]bson.Raw{delivery}, map[string]*keyQueueSnapshot{}) {
+	for _, model := range new(Store).buildUpdatesToClearRepairFlags([]bson.Raw{delivery}, map[string]*keyQueueSnapshot{}) {
 		if _, err := bson.Marshal(model.(*mongo.UpdateManyModel).Filter); err != nil {
 			t.Fatal(err)
 		}
@@ -268,7 +268,7 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 	}
 	_, err := s.Stats(ctx)
 	requireExpectedError(t, "Stats", err)
-	requireExpectedError(t, "repair", s.repairFlaggedKeyQueues(ctx))
+	requireExpectedError(t, "repair", s.repairFlaggedKeyQueues(ctx, s.newPoller(true)))
 	s.stallRepair.lastFullScanForStalledKeysAt, s.stallRepair.resumeScanAfterHandlerAndKey = time.Time{}, ""
 	requireExpectedError(t, "sweep", s.repairNextPageOfKeyQueues(ctx, time.Now()))
 	taken := false
@@ -295,6 +295,6 @@ func (s *Store) callAll(ctx context.Context, t *testing.T) {
 		requireExpectedError(t, "Bury", s.Bury(ctx, &Delivery{ID: id, Token: "t"}, nil))
 		requireExpectedError(t, "Complete", s.Complete(ctx, &Delivery{ID: id, Token: "t"}))
 	}
-	_, _, err = s.findDueHandlers(ctx, []string{"h", "x"}, 0)
+	_, _, err = s.findDueHandlers(ctx, s.newPoller(true), []string{"h", "x"}, 0)
 	requireExpectedError(t, "findDueHandlers", err)
 }

@@ -7,8 +7,6 @@ import (
 	"errors"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/mongo"
-
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/texts"
@@ -32,7 +30,7 @@ var (
 // Claim leases due deliveries of this subscription for the runner.
 func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []*Delivery, more bool, err error) {
 	opts := ClaimOptions{Handlers: []string{sub.handlerID}, Limit: demand.Limit, LeaseFor: sub.bus.cfg.LeaseFor}
-	ds, more, err = sub.bus.store.claim(ctx, opts, demand.FirstAttempts)
+	ds, more, err = sub.bus.store.claim(ctx, opts, claimDemand{firstAttemptsOnly: demand.FirstAttempts, exhaustive: demand.Exhaustive})
 	sub.claimedDeliveryCount.Add(int64(len(ds)))
 	for _, d := range ds {
 		if d.claimedFromExpiredLease {
@@ -59,7 +57,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	original := make(map[*Delivery]*Delivery)
 	for _, d := range held {
 		if !sub.deliveriesInTxn[d] {
-			c := &Delivery{ID: d.ID, Token: d.Token, Until: d.Until}
+			c := &Delivery{ID: d.ID, Token: d.Token, Until: d.Until, ref: d.ref}
 			copies, original[c], sub.leaseRenewalsInFlight[d] = append(copies, c), d, done
 		}
 	}
@@ -151,12 +149,7 @@ func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery
 	}
 	ctx, release := wait.Detach(ctx)
 	defer release()
-	matched, err := sub.bus.store.updateDeliveries(ctx, mongo.NewUpdateOneModel().
-		SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).SetUpdate(kv("$set", kv("runs", int64(d.handlerCallCount), "deaths", int64(d.consecutiveCrashes)))))
-	if err == nil && matched == 0 {
-		err = leaseLostError(d.ID)
-	}
-	return err
+	return sub.bus.store.updateLeasedDelivery(ctx, d, kv("$set", kv("runs", int64(d.handlerCallCount), "deaths", int64(d.consecutiveCrashes))))
 }
 
 // callHandler calls the handler. A transactional handler runs in a transaction that also completes the
@@ -275,7 +268,7 @@ func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	ctx, cancel := context.WithTimeout(job.CleanupContext(), leaseReleaseTimeout)
 	defer cancel()
 	restore := append(fieldsToUndoClaim(), kv("runs", int64(d.handlerCallCount-1), "deaths", int64(d.consecutiveCrashes-1))...)
-	_, _ = sub.bus.store.writePendingStatus(ctx, []*Delivery{d}, restore) // best effort: if the write fails, the lease expires
+	_, _ = sub.bus.store.writePendingStatus(ctx, []heldLease{{d, d.ref}}, restore) // best effort: if the write fails, the lease expires
 }
 
 // queuedFinishRequest is a delivery that the bus will complete or dead-letter in its next batch.

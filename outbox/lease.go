@@ -49,9 +49,20 @@ func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cau
 	return s.scheduleRetry(ctx, d, after, cause)
 }
 
-// leasedWithTokenFilter matches the given deliveries that are leased with token, even if the lease has expired.
-func leasedWithTokenFilter(ids []string, token string) bson.D {
-	return kv("_id", inOperatorCondition(ids), "status", statusProcessing, "token", token)
+// leasedWithToken matches deliveries that are leased with token, even if the lease has expired.
+func leasedWithToken(token string) bson.D { return kv("status", statusProcessing, "token", token) }
+
+// updateLeasedDelivery applies update to d. It returns ErrLeaseLost if d's token does not hold the lease.
+func (s *Store) updateLeasedDelivery(ctx context.Context, d *Delivery, update any) error {
+	leases, err := s.locateLeases(ctx, d)
+	if err != nil {
+		return err
+	}
+	matched, err := s.updateDeliveries(ctx, s.updateOne(leases[0].at, leasedWithToken(d.Token), update))
+	if err == nil && matched == 0 {
+		return leaseLostError(d.ID)
+	}
+	return err
 }
 
 func (s *Store) validateDeliveryAndStripSession(ctx context.Context, d *Delivery) (context.Context, error) {
@@ -71,33 +82,34 @@ func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	if err != nil {
 		return nil, err
 	}
-	now, token := s.now(), rand.Text()
-	unleased := kv("_id", id, "$or", bson.A{kv("status", statusPending), kv("status", statusProcessing, "due_at", kv("$lte", now))})
-	matched, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().SetFilter(unleased).
-		SetUpdate(kv("$set", kv("status", statusProcessing, "token", token, "due_at", now.Add(defaultLeaseDuration)))))
-	if err == nil && matched == 0 {
-		err = leaseLostError(id)
+	refs, err := s.locateByID(ctx, []string{id}, nil)
+	if err != nil {
+		return nil, err
 	}
-	return &Delivery{ID: id, Token: token}, err
+	now, token := s.now(), rand.Text()
+	unleased := kv("$or", bson.A{kv("status", statusPending), kv("status", statusProcessing, "due_at", kv("$lte", now))})
+	lease := kv("$set", kv("status", statusProcessing, "token", token, "due_at", now.Add(defaultLeaseDuration)))
+	for _, ref := range refs {
+		if matched, err := s.updateDeliveries(ctx, s.updateOne(ref, unleased, lease)); err != nil || matched > 0 {
+			return &Delivery{ID: id, Token: token, ref: ref}, err
+		}
+	}
+	return nil, leaseLostError(id)
 }
 
 // extendLeases renews leases and returns the deliveries whose leases were lost.
 func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Duration) (lost []*Delivery, err error) {
+	leases, err := s.locateLeases(ctx, ds...)
+	if err != nil {
+		return nil, err
+	}
 	now := s.now()
 	until := now.Add(by).Truncate(time.Millisecond)
-	byToken := make(map[string][]string)
-	for _, d := range ds {
-		byToken[d.Token] = append(byToken[d.Token], d.ID)
-	}
-	var models []mongo.WriteModel
-	for token, ids := range byToken {
-		models = append(models, mongo.NewUpdateManyModel().SetFilter(leasedWithTokenFilter(ids, token)).SetUpdate(kv("$max", kv("due_at", until))))
-	}
-	_, writeErr := s.updateDeliveries(ctx, models...)
+	_, writeErr := s.updateDeliveries(ctx, s.buildExtendUpdates(leases, until)...)
 	if writeErr != nil && !isOutcomeUnknown(writeErr) {
 		return nil, writeErr
 	}
-	current, err := s.rereadDeliveries(ctx, mapSlice(ds, deliveryID), writeErr)
+	current, err := s.rereadDeliveries(ctx, leaseRefs(leases), writeErr)
 	if err != nil {
 		return nil, err
 	}
@@ -126,8 +138,7 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 			lost = append(lost, d)
 		case v != nil && v.hasCompetingLease(doc, now):
 			lost = append(lost, d)
-			revocations = append(revocations, mongo.NewUpdateOneModel().SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).
-				SetUpdate(kv("$set", kv("due_at", now), "$unset", kv("token", ""))))
+			revocations = append(revocations, s.updateOne(doc.ref, leasedWithToken(d.Token), kv("$set", kv("due_at", now), "$unset", kv("token", ""))))
 		default:
 			d.Until, d.DueAt = doc.dueAt, doc.dueAt
 		}
@@ -136,6 +147,17 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 		err = revokeErr
 	}
 	return lost, err
+}
+
+func (s *Store) buildExtendUpdates(leases []heldLease, until time.Time) (models []mongo.WriteModel) {
+	byToken := make(map[string][]deliveryRef)
+	for _, l := range leases {
+		byToken[l.Token] = append(byToken[l.Token], l.at)
+	}
+	for token, refs := range byToken {
+		models = append(models, s.updateEach(refs, leasedWithToken(token), kv("$max", kv("due_at", until)))...)
+	}
+	return models
 }
 
 // fieldsToUndoClaim returns the $set fields that restore the due time and attempt count from before the claim.
@@ -168,7 +190,11 @@ func (s *Store) returnToPending(ctx context.Context, op string, d *Delivery, set
 // returnAllToPending makes leased deliveries pending again, in one command, and returns those whose leases
 // were lost.
 func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson.D) (lost []*Delivery, err error) {
-	matched, err := s.writePendingStatus(ctx, ds, set)
+	leases, err := s.locateLeases(ctx, ds...)
+	if err != nil {
+		return nil, err
+	}
+	matched, err := s.writePendingStatus(ctx, leases, set)
 	rejected := err != nil && !isOutcomeUnknown(err)
 	if err == nil && matched == int64(len(ds)) || rejected && !mongox.IsCommandError(err) {
 		return nil, err
@@ -177,7 +203,7 @@ func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson
 	// prove that it failed: the driver may have sent the write twice, and the first may have succeeded.
 	resolveCtx, cancel := withGracePeriod(ctx, s.opTimeout, unconfirmedWriteCheckTimeout)
 	defer cancel()
-	current, readErr := s.rereadDeliveries(resolveCtx, mapSlice(ds, deliveryID), err)
+	current, readErr := s.rereadDeliveries(resolveCtx, leaseRefs(leases), err)
 	switch {
 	case readErr != nil && rejected && mongox.IsCommandError(readErr):
 		return nil, err // the server rejected both the status update and the read that checks it; report the update's error
@@ -202,11 +228,11 @@ func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson
 
 // writePendingStatus makes leased deliveries pending and writes the fields in set. After an error, it does
 // not check whether the write was applied.
-func (s *Store) writePendingStatus(ctx context.Context, ds []*Delivery, set bson.D) (matched int64, err error) {
+func (s *Store) writePendingStatus(ctx context.Context, leases []heldLease, set bson.D) (matched int64, err error) {
 	update := bson.A{kv("$set", append(kv("status", statusPending), set...))}
-	matched, err = s.updateDeliveries(ctx, mapSlice(ds, func(d *Delivery) mongo.WriteModel {
-		return mongo.NewUpdateOneModel().SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).SetUpdate(update)
+	matched, err = s.updateDeliveries(ctx, mapSlice(leases, func(l heldLease) mongo.WriteModel {
+		return s.updateOne(l.at, leasedWithToken(l.Token), update)
 	})...)
-	s.claimScans.lowerScanStartToInclude(mapSlice(ds, func(d *Delivery) time.Time { return d.Message.NotBefore })...)
+	s.claimScans.lowerScanStartToInclude(mapSlice(leases, func(l heldLease) time.Time { return l.Message.NotBefore })...)
 	return matched, err
 }

@@ -212,7 +212,7 @@ func isValidSortValue(field string, v any) bool {
 // decodeDeliveriesWithEvents decodes delivery documents and attaches their events. A missing or malformed
 // event is reported in the delivery's LastError, unless LastError is already set.
 func (s *Store) decodeDeliveriesWithEvents(ctx context.Context, docs []bson.Raw) ([]Delivery, error) {
-	events, err := s.readEventsByID(ctx, stringFieldValues(docs, "event_id"))
+	events, err := s.readCommittedEvents(ctx, stringFieldValues(docs, "event_id"))
 	if err != nil {
 		return nil, err
 	}

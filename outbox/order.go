@@ -9,6 +9,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // Each handler receives the events of a key one at a time, in commit order.
@@ -41,6 +42,7 @@ type keyQueueSnapshot struct {
 	firstWaitingSequence int64
 	firstWaitingDueAt    time.Time
 	pendingOrLeased      []storedDelivery // pending and processing deliveries
+	unavailable          bool             // the queue could not be read, so the other fields are empty
 }
 
 type deliveryBlockReason int
@@ -49,6 +51,7 @@ const (
 	notBlocked                    deliveryBlockReason = iota
 	blockedByPredecessor                              // an earlier delivery with the same handler and key is unfinished
 	blockedByLeaseOfLaterDelivery                     // a later delivery with the same handler and key has an unexpired lease
+	blockedByUnavailableShard                         // the delivery's queue or event could not be read
 )
 
 func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliveryBlockReason {
@@ -88,62 +91,47 @@ func (v *keyQueueSnapshot) hasLeasedDelivery() bool {
 	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool { return d.status == statusProcessing })
 }
 
-// readKeyQueues returns a snapshot of each named queue ("handler:key"). Each queue is read in a single
-// command, whose cost does not depend on the queue's length. Deliveries without a key belong to no queue;
-// those that match unkeyedFilters are returned under the name "".
-func (s *Store) readKeyQueues(ctx context.Context, keyQueues []string, unkeyedFilters ...bson.D) (map[string]*keyQueueSnapshot, error) {
-	snapshots := make(map[string]*keyQueueSnapshot, len(keyQueues)+1)
-	var distinct []string
+// readKeyQueues returns a snapshot of each named queue ("handler:key"), at a cost that does not depend on the
+// queue's length.
+func (s *Store) readKeyQueues(ctx context.Context, keyQueues []string) (map[string]*keyQueueSnapshot, error) {
+	distinct, snapshots := newKeyQueueSnapshots(keyQueues)
+	return snapshots, s.queries().fillKeyQueues(ctx, distinct, snapshots)
+}
+
+func newKeyQueueSnapshots(keyQueues []string) (distinct []string, snapshots map[string]*keyQueueSnapshot) {
+	snapshots = make(map[string]*keyQueueSnapshot, len(keyQueues)+1)
 	for _, keyQueue := range keyQueues {
 		if snapshots[keyQueue] == nil {
 			distinct, snapshots[keyQueue] = append(distinct, keyQueue), &keyQueueSnapshot{}
 		}
 	}
-	var commands [][]bson.A
-	for _, chunk := range splitIntoCommandBatches(distinct) {
-		commands = append(commands, []bson.A{firstWaitingDeliveryPipeline(inOperatorCondition(chunk)), {kv("$match", kv("active_lane", inOperatorCondition(chunk)))}})
+	return distinct, snapshots
+}
+
+func addActiveDelivery(snapshots map[string]*keyQueueSnapshot, doc bson.Raw) {
+	if v := snapshots[asString(doc.Lookup("active_lane"))]; v != nil {
+		v.pendingOrLeased = append(v.pendingOrLeased, decodeDelivery(doc))
 	}
-	for _, filter := range unkeyedFilters {
-		if commands == nil {
-			commands = [][]bson.A{nil}
-		}
-		commands[0], snapshots[""] = append(commands[0], bson.A{kv("$match", filter)}), &keyQueueSnapshot{}
+}
+
+func (v *keyQueueSnapshot) setFirstWaiting(id, sequence, availableAt bson.RawValue) {
+	v.firstWaitingID, v.firstWaitingDueAt = asString(id), asTime(availableAt)
+	var hasSequence bool
+	if v.firstWaitingSequence, hasSequence = sequence.AsInt64OK(); !hasSequence {
+		v.firstWaitingSequence = math.MaxInt64 // a damaged sequence number must not block valid deliveries
 	}
-	for _, pipelines := range commands {
-		docs, err := s.aggregateDeliveries(ctx, pipelines...)
+}
+
+// findActiveDeliveries returns the pending and processing deliveries of the named queues.
+func (s *Store) findActiveDeliveries(ctx context.Context, coll *mongo.Collection, keyQueues []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
+	for _, chunk := range splitIntoCommandBatches(keyQueues) {
+		docs, err := s.find(ctx, coll, s.filterByKeyQueues("active_lane", chunk), opts...)
 		if err != nil {
-			return snapshots, err
+			return nil, err
 		}
-		fillKeyQueueSnapshots(snapshots, docs)
+		all = append(all, docs...)
 	}
-	return snapshots, nil
-}
-
-func fillKeyQueueSnapshots(snapshots map[string]*keyQueueSnapshot, docs []bson.Raw) {
-	for _, doc := range docs {
-		if first := doc.Lookup("first"); first.Type == 0 {
-			if v := snapshots[asString(doc.Lookup("active_lane"))]; v != nil {
-				v.pendingOrLeased = append(v.pendingOrLeased, decodeDelivery(doc))
-			}
-		} else if v := snapshots[asString(doc.Lookup("_id"))]; v != nil {
-			v.firstWaitingID, v.firstWaitingDueAt = asString(first), asTime(doc.Lookup("due"))
-			var hasSequence bool
-			if v.firstWaitingSequence, hasSequence = doc.Lookup("sequence").AsInt64OK(); !hasSequence {
-				v.firstWaitingSequence = math.MaxInt64 // a damaged sequence number must not block valid deliveries
-			}
-		}
-	}
-}
-
-// firstWaitingDeliveryPipeline returns a pipeline that finds the first waiting delivery of each queue whose
-// name ("handler:key") matches nameCondition. It reads one index key per queue.
-func firstWaitingDeliveryPipeline(nameCondition bson.D) bson.A {
-	return bson.A{
-		kv("$match", kv("waiting_lane", nameCondition)),
-		kv("$sort", kv("waiting_lane", 1, "sequence", 1)),
-		kv("$group", kv("_id", "$waiting_lane",
-			"sequence", kv("$first", "$sequence"), "first", kv("$first", "$_id"), "due", kv("$first", "$available_at"))),
-	}
+	return all, nil
 }
 
 // unblockStalledKeyQueues makes the first unfinished delivery of each named queue ("handler:key") pending if
@@ -159,16 +147,16 @@ func (s *Store) unblockStalledKeyQueues(ctx context.Context, keyQueues []string)
 // makeStalledDeliveriesPending makes a waiting delivery claimable if all earlier deliveries with the same handler
 // and key have finished. It then wakes the handlers.
 func (s *Store) makeStalledDeliveriesPending(ctx context.Context, snapshots map[string]*keyQueueSnapshot) error {
-	var heads []string
+	var heads []deliveryRef
 	var dues []time.Time
 	handlers := make(map[string]bool)
-	for _, v := range snapshots {
+	for keyQueue, v := range snapshots {
 		if v.isStalled() {
 			handler, _, _ := strings.Cut(v.firstWaitingID, ":")
-			heads, dues, handlers[handler] = append(heads, v.firstWaitingID), append(dues, v.firstWaitingDueAt), true
+			heads, dues, handlers[handler] = append(heads, refInKeyQueue(v.firstWaitingID, keyQueue)), append(dues, v.firstWaitingDueAt), true
 		}
 	}
-	_, err := s.updateDeliveries(ctx, waitingToPendingUpdates(heads)...)
+	_, err := s.updateDeliveries(ctx, s.waitingToPendingUpdates(heads)...)
 	s.claimScans.lowerScanStartToInclude(dues...) // even after an error, because the write may have been applied
 	if err == nil {
 		s.wakeLocalHandlers(handlers, false)
@@ -176,27 +164,21 @@ func (s *Store) makeStalledDeliveriesPending(ctx context.Context, snapshots map[
 	return err
 }
 
-func waitingToPendingUpdates(ids []string) []mongo.WriteModel {
-	return mapSlice(splitIntoCommandBatches(ids), func(chunk []string) mongo.WriteModel {
-		return mongo.NewUpdateManyModel().
-			SetFilter(kv("_id", inOperatorCondition(chunk), "status", statusWaitingForPredecessor)).
-			SetUpdate(bson.A{
-				kv("$set", kv("status", statusPending, "due_at", availableAtExpr(), "active_lane", "$waiting_lane")),
-				kv("$unset", bson.A{"waiting_lane", "suspect_since"}),
-			})
+func (s *Store) waitingToPendingUpdates(refs []deliveryRef) []mongo.WriteModel {
+	return s.updateEach(refs, kv("status", statusWaitingForPredecessor), bson.A{
+		kv("$set", kv("status", statusPending, "due_at", availableAtExpr(), "active_lane", "$waiting_lane")),
+		kv("$unset", bson.A{"waiting_lane", "suspect_since"}),
 	})
 }
 
 // pendingToWaitingUpdate returns the update that makes a delivery wait again for an earlier one with the same
 // key. If the earlier one finishes just before this update, nothing would end the wait. The update therefore
 // sets suspect_since, a flag that makes the Store recheck the delivery every second.
-func pendingToWaitingUpdate(id string, now time.Time) mongo.WriteModel {
-	return mongo.NewUpdateOneModel().
-		SetFilter(kv("_id", id, "status", statusPending, "active_lane", kv("$exists", true))).
-		SetUpdate(bson.A{
-			kv("$set", kv("status", statusWaitingForPredecessor, "waiting_lane", "$active_lane", "suspect_since", now)),
-			kv("$unset", bson.A{"due_at", "active_lane"}),
-		})
+func (s *Store) pendingToWaitingUpdate(ref deliveryRef, now time.Time) mongo.WriteModel {
+	return s.updateOne(ref, kv("status", statusPending, "active_lane", kv("$exists", true)), bson.A{
+		kv("$set", kv("status", statusWaitingForPredecessor, "waiting_lane", "$active_lane", "suspect_since", now)),
+		kv("$unset", bson.A{"due_at", "active_lane"}),
+	})
 }
 
 // availableAtExpr returns an expression for the earliest time at which a delivery may run (available_at). If

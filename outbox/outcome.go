@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver"
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/session" //nolint:staticcheck // only this package distinguishes an aborted transaction from a committed one
@@ -26,18 +27,20 @@ import (
 //   - Transaction resends the commit, which is idempotent, until the server reports the result.
 //   - If the server does not answer in time, the call returns ErrUnknownOutcome and is safe to repeat.
 
-// rereadDeliveries reads deliveries by ID to learn the effect of a write that returned writeErr.
-func (s *Store) rereadDeliveries(ctx context.Context, ids []string, writeErr error) (map[string]storedDelivery, error) {
+// rereadDeliveries reads deliveries to learn the effect of a write that returned writeErr.
+func (s *Store) rereadDeliveries(ctx context.Context, refs []deliveryRef, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
 	if writeErr != nil {
 		// A failed write may still have been applied. Read with majority read concern, to see only data that
-		// survives a failover. First send a no-op write, which waits for earlier writes to replicate.
+		// survives a failover. First send a no-op write, which waits for earlier writes to replicate on the
+		// shards of these deliveries.
 		from = s.deliveriesWithMajorityRead
-		if _, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().SetFilter(kv("_id", "")).SetUpdate(kv("$set", kv("status", "")))); err != nil {
+		filters := mapSlice(refs, func(ref deliveryRef) bson.D { return s.filterByID(ref.id, ref, nil) })
+		if _, err := s.updateDeliveries(ctx, s.routing().Barrier(filters)...); err != nil {
 			return nil, err
 		}
 	}
-	docs, err := s.findByFieldValues(ctx, from, "_id", ids)
+	docs, err := s.findByRefs(ctx, from, refs, nil)
 	byID := make(map[string]storedDelivery, len(docs))
 	for _, d := range mapSlice(docs, decodeDelivery) {
 		byID[d.id] = d
@@ -164,7 +167,7 @@ func isConfirmedAbort(err error) bool {
 // reported only the second reply. It checks by aborting, which fails if the transaction has committed. On a
 // sharded cluster the outcome stays unknown, because the abort may reach a different mongos router.
 func (txn *txnAttempt) confirmCommitFailed(ctx context.Context, err error) error {
-	if txn.store.isMongos() {
+	if txn.store.routing().IsSharded() {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
 	if abortErr := txn.abortAfterCommitSent(ctx); abortErr != nil && !mongox.HasCode(abortErr, codeNoSuchTransaction) {
@@ -210,7 +213,7 @@ func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err er
 		return false
 	case !txn.session.TransactionRunning(): // the callback committed or aborted the transaction itself; retry only after an abort, to avoid committing twice
 		return errors.Is(txn.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // see the import of package session
-	case txn.store.isMongos(), ctx.Err() != nil:
+	case txn.store.routing().IsSharded(), ctx.Err() != nil:
 		return true
 	}
 	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortWaitAfterCtxDone)

@@ -152,7 +152,7 @@ func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[strin
 		return
 	}
 	err := s.transactWithoutRetry(ctx, func(ctx context.Context) error {
-		inUse, err := s.readMaxSequenceByKey(ctx, mapKeys(keys))
+		inUse, err := s.queries().readMaxSequenceByKey(ctx, mapKeys(keys))
 		if unused := itemsNotInSet(mapKeys(keys), inUse); err == nil && len(unused) > 0 {
 			_, err = s.sequenceCounters.DeleteMany(ctx, kv("_id", inOperatorCondition(unused)))
 		}

@@ -7,7 +7,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/sharding"
 )
 
 // Deliveries with the same handler and key form a queue and run one at a time. A queue is stalled if its
@@ -20,7 +21,8 @@ import (
 const (
 	stallRepairInterval            = time.Second
 	stallRepairPageSize            = 1000
-	fullScanForStalledKeysInterval = 5 * time.Minute // how often every key is checked for deliveries left waiting, for example by a manual edit
+	fullScanForStalledKeysInterval = 5 * time.Minute  // how often every key is checked for deliveries left waiting, for example by a manual edit
+	partialScanRepeatDelay         = 15 * time.Second // replaces that interval after a scan that skipped a shard
 )
 
 // stallRepairState records when, by the wall clock, the Store last checked for stalled deliveries.
@@ -28,6 +30,7 @@ type stallRepairState struct {
 	mu                           sync.Mutex
 	lastRepairAt                 time.Time
 	lastFullScanForStalledKeysAt time.Time
+	scanSkippedShard             bool   // the current or last search for stalled queues has skipped a shard
 	resumeScanAfterHandlerAndKey string // the "handler:key" queue after which the search for stalled queues resumes; empty between searches
 }
 
@@ -43,7 +46,7 @@ func (s *Store) repairStalledKeyQueuesIfDue(ctx context.Context) {
 		return
 	}
 	s.stallRepair.lastRepairAt = now
-	err := s.repairFlaggedKeyQueues(ctx)
+	err := s.repairFlaggedKeyQueues(ctx, s.newPoller(false))
 	if err == nil {
 		err = s.repairNextPageOfKeyQueues(ctx, now)
 	}
@@ -54,11 +57,15 @@ func (s *Store) repairStalledKeyQueuesIfDue(ctx context.Context) {
 
 // repairFlaggedKeyQueues unblocks deliveries that were left waiting with no unfinished delivery ahead of
 // them. It checks only those with the flag suspect_since, which is set by writes that risk this situation.
-func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
+func (s *Store) repairFlaggedKeyQueues(ctx context.Context, p *poller) error {
+	if err := s.requireTopology(ctx); err != nil {
+		return err
+	}
 	filter := kv("suspect_since", kv("$exists", true))
 	for {
-		docs, err := s.find(ctx, s.deliveries, filter, options.Find().SetLimit(stallRepairPageSize).
-			SetSort(kv("suspect_since", 1, "_id", 1)).SetProjection(kv("waiting_lane", 1, "suspect_since", 1)))
+		docs, err := p.findDeliveries(ctx, sharding.Poll{
+			Filter: filter, Sort: kv("suspect_since", 1, "_id", 1), Fields: kv("waiting_lane", 1, "suspect_since", 1, shardKeyField, 1), Limit: stallRepairPageSize,
+		})
 		if err != nil || len(docs) == 0 {
 			return err
 		}
@@ -71,7 +78,7 @@ func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
 		if err := s.makeStalledDeliveriesPending(ctx, snapshots); err != nil {
 			return err
 		}
-		if _, err := s.updateDeliveries(ctx, buildUpdatesToClearRepairFlags(docs, snapshots)...); err != nil || len(docs) < stallRepairPageSize {
+		if _, err := s.updateDeliveries(ctx, s.buildUpdatesToClearRepairFlags(docs, snapshots)...); err != nil || len(docs) < stallRepairPageSize {
 			return err
 		}
 		last := docs[len(docs)-1]
@@ -84,8 +91,8 @@ func (s *Store) repairFlaggedKeyQueues(ctx context.Context) error {
 
 // buildUpdatesToClearRepairFlags returns updates that unflag deliveries that are no longer at risk of waiting
 // forever. The flag is the field suspect_since. It stays if another write has set it again in the meantime.
-func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*keyQueueSnapshot) (models []mongo.WriteModel) {
-	marks, ids := make(map[string]bson.RawValue), make(map[string]bson.A) // group the IDs by the flag's timestamp, so that each update can require an unchanged flag
+func (s *Store) buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*keyQueueSnapshot) (models []mongo.WriteModel) {
+	marks, groups := make(map[string]bson.RawValue), make(map[string][]bson.Raw) // group the deliveries by the flag's timestamp, so that each update can require an unchanged flag
 	for _, doc := range flagged {
 		// Keep the flag while the queue's first delivery is needlessly waiting. Also keep it while a worker
 		// holds a lease in the queue: that worker may not know about the flagged delivery, and may crash
@@ -93,12 +100,15 @@ func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*ke
 		if v := snapshots[asString(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
 			mark := doc.Lookup("suspect_since")
 			bytes := string(mark.Value)
-			marks[bytes], ids[bytes] = mark, append(ids[bytes], doc.Lookup("_id"))
+			marks[bytes], groups[bytes] = mark, append(groups[bytes], doc)
 		}
 	}
 	for bytes, mark := range marks {
-		models = append(models, mongo.NewUpdateManyModel().
-			SetFilter(kv("_id", inOperatorCondition(ids[bytes]), "suspect_since", mark)).SetUpdate(kv("$unset", kv("suspect_since", ""))))
+		models = append(models, s.routing().Updates(len(groups[bytes]), s.routing().IDHint(), func(from, to int) (bson.D, any) {
+			docs := groups[bytes][from:to]
+			ids := mapSlice(docs, func(doc bson.Raw) bson.RawValue { return doc.Lookup("_id") }) // raw, because an _id may be damaged
+			return s.filterByID(inOperatorCondition(ids), refOf(docs[0]), kv("suspect_since", mark)), kv("$unset", kv("suspect_since", ""))
+		})...)
 	}
 	return models
 }
@@ -107,20 +117,25 @@ func buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*ke
 // them. Each call checks the next page of "handler:key" queues. After the last page, calls do nothing until
 // fullScanForStalledKeysInterval has passed.
 func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) error {
-	r := &s.stallRepair
-	if r.resumeScanAfterHandlerAndKey == "" && now.Sub(r.lastFullScanForStalledKeysAt) < fullScanForStalledKeysInterval {
+	r, interval := &s.stallRepair, fullScanForStalledKeysInterval
+	if r.scanSkippedShard {
+		interval = partialScanRepeatDelay
+	}
+	isFirstPage := r.resumeScanAfterHandlerAndKey == ""
+	if isFirstPage && now.Sub(r.lastFullScanForStalledKeysAt) < interval {
 		return nil
 	}
 	r.lastFullScanForStalledKeysAt = now
-	docs, err := s.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", r.resumeScanAfterHandlerAndKey)), kv("$limit", stallRepairPageSize)))
+	p := s.newPoller(false)
+	keyQueues, more, err := s.queries().readWaitingKeyQueues(ctx, p, r.resumeScanAfterHandlerAndKey)
 	if err != nil {
 		return err
 	}
-	keyQueues := stringFieldValues(docs, "_id")
+	r.scanSkippedShard = p.skippedShard.Load() || r.scanSkippedShard && !isFirstPage
 	if err := s.unblockStalledKeyQueues(ctx, keyQueues); err != nil {
 		return err
 	}
-	if r.resumeScanAfterHandlerAndKey = ""; len(keyQueues) == stallRepairPageSize {
+	if r.resumeScanAfterHandlerAndKey = ""; more {
 		r.resumeScanAfterHandlerAndKey = keyQueues[len(keyQueues)-1]
 	}
 	return nil

@@ -56,17 +56,12 @@ func (s *Store) createCollections(ctx context.Context) error {
 	return nil
 }
 
-// verifyTxnSupportAndWarnOfMissingIndexes returns an error if the server is unreachable or does not support transactions. It logs a
-// warning if indexes are missing, because claims or purges would scan the collection.
-func (s *Store) verifyTxnSupportAndWarnOfMissingIndexes(ctx context.Context) error {
+// warnOfMissingIndexes logs a warning if indexes are missing, because claims or purges would scan the collection.
+func (s *Store) warnOfMissingIndexes(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	if err := s.requireTransactionSupport(ctx); err != nil {
-		return err
-	}
 	if missing := indexes.MissingNames(ctx, s.deliveries, indexes.Deliveries); len(missing) > 0 {
 		s.cfg.Logger.Warn("outbox: indexes are missing, so queries will be slow; call Store.Setup",
 			"collection", s.deliveries.Name(), "missing", missing)
 	}
-	return nil
 }

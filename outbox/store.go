@@ -62,6 +62,7 @@ type Store struct {
 	leaseTakeoverTimeout   time.Duration                     // limits the first write that claims expired leases
 	wallClock              func() time.Time                  // schedules periodic work, independently of Config.Clock
 	serverInfo             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
+	topology               atomic.Pointer[chosenTopology]    // nil until the server has answered a hello command
 	claimScans             claimScanStartTimes
 	lastClaimLostRace      atomic.Bool // another process leased deliveries that the last claim had selected
 	stallRepair            stallRepairState
@@ -87,7 +88,9 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		SetReadConcern(readconcern.Local()). // a majority read is not needed: once a later majority write succeeds, the data that was read earlier is durable too
+		// A local read is durable once a later majority write to the same shard succeeds, such as a lease. An event on
+		// another shard is durable before its delivery is visible. Only its absence needs a stronger read.
+		SetReadConcern(readconcern.Local()).
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
@@ -182,18 +185,16 @@ func (s *Store) aggregateDeliveries(ctx context.Context, pipelines ...bson.A) (d
 	return docs, err
 }
 
-// updateDeliveries sends updates to the deliveries collection as one ordered bulk write.
+// updateDeliveries sends updates whose order does not matter to the deliveries collection, as one command.
 func (s *Store) updateDeliveries(ctx context.Context, models ...mongo.WriteModel) (matched int64, err error) {
-	if len(models) == 0 {
-		return 0, nil
-	}
+	return s.updateDeliveriesInSteps(ctx, models)
+}
+
+// updateDeliveriesInSteps applies each step after the one before it. On a replica set that takes one command.
+func (s *Store) updateDeliveriesInSteps(ctx context.Context, steps ...[]mongo.WriteModel) (matched int64, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	res, err := s.deliveries.BulkWrite(ctx, models)
-	if err != nil {
-		return 0, err
-	}
-	return res.MatchedCount, nil
+	return s.routing().UpdateInSteps(ctx, s.deliveries, steps...)
 }
 
 // kv builds a bson.D from alternating keys and values.

@@ -55,10 +55,10 @@ func stuckAtExpr(now time.Time) bson.D {
 
 // buildUpdatesToMarkStuck returns an update that marks deliveries with expired leases as stuck. It sets
 // stuck_at to the time when the lease expired, but keeps the time of any earlier failure.
-func buildUpdatesToMarkStuck(ids []string, now time.Time) []mongo.WriteModel {
+func (s *Store) buildUpdatesToMarkStuck(refs []deliveryRef, now time.Time) []mongo.WriteModel {
 	failedAt := kv("$cond", bson.A{isStuckDueToSlowHandlerExpr(), nil, "$stuck_at"})
-	return []mongo.WriteModel{mongo.NewUpdateManyModel().SetFilter(kv("_id", inOperatorCondition(ids), "status", statusProcessing, "due_at", kv("$lte", now))).
-		SetUpdate(bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{failedAt, "$due_at"})))})}
+	return s.updateEach(refs, kv("status", statusProcessing, "due_at", kv("$lte", now)),
+		bson.A{kv("$set", kv("stuck_at", kv("$min", bson.A{failedAt, "$due_at"})))})
 }
 
 // If a handler call runs longer than StuckAfter, the bus stores its start time in running_since and its lease
@@ -66,16 +66,11 @@ func buildUpdatesToMarkStuck(ids []string, now time.Time) []mongo.WriteModel {
 // running_token is the token of the current, unexpired lease.
 
 // markLongRunning records the start time of a handler call that has exceeded StuckAfter, for Stuck and Stats.
-// It is idempotent, and reads only d.ID and d.Token, so it may run concurrently with the handler. Returns
+// It is idempotent, and reads only fields of d that never change, so it may run concurrently with the handler. Returns
 // ErrLeaseLost, and changes nothing, if the token does not hold the lease.
 func (s *Store) markLongRunning(ctx context.Context, d *Delivery, since time.Time) error {
 	set := kv("running_since", since, "running_token", "$token", "stuck_at", stuckAtExpr(since))
-	matched, err := s.updateDeliveries(withoutSession(ctx),
-		mongo.NewUpdateOneModel().SetFilter(leasedWithTokenFilter([]string{d.ID}, d.Token)).SetUpdate(bson.A{kv("$set", set)}))
-	if err == nil && matched == 0 {
-		err = leaseLostError(d.ID)
-	}
-	return wrapErr("record long-running attempt", err)
+	return wrapErr("record long-running attempt", s.updateLeasedDelivery(withoutSession(ctx), d, bson.A{kv("$set", set)}))
 }
 
 func isLongRunningExpr(now time.Time) bson.D {

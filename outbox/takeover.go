@@ -26,34 +26,34 @@ var errExpiredLeasesSkipped = errors.New("skipped some deliveries with expired l
 
 // takeOverExpiredLeases leases deliveries whose leases have expired. It returns errExpiredLeasesSkipped if it
 // skipped some that a transaction may have locked. Even after an error, some deliveries may be leased.
-func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, ids []string, now time.Time, token string) error {
+func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, refs []deliveryRef, now time.Time, token string) error {
 	began := time.Now()
 	short, cancel := context.WithTimeout(ctx, c.leaseTakeoverTimeout)
 	defer cancel()
-	err := c.leaseIfDue(short, ids, now, token, buildUpdatesToMarkStuck(ids, now)...)
+	err := c.leaseIfDue(short, refs, now, token, c.buildUpdatesToMarkStuck(refs, now)...)
 	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
 	// The write may have blocked on a delivery that an open transaction has locked. Find and record the
 	// locked ones, even among those that did not fit in this claim, so that later claims do not block on
 	// them.
-	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(ids, c.expiredLeaseIDsOverClaimSize))
-	unlocked := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !found.unlockedIDs[id] })
-	err = c.leaseIfDue(ctx, unlocked, now, token, buildUpdatesToMarkStuck(unlocked, now)...)
+	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(refs, c.expiredLeasesOverClaimSize))
+	unlocked := slices.DeleteFunc(slices.Clone(refs), func(ref deliveryRef) bool { return !found.unlockedIDs[ref.id] })
+	err = c.leaseIfDue(ctx, unlocked, now, token, c.buildUpdatesToMarkStuck(unlocked, now)...)
 	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began))) // the slower the check was, the longer claims wait before repeating it
-	if err == nil && len(unlocked) < len(ids) {
+	if err == nil && len(unlocked) < len(refs) {
 		return cmp.Or(probeErr, errExpiredLeasesSkipped)
 	}
 	return err
 }
 
-func expiredLeaseIDs(due []storedDelivery) (ids []string) {
+func expiredLeases(due []storedDelivery) (refs []deliveryRef) {
 	for _, d := range due {
 		if d.status == statusProcessing {
-			ids = append(ids, d.id)
+			refs = append(refs, d.ref)
 		}
 	}
-	return ids
+	return refs
 }
 
 // When a plain write times out, the document may be locked or the server may just be slow. A write inside a
@@ -80,26 +80,26 @@ type deliveryLockCheckResult struct {
 
 // findLockedDeliveries determines which deliveries are locked by an open transaction. It returns the error of
 // the first check that failed, if any, but the result is valid either way.
-func (s *Store) findLockedDeliveries(ctx context.Context, ids []string) (deliveryLockCheckResult, error) {
-	if len(ids) > 1 { // often the server was just slow and nothing is locked, so try one check of all deliveries first
-		switch locked, err := s.isAnyDeliveryLocked(ctx, ids); {
+func (s *Store) findLockedDeliveries(ctx context.Context, refs []deliveryRef) (deliveryLockCheckResult, error) {
+	if len(refs) > 1 { // often the server was just slow and nothing is locked, so try one check of all deliveries first
+		switch locked, err := s.isAnyDeliveryLocked(ctx, refs); {
 		case err != nil:
 			return deliveryLockCheckResult{}, err
 		case !locked:
-			return deliveryLockCheckResult{unlockedIDs: setOf(ids)}, nil
+			return deliveryLockCheckResult{unlockedIDs: setOf(mapSlice(refs, refID))}, nil
 		}
 	}
-	return s.findLockedDeliveriesOneByOne(ctx, ids[:min(len(ids), maxDeliveriesToCheckForLocks)])
+	return s.findLockedDeliveriesOneByOne(ctx, refs[:min(len(refs), maxDeliveriesToCheckForLocks)])
 }
 
 // findLockedDeliveriesOneByOne checks deliveries for locks one by one, in order, until a time limit passes.
-func (s *Store) findLockedDeliveriesOneByOne(ctx context.Context, ids []string) (found deliveryLockCheckResult, err error) {
-	found.unlockedIDs = make(map[string]bool, len(ids))
+func (s *Store) findLockedDeliveriesOneByOne(ctx context.Context, refs []deliveryRef) (found deliveryLockCheckResult, err error) {
+	found.unlockedIDs = make(map[string]bool, len(refs))
 	began := s.wallClock()
-	for chunk := range slices.Chunk(ids, maxConcurrentLockChecks) {
+	for chunk := range slices.Chunk(refs, maxConcurrentLockChecks) {
 		locked, errs := make([]bool, len(chunk)), make([]error, len(chunk))
 		runner.RunConcurrently(len(chunk), func(i int) { locked[i], errs[i] = s.isAnyDeliveryLocked(ctx, chunk[i:i+1]) })
-		for i, id := range chunk {
+		for i, id := range mapSlice(chunk, refID) {
 			switch {
 			case errs[i] != nil:
 				err = cmp.Or(err, errs[i])
@@ -118,13 +118,13 @@ func (s *Store) findLockedDeliveriesOneByOne(ctx context.Context, ids []string) 
 
 // isAnyDeliveryLocked reports whether an open transaction has locked any of the deliveries. It makes a test
 // write in a transaction of its own, which conflicts with any lock, and then aborts.
-func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked bool, err error) {
+func (s *Store) isAnyDeliveryLocked(ctx context.Context, refs []deliveryRef) (locked bool, err error) {
 	var txn *txnAttempt
 	err = s.transactWithoutRetry(ctx, func(ctx context.Context) error {
 		txn = txnAttemptFromContext(ctx, s)
 		// The write below locks the deliveries until this transaction aborts, so give the abort ample time.
 		txn.abortTimeout = lockCheckTxnAbortTimeout
-		return cmp.Or(s.writeToDeliveriesToDetectLocks(ctx, ids), errNotLocked)
+		return cmp.Or(s.writeToDeliveriesToDetectLocks(ctx, refs), errNotLocked)
 	})
 	switch {
 	case mongox.HasCode(err, mongox.CodeWriteConflict):
@@ -137,12 +137,12 @@ func (s *Store) isAnyDeliveryLocked(ctx context.Context, ids []string) (locked b
 	return false, nil
 }
 
-func (s *Store) writeToDeliveriesToDetectLocks(ctx context.Context, ids []string) error {
+func (s *Store) writeToDeliveriesToDetectLocks(ctx context.Context, refs []deliveryRef) error {
 	change := kv("$set", kv("probe", true))
-	if len(ids) == 1 {
-		return s.deliveries.FindOneAndUpdate(ctx, kv("_id", ids[0]), change).Err()
+	if len(refs) == 1 {
+		return s.deliveries.FindOneAndUpdate(ctx, s.filterByID(refs[0].id, refs[0], nil), change).Err()
 	}
-	_, err := s.deliveries.UpdateMany(ctx, kv("_id", inOperatorCondition(ids)), change)
+	_, err := s.deliveries.UpdateMany(ctx, s.filterByRefs(refs, nil), change) // safe behind a router, because it is in a transaction
 	return err
 }
 

@@ -188,7 +188,7 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 // hold its locks for a minute. Errors are ignored, since the server aborts the transaction eventually.
 func (txn *txnAttempt) abort(ctx context.Context) {
 	switch {
-	case txn.commitSent && txn.store.isMongos(): // an abort could reach a different mongos and race with the commit
+	case txn.commitSent && txn.store.routing().IsSharded(): // an abort could reach a different mongos and race with the commit
 		txn.abortInDriverOnly(ctx)
 	case txn.session.TransactionRunning():
 		txn.abortRunningTxn(ctx)
@@ -310,17 +310,12 @@ func (s *Store) requireTransactionSupport(ctx context.Context) error {
 	for try := 0; isRetryableReadError(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not retry this command
 		server, err = mongox.Hello(ctx, s.client)
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case server.Standalone, !server.SupportsSessions:
+	}
+	if s.chooseTopology(server.Router); server.Standalone || !server.SupportsSessions {
 		return ErrNoTransactions
 	}
 	s.serverInfo.Store(&server)
 	return nil
-}
-
-func (s *Store) isMongos() bool {
-	server := s.serverInfo.Load()
-	return server != nil && server.Router
 }

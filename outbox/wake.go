@@ -22,7 +22,7 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 	for b.waitForPoll(ctx, delay) {
 		b.store.repairStalledKeyQueuesIfDue(ctx)
 		interval = max(min(2*interval, b.cfg.PollEvery), b.minIdlePollInterval)
-		due, next, err := b.store.findDueHandlers(ctx, handlers, interval)
+		due, next, err := b.store.findDueHandlers(ctx, b.store.newPoller(false), handlers, interval)
 		if err != nil && ctx.Err() == nil {
 			b.store.cfg.Logger.Warn("outbox: failed to poll for due deliveries", "error", err)
 		}

@@ -23,8 +23,8 @@ var outboxEdits = []Edit{
 	},
 	{
 		Rule: "outbox: completion does not promote the next delivery", File: "outbox/finish.go",
-		Old: "append(waitingToPendingUpdates(next), s.buildFinishUpdates(remaining)...)...)",
-		New: "s.buildFinishUpdates(remaining)...)",
+		Old: "s.waitingToPendingUpdates(next), s.buildFinishUpdates(remaining))",
+		New: "s.buildFinishUpdates(remaining))",
 	},
 	{
 		Rule: "outbox: completion does not promote the next delivery", File: "outbox/finish.go",

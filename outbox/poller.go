@@ -1,0 +1,56 @@
+package outbox
+
+import (
+	"context"
+	"sync/atomic"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/sharding"
+)
+
+// poller runs the queries with which one call looks for work. It is safe for concurrent use.
+type poller struct {
+	store        *Store
+	waitsForAll  bool        // fail instead of skipping a shard that does not answer
+	skippedShard atomic.Bool // a result has lacked the documents of a shard
+}
+
+func (s *Store) newPoller(waitsForAll bool) *poller {
+	return &poller{store: s, waitsForAll: waitsForAll}
+}
+
+// findDeliveries runs q on the deliveries collection.
+func (p *poller) findDeliveries(ctx context.Context, q sharding.Poll) ([]bson.Raw, error) {
+	q.Coll = p.store.deliveries
+	docs, _, err := p.find(ctx, p.store.routing(), q)
+	return docs, err
+}
+
+func (p *poller) find(ctx context.Context, routing sharding.Routing, q sharding.Poll) (docs []bson.Raw, partial bool, err error) {
+	q.ReadConcern = "local"
+	q.ReadAll = func(ctx context.Context) ([]bson.Raw, error) {
+		return p.store.find(ctx, q.Coll, q.Filter, findOptions(q))
+	}
+	if p.waitsForAll {
+		routing = sharding.Direct
+	}
+	ctx, cancel := p.store.withOpTimeout(ctx)
+	defer cancel()
+	if docs, partial, err = routing.Poll(ctx, q); partial {
+		p.skippedShard.Store(true)
+	}
+	return docs, partial, err
+}
+
+func findOptions(q sharding.Poll) *options.FindOptionsBuilder {
+	opts := options.Find().SetSort(q.Sort).SetProjection(q.Fields)
+	if q.Skip > 0 {
+		opts.SetSkip(int64(q.Skip))
+	}
+	if q.Limit > 0 {
+		opts.SetLimit(int64(q.Limit))
+	}
+	return opts
+}

@@ -1,0 +1,112 @@
+package outbox
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// directQueries implements topologyQueries for a replica set, where a read sees every transaction whole, and a
+// $group after a $sort reads one index key per group.
+type directQueries struct{ *Store }
+
+func (directQueries) locate(_ context.Context, ids []string, _ map[string]string) ([]deliveryRef, error) {
+	return mapSlice(ids, func(id string) deliveryRef { return deliveryRef{id: id} }), nil
+}
+
+func (q directQueries) fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
+	return q.runKeyQueueCommands(ctx, keyQueueCommands(names), snapshots)
+}
+
+func (q directQueries) readLeasedKeyQueues(ctx context.Context, names []string, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
+	names, snapshots := newKeyQueueSnapshots(names)
+	commands := keyQueueCommands(names)
+	if unkeyed != nil {
+		if len(commands) == 0 {
+			commands = [][]bson.A{nil}
+		}
+		commands[0], snapshots[""] = append(commands[0], bson.A{kv("$match", unkeyed)}), &keyQueueSnapshot{}
+	}
+	return snapshots, q.runKeyQueueCommands(ctx, commands, snapshots)
+}
+
+// keyQueueCommands returns the pipelines of each command. One command reads all of a queue's snapshot.
+func keyQueueCommands(names []string) [][]bson.A {
+	return mapSlice(splitIntoCommandBatches(names), func(chunk []string) []bson.A {
+		return []bson.A{firstWaitingDeliveryPipeline(inOperatorCondition(chunk)), {kv("$match", kv("active_lane", inOperatorCondition(chunk)))}}
+	})
+}
+
+func (q directQueries) runKeyQueueCommands(ctx context.Context, commands [][]bson.A, snapshots map[string]*keyQueueSnapshot) error {
+	for _, pipelines := range commands {
+		docs, err := q.aggregateDeliveries(ctx, pipelines...)
+		if err != nil {
+			return err
+		}
+		for _, doc := range docs {
+			if first := doc.Lookup("first"); first.Type == 0 {
+				addActiveDelivery(snapshots, doc)
+			} else if v := snapshots[asString(doc.Lookup("_id"))]; v != nil {
+				v.setFirstWaiting(first, doc.Lookup("sequence"), doc.Lookup("due"))
+			}
+		}
+	}
+	return nil
+}
+
+// firstWaitingDeliveryPipeline returns a pipeline that finds the first waiting delivery of each queue whose
+// name ("handler:key") matches nameCondition. It reads one index key per queue.
+func firstWaitingDeliveryPipeline(nameCondition bson.D) bson.A {
+	return bson.A{
+		kv("$match", kv("waiting_lane", nameCondition)),
+		kv("$sort", kv("waiting_lane", 1, "sequence", 1)),
+		kv("$group", kv("_id", "$waiting_lane",
+			"sequence", kv("$first", "$sequence"), "first", kv("$first", "$_id"), "due", kv("$first", "$available_at"))),
+	}
+}
+
+func (q directQueries) readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error) {
+	docs, err := q.aggregateDeliveries(ctx, bson.A{
+		kv("$match", kv("key", inOperatorCondition(keys))),
+		kv("$sort", kv("key", -1, "sequence", -1)),
+		kv("$group", kv("_id", "$key", "n", kv("$first", "$sequence"))),
+	})
+	return decodeSequencesByKey(docs), err
+}
+
+func (q directQueries) readEarliestDue(ctx context.Context, _ *poller, handlers []string, until time.Time) (all []bson.Raw, err error) {
+	for chunk := range slices.Chunk(handlers, 500) { // a pipeline has at most 1,000 stages
+		docs, err := q.aggregateDeliveries(ctx, mapSlice(chunk, func(h string) bson.A {
+			return bson.A{
+				kv("$match", kv("handler", h, "due_at", kv("$lte", until))), kv("$sort", kv("due_at", 1)), kv("$limit", 1),
+				kv("$project", kv("_id", 0, "handler", 1, "due_at", 1)),
+			}
+		})...)
+		if err != nil {
+			return all, err
+		}
+		all = append(all, docs...)
+	}
+	return all, nil
+}
+
+func (q directQueries) readWaitingKeyQueues(ctx context.Context, _ *poller, after string) (names []string, more bool, err error) {
+	docs, err := q.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", after)), kv("$limit", stallRepairPageSize)))
+	return stringFieldValues(docs, "_id"), len(docs) == stallRepairPageSize, err
+}
+
+func (directQueries) duePageSize(size int) int { return size }
+
+func (directQueries) omitUnavailable(_ context.Context, _ *poller, due []storedDelivery, _ bool) ([]storedDelivery, error) {
+	return due, nil
+}
+
+func (q directQueries) readLeasedEvents(ctx context.Context, _ *poller, ids []string) (map[string]bson.Raw, error) {
+	return q.readEventsByID(ctx, ids)
+}
+
+func (directQueries) confirmMissingEvents(context.Context, []string, map[string]bson.Raw) error {
+	return nil
+}

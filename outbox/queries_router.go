@@ -1,0 +1,141 @@
+package outbox
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/sharding"
+)
+
+// routerQueries implements topologyQueries behind a router. It uses finds with a sort and a limit, because over
+// shards a $group reads all its input and keeps no order, and an aggregation cannot skip a silent shard.
+type routerQueries struct {
+	*Store
+	eventRouting     sharding.Routing // tracks the shards of the events apart from those of the deliveries
+	blockedKeyQueues expiringSet      // queues that an undecided transaction keeps from being read
+}
+
+func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error) {
+	docs, err := q.findByFieldValues(ctx, q.routing().WholeTransactionReader(q.deliveries), "_id", ids,
+		options.Find().SetProjection(kv(shardKeyField, 1, "token", 1)))
+	holders := make(map[string]bool, len(tokens))
+	hasToken := func(doc bson.Raw) bool {
+		token, given := tokens[asString(doc.Lookup("_id"))]
+		return given && token == asString(doc.Lookup("token"))
+	}
+	for _, doc := range docs {
+		if hasToken(doc) {
+			holders[asString(doc.Lookup("_id"))] = true
+		}
+	}
+	return mapSlice(slices.DeleteFunc(docs, func(doc bson.Raw) bool { return holders[asString(doc.Lookup("_id"))] && !hasToken(doc) }), refOf), err
+}
+
+func (q *routerQueries) fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
+	return q.fillKeyQueuesFrom(ctx, q.deliveries, names, snapshots)
+}
+
+// fillKeyQueuesFrom changes no snapshot if it fails. It reads the waiting deliveries first, so that it sees one
+// that becomes pending meanwhile.
+func (q *routerQueries) fillKeyQueuesFrom(ctx context.Context, coll *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot) error {
+	waiting, err := firstOfEachGroup(ctx, "waiting_lane", names, func(names []string, limit int) ([]bson.Raw, error) {
+		return q.find(ctx, coll, q.filterByKeyQueues("waiting_lane", names), options.Find().SetLimit(int64(limit)).
+			SetSort(kv("waiting_lane", 1, "sequence", 1)).SetProjection(kv("waiting_lane", 1, "sequence", 1, "available_at", 1)))
+	})
+	if err != nil {
+		return err
+	}
+	active, err := q.findActiveDeliveries(ctx, coll, names)
+	if err != nil {
+		return err
+	}
+	for _, doc := range waiting {
+		snapshots[asString(doc.Lookup("waiting_lane"))].setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
+	}
+	for _, doc := range active {
+		addActiveDelivery(snapshots, doc)
+	}
+	return nil
+}
+
+func (q *routerQueries) readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error) {
+	docs, err := firstOfEachGroup(ctx, "key", keys, func(keys []string, limit int) ([]bson.Raw, error) {
+		return q.find(ctx, q.deliveries, kv("key", inOperatorCondition(keys)), options.Find().SetLimit(int64(limit)).
+			SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("_id", 0, "key", 1, "sequence", 1)))
+	})
+	highest := make(map[string]int64, len(docs))
+	for _, doc := range docs {
+		highest[asString(doc.Lookup("key"))], _ = doc.Lookup("sequence").AsInt64OK()
+	}
+	return highest, err
+}
+
+func (q *routerQueries) readEarliestDue(ctx context.Context, p *poller, handlers []string, until time.Time) ([]bson.Raw, error) {
+	return firstOfEachGroup(ctx, "handler", handlers, func(handlers []string, limit int) ([]bson.Raw, error) {
+		return p.findDeliveries(ctx, sharding.Poll{
+			Filter: kv("handler", inOperatorCondition(handlers), "due_at", kv("$lte", until)),
+			Sort:   kv("handler", 1, "due_at", 1), Fields: kv("_id", 0, "handler", 1, "due_at", 1), Limit: limit,
+		})
+	})
+}
+
+// readWaitingKeyQueues reads a page of deliveries, not of queues. The next page skips the rest of the last queue.
+func (q *routerQueries) readWaitingKeyQueues(ctx context.Context, p *poller, after string) (names []string, more bool, err error) {
+	docs, err := p.findDeliveries(ctx, sharding.Poll{
+		Filter: kv("waiting_lane", kv("$gt", after)), Sort: kv("waiting_lane", 1), Fields: kv("_id", 0, "waiting_lane", 1), Limit: stallRepairPageSize,
+	})
+	return slices.Compact(stringFieldValues(docs, "waiting_lane")), len(docs) == stallRepairPageSize, err
+}
+
+const (
+	maxGroupsPerFind = 100
+	docsPerGroup     = 4 // the average group size up to which one find covers all its groups
+)
+
+// findInGroups returns up to limit documents of the groups, sorted by group first.
+type findInGroups func(groups []string, limit int) ([]bson.Raw, error)
+
+// firstOfEachGroup returns the first document of each group that has any. A group is the documents with one value
+// of field. The cost does not depend on the size of the groups: many are read together up to a limit, and those
+// that the limit cuts off are read one by one.
+func firstOfEachGroup(ctx context.Context, field string, groups []string, find findInGroups) (first []bson.Raw, err error) {
+	for _, size := range []int{maxGroupsPerFind, 1} {
+		chunks := slices.Collect(slices.Chunk(groups, size))
+		found, cutOff, errs := make([][]bson.Raw, len(chunks)), make([][]string, len(chunks)), make([]error, len(chunks))
+		read := func(i int) { found[i], cutOff[i], errs[i] = firstOfGroupsInOneFind(field, chunks[i], find) }
+		if mongo.SessionFromContext(ctx) == nil {
+			runner.RunConcurrently(len(chunks), read)
+		} else {
+			for i := 0; i < len(chunks) && (i == 0 || errs[i-1] == nil); i++ { // a session runs one command at a time
+				read(i)
+			}
+		}
+		if first, groups = append(first, slices.Concat(found...)...), slices.Concat(cutOff...); cmp.Or(errs...) != nil {
+			return first, cmp.Or(errs...)
+		}
+	}
+	return first, nil
+}
+
+func firstOfGroupsInOneFind(field string, groups []string, find findInGroups) (first []bson.Raw, cutOff []string, err error) {
+	limit := 1 + docsPerGroup*(len(groups)-1)
+	docs, err := find(groups, limit)
+	unseen := setOf(groups)
+	for _, doc := range docs {
+		if group := asString(doc.Lookup(field)); unseen[group] {
+			delete(unseen, group)
+			first = append(first, doc)
+		}
+	}
+	if len(docs) == limit {
+		cutOff = mapKeys(unseen)
+	}
+	return first, cutOff, err
+}

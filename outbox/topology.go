@@ -1,0 +1,89 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/sharding"
+)
+
+// Behind a router, deliveries may be sharded by their key, and events and counters by _id. Package sharding has
+// the general rules. The reads that need another form there are the methods of topologyQueries.
+
+// topologyQueries is implemented by directQueries and routerQueries.
+type topologyQueries interface {
+	// locate returns the references of the deliveries with these IDs. It may omit IDs that are not stored. If
+	// several documents have one ID, it prefers the one whose lease token is tokens[id].
+	locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error)
+	// fillKeyQueues reads the named queues into their snapshots.
+	fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error
+	// readLeasedKeyQueues is readKeyQueues for a claim that has leased a delivery in each queue. The deliveries
+	// that match unkeyed, if it is not nil, are returned under the name "". If the error is an *unavailableError,
+	// the snapshots are valid, and those that could not be read are marked.
+	readLeasedKeyQueues(ctx context.Context, names []string, unkeyed bson.D) (map[string]*keyQueueSnapshot, error)
+	// readMaxSequenceByKey returns the highest sequence number of each key that has deliveries.
+	readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error)
+	// readEarliestDue returns the fields handler and due_at of each handler's first delivery that is due by until.
+	readEarliestDue(ctx context.Context, p *poller, handlers []string, until time.Time) ([]bson.Raw, error)
+	// readWaitingKeyQueues returns the next names, in order, of the queues that have a waiting delivery.
+	readWaitingKeyQueues(ctx context.Context, p *poller, after string) (names []string, more bool, err error)
+
+	// duePageSize returns how many due deliveries a claim reads if it needs size.
+	duePageSize(size int) int
+	// omitUnavailable removes the due deliveries that cannot be claimed until a shard recovers.
+	omitUnavailable(ctx context.Context, p *poller, due []storedDelivery, postpone bool) ([]storedDelivery, error)
+	// readLeasedEvents returns the events of leased deliveries. An event that it omits does not exist, unless
+	// the error is an *unavailableError.
+	readLeasedEvents(ctx context.Context, p *poller, ids []string) (map[string]bson.Raw, error)
+	// confirmMissingEvents adds to found the events that a local read has missed.
+	confirmMissingEvents(ctx context.Context, ids []string, found map[string]bson.Raw) error
+}
+
+type chosenTopology struct {
+	routing sharding.Routing
+	queries topologyQueries
+}
+
+// chooseTopology takes effect only once, because a router never becomes another kind of server.
+func (s *Store) chooseTopology(isRouter bool) {
+	chosen := &chosenTopology{sharding.For(isRouter), directQueries{s}}
+	if isRouter {
+		chosen.queries = &routerQueries{Store: s, eventRouting: sharding.For(isRouter)}
+	}
+	s.topology.CompareAndSwap(nil, chosen)
+}
+
+// requireTopology must succeed before a call depends on routing or queries. Only its first success sends a command.
+func (s *Store) requireTopology(ctx context.Context) error {
+	if s.topology.Load() != nil {
+		return nil
+	}
+	if err := s.requireTransactionSupport(ctx); !errors.Is(err, ErrNoTransactions) {
+		return err
+	}
+	return nil
+}
+
+func (s *Store) routing() sharding.Routing {
+	if chosen := s.topology.Load(); chosen != nil {
+		return chosen.routing
+	}
+	return sharding.Direct
+}
+
+func (s *Store) queries() topologyQueries {
+	if chosen := s.topology.Load(); chosen != nil {
+		return chosen.queries
+	}
+	return directQueries{s}
+}
+
+// keepsWriteOrder reports whether Append sends n independent statements as an ordered command. A router runs those
+// one shard at a time, which is too slow for many.
+func (s *Store) keepsWriteOrder(n int) bool {
+	const maxOrderedStatements = 4
+	return n <= maxOrderedStatements || !s.routing().IsSharded()
+}
