@@ -31,8 +31,8 @@ type bundle struct {
 // newBundle returns a bundle on a database that is reused between tests.
 func newBundle(t testing.TB) *bundle {
 	t.Helper()
-	client, name := mongotest.ReplicaSet(t).IndexedDatabase(t, "outbox", func(client *mongo.Client, name string) {
-		require.NoError(t, bundleIn(t, client, name).store.Setup(t.Context()))
+	client, name := sharedServer(t).IndexedDatabase(t, "outbox", func(client *mongo.Client, name string) {
+		bundleIn(t, client, name).setUp(t)
 	})
 	return bundleIn(t, client, name)
 }
@@ -40,15 +40,15 @@ func newBundle(t testing.TB) *bundle {
 // newFreshBundle returns a bundle on a new database, for example to test query plans.
 func newFreshBundle(t testing.TB) *bundle {
 	t.Helper()
-	client, name := mongotest.ReplicaSet(t).Database(t)
+	client, name := sharedServer(t).Database(t)
 	b := bundleIn(t, client, name)
-	require.NoError(t, b.store.Setup(t.Context()))
+	b.setUp(t)
 	return b
 }
 
 func bundleIn(t testing.TB, client *mongo.Client, name string) *bundle {
 	t.Helper()
-	server := mongotest.ReplicaSet(t)
+	server := sharedServer(t)
 	b := &bundle{server: server, client: client, db: client.Database(name), clock: &mongostoretest.Clock{}}
 	b.events, b.deliveries, b.keys = b.db.Collection("outbox_events"), b.db.Collection("outbox_deliveries"), b.db.Collection("outbox_keys")
 	b.store = b.newStore(t, client)

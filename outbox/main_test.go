@@ -16,5 +16,8 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
+	if err := leaveOutReplicaSetTests(); err != nil {
+		panic(err)
+	}
 	mongotest.Main(m)
 }
