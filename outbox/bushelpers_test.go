@@ -211,7 +211,7 @@ func (b *bundle) loggingStore(t testing.TB, client *mongo.Client) (*outbox.Store
 func (b *bundle) storeBehindProxy(t testing.TB, opts ...*options.ClientOptions) (*outbox.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	return b.newStore(t, b.server.Client(t, append([]*options.ClientOptions{mongotest.Through(proxy)}, opts...)...)), proxy
+	return b.newStore(t, b.server.Client(t, append([]*options.ClientOptions{b.through(t, proxy)}, opts...)...)), proxy
 }
 
 // business returns a collection that represents the application's own data.

@@ -180,7 +180,7 @@ var claimTests = tests{
 		b.append(t, msg("e-1", ""), msg("e-2", "k"))
 		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}}) // runs the initial repair
 		require.NoError(t, err)
-		proxy.OnRequest(mongotest.Always(mongotest.Cut, "aggregate"))
+		proxy.OnRequest(cutKeyQueueReads)
 		_, err = s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 		require.Error(t, err)
 		require.NotErrorIs(t, err, mongostore.ErrInvalid)
@@ -366,6 +366,6 @@ var claimTests = tests{
 func (b *bundle) proxiedStoreNoRetries(t testing.TB) (*outbox.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetRetryWrites(false).SetRetryReads(false))
+	client := b.server.Client(t, b.through(t, proxy), options.Client().SetRetryWrites(false).SetRetryReads(false))
 	return b.newStore(t, client), proxy
 }

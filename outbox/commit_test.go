@@ -35,7 +35,7 @@ func newTxnFixture(t *testing.T) *txnFixture {
 	require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	sent := &mongotest.Commands{}
-	client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor()))
+	client := b.server.Client(t, b.through(t, proxy), options.Client().SetMonitor(sent.Monitor()))
 	return &txnFixture{sent: sent, bundle: b, store: b.newStore(t, client), proxy: proxy, coll: client.Database(b.db.Name()).Collection("business")}
 }
 
@@ -232,7 +232,7 @@ func TestFailedPromotionAfterCommitDoesNotFailTheTransaction(t *testing.T) {
 	u := newTxnFixture(t)
 	u.append(t, msg("e-0", "k")) // makes the next event of the key wait
 	u.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-		if u.proxy.Seen("commitTransaction") > 0 && m.Command == "aggregate" {
+		if u.proxy.Seen("commitTransaction") > 0 && isKeyQueueRead(m) {
 			return mongotest.Cut
 		}
 		return mongotest.Pass

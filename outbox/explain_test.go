@@ -217,7 +217,9 @@ func checkQueryPlans(t *testing.T, opts *options.ClientOptions) {
 				continue
 			}
 			for _, statement := range splitStatements(t, c) {
-				seen[c.Name]++
+				if seen[c.Name]++; c.Name == "aggregate" && mongotest.WantsSharded() {
+					continue // only Stats aggregates there, and Explain cannot read a pipeline that is split over shards
+				}
 				totals := mongotest.Explain(t, db, statement)
 				what := fmt.Sprintf("%s: %.600s: %+v", call.name, statement, totals)
 				require.False(t, totals.CollectionScan(), "scans the collection: %s", what)

@@ -95,7 +95,7 @@ func TestPoolTimeoutIsNotAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	through := b.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(1))
+	through := b.server.Client(t, b.through(t, proxy), options.Client().SetMaxPoolSize(1))
 	s := b.newStore(t, through)
 	held := map[string]*outbox.Delivery{}
 	for name := range leaseOps {
@@ -173,7 +173,7 @@ func requireBoundedCleanup(t *testing.T, b *bundle, after string, do func(ctx co
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	var sent mongotest.Commands
-	store := b.newStore(t, b.server.Client(t, mongotest.Through(proxy), options.Client().SetMonitor(sent.Monitor())))
+	store := b.newStore(t, b.server.Client(t, b.through(t, proxy), options.Client().SetMonitor(sent.Monitor())))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -195,7 +195,7 @@ func TestCanceledPurgeStillDeletesUnusedCounters(t *testing.T) {
 		b.complete(t, b.claimOne(t))
 		b.clock.Advance(time.Hour)
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		store := b.newStore(t, b.server.Client(t, mongotest.Through(proxy)))
+		store := b.newStore(t, b.server.Client(t, b.through(t, proxy)))
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		proxy.OnReply(func(m *mongotest.Message) mongotest.Action {

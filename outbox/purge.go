@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/sharding"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -29,6 +30,8 @@ const (
 	defaultPurgeBatchSize = 500
 	maxPurgeBatchSize     = 10_000
 	maxPurgeBatchBytes    = 4 << 20 // total size of the IDs and keys in one purge transaction
+
+	maxStaleRoutingRetries = 4 // each router may have to learn about each collection
 )
 
 // Purge deletes finished deliveries of all handlers, and events that have no deliveries left. It returns the
@@ -151,13 +154,17 @@ func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[strin
 	if len(keys) == 0 {
 		return
 	}
-	err := s.transactWithoutRetry(ctx, func(ctx context.Context) error {
+	deleteUnused := func(ctx context.Context) error {
 		inUse, err := s.queries().readMaxSequenceByKey(ctx, mapKeys(keys))
 		if unused := itemsNotInSet(mapKeys(keys), inUse); err == nil && len(unused) > 0 {
 			_, err = s.sequenceCounters.DeleteMany(ctx, kv("_id", inOperatorCondition(unused)))
 		}
 		return err
-	})
+	}
+	err := s.transactWithoutRetry(ctx, deleteUnused)
+	for try := 0; try < maxStaleRoutingRetries && sharding.IsStaleRouting(err); try++ {
+		err = s.transactWithoutRetry(ctx, deleteUnused)
+	}
 	if conflict, _ := classifyTransientError(err); err != nil && !conflict {
 		s.cfg.Logger.Warn("outbox: failed to delete the sequence counters of purged keys", "error", err)
 	}

@@ -121,7 +121,7 @@ var repairTests = tests{
 
 	"FailedRepairDoesNotFailTheClaim": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetRetryReads(false))
+		client := b.server.Client(t, b.through(t, proxy), options.Client().SetRetryReads(false))
 		var log syncBuffer
 		s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		require.NoError(t, err)

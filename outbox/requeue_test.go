@@ -96,7 +96,7 @@ var requeueTests = tests{
 		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", "k"))
 		id := b.bury(t, 1)[0]
-		proxy.OnRequest(mongotest.Once(mongotest.Cut, "aggregate"))
+		proxy.OnRequest(cutFirstKeyQueueRead())
 		n, err := s.Requeue(t.Context(), id)
 		require.Error(t, err)
 		require.Equal(t, 1, n)

@@ -108,7 +108,7 @@ func (b *bundle) newCrashableStore(t *testing.T) *crashableStore {
 	t.Helper()
 	var inFlight sync.RWMutex // a crash waits for commands in flight, so that none is applied after it
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	client := b.server.Client(t, mongotest.Through(proxy).SetMonitor(&event.CommandMonitor{
+	client := b.server.Client(t, b.through(t, proxy).SetMonitor(&event.CommandMonitor{
 		Started:   func(context.Context, *event.CommandStartedEvent) { inFlight.RLock() },
 		Succeeded: func(context.Context, *event.CommandSucceededEvent) { inFlight.RUnlock() },
 		Failed:    func(context.Context, *event.CommandFailedEvent) { inFlight.RUnlock() },

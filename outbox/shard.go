@@ -35,7 +35,7 @@ func (s *Store) Shard(ctx context.Context) error {
 
 // checkShardKeys rejects shard keys that break deduplication or ordering. The server's kind must be known.
 func (s *Store) checkShardKeys(ctx context.Context) error {
-	if !s.isMongos() {
+	if !s.routing().IsSharded() {
 		return nil
 	}
 	ctx, cancel := s.withOpTimeout(ctx)

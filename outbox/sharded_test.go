@@ -4,9 +4,11 @@ import (
 	"flag"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -32,6 +34,37 @@ func (b *bundle) setUp(t testing.TB) {
 	require.NoError(t, b.store.Setup(t.Context()))
 }
 
+// through returns client options that send every command through proxy. A client of several routers would bypass it.
+func (b *bundle) through(t testing.TB, proxy *mongotest.Proxy) *options.ClientOptions {
+	t.Helper()
+	if mongotest.WantsSharded() {
+		return mongotest.Through(proxy).SetHosts([]string{b.server.Addr(t)})
+	}
+	return mongotest.Through(proxy)
+}
+
+// cutKeyQueueReads fails the reads of a key's queue, which are finds behind a router.
+func cutKeyQueueReads(m *mongotest.Message) mongotest.Action {
+	if isKeyQueueRead(m) {
+		return mongotest.Cut
+	}
+	return mongotest.Pass
+}
+
+func cutFirstKeyQueueRead() mongotest.Hook {
+	var done atomic.Bool
+	return func(m *mongotest.Message) mongotest.Action {
+		if isKeyQueueRead(m) && !done.Swap(true) {
+			return mongotest.Cut
+		}
+		return mongotest.Pass
+	}
+}
+
+func isKeyQueueRead(m *mongotest.Message) bool {
+	return m.Command == "aggregate" || !m.Request.Lookup("filter", "waiting_lane", "$in").IsZero()
+}
+
 // notOnShardedCluster lists the tests that a run on the sharded cluster leaves out. All others must pass there.
 var notOnShardedCluster = []string{
 	// These bring their own standalone or replica set, so they would only repeat the ordinary run.
@@ -51,6 +84,15 @@ var notOnShardedCluster = []string{
 	"TestUninitiatedReplicaSetIsNotAStandalone",
 	"TestUnsentCommitIsNotAnUnknownOutcome",
 	"TestWriteConcernErrorIsNotAcknowledged",
+	"FuzzCursorsOfList",
+	"FuzzOutboxToleratesDamagedDocuments",
+	// These count a replica set's commands or indexes.
+	"TestCommands/ClaimAndComplete",
+	"TestCommands/LeaseAndDeadLetterMethods",
+	"TestSetup/CreatesCollectionsAndIndexesIdempotently",
+	// Behind a router, Transaction cannot tell its own transient errors from another client's, and retries all.
+	"TestTransactionRetries/ConflictOfAnotherClientIsNotRetried",
+	"TestTransactionRetries/NetworkErrorOfAnotherClientHasLimitedRetries",
 	// These read a replica set's oplog.
 	"TestPropertyOrderAndNothingLost",
 	"TestPropertyTestDetectsMutants",

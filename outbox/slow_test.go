@@ -54,7 +54,7 @@ func newSlowBundle(t *testing.T) *slowBundle {
 	b.proxy = mongotest.NewProxy(t, b.server.Addr(t))
 	b.proxy.ShowHousekeeping(true)
 	b.proxy.OnRequest(addLatency)
-	b.slowClient = b.server.Client(t, mongotest.Through(b.proxy))
+	b.slowClient = b.server.Client(t, b.through(t, b.proxy))
 	b.slow = b.newStore(t, b.slowClient)
 	return b
 }
@@ -113,7 +113,7 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 	"TakesOverExpiredLeasesWithASmallPool": func(t *testing.T, b *slowBundle) {
 		b.createExpiredLeases(t, 12)
 		b.append(t, msg("fresh", ""))
-		s := b.newStore(t, b.server.Client(t, mongotest.Through(b.proxy), options.Client().SetMaxPoolSize(2)))
+		s := b.newStore(t, b.server.Client(t, b.through(t, b.proxy), options.Client().SetMaxPoolSize(2)))
 		require.Len(t, claimIDs(t, s, 13), 13)
 	},
 

@@ -110,7 +110,7 @@ var timeoutTests = tests{
 			if handled.Swap(true) {
 				return nil
 			}
-			proxy.OnRequest(mongotest.Once(mongotest.Cut, "aggregate"))
+			proxy.OnRequest(cutFirstKeyQueueRead())
 			return b.tryPublish(ctx, publisher, outbox.PublishOptions{Key: "k"}, placed{})
 		}, outbox.SubscribeOptions{})
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, placed{})

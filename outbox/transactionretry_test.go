@@ -136,7 +136,7 @@ var transactionRetryTests = tests{
 
 	"NetworkErrorOfAnotherClientHasLimitedRetries": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
-		other := b.server.Client(t, mongotest.Through(proxy)).Database(b.db.Name()).Collection("business")
+		other := b.server.Client(t, b.through(t, proxy)).Database(b.db.Name()).Collection("business")
 		proxy.OnRequest(mongotest.Always(mongotest.Cut))
 		runs := 0
 		err := b.store.Transaction(t.Context(), func(ctx context.Context) error {

@@ -2,6 +2,7 @@ package sharding
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -65,4 +66,15 @@ func bulkUpdate(ctx context.Context, coll *mongo.Collection, models []mongo.Writ
 		return 0, err
 	}
 	return res.MatchedCount, nil
+}
+
+// staleRoutingCodes are SnapshotUnavailable, StaleDbVersion, StaleChunkHistory, MigrationConflict,
+// ShardCannotRefreshDueToLocksHeld and StaleConfig.
+var staleRoutingCodes = []int{246, 249, 250, 272, 343, 13388}
+
+// IsStaleRouting reports whether a transaction failed only because a router or shard did not yet know that data
+// had moved. The failure makes it catch up, so a retry should succeed.
+func IsStaleRouting(err error) bool {
+	var serverErr mongo.ServerError
+	return errors.As(err, &serverErr) && slices.ContainsFunc(staleRoutingCodes, serverErr.HasErrorCode)
 }
