@@ -18,25 +18,29 @@ func TestACrashAfterCompleteBlocksNoKey(t *testing.T) {
 		"NextAppendedBeforeTheClaim": func(t *testing.T, b *bundle) {
 			b.store.SetWallClock(b.clock.Now)
 			b.append(t, msg("e-1", "k"), msg("e-2", "k"))
-			requireNextAfterCrash(t, b, b.claimOne(t))
+			requireNextAfterCrash(t, b, b.claimOne(t), true)
 		},
 		"NextAppendedAfterTheClaim": func(t *testing.T, b *bundle) {
 			b.store.SetWallClock(b.clock.Now)
 			b.append(t, msg("e-1", "k"))
 			first := b.claimOne(t)
 			b.append(t, msg("e-2", "k"))
-			requireNextAfterCrash(t, b, first)
+			requireNextAfterCrash(t, b, first, false)
 		},
 	})
 }
 
-func requireNextAfterCrash(t *testing.T, b *bundle, first *outbox.Delivery) {
+func requireNextAfterCrash(t *testing.T, b *bundle, first *outbox.Delivery, knowsSuccessor bool) {
 	t.Helper()
 	worker, proxy := b.storeBehindProxy(t)
 	ctx, crash := context.WithCancel(t.Context())
 	defer crash()
+	updates := 1
+	if mongotest.WantsSharded() && knowsSuccessor {
+		updates = 2 // behind a router, the successor is unblocked by a command of its own
+	}
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-		if m.Command == "update" && m.N == 1 {
+		if m.Command == "update" && int(m.N) <= updates {
 			return mongotest.Pass
 		}
 		crash()

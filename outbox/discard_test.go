@@ -107,7 +107,8 @@ var discardTests = tests{
 	"AcceptsADamagedDelivery": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		id := b.bury(t, 1)[0]
-		edit(t, b.deliveries, id, kv("$set", kv("last_error", 7, "key", 7)))
+		_, err := b.deliveries.UpdateOne(t.Context(), kv("_id", id, "key", "k"), kv("$set", kv("last_error", 7, "key", 7))) // changing a shard key needs its old value
+		require.NoError(t, err)
 		require.Equal(t, 1, b.discard(t, id))
 	},
 

@@ -93,6 +93,15 @@ var notOnShardedCluster = []string{
 	// Behind a router, Transaction cannot tell its own transient errors from another client's, and retries all.
 	"TestTransactionRetries/ConflictOfAnotherClientIsNotRetried",
 	"TestTransactionRetries/NetworkErrorOfAnotherClientHasLimitedRetries",
+	// Behind a router, no abort follows a commit that never arrived, so the transaction stays open for a minute.
+	"TestCancelDuringSlowCommit/commit_never_arrived",
+	"TestContextEndsDuringCommit/connection_closed",
+	"TestContextEndsDuringCommit/connection_closed#01",
+	"TestContextEndsDuringCommit/request_dropped",
+	"TestContextEndsDuringCommit/request_dropped#01",
+	// These store values that a shard key cannot have.
+	"TestDamaged/DamagedWaitingDeliveryDoesNotBlockItsKey",
+	"TestDamaged/UnreadableDeliveryIsDeadLetteredImmediately",
 	// These read a replica set's oplog.
 	"TestPropertyOrderAndNothingLost",
 	"TestPropertyTestDetectsMutants",
