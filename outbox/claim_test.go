@@ -237,7 +237,9 @@ var claimTests = tests{
 			}
 			var keys int64
 			for _, c := range sent.Commands() {
-				keys += mongotest.Explain(t, b.db, c.Body).KeysExamined
+				for _, statement := range splitStatements(t, c) {
+					keys += mongotest.Explain(t, b.db, statement).KeysExamined
+				}
 			}
 			require.LessOrEqual(t, keys, int64(100), "index keys examined do not grow with the backlog")
 		}

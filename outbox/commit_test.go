@@ -32,7 +32,7 @@ type txnFixture struct {
 
 func newTxnFixture(t *testing.T) *txnFixture {
 	b := newBundle(t)
-	require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
+	b.createBusiness(t)
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	sent := &mongotest.Commands{}
 	client := b.server.Client(t, b.through(t, proxy), options.Client().SetMonitor(sent.Monitor()))

@@ -45,7 +45,6 @@ var idempotentTests = tests{
 		b.append(t, withPayload("secret-1", "h", "g"))
 		require.NoError(t, appendInTxn(t.Context(), s, withPayload("secret-1", "h", "g")))
 		require.Empty(t, log.String(), "an identical payload logs no warning")
-		require.NoError(t, b.db.CreateCollection(t.Context(), "business")) // a transaction over several shards cannot create it
 		for i, many := range []int{0, 1, 70} {                             // covers each way of detecting known events
 			id := fmt.Sprint("with-", many)
 			require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
@@ -160,7 +159,7 @@ var idempotentTests = tests{
 	},
 
 	"ConcurrentTransactionsAllCommit_AndStoreOneEvent": func(t *testing.T, b *bundle) {
-		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
+		b.createBusiness(t)
 		const publishers = 6
 		concurrently(publishers, func(i int) {
 			assert.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
@@ -30,8 +31,15 @@ func (b *bundle) setUp(t testing.TB) {
 		for coll, field := range map[string]string{b.events.Name(): "_id", b.keys.Name(): "_id", b.deliveries.Name(): "key"} {
 			require.NoError(t, mongod.ShardCollection(t.Context(), b.client, b.db.Name()+"."+coll, kv(field, "hashed")))
 		}
+		b.createBusiness(t) // a transaction over several shards cannot create a collection
 	}
 	require.NoError(t, b.store.Setup(t.Context()))
+}
+
+// createBusiness creates the application's collection, unless it exists.
+func (b *bundle) createBusiness(t testing.TB) {
+	t.Helper()
+	require.NoError(t, indexes.CreateCollection(t.Context(), b.business()))
 }
 
 // through returns client options that send every command through proxy. A client of several routers would bypass it.

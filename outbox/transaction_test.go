@@ -24,7 +24,6 @@ var errCallback = errors.New("refused by the function")
 
 var transactionTests = tests{
 	"CommitsTheCallbacksWrites": func(t *testing.T, b *bundle) {
-		require.NoError(t, b.db.CreateCollection(t.Context(), "business")) // a transaction over several shards cannot create it
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			if err := insert(ctx, b.business(), "b-1"); err != nil {
 				return err
@@ -116,7 +115,7 @@ var transactionTests = tests{
 	},
 
 	"RetriesUntilTheContextEnds": func(t *testing.T, b *bundle) {
-		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
+		b.createBusiness(t)
 		holder, sess := b.begin(t)
 		require.NoError(t, insert(holder, b.business(), "hot")) // stays open, so every attempt conflicts
 		ctx, expire := mongotest.ManualDeadline(t)

@@ -60,7 +60,7 @@ var transactionRetryTests = tests{
 	},
 
 	"ConflictOfAnotherClientIsNotRetried": func(t *testing.T, b *bundle) {
-		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
+		b.createBusiness(t)
 		holder, sess := b.begin(t)
 		require.NoError(t, insert(holder, b.business(), "hot"))
 		other := b.server.Client(t)
@@ -90,7 +90,7 @@ var transactionRetryTests = tests{
 	},
 
 	"OwnConflictIsRetriedHoweverWrapped": func(t *testing.T, b *bundle) {
-		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
+		b.createBusiness(t)
 		for name, wrap := range map[string]func(ctx context.Context, err error) error{
 			"unwrapped":                     func(_ context.Context, err error) error { return err },
 			"wrapped by fmt.Errorf":         func(_ context.Context, err error) error { return fmt.Errorf("insert the order: %w", err) },
@@ -116,7 +116,7 @@ var transactionRetryTests = tests{
 			}), name)
 			require.Equal(t, 3, runs, name)
 			require.NoError(t, b.business().Drop(t.Context()))
-			require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
+			b.createBusiness(t)
 		}
 	},
 
