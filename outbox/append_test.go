@@ -26,7 +26,7 @@ func TestAppend(t *testing.T) { run(t, appendTests) }
 
 var appendTests = tests{
 	"StoresEventAndDeliveriesWithTheTransaction": func(t *testing.T, b *bundle) {
-		orders := b.db.Collection("orders")
+		orders := b.business()
 		m := msg("e-1", "k", "h", "g")
 		m.Headers = map[string]any{"trace": "t-1"}
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
@@ -97,12 +97,12 @@ var appendTests = tests{
 
 	"KnownEventIsNotStoredAgain": func(t *testing.T, b *bundle) {
 		store, client, duplicates := b.storeCountingDuplicates(t)
-		orders := b.db.Collection("orders")
+		orders := b.business()
 		publish := func(order string, times int) {
 			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 			defer cancel()
 			require.NoError(t, store.Transaction(ctx, func(ctx context.Context) error {
-				if _, err := client.Database(b.db.Name()).Collection("orders").InsertOne(ctx, kv("_id", order)); err != nil {
+				if _, err := client.Database(b.db.Name()).Collection(orders.Name()).InsertOne(ctx, kv("_id", order)); err != nil {
 					return err
 				}
 				for range times {

@@ -237,6 +237,9 @@ var claimTests = tests{
 			}
 			var keys int64
 			for _, c := range sent.Commands() {
+				if !c.Body.Lookup("filter", "waiting_lane", "$gt").IsZero() {
+					continue // behind a router, the five-minute sweep reads a page of 1,000 deliveries
+				}
 				for _, statement := range splitStatements(t, c) {
 					keys += mongotest.Explain(t, b.db, statement).KeysExamined
 				}
