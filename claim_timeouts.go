@@ -108,8 +108,12 @@ func (s *Store) awaitWritesDurable(ctx context.Context, ids ...string) error {
 	}
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
+	routing, err := s.executions.RequireRouting(ctx)
+	if err != nil {
+		return err
+	}
 	return s.runWriteAndRecordLatency(ctx, func(ctx context.Context) error {
-		_, err := s.executions.UpdateUnordered(ctx, s.executions.Routing(ctx).Barrier(filters))
+		_, err := s.executions.UpdateUnordered(ctx, routing.Barrier(filters))
 		return err
 	})
 }

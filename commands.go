@@ -42,7 +42,11 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs []bson.Raw, partial bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	return s.executions.Routing(ctx).Poll(ctx, sharding.Poll{
+	routing, err := s.executions.RequireRouting(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+	return routing.Poll(ctx, sharding.Poll{
 		Coll: s.executions.Collection, ReadConcern: readConcern(s.cfg).Level,
 		Filter: q.Filter, Fields: q.Fields, Sort: q.Sort, Hint: q.Hint, Skip: q.Skip, Limit: q.Limit,
 		ReadAll: func(ctx context.Context) ([]bson.Raw, error) { return s.findExecutionDocs(ctx, q) },
@@ -51,18 +55,26 @@ func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs [
 
 // readerByID returns the collection from which a caller's executions are read by ID. Such a read must see a
 // transaction on every shard once it has seen it on one. A session, or a weaker write concern, sets its own terms.
-func (s *Store) readerByID(ctx context.Context) *mongo.Collection {
+func (s *Store) readerByID(ctx context.Context) (*mongo.Collection, error) {
 	if s.cfg.WriteConcern.W != "majority" || mongo.SessionFromContext(ctx) != nil {
-		return s.executions.Collection
+		return s.executions.Collection, nil
 	}
-	return s.executions.Routing(ctx).WholeTransactionReader(s.executions.Collection)
+	routing, err := s.executions.RequireRouting(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return routing.WholeTransactionReader(s.executions.Collection), nil
 }
 
 // findOneForCaller is like findOne, for a result that the caller gets to see.
 func (s *Store) findOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	return findOneWithRetry(ctx, s.readerByID(ctx), filter, fields)
+	reader, err := s.readerByID(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return findOneWithRetry(ctx, reader, filter, fields)
 }
 
 // findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
@@ -111,5 +123,9 @@ func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) 
 func (s *Store) updateExecutions(ctx context.Context, n int, build func(from, to int) (bson.D, any)) (*mongo.BulkWriteResult, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	return s.executions.UpdateUnordered(ctx, s.executions.Routing(ctx).Updates(n, document.OnlyID, build))
+	routing, err := s.executions.RequireRouting(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return s.executions.UpdateUnordered(ctx, routing.Updates(n, document.OnlyID, build))
 }

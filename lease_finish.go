@@ -148,7 +148,10 @@ func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, now float64) (matched int, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	routing := s.executions.Routing(ctx)
+	routing, err := s.executions.RequireRouting(ctx)
+	if err != nil {
+		return 0, err
+	}
 	var writes []mongo.WriteModel
 	for _, group := range groupCompatibleUpdates(leases, finishUpdates) {
 		writes = append(writes, routing.Updates(len(group), document.OnlyID, func(from, to int) (bson.D, any) {

@@ -75,8 +75,12 @@ func (l loadSender) findAll(ctx context.Context, requests []loadRequest) (docByI
 		}
 		eventIDsByExecution[request.id] = eventIDs
 	}
+	reader, err := l.store.readerByID(ctx)
+	if err != nil {
+		return nil, false, err
+	}
 	q := document.LoadQuery(eventIDsByExecution)
-	cursor, err := l.store.readerByID(ctx).Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
+	cursor, err := reader.Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 	if err != nil {
 		return nil, false, err
 	}

@@ -80,6 +80,13 @@ func (c *DurableCollection) IsStandalone(ctx context.Context) bool {
 // Routing returns the Routing for the server, or sharding.Direct while the server does not answer. Only the first
 // successful call sends a command.
 func (c *DurableCollection) Routing(ctx context.Context) sharding.Routing {
+	routing, _ := c.topology.routing(ctx) // the caller's own command reports an unavailable server
+	return routing
+}
+
+// RequireRouting is like Routing, but returns [ErrNotSent] while the server does not answer. The caller then neither
+// waits for the server a second time nor sends a router a command that is unsafe there.
+func (c *DurableCollection) RequireRouting(ctx context.Context) (sharding.Routing, error) {
 	return c.topology.routing(ctx)
 }
 
@@ -96,7 +103,11 @@ func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 		return send(ctx, c.Collection)
 	}
 	if c.standaloneColl == nil {
-		return c.Routing(ctx).WriteError(send(ctx, c.Collection))
+		routing, err := c.RequireRouting(ctx)
+		if err != nil {
+			return err
+		}
+		return routing.WriteError(send(ctx, c.Collection))
 	}
 	if last := c.topology.last.Load(); last.isReplicated() && !last.isFresh() {
 		return c.writeInSession(ctx, send)

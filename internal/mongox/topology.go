@@ -62,12 +62,12 @@ type topologyCache struct {
 }
 
 // routing returns the Routing for the server. It is chosen once, because a router never becomes another kind of
-// server. While the server does not answer, the result is sharding.Direct.
-func (c *topologyCache) routing(ctx context.Context) sharding.Routing {
+// server. While the server does not answer, the result is sharding.Direct and an error.
+func (c *topologyCache) routing(ctx context.Context) (_ sharding.Routing, err error) {
 	if c.chosen.Load() == nil {
-		_, _ = c.isStandalone(WithoutSession(ctx)) // the caller's own command reports an unavailable server
+		_, err = c.isStandalone(WithoutSession(ctx))
 	}
-	return c.knownRouting()
+	return c.knownRouting(), err
 }
 
 // knownRouting is like routing, but sends no command.
