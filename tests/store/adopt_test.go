@@ -169,7 +169,7 @@ var adoptTests = tests{
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		release := make(chan struct{})
 		reached := holdOnce(proxy, "update", release)
-		store := b.newStoreOn(t, b.server.Client(t, mongotest.Through(proxy)), func(*mongostore.Config) {})
+		store := b.newStoreOn(t, b.server.Client(t, b.through(t, proxy)), func(*mongostore.Config) {})
 		type result struct {
 			changed int64
 			err     error

@@ -18,7 +18,7 @@ import (
 // exerciseBadInput checks that invalid input is rejected before any command is sent, with a ValidationError
 // that names the field.
 func exerciseBadInput(t *testing.T, h *harness) {
-	run(t, h.bundle, badInputTests)
+	run(t, h.withoutIndexes, badInputTests)
 }
 
 // Types that cannot be an Execution, or cannot be encoded.

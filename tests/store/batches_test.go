@@ -35,7 +35,7 @@ func (b *bundle) restoreCounters(t *testing.T, n int64) {
 func (b *bundle) newProxiedStore(t *testing.T, change func(*mongostore.Config)) (*mongostore.Store, *mongotest.Proxy) {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	return b.newStoreOn(t, b.server.Client(t, append(slices.Clip(b.opts), mongotest.Through(proxy))...), change), proxy
+	return b.newStoreOn(t, b.server.Client(t, append(slices.Clip(b.opts), b.through(t, proxy))...), change), proxy
 }
 
 // requireAckMatchesOneExecution makes a new entry of "b" reuse the sequence number of an entry of "a"

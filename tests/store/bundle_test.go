@@ -33,7 +33,7 @@ func newHarness(t *testing.T, server *mongotest.Server, opts ...*options.ClientO
 	reply, err := client.Database("admin").RunCommand(t.Context(), bson.D{{Key: "hello", Value: 1}}).Raw()
 	require.NoError(t, err)
 	require.NoError(t, bson.Unmarshal(reply, &hello))
-	return &harness{server: server, client: client, opts: opts, hasTransactions: hello.SetName != ""}
+	return &harness{server: server, client: client, opts: opts, hasTransactions: hello.SetName != "" || server.IsSharded()}
 }
 
 // setFailPoint sets a fail point on the server and returns a function that clears it. The test's cleanup also
@@ -41,13 +41,28 @@ func newHarness(t *testing.T, server *mongotest.Server, opts ...*options.ClientO
 func (h *harness) setFailPoint(t *testing.T, point mongotest.FailPoint) (clear func()) {
 	t.Helper()
 	h.lockFailPoint(t)
-	return mongotest.FailCommand(t, h.server.Client(t), point)
+	return h.server.FailCommand(t, point)
 }
 
 // lockFailPoint reserves the server's only fail point until the test ends.
 func (h *harness) lockFailPoint(t *testing.T) {
 	h.failPointMu.Lock()
 	t.Cleanup(h.failPointMu.Unlock)
+}
+
+// through returns client options that send every command through the proxy, and so to only one of several routers.
+func (h *harness) through(t *testing.T, proxy *mongotest.Proxy) *options.ClientOptions {
+	t.Helper()
+	return h.viaOneRouter(t, mongotest.Through(proxy))
+}
+
+// viaOneRouter limits opts to the first router, if the server is a sharded cluster.
+func (h *harness) viaOneRouter(t *testing.T, opts *options.ClientOptions) *options.ClientOptions {
+	t.Helper()
+	if h.server.IsSharded() {
+		opts.SetHosts([]string{h.server.Addr(t)})
+	}
+	return opts
 }
 
 // bundle is the fixture of one test: a database, a store, a fake clock, and helpers that fail the test on
@@ -65,14 +80,17 @@ type bundle struct {
 	skipInvariants bool // skips the final invariant check, for tests that write documents directly
 }
 
+// bundle returns a bundle on a new database on which Setup has not run.
 func (h *harness) bundle(t *testing.T) *bundle {
 	t.Helper()
 	plain, name := h.server.Database(t)
+	h.shardExecutions(t, plain, name)
 	return h.bundleIn(t, plain, name)
 }
 
 func (h *harness) bundleIn(t *testing.T, plain *mongo.Client, name string) *bundle {
 	t.Helper()
+	h.requireChunksOnBothShards(t, plain, name)
 	b := &bundle{harness: h, clock: &mongostoretest.Clock{}, damage: &damageLog{}, database: name, db: plain.Database(name)}
 	b.executions, b.counters = b.db.Collection("executions"), b.db.Collection("counters")
 	b.cfg = mongostore.Config{Database: name, Clock: b.clock, OnDamaged: b.damage.add}
@@ -85,10 +103,21 @@ func (h *harness) bundleIn(t *testing.T, plain *mongo.Client, name string) *bund
 	return b
 }
 
+// withoutIndexes is like bundle, but reuses the database on a sharded cluster, where creating one is slow.
+func (h *harness) withoutIndexes(t *testing.T) *bundle {
+	t.Helper()
+	if !h.server.IsSharded() {
+		return h.bundle(t)
+	}
+	plain, name := h.server.IndexedDatabase(t, "sharded", func(plain *mongo.Client, name string) { h.shardExecutions(t, plain, name) })
+	return h.bundleIn(t, plain, name)
+}
+
 // withIndexes returns a bundle on a reused database on which Setup has run.
 func (h *harness) withIndexes(t *testing.T) *bundle {
 	t.Helper()
-	plain, name := h.server.IndexedDatabase(t, "executions", func(_ *mongo.Client, name string) {
+	plain, name := h.server.IndexedDatabase(t, "executions", func(plain *mongo.Client, name string) {
+		h.shardExecutions(t, plain, name)
 		store, err := mongostore.New(h.client, mongostore.Config{Database: name})
 		require.NoError(t, err)
 		require.NoError(t, store.Setup(t.Context()))
@@ -123,7 +152,7 @@ func (b *bundle) newStoreOn(t *testing.T, client *mongo.Client, change func(*mon
 	return store
 }
 
-// rounds scales an iteration count: n on a standalone, a tenth of n on a replica set or with -short.
+// rounds scales an iteration count: n on a standalone, a tenth of n elsewhere or with -short.
 func (b *bundle) rounds(n int) int {
 	if b.hasTransactions || testing.Short() {
 		return max(n/10, 1)

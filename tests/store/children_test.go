@@ -13,7 +13,7 @@ import (
 // exerciseChildren checks that CreateChild creates a child exactly once, despite retries and concurrent
 // callers.
 func exerciseChildren(t *testing.T, h *harness) {
-	run(t, h.bundle, childTests)
+	run(t, h.withoutIndexes, childTests)
 }
 
 var childTests = tests{

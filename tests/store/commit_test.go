@@ -14,7 +14,7 @@ import (
 
 // exerciseCommit checks that a commit is one atomic update, conditional on the loaded version.
 func exerciseCommit(t *testing.T, h *harness) {
-	run(t, h.bundle, commitTests)
+	run(t, h.withoutIndexes, commitTests)
 }
 
 var commitTests = tests{

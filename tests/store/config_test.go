@@ -18,7 +18,7 @@ import (
 
 // exerciseConfig checks that New rejects an invalid Config by field name, and that unusual valid values work.
 func exerciseConfig(t *testing.T, h *harness) {
-	run(t, h.bundle, configTests)
+	run(t, h.withoutIndexes, configTests)
 }
 
 var configTests = tests{

@@ -18,7 +18,7 @@ import (
 
 // exerciseConflict checks that of all commits on one version, one is applied and the others get ErrConflict.
 func exerciseConflict(t *testing.T, h *harness) {
-	run(t, h.bundle, conflictTests)
+	run(t, h.withoutIndexes, conflictTests)
 }
 
 var conflictTests = tests{

@@ -61,7 +61,7 @@ func (c *contender) claimAndRelease(t *testing.T) []string {
 
 var contentionTests = tests{
 	"ClaimerSkipsAheadAfterLostPageThenReturnsToHead": func(t *testing.T, b *bundle) {
-		ids := numberedIDs("o-", 72)
+		ids := b.idsOnOneShard(t, 72)
 		for _, id := range ids { // all due at the same time, so that the claimer cannot reach the end of the queue
 			b.create(t, id, emitN(1))
 		}

@@ -115,17 +115,22 @@ var clientIndependent = []string{
 	"Outcome", "OutcomeUnknown", "OutcomeOtherCalls", "OutcomeDriverRetries", "OutcomeLossyNetwork",
 }
 
-// standaloneOnly lists the topics that run once, because they depend on neither the topology nor the client's
-// options.
+// standaloneOnly lists the topics that do not run on a replica set, because they depend on neither replication
+// nor the client's options.
 var standaloneOnly = []string{"FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions"}
 
 // replicaSetOnly lists the topics that need transactions or retryable writes.
 var replicaSetOnly = []string{"Transactions", "OutcomeDriverRetries"}
 
 // TestContract runs the topics on a standalone, on a replica set, and on a replica set through a client with
-// every encoding option set and retryable writes off. With -short each topic runs once.
+// every encoding option set and retryable writes off. With -short each topic runs once. If the environment
+// names a sharded cluster, the topics run only there; see sharded_test.go.
 func TestContract(t *testing.T) {
 	t.Parallel()
+	if mongotest.WantsSharded() {
+		t.Run("Sharded", func(t *testing.T) { runTopics(t, mongotest.Sharded, topicsExcept(nil)) })
+		return
+	}
 	t.Run("Standalone", func(t *testing.T) {
 		runTopics(t, mongotest.Standalone, topicsExcept(replicaSetOnly))
 	})
@@ -149,11 +154,19 @@ func runTopics(t *testing.T, server func(testing.TB) *mongotest.Server, names []
 	t.Parallel()
 	h := newHarness(t, server(t), opts...)
 	for _, name := range names {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			topics[name](t, h)
-		})
+		runParallel(t, name, func(t *testing.T) { topics[name](t, h) })
 	}
+}
+
+// runParallel runs a parallel subtest, unless notBehindARouter leaves it out.
+func runParallel(t *testing.T, name string, test func(t *testing.T)) {
+	if isLeftOut(t.Name() + "/" + name) {
+		return
+	}
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		test(t)
+	})
 }
 
 // tests maps the names of a topic's subtests to their functions.
@@ -162,10 +175,7 @@ type tests map[string]func(t *testing.T, b *bundle)
 // run runs the tests in parallel, each with its own bundle from setup.
 func run(t *testing.T, setup func(t *testing.T) *bundle, all tests) {
 	for name, test := range all {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, setup(t))
-		})
+		runParallel(t, name, func(t *testing.T) { test(t, setup(t)) })
 	}
 }
 
@@ -174,9 +184,6 @@ type serverTests map[string]func(t *testing.T, h *harness)
 
 func (h *harness) run(t *testing.T, all serverTests) {
 	for name, test := range all {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, h)
-		})
+		runParallel(t, name, func(t *testing.T) { test(t, h) })
 	}
 }

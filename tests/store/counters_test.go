@@ -16,7 +16,7 @@ import (
 
 // exerciseCounters checks that sequence numbers are unique and increase within an execution.
 func exerciseCounters(t *testing.T, h *harness) {
-	run(t, h.bundle, counterTests)
+	run(t, h.withoutIndexes, counterTests)
 }
 
 // commitEntries commits the given numbers of events and spawns and returns their sequence numbers.

@@ -22,8 +22,8 @@ func exerciseDamagedFields(t *testing.T, h *harness) {
 			}
 		}
 	}
-	run(t, h.bundle, all)
-	run(t, h.bundle, damagedFieldTests)
+	run(t, h.withoutIndexes, all)
+	run(t, h.withoutIndexes, damagedFieldTests)
 }
 
 // damageCase is a corruption of a document and the field that each method must report. An empty field name

@@ -13,7 +13,7 @@ import (
 
 // exerciseDedupe checks that an event is handled once, as long as the execution retains the event's ID.
 func exerciseDedupe(t *testing.T, h *harness) {
-	run(t, h.bundle, dedupeTests)
+	run(t, h.withoutIndexes, dedupeTests)
 }
 
 var dedupeTests = tests{

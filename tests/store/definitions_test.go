@@ -20,7 +20,7 @@ import (
 func exerciseDefinitions(t *testing.T, h *harness) {
 	run(t, h.withDefinitionIndex, definitionTests)
 	run(t, h.withIndexes, definitionSettingTests)
-	run(t, h.bundle, tests{"WorkWithoutSetup": func(t *testing.T, b *bundle) {
+	run(t, h.withoutIndexes, tests{"WorkWithoutSetup": func(t *testing.T, b *bundle) {
 		b.store = b.newStore(t, claimByDefinition)
 		requireSeparateDrains(t, b)
 	}})
@@ -31,7 +31,8 @@ func claimByDefinition(c *mongostore.Config) { c.ClaimByDefinition = true }
 // withDefinitionIndex is withIndexes for Config.ClaimByDefinition.
 func (h *harness) withDefinitionIndex(t *testing.T) *bundle {
 	t.Helper()
-	plain, name := h.server.IndexedDatabase(t, "definitions", func(_ *mongo.Client, name string) {
+	plain, name := h.server.IndexedDatabase(t, "definitions", func(plain *mongo.Client, name string) {
+		h.shardExecutions(t, plain, name)
 		store, err := mongostore.New(h.client, mongostore.Config{Database: name, ClaimByDefinition: true})
 		require.NoError(t, err)
 		require.NoError(t, store.Setup(t.Context()))

@@ -10,7 +10,7 @@ import (
 
 // exerciseDelete checks that Delete removes an execution with its entries, and only at the given version.
 func exerciseDelete(t *testing.T, h *harness) {
-	run(t, h.bundle, deleteTests)
+	run(t, h.withoutIndexes, deleteTests)
 }
 
 var deleteTests = tests{

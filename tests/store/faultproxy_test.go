@@ -33,7 +33,7 @@ func (b *bundle) withProxy(t *testing.T, changes ...func(*mongostore.Config)) *p
 func (b *bundle) withProxyOptions(t *testing.T, opts *options.ClientOptions, changes ...func(*mongostore.Config)) *proxiedBundle {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	store := b.newStoreOn(t, b.server.Client(t, mongotest.Through(proxy), opts), func(c *mongostore.Config) {
+	store := b.newStoreOn(t, b.server.Client(t, b.through(t, proxy), opts), func(c *mongostore.Config) {
 		c.OutcomeTimeout = 20 * time.Second // a loaded machine is slow to reply
 		for _, change := range changes {
 			change(c)

@@ -16,7 +16,7 @@ import (
 
 // exerciseFirstCommit checks that the first commit creates a complete document, even over a trace stub.
 func exerciseFirstCommit(t *testing.T, h *harness) {
-	run(t, h.bundle, firstCommitTests)
+	run(t, h.withoutIndexes, firstCommitTests)
 }
 
 // documentShape formats a document for comparison, ignoring IDs, sequence numbers, the snapshot and the

@@ -19,8 +19,8 @@ import (
 
 // exerciseGoTypes checks execution types that hold more than plain data, such as locks and interfaces.
 func exerciseGoTypes(t *testing.T, h *harness) {
-	run(t, h.bundle, goTypeTests)
-	run(t, h.bundle, lenientTests)
+	run(t, h.withoutIndexes, goTypeTests)
+	run(t, h.withoutIndexes, lenientTests)
 }
 
 // lockingOrder is an order with synchronization primitives and cached values.

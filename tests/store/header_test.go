@@ -16,7 +16,7 @@ import (
 
 // exerciseHeader checks that Header fields are stored outside the snapshot, independently of the codec.
 func exerciseHeader(t *testing.T, h *harness) {
-	run(t, h.bundle, headerTests)
+	run(t, h.withoutIndexes, headerTests)
 }
 
 var headerTests = tests{

@@ -11,7 +11,7 @@ import (
 
 // exerciseInspect tests Inspect, which returns a whole document for operators.
 func exerciseInspect(t *testing.T, h *harness) {
-	run(t, h.bundle, inspectTests)
+	run(t, h.withoutIndexes, inspectTests)
 }
 
 var inspectTests = tests{

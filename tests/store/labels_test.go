@@ -88,6 +88,25 @@ type wrongSignature struct{ mongostore.Header }
 
 func (*wrongSignature) ExecutionLabels(kind string) bool { return kind != "" }
 
+// keysPerIndex returns the number of keys in each index of the executions collection, summed over the shards.
+func (b *bundle) keysPerIndex(t *testing.T) map[string]int {
+	t.Helper()
+	var reply struct {
+		Keys   map[string]int `bson:"keysPerIndex"`
+		Shards map[string]struct {
+			Keys map[string]int `bson:"keysPerIndex"`
+		} `bson:"raw"`
+	}
+	reply.Keys = map[string]int{}
+	require.NoError(t, b.db.RunCommand(t.Context(), d("validate", "executions")).Decode(&reply))
+	for _, shard := range reply.Shards {
+		for index, n := range shard.Keys {
+			reply.Keys[index] += n
+		}
+	}
+	return reply.Keys
+}
+
 var labelTests = tests{
 	"CombineWithOtherFilters": func(t *testing.T, b *bundle) {
 		b.populate(t) // these executions have no labels
@@ -207,12 +226,9 @@ var labelTests = tests{
 		}
 		b.commit(t, newTicket("o-2", nil), mongostore.Changes{})
 		b.commit(t, newTicket("o-3", labels{"a": "1", "b": "2"}), mongostore.Changes{})
-		var found struct {
-			Keys map[string]int `bson:"keysPerIndex"`
-		}
-		require.NoError(t, b.db.RunCommand(t.Context(), d("validate", "executions")).Decode(&found))
-		require.Equal(t, 3, found.Keys["_id_"])
-		require.Equal(t, 2, found.Keys["labels_id"], "only the labeled execution is indexed")
+		keys := b.keysPerIndex(t)
+		require.Equal(t, 3, keys["_id_"])
+		require.Equal(t, 2, keys["labels_id"], "only the labeled execution is indexed")
 	},
 
 	"SurviveACommitOfAnUnlabeledType": func(t *testing.T, b *bundle) {

@@ -175,12 +175,13 @@ func (b *bundle) recordCommands(t *testing.T) *mongotest.Commands {
 }
 
 // requireShortWrites checks that no write naming all of ids could wait long for a lock, and
-// returns the number of such writes.
+// returns the number of such writes. It ignores the updates that wait for a shard's majority, which match
+// nothing and so need no lock.
 func requireShortWrites(t *testing.T, sent *mongotest.Commands, ids ...string) (writes int) {
 	t.Helper()
 	for _, c := range sent.Commands() {
 		missing := func(id string) bool { return !bytes.Contains(c.Body, []byte(id)) }
-		if (c.Name == "update" || c.Name == "findAndModify") && !slices.ContainsFunc(ids, missing) {
+		if (c.Name == "update" || c.Name == "findAndModify") && missing("no_such_field") && !slices.ContainsFunc(ids, missing) {
 			require.Less(t, c.TimeLeft, 5*time.Second, "%s", c.Body)
 			writes++
 		}

@@ -12,12 +12,12 @@ import (
 
 // exerciseLossless tests that a commit preserves the parts of the snapshot that the program did not change.
 func exerciseLossless(t *testing.T, h *harness) {
-	run(t, h.bundle, losslessTests)
-	run(t, h.bundle, migrationTests)
-	run(t, h.bundle, olderReleaseTests)
-	run(t, h.bundle, erasureTests)
+	run(t, h.withoutIndexes, losslessTests)
+	run(t, h.withoutIndexes, migrationTests)
+	run(t, h.withoutIndexes, olderReleaseTests)
+	run(t, h.withoutIndexes, erasureTests)
 	if h.hasTransactions {
-		t.Run("InATransaction", func(t *testing.T) { t.Parallel(); run(t, h.bundle, losslessInTransaction) })
+		t.Run("InATransaction", func(t *testing.T) { t.Parallel(); run(t, h.withoutIndexes, losslessInTransaction) })
 	}
 }
 

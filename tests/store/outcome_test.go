@@ -118,7 +118,7 @@ var outcomeTests = serverTests{
 			}
 			opts := options.Client().SetRetryWrites(false).SetMaxPoolSize(1).SetPoolMonitor(pool).SetMonitor(&driver.CommandMonitor{Succeeded: refused})
 			proxy := mongotest.NewProxy(t, bundle.server.Addr(t))
-			client = bundle.server.Client(t, mongotest.Through(proxy), opts)
+			client = bundle.server.Client(t, bundle.through(t, proxy), opts)
 			store := bundle.newStoreOn(t, client, func(*mongostore.Config) {})
 			proxy.OnRequest(mongotest.Always(mongotest.Twice, command))
 			proxy.OnReply(mongotest.Always(mongotest.Delay(200*time.Millisecond), "ping"))
@@ -277,7 +277,8 @@ var outcomeTests = serverTests{
 	// The server applies the write but returns a write concern error.
 	"WriteConcernErrorIsResolved": func(t *testing.T, h *harness) {
 		b := h.bundle(t)
-		store := b.newStoreOn(t, h.server.Client(t, options.Client().SetAppName(b.database)), func(*mongostore.Config) {})
+		opts := h.viaOneRouter(t, options.Client().SetAppName(b.database)) // each router would fail once
+		store := b.newStoreOn(t, h.server.Client(t, opts), func(*mongostore.Config) {})
 		o := b.create(t, "o")
 		clear := h.setFailPoint(t, mongotest.FailPoint{Commands: []string{"update"}, AppName: b.database, Times: 1,
 			WriteConcernError: d("code", 100, "errmsg", "made")})

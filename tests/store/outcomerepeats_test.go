@@ -42,13 +42,12 @@ func (h *harness) retryingStore(t *testing.T) *proxiedBundle {
 // failNextRetry drops the reply to the next command of that name, and makes the driver's retry fail.
 func (b *proxiedBundle) failNextRetry(t *testing.T, command string, failPoint mongotest.FailPoint) {
 	failPoint.Commands, failPoint.AppName = append([]string{command}, failPoint.Commands...), b.database
-	client := b.server.Client(t)
 	lost := b.proxy.Replies().Cut
 	b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 		if m.Command != command || b.proxy.Replies().Cut > lost {
 			return mongotest.Pass
 		}
-		mongotest.FailCommand(t, client, failPoint)
+		b.server.FailCommand(t, failPoint)
 		return mongotest.Cut
 	})
 }
@@ -123,7 +122,7 @@ var retriedWriteTests = serverTests{
 		var readsBefore int
 		_, err := b.store.Update(ctx, "o", new(order), mongostore.UpdateOptions{}, func(*mongostore.Changes) error {
 			readsBefore = b.proxy.Seen("find")
-			mongotest.FailCommand(t, b.server.Client(t), mongotest.FailPoint{Commands: []string{"update", "find"}, AppName: b.database, ErrorCode: 8000})
+			b.server.FailCommand(t, mongotest.FailPoint{Commands: []string{"update", "find"}, AppName: b.database, ErrorCode: 8000})
 			return nil
 		})
 		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
@@ -135,7 +134,7 @@ var retriedWriteTests = serverTests{
 	"ErrorOnAFirstAttemptIsADefiniteFailure": func(t *testing.T, h *harness) {
 		b := h.retryingStore(t)
 		o := b.create(t, "o")
-		clear := mongotest.FailCommand(t, b.server.Client(t), mongotest.FailPoint{Commands: []string{"update", "delete"}, AppName: b.database, ErrorCode: 13})
+		clear := b.server.FailCommand(t, mongotest.FailPoint{Commands: []string{"update", "delete"}, AppName: b.database, ErrorCode: 13})
 		_, commit := b.store.Commit(t.Context(), o, oneOfEach("e2"))
 		for _, err := range []error{commit, b.store.AppendTrace(t.Context(), "o", d("a", 1)), b.store.Delete(t.Context(), "o", 1)} {
 			require.ErrorContains(t, err, "failCommand")

@@ -14,7 +14,7 @@ import (
 
 // exercisePaths tests that distinct timer paths never collide and are returned unchanged.
 func exercisePaths(t *testing.T, h *harness) {
-	run(t, h.bundle, pathTests)
+	run(t, h.withoutIndexes, pathTests)
 }
 
 const (

@@ -185,7 +185,7 @@ func (b *bundle) newCrashableStore(t *testing.T) *crashableStore {
 	t.Helper()
 	var inFlight sync.RWMutex // a crash waits for commands in flight, so that none is applied after it
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	client := b.server.Client(t, mongotest.Through(proxy).SetMonitor(&driverevent.CommandMonitor{
+	client := b.server.Client(t, b.through(t, proxy).SetMonitor(&driverevent.CommandMonitor{
 		Started:   func(context.Context, *driverevent.CommandStartedEvent) { inFlight.RLock() },
 		Succeeded: func(context.Context, *driverevent.CommandSucceededEvent) { inFlight.RUnlock() },
 		Failed:    func(context.Context, *driverevent.CommandFailedEvent) { inFlight.RUnlock() },

@@ -219,6 +219,9 @@ var schedulingTests = tests{
 // the queue, without an attempt counted.
 func requireReleasedInPlace(t *testing.T, b *bundle, ch mongostore.Changes, cfg mongostore.RelayConfig) {
 	ids := numberedIDs("o-", 24)
+	if len(ch.Timers) > 0 { // all are due at the same time
+		ids = b.idsOnOneShard(t, len(ids))
+	}
 	b.enqueue(t, ch, ids...)
 	slow := newSlowdown()
 	cancel, ended := startRelay(t, slow.relay(t, b.store, cfg))

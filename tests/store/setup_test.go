@@ -44,11 +44,18 @@ func (b *bundle) createIndex(t *testing.T, keys bson.D, opts *options.IndexOptio
 // ownIndexes is the number of indexes that Setup creates, excluding _id.
 const ownIndexes = 12
 
+func (b *bundle) indexCountAfterSetup() int {
+	if b.server.IsSharded() {
+		return ownIndexes + 2 // _id and the hashed shard key
+	}
+	return ownIndexes + 1
+}
+
 var setupTests = tests{
 	"CreatesCollectionsAndIndexesIdempotently": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.store.Setup(t.Context()))
 		first := b.indexNames(t)
-		require.Len(t, first, ownIndexes+1)
+		require.Len(t, first, b.indexCountAfterSetup())
 		require.Contains(t, first, "status_id")
 		names, err := b.db.ListCollectionNames(t.Context(), d())
 		require.NoError(t, err)
@@ -59,6 +66,7 @@ var setupTests = tests{
 	},
 
 	"UsesThePrefix": func(t *testing.T, b *bundle) {
+		require.NoError(t, b.executions.Drop(t.Context())) // it exists if it is sharded
 		store := b.newStore(t, func(c *mongostore.Config) { c.Prefix = "harel_" })
 		require.NoError(t, store.Setup(t.Context()))
 		_, err := store.Commit(t.Context(), newOrder("o-1"), emit(1))
@@ -75,7 +83,7 @@ var setupTests = tests{
 			wg.Go(func() { assertNoError(t, store.Setup(t.Context())) })
 		}
 		wg.Wait()
-		require.Len(t, b.indexNames(t), ownIndexes+1)
+		require.Len(t, b.indexNames(t), b.indexCountAfterSetup())
 	},
 
 	"SetsNoTimeoutOnIndexBuilds": func(t *testing.T, b *bundle) {
@@ -92,7 +100,7 @@ var setupTests = tests{
 		for range 2 {
 			require.NoError(t, b.store.Setup(t.Context()))
 			names := b.indexNames(t)
-			require.Len(t, names, ownIndexes+1)
+			require.Len(t, names, b.indexCountAfterSetup())
 			require.Contains(t, names, "legacy_claim")
 			require.NotContains(t, names, "due_at_partial")
 			require.NotContains(t, names, "status_id")
@@ -141,7 +149,7 @@ var setupTests = tests{
 	},
 
 	"KeepsUnrelatedIndexes": func(t *testing.T, b *bundle) {
-		b.createIndex(t, d("team", 1), options.Index().SetName("team_idx").SetUnique(true).SetSparse(true))
+		b.createIndex(t, d("team", 1), options.Index().SetName("team_idx").SetUnique(!b.server.IsSharded()).SetSparse(true)) // a shard cannot enforce it
 		b.createIndex(t, d("due_at", 1), options.Index().SetName("due_soon").SetPartialFilterExpression(d("team", "blue")))
 		b.createIndex(t, d("due_at", 1), options.Index().SetName("dense"))
 		b.createIndex(t, d("due_at", 1), options.Index().SetName("foreign").SetCollation(&options.Collation{Locale: "de"}).SetSparse(true))
@@ -158,12 +166,14 @@ var setupTests = tests{
 	},
 
 	"RejectsACollectionWithACollation": func(t *testing.T, b *bundle) {
+		require.NoError(t, b.executions.Drop(t.Context())) // it exists if it is sharded
 		for _, name := range []string{"executions", "counters"} {
 			opts := options.CreateCollection().SetCollation(&options.Collation{Locale: "en", Strength: 2})
 			require.NoError(t, b.db.CreateCollection(t.Context(), name, opts))
 			requireInvalid(t, b.store.Setup(t.Context()), name)
 			require.NoError(t, b.db.Collection(name).Drop(t.Context()))
 		}
+		b.shardExecutions(t, b.db.Client(), b.database)
 		require.NoError(t, b.store.Setup(t.Context()))
 	},
 
@@ -233,12 +243,12 @@ var setupTests = tests{
 		_, err := b.counters.InsertOne(t.Context(), d("_id", "outbox", "n", 5))
 		require.NoError(t, err)
 		require.NoError(t, b.store.Setup(t.Context()))
-		require.Len(t, b.indexNames(t), ownIndexes+1)
+		require.Len(t, b.indexNames(t), b.indexCountAfterSetup())
 	},
 }
 
 // requireSetupRejects checks that Setup repeatedly reports field as invalid and changes no index. It then
-// drops the collection.
+// replaces the collection with an empty one.
 func (b *bundle) requireSetupRejects(t *testing.T, field string) {
 	t.Helper()
 	before := b.indexNames(t)
@@ -248,4 +258,5 @@ func (b *bundle) requireSetupRejects(t *testing.T, field string) {
 		require.Equal(t, before, b.indexNames(t))
 	}
 	require.NoError(t, b.executions.Drop(t.Context()))
+	b.shardExecutions(t, b.db.Client(), b.database)
 }

@@ -15,7 +15,7 @@ import (
 
 // exerciseTrace tests an execution's trace, a bounded list of steps with increasing indexes.
 func exerciseTrace(t *testing.T, h *harness) {
-	run(t, h.bundle, traceTests)
+	run(t, h.withoutIndexes, traceTests)
 }
 
 // step is a trace step with json tags but no bson tags.

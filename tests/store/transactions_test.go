@@ -14,12 +14,24 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseTransactions tests calls whose ctx holds the caller's session. It needs a replica set.
+// exerciseTransactions tests calls whose ctx holds the caller's session. It needs a server
+// with transactions.
 func exerciseTransactions(t *testing.T, h *harness) {
-	run(t, h.bundle, transactionTests)
-	t.Run("Joined", func(t *testing.T) { t.Parallel(); run(t, h.bundle, joiningTests) })
-	t.Run("Refused", func(t *testing.T) { t.Parallel(); run(t, h.bundle, rejectedSessionTests) })
+	run(t, h.withBusinessCollection, transactionTests)
+	t.Run("Joined", func(t *testing.T) { t.Parallel(); run(t, h.withBusinessCollection, joiningTests) })
+	t.Run("Refused", func(t *testing.T) { t.Parallel(); run(t, h.withBusinessCollection, rejectedSessionTests) })
 	run(t, h.withIndexes, lockedTests)
+}
+
+// withBusinessCollection is withoutIndexes for tests that call insertBusinessDoc. A transaction that writes to two
+// shards cannot create a collection.
+func (h *harness) withBusinessCollection(t *testing.T) *bundle {
+	t.Helper()
+	b := h.withoutIndexes(t)
+	if h.server.IsSharded() {
+		require.NoError(t, b.db.CreateCollection(t.Context(), "business"))
+	}
+	return b
 }
 
 // transaction is a session context whose transaction the test commits or aborts explicitly.

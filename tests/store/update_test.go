@@ -14,7 +14,7 @@ import (
 
 // exerciseUpdate tests Update, which loads, applies fn, commits, and retries after a conflict.
 func exerciseUpdate(t *testing.T, h *harness) {
-	run(t, h.bundle, updateTests)
+	run(t, h.withoutIndexes, updateTests)
 }
 
 // unencodable is an execution or event whose MarshalJSON returns an error, as an encoder that calls a

@@ -20,7 +20,7 @@ import (
 // exerciseValues tests that values round-trip or are rejected with their path, and that returned bytes belong
 // to the caller.
 func exerciseValues(t *testing.T, h *harness) {
-	run(t, h.bundle, valueTests)
+	run(t, h.withoutIndexes, valueTests)
 }
 
 // decimal has only unexported fields, like the types of decimal libraries.
