@@ -95,6 +95,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Adopt":         exerciseAdopt,
 	"Foreign":       exerciseForeign,
 	"Transactions":  exerciseTransactions,
+	"Targeting":     exerciseTargeting,
 
 	"Damaged":       exerciseDamaged,
 	"DamagedFields": exerciseDamagedFields,
