@@ -8,7 +8,8 @@
 //
 //	go run ./examples/orders -uri mongodb://localhost:27017
 //
-// Or run `make demo`, which also starts a server.
+// Or run `make demo`, which also starts a server. `make demo/sharded` passes -sharded, which starts a sharded
+// cluster, moves its chunks and kills a shard (cluster.go and outage.go).
 package main
 
 import (
@@ -28,15 +29,38 @@ var program = harness.Program{Name: "orders", EnvURI: "MONGOSTORE_TEST_URI", Mak
 type config struct {
 	harness.Config
 	payWait time.Duration
+	sharded bool
+	cluster *cluster // set in the parent once the cluster of -sharded is running
 }
 
-func main() { harness.Main(program, parseFlags, runWorker, runDemo) }
+func main() {
+	harness.Main(program, parseFlags, runWorker, func(ctx context.Context, cfg config, out *harness.Screen) error {
+		if cfg.sharded {
+			return runShardedDemo(ctx, cfg, out)
+		}
+		return runDemo(ctx, cfg, out)
+	})
+}
 
 func parseFlags(args []string) (cfg config, err error) {
-	cfg.Config, err = program.ParseFlags(args, func(flags *flag.FlagSet) {
+	p := program
+	p.StartsServer = func() bool { return cfg.sharded }
+	cfg.Config, err = p.ParseFlags(args, func(flags *flag.FlagSet) {
 		flags.DurationVar(&cfg.payWait, "pay-wait", 2*time.Second, "time that an order waits for payment before it sends a reminder, and again before it is cancelled")
+		flags.BoolVar(&cfg.sharded, "sharded", false, "run on a temporary sharded cluster while chunks move and a shard is killed; -uri and -keep have no effect")
 	})
 	return cfg, err
+}
+
+func (cfg config) storeConfig() mongostore.Config {
+	store := mongostore.Config{Database: cfg.Database}
+	if cfg.sharded {
+		store.SeqBlock = shardedSeqBlock
+		if cfg.IsWorker() { // the relay retries a delivery that times out
+			store.OpTimeout, store.OutcomeTimeout = shardedOpTimeout, shardedOpTimeout/4
+		}
+	}
+	return store
 }
 
 // runDemo processes the orders, checks the final state and prints the results. It keeps the database after a
@@ -47,8 +71,11 @@ func runDemo(ctx context.Context, cfg config, out *harness.Screen) (err error) {
 		return err
 	}
 	db := client.Database(cfg.Database)
-	defer func() { harness.Cleanup(ctx, db, cfg.Keep || err != nil && ctx.Err() == nil, "orders", out) }()
-	store, err := mongostore.New(client, mongostore.Config{Database: cfg.Database})
+	defer func() {
+		keep := cfg.Keep || err != nil && ctx.Err() == nil
+		harness.Cleanup(ctx, db, keep && !cfg.sharded, "orders", out)
+	}()
+	store, err := mongostore.New(client, cfg.storeConfig())
 	if err != nil {
 		return err
 	}
@@ -90,8 +117,10 @@ func runOrders(ctx context.Context, cfg config, store *mongostore.Store, out *ha
 	if err == nil {
 		err = workers.Start()
 	}
-	if err == nil {
-		err = s.run(ctx)
+	if err == nil && cfg.cluster != nil {
+		err = s.runOnCluster(ctx, cfg.cluster)
+	} else if err == nil {
+		err = s.run(ctx, cfg.Orders)
 	}
 	if err == nil {
 		err = s.waitUntilIdle(ctx)

@@ -39,8 +39,8 @@ func (s *shop) openAccounts(ctx context.Context) error {
 	})
 }
 
-// run places orders and kills workers until all orders have finished.
-func (s *shop) run(ctx context.Context) error {
+// run places orders and kills workers until target orders have finished.
+func (s *shop) run(ctx context.Context, target int) error {
 	s.lastProgress = time.Now()
 	for {
 		open, err := s.listOpenOrders(ctx)
@@ -54,7 +54,7 @@ func (s *shop) run(ctx context.Context) error {
 		if err := s.killWorkers(); err != nil {
 			return err
 		}
-		if s.finished == s.cfg.Orders {
+		if s.finished >= target {
 			return nil
 		}
 		if time.Since(s.lastProgress) > stallTimeout {
@@ -114,8 +114,12 @@ func (s *shop) showProgress(open []mongostore.Summary) {
 	for _, row := range open {
 		at[row.ActivePath]++
 	}
-	s.screen.Progress("  %d/%d done · paying %d, packing %d, shipping %d · %d deliveries",
-		s.finished, s.cfg.Orders, at[nodePay], at[nodePack], at[nodeShip], s.fleet.Counts().Deliveries)
+	moves := ""
+	if c := s.cfg.cluster; c != nil {
+		moves = fmt.Sprintf(" · %d chunks moved", c.chunksMoved.Load())
+	}
+	s.screen.Progress("  %d/%d done · paying %d, packing %d, shipping %d · %d deliveries%s",
+		s.finished, s.cfg.Orders, at[nodePay], at[nodePack], at[nodeShip], s.fleet.Counts().Deliveries, moves)
 }
 
 func newStallError(open []mongostore.Summary) error {

@@ -44,7 +44,7 @@ func (c Counts) Plus(d Counts) Counts {
 }
 
 func newFleet(cfg config) *harness.Fleet[Counts] {
-	return harness.NewFleet[Counts](cfg.Workers, cfg.URI, "-workers", strconv.Itoa(cfg.Workers), "-database", cfg.Database)
+	return harness.NewFleet[Counts](cfg.Workers, cfg.URI, "-workers", strconv.Itoa(cfg.Workers), "-database", cfg.Database, "-sharded="+strconv.FormatBool(cfg.sharded))
 }
 
 // runWorker is the main function of a worker process. It runs a relay until the parent stops it or dies, and
@@ -56,12 +56,16 @@ func runWorker(cfg config) error {
 	if err != nil {
 		return fmt.Errorf("invalid -uri: %w", err)
 	}
-	store, err := mongostore.New(client, mongostore.Config{Database: cfg.Database})
+	store, err := mongostore.New(client, cfg.storeConfig())
 	if err != nil {
 		return err
 	}
 	engine := newEngine(store, fmt.Sprintf("worker %d (pid %d)", cfg.Worker, os.Getpid()))
-	log := slog.New(slog.NewTextHandler(os.Stderr, nil)).With("worker", cfg.Worker)
+	level := slog.LevelInfo
+	if cfg.sharded {
+		level = slog.LevelError // deliveries fail during the shard outage, and the results count them
+	}
+	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level})).With("worker", cfg.Worker)
 	relay, err := newRelay(engine, newLedger(client.Database(cfg.Database)), log)
 	if err != nil {
 		return err

@@ -25,6 +25,7 @@ type Program struct {
 	MakeTarget      string // make target that runs the demo with its own server
 	DefaultKills    int
 	NeedsReplicaSet bool
+	StartsServer    func() bool // reports whether the parsed flags make -uri unnecessary; may be nil
 }
 
 // Config holds the flags that all demos have.
@@ -69,7 +70,7 @@ func (p Program) ParseFlags(args []string, addFlags func(*flag.FlagSet)) (Config
 		cfg.Keep = true
 	}
 	switch {
-	case cfg.URI == "":
+	case cfg.URI == "" && (p.StartsServer == nil || !p.StartsServer()):
 		return cfg, fmt.Errorf("no %s specified: pass -uri, set %s, or run make %s, which starts one", server, p.EnvURI, p.MakeTarget)
 	case cfg.Orders < 1 || cfg.Workers < 1 || cfg.Kills < 0:
 		return cfg, errors.New("-orders and -workers must be positive, and -kills must not be negative")
