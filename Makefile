@@ -60,6 +60,13 @@ demo/shop: ## run a shop on the outbox while killing its processes, and check th
 	@$(TOOLS) && $(GO) build -o .bin/ ./examples/shop
 	@$(WITHMONGO) -only replicaset -- .bin/shop $(ARGS)
 
+.PHONY: demo/sharded
+demo/sharded: export MONGOSTORE_TEST_SERVER ?= path,conda,download
+demo/sharded: ## run the orders demo on a sharded cluster while chunks move and a shard is killed
+	@echo "mongostore: building the demo (the first build takes minutes)"
+	@$(GO) build -o .bin/ ./examples/orders
+	@.bin/orders -sharded -orders 300 -kills 6 $(ARGS)
+
 .PHONY: shell
 shell: ## open a shell with a temporary standalone server and replica set
 	@$(TOOLS)
@@ -100,6 +107,13 @@ test/faults: ## inject server, network and process faults for DURATION, and chec
 	@rm -f $(FAULTS)
 	@MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS) $(TEST) faults $(if $(filter 10s,$(DURATION)),-parallel 4 -timeout 20m,-parallel 2 -timeout 8h) $(TESTFLAGS) ./tests/faults
 
+.PHONY: test/faults/sharded
+test/faults/sharded: REPORT = $(CURDIR)/.bin/faults-sharded-$(or $(MONGOSTORE_TEST_VERSION),default).jsonl
+test/faults/sharded: ## move chunks, kill shards and routers and shard a live store for DURATION each, and check that nothing is lost
+	@echo "mongostore: building the fault suite"
+	@rm -f $(REPORT)
+	@MONGOSTORE_TEST_SHARDED_FAULTS=1 MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(REPORT) $(TEST) faults-sharded -timeout 8h -run '^TestShardedCluster$$' $(TESTFLAGS) ./tests/faults
+
 .PHONY: test/kills
 test/kills: ## run the tests of test/all that kill relay and bus processes, and record their results
 	@mkdir -p .bin
@@ -111,8 +125,8 @@ test/mutants: ## inject bugs into the stores one at a time, and check that the f
 	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags mutants -count 1 -v -timeout 30m -run '^TestMutants$$' ./tests/faults
 
 .PHONY: reliability
-reliability: ## regenerate the tables in docs/reliability.md from the results of test/faults, test/kills and test/mutants
-	@$(GO) run ./scripts/faultreport $(FAULTS)
+reliability: ## regenerate the tables in docs/reliability.md for which test/faults, test/faults/sharded, test/kills and test/mutants left results
+	@$(GO) run ./scripts/faultreport $(wildcard $(FAULTS) .bin/faults-sharded-*.jsonl)
 
 .PHONY: test/long
 test/long: ## run test/all, test/faults, test/mutants and fuzz at full length (takes hours)

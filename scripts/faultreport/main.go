@@ -3,7 +3,8 @@
 //
 //	go run ./scripts/faultreport [-page docs/reliability.md] [-readme README.md] FILE...
 //
-// Each FILE has one JSON record per line, from any number of runs.
+// Each FILE has one JSON record per line, from any number of runs. The tables for sharded clusters change only
+// if there are records from one, and the other blocks only if there are other fault records.
 package main
 
 import (
@@ -41,6 +42,14 @@ func run(files []string, page, readme string) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", file, err)
 		}
+	}
+	if len(r.sharded) > 0 {
+		if err := markdown.WriteBlock(page, "sharded", r.shardedTables()); err != nil {
+			return err
+		}
+	}
+	if len(r.faults) == 0 {
+		return nil
 	}
 	return errors.Join(
 		markdown.WriteBlock(page, "summary", r.summary()),

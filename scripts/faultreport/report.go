@@ -44,6 +44,7 @@ type record struct {
 	Mutant  string `json:"mutant"`
 
 	Kind        string `json:"kind"`
+	Version     string `json:"version"`  // of MongoDB; set only on a sharded cluster
 	Duration    string `json:"duration"` // the DURATION setting of the run
 	Injected    int64  `json:"injected"`
 	LostReplies int64  `json:"lost_replies"` // included in Injected
@@ -102,14 +103,19 @@ func sumRecords(records map[string]record) (sum record) {
 
 // report aggregates the records of all runs.
 type report struct {
-	faults, histories map[string]record // sums by fault kind
-	mutants           map[string]record // the worst result of each mutant
-	kills             record            // the sum of the tests that kill relay and bus processes
-	durations         map[string]bool   // the DURATION settings of the runs
+	kinds             []faultKind        // the rows of the tables
+	sharded           map[string]*report // by MongoDB version; these records count nowhere else
+	faults, histories map[string]record  // sums by fault kind
+	mutants           map[string]record  // the worst result of each mutant
+	kills             record             // the sum of the tests that kill relay and bus processes
+	durations         map[string]bool    // the DURATION settings of the runs
 }
 
 func newReport() *report {
-	return &report{faults: map[string]record{}, histories: map[string]record{}, mutants: map[string]record{}, durations: map[string]bool{}}
+	return &report{
+		kinds: faultKinds, sharded: map[string]*report{},
+		faults: map[string]record{}, histories: map[string]record{}, mutants: map[string]record{}, durations: map[string]bool{},
+	}
 }
 
 func (r *report) read(in io.Reader) error {
@@ -130,6 +136,9 @@ func (r *report) addLine(line []byte) error {
 	if err := json.Unmarshal(line, &rec); err != nil {
 		return err
 	}
+	if rec.Version != "" {
+		r = r.shardedReport(rec.Version)
+	}
 	switch {
 	case rec.Mutant != "":
 		worst, seen := r.mutants[rec.Mutant]
@@ -142,7 +151,7 @@ func (r *report) addLine(line []byte) error {
 		r.kills.Failed = r.kills.Failed || rec.Failed
 	case rec.Fault == "" && rec.History == "":
 		return fmt.Errorf("record %s is not a fault, history, mutant or process kill", line)
-	case !slices.ContainsFunc(faultKinds, func(k faultKind) bool { return k.id == rec.Kind }):
+	case !slices.ContainsFunc(r.kinds, func(k faultKind) bool { return k.id == rec.Kind }):
 		return fmt.Errorf("scenario %q has unknown fault kind %q", rec.Fault+rec.History, rec.Kind)
 	case rec.History != "":
 		r.histories[rec.Kind] = r.histories[rec.Kind].plus(rec)
@@ -161,7 +170,7 @@ func (r *report) faultTable() string {
 	addRow := func(label string, faults any, sum record) {
 		t.Row(label, faults, sum.Acknowledged, sum.Unknown, sum.Resolved, sum.Lost, sum.Doubled, sum.Reordered, sum.Wrong)
 	}
-	for _, kind := range faultKinds {
+	for _, kind := range r.kinds {
 		switch sum, ran := r.faults[kind.id]; {
 		case !ran:
 		case kind.id == kindSmallPool:
@@ -178,7 +187,7 @@ func (r *report) faultTable() string {
 
 func (r *report) historyTable() string {
 	t := markdown.NewTable("kind", "loads", "stale loads", "unjournaled loads", "commits", "unresolved commits", "violations")
-	for _, kind := range faultKinds {
+	for _, kind := range r.kinds {
 		if sum, ran := r.histories[kind.id]; ran {
 			t.Row(kind.label, sum.Loads, sum.Stale, sum.Unwritten, sum.Commits, sum.Open, sum.Violations)
 		}
@@ -236,8 +245,7 @@ func (r *report) processKills() string {
 func (r *report) summary() string {
 	text := r.headline()
 	if len(r.histories) > 0 {
-		total := sumRecords(r.histories)
-		text += fmt.Sprintf(" History checks of %s loads and commits found %s violations.", markdown.FormatInt(total.Loads+total.Commits), markdown.FormatInt(total.Violations))
+		text += " " + r.historyChecks()
 	}
 	if len(r.mutants) > 0 {
 		caught := 0
@@ -249,4 +257,10 @@ func (r *report) summary() string {
 		text += fmt.Sprintf(" The tests caught %d of %d injected bugs.", caught, len(r.mutants))
 	}
 	return markdown.Wrap(text, 120) + "\n"
+}
+
+// historyChecks returns one sentence about all histories.
+func (r *report) historyChecks() string {
+	total := sumRecords(r.histories)
+	return fmt.Sprintf("History checks of %s loads and commits found %s violations.", markdown.FormatInt(total.Loads+total.Commits), markdown.FormatInt(total.Violations))
 }

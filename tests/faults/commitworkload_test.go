@@ -239,6 +239,7 @@ func (c *commitWorkload) check(t *testing.T, db *mongo.Database) {
 	cur, err := db.Collection("executions").Find(ctx, bson.D{}, options.Find().SetProjection(bson.D{{Key: "version", Value: 1}, {Key: "outbox", Value: 1}, {Key: "data", Value: 1}}))
 	require.NoError(t, err)
 	places := map[string][]string{} // "execution@version" locations by operation ID
+	numbers := map[int64]bool{}
 	for cur.Next(ctx) {
 		var doc struct {
 			ID      string `bson:"_id"`
@@ -254,6 +255,11 @@ func (c *commitWorkload) check(t *testing.T, db *mongo.Database) {
 			var event struct{ Op string }
 			require.NoError(t, bson.UnmarshalExtJSON([]byte(e.Event), false, &event))
 			places[event.Op] = append(places[event.Op], fmt.Sprintf("%s@%d", doc.ID, i+1))
+			if numbers[e.Seq] {
+				t.Logf("sequence number %d was assigned twice", e.Seq)
+				c.record.Doubled++
+			}
+			numbers[e.Seq] = true
 			if i > 0 && doc.Outbox[i-1].Seq >= e.Seq {
 				c.record.Reordered++
 			}

@@ -205,6 +205,7 @@ func (h *history) effectiveOps(stored map[string][]string) (ops []porcupine.Oper
 
 // historyRecord is the report line for one checked history.
 type historyRecord struct {
+	Version    string `json:"version,omitempty"`
 	History    string `json:"history"` // description of the fault
 	Kind       string `json:"kind"`
 	Topology   string `json:"topology"`

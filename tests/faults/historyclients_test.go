@@ -221,7 +221,7 @@ func (r *registerWorkload) check(t *testing.T, store *mongostore.Store, db *mong
 			r.record.Wrong++
 		}
 	}
-	r.history.check(t, stored, &historyRecord{History: r.record.Fault, Kind: r.record.Kind, Topology: r.record.Topology})
+	r.history.check(t, stored, &historyRecord{History: r.record.Fault, Kind: r.record.Kind, Topology: r.record.Topology, Version: r.record.Version})
 	t.Logf("%d calls failed before anything was written", r.failures.Load())
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -176,6 +177,7 @@ func (e *outboxWorkload) check(t *testing.T, store *outbox.Store, db *mongo.Data
 		}
 		require.NoError(t, cur.Decode(&doc))
 		status[doc.ID] = doc.Status
+		assert.NotEqual(t, "dead", doc.Status, "no delivery may be dead-lettered: %s", cur.Current)
 	}
 	require.NoError(t, cur.Err())
 	orders := readIDs(ctx, t, db.Collection("orders"))

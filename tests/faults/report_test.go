@@ -10,8 +10,9 @@ import (
 // faultRecord is the report line for one workload under one kind of fault.
 type faultRecord struct {
 	Fault       string `json:"fault"`
-	Topology    string `json:"topology"` // standalone, replica set of one, replica set of three
-	Store       string `json:"store"`    // executions, relay, outbox
+	Topology    string `json:"topology"`          // standalone, replica set of one, replica set of three, sharded cluster
+	Version     string `json:"version,omitempty"` // of MongoDB; set on a sharded cluster
+	Store       string `json:"store"`             // executions, relay, outbox
 	Kind        string `json:"kind"`
 	Duration    string `json:"duration"`
 	Injected    int64  `json:"injected"`

@@ -1,6 +1,7 @@
 package faults_test
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"sync"
@@ -21,8 +22,10 @@ import (
 type workloadConfig struct {
 	fault, kind, topology string
 	seed                  uint64
-	committers            int // number of workers that commit executions
-	workersPerRole        int // number of workers in each other role: emitting, relaying, publishing, consuming
+	committers            int            // number of workers that commit executions
+	commitSlots           int            // number of executions that they share; defaults to 64
+	seqBlocks             map[string]int // Config.SeqBlock by store; defaults to 0
+	workersPerRole        int            // number of workers in each other role: emitting, relaying, publishing, consuming
 	transactions          bool
 	requireSlowPaths      bool                                         // fail, rather than only log, if a scheduler slow path is never taken
 	checkClient           *mongo.Client                                // used for setup and checks
@@ -79,16 +82,16 @@ func (c workloadConfig) random(stream int) *rand.Rand {
 func (c workloadConfig) startCommits(ctx context.Context, t *testing.T, w *workloads) {
 	t.Helper()
 	r := c.addRecord(w)
-	work := newCommitWorkload(64, r)
+	work := newCommitWorkload(cmp.Or(c.commitSlots, 64), r)
 	w.failed = func() int64 { return work.failures.Load() + atomic.LoadInt64(&r.Unknown) }
-	require.NoError(t, newExecutionStore(t, c.checkClient, r.Store).Setup(t.Context()))
-	work.loadsMayBeStale = c.kind == "failover"
+	require.NoError(t, c.newExecutionStore(t, c.checkClient, r.Store).Setup(t.Context()))
+	work.loadsMayBeStale = c.kind == "failover" || c.kind == shardFailover
 	sharedStores := map[*mongo.Client]*mongostore.Store{}
 	for i := range c.committers {
 		client := c.client(r.Store, i)
 		s := sharedStores[client]
 		if s == nil {
-			s = newExecutionStore(t, client, r.Store)
+			s = c.newExecutionStore(t, client, r.Store)
 			if c.batches != nil {
 				sharedStores[client] = s
 				w.workers.Go(func() { work.runBursts(ctx, t, s, c.batches, i, c.random(2000+i)) })
@@ -120,15 +123,15 @@ func (c workloadConfig) startRelays(ctx context.Context, t *testing.T, w *worklo
 	t.Helper()
 	r := c.addRecord(w)
 	work := newRelayWorkload(16, r, newSlowHandlers(ctx, c.seed))
-	direct := newExecutionStore(t, c.checkClient, r.Store)
+	direct := c.newExecutionStore(t, c.checkClient, r.Store)
 	require.NoError(t, direct.Setup(t.Context()))
-	bursts, refiller := c.random(500), newExecutionStore(t, c.client(r.Store, 0), r.Store)
+	bursts, refiller := c.random(500), c.newExecutionStore(t, c.client(r.Store, 0), r.Store)
 	for n := range slowSlots {
 		work.emitSlow(t, direct, n, bursts)
 	}
 	w.workers.Go(func() { work.refillSlow(ctx, t, refiller, bursts) })
 	for i := range c.workersPerRole {
-		s := newExecutionStore(t, c.client(r.Store, i), r.Store)
+		s := c.newExecutionStore(t, c.client(r.Store, i), r.Store)
 		w.workers.Go(func() { work.emits.runWorker(ctx, t, s, i, c.random(100+i)) })
 		if i < (c.workersPerRole+1)/2 {
 			w.workers.Go(func() { work.runRelay(ctx, t, s, fewWorkers(i)) })
@@ -171,7 +174,12 @@ func (c workloadConfig) startOutbox(ctx context.Context, t *testing.T, w *worklo
 
 func newExecutionStore(t *testing.T, client *mongo.Client, database string) *mongostore.Store {
 	t.Helper()
-	s, err := mongostore.New(client, mongostore.Config{Database: database})
+	return workloadConfig{}.newExecutionStore(t, client, database)
+}
+
+func (c workloadConfig) newExecutionStore(t *testing.T, client *mongo.Client, database string) *mongostore.Store {
+	t.Helper()
+	s, err := mongostore.New(client, mongostore.Config{Database: database, SeqBlock: c.seqBlocks[database]})
 	require.NoError(t, err)
 	return s
 }
