@@ -108,7 +108,7 @@ func (s *Store) awaitWritesDurable(ctx context.Context, ids ...string) error {
 	}
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	routing, err := s.executions.RequireRouting(ctx)
+	routing, err := s.executions.Routing(ctx)
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs []bson.Raw, partial bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	routing, err := s.executions.RequireRouting(ctx)
+	routing, err := s.executions.Routing(ctx)
 	if err != nil {
 		return nil, false, err
 	}
@@ -59,7 +59,7 @@ func (s *Store) readerByID(ctx context.Context) (*mongo.Collection, error) {
 	if s.cfg.WriteConcern.W != "majority" || mongo.SessionFromContext(ctx) != nil {
 		return s.executions.Collection, nil
 	}
-	routing, err := s.executions.RequireRouting(ctx)
+	routing, err := s.executions.Routing(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -123,7 +123,7 @@ func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) 
 func (s *Store) updateExecutions(ctx context.Context, n int, build func(from, to int) (bson.D, any)) (*mongo.BulkWriteResult, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	routing, err := s.executions.RequireRouting(ctx)
+	routing, err := s.executions.Routing(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -153,7 +153,10 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 		return nil
 	}
 	ctx = withoutSession(ctx)
-	if s.usesRuns(ctx) {
+	switch usesRuns, err := s.usesRuns(ctx); {
+	case err != nil:
+		return err
+	case usesRuns:
 		return s.runAllocators.allocate(ctx, &a.Commit)
 	}
 	first, err := s.seqAllocator.Allocate(ctx, count, a.Base.SeqHigh)

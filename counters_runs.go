@@ -25,13 +25,14 @@ func newRunAllocators(s *Store) (all runAllocators) {
 }
 
 // usesRuns reports whether executions own runs of sequence numbers. Runs relieve the shard that holds the counters.
-func (s *Store) usesRuns(ctx context.Context) bool {
+func (s *Store) usesRuns(ctx context.Context) (bool, error) {
 	if s.cfg.SeqBlock <= 1 {
-		return false
+		return false, nil
 	}
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	return s.executions.Routing(ctx).IsSharded()
+	routing, err := s.executions.Routing(ctx)
+	return err == nil && routing.IsSharded(), err
 }
 
 // allocate gives a commit its sequence numbers, and the ends of the runs that hold them.

@@ -148,7 +148,7 @@ func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, now float64) (matched int, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	routing, err := s.executions.RequireRouting(ctx)
+	routing, err := s.executions.Routing(ctx)
 	if err != nil {
 		return 0, err
 	}

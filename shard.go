@@ -73,8 +73,8 @@ func (s *Store) Shard(ctx context.Context, opts ShardOptions) error {
 func (s *Store) checkShardKeys(ctx context.Context) error {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	if !s.executions.Routing(ctx).IsSharded() {
-		return nil
+	if routing, err := s.executions.Routing(ctx); err != nil || !routing.IsSharded() {
+		return err
 	}
 	return shardkey.ByID.Check(ctx, s.executions.Collection, s.counters.Collection)
 }

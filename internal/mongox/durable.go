@@ -77,16 +77,9 @@ func (c *DurableCollection) IsStandalone(ctx context.Context) bool {
 	return standalone
 }
 
-// Routing returns the Routing for the server, or sharding.Direct while the server does not answer. Only the first
+// Routing returns the Routing for the server, or [ErrNotSent] while the server does not answer. Only the first
 // successful call sends a command.
-func (c *DurableCollection) Routing(ctx context.Context) sharding.Routing {
-	routing, _ := c.topology.routing(ctx) // the caller's own command reports an unavailable server
-	return routing
-}
-
-// RequireRouting is like Routing, but returns [ErrNotSent] while the server does not answer. The caller then neither
-// waits for the server a second time nor sends a router a command that is unsafe there.
-func (c *DurableCollection) RequireRouting(ctx context.Context) (sharding.Routing, error) {
+func (c *DurableCollection) Routing(ctx context.Context) (sharding.Routing, error) {
 	return c.topology.routing(ctx)
 }
 
@@ -103,7 +96,7 @@ func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 		return send(ctx, c.Collection)
 	}
 	if c.standaloneColl == nil {
-		routing, err := c.RequireRouting(ctx)
+		routing, err := c.Routing(ctx)
 		if err != nil {
 			return err
 		}
