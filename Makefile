@@ -35,7 +35,11 @@ RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm
 PARALLEL = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
 
 # The slowest packages start first, so that none is left running alone at the end.
-ALL_PKGS = ./tests/store ./outbox ./...
+ALL_PKGS = $$($(GO) list -e ./tests/store ./outbox ./... | grep -v /tests/sharded)
+
+# The part of test/sharded that CI runs: contract topics and outbox tests whose commands differ most behind a router.
+SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|Targeting
+SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestTakeover|TestTransactionalHandlers
 
 # Non-empty if PKGS or -run selects a subset of the tests; the other modules are then skipped.
 NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
@@ -83,8 +87,22 @@ test: ## run the quick suite: every package, and each contract topic once
 test/all: ## run the full suite under the race detector; needs Python, and Chromium for the browser tests
 	@echo "mongostore: building the full suite (the first build takes minutes), $(if $(RACE),with,without) -race"
 	@$(TOOLS)
-	@$(WITHMONGO) -memory -- $(TEST) all -timeout 40m -parallel $(PARALLEL) $(RACE) $(TESTFLAGS) $(or $(PKGS),$$($(GO) list -e $(ALL_PKGS) | grep -v /tests/faults))
+	@$(WITHMONGO) -memory -- $(TEST) all -timeout 40m -parallel $(PARALLEL) $(RACE) $(TESTFLAGS) $(or $(PKGS),$$(printf '%s\n' $(ALL_PKGS) | grep -v /tests/faults))
 	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser)
+
+.PHONY: test/sharded test/sharded/quick
+test/sharded test/sharded/quick: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
+test/sharded: ## run the store contract, the outbox suite and the tests of shard failures on sharded clusters
+	@echo "mongostore: testing on sharded clusters (the first build takes minutes)"
+	@$(TOOLS)
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-contract -timeout 30m -parallel 6 -run TestContract $(TESTFLAGS) ./tests/store
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded -p 1 -timeout 30m -parallel 4 $(TESTFLAGS) ./tests/sharded ./examples/orders
+
+test/sharded/quick: ## run the part of test/sharded that CI runs
+	@$(TOOLS)
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX))$$' ./tests/store ./outbox
+	@$(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
 
 .PHONY: test/otel
 test/otel: ## test the otelmongostore module
@@ -190,5 +208,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint build cover test/all test/faults fuzz demo demo/shop ## run the CI checks, except the MongoDB 8 and Docker passes
+verify: fmt/check vet lint build cover test/all test/sharded/quick test/faults fuzz demo demo/shop ## run the CI checks, except the MongoDB 8 and Docker passes
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench
