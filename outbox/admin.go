@@ -131,7 +131,7 @@ func (q adminQueries) Named(ctx context.Context, id string) ([]Delivery, error) 
 	for _, handler := range asStrings(events[id].Lookup("handlers")) {
 		ids = append(ids, handler+":"+id)
 	}
-	docs, err := q.findByFieldValues(ctx, q.deliveries, "_id", ids)
+	docs, err := q.findByIDs(ctx, q.deliveries, ids)
 	if err != nil {
 		return nil, wrapErr("read event", err)
 	}

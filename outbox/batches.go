@@ -17,10 +17,10 @@ func splitIntoCommandBatches(names []string) [][]string {
 	return mongox.SplitBatches(names, func(name string) int { return len(name) + bsonStringOverheadBytes })
 }
 
-// findByFieldValues returns the documents whose field equals any of values, using several commands if necessary.
-func (s *Store) findByFieldValues(ctx context.Context, coll *mongo.Collection, field string, values []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
-	for _, chunk := range splitIntoCommandBatches(values) {
-		docs, err := s.find(ctx, coll, kv(field, inOperatorCondition(chunk)), opts...)
+// findByIDs returns the documents with the given IDs, using several commands if necessary.
+func (s *Store) findByIDs(ctx context.Context, coll *mongo.Collection, ids []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
+	for _, chunk := range splitIntoCommandBatches(ids) {
+		docs, err := s.find(ctx, coll, kv("_id", inOperatorCondition(chunk)), opts...)
 		if err != nil {
 			return nil, err
 		}

@@ -40,7 +40,7 @@ func requireNextAfterCrash(t *testing.T, b *bundle, first *outbox.Delivery, know
 		updates = 2 // behind a router, the successor is unblocked by a command of its own
 	}
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-		if m.Command == "update" && int(m.N) <= updates {
+		if m.Command == "update" && m.N <= updates {
 			return mongotest.Pass
 		}
 		crash()

@@ -151,7 +151,7 @@ func (s *Store) decodeDeliveryForListing(doc bson.Raw) *Delivery {
 
 // readEventsByID may miss an event whose shard commits late; see confirmMissingEvents.
 func (s *Store) readEventsByID(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
-	docs, err := s.findByFieldValues(ctx, s.events, "_id", ids)
+	docs, err := s.findByIDs(ctx, s.events, ids)
 	return indexDocsByID(docs), err
 }
 

@@ -45,7 +45,7 @@ var idempotentTests = tests{
 		b.append(t, withPayload("secret-1", "h", "g"))
 		require.NoError(t, appendInTxn(t.Context(), s, withPayload("secret-1", "h", "g")))
 		require.Empty(t, log.String(), "an identical payload logs no warning")
-		for i, many := range []int{0, 1, 70} {                             // covers each way of detecting known events
+		for i, many := range []int{0, 1, 70} { // covers each way of detecting known events
 			id := fmt.Sprint("with-", many)
 			require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
 				if err := insert(ctx, b.business(), id); err != nil {

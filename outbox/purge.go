@@ -129,7 +129,7 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 			deliveryIDs = append(deliveryIDs, h+":"+id)
 		}
 	}
-	left, err := s.findByFieldValues(ctx, s.deliveries, "_id", deliveryIDs, options.Find().SetProjection(kv("event_id", 1)))
+	left, err := s.findByIDs(ctx, s.deliveries, deliveryIDs, options.Find().SetProjection(kv("event_id", 1)))
 	if err != nil {
 		return 0, err
 	}

@@ -87,7 +87,7 @@ func (q *routerQueries) readLeasedEvents(ctx context.Context, p *poller, ids []s
 }
 
 func (q *routerQueries) confirmMissingEvents(ctx context.Context, ids []string, found map[string]bson.Raw) error {
-	docs, err := q.findByFieldValues(ctx, q.routing().WholeTransactionReader(q.events), "_id", itemsNotInSet(ids, found))
+	docs, err := q.findByIDs(ctx, q.routing().WholeTransactionReader(q.events), itemsNotInSet(ids, found))
 	maps.Copy(found, indexDocsByID(docs))
 	return err
 }

@@ -23,7 +23,7 @@ type routerQueries struct {
 }
 
 func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error) {
-	docs, err := q.findByFieldValues(ctx, q.routing().WholeTransactionReader(q.deliveries), "_id", ids,
+	docs, err := q.findByIDs(ctx, q.routing().WholeTransactionReader(q.deliveries), ids,
 		options.Find().SetProjection(kv(shardKeyField, 1, "token", 1)))
 	holders := make(map[string]bool, len(tokens))
 	hasToken := func(doc bson.Raw) bool {

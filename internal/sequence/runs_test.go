@@ -68,8 +68,8 @@ func TestConcurrentRunsShareABlock(t *testing.T) {
 		wg.Go(func() {
 			first, _, err := a.Allocate(t.Context(), RunRequest{Count: 1})
 			_, twice := seen.LoadOrStore(first, true)
-			assert.NoError(t, err)
 			assert.False(t, twice)
+			assert.NoError(t, err)
 		})
 	}
 	wg.Wait()

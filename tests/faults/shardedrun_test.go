@@ -110,7 +110,8 @@ func (r *shardedRun) shardStores(t *testing.T) {
 		store := newExecutionStore(t, r.client, db)
 		calls.Go(func() { assert.NoError(t, store.Shard(t.Context(), mongostore.ShardOptions{}), db) })
 	}
-	assert.NoError(t, newOutboxStore(t, r.client, outboxDatabase).Shard(t.Context()))
+	events := newOutboxStore(t, r.client, outboxDatabase)
+	calls.Go(func() { assert.NoError(t, events.Shard(t.Context())) })
 	calls.Wait()
 	for _, c := range shardedCollections {
 		retryMigration(t, func() error { return mongod.Distribute(t.Context(), r.client, c.db+"."+c.name) })

@@ -2,6 +2,7 @@ package sharded_test
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"testing"
@@ -29,7 +30,7 @@ func TestADeadShardFailsNoCallForAHealthyOne(t *testing.T) {
 	c.Shard(1).Node(0).Kill()
 	commands.Reset()
 
-	// Each round starts a call for the dead shard beside each healthy one, so that they share commands.
+	// The first round also makes calls for the dead shard, which share commands with the others.
 	var doomed, working sync.WaitGroup
 	doomedCtx, stopDoomed := context.WithCancel(t.Context())
 	for i := range callers {
@@ -42,14 +43,13 @@ func TestADeadShardFailsNoCallForAHealthyOne(t *testing.T) {
 				}
 				exe := newExecution(id)
 				beside(func() { _, _ = store.Commit(doomedCtx, newExecution(dead[callers+i]), mongostore.Changes{}) })
-				_, err := store.Commit(t.Context(), exe, mongostore.Changes{})
-				assert.NoError(t, err, "first commit")
+				_, insertErr := store.Commit(t.Context(), exe, mongostore.Changes{})
 				beside(func() { _ = store.Load(doomedCtx, dead[i], &execution{}) })
-				assert.NoError(t, store.Load(t.Context(), id, exe), "load")
+				loadErr := store.Load(t.Context(), id, exe)
 				beside(func() { _, _ = store.Commit(doomedCtx, existing[i], mongostore.Changes{}) })
-				_, err = store.Commit(t.Context(), exe, mongostore.Changes{})
-				assert.NoError(t, err, "second commit")
+				_, updateErr := store.Commit(t.Context(), exe, mongostore.Changes{})
 				assert.EqualValues(t, 2, exe.Version)
+				assert.NoError(t, errors.Join(insertErr, loadErr, updateErr))
 			}
 		})
 	}

@@ -97,7 +97,7 @@ func TestRelayDeliversWhileNotificationsBackOff(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- relay.Run(ctx) }()
-	defer func() { stop(); <-ended }()
+	defer func() { stop(); require.NoError(t, <-ended) }()
 
 	f.sent.Reset()
 	start := time.Now()
