@@ -144,8 +144,10 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	case cause != nil && !isOutcomeUnknown(cause) && !isDocumentFull(cause):
 		return nil, cause
 	case isOutcomeUnknown(cause):
-		if err := s.awaitClaimDurable(ctx, token, executionIDs(candidates)...); err != nil {
-			return s.salvageLeases(ctx, candidates, token, err)
+		if err := s.awaitClaimDurable(ctx, executionIDs(candidates)...); err != nil {
+			leases, err := s.salvageLeases(ctx, candidates, token, err)
+			s.trackTimedOutClaim(token, executionIDs(candidatesNotLeased(candidates, leases))...) // a later claim releases these
+			return leases, err
 		}
 	}
 	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
@@ -181,12 +183,10 @@ func (s *Store) salvageLeases(ctx context.Context, candidates []*Lease, token st
 	}
 	ids := executionIDs(candidates)
 	docs, _, err := s.pollExecutionDocs(ctx, document.LeasedQuery(ids, token))
-	if err != nil || len(docs) == 0 {
+	if err != nil {
 		return nil, claimInterruptedError{cause}
 	}
-	leases := s.decodeLeases(ctx, docs, ids, s.now())
-	s.untrackTimedOutClaim(token, executionIDs(leases))
-	return leases, claimInterruptedError{cause}
+	return s.decodeLeases(ctx, docs, ids, s.now()), claimInterruptedError{cause}
 }
 
 func candidatesNotLeased(candidates, taken []*Lease) []*Lease {
@@ -291,7 +291,8 @@ func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, par
 // readBackLeasedDocument checks whether a claim that returned an error has leased the execution anyway. It
 // returns the document if the document holds the given lease token, and an error otherwise.
 func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
-	if err := s.awaitClaimDurable(ctx, token, id); err != nil {
+	if err := s.awaitClaimDurable(ctx, id); err != nil {
+		s.trackTimedOutClaim(token, id)
 		return nil, err
 	}
 	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery([]string{id}, token))

@@ -88,14 +88,15 @@ func (s *Store) runWriteWithLockTimeout(ctx context.Context, write func(context.
 	return s.runWriteAndRecordLatency(ctx, write)
 }
 
-// awaitClaimDurable waits until a read can see every lease that a failed claim has taken. If the wait fails, as
-// when one shard of several is lost, a later claim releases these leases.
-func (s *Store) awaitClaimDurable(ctx context.Context, token string, ids ...string) error {
-	err := s.awaitWritesDurable(ctx, ids...)
-	if err != nil {
-		s.trackTimedOutClaim(token, ids...)
+// awaitClaimDurable waits until a read can see every lease that a failed claim has taken. On a sharded cluster it
+// leaves time for salvageLeases.
+func (s *Store) awaitClaimDurable(ctx context.Context, ids ...string) error {
+	if deadline, ok := ctx.Deadline(); ok && s.isSharded() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, min(s.cfg.OpTimeout, time.Until(deadline)/2))
+		defer cancel()
 	}
-	return err
+	return s.awaitWritesDurable(ctx, ids...)
 }
 
 // awaitWritesDurable waits until earlier writes to the executions are as durable as Config.WriteConcern requires.
@@ -152,14 +153,6 @@ func (s *Store) trackTimedOutClaim(token string, ids ...string) {
 	}
 	for _, id := range ids {
 		s.timedOutClaims.trackedUntil[timedOutClaim{id, token}] = time.Now().Add(2 * s.cfg.OpTimeout)
-	}
-}
-
-func (s *Store) untrackTimedOutClaim(token string, ids []string) {
-	s.timedOutClaims.mu.Lock()
-	defer s.timedOutClaims.mu.Unlock()
-	for _, id := range ids {
-		delete(s.timedOutClaims.trackedUntil, timedOutClaim{id, token})
 	}
 }
 

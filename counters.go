@@ -156,7 +156,7 @@ func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.N
 // with the lowest IDs (often the oldest) are checked.
 func (c *sequenceCounters) mayHaveUsedSequenceNumbers(ctx context.Context, kind document.Kind) (bool, error) {
 	docs, err := c.store.findExecutionDocs(ctx, document.LowestIDsQuery(1000))
-	if mongox.HasCode(err, mongox.CodeUnauthorized) {
+	if mongox.HasCode(err, mongox.CodeUnauthorized) || err != nil && c.store.isSharded() && ctx.Err() == nil { // a shard may be unavailable
 		return true, nil // the executions cannot be read, so assume that numbers were used; at worst the counter skips some
 	}
 	return slices.ContainsFunc(docs, func(doc bson.Raw) bool { return document.MayHaveSeqs(doc, kind) }), err

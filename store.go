@@ -88,7 +88,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 }
 
 func (s *Store) initBatchers(cfg batch.Config) {
-	cfg.WithTimeout, cfg.PauseIfOverdue = s.withOpTimeout, s.isSharded // one unavailable shard would delay every batch
+	cfg.WithTimeout, cfg.IsSharded = s.withOpTimeout, s.isSharded
 	loads, inserts, updates := cfg, cfg, cfg
 	loads.ReadOnly = true
 	// batch.Inserts itself interrupts a command that a transaction blocks, but not one that waits for a shard.

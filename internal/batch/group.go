@@ -42,8 +42,9 @@ type Config struct {
 	WithTimeout func(context.Context) (context.Context, context.CancelFunc) // applies the timeout of one command
 	// KeepWaiting, if not nil, reports whether a caller should go on waiting for an overdue batch.
 	KeepWaiting func(context.Context) bool
-	// PauseIfOverdue, if not nil, reports whether requests should go alone for a while after an overdue batch.
-	PauseIfOverdue func() bool
+	// IsSharded, if not nil, reports whether one unavailable shard can hold up a batch. A request is then overdue
+	// while it still has half its time, and requests go alone for a while after an overdue batch.
+	IsSharded func() bool
 	// ReadOnly means that requests have no effect. An overdue request is then sent again, and a batch is
 	// cancelled once no caller waits for it.
 	ReadOnly bool
@@ -90,6 +91,9 @@ func New[Request, Value any](sender Sender[Request, Value], cfg Config) *Group[R
 	if cfg.NewTimer == nil {
 		cfg.NewTimer = time.NewTimer
 	}
+	if cfg.IsSharded == nil {
+		cfg.IsSharded = func() bool { return false }
+	}
 	limits := load{maxInFlight: cmp.Or(cfg.MaxInFlight, max(4, 2*runtime.GOMAXPROCS(0))), slotTimeout: cmp.Or(cfg.SlotTimeout, 100*time.Millisecond)}
 	return &Group[Request, Value]{cfg: cfg, sender: sender, load: limits}
 }
@@ -130,6 +134,9 @@ func (g *Group[Request, Value]) startOrEnqueue(ctx context.Context, request Requ
 // await returns the result of a queued call. If no other call has joined it, await instead returns the command
 // that the caller must send and finish. That way, a lone request keeps its own context and errors.
 func (g *Group[Request, Value]) await(ctx context.Context, c *call[Request, Value], overdueAfter time.Duration) (result Result[Value], own *command) {
+	if deadline, ok := ctx.Deadline(); ok && g.cfg.IsSharded() {
+		overdueAfter = min(overdueAfter, time.Until(deadline)/2)
+	}
 	timeout := g.cfg.NewTimer(overdueAfter)
 	defer timeout.Stop()
 	for {
@@ -160,7 +167,7 @@ func (g *Group[Request, Value]) stopWaiting(c *call[Request, Value], cause error
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	overdue := errors.Is(cause, errOverdue)
-	if overdue && c.command != nil && c.command.requests > 1 && g.cfg.PauseIfOverdue != nil && g.cfg.PauseIfOverdue() {
+	if overdue && c.command != nil && c.command.requests > 1 && g.cfg.IsSharded() {
 		g.pause.start(time.Now())
 	}
 	switch {

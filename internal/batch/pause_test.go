@@ -1,7 +1,9 @@
 package batch
 
 import (
+	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -22,4 +24,27 @@ func TestPauseGrowsWhileBatchesStayOverdue(t *testing.T) {
 	}
 	p.start(now.Add(time.Minute))
 	require.Equal(t, minPause, p.length)
+}
+
+func TestShardedRequestIsOverdueBeforeItsDeadline(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newGroupFixture(t, 1)
+		f.cfg.ReadOnly, f.cfg.IsSharded = true, func() bool { return true }
+		ctx, cancel := context.WithTimeout(t.Context(), 80*time.Millisecond)
+		defer cancel()
+		first := f.call(1)
+		for request := range 2 {
+			go func() { _, _ = f.Do(ctx, request) }()
+		}
+		synctest.Wait()
+		close(first[0].release)
+		stuck := <-f.commands
+		require.Len(t, stuck.requests, 2)
+
+		time.Sleep(41 * time.Millisecond)
+		alone := f.call(5)
+		require.Equal(t, []int{1, 1, 1, 1, 1, 1, 1}, sizes(alone), "the two overdue requests and the new ones go alone")
+		f.answer(append(alone, stuck)...)
+	})
 }

@@ -29,10 +29,10 @@ type sendPacer struct {
 	quiet      time.Duration // the period that the latest notification announced, or 0
 }
 
-// beginSend returns the quiet period to announce in a notification that is sent at now. It calls mayBackOff only
-// under sustained load.
-func (p *sendPacer) beginSend(now time.Time, mayBackOff func() bool) time.Duration {
-	if now.Sub(p.nextSendAt) > quietWakeInterval {
+// beginSend returns the quiet period to announce in a notification that is sent at now, and that stands for the
+// given number of Notify calls. It calls mayBackOff only under sustained load.
+func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) time.Duration {
+	if isTrickle := time.Duration(calls)*minQuietPeriod < p.quiet; isTrickle || now.Sub(p.nextSendAt) > quietWakeInterval {
 		p.busySends, p.quiet = 0, 0
 	}
 	if p.busySends++; p.busySends > sendsBeforeBackoff && mayBackOff() {

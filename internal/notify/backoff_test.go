@@ -16,7 +16,7 @@ import (
 func sendRepeatedly(p *sendPacer, n int, delay time.Duration, sharded bool) (quiet []int64) {
 	for range n {
 		now := p.nextSendAt.Add(delay)
-		quiet = append(quiet, p.beginSend(now, func() bool { return sharded }).Milliseconds())
+		quiet = append(quiet, p.beginSend(now, 10, func() bool { return sharded }).Milliseconds())
 		p.endSend(now, nil)
 	}
 	return quiet
@@ -32,6 +32,9 @@ func TestSenderBacksOffOnlyUnderSustainedLoadBehindARouter(t *testing.T) {
 	widening := append(make([]int64, sendsBeforeBackoff), 100, 200, 400, 800, 1000, 1000)
 	require.Equal(t, widening, sendRepeatedly(&p, len(widening), 0, true))
 	require.Equal(t, []int64{0}, sendRepeatedly(&p, 1, time.Second, true), "a pause ends the backoff")
+
+	sendRepeatedly(&p, 20, 0, true)
+	require.Zero(t, p.beginSend(p.nextSendAt, 9, func() bool { return true }), "so does a rate below ten calls per second")
 
 	sendRepeatedly(&p, 20, 0, true)
 	now := p.nextSendAt

@@ -48,6 +48,7 @@ type Notifier struct {
 
 	mu                       sync.Mutex
 	unsentDueTime            float64            // earliest due time that awaits sending; neverDue if there is none
+	unsentCalls              int                // calls of Notify since the last send
 	cancelPausesBetweenSends context.CancelFunc // makes sendLoop stop pausing between notifications
 	sendLoopDone             chan struct{}      // closed when sendLoop exits; nil if it is not running
 	sendPausedUntil          time.Time
@@ -105,6 +106,7 @@ func (n *Notifier) Notify(due float64) {
 	if time.Now().Before(n.sendPausedUntil) {
 		return
 	}
+	n.unsentCalls++
 	if n.unsentDueTime = min(n.unsentDueTime, due); n.sendLoopDone != nil {
 		return
 	}
@@ -118,8 +120,9 @@ func (n *Notifier) sendLoop(throttle context.Context) {
 	for pending := true; pending; pending = n.shouldSendLoopContinue() {
 		wait.For(throttle, time.Until(n.pacer.nextSendAt))
 		ctx, cancel := context.WithTimeout(context.Background(), sendTimeout)
-		quiet := n.pacer.beginSend(time.Now(), func() bool { return n.isSharded(ctx) })
-		err := n.insertNotification(ctx, n.takeUnsentDueTime(), quiet)
+		due, calls := n.takeUnsent()
+		quiet := n.pacer.beginSend(time.Now(), calls, func() bool { return n.isSharded(ctx) })
+		err := n.insertNotification(ctx, due, quiet)
 		n.pacer.endSend(time.Now(), err)
 		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.isCollectionUncapped(ctx) {
 			n.pauseSending()
@@ -128,11 +131,12 @@ func (n *Notifier) sendLoop(throttle context.Context) {
 	}
 }
 
-func (n *Notifier) takeUnsentDueTime() (due float64) {
+func (n *Notifier) takeUnsent() (due float64, calls int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	due, n.unsentDueTime = n.unsentDueTime, neverDue
-	return due
+	due, calls = n.unsentDueTime, n.unsentCalls
+	n.unsentDueTime, n.unsentCalls = neverDue, 0
+	return due, calls
 }
 
 // shouldSendLoopContinue reports whether a notification is pending. If none is, it marks sendLoop as finished.

@@ -21,15 +21,16 @@ var errLost = errors.New("lost")
 // fakeJob is one unit of work in a simulated store.
 type fakeJob struct {
 	runner.Item
-	duration time.Duration
-	due      time.Duration // offset from the start of the simulation, like the times below
-	leased   bool
-	claimed  time.Duration
-	started  time.Duration
-	ended    time.Duration
-	runs     int
-	releases int
-	cause    error // cancellation cause of the job's context
+	duration    time.Duration
+	due         time.Duration // offset from the start of the simulation, like the times below
+	leased      bool
+	claimed     time.Duration
+	started     time.Duration
+	ended       time.Duration
+	runs        int
+	releases    int
+	unreachable bool  // renewals hang, as for a job on an unavailable shard
+	cause       error // cancellation cause of the job's context
 }
 
 // fakeSource is an in-memory Source that several runners share. It must be created inside a synctest bubble.
@@ -141,7 +142,11 @@ func (src *fakeSource) ClaimOne(context.Context, string, runner.Demand) ([]*fake
 	return nil, nil
 }
 
-func (src *fakeSource) Extend(ctx context.Context, _ []*fakeJob) ([]*fakeJob, error) {
+func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob, error) {
+	if slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
 	return nil, cmp.Or(src.command(ctx, func() {}), src.extendErr)
 }
 

@@ -37,21 +37,22 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	if len(leases) == 0 {
 		return
 	}
-	if st.extendLeases(ctx, leases) == nil {
+	timeout := st.cfg.LeaseFor / 8 // leaves as long again for a retry, before the handlers are cancelled
+	if st.extendLeases(ctx, leases, timeout) == nil {
 		return
 	}
-	// The bulk renewal failed, perhaps because of one locked document. Renew each lease separately.
-	errs := make([]error, len(leases))
-	RunConcurrently(len(leases), func(i int) { errs[i] = st.extendLeases(ctx, leases[i:i+1]) })
+	// The bulk renewal failed, perhaps because of a locked document or an unavailable shard. Renew each lease
+	// separately. The calls share the time, so that those that hang cannot keep the others from starting.
+	errs, rounds := make([]error, len(leases)), (len(leases)+maxConcurrentCalls-1)/maxConcurrentCalls
+	RunConcurrently(len(leases), func(i int) { errs[i] = st.extendLeases(ctx, leases[i:i+1], timeout/time.Duration(rounds)) })
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(errs), "error", errs[0])
 	}
 }
 
-// extendLeases renews leases on the server, and cancels the job of any lease that turns out to be lost. The
-// command has a short timeout, which leaves time for a retry before the leases expire.
-func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
-	ctx, cancel := context.WithTimeout(ctx, st.cfg.LeaseFor/8)
+// extendLeases renews leases on the server, and cancels the job of any lease that turns out to be lost.
+func (st *runState[T]) extendLeases(ctx context.Context, leases []T, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	sent := time.Now()
 	lost, err := st.source.Extend(ctx, leases)

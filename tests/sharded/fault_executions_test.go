@@ -171,7 +171,7 @@ func TestClaimWaitsForTheMajorityOfItsShard(t *testing.T) {
 	t.Parallel()
 	c := startExecutionsCluster(t)
 	lagging := 1 - c.ShardOf(c.db, "executions", "") // not the shard that a write to the empty ID reaches
-	store, id := c.open(), c.idsOn(lagging, 1)[0]
+	store, id := c.openOn(c.Client(), mongostore.Config{OpTimeout: time.Minute}), c.idsOn(lagging, 1)[0]
 	c.create(store, id, 1)
 
 	shard := c.Shard(lagging).Client()

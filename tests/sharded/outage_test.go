@@ -5,11 +5,13 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -67,7 +69,7 @@ func TestClaimAndDrainReportAnUnavailableShard(t *testing.T) {
 	t.Parallel()
 	c := startExecutionsCluster(t)
 	store := c.open()
-	healthy := c.idsOn(0, 2)
+	healthy, parent := c.idsOn(0, 2), c.idsOn(0, 3)[2]
 	for _, id := range append(c.idsOn(1, 1), healthy...) {
 		c.create(store, id, 1)
 	}
@@ -78,17 +80,52 @@ func TestClaimAndDrainReportAnUnavailableShard(t *testing.T) {
 	require.Len(t, leases, 1)
 	require.Equal(t, healthy[0], leases[0].ExecutionID)
 
+	spawned := inBackground(func() error { // creates the counter for spawns, which reads executions
+		_, err := store.Commit(patientContext(t), newExecution(parent), mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "child"}}})
+		return err
+	})
 	relay, err := store.NewRelay(mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil }}, mongostore.RelayConfig{})
 	require.NoError(t, err)
 	delivered, err := relay.Drain(t.Context())
 	require.Error(t, err, "the dead shard may have due work")
 	require.Equal(t, 1, delivered)
+	require.NoError(t, receive(t, spawned))
 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
 	leases, err = store.Claim(ctx, mongostore.ClaimOptions{})
 	require.Error(t, err)
 	require.Empty(t, leases)
+}
+
+func TestClaimKeepsTheLeasesOfHealthyShards(t *testing.T) {
+	t.Parallel()
+	c := startExecutionsCluster(t)
+	healthy, lagging := c.idsOn(0, 1)[0], c.idsOn(1, 1)[0]
+	var store *mongostore.Store
+	var salvageRead atomic.Int64
+	rivalClaim := func(_ context.Context, e *event.CommandSucceededEvent) {
+		if e.RequestID == salvageRead.Load() {
+			leases, _ := store.Claim(patientContext(t), mongostore.ClaimOptions{LeaseFor: time.Hour})
+			assert.Empty(t, leases, "the rival has released the first claim's lease")
+		}
+	}
+	store = c.openOn(c.Client(options.Client().SetMonitor(&event.CommandMonitor{
+		Succeeded: rivalClaim,
+		Started: func(_ context.Context, e *event.CommandStartedEvent) {
+			if !e.Command.Lookup("filter", "lease.token").IsZero() {
+				salvageRead.CompareAndSwap(0, e.RequestID)
+			}
+		},
+	})), mongostore.Config{OpTimeout: 2 * time.Second})
+	c.create(store, lagging, 1)
+	c.create(store, healthy, 1)
+	setFailPoint(t, c.Shard(1).Client(), "disableSnapshotting", "alwaysOn")
+
+	leases, err := store.Claim(patientContext(t), mongostore.ClaimOptions{LeaseFor: time.Hour})
+	require.NoError(t, err)
+	require.Len(t, leases, 1)
+	require.Equal(t, leases[0].Token, c.stored(c.Client(), healthy).Lookup("lease", "token").StringValue())
 }
 
 // A shard without a majority answers polls, but never confirms a claim.
