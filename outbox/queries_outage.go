@@ -106,7 +106,7 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, names []string,
 	coll := q.routing().WholeTransactionReader(q.deliveries)
 	short, cancel := context.WithTimeout(ctx, lateShardTimeout)
 	defer cancel()
-	if err := q.fillKeyQueuesFrom(short, coll, names, snapshots); !mongo.IsTimeout(err) || ctx.Err() != nil {
+	if err := q.fillLeasedKeyQueues(short, coll, names, snapshots); !mongo.IsTimeout(err) || ctx.Err() != nil {
 		return snapshots, err
 	}
 	return snapshots, q.fillKeyQueuesOneByOne(ctx, coll, names, snapshots)
@@ -123,7 +123,7 @@ func (q *routerQueries) fillKeyQueuesOneByOne(ctx context.Context, coll *mongo.C
 	runner.RunConcurrently(len(names), func(i int) {
 		started := reading.Err() == nil
 		own := map[string]*keyQueueSnapshot{names[i]: snapshots[names[i]]}
-		switch errs[i] = q.fillKeyQueuesFrom(reading, coll, names[i:i+1], own); {
+		switch errs[i] = q.fillLeasedKeyQueues(reading, coll, names[i:i+1], own); {
 		case errs[i] == nil:
 			startTimeLimit()
 		case started && ctx.Err() == nil:

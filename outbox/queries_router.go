@@ -45,10 +45,7 @@ func (q *routerQueries) fillKeyQueues(ctx context.Context, names []string, snaps
 // fillKeyQueuesFrom changes no snapshot if it fails. It reads the waiting deliveries first, so that it sees one
 // that becomes pending meanwhile.
 func (q *routerQueries) fillKeyQueuesFrom(ctx context.Context, coll *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot) error {
-	waiting, err := firstOfEachGroup(ctx, "waiting_lane", names, func(names []string, limit int) ([]bson.Raw, error) {
-		return q.find(ctx, coll, q.filterByKeyQueues("waiting_lane", names), options.Find().SetLimit(int64(limit)).
-			SetSort(kv("waiting_lane", 1, "sequence", 1)).SetProjection(kv("waiting_lane", 1, "sequence", 1, "available_at", 1)))
-	})
+	waiting, err := q.findFirstWaiting(ctx, coll, names)
 	if err != nil {
 		return err
 	}
@@ -63,6 +60,29 @@ func (q *routerQueries) fillKeyQueuesFrom(ctx context.Context, coll *mongo.Colle
 		addActiveDelivery(snapshots, doc)
 	}
 	return nil
+}
+
+func (q *routerQueries) findFirstWaiting(ctx context.Context, coll *mongo.Collection, names []string) ([]bson.Raw, error) {
+	return firstOfEachGroup(ctx, "waiting_lane", names, func(names []string, limit int) ([]bson.Raw, error) {
+		return q.find(ctx, coll, q.filterByKeyQueues("waiting_lane", names), options.Find().SetLimit(int64(limit)).
+			SetSort(kv("waiting_lane", 1, "sequence", 1)).SetProjection(kv("waiting_lane", 1, "sequence", 1, "available_at", 1)))
+	})
+}
+
+// fillLeasedKeyQueues reads the waiting deliveries once more. One that starts to wait between the two reads of
+// fillKeyQueuesFrom is in neither, and would be overtaken.
+func (q *routerQueries) fillLeasedKeyQueues(ctx context.Context, coll *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot) error {
+	if err := q.fillKeyQueuesFrom(ctx, coll, names, snapshots); err != nil {
+		return err
+	}
+	waiting, err := q.findFirstWaiting(ctx, coll, names)
+	for _, doc := range waiting {
+		v := snapshots[asString(doc.Lookup("waiting_lane"))]
+		if sequence, ok := doc.Lookup("sequence").AsInt64OK(); ok && (v.firstWaitingID == "" || sequence < v.firstWaitingSequence) {
+			v.setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
+		}
+	}
+	return err
 }
 
 func (q *routerQueries) readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error) {

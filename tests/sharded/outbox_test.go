@@ -23,6 +23,7 @@ func TestOutboxShardKeyRules(t *testing.T) {
 	t.Run("OneIDOnTwoShards", f.testNamesakes)
 	t.Run("TheMajorityIsAwaitedOnTheDeliverysShard", f.testBarrier)
 	t.Run("AnUndecidedTransactionBlocksOnlyItsKey", f.testUndecidedTransaction)
+	t.Run("APredecessorThatStartsToWaitIsNotOvertaken", f.testPredecessorStartsToWait)
 }
 
 // A shard that commits a purge late still shows the old delivery when the event is published with another key.
