@@ -51,7 +51,8 @@ const (
 // has finished; Claim repairs such deliveries once a second.
 //
 // On a sharded cluster a claim takes more commands. It skips a shard that does not answer within about 500 ms if
-// the others have due deliveries. Otherwise it waits for that shard, and fails if the shard is down.
+// the others have due deliveries. Otherwise it waits for that shard, and fails if the shard is down. It
+// treats a delivery that waits for a shard to commit a transaction likewise, and fails after about 4 s.
 //
 // If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries;
 // leases it had already taken expire normally. Returns ErrInvalid if opts is invalid or ctx has an open
@@ -83,7 +84,7 @@ func (s *Store) claim(ctx context.Context, opts ClaimOptions, demand claimDemand
 	c := &claimOperation{Store: s, opts: opts, demand: demand, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
 	c.lockedDeliveries.resetIfSkipPeriodEnded()
 	err = c.run(ctx, s.newPoller(false))
-	if demand.exhaustive && len(c.claimedDeliveries) == 0 && c.poller.skippedShard.Load() && ctx.Err() == nil {
+	if demand.exhaustive && len(c.claimedDeliveries) == 0 && (c.poller.skippedShard.Load() || c.poller.omittedWork.Load()) && ctx.Err() == nil {
 		err = c.run(ctx, s.newPoller(true))
 	}
 	// If some deliveries were claimed, only log the error. A caller that got an error would ignore them, and
@@ -142,11 +143,13 @@ func (c *claimOperation) run(ctx context.Context, p *poller) error {
 
 // tolerateUnavailable returns err, unless it reports a read that has partly succeeded.
 func (c *claimOperation) tolerateUnavailable(err error) error {
-	if errors.As(err, new(*unavailableError)) {
-		c.unavailableErr = err
-		return nil
+	if !errors.As(err, new(*unavailableError)) {
+		return err
 	}
-	return err
+	if c.poller.waitsForAll || !errors.Is(err, errUndecidedTransaction) { // a late commit is normal, so only the last try fails
+		c.unavailableErr = err
+	}
+	return nil
 }
 
 // claimDeliveriesPageByPage reads due deliveries page by page and claims those that can run now.
@@ -198,7 +201,7 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	// Read the events only after leasing. Until its delivery is leased, an event can be deleted and published
 	// again with a new payload, so an earlier read could return the old payload.
 	events := func() (map[string]bson.Raw, error) {
-		return c.queries().readLeasedEvents(ctx, c.poller, mapSlice(candidates, eventIDOf))
+		return c.queries().readLeasedEvents(ctx, c.poller, candidates)
 	}
 	// Read the events in the background only if the lease write succeeded. After an error, the write may
 	// still be in flight, and an event that is not leased yet can be published again with a new payload.
@@ -328,11 +331,11 @@ func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates
 // readKeyQueuesOf reads the queues of the candidates. Those without a key are returned under the name "" if
 // they have the token.
 func (c *claimOperation) readKeyQueuesOf(ctx context.Context, candidates []storedDelivery, token string) (map[string]*keyQueueSnapshot, error) {
-	var keyQueues []string
+	var keyed []storedDelivery
 	var unkeyed []deliveryRef
 	for _, d := range candidates {
 		if d.keyQueueName != "" {
-			keyQueues = append(keyQueues, d.keyQueueName)
+			keyed = append(keyed, d)
 		} else {
 			unkeyed = append(unkeyed, d.ref)
 		}
@@ -341,7 +344,7 @@ func (c *claimOperation) readKeyQueuesOf(ctx context.Context, candidates []store
 	if len(unkeyed) > 0 {
 		unkeyedFilter = c.filterByRefs(unkeyed, kv("token", token))
 	}
-	snapshots, err := c.queries().readLeasedKeyQueues(ctx, keyQueues, unkeyedFilter)
+	snapshots, err := c.queries().readLeasedKeyQueues(ctx, c.poller, keyed, unkeyedFilter)
 	return snapshots, c.tolerateUnavailable(err)
 }
 

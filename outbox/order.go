@@ -37,11 +37,14 @@ func keyQueueName(handler, key string) string {
 	return handler + ":" + key
 }
 
+func keyQueueNameOf(d storedDelivery) string { return d.keyQueueName }
+
 type keyQueueSnapshot struct {
 	firstWaitingID       string // empty if no delivery is waiting
 	firstWaitingSequence int64
 	firstWaitingDueAt    time.Time
 	pendingOrLeased      []storedDelivery // pending and processing deliveries
+	previousIsUnfinished bool             // the delivery before the leased one is unfinished; set only behind a router
 	unavailable          bool             // the queue could not be read, so the other fields are empty
 }
 
@@ -65,7 +68,7 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 			reason = blockedByLeaseOfLaterDelivery
 		}
 	}
-	if v.firstWaitingID != "" && v.firstWaitingSequence < d.sequence {
+	if v.previousIsUnfinished || v.firstWaitingID != "" && v.firstWaitingSequence < d.sequence {
 		return blockedByPredecessor
 	}
 	return reason
@@ -123,9 +126,9 @@ func (v *keyQueueSnapshot) setFirstWaiting(id, sequence, availableAt bson.RawVal
 }
 
 // findActiveDeliveries returns the pending and processing deliveries of the named queues.
-func (s *Store) findActiveDeliveries(ctx context.Context, coll *mongo.Collection, keyQueues []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
+func (s *Store) findActiveDeliveries(ctx context.Context, keyQueues []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
 	for _, chunk := range splitIntoCommandBatches(keyQueues) {
-		docs, err := s.find(ctx, coll, s.filterByKeyQueues("active_lane", chunk), opts...)
+		docs, err := s.find(ctx, s.deliveries, s.filterByKeyQueues("active_lane", chunk), opts...)
 		if err != nil {
 			return nil, err
 		}

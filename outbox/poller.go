@@ -15,6 +15,7 @@ type poller struct {
 	store        *Store
 	waitsForAll  bool        // fail instead of skipping a shard that does not answer
 	skippedShard atomic.Bool // a result has lacked the documents of a shard
+	omittedWork  atomic.Bool // a due delivery was left out, because an undecided transaction blocks it
 }
 
 func (s *Store) newPoller(waitsForAll bool) *poller {

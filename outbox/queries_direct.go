@@ -20,8 +20,8 @@ func (q directQueries) fillKeyQueues(ctx context.Context, names []string, snapsh
 	return q.runKeyQueueCommands(ctx, keyQueueCommands(names), snapshots)
 }
 
-func (q directQueries) readLeasedKeyQueues(ctx context.Context, names []string, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
-	names, snapshots := newKeyQueueSnapshots(names)
+func (q directQueries) readLeasedKeyQueues(ctx context.Context, _ *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
+	names, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
 	commands := keyQueueCommands(names)
 	if unkeyed != nil {
 		if len(commands) == 0 {
@@ -103,8 +103,8 @@ func (directQueries) omitUnavailable(_ context.Context, _ *poller, due []storedD
 	return due, nil
 }
 
-func (q directQueries) readLeasedEvents(ctx context.Context, _ *poller, ids []string) (map[string]bson.Raw, error) {
-	return q.readEventsByID(ctx, ids)
+func (q directQueries) readLeasedEvents(ctx context.Context, _ *poller, leased []storedDelivery) (map[string]bson.Raw, error) {
+	return q.readEventsByID(ctx, mapSlice(leased, eventIDOf))
 }
 
 func (directQueries) confirmMissingEvents(context.Context, []string, map[string]bson.Raw) error {

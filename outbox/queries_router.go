@@ -18,8 +18,8 @@ import (
 // shards a $group reads all its input and keeps no order, and an aggregation cannot skip a silent shard.
 type routerQueries struct {
 	*Store
-	eventRouting     sharding.Routing // tracks the shards of the events apart from those of the deliveries
-	blockedKeyQueues expiringSet      // queues that an undecided transaction keeps from being read
+	eventRouting      sharding.Routing // tracks the shards of the events apart from those of the deliveries
+	blockedDeliveries expiringSet      // IDs of deliveries that an undecided transaction keeps from being checked
 }
 
 func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error) {
@@ -38,18 +38,13 @@ func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[str
 	return mapSlice(slices.DeleteFunc(docs, func(doc bson.Raw) bool { return holders[asString(doc.Lookup("_id"))] && !hasToken(doc) }), refOf), err
 }
 
+// fillKeyQueues reads the waiting deliveries first, so that it sees one that becomes pending meanwhile.
 func (q *routerQueries) fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
-	return q.fillKeyQueuesFrom(ctx, q.deliveries, names, snapshots)
-}
-
-// fillKeyQueuesFrom changes no snapshot if it fails. It reads the waiting deliveries first, so that it sees one
-// that becomes pending meanwhile.
-func (q *routerQueries) fillKeyQueuesFrom(ctx context.Context, coll *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot) error {
-	waiting, err := q.findFirstWaiting(ctx, coll, names)
+	waiting, err := q.findFirstWaiting(ctx, names)
 	if err != nil {
 		return err
 	}
-	active, err := q.findActiveDeliveries(ctx, coll, names)
+	active, err := q.findActiveDeliveries(ctx, names)
 	if err != nil {
 		return err
 	}
@@ -62,20 +57,20 @@ func (q *routerQueries) fillKeyQueuesFrom(ctx context.Context, coll *mongo.Colle
 	return nil
 }
 
-func (q *routerQueries) findFirstWaiting(ctx context.Context, coll *mongo.Collection, names []string) ([]bson.Raw, error) {
+func (q *routerQueries) findFirstWaiting(ctx context.Context, names []string) ([]bson.Raw, error) {
 	return firstOfEachGroup(ctx, "waiting_lane", names, func(names []string, limit int) ([]bson.Raw, error) {
-		return q.find(ctx, coll, q.filterByKeyQueues("waiting_lane", names), options.Find().SetLimit(int64(limit)).
+		return q.find(ctx, q.deliveries, q.filterByKeyQueues("waiting_lane", names), options.Find().SetLimit(int64(limit)).
 			SetSort(kv("waiting_lane", 1, "sequence", 1)).SetProjection(kv("waiting_lane", 1, "sequence", 1, "available_at", 1)))
 	})
 }
 
 // fillLeasedKeyQueues reads the waiting deliveries once more. One that starts to wait between the two reads of
-// fillKeyQueuesFrom is in neither, and would be overtaken.
-func (q *routerQueries) fillLeasedKeyQueues(ctx context.Context, coll *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot) error {
-	if err := q.fillKeyQueuesFrom(ctx, coll, names, snapshots); err != nil {
+// fillKeyQueues is in neither, and would be overtaken.
+func (q *routerQueries) fillLeasedKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
+	if err := q.fillKeyQueues(ctx, names, snapshots); err != nil {
 		return err
 	}
-	waiting, err := q.findFirstWaiting(ctx, coll, names)
+	waiting, err := q.findFirstWaiting(ctx, names)
 	for _, doc := range waiting {
 		v := snapshots[asString(doc.Lookup("waiting_lane"))]
 		if sequence, ok := doc.Lookup("sequence").AsInt64OK(); ok && (v.firstWaitingID == "" || sequence < v.firstWaitingSequence) {

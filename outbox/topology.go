@@ -20,10 +20,10 @@ type topologyQueries interface {
 	locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error)
 	// fillKeyQueues reads the named queues into their snapshots.
 	fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error
-	// readLeasedKeyQueues is readKeyQueues for a claim that has leased a delivery in each queue. The deliveries
+	// readLeasedKeyQueues is readKeyQueues for a claim that has leased keyed, one per queue. The deliveries
 	// that match unkeyed, if it is not nil, are returned under the name "". If the error is an *unavailableError,
 	// the snapshots are valid, and those that could not be read are marked.
-	readLeasedKeyQueues(ctx context.Context, names []string, unkeyed bson.D) (map[string]*keyQueueSnapshot, error)
+	readLeasedKeyQueues(ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error)
 	// readMaxSequenceByKey returns the highest sequence number of each key that has deliveries.
 	readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error)
 	// readEarliestDue returns the fields handler and due_at of each handler's first delivery that is due by until.
@@ -37,7 +37,7 @@ type topologyQueries interface {
 	omitUnavailable(ctx context.Context, p *poller, due []storedDelivery, postpone bool) ([]storedDelivery, error)
 	// readLeasedEvents returns the events of leased deliveries. An event that it omits does not exist, unless
 	// the error is an *unavailableError.
-	readLeasedEvents(ctx context.Context, p *poller, ids []string) (map[string]bson.Raw, error)
+	readLeasedEvents(ctx context.Context, p *poller, leased []storedDelivery) (map[string]bson.Raw, error)
 	// confirmMissingEvents adds to found the events that a local read has missed.
 	confirmMissingEvents(ctx context.Context, ids []string, found map[string]bson.Raw) error
 }

@@ -68,6 +68,21 @@ func bulkUpdate(ctx context.Context, coll *mongo.Collection, models []mongo.Writ
 	return res.MatchedCount, nil
 }
 
+// AwaitingLateCommits calls read with a session in which a local read waits for every prepared transaction that has
+// written an index entry in or next to its range. Unlike a linearizable read, it causes no write.
+func AwaitingLateCommits(ctx context.Context, client *mongo.Client, read func(context.Context) error) error {
+	session, err := client.StartSession(options.Session().SetCausalConsistency(true))
+	if err != nil {
+		return err
+	}
+	defer session.EndSession(ctx)
+	// The server waits if a read has an afterClusterTime, however early.
+	if err := session.AdvanceOperationTime(&bson.Timestamp{T: 1}); err != nil {
+		return err
+	}
+	return read(mongo.NewSessionContext(ctx, session))
+}
+
 // staleRoutingCodes are SnapshotUnavailable, StaleDbVersion, StaleChunkHistory, MigrationConflict,
 // ShardCannotRefreshDueToLocksHeld and StaleConfig.
 var staleRoutingCodes = []int{246, 249, 250, 272, 343, 13388}

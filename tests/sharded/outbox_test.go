@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -24,6 +25,9 @@ func TestOutboxShardKeyRules(t *testing.T) {
 	t.Run("TheMajorityIsAwaitedOnTheDeliverysShard", f.testBarrier)
 	t.Run("AnUndecidedTransactionBlocksOnlyItsKey", f.testUndecidedTransaction)
 	t.Run("APredecessorThatStartsToWaitIsNotOvertaken", f.testPredecessorStartsToWait)
+	t.Run("ClaimWorksWithoutTheIndexByKey", f.testClaimWithoutKeyIndex)
+	t.Run("AnUndecidedPublishBlocksNoEarlierDelivery", f.testUndecidedPublish)
+	t.Run("ASlowReadIsNotTakenForAnUndecidedTransaction", f.testSlowPredecessorRead)
 }
 
 // A shard that commits a purge late still shows the old delivery when the event is published with another key.
@@ -59,35 +63,92 @@ func (f *outboxFixture) testBarrier(t *testing.T) {
 	}
 }
 
-func (f *outboxFixture) testUndecidedTransaction(t *testing.T) {
-	mongotest.SkipIfShort(t, "waits for reads to time out")
-	blocked, free := f.message(1, "undecided", f.keyOn(1)), f.message(0, "undecided", f.keyOn(0))
-	require.NoError(t, f.append(t.Context(), blocked, free))
+// leaveUndecided runs work in a transaction that shard 0 coordinates, and returns once all shards have prepared it.
+// The transaction commits when decide is called.
+func (f *outboxFixture) leaveUndecided(t *testing.T, work func(context.Context) error) (decide func()) {
+	t.Helper()
+	const failPoint = "hangBeforeWritingDecision"
 	require.NoError(t, f.db.CreateCollection(t.Context(), "orders"))
-	coordinator := f.cluster.Shard(0).Client().Database("admin")
-	setFailPoint := func(mode string) {
-		require.NoError(t, coordinator.RunCommand(t.Context(), bson.D{{Key: "configureFailPoint", Value: "hangBeforeWritingDecision"}, {Key: "mode", Value: mode}}).Err())
-	}
-	setFailPoint("alwaysOn")
-	decide := sync.OnceFunc(func() { setFailPoint("off") })
-	defer decide()
-	late, done := f.message(1, "undecided", blocked.Key), make(chan error, 1)
-	go func() {
-		done <- f.store.Transaction(t.Context(), func(ctx context.Context) error {
+	coordinator := f.cluster.Shard(0).Client()
+	before, err := coordinator.Database("admin").RunCommand(t.Context(), bson.D{{Key: "configureFailPoint", Value: failPoint}, {Key: "mode", Value: "alwaysOn"}}).Raw()
+	require.NoError(t, err)
+	done := inBackground(func() error {
+		return f.store.Transaction(patientContext(t), func(ctx context.Context) error {
 			if _, err := mongo.SessionFromContext(ctx).Client().Database(f.db.Name()).Collection("orders").InsertOne(ctx, bson.M{}); err != nil {
 				return err
 			}
-			return f.store.Append(ctx, late)
+			return work(ctx)
 		})
-	}()
-	require.NoError(t, coordinator.RunCommand(t.Context(), bson.D{
-		{Key: "waitForFailPoint", Value: "hangBeforeWritingDecision"}, {Key: "timesEntered", Value: 1}, {Key: "maxTimeMS", Value: 60_000},
+	})
+	require.NoError(t, coordinator.Database("admin").RunCommand(t.Context(), bson.D{
+		{Key: "waitForFailPoint", Value: failPoint}, {Key: "timesEntered", Value: before.Lookup("count").AsInt64() + 1}, {Key: "maxTimeMS", Value: 60_000},
 	}).Err())
+	return sync.OnceFunc(func() {
+		setFailPoint(t, coordinator, failPoint, "off")
+		require.NoError(t, <-done)
+	})
+}
 
-	require.Equal(t, free.ID, outboxClaim(t, f.newStore(t), "undecided", 1)[0].Message.ID)
+// appendSecondOfKey returns a due message that is the second of its key on shard 1.
+func (f *outboxFixture) appendSecondOfKey(t *testing.T, handler string) outbox.Message {
+	t.Helper()
+	key := f.keyOn(1)
+	second := f.message(1, handler, key)
+	require.NoError(t, f.append(t.Context(), f.message(1, handler, key), second))
+	require.NoError(t, f.store.Complete(t.Context(), outboxClaim(t, f.store, handler, 1)...))
+	return second
+}
+
+// The undecided delivery is the only entry of the index of waiting deliveries, so it is next to every queue.
+func (f *outboxFixture) testUndecidedPublish(t *testing.T) {
+	f = newOutboxFixture(t, f.cluster, "hashed")
+	handlers := []string{"a", "m", "z"}
+	var due []outbox.Message
+	for _, handler := range handlers {
+		due = append(due, f.appendSecondOfKey(t, handler))
+	}
+	late := f.message(1, "m", due[1].Key)
+	defer f.leaveUndecided(t, func(ctx context.Context) error { return f.store.Append(ctx, late) })()
+	for i, handler := range handlers {
+		require.Equal(t, due[i].ID, outboxClaim(t, f.newStore(t), handler, 1)[0].Message.ID)
+	}
+}
+
+// The undecided transaction completes the predecessor of one delivery. The other key is on the same shard.
+func (f *outboxFixture) testUndecidedTransaction(t *testing.T) {
+	key := f.keyOn(1)
+	blocked := f.message(1, "undecided", key)
+	require.NoError(t, f.append(t.Context(), f.message(1, "undecided", key), blocked))
+	first := outboxClaim(t, f.store, "undecided", 1)[0]
+	free := f.appendSecondOfKey(t, "undecided")
+	decide := f.leaveUndecided(t, func(ctx context.Context) error { return f.store.Complete(ctx, first) })
+	defer decide()
+
+	s := f.newStore(t)
+	require.Equal(t, free.ID, outboxClaim(t, s, "undecided", 1)[0].Message.ID)
+	require.Equal(t, 1, f.count(t, bson.M{"event_id": blocked.ID, "status": "pending"}), "the check waits for the decision")
 	decide()
-	require.NoError(t, <-done)
-	d := outboxClaim(t, f.store, "undecided", 1)[0]
+	d := outboxClaim(t, s, "undecided", 1)[0]
 	require.Equal(t, blocked.ID, d.Message.ID)
 	require.Equal(t, 1, d.Attempt)
+}
+
+func (f *outboxFixture) testClaimWithoutKeyIndex(t *testing.T) {
+	f = newOutboxFixture(t, f.cluster, "hashed")
+	msg := f.appendSecondOfKey(t, "unindexed")
+	require.NoError(t, f.deliveries().Indexes().DropOne(t.Context(), "by_key"))
+	require.Equal(t, msg.ID, outboxClaim(t, f.store, "unindexed", 1)[0].Message.ID)
+}
+
+// Each read takes longer than a claim waits for an undecided transaction.
+func (f *outboxFixture) testSlowPredecessorRead(t *testing.T) {
+	msg := f.appendSecondOfKey(t, "slow")
+	s := f.newStore(t, options.Client().SetMonitor(&event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+		if !e.Command.Lookup("filter", "sequence", "$lt").IsZero() {
+			time.Sleep(time.Second)
+		}
+	}}))
+	bus := newOutboxRecorder(t, s, "slow")
+	bus.start(t)
+	bus.awaitFirstAttempts(t, msg)
 }
