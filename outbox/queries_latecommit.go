@@ -68,6 +68,18 @@ func (q *routerQueries) skipIfBlocked(p *poller, d storedDelivery, err error) {
 	}
 }
 
+// omitBlocked removes the deliveries that were blocked recently, unless p must find all due work.
+func (q *routerQueries) omitBlocked(p *poller, due []storedDelivery) []storedDelivery {
+	if p.waitsForAll {
+		return due
+	}
+	kept := slices.DeleteFunc(due, func(d storedDelivery) bool { return q.blockedDeliveries.contains(d.id) })
+	if len(kept) < len(due) {
+		p.omittedWork.Store(true)
+	}
+	return kept
+}
+
 // awaitLateEvents adds to found the events of the leased deliveries that a local read has missed.
 func (q *routerQueries) awaitLateEvents(ctx context.Context, p *poller, leased []storedDelivery, found map[string]bson.Raw) error {
 	late := slices.DeleteFunc(slices.Clone(leased), func(d storedDelivery) bool { return found[d.eventID] != nil })

@@ -35,7 +35,7 @@ func (q *routerQueries) duePageSize(size int) int {
 // omitUnavailable sends no command while all shards answer. If postpone is set, it delays the deliveries whose
 // events are unavailable, so that no number of them can hide the others from a claim.
 func (q *routerQueries) omitUnavailable(ctx context.Context, p *poller, due []storedDelivery, postpone bool) ([]storedDelivery, error) {
-	due = slices.DeleteFunc(due, func(d storedDelivery) bool { return q.blockedDeliveries.contains(d.id) })
+	due = q.omitBlocked(p, due)
 	if len(due) == 0 || !p.skippedShard.Load() && !q.eventRouting.IsDegraded() {
 		return due, nil
 	}

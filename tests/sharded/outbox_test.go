@@ -128,9 +128,11 @@ func (f *outboxFixture) testUndecidedTransaction(t *testing.T) {
 	require.Equal(t, free.ID, outboxClaim(t, s, "undecided", 1)[0].Message.ID)
 	require.Equal(t, 1, f.count(t, bson.M{"event_id": blocked.ID, "status": "pending"}), "the check waits for the decision")
 	decide()
-	d := outboxClaim(t, s, "undecided", 1)[0]
-	require.Equal(t, blocked.ID, d.Message.ID)
-	require.Equal(t, 1, d.Attempt)
+	ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"undecided"}})
+	require.NoError(t, err)
+	require.Len(t, ds, 1, "a delivery that was blocked is due")
+	require.Equal(t, blocked.ID, ds[0].Message.ID)
+	require.Equal(t, 1, ds[0].Attempt)
 }
 
 func (f *outboxFixture) testClaimWithoutKeyIndex(t *testing.T) {
