@@ -111,10 +111,8 @@ func (b *Bus) Run(ctx context.Context) error {
 	case errors.Is(err, ErrNoTransactions):
 		return wrapErr("run bus", err)
 	case err != nil: // the loops below retry until the server answers
-	case b.store.routing().IsSharded(): // the shard that lists the indexes may be down
-		wg.Go(func() { b.store.warnOfMissingIndexes(ctx) })
 	default:
-		b.store.warnOfMissingIndexes(ctx)
+		b.checkIndexes(ctx, &wg)
 	}
 	for _, sub := range subs {
 		b.store.runningSubscriptions.Store(sub, nil)
@@ -136,6 +134,7 @@ func (b *Bus) Run(ctx context.Context) error {
 //
 // Returns ErrInvalid if the bus is already running or ctx has an open transaction, and ErrNoTransactions on a
 // standalone server. Any other error comes from ctx or from a failed claim, for example because a shard is down.
+// Drain delivers the work on the other shards first.
 func (b *Bus) Drain(ctx context.Context) (int, error) {
 	return b.runDrainAndCountCompleted(ctx, b.drainSubscriptions)
 }
@@ -149,14 +148,32 @@ func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.
 	if err := b.store.requireTransactionSupport(ctx); err != nil {
 		return 0, wrapErr("drain", err)
 	}
-	b.store.warnOfMissingIndexes(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	b.checkIndexes(ctx, &wg)
 	before := b.completedDeliveryCount.Load()
 	// A crash can leave a delivery queued behind an earlier one of the same key that has already finished.
 	// Make such deliveries claimable now. Claim does so only once a second, too rarely for tests.
-	if err = b.store.repairFlaggedKeyQueues(ctx, b.store.newPoller(true)); err == nil {
-		err = drain(ctx, subs)
+	repairAndDrain := func(p *poller) error {
+		if err := b.store.repairFlaggedKeyQueues(ctx, p); err != nil {
+			return err
+		}
+		return drain(ctx, subs)
+	}
+	p := b.store.newPoller(false) // a shard that is down must not keep the others' work from being done
+	if err = repairAndDrain(p); err == nil && p.skippedShard.Load() {
+		err = repairAndDrain(b.store.newPoller(true))
 	}
 	return int(b.completedDeliveryCount.Load() - before), wrapErr("drain", err)
+}
+
+// checkIndexes warns of missing indexes. Behind a router it runs in wg, because the shard that lists them may be down.
+func (b *Bus) checkIndexes(ctx context.Context, wg *sync.WaitGroup) {
+	if b.store.routing().IsSharded() {
+		wg.Go(func() { b.store.warnOfMissingIndexes(ctx) })
+	} else {
+		b.store.warnOfMissingIndexes(ctx)
+	}
 }
 
 func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) error {
@@ -167,12 +184,15 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 			wg.Go(func() { errs[i] = sub.runner.Drain(ctx) })
 		}
 		wg.Wait()
-		if err := cmp.Or(errs...); err != nil {
-			return err
-		}
 		claimedAny := false
 		for _, sub := range subs {
 			claimedAny = sub.claimedDeliveryCount.Swap(0) > 0 || claimedAny
+		}
+		if err := cmp.Or(errs...); err != nil {
+			if claimedAny && b.store.routing().IsSharded() && ctx.Err() == nil {
+				continue // the handlers may have published more work to the healthy shards
+			}
+			return err
 		}
 		if !claimedAny { // any remaining due deliveries are blocked by other workers
 			return nil

@@ -28,6 +28,7 @@ func TestOutboxShardKeyRules(t *testing.T) {
 	t.Run("ClaimWorksWithoutTheIndexByKey", f.testClaimWithoutKeyIndex)
 	t.Run("AnUndecidedPublishBlocksNoEarlierDelivery", f.testUndecidedPublish)
 	t.Run("ASlowReadIsNotTakenForAnUndecidedTransaction", f.testSlowPredecessorRead)
+	t.Run("DrainDeliversHealthyWorkDuringAnOutage", f.testDrainDuringOutage)
 }
 
 // A shard that commits a purge late still shows the old delivery when the event is published with another key.
