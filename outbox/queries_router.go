@@ -3,6 +3,7 @@ package outbox
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -22,20 +23,28 @@ type routerQueries struct {
 	blockedDeliveries expiringSet      // IDs of deliveries that an undecided transaction keeps from being checked
 }
 
+// locate needs all shards only for the IDs that have no token, or whose token it does not find.
 func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error) {
-	docs, err := q.findByIDs(ctx, q.routing().WholeTransactionReader(q.deliveries), ids,
-		options.Find().SetProjection(kv(shardKeyField, 1, "token", 1)))
-	holders := make(map[string]bool, len(tokens))
-	hasToken := func(doc bson.Raw) bool {
-		token, given := tokens[asString(doc.Lookup("_id"))]
-		return given && token == asString(doc.Lookup("token"))
-	}
-	for _, doc := range docs {
-		if hasToken(doc) {
-			holders[asString(doc.Lookup("_id"))] = true
+	fields, holders := kv(shardKeyField, 1, "token", 1), make(map[string]deliveryRef, len(tokens))
+	addHolders := func(docs []bson.Raw) {
+		for _, doc := range docs {
+			ref := refOf(doc)
+			if token, given := tokens[ref.id]; given && token == asString(doc.Lookup("token")) {
+				holders[ref.id] = ref
+			}
 		}
 	}
-	return mapSlice(slices.DeleteFunc(docs, func(doc bson.Raw) bool { return holders[asString(doc.Lookup("_id"))] && !hasToken(doc) }), refOf), err
+	for _, chunk := range splitIntoCommandBatches(mapKeys(tokens)) {
+		docs, err := q.newPoller(false).findDeliveries(ctx, sharding.Poll{Filter: kv("_id", inOperatorCondition(chunk)), Fields: fields})
+		if err != nil {
+			return nil, err
+		}
+		addHolders(docs)
+	}
+	docs, err := q.findByIDs(ctx, q.routing().WholeTransactionReader(q.deliveries), itemsNotInSet(ids, holders), options.Find().SetProjection(fields))
+	addHolders(docs)
+	others := slices.DeleteFunc(mapSlice(docs, refOf), func(ref deliveryRef) bool { return holders[ref.id].id != "" })
+	return slices.AppendSeq(others, maps.Values(holders)), err
 }
 
 // fillKeyQueues reads the waiting deliveries first, so that it sees one that becomes pending meanwhile.

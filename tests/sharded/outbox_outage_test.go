@@ -3,9 +3,12 @@ package sharded_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/outbox"
 )
 
 // pauseShard pauses a shard until resume is called.
@@ -30,4 +33,19 @@ func (f *outboxFixture) testDrainDuringOutage(t *testing.T) {
 	outboxAwait(t, "the healthy work is completed", func() bool { return f.count(t, bson.M{"key": key, "status": "completed"}) == 2 })
 	cancel()
 	require.Error(t, <-done)
+}
+
+func (f *outboxFixture) testSerializedDuringOutage(t *testing.T) {
+	for range 4 {
+		require.NoError(t, f.append(t.Context(), f.message(0, "serialized", f.keyOn(0))))
+	}
+	s, ctx := f.newStore(t), t.Context()
+	ds := outboxClaim(t, s, "serialized", 4)
+	bare := func(i int) *outbox.Delivery { return &outbox.Delivery{ID: ds[i].ID, Token: ds[i].Token} }
+	defer f.pauseShard(1)()
+	require.NoError(t, s.Extend(ctx, bare(0), 2*time.Hour))
+	require.NoError(t, s.Complete(ctx, bare(0)))
+	require.NoError(t, s.Retry(ctx, bare(1), time.Hour, nil))
+	require.NoError(t, s.Release(ctx, bare(2)))
+	require.NoError(t, s.Bury(ctx, bare(3), nil))
 }

@@ -29,6 +29,7 @@ func TestOutboxShardKeyRules(t *testing.T) {
 	t.Run("AnUndecidedPublishBlocksNoEarlierDelivery", f.testUndecidedPublish)
 	t.Run("ASlowReadIsNotTakenForAnUndecidedTransaction", f.testSlowPredecessorRead)
 	t.Run("DrainDeliversHealthyWorkDuringAnOutage", f.testDrainDuringOutage)
+	t.Run("ASerializedDeliveryNeedsOnlyItsShard", f.testSerializedDuringOutage)
 }
 
 // A shard that commits a purge late still shows the old delivery when the event is published with another key.
