@@ -53,7 +53,7 @@ func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.T
 	due = slices.DeleteFunc(due, func(d storedDelivery) bool { return reserved[d.id] })
 	chosen, err := c.filterClaimableDeliveries(ctx, due, now)
 	if err == nil {
-		chosen, err = c.queries().omitUnavailable(ctx, c.poller, chosen, !p.isLastPage && !c.demand.exhaustive)
+		chosen, err = c.queries().omitUnavailable(ctx, c.poller, chosen, !p.isLastPage)
 	}
 	if err != nil {
 		return nil, p, nil, err

@@ -2,6 +2,7 @@ package sharded_test
 
 import (
 	"context"
+	"strconv"
 	"testing"
 	"time"
 
@@ -48,4 +49,26 @@ func (f *outboxFixture) testSerializedDuringOutage(t *testing.T) {
 	require.NoError(t, s.Retry(ctx, bare(1), time.Hour, nil))
 	require.NoError(t, s.Release(ctx, bare(2)))
 	require.NoError(t, s.Bury(ctx, bare(3), nil))
+}
+
+// A claim reads a limited number of pages, so deliveries that stayed at the front could hide all others.
+func (f *outboxFixture) testClaimPostpones(t *testing.T) {
+	key := f.keyOn(0)
+	var unavailable []outbox.Message
+	var keys []string
+	for i := range 250 {
+		keys = append(keys, key+"-"+strconv.Itoa(i)) // with ranged keys, this stays on the same shard
+		unavailable = append(unavailable, f.message(1, "postponed", keys[i]))
+	}
+	require.NoError(t, f.append(t.Context(), unavailable...))
+	due := time.Now()
+	healthy := f.message(0, "postponed", key)
+	require.NoError(t, f.append(t.Context(), healthy))
+	defer f.pauseShard(1)()
+	s := f.newStore(t)
+	outboxAwait(t, "the healthy delivery is claimed", func() bool {
+		ds, _ := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: healthy.Handlers, Limit: 1}) // fails if the healthy shard is slow
+		return len(ds) == 1
+	})
+	require.Positive(t, f.count(t, bson.M{"key": bson.M{"$in": keys}, "due_at": bson.M{"$gt": due}}))
 }
