@@ -95,7 +95,7 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 // plus 2 s, even if the server is unavailable.
 //
 // While a shard is down, Run continues with the deliveries that are stored, together with their events, on other
-// shards. That needs MongoDB 7.0 or later.
+// shards, and logs a warning. That needs MongoDB 6.2 or later.
 //
 // Server errors do not stop Run. It does not call Setup, but logs a warning if indexes are missing. Only one
 // Run or Drain may be active at a time. Returns ErrInvalid if the bus is already running or ctx has an open

@@ -22,9 +22,13 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 	for b.waitForPoll(ctx, delay) {
 		b.store.repairStalledKeyQueuesIfDue(ctx)
 		interval = max(min(2*interval, b.cfg.PollEvery), b.minIdlePollInterval)
-		due, next, err := b.store.findDueHandlers(ctx, b.store.newPoller(false), handlers, interval)
+		p := b.store.newPoller(false)
+		due, next, err := b.store.findDueHandlers(ctx, p, handlers, interval)
 		if err != nil && ctx.Err() == nil {
 			b.store.cfg.Logger.Warn("outbox: failed to poll for due deliveries", "error", err)
+		}
+		if p.skippedShard.Load() {
+			b.rateLimitedLog.Warn("outbox: a shard did not answer in time; delivering the work on the other shards", "collection", b.store.deliveries.Name())
 		}
 		delay = max(next.Sub(b.store.now()), time.Millisecond)
 		if b.store.wakeLocalHandlers(setOf(due), false); len(due) > 0 {

@@ -61,7 +61,9 @@ func (x *doctorRun) readCluster(ctx context.Context) (err error) {
 	case shardkey.IsForbidden(err):
 		x.addFinding(severityNote, "this user may not read the config database, so an unavailable shard cannot be named", catalogAdvice)
 	case isShardUnavailable(err):
-		x.addFinding(severityBad, "the config servers did not answer within 5 s", "start their members, and check that they have a primary")
+		x.skipRemainingChecks = true
+		x.addFinding(severityBad, "the config servers did not answer within 5 s; the remaining checks were skipped",
+			"start their members, and check that they have a primary")
 	default:
 		return err
 	}

@@ -2,7 +2,10 @@ package sharded_test
 
 import (
 	"context"
+	"log/slog"
 	"strconv"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -71,4 +74,23 @@ func (f *outboxFixture) testClaimPostpones(t *testing.T) {
 		return len(ds) == 1
 	})
 	require.Positive(t, f.count(t, bson.M{"key": bson.M{"$in": keys}, "due_at": bson.M{"$gt": due}}))
+}
+
+// outboxOutageLog records whether a log has reported an unavailable shard.
+type outboxOutageLog struct{ atomic.Bool }
+
+func (l *outboxOutageLog) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "a shard did not answer") {
+		l.Store(true)
+	}
+	return len(line), nil
+}
+
+func (f *outboxFixture) testOutageWarning(t *testing.T) {
+	var warned outboxOutageLog
+	s, err := outbox.New(f.db.Client(), outbox.Config{Database: f.db.Name(), Logger: slog.New(slog.NewTextHandler(&warned, nil))})
+	require.NoError(t, err)
+	defer f.pauseShard(1)()
+	newOutboxRecorder(t, s, "warned").start(t)
+	outboxAwait(t, "the bus warns", warned.Load)
 }

@@ -31,6 +31,7 @@ func TestOutboxShardKeyRules(t *testing.T) {
 	t.Run("DrainDeliversHealthyWorkDuringAnOutage", f.testDrainDuringOutage)
 	t.Run("ASerializedDeliveryNeedsOnlyItsShard", f.testSerializedDuringOutage)
 	t.Run("ClaimPostponesDeliveriesWithUnavailableEvents", f.testClaimPostpones)
+	t.Run("RunWarnsOfAnOutage", f.testOutageWarning)
 }
 
 // A shard that commits a purge late still shows the old delivery when the event is published with another key.
