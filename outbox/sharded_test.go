@@ -99,6 +99,7 @@ var notOnShardedCluster = []string{
 	"TestCommands/LeaseAndDeadLetterMethods",
 	"TestSetup/CreatesCollectionsAndIndexesIdempotently",
 	// Behind a router, Transaction cannot tell its own transient errors from another client's, and retries all.
+	"TestASlowServer/DoesNotRepeatATransactionForAnotherClientsConflict",
 	"TestTransactionRetries/ConflictOfAnotherClientIsNotRetried",
 	"TestTransactionRetries/NetworkErrorOfAnotherClientHasLimitedRetries",
 	// Behind a router, no abort follows a commit that never arrived, so the transaction stays open for a minute.
