@@ -152,6 +152,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	}
 	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
 	if err != nil {
+		s.trackTimedOutClaim(token, executionIDs(candidates)...)
 		return nil, err
 	}
 	leases := s.decodeLeases(ctx, docs, executionIDs(candidates), s.now())

@@ -42,7 +42,8 @@ func (o ShardOptions) validate() error {
 //
 // With a hashed key, an empty collection is spread over all shards at once. Existing documents stay on their
 // shard until the cluster's balancer moves them. With SplitAt, Shard itself moves the ranges and waits for them.
-// A repeated call moves nothing, unless the balancer has moved a range or the set of shards has changed.
+// A repeated call moves nothing, unless the balancer has moved a range or the set of shards has changed. Moving a
+// range back to a shard fails until that shard has deleted its old copy, by default 15 minutes after the range left.
 //
 // Config.OpTimeout does not apply to index builds and migrations. A deadline of ctx or the client's Timeout
 // does. Shard needs more privileges than Setup; see docs/reference.md.

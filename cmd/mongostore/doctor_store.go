@@ -169,9 +169,17 @@ func checkClockSkewBetweenProcesses(ctx context.Context, x *doctorRun) error {
 			skew = max(skew, latest.Sub(at))
 		}
 		if skew > maxClockSkew {
-			x.addFinding(severityBad, fmt.Sprintf("the clocks of two processes were %s apart within the last hour", skew), clockSkewAdvice)
+			reportProcessClockSkew(x, skew)
 			return nil
 		}
 	}
 	return nil
+}
+
+func reportProcessClockSkew(x *doctorRun, skew time.Duration) {
+	severity, what := severityBad, fmt.Sprintf("the clocks of two processes were %s apart within the last hour", skew)
+	if x.isRouter { // a router holds notifications while the primary shard is away, and then stores them in any order
+		severity, what = severityNote, what+", or a shard outage delayed their notifications"
+	}
+	x.addFinding(severity, what, clockSkewAdvice)
 }

@@ -3,10 +3,15 @@ package shardkey
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/mongox"
 )
+
+const codeExceededTimeLimit = 262
 
 // split makes a chunk start at each of the boundaries.
 func (l Layout) split(ctx context.Context, boundaries []string) error {
@@ -92,7 +97,11 @@ func (l Layout) moveFrom(ctx context.Context, start bson.Raw, to string) error {
 		found, err := l.chunks(ctx, bson.M{"min": start, "shard": bson.M{"$ne": to}}, 1)
 		return err == nil && len(found) == 0, err
 	}
-	return ensure(ctx, isMoved, func(ctx context.Context) error {
+	err := ensure(ctx, isMoved, func(ctx context.Context) error {
 		return runAdmin(ctx, l.coll, "moveRange", bson.D{{Key: "min", Value: start}, {Key: "toShard", Value: to}})
 	})
+	if mongox.HasCode(err, codeExceededTimeLimit) {
+		return fmt.Errorf("%w (a shard cannot take a range back until it has deleted its old copy, by default 15 minutes after the range left; call Shard again then)", err)
+	}
+	return err
 }

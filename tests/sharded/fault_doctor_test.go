@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -98,6 +99,12 @@ func testDoctorReportsLayout(t *testing.T, doctor doctorProgram) {
 	require.Contains(t, doctor.run(t, cluster, db, 0)["distribution note"], "100 documents on s0, 0 documents on s1")
 	cluster.Distribute(db, "executions", "50")
 	require.Contains(t, doctor.run(t, cluster, db, 0)["distribution ok"], "50 documents on s0, 50 documents on s1")
+
+	for _, age := range []time.Duration{0, 30 * time.Second} { // as after an outage of the primary shard
+		_, err := cluster.Client().Database(db).Collection("bell").InsertOne(t.Context(), bson.M{"_id": bson.NewObjectIDFromTimestamp(time.Now().Add(-age))})
+		require.NoError(t, err)
+	}
+	require.Contains(t, doctor.run(t, cluster, db, 0)["process-clocks note"], "or a shard outage delayed")
 }
 
 func testDoctorNamesUnavailableShards(t *testing.T, doctor doctorProgram) {
