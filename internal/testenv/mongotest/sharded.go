@@ -35,12 +35,14 @@ type ShardedCluster struct {
 var findShardedBinary = sync.OnceValues(func() (string, error) { return sources.ShardedBinary(context.Background()) })
 
 // StartSharded starts a private sharded cluster with its balancer stopped. Like [Start], it skips the test if
-// there is no local mongod.
+// there is no local mongod, or no mongos beside it.
 func StartSharded(tb testing.TB, opts ShardedOptions) *ShardedCluster {
 	tb.Helper()
 	RequireMongod(tb)
 	binary, err := findShardedBinary()
-	require.NoError(tb, err)
+	if err != nil {
+		tb.Skipf("this test needs a local mongos executable: %v", err)
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), mongod.ShardedStartTimeout)
 	defer cancel()
 	started, err := mongod.StartSharded(ctx, mongod.ShardedConfig{

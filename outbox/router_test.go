@@ -1,0 +1,51 @@
+package outbox_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// A claim in the middle of a long queue must read neither the finished deliveries nor the waiting ones.
+func TestClaimBehindARouterReadsLittleOfALongQueue(t *testing.T) {
+	t.Parallel()
+	const events, finished = 200, 20
+	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1})
+	var commands mongotest.Commands
+	client, database := cluster.Client(options.Client().SetMonitor(commands.Monitor())), cluster.Database(0)
+	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
+	defer cancel()
+	store, err := outbox.New(client, outbox.Config{Database: database})
+	require.NoError(t, err)
+	require.NoError(t, store.Shard(ctx))
+	messages := make([]outbox.Message, events)
+	for i := range messages {
+		messages[i] = outbox.Message{ID: fmt.Sprint(i), Type: "step", Key: "order", Payload: i, Handlers: []string{"mail"}}
+	}
+	require.NoError(t, store.Transaction(ctx, func(ctx context.Context) error { return store.Append(ctx, messages...) }))
+
+	for i := range finished {
+		commands.Reset()
+		claimed, err := store.Claim(ctx, outbox.ClaimOptions{Handlers: []string{"mail"}})
+		require.NoError(t, err)
+		require.Len(t, claimed, 1)
+		require.Equal(t, fmt.Sprint("mail:", i), claimed[0].ID)
+		require.NoError(t, store.Complete(ctx, &outbox.Delivery{ID: claimed[0].ID, Token: claimed[0].Token}))
+	}
+
+	explainedPrevious := false
+	for _, command := range commands.Commands() {
+		if command.Name == "find" && command.Body.Lookup("filter", "waiting_lane", "$gt").IsZero() { // the periodic walk reads a whole page
+			totals := mongotest.Explain(t, client.Database(database), command.Body)
+			require.Less(t, totals.KeysExamined+totals.DocsExamined, int64(finished/2), "%s", command.Body)
+			explainedPrevious = explainedPrevious || !command.Body.Lookup("filter", "sequence", "$lt").IsZero()
+		}
+	}
+	require.True(t, explainedPrevious)
+}
