@@ -41,8 +41,8 @@ func TestRelayServesOnlyItsIDRange(t *testing.T) {
 		return got
 	}
 
-	emit("3f", "4", "7z", "8", "é")
-	require.ElementsMatch(t, []string{"4", "7z"}, drain(mongostore.IDRange{From: "4", To: "8"}))
+	emit("3f", "4", "7\U0010FFFFz", "8", "é")
+	require.ElementsMatch(t, []string{"4", "7\U0010FFFFz"}, drain(mongostore.IDRange{From: "4", To: "8"}))
 	require.ElementsMatch(t, []string{"3f"}, drain(mongostore.IDRange{To: "8"}))
 	require.ElementsMatch(t, []string{"8", "é"}, drain(mongostore.IDRange{From: "8"}))
 

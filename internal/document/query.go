@@ -34,7 +34,7 @@ func (r IDRange) filter(except []string) bson.D {
 		conditions = append(conditions, e("$gte", r.From))
 	}
 	if r.To != "" {
-		conditions = append(conditions, e("$lt", r.To))
+		conditions = append(conditions, e("$lte", justBelow(r.To)))
 	}
 	if len(except) > 0 {
 		conditions = append(conditions, e("$nin", except))
@@ -43,6 +43,13 @@ func (r IDRange) filter(except []string) bson.D {
 		return nil
 	}
 	return op("_id", conditions)
+}
+
+// justBelow returns a string that is less than text, but not less than any valid UTF-8 string that is. A router
+// treats an exclusive upper bound as inclusive, and would also query the shard that starts there.
+func justBelow(text string) string {
+	last := len(text) - 1
+	return text[:last] + string([]byte{text[last] - 1, 0xff}) // an ID contains neither 0 nor 0xff
 }
 
 func ascendingSort(fields ...string) (sort bson.D) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -17,26 +18,19 @@ import (
 )
 
 // The test runs one workload on 1, 2 and 4 shards. With -v it prints the counts that docs/scaling.md publishes.
-//
-// The number of commands depends on how many calls share one, and so on the machine's speed. The test therefore
-// compares a shard's commands with the total of the same run, and its documents with the run on one shard.
+// Those depend on the machine's speed, so the test checks their causes: targeted polls, and few counter writes.
 func TestLoadPerShard(t *testing.T) {
 	t.Parallel()
-	var single shardLoad
-	for _, shards := range mongotest.Scale([]int{1, 2, 4}, []int{1, 4}) {
+	layouts := []loadLayout{
+		{name: "hashed"},
+		{name: "hashed, SeqBlock", seqBlock: 1000},
+		{name: "ranges, SeqBlock", seqBlock: 1000, splitAt: []string{"4", "8", "c"}},
+	}
+	for _, shards := range mongotest.Scale([]int{1, 2, 4}, []int{4}) {
 		t.Run(fmt.Sprint(shards), func(t *testing.T) {
 			cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Shards: shards, Routers: 1})
-			if !testing.Short() {
-				measureLoad(t, cluster, shards, loadLayout{name: "hashed"})
-				measureLoad(t, cluster, shards, loadLayout{name: "hashed, SeqBlock", seqBlock: 1000})
-			}
-			busiest, total := measureLoad(t, cluster, shards, loadLayout{name: "ranges, SeqBlock", seqBlock: 1000, splitAt: []string{"4", "8", "c"}})
-			if shards == 1 {
-				single = busiest
-			}
-			if shards == 4 {
-				assert.LessOrEqual(t, busiest.commands/total.commands, 0.35)
-				assert.LessOrEqual(t, busiest.documents/single.documents, 0.35)
+			for _, layout := range mongotest.Scale(layouts, layouts[2:]) {
+				t.Run(layout.name, func(t *testing.T) { measureLoad(t, cluster, shards, layout) })
 			}
 		})
 	}
@@ -50,26 +44,41 @@ type loadLayout struct {
 
 const loadProcesses, loadWriters, loadRounds = 4, 4, 8
 
-// measureLoad returns the highest count of any shard and the sum over all shards, per 1,000 steps.
-func measureLoad(t *testing.T, cluster *mongotest.ShardedCluster, shards int, layout loadLayout) (busiest, total shardLoad) {
-	t.Run(layout.name, func(t *testing.T) {
-		executions := mongotest.Scale(512, 128)
-		w := startLoadWorkload(t, &executionsCluster{ShardedCluster: cluster, t: t, db: cluster.Database(0)}, layout)
-		w.run(t, executions, 0, 1) // creates the executions and the counter
-		w.sent.Reset()
-		before := readShardLoads(t, cluster, shards)
-		w.run(t, executions, 1, 1+loadRounds)
-		scale := 1000 / float64(executions*loadRounds)
-		for i, after := range readShardLoads(t, cluster, shards) {
-			l := after.combine(before[i], func(a, b float64) float64 { return (a - b) * scale })
-			busiest = busiest.combine(l, func(a, b float64) float64 { return max(a, b) })
-			total = total.combine(l, func(a, b float64) float64 { return a + b })
-		}
-		polls, counters, bell := w.countSharedCommands()
-		t.Logf("busiest shard: %.0f; all shards: %.0f; sent: %.0f polls, %.1f counter writes, %.0f bell commands",
-			busiest, total, polls*scale, counters*scale, bell*scale)
-	})
-	return busiest, total
+// measureLoad logs the highest count of any shard and the sum over all shards, per 1,000 steps.
+func measureLoad(t *testing.T, cluster *mongotest.ShardedCluster, shards int, layout loadLayout) {
+	executions := mongotest.Scale(512, 128)
+	c := &executionsCluster{ShardedCluster: cluster, t: t, db: cluster.Database(0)}
+	w := startLoadWorkload(t, c, layout)
+	w.run(t, executions, 0, 1) // creates the executions and the counter
+	w.sent.Reset()
+	before := readShardLoads(t, cluster, shards)
+	w.run(t, executions, 1, 1+loadRounds)
+
+	scale := 1000 / float64(executions*loadRounds)
+	var busiest, total shardLoad
+	for i, after := range readShardLoads(t, cluster, shards) {
+		l := after.combine(before[i], func(a, b float64) float64 { return (a - b) * scale })
+		busiest = busiest.combine(l, func(a, b float64) float64 { return max(a, b) })
+		total = total.combine(l, func(a, b float64) float64 { return a + b })
+		require.GreaterOrEqual(t, l.documents, 1000/float64(shards), "shard %d lacks its share", i)
+	}
+	polls, counters, bell := w.sharedCommands()
+	t.Logf("busiest shard: %.0f; all shards: %.0f; sent: %.0f polls, %.1f counter writes, %.0f bell commands",
+		busiest, total, float64(len(polls))*scale, counters*scale, bell*scale)
+	if layout.seqBlock > 0 {
+		require.LessOrEqual(t, counters*scale, 10.0)
+	}
+	if layout.splitAt != nil {
+		requireEachPollReachesOneShard(t, cluster.Client().Database(c.db), polls)
+	}
+}
+
+func requireEachPollReachesOneShard(t *testing.T, db *mongo.Database, polls []bson.Raw) {
+	polls = slices.DeleteFunc(polls, func(poll bson.Raw) bool { return poll.Lookup("sort", "due_at").IsZero() })
+	require.NotEmpty(t, polls)
+	for _, poll := range polls[:min(len(polls), 50)] {
+		require.True(t, mongotest.Explain(t, db, poll).Stages["SINGLE_SHARD"], "%s", poll)
+	}
 }
 
 // loadWorkload is four processes, each with four writers and a relay with default settings.
@@ -123,13 +132,13 @@ func (w *loadWorkload) run(t *testing.T, executions, fromRound, toRound int) {
 	}
 }
 
-// countSharedCommands counts the commands that need not go to the shard of one execution.
-func (w *loadWorkload) countSharedCommands() (polls, counters, bell float64) {
+// sharedCommands returns or counts the commands that need not go to the shard of one execution.
+func (w *loadWorkload) sharedCommands() (polls []bson.Raw, counters, bell float64) {
 	for _, command := range w.sent.Commands() {
 		collection, _ := command.Body.Lookup(command.Name).StringValueOK()
 		switch {
 		case !command.Body.Lookup("allowPartialResults").IsZero():
-			polls++
+			polls = append(polls, command.Body)
 		case collection == "counters":
 			counters++
 		case collection == "bell" || command.Name == "getMore":
