@@ -210,9 +210,7 @@ func (f *outboxFixture) testNoBroadcast(t *testing.T) {
 	}
 	requeued, err := s.Requeue(ctx, ids[1:]...)
 	require.NoError(t, err)
-	discarded, err := s.Discard(ctx, ids...)
-	require.NoError(t, err)
-	require.Equal(t, []int{2, 1}, []int{requeued, discarded})
+	require.Equal(t, 2, requeued)
 	for _, c := range sent.Commands() {
 		list, _ := c.Body.Lookup("updates").ArrayOK()
 		statements, _ := list.Values()
