@@ -157,12 +157,11 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 // findPrevious returns nil if d's handler has no earlier delivery of the key. The hint keeps the planner from trying
 // indexes in which it would wait for other keys.
 func (q *routerQueries) findPrevious(ctx context.Context, d storedDelivery) (bson.Raw, error) {
-	const badValue, indexNotFound = 2, 27
 	ofHandler := kv("$gte", d.handlerID+":", "$lt", d.handlerID+";") // unlike the field handler, _id is in the index
 	filter := kv("key", d.orderingKey, "sequence", kv("$lt", d.sequence), "_id", ofHandler)
 	opts := options.FindOne().SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("active_lane", 1, "waiting_lane", 1))
 	doc, err := q.deliveries.FindOne(ctx, filter, opts, options.FindOne().SetHint(kv("key", 1, "sequence", 1, "_id", 1))).Raw()
-	if mongox.HasCode(err, badValue, indexNotFound) { // a missing index only makes claims slow
+	if mongox.HasCode(err, mongox.CodeBadValue, mongox.CodeIndexNotFound) { // a missing index only makes claims slow
 		doc, err = q.deliveries.FindOne(ctx, filter, opts).Raw()
 	}
 	if errors.Is(err, mongo.ErrNoDocuments) {

@@ -42,7 +42,7 @@ func TestShardedRequestIsOverdueBeforeItsDeadline(t *testing.T) {
 		stuck := <-f.commands
 		require.Len(t, stuck.requests, 2)
 
-		time.Sleep(41 * time.Millisecond)
+		time.Sleep(41 * time.Millisecond) // advances the fake clock past half the deadline
 		alone := f.call(5)
 		require.Equal(t, []int{1, 1, 1, 1, 1, 1, 1}, sizes(alone), "the two overdue requests and the new ones go alone")
 		f.answer(append(alone, stuck)...)
