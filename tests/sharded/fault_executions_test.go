@@ -36,7 +36,7 @@ func TestCommitAppliedByAShardThatThenDiesSucceeds(t *testing.T) {
 		_, err := store.Commit(patientContext(t), exe, mongostore.Changes{})
 		return err
 	})
-	await(t, func() bool { return c.stored(shard, id).Lookup("version").AsInt64() == 2 })
+	await(t, "the shard has the commit", func() bool { return c.stored(shard, id).Lookup("version").AsInt64() == 2 })
 	require.NoError(t, shard.Database("admin").RunCommand(t.Context(), bson.D{{Key: "fsync", Value: 1}}).Err())
 	c.Shard(1).Node(0).Kill()
 	receive(t, replied) // the router has given up on the shard
@@ -97,14 +97,14 @@ func TestLoadSeesATransactionThatOneShardCommitsLate(t *testing.T) {
 			return err
 		})
 	})
-	await(t, func() bool {
+	await(t, "the event is visible", func() bool {
 		claimed, err := events.Claim(patientContext(t), outbox.ClaimOptions{Handlers: []string{"mail"}})
 		require.NoError(t, err)
 		return len(claimed) == 1
 	})
 
 	loaded := inBackground(func() error { return store.Load(patientContext(t), id, &execution{}) })
-	await(t, func() bool { return len(loaded) > 0 || isBlockingARead(t, shard) })
+	await(t, "the load returns or waits", func() bool { return len(loaded) > 0 || isBlockingARead(t, shard) })
 	setFailPoint(t, shard, "hangBeforeCommitingTxn", "off")
 	require.NoError(t, receive(t, loaded))
 	require.NoError(t, receive(t, committed))
@@ -159,7 +159,7 @@ func TestRenewalReachesALeaseWhoseChunkMoves(t *testing.T) {
 	c.MoveChunkOf(c.db, "executions", moving, 1)
 	receive(t, succeeded)
 	if renewedSeparately := len(sent) > 0; renewedSeparately { // the first renewal timed out on a slow machine
-		await(t, func() bool { return leaseEnd() > before })
+		await(t, "the lease is renewed", func() bool { return leaseEnd() > before })
 	}
 	require.Greater(t, leaseEnd(), before)
 	for _, command := range commands.Commands() {

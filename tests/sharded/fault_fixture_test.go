@@ -101,10 +101,10 @@ func inBackground(call func() error) <-chan error {
 	return result
 }
 
-func await(t *testing.T, condition func() bool) {
+func await(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(mongotest.Timeout); !condition(); time.Sleep(20 * time.Millisecond) {
-		require.True(t, time.Now().Before(deadline), "timed out waiting for a condition")
+		require.True(t, time.Now().Before(deadline), "timed out waiting until %s", what)
 	}
 }
 

@@ -81,17 +81,10 @@ func (f *outboxFixture) count(t *testing.T, filter bson.M) int {
 	return int(n)
 }
 
-func outboxAwait(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(10 * time.Millisecond) {
-		require.True(t, time.Now().Before(deadline), "timed out waiting until %s", what)
-	}
-}
-
 // outboxClaim claims until it has n deliveries of the handler.
 func outboxClaim(t *testing.T, s *outbox.Store, handler string, n int) (all []*outbox.Delivery) {
 	t.Helper()
-	outboxAwait(t, "the deliveries are claimed", func() bool {
+	await(t, "the deliveries are claimed", func() bool {
 		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{handler}, Limit: 100, LeaseFor: time.Hour})
 		require.NoError(t, err)
 		all = append(all, ds...)
@@ -112,7 +105,7 @@ func (f *outboxFixture) appendWithLateCommit(t *testing.T, lateShard int, msg ou
 	coordinator := f.message(1-lateShard, "other", "") // the first shard coordinates, and its own commit bypasses the fail point
 	go func() { done <- f.append(context.WithoutCancel(t.Context()), coordinator, msg) }()
 	t.Cleanup(func() { require.NoError(t, <-done) })
-	outboxAwait(t, "one shard has committed", func() bool { return f.db.Collection(committedIn).FindOne(t.Context(), committed).Err() == nil })
+	await(t, "one shard has committed", func() bool { return f.db.Collection(committedIn).FindOne(t.Context(), committed).Err() == nil })
 }
 
 // The subtests share a cluster and set its fail points, so they run one after another.
@@ -236,7 +229,7 @@ func (f *outboxFixture) testMoveDuringComplete(t *testing.T) {
 	mongotest.FailCommand(t, donor, mongotest.FailPoint{Commands: []string{"update"}, AppName: "moved", Times: 1, Internal: true, Block: 3 * time.Second})
 	done := make(chan error, 1)
 	go func() { done <- s.Complete(t.Context(), heads...) }()
-	outboxAwait(t, "the other shard has applied the update", func() bool {
+	await(t, "the other shard has applied the update", func() bool {
 		return f.count(t, bson.M{"key": staying, "status": "waiting"}) == 0
 	})
 	f.cluster.MoveChunkOf(f.db.Name(), "outbox_deliveries", moving, 0)
@@ -257,10 +250,10 @@ func (f *outboxFixture) testWalk(t *testing.T) {
 	_, err := f.deliveries().InsertMany(t.Context(), docs, options.InsertMany().SetOrdered(false))
 	require.NoError(t, err)
 	s := f.newStore(t)
-	outboxAwait(t, "no key is stalled", func() bool {
+	await(t, "no key is stalled", func() bool {
 		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}})
 		require.NoError(t, err)
-		time.Sleep(200 * time.Millisecond)
+		time.Sleep(200 * time.Millisecond) // the walk advances only once a second
 		return f.count(t, bson.M{"handler": "stalled", "status": "waiting"}) == 0
 	})
 }

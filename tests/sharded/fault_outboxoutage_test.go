@@ -47,7 +47,7 @@ func (r *outboxRecorder) awaitFirstAttempts(t *testing.T, msgs ...outbox.Message
 	began := time.Now()
 	for _, m := range msgs {
 		attempt := 0
-		outboxAwait(t, m.ID+" is delivered", func() bool {
+		await(t, m.ID+" is delivered", func() bool {
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			attempt = r.attempts[m.ID]
@@ -102,7 +102,7 @@ func (f *outboxFixture) testOutage(t *testing.T, down, backlog int, stop, resume
 
 	resume()
 	bus.awaitFirstAttempts(t, delayed...)
-	outboxAwait(t, "all deliveries are completed", func() bool { return f.count(t, bson.M{"status": "completed"}) == len(healthy)+len(delayed) })
+	await(t, "all deliveries are completed", func() bool { return f.count(t, bson.M{"status": "completed"}) == len(healthy)+len(delayed) })
 }
 
 // requireNoFalseIdle checks that Claim and Drain fail instead of reporting that nothing is due.

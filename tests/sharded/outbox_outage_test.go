@@ -34,7 +34,7 @@ func (f *outboxFixture) testDrainDuringOutage(t *testing.T) {
 		_, err := bus.Drain(ctx)
 		return err
 	})
-	outboxAwait(t, "the healthy work is completed", func() bool { return f.count(t, bson.M{"key": key, "status": "completed"}) == 2 })
+	await(t, "the healthy work is completed", func() bool { return f.count(t, bson.M{"key": key, "status": "completed"}) == 2 })
 	cancel()
 	require.Error(t, <-done)
 }
@@ -69,7 +69,7 @@ func (f *outboxFixture) testClaimPostpones(t *testing.T) {
 	require.NoError(t, f.append(t.Context(), healthy))
 	defer f.pauseShard(1)()
 	s := f.newStore(t)
-	outboxAwait(t, "the healthy delivery is claimed", func() bool {
+	await(t, "the healthy delivery is claimed", func() bool {
 		ds, _ := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: healthy.Handlers, Limit: 1}) // fails if the healthy shard is slow
 		return len(ds) == 1
 	})
@@ -92,5 +92,5 @@ func (f *outboxFixture) testOutageWarning(t *testing.T) {
 	require.NoError(t, err)
 	defer f.pauseShard(1)()
 	newOutboxRecorder(t, s, "warned").start(t)
-	outboxAwait(t, "the bus warns", warned.Load)
+	await(t, "the bus warns", warned.Load)
 }
