@@ -179,7 +179,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 // salvageLeases returns the leases that a claim has taken on the available shards, after cause showed that another
 // shard cannot confirm its writes. Without them, every claim that included that shard would deliver nothing.
 func (s *Store) salvageLeases(ctx context.Context, candidates []*Lease, token string, cause error) ([]*Lease, error) {
-	if !s.isSharded() {
+	if !s.isSharded() || s.cfg.WriteConcern.W != "majority" { // only a majority read proves that a lease is durable
 		return nil, cause
 	}
 	ids := executionIDs(candidates)
