@@ -147,7 +147,7 @@ func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob,
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	return nil, cmp.Or(src.command(ctx, func() {}), src.extendErr)
+	return nil, cmp.Or(src.command(ctx, func() {}), src.extendErr, ctx.Err())
 }
 
 func (src *fakeSource) Release(ctx context.Context, jobs []*fakeJob, done func(*fakeJob)) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -42,9 +43,18 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 		return
 	}
 	// The bulk renewal failed, perhaps because of a locked document or an unavailable shard. Renew each lease
-	// separately. The calls share the time, so that those that hang cannot keep the others from starting.
+	// separately. A call gives up its slot early, so that all start in the first half of the time even if some hang.
 	errs, rounds := make([]error, len(leases)), (len(leases)+maxConcurrentCalls-1)/maxConcurrentCalls
-	RunConcurrently(len(leases), func(i int) { errs[i] = st.extendLeases(ctx, leases[i:i+1], timeout/time.Duration(rounds)) })
+	var calls sync.WaitGroup
+	RunConcurrently(len(leases), func(i int) {
+		slot, release := context.WithTimeout(ctx, timeout/2/time.Duration(rounds))
+		calls.Go(func() {
+			defer release()
+			errs[i] = st.extendLeases(ctx, leases[i:i+1], timeout)
+		})
+		<-slot.Done()
+	})
+	calls.Wait()
 	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(errs), "error", errs[0])
 	}

@@ -247,7 +247,7 @@ func TestWorkContinuesWhileLeaseIsExtended(t *testing.T) {
 
 func TestRenewalsThatHangDoNotCancelOtherJobs(t *testing.T) {
 	t.Parallel()
-	simulate(t, 0, func(t *testing.T, src *fakeSource) {
+	simulate(t, time.Second, func(t *testing.T, src *fakeSource) {
 		src.add(100, fakeJob{duration: time.Minute, unreachable: true})
 		healthy := src.add(100, fakeJob{duration: time.Minute})
 		require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
