@@ -325,16 +325,21 @@ func (s *Store) encodeMetadata(ctx context.Context, c *document.Contents) string
 	if !c.CarryEnabled || c.NumEntries() == 0 {
 		return ""
 	}
-	metadata := s.cfg.Carry(ctx)
-	kept, dropped := trimMetadataToLimits(metadata)
-	if len(dropped) > 0 {
-		s.rateLimitedLog.Warn("mongostore: dropped metadata from Config.Carry that exceeds the limits or is not valid UTF-8", "execution", c.ID, "left_out", strings.Join(dropped, ", "))
-	}
+	kept := s.carryWithinLimits(ctx, c.ID)
 	if len(kept) == 0 {
 		return ""
 	}
 	text, _ := json.Marshal(kept) // encoding a string map cannot fail
 	return string(text)
+}
+
+// carryWithinLimits calls Config.Carry for execution id, and logs the pairs that it has to drop.
+func (s *Store) carryWithinLimits(ctx context.Context, id string) map[string]string {
+	kept, dropped := trimMetadataToLimits(s.cfg.Carry(ctx))
+	if len(dropped) > 0 {
+		s.rateLimitedLog.Warn("mongostore: dropped metadata from Config.Carry that exceeds the limits or is not valid UTF-8", "execution", id, "left_out", strings.Join(dropped, ", "))
+	}
+	return kept
 }
 
 // trimMetadataToLimits drops metadata pairs that are not valid UTF-8 or exceed the size limits, and also

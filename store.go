@@ -50,6 +50,8 @@ type Store struct {
 	claimPosition       claimQueuePosition       // where Claim resumes in the queue of due executions; unused if Claim filters by definition
 	crashSuspects       runner.Suspects          // executions whose handler may have crashed a process; shared by the store's relays
 	rateLimitedLog      *slog.Logger             // for warnings that could occur on every commit
+	queues              queueStores              // the stores that package flow has derived from this one
+	origin              queueOrigin
 
 	writeLatencyNanos      atomic.Int64              // duration of the latest write by a claim
 	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
@@ -124,6 +126,11 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 // passed to New stays connected.
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
+	for _, queue := range s.queues.all() {
+		if err := queue.Close(ctx); err != nil {
+			return err
+		}
+	}
 	for _, idle := range []func(context.Context) error{s.seqAllocator.WaitIdle, s.loadBatcher.WaitIdle, s.insertBatcher.WaitIdle, s.updateBatcher.WaitIdle, s.notifier.Flush} {
 		if err := idle(ctx); err != nil {
 			return wrapDriverError("close", "", err)

@@ -18,7 +18,7 @@ type (
 	// Queries are the admin queries that both stores have.
 	Queries = hook.Queries[mongostore.Clock]
 
-	executionQueries = hook.ExecutionQueries[mongostore.Clock, mongostore.Stats, mongostore.PurgeOptions]
+	executionQueries = hook.ExecutionQueries[mongostore.Store, mongostore.Clock, mongostore.Stats, mongostore.PurgeOptions]
 	deliveryQueries  = hook.DeliveryQueries[mongostore.Clock, outbox.Delivery, outbox.Page, outbox.ListOptions, outbox.StuckOptions]
 )
 

@@ -25,6 +25,7 @@ type DurableCollection struct {
 
 	standaloneColl *mongo.Collection // has the write concern for a standalone server; nil if that is the configured one
 	topology       *topologyCache
+	database       DurableDatabase
 }
 
 // DurableDatabase creates DurableCollections that share one topology cache.
@@ -41,11 +42,16 @@ func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) 
 
 // Collection returns the named collection.
 func (d DurableDatabase) Collection(name string) *DurableCollection {
-	c := &DurableCollection{Collection: d.db.Collection(name), topology: d.topology}
+	c := &DurableCollection{Collection: d.db.Collection(name), topology: d.topology, database: d}
 	if concern := standaloneWriteConcern(d.concern); concern != d.concern {
 		c.standaloneColl = d.db.Collection(name, options.Collection().SetWriteConcern(concern))
 	}
 	return c
+}
+
+// Sibling returns another collection of c's database.
+func (c *DurableCollection) Sibling(name string) *DurableCollection {
+	return c.database.Collection(name)
 }
 
 // standaloneWriteConcern returns the write concern to use on a standalone server. Majority becomes w: 1 with

@@ -47,8 +47,10 @@ type Rule struct {
 }
 
 var (
-	// ByID is the rule for all collections except deliveries. Only a shard enforces that _id is unique.
+	// ByID is the rule for all collections except deliveries and checkpoints. Only a shard enforces that _id is unique.
 	ByID = Rule{Field: "_id", Risk: "two shards can store the same ID"}
+	// ByRun is the rule for checkpoints. The field is part of _id, and each read selects one run.
+	ByRun = Rule{Field: "_id.run", Risk: "two shards can store different results of one step, or each replay reads every shard"}
 	// ByOrderingKey is the rule for deliveries. Shards commit a transaction at different times, so the
 	// deliveries of an ordering key must be on one shard.
 	ByOrderingKey = Rule{Field: "key", Risk: "events with the same key can be delivered out of order"}

@@ -1,5 +1,5 @@
-// Package hook lets package admin call unexported queries of packages mongostore and outbox, which register
-// them here. Importing those packages would be a cycle, so hook takes their types as type parameters.
+// Package hook lets packages admin and flow call unexported code of packages mongostore and outbox, which register
+// it here. Importing those packages would be a cycle, so hook takes their types as type parameters.
 package hook
 
 import "reflect"

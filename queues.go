@@ -1,0 +1,132 @@
+package mongostore
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// Package flow keeps each queue of runs in a store of its own, which is derived from the user's store. In a
+// shared collection, the user's relay would take the runs' events and timers.
+
+// queueStores holds the stores that were derived from one Store. The engines of a queue share a store, so that
+// they wake each other without the server.
+type queueStores struct {
+	mu     sync.Mutex
+	byName map[string]*Store
+}
+
+func (q *queueStores) all() []*Store {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.Collect(maps.Values(q.byName))
+}
+
+// queueOrigin says from which store, and for which queue, a store was derived. It is zero for any other store.
+type queueOrigin struct {
+	store *Store
+	name  string
+}
+
+// flowSupport is the part of a Store that only package flow uses.
+type flowSupport struct{ *Store }
+
+func init() {
+	type support = hook.FlowSupport[Store, Config]
+	hook.Register(hook.Provider[Store, Relay, support]{OfStore: func(s *Store) support { return flowSupport{s} }})
+}
+
+const queueSeqBlock = 1000
+
+// Queue returns the store for the runs of a queue. Its snapshots are JSON with any Codec, because package flow
+// encodes each payload itself. Operators can therefore read, cancel and resume a run without the Codec.
+func (f flowSupport) Queue(name string) (*Store, error) {
+	f.queues.mu.Lock()
+	defer f.queues.mu.Unlock()
+	if queue := f.queues.byName[name]; queue != nil {
+		return queue, nil
+	}
+	cfg := Config{
+		Database: f.cfg.Database, Prefix: f.cfg.Prefix + hook.QueuePrefix(name), Clock: f.cfg.Clock, Logger: f.cfg.Logger, OnDamaged: f.cfg.OnDamaged,
+		TraceMax: f.cfg.TraceMax, WarnBytes: f.cfg.WarnBytes, WriteConcern: f.cfg.WriteConcern, OpTimeout: f.cfg.OpTimeout, OutcomeTimeout: f.cfg.OutcomeTimeout,
+		RelayKinds: KindOutbox | KindTimer, SeqBlock: queueSeqBlock,
+	}
+	if reason := mongox.PrefixProblem(cfg.Database, cfg.Prefix, "checkpoints"); reason != "" {
+		return nil, invalidFieldError("Options.Queue", "with Config.Prefix "+reason)
+	}
+	queue, err := New(f.client, cfg)
+	if err != nil {
+		return nil, err
+	}
+	if f.queues.byName == nil {
+		f.queues.byName = map[string]*Store{}
+	}
+	f.queues.byName[name], queue.origin = queue, queueOrigin{f.Store, name}
+	return queue, nil
+}
+
+// Origin returns the store from which this store was derived, and the queue's name. The store is nil if this
+// store does not hold runs.
+func (q adminQueries) Origin() (*Store, string) { return q.origin.store, q.origin.name }
+
+// Origin is adminQueries.Origin.
+func (f flowSupport) Origin() (*Store, string) { return adminQueries(f).Origin() }
+
+// Config returns the store's Config, with the defaults applied.
+func (f flowSupport) Config() Config { return f.cfg }
+
+// HasCustomClock reports whether Config.Clock was set.
+func (f flowSupport) HasCustomClock() bool {
+	_, isSystem := f.cfg.Clock.(systemClock)
+	return !isSystem
+}
+
+// Checkpoints returns the collection of a queue's checkpoints.
+func (f flowSupport) Checkpoints() *mongox.DurableCollection {
+	return f.executions.Sibling(f.cfg.Prefix + "checkpoints")
+}
+
+// WithOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
+func (f flowSupport) WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return f.withOpTimeout(ctx)
+}
+
+// Encode encodes v as an event is encoded. Errors name field.
+func (f flowSupport) Encode(id, field string, v any) (data []byte, isJSON bool, err error) {
+	e, err := f.encodeEvent(id, v)
+	if invalid, ok := err.(*ValidationError); ok {
+		invalid.Field = field
+	}
+	return e.Event, e.IsJSON, err
+}
+
+// Decode reverses Encode.
+func (f flowSupport) Decode(data []byte, isJSON bool, v any) error {
+	if isJSON {
+		return json.Unmarshal(data, v)
+	}
+	return f.cfg.Codec.Unmarshal(data, v)
+}
+
+// Carry returns the result of Config.Carry, within its limits.
+func (f flowSupport) Carry(ctx context.Context, id string) map[string]string {
+	if f.cfg.Carry == nil {
+		return nil
+	}
+	return f.carryWithinLimits(ctx, id)
+}
+
+// ValidateLabels checks labels as Commit does. Errors name field.
+func (flowSupport) ValidateLabels(field string, labels map[string]string) error {
+	return validateLabels(field, labels)
+}
+
+// WrapSetupError converts an error of package indexes or shardkey as Setup does.
+func (f flowSupport) WrapSetupError(err error) error {
+	return wrapSetupErr(f.Checkpoints().Collection, err)
+}
