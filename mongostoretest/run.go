@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Relay is a *mongostore.Relay or an *outbox.Bus.
+// Relay is a *mongostore.Relay, an *outbox.Bus or a *flow.Engine.
 type Relay interface {
 	Drain(ctx context.Context) (int, error)
 }
@@ -164,8 +165,10 @@ func adminStoreOf(relay Relay) adminStore {
 		return admin.ForRelay(relay)
 	case *outbox.Bus:
 		return admin.ForBus(relay)
+	case *flow.Engine:
+		return admin.ForStore(relay.Store())
 	}
-	panic(fmt.Sprintf("mongostoretest: relay must be a *mongostore.Relay or an *outbox.Bus, got %T", relay))
+	panic(fmt.Sprintf("mongostoretest: relay must be a *mongostore.Relay, an *outbox.Bus or a *flow.Engine, got %T", relay))
 }
 
 var defaultStartTime = time.Date(2024, time.January, 1, 0, 0, 0, 0, time.UTC)

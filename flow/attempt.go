@@ -1,0 +1,152 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// attempt is one try of a step. The goroutine that calls the step's function fills it in.
+type attempt struct {
+	*step
+	branch *Context
+	number int
+
+	wasCalled, returned bool  // of the step's function; it has panicked if only the first is true
+	err                 error // of the function, or of its transaction
+	result              *checkpoint
+	isCommitted         bool // the transaction has stored result
+	isDuplicate         bool // the transaction was aborted because the step already has a checkpoint
+	isDatabaseError     bool // err is not the function's fault
+}
+
+// attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
+func (c *Context) attempt(s *step) *checkpoint {
+	a := c.activation
+	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1}
+	err := runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept)
+	switch {
+	case c.stopped.Load(): // the function used the Context, so its result lacks the work of that call
+		c.stop()
+	case try.isCommitted:
+		a.recordStored(try.result)
+		c.mayCancelStep = true
+		return try.result
+	case try.isDuplicate: // the next activation replays that checkpoint
+		c.yield()
+	case try.result != nil:
+		return c.store(try.result)
+	case errors.Is(try.err, outbox.ErrNoTransactions) && try.isDatabaseError:
+		c.stopIf(bugf("step %q: Transaction needs a replica set or a sharded cluster", s.name))
+	case try.isDatabaseError:
+		c.stopIf(try.err)
+	case a.ctx.Err() != nil:
+		c.stopIf(context.Cause(a.ctx))
+	case a.isStopping() && !s.hasUnusableResult: // the shutdown may have caused the error
+		c.yield()
+	}
+	return c.recordFailedAttempt(try, err)
+}
+
+// recordFailedAttempt stores the step's error if it is final. Otherwise it sets the backoff and returns nil.
+func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
+	a, s := c.activation, try.step
+	s.state.Attempts, s.state.Error = try.number, storable(err.Error())
+	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
+	if panicked := try.wasCalled && !try.returned; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
+		return c.store(a.stamp(&checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number}, s.state.Since))
+	}
+	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
+	a.log.Info("flow: step failed and will be retried", "run", a.id.run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
+	s.state.Until, c.mayCancelStep = roundUp(a.now().Add(delay)), true
+	a.setPending(s.checkpointName, s.state)
+	if a.root.HasCustomClock() && !c.isCancelPending() {
+		c.stop()
+	}
+	return nil
+}
+
+// intercept calls the step through Options.Interceptor. It returns an error unless the attempt has a result.
+func (t *attempt) intercept() error {
+	a := t.branch.activation
+	ctx := context.WithValue(a.ctx, stepKey{}, stepID{a.id, t.name})
+	if a.opts.Interceptor == nil {
+		return t.call(ctx)
+	}
+	info := StepInfo{RunID: a.id.run, Workflow: a.initial.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(a.initial.Carried)}
+	err := a.opts.Interceptor(ctx, info, t.call)
+	if !t.returned {
+		return cmp.Or(err, errors.New("the step did not return: it panicked, or Options.Interceptor did not call next"))
+	}
+	return cmp.Or(err, t.err)
+}
+
+func (t *attempt) call(ctx context.Context) error {
+	if t.wasCalled {
+		return invalid("Options.Interceptor", "must call next only once")
+	}
+	t.wasCalled = true
+	if t.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, t.Timeout)
+		defer cancel()
+	}
+	if t.isTransaction {
+		t.err = t.callInTransaction(ctx)
+	} else {
+		t.result, t.err = t.callFunction(ctx)
+	}
+	t.returned = true
+	return t.err
+}
+
+func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
+	data, err := t.fn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return t.branch.activation.stamp(&checkpoint{name: t.checkpointName, kind: kindResult, data: data, attempts: t.number}, t.state.Since), nil
+}
+
+// callInTransaction inserts the checkpoint last. If another process has stored one, the duplicate key aborts the
+// transaction.
+func (t *attempt) callInTransaction(ctx context.Context) error {
+	a := t.branch.activation
+	var cp *checkpoint
+	var fnErr, insertErr error
+	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
+		insertErr = nil
+		if cp, fnErr = t.callFunction(ctx); fnErr != nil {
+			return fnErr
+		}
+		if t.branch.stopped.Load() || !mongo.SessionFromContext(ctx).TransactionRunning() {
+			fnErr = errors.New("a transactional step must neither use its flow.Context nor end its transaction")
+			return fnErr
+		}
+		_, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))
+		return insertErr
+	})
+	switch timedOut := ctx.Err() != nil && a.ctx.Err() == nil; {
+	case err == nil:
+		t.result, t.isCommitted = cp, true
+	case mongo.IsDuplicateKeyError(insertErr):
+		t.isDuplicate = true
+		return nil
+	case !timedOut && (fnErr == nil || isTransient(fnErr)):
+		t.isDatabaseError = true
+		return fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
+	}
+	return err
+}
+
+func isTransient(err error) bool {
+	var labeled mongo.LabeledError
+	return errors.As(err, &labeled) && labeled.HasErrorLabel("TransientTransactionError")
+}

@@ -1,0 +1,100 @@
+package flow
+
+import (
+	"fmt"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// The kinds of checkpoints.
+const (
+	kindResult    = "result"
+	kindError     = "error"
+	kindSignal    = "signal"
+	kindTimeout   = "timeout"
+	kindCancelled = "cancelled"
+)
+
+// generationID identifies a generation of a run, and so a set of checkpoints.
+type generationID struct {
+	generation bson.ObjectID
+	run        string
+}
+
+func (r *run) generationID() generationID { return generationID{r.Generation, r.ID} }
+
+// key returns the _id of a checkpoint, or a bound for one. The server compares the fields in this order.
+func (g generationID) key(name any) bson.D {
+	return bson.D{{Key: "gen", Value: g.generation}, {Key: "run", Value: g.run}, {Key: "name", Value: name}}
+}
+
+// filter selects the generation's checkpoints. The condition on the run alone lets a router ask only one shard.
+func (g generationID) filter() bson.D {
+	names := bson.D{{Key: "$gte", Value: g.key("")}, {Key: "$lt", Value: g.key(bson.MaxKey{})}}
+	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.run}}
+}
+
+// generationOf returns the generation to which a checkpoint's document belongs.
+func generationOf(doc bson.Raw) (g generationID, ok bool) {
+	generation, hasGeneration := doc.Lookup("_id", "gen").ObjectIDOK()
+	id, hasRun := doc.Lookup("_id", "run").StringValueOK()
+	return generationID{generation, id}, hasGeneration && hasRun
+}
+
+// checkpoint is the immutable outcome of one call. docs/storage-format.md describes its document.
+type checkpoint struct {
+	name, kind, message string
+	data                payload
+	signal              int64 // the number of the signal that the call consumed
+	attempts, seq       int
+	at                  time.Time
+	duration            time.Duration
+}
+
+func (cp *checkpoint) marshal(g generationID) bson.Raw {
+	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(g.run)+len(cp.name)+cp.data.size()))
+	doc = rawbson.AppendDocument(doc, "_id", func(id []byte) []byte {
+		id = bsoncore.AppendObjectIDElement(id, "gen", g.generation)
+		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.run), "name", cp.name)
+	})
+	doc = bsoncore.AppendStringElement(doc, "kind", cp.kind)
+	switch {
+	case cp.data.JSON != "":
+		doc = bsoncore.AppendStringElement(doc, "data", cp.data.JSON)
+	case cp.data.Binary != nil:
+		doc = bsoncore.AppendBinaryElement(doc, "data", bson.TypeBinaryGeneric, cp.data.Binary)
+	}
+	if cp.message != "" {
+		doc = bsoncore.AppendStringElement(doc, "error", cp.message)
+	}
+	if cp.signal != 0 {
+		doc = bsoncore.AppendInt64Element(doc, "signal", cp.signal)
+	}
+	doc = bsoncore.AppendInt64Element(doc, "attempts", int64(cp.attempts))
+	doc = bsoncore.AppendDateTimeElement(doc, "at", cp.at.UnixMilli())
+	doc = bsoncore.AppendInt64Element(doc, "seq", int64(cp.seq))
+	return rawbson.EndDocument(bsoncore.AppendInt64Element(doc, "duration", int64(cp.duration)), start)
+}
+
+// parseCheckpoint returns ErrDamaged for an unknown kind, because a guess could repeat or skip an effect.
+func parseCheckpoint(g generationID, doc bson.Raw) (*checkpoint, error) {
+	text := func(path ...string) string { s, _ := doc.Lookup(path...).StringValueOK(); return s }
+	number := func(field string) int64 { n, _ := rawbson.WholeNumber(doc.Lookup(field)); return n }
+	cp := &checkpoint{
+		name: text("_id", "name"), kind: text("kind"), message: text("error"), data: payload{JSON: text("data")},
+		signal: number("signal"), attempts: int(number("attempts")), seq: int(number("seq")), duration: time.Duration(number("duration")),
+	}
+	_, cp.data.Binary, _ = doc.Lookup("data").BinaryOK()
+	at, _ := doc.Lookup("at").TimeOK()
+	cp.at = at.UTC()
+	switch cp.kind {
+	case kindResult, kindError, kindSignal, kindTimeout, kindCancelled:
+		return cp, nil
+	}
+	return nil, &mongostore.DamagedError{ExecutionID: g.run, Field: "checkpoint " + cp.name, Reason: fmt.Sprintf("has the unknown kind %q", cp.kind)}
+}

@@ -1,0 +1,184 @@
+package flow
+
+import (
+	"fmt"
+	"maps"
+	"runtime"
+	"runtime/debug"
+	"sync/atomic"
+
+	"github.com/execstore/mongostore/internal/texts"
+)
+
+// Context is the state of one branch of a run: the function itself, or a branch of Parallel or ForEach. Only that
+// branch's goroutine may use it, and never inside a step. It is not a context.Context, so that I/O stays in steps.
+type Context struct {
+	activation *activation
+	branchState
+	isChildBranch bool
+	inCall        atomic.Bool
+	stopped       atomic.Bool
+}
+
+// branchState is what a new branch inherits from the branch that calls Parallel, and hands back when it returns.
+type branchState struct {
+	sawCancel bool // a call has returned ErrCancelled
+	// mayCancelStep means that no other process can have begun the branch's next step, because this activation wrote
+	// the checkpoint before it. Otherwise a cancellation could hide an effect that the function must undo.
+	mayCancelStep bool
+	signalWaits   map[string]int        // the number of waits so far, by signal name
+	lastFailures  map[*StepError]string // the failed steps that no call has followed, with their names
+}
+
+// RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
+func (c *Context) RunID() string { return c.activation.id.run }
+
+// SetLabel sets a label by which mongostore.Store.List finds the run. The label is stored when the run next
+// suspends or finishes. A label beyond the limits of mongostore.Labeled blocks the run.
+func (c *Context) SetLabel(key, value string) {
+	c.acquire()
+	defer c.release()
+	c.blockIfInvalid("SetLabel", c.activation.setLabel(key, value))
+}
+
+func (a *activation) setLabel(key, value string) error {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	labels := map[string]string{}
+	maps.Copy(labels, a.labels)
+	labels[key] = value
+	if err := a.root.ValidateLabels("labels", labels); err != nil {
+		return err
+	}
+	a.labels = labels
+	return nil
+}
+
+// runBranch calls fn as the body of the branch, and reports whether fn returned without the branch being stopped.
+// The calling goroutine may exit instead.
+func (c *Context) runBranch(fn func()) (returned bool) {
+	defer func() {
+		p := recover()
+		switch wasStopped := c.stopped.Swap(true); {
+		case wasStopped: // whatever the function returns or panics with afterwards is ignored
+			returned = false
+		case p != nil:
+			c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
+			c.activation.fail(bugf("panic: %v", p))
+		case !returned:
+			c.activation.fail(bugf("the workflow called runtime.Goexit"))
+		case c.inCall.Load():
+			c.activation.fail(bugf("the workflow returned while another goroutine used its Context; use Parallel"))
+			returned = false
+		}
+	}()
+	fn()
+	return true
+}
+
+// stop ends the branch. It exits instead of panicking or returning an error, because the function could recover
+// from a panic or handle an error, and go on as if the call had failed.
+func (c *Context) stop() {
+	c.stopped.Store(true)
+	runtime.Goexit()
+}
+
+// stopIf ends the whole activation if err is not nil.
+func (c *Context) stopIf(err error) {
+	if err != nil {
+		c.activation.fail(err)
+		c.stop()
+	}
+}
+
+func (c *Context) blockIfInvalid(call string, err error) {
+	if err != nil {
+		c.stopIf(bugf("%s: %v", call, err))
+	}
+}
+
+// yield ends the branch, and asks for another activation at once.
+func (c *Context) yield() {
+	c.activation.stateMu.Lock()
+	c.activation.mustYield = true
+	c.activation.stateMu.Unlock()
+	c.stop()
+}
+
+func (c *Context) acquire() {
+	if c.stopped.Load() { // for example a deferred call during a suspension
+		runtime.Goexit()
+	}
+	if !c.inCall.CompareAndSwap(false, true) {
+		c.stopIf(bugf("a Context was used inside a step, in another branch or concurrently"))
+	}
+}
+
+func (c *Context) release() { c.inCall.Store(false) }
+
+// beginCall must be followed by a deferred release.
+func (c *Context) beginCall() {
+	c.acquire()
+	c.lastFailures = nil
+}
+
+// replay reserves a checkpoint's name for the current call, and returns the checkpoint if the call has one.
+func (c *Context) replay(name string) *checkpoint {
+	a := c.activation
+	a.stateMu.Lock()
+	isDuplicate := a.usedNames[name]
+	a.usedNames[name] = true
+	a.stateMu.Unlock()
+	if isDuplicate {
+		c.stopIf(bugf("the name %q is used twice; in a loop, put the item into the name, and wait for a signal in only one branch at a time", name))
+	}
+	cp := a.replayed[name]
+	if cp != nil {
+		c.mayCancelStep = false
+	}
+	return cp
+}
+
+// store inserts the checkpoint of the current call, and returns the one that has won.
+func (c *Context) store(cp *checkpoint) *checkpoint {
+	ctx, cancel := c.activation.insertContext()
+	defer cancel()
+	stored, err := c.activation.checkpoints.insert(ctx, c.activation.id, cp)
+	c.stopIf(err)
+	c.activation.recordStored(stored)
+	c.mayCancelStep = stored == cp
+	return stored
+}
+
+// errorOf returns the error of a call, given its checkpoint. step is for StepError.Step.
+func (c *Context) errorOf(cp *checkpoint, step string) error {
+	switch cp.kind {
+	case kindError:
+		return &StepError{Step: step, Message: cp.message, Attempts: cp.attempts}
+	case kindTimeout:
+		return ErrTimeout
+	case kindCancelled:
+		c.sawCancel = true
+		return ErrCancelled
+	}
+	return nil
+}
+
+// valueOf returns the value of a call from its checkpoint, even if the call has just made it, so that a replay
+// returns the same.
+func valueOf[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
+	if err != nil {
+		return v, err
+	}
+	return mustDecode[T](c, "the checkpoint "+cp.name, cp.data), nil
+}
+
+// mustDecode blocks the run if p does not decode. An error could trigger a compensation, and a rerun could repeat
+// an effect.
+func mustDecode[T any](c *Context, subject string, p payload) T {
+	v, err := decodeAs[T](c.activation.Engine, p)
+	if err != nil {
+		c.stopIf(bugf("%s %v", subject, err))
+	}
+	return v
+}

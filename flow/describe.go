@@ -1,0 +1,113 @@
+package flow
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// Description is the stored state of a run. A step that is in its first attempt does not appear in it.
+type Description struct {
+	// Summary is the run as List returns it. Status is RUNNING, WAITING, RETRYING, DONE, FAILED or CANCELLED.
+	// ActivePath names the calls that the run waits for, and Outcome is its error.
+	Summary mongostore.Summary
+	// Checkpoints are the calls that have returned since the run started or last continued as new, oldest first.
+	Checkpoints []Checkpoint
+	// Pending are the waits and retries at which the run last stopped.
+	Pending []Pending
+	// UnreadSignals is the number of signals that no WaitForSignal has taken.
+	UnreadSignals int
+	// DeadLetter is the cause, if the run is no longer retried because it kept crashing its process. See Resume.
+	DeadLetter string
+}
+
+// Checkpoint is the stored outcome of one call.
+type Checkpoint struct {
+	// Name is "step <name>", "retry <n> <name>" for a step after Resume, "sleep <name>", "signal <name>#<k>" for
+	// the k-th wait, "start <id>" or "child <id>". Kind is "result", "error", "signal", "timeout" or "cancelled".
+	// Error is the text of the last error, if Kind is "error".
+	Name, Kind, Error string
+	// Attempts is the number of attempts of a step, and 0 for a wait.
+	Attempts int
+	// At is when the call ended, by Config.Clock and in whole milliseconds.
+	At time.Time
+	// Duration is the time from when the call was first reached until At, including any retries.
+	Duration time.Duration
+
+	engine *Engine
+	runID  string
+	data   payload
+}
+
+// Decode decodes a step's or child's result, or a signal's payload, into v.
+// Returns ErrDamaged if the checkpoint has no value or the value does not decode.
+func (c Checkpoint) Decode(v any) error {
+	if err := c.engine.decode(c.data, v); err != nil {
+		return &mongostore.DamagedError{ExecutionID: c.runID, Field: "checkpoint " + c.Name, Reason: "cannot be decoded: " + err.Error()}
+	}
+	return nil
+}
+
+// Pending is a call that has not returned yet.
+type Pending struct {
+	// Name is the name that the call's Checkpoint will have, or "blocked" if a bug blocks the run. Error is the
+	// text of the last failure, and empty for a wait.
+	Name, Error string
+	// Attempts is the number of failed attempts, and 0 for a wait.
+	Attempts int
+	// Since is when the call was first reached. Until is the deadline of a wait or the time of the next attempt,
+	// or zero if there is none.
+	Since, Until time.Time
+}
+
+// Describe reads a run and all its checkpoints, in two round trips and outside any transaction in ctx.
+// Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
+func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) {
+	if err := validateName("id", id); err != nil {
+		return nil, err
+	}
+	ctx = mongox.WithoutSession(ctx)
+	r, stored, err := e.inspect(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	checkpoints, err := e.checkpoints.read(ctx, r.generationID())
+	if err != nil {
+		return nil, err
+	}
+	d := &Description{Summary: stored.Summary}
+	consumed := map[int64]bool{}
+	for _, cp := range checkpoints {
+		d.Checkpoints = append(d.Checkpoints, Checkpoint{
+			Name: cp.name, Kind: cp.kind, Error: cp.message, Attempts: cp.attempts, At: cp.at, Duration: cp.duration, engine: e, runID: id, data: cp.data,
+		})
+		consumed[cp.signal] = true
+		delete(r.Calls, cp.name)
+	}
+	d.Pending = r.pendingCalls()
+	d.UnreadSignals = len(slices.DeleteFunc(r.Signals, func(s signal) bool { return consumed[s.Number] }))
+	if len(stored.Dead) > 0 {
+		d.DeadLetter = stored.Dead[0].Cause
+	}
+	return d, nil
+}
+
+// inspect reads a run together with its pending events and dead letters. The run cannot be committed.
+func (q *queue) inspect(ctx context.Context, id string) (*run, *mongostore.Inspection, error) {
+	stored, err := q.runs.Inspect(ctx, id)
+	if err != nil {
+		return nil, nil, err
+	}
+	if stored.Summary.Err != nil {
+		return nil, nil, stored.Summary.Err
+	}
+	r := new(run)
+	if err := json.Unmarshal(stored.Data, r); err != nil {
+		return nil, nil, &mongostore.DamagedError{ExecutionID: id, Field: "data", Reason: "cannot be decoded: " + err.Error()}
+	}
+	return r, stored, nil
+}

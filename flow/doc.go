@@ -1,0 +1,29 @@
+// Package flow runs Go functions that survive crashes, deploys and days of waiting. It needs only a
+// mongostore.Store, on a standalone server, a replica set or a sharded cluster.
+//
+//	e, err := flow.New(store, flow.Options{})
+//	order := flow.Register(e, "order", func(c *flow.Context, in Order) (Shipment, error) {
+//		if err := flow.Do(c, "charge", in.Charge); err != nil {
+//			return Shipment{}, err
+//		}
+//		return flow.WaitForSignal[Shipment](c, "shipped", 48*time.Hour)
+//	})
+//	go e.Run(ctx) // in any number of processes
+//	run, err := order.Start(ctx, "order-42", in)
+//	err = e.Signal(ctx, "order-42", "shipped", parcel, webhookID)
+//	shipment, err := run.Result(ctx)
+//
+// A workflow is a function, and a run is one execution of it. The result of each call of this package is stored
+// as a checkpoint under the call's name. To continue a run, an engine replays the function from the top, and
+// each call that has a checkpoint returns it. So I/O, clock reads and random numbers belong in steps.
+//
+// A call that has to wait suspends the run: it ends the function with runtime.Goexit, and the run holds no
+// goroutine until it is woken. Deferred functions therefore run at every suspension. A shutdown, a lost lease and
+// a database error end the function in the same way, and are never returned by a call.
+//
+// A bug blocks a run instead of failing it. The run is retried until a deploy fixes the bug, and
+// [Engine.Describe] shows the cause. These are bugs: a panic in the function, a name that is used twice, an
+// invalid argument, a stored value that does not decode, and a [Context] that is used in a step or concurrently.
+//
+// Run IDs, names and signal keys are UTF-8 without NUL, of at most 1,024 bytes. docs/flow.md is the guide.
+package flow

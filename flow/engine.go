@@ -1,0 +1,224 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// Options configures an Engine. The zero value is valid.
+type Options struct {
+	// Queue names a separate set of collections, run IDs and workers. It has only ASCII letters and digits. The
+	// default is the queue without a name.
+	Queue string
+	// Workers is the number of runs that this engine executes at once, up to 10,000. Suspended runs do not count.
+	// The default is 64.
+	Workers int
+	// Step holds the defaults for the fields that a step's own options leave zero.
+	Step StepOptions
+	// Retention is how long a finished run and its checkpoints are kept, by Config.Clock. The default is 30 days.
+	// A negative value keeps them forever. The shortest value among the running engines of a queue applies.
+	Retention time.Duration
+	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
+	// about LeaseFor, by default 30 s.
+	LeaseFor, PollEvery, StopTimeout time.Duration
+	// Interceptor, if not nil, wraps each attempt of a step, but never a replay. It is called concurrently, and
+	// must call next once and wait for it. It may wrap the error of next, but cannot turn a failure into a success
+	// or a success into a failure. If it returns without calling next, the attempt has failed.
+	Interceptor func(ctx context.Context, step StepInfo, next func(context.Context) error) error
+}
+
+// Engine starts, executes and controls the runs of one queue. Any number of engines, in any number of processes,
+// can share a queue. An Engine is safe for concurrent use.
+type Engine struct {
+	*queue
+	opts         Options
+	root         support // the user's store
+	cfg          mongostore.Config
+	log          *slog.Logger // rate-limited
+	relay        *mongostore.Relay
+	transactions *outbox.Store // only runs transactions; it stores nothing
+	waiters      resultWaiters
+	otherQueues  sync.Map // by name; the queues of parents
+
+	mu          sync.Mutex
+	isActive    bool                   // Run or Drain is in progress
+	definitions map[string]*definition // constant while isActive
+	schedules   []string               // the run IDs of schedules that this engine has yet to start
+
+	isSetUp   atomic.Bool
+	nextPurge time.Time
+}
+
+type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
+
+var supportOf = hook.Lookup[mongostore.Store, mongostore.Relay, support]().OfStore
+
+const (
+	defaultWorkers   = 64
+	defaultRetention = 30 * 24 * time.Hour
+)
+
+var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
+
+// New returns an Engine that keeps its runs in the database of store. The names of its collections start with
+// Config.Prefix and "flow_", or "flow_<queue>_". New does no network I/O.
+//
+// Inputs, results and signals are encoded by Config.Codec, except that a json.RawMessage is stored as JSON text.
+// Names, labels and error texts are never encoded. Closing the store also waits for the engine's commands.
+//
+// Returns ErrInvalid if store is nil or belongs to an Engine, or if a field of opts is invalid.
+func New(store *mongostore.Store, opts Options) (*Engine, error) {
+	if store == nil {
+		return nil, invalid("store", "must not be nil")
+	}
+	root := supportOf(store)
+	if origin, _ := root.Origin(); origin != nil {
+		return nil, invalid("store", "must not be the result of Engine.Store")
+	}
+	if !validQueueName.MatchString(opts.Queue) {
+		return nil, invalid("Options.Queue", "must have only ASCII letters and digits")
+	}
+	opts.Workers, opts.Retention = cmp.Or(opts.Workers, defaultWorkers), cmp.Or(opts.Retention, defaultRetention)
+	q, err := openQueue(root, opts.Queue)
+	if err != nil {
+		return nil, err
+	}
+	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}}
+	if e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database}); err != nil {
+		return nil, err
+	}
+	e.relay, err = q.runs.NewRelay(mongostore.Handlers{Outbox: e.handleEvent, Timer: e.handleTimer}, mongostore.RelayConfig{
+		Workers: opts.Workers, Batch: opts.Workers, GiveUpAfter: -1, LeaseFor: opts.LeaseFor, PollEvery: opts.PollEvery, StopTimeout: opts.StopTimeout,
+	})
+	if bad := (*mongostore.ValidationError)(nil); errors.As(err, &bad) {
+		return nil, invalid("Options."+strings.TrimSuffix(strings.TrimPrefix(bad.Field, "RelayConfig."), " and Batch"), bad.Reason)
+	}
+	return e, err
+}
+
+// Store returns the store that holds the runs of the engine's queue, for List, Stats and monitor.New. A run is an
+// execution whose DefinitionID is its workflow. Do not commit to this store or run a relay on it.
+func (e *Engine) Store() *mongostore.Store { return e.runs }
+
+func (e *Engine) now() time.Time { return e.cfg.Clock.Now().UTC() }
+
+// Run executes runs until ctx is done, and then returns nil. It first calls Setup and starts the schedules. Once
+// an hour it deletes the runs that are past Options.Retention. Server errors do not stop Run.
+//
+// Once ctx is done, each run stops before its next call, and another engine continues it. A running step gets
+// Options.StopTimeout to finish; then its ctx is cancelled and Run waits for it.
+//
+// Returns ErrInvalid if Run or Drain is in progress, ctx has an open transaction, or Setup returns it.
+func (e *Engine) Run(ctx context.Context) error {
+	ctx, end, err := e.begin(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	if err := e.setUpOnce(ctx); errors.Is(err, mongostore.ErrInvalid) {
+		return err
+	}
+	var background sync.WaitGroup
+	defer background.Wait()
+	maintenanceCtx, stop := context.WithCancel(ctx)
+	defer stop()
+	background.Go(func() { e.maintainUntilDone(maintenanceCtx) })
+	return e.relay.Run(ctx)
+}
+
+// Drain is like Run, but returns once no run is due by Config.Clock. It is meant for tests and periodic jobs. It
+// returns the number of times that it executed or woke a run.
+//
+// Returns the errors of Run and of mongostore.Relay.Drain, and any error of the setup or the cleanup.
+func (e *Engine) Drain(ctx context.Context) (int, error) {
+	ctx, end, err := e.begin(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer end()
+	if err := e.maintain(ctx); err != nil {
+		return 0, err
+	}
+	return e.relay.Drain(ctx)
+}
+
+// stoppingKey is the key of the Done channel of Run's ctx. The ctx of a relay's handler ends only later.
+type stoppingKey struct{}
+
+// begin marks the engine as active until end is called, and returns the ctx for its relay.
+func (e *Engine) begin(ctx context.Context) (_ context.Context, end func(), err error) {
+	if ctx, err = withoutTransaction(ctx); err != nil {
+		return nil, nil, err
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.isActive {
+		return nil, nil, invalid("Engine", "is already running")
+	}
+	e.isActive = true
+	return context.WithValue(ctx, stoppingKey{}, ctx.Done()), func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.isActive = false
+	}, nil
+}
+
+func withoutTransaction(ctx context.Context) (context.Context, error) {
+	ctx, reason := mongox.RejectTransaction(ctx)
+	if reason != "" {
+		return nil, invalid("ctx", reason)
+	}
+	return ctx, nil
+}
+
+// maintain does whatever is due of the setup, the start of the schedules and the cleanup. After an error, the next
+// call tries again. It is never called concurrently.
+func (e *Engine) maintain(ctx context.Context) error {
+	if err := errors.Join(e.setUpOnce(ctx), e.startSchedules(ctx)); err != nil {
+		return err
+	}
+	return e.purgeIfDue(ctx)
+}
+
+// maintainUntilDone sends no command while nothing is due.
+func (e *Engine) maintainUntilDone(ctx context.Context) {
+	for {
+		if err := e.maintain(ctx); err != nil && ctx.Err() == nil {
+			e.log.Warn("flow: setup or cleanup failed and will be retried", "queue", e.name, "error", err)
+		}
+		if !wait.For(ctx, cmp.Or(e.opts.PollEvery, 5*time.Second)) {
+			return
+		}
+	}
+}
+
+func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) error {
+	if string(event.Event) == notifyEvent {
+		return e.notifyParent(ctx, event.ExecutionID)
+	}
+	return e.activate(ctx, event)
+}
+
+// handleTimer never arms a timer: the relay could mistake it for the one that it has just delivered. It commits
+// even if the run is not suspended, so that a stale read cannot drop the timer.
+func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error {
+	return e.update(ctx, timer.ExecutionID, "", func(r *run, ch *mongostore.Changes) error {
+		ch.Acks = []mongostore.Entry{timer}
+		r.wake(ch)
+		return nil
+	})
+}

@@ -1,0 +1,76 @@
+package flow
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// Sentinel errors. Test for them with errors.Is. The other errors of an Engine are those of package mongostore.
+var (
+	// ErrTimeout is returned by WaitForSignal when no signal arrived in time.
+	ErrTimeout = errors.New("flow: timeout")
+	// ErrCancelled is returned by one call in each open branch after Engine.Cancel. A function that returns it,
+	// wrapped or not, ends the run as CANCELLED, and Handle.Result then returns it too.
+	ErrCancelled = errors.New("flow: cancelled")
+	// ErrFinished is returned when a run cannot be changed because it has finished.
+	ErrFinished = errors.New("flow: run has finished")
+	// ErrTooManySignals is returned by Engine.Signal when a run has 1,000 unread signals, or 1 MiB of them.
+	ErrTooManySignals = errors.New("flow: too many unread signals")
+)
+
+// StepError reports that a step or a child has failed for good. It holds only the text of the cause, so that it is
+// the same on every replay: errors.Is with the step's own error never matches.
+type StepError struct {
+	// Step is the step's name, or the child's run ID. Message is the text of the last error, cut at 4 KiB.
+	Step, Message string
+	// Attempts is the number of attempts, or 1 for a child. An attempt that a crash interrupted may be missing.
+	Attempts int
+}
+
+// Error returns a message with the step's name and the cause.
+func (e *StepError) Error() string { return fmt.Sprintf("flow: step %q failed: %s", e.Step, e.Message) }
+
+// WorkflowError is the error of Handle.Result for a run that is FAILED.
+type WorkflowError struct {
+	// Message is the text of the function's error, or the reason given to Engine.Terminate, cut at 4 KiB.
+	RunID, Workflow, Message string
+}
+
+// Error returns a message with the run ID, the workflow and the cause.
+func (e *WorkflowError) Error() string {
+	return fmt.Sprintf("flow: run %q of workflow %q failed: %s", e.RunID, e.Workflow, e.Message)
+}
+
+func invalid(field, reason string) error {
+	return &mongostore.ValidationError{Field: field, Reason: reason}
+}
+
+const maxNameBytes = 1024
+
+// validateName checks a run ID, a name or a signal key.
+func validateName(field, name string) error {
+	if name == "" {
+		return invalid(field, "must not be empty")
+	}
+	if len(name) > maxNameBytes {
+		return invalid(field, fmt.Sprintf("must have at most %d bytes, got %d", maxNameBytes, len(name)))
+	}
+	if reason := mongox.TextProblem(name); reason != "" {
+		return invalid(field, reason)
+	}
+	return nil
+}
+
+// atMostOne returns the value of a variadic options parameter, or the zero value if there is none.
+func atMostOne[T any](opts []T) (one T, err error) {
+	if len(opts) > 1 {
+		return one, invalid("opts", fmt.Sprintf("must have at most one value, got %d", len(opts)))
+	}
+	if len(opts) == 1 {
+		one = opts[0]
+	}
+	return one, nil
+}

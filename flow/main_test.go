@@ -1,0 +1,152 @@
+package flow_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
+)
+
+func TestMain(m *testing.M) { mongotest.Main(m) }
+
+// fixture is a database with the collections of the default queue, and a fake clock.
+type fixture struct {
+	t      *testing.T
+	server *mongotest.Server
+	client *mongo.Client
+	db     string
+	clock  *mongostoretest.Clock
+}
+
+// onEachServer runs test in parallel on a standalone and a replica set. The quick suite uses only the replica set,
+// and make test/sharded only the sharded cluster.
+func onEachServer(t *testing.T, test func(t *testing.T, f *fixture)) {
+	t.Helper()
+	if testing.Short() || mongotest.WantsSharded() {
+		withTransactions(t, test)
+		return
+	}
+	t.Parallel()
+	for name, server := range map[string]func(testing.TB) *mongotest.Server{"Standalone": mongotest.Standalone, "ReplicaSet": mongotest.ReplicaSet} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, newFixture(t, server(t)))
+		})
+	}
+}
+
+// withTransactions runs test in parallel on a replica set, or under make test/sharded on the sharded cluster.
+func withTransactions(t *testing.T, test func(t *testing.T, f *fixture)) {
+	t.Helper()
+	t.Parallel()
+	if mongotest.WantsSharded() {
+		test(t, newFixture(t, mongotest.Sharded(t)))
+		return
+	}
+	test(t, newFixture(t, mongotest.ReplicaSet(t)))
+}
+
+func newFixture(t *testing.T, server *mongotest.Server) *fixture {
+	t.Helper()
+	f := &fixture{t: t, server: server, clock: new(mongostoretest.Clock)}
+	f.client, f.db = server.IndexedDatabase(t, "flow", func(client *mongo.Client, db string) {
+		e := f.engineOn(client, mongostore.Config{Database: db}, flow.Options{})
+		require.NoError(t, e.Setup(t.Context()))
+		if server.IsSharded() {
+			require.NoError(t, e.Shard(t.Context()))
+		}
+	})
+	return f
+}
+
+// engine returns an engine on the fake clock. It has a store of its own, as another process would.
+func (f *fixture) engine(opts flow.Options) *flow.Engine {
+	f.t.Helper()
+	return f.engineOn(f.client, mongostore.Config{Clock: f.clock}, opts)
+}
+
+// engineOn is like engine, with the given client and Config. The Config's Database may be empty.
+func (f *fixture) engineOn(client *mongo.Client, cfg mongostore.Config, opts flow.Options) *flow.Engine {
+	f.t.Helper()
+	if cfg.Database == "" {
+		cfg.Database = f.db
+	}
+	store, err := mongostore.New(client, cfg)
+	require.NoError(f.t, err)
+	f.t.Cleanup(func() { require.NoError(f.t, store.Close(context.Background())) })
+	e, err := flow.New(store, opts)
+	require.NoError(f.t, err)
+	return e
+}
+
+// drain executes the runs that are due, without advancing the clock.
+func (f *fixture) drain(e *flow.Engine) {
+	f.t.Helper()
+	_, err := e.Drain(f.ctx())
+	require.NoError(f.t, err)
+}
+
+// run calls e.Run in the background. stop ends it and waits; the end of the test does so too.
+func (f *fixture) run(e *flow.Engine) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := e.Run(ctx); err != nil {
+			f.t.Errorf("Run: %v", err)
+		}
+	}()
+	stop = func() { cancel(); <-done }
+	f.t.Cleanup(stop)
+	return stop
+}
+
+// ctx turns a hang into a failure.
+func (f *fixture) ctx() context.Context {
+	ctx, cancel := context.WithTimeout(f.t.Context(), mongotest.Timeout)
+	f.t.Cleanup(cancel)
+	return ctx
+}
+
+func (f *fixture) describe(e *flow.Engine, id string) *flow.Description {
+	f.t.Helper()
+	d, err := e.Describe(f.ctx(), id)
+	require.NoError(f.t, err)
+	return d
+}
+
+// requireStatus also shows the run's error and pending calls if the status differs.
+func (f *fixture) requireStatus(e *flow.Engine, id, status string) {
+	f.t.Helper()
+	d := f.describe(e, id)
+	require.Equal(f.t, status, d.Summary.Status, "outcome %q, pending %+v", d.Summary.Outcome, d.Pending)
+}
+
+// checkpoints returns "<name>: <kind>" for each checkpoint of a run, oldest first.
+func (f *fixture) checkpoints(e *flow.Engine, id string) (all []string) {
+	f.t.Helper()
+	for _, cp := range f.describe(e, id).Checkpoints {
+		all = append(all, cp.Name+": "+cp.Kind)
+	}
+	return all
+}
+
+func start[In, Out any](f *fixture, w *flow.Workflow[In, Out], id string, in In) *flow.Handle[Out] {
+	f.t.Helper()
+	h, err := w.Start(f.ctx(), id, in)
+	require.NoError(f.t, err)
+	return h
+}
+
+func result[Out any](f *fixture, h *flow.Handle[Out]) Out {
+	f.t.Helper()
+	out, err := h.Result(f.ctx())
+	require.NoError(f.t, err)
+	return out
+}

@@ -1,0 +1,95 @@
+package flow
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"sync"
+	"sync/atomic"
+)
+
+// Parallel runs each branch in its own goroutine, waits for all of them, and joins their errors in order. A branch
+// must use the Context that it is given. Names are unique across all branches. Branches run on every replay, so they
+// may set variables of the function, but must not depend on each other's timing.
+//
+// A branch that suspends continues only after all others have returned or suspended. If that is too late, use
+// children.
+func Parallel(c *Context, branches ...func(*Context) error) error {
+	c.beginCall()
+	defer c.release()
+	for i, branch := range branches {
+		if branch == nil {
+			c.blockIfInvalid("Parallel", invalid(fmt.Sprintf("branches[%d]", i), "must not be nil"))
+		}
+	}
+	return c.runBranches(len(branches), func(branch *Context, i int) error { return branches[i](branch) })
+}
+
+// ForEach calls fn for each item, in a Parallel of at most limit branches. Branch j takes the items j, j+limit and so
+// on, until its first error. limit must be positive. fn must put i or the item into the names of its calls.
+func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int, item T) error) error {
+	c.beginCall()
+	defer c.release()
+	if limit < 1 {
+		c.blockIfInvalid("ForEach", invalid("limit", fmt.Sprintf("must be positive, got %d", limit)))
+	}
+	if fn == nil {
+		c.blockIfInvalid("ForEach", invalid("fn", "must not be nil"))
+	}
+	limit = min(limit, len(items))
+	return c.runBranches(limit, func(branch *Context, first int) error {
+		for i := first; i < len(items); i += limit {
+			if err := fn(branch, i, items[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func (c *Context) runBranches(n int, body func(branch *Context, i int) error) error {
+	if n == 0 {
+		return nil
+	}
+	branches, errs, returned := make([]*Context, n), make([]error, n), make([]bool, n)
+	var wg sync.WaitGroup
+	var ended atomic.Int64
+	c.activation.addWorkingBranches(n - 1) // the last branch to end leaves its place to the caller
+	for i := range branches {
+		inherited := branchState{sawCancel: c.sawCancel, mayCancelStep: c.mayCancelStep, signalWaits: maps.Clone(c.signalWaits)}
+		branches[i] = &Context{activation: c.activation, branchState: inherited, isChildBranch: true}
+		wg.Go(func() {
+			defer func() {
+				if ended.Add(1) < int64(n) {
+					c.activation.addWorkingBranches(-1)
+				}
+			}()
+			returned[i] = branches[i].runBranch(func() { errs[i] = body(branches[i], i) })
+		})
+	}
+	wg.Wait()
+	c.mayCancelStep = false
+	for i, branch := range branches {
+		if !returned[i] || c.stopped.Load() {
+			c.stop()
+		}
+		c.join(branch.branchState)
+	}
+	return errors.Join(errs...)
+}
+
+// join takes over the state of a branch that has returned. Two branches that waited for the same signal have used
+// the same checkpoint name, so the highest count belongs to the only one that did.
+func (s *branchState) join(branch branchState) {
+	s.sawCancel, s.mayCancelStep = s.sawCancel || branch.sawCancel, s.mayCancelStep || branch.mayCancelStep
+	if s.signalWaits == nil {
+		s.signalWaits = map[string]int{}
+	}
+	for name, waits := range branch.signalWaits {
+		s.signalWaits[name] = max(s.signalWaits[name], waits)
+	}
+	if s.lastFailures == nil {
+		s.lastFailures = map[*StepError]string{}
+	}
+	maps.Copy(s.lastFailures, branch.lastFailures)
+}

@@ -1,0 +1,99 @@
+package flow
+
+import (
+	"context"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/shardkey"
+)
+
+// queue is the storage of the runs of one queue.
+type queue struct {
+	name        string
+	runs        *mongostore.Store
+	checkpoints *checkpointStore
+}
+
+func openQueue(root support, name string) (*queue, error) {
+	runs, err := root.Queue(name)
+	if err != nil {
+		return nil, err
+	}
+	return &queue{name: name, runs: runs, checkpoints: newCheckpointStore(supportOf(runs))}, nil
+}
+
+func (e *Engine) queueNamed(name string) (*queue, error) {
+	if name == e.name {
+		return e.queue, nil
+	}
+	if q, ok := e.otherQueues.Load(name); ok {
+		return q.(*queue), nil
+	}
+	q, err := openQueue(e.root, name)
+	if err == nil {
+		e.otherQueues.Store(name, q)
+	}
+	return q, err
+}
+
+// update changes a run as mongostore.Store.Update does. key, if not empty, deduplicates the change.
+func (q *queue) update(ctx context.Context, id, key string, change func(*run, *mongostore.Changes) error) error {
+	var r run
+	_, err := q.runs.Update(ctx, id, &r, mongostore.UpdateOptions{EventID: key}, func(ch *mongostore.Changes) error { return change(&r, ch) })
+	return err
+}
+
+// Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same
+// errors. Run and Drain call it. A process that only starts runs needs it only if no engine has run yet.
+func (e *Engine) Setup(ctx context.Context) error {
+	ctx, err := withoutTransaction(ctx)
+	if err != nil {
+		return err
+	}
+	if err := e.runs.Setup(ctx); err != nil {
+		return err
+	}
+	if err := e.setUpCheckpoints(ctx); err != nil {
+		return supportOf(e.runs).WrapSetupError(err)
+	}
+	e.isSetUp.Store(true)
+	return nil
+}
+
+func (e *Engine) setUpOnce(ctx context.Context) error {
+	if e.isSetUp.Load() {
+		return nil
+	}
+	return e.Setup(ctx)
+}
+
+func (e *Engine) setUpCheckpoints(ctx context.Context) error {
+	ctx, cancel := e.root.WithOpTimeout(ctx)
+	defer cancel()
+	coll := e.checkpoints.coll
+	if err := indexes.CreateCollection(ctx, coll.Collection); err != nil {
+		return err
+	}
+	if routing, err := coll.Routing(ctx); err != nil || !routing.IsSharded() {
+		return err
+	}
+	return shardkey.ByRun.Check(ctx, coll.Collection)
+}
+
+// Shard does what Setup does, and shards the runs and the checkpoints of the engine's queue by a hash of the run
+// ID. Otherwise it works like mongostore.Store.Shard, and returns the same errors.
+func (e *Engine) Shard(ctx context.Context) error {
+	ctx, err := withoutTransaction(ctx)
+	if err != nil {
+		return err
+	}
+	shardRuns := func(ctx context.Context) error {
+		if err := e.runs.Shard(ctx, mongostore.ShardOptions{}); err != nil {
+			return err
+		}
+		return e.setUpCheckpoints(ctx)
+	}
+	request := shardkey.Request{Collection: e.checkpoints.coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
+	return supportOf(e.runs).WrapSetupError(shardkey.Shard(ctx, e.root.WithOpTimeout, shardRuns, request))
+}

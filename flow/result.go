@@ -1,0 +1,134 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// Handle refers to one run. It is safe for concurrent use.
+type Handle[Out any] struct {
+	engine       *Engine
+	workflow, id string
+	createdAt    time.Time // zero unless Start has just created the run
+}
+
+// Result waits until the run has finished, and returns its result. It returns at once if this engine finishes the
+// run. Otherwise it polls after a tenth of the time waited so far, from 20 ms to 1 s. It keeps waiting while the
+// server is unavailable.
+//
+// Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
+// Returns ErrNotFound if the run does not exist, and ErrDamaged if its result does not decode.
+// Returns ErrInvalid if the run belongs to another workflow, or ctx has an open transaction. It also does so
+// inside a step, where waiting could occupy every worker; use RunChild there.
+func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
+	r, err := h.engine.awaitFinished(ctx, h.workflow, h.id, h.createdAt)
+	switch {
+	case err != nil:
+		return out, err
+	case r.Status == statusFailed:
+		return out, &WorkflowError{RunID: r.ID, Workflow: r.DefinitionID, Message: r.Outcome}
+	case r.Status == statusCancelled:
+		return out, fmt.Errorf("%w: run %q", ErrCancelled, r.ID)
+	}
+	if out, err = decodeAs[Out](h.engine, r.Result); err != nil {
+		return out, &mongostore.DamagedError{ExecutionID: r.ID, Field: "result", Reason: err.Error()}
+	}
+	return out, nil
+}
+
+const (
+	minResultPoll = 20 * time.Millisecond
+	maxResultPoll = time.Second
+)
+
+func (e *Engine) awaitFinished(ctx context.Context, workflow, id string, createdAt time.Time) (*run, error) {
+	if ctx.Value(stepKey{}) != nil {
+		return nil, invalid("ctx", "belongs to a step, which must not wait for a run; use RunChild")
+	}
+	ctx, err := withoutTransaction(ctx)
+	if err != nil {
+		return nil, err
+	}
+	finished, unregister := e.waiters.register(id)
+	defer unregister()
+	began, poll := time.Now(), time.NewTimer(minResultPoll-time.Since(createdAt))
+	defer poll.Stop()
+	for {
+		r := new(run)
+		select {
+		case <-ctx.Done():
+			return nil, withLastError(ctx.Err(), err)
+		case r = <-finished:
+			err = nil
+		case <-poll.C:
+			err = e.runs.Load(ctx, id, r)
+			poll.Reset(min(max(time.Since(began)/10, minResultPoll), maxResultPoll))
+		}
+		switch {
+		case isFinalReadError(err):
+			return nil, err
+		case err != nil:
+		case r.DefinitionID != workflow:
+			return nil, invalid("id", fmt.Sprintf("belongs to a run of workflow %q, not %q", r.DefinitionID, workflow))
+		case isFinished(r.Status):
+			return r, nil
+		}
+	}
+}
+
+func isFinalReadError(err error) bool {
+	matches := func(target error) bool { return errors.Is(err, target) }
+	return mongox.IsAccessDenied(err) ||
+		slices.ContainsFunc([]error{mongostore.ErrNotFound, mongostore.ErrInvalid, mongostore.ErrDamaged, mongo.ErrClientDisconnected}, matches)
+}
+
+func withLastError(ctxErr, last error) error {
+	if last == nil || errors.Is(last, ctxErr) {
+		return ctxErr
+	}
+	return fmt.Errorf("%w; last read: %w", ctxErr, last)
+}
+
+// resultWaiters hands a run that this engine has finished to the calls of Result that wait for it.
+type resultWaiters struct {
+	mu   sync.Mutex
+	byID map[string][]chan *run
+}
+
+func (w *resultWaiters) register(id string) (finished chan *run, unregister func()) {
+	finished = make(chan *run, 1)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.byID == nil {
+		w.byID = map[string][]chan *run{}
+	}
+	w.byID[id] = append(w.byID[id], finished)
+	return finished, func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if w.byID[id] = slices.DeleteFunc(w.byID[id], func(c chan *run) bool { return c == finished }); len(w.byID[id]) == 0 {
+			delete(w.byID, id)
+		}
+	}
+}
+
+// notify shares r, so the caller must not change it afterwards.
+func (w *resultWaiters) notify(r *run) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, finished := range w.byID[r.ID] {
+		select {
+		case finished <- r:
+		default:
+		}
+	}
+}

@@ -1,0 +1,198 @@
+package flow
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/texts"
+)
+
+// The statuses of a run. A RUNNING run has exactly one wake event and no timer. A WAITING or RETRYING run is
+// suspended: it has no event, and a timer at its earliest deadline. A finished child has a notify event.
+const (
+	statusRunning   = "RUNNING"
+	statusWaiting   = "WAITING"
+	statusRetrying  = "RETRYING"
+	statusDone      = "DONE"
+	statusFailed    = "FAILED"
+	statusCancelled = "CANCELLED"
+)
+
+const (
+	wakeEvent   = `"wake"`
+	notifyEvent = `"notify"`
+	timerPath   = "wake"
+)
+
+// run is the snapshot of a run. docs/storage-format.md describes its fields.
+type run struct {
+	mongostore.Header
+	generationState
+	Result     payload           `json:"result,omitzero"`
+	Signals    []signal          `json:"signals,omitempty"` // unread, oldest first
+	LastSignal int64             `json:"last_signal,omitempty"`
+	Cancel     bool              `json:"cancel,omitempty"`
+	Wakeups    int64             `json:"wakeups,omitempty"` // counts cancellations and finished children
+	Labels     map[string]string `json:"labels,omitempty"`
+	Carried    map[string]string `json:"carried,omitempty"`
+	Parent     parentLink        `json:"parent,omitzero"`
+}
+
+// generationState is the part of a run that ContinueAsNew replaces.
+type generationState struct {
+	Generation      bson.ObjectID        `json:"generation"`
+	Input           payload              `json:"input"`
+	InheritedCancel bool                 `json:"inherited_cancel,omitempty"` // the generation began cancelled
+	Calls           map[string]callState `json:"calls,omitempty"`            // by checkpoint name
+	Blocked         callState            `json:"blocked,omitzero"`
+	FailedSteps     []string             `json:"failed_steps,omitempty"` // the steps that Resume would retry
+	Resumes         map[string]int       `json:"resumes,omitempty"`      // by step name
+}
+
+// callState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
+type callState struct {
+	Since    time.Time `json:"since,omitzero"`
+	Until    time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
+	Attempts int       `json:"attempts,omitempty"`
+	Error    string    `json:"error,omitempty"`
+	Signal   string    `json:"signal,omitempty"`
+	Pending  bool      `json:"pending,omitempty"` // the latest activation stopped at this call
+}
+
+type signal struct {
+	Number  int64   `json:"number"`
+	Name    string  `json:"name"`
+	Payload payload `json:"payload"`
+}
+
+// parentLink says, together with Header.ParentID, where a child's result goes.
+type parentLink struct {
+	Queue      string        `json:"queue,omitempty"`
+	Generation bson.ObjectID `json:"generation"`
+	Seq        int           `json:"seq"` // for the parent's checkpoint, as is StartedAt
+	StartedAt  time.Time     `json:"started_at"`
+}
+
+// ExecutionLabels implements mongostore.Labeled.
+func (r *run) ExecutionLabels() map[string]string { return r.Labels }
+
+func (e *Engine) newGeneration(input payload) generationState {
+	return generationState{Generation: bson.NewObjectIDFromTimestamp(e.now()), Input: input}
+}
+
+func isFinished(status string) bool {
+	return status == statusDone || status == statusFailed || status == statusCancelled
+}
+
+func (r *run) isSuspended() bool { return r.Status == statusWaiting || r.Status == statusRetrying }
+
+// isAt reports whether the run is unfinished and in the given generation.
+func (r *run) isAt(generation bson.ObjectID) bool {
+	return r.Generation == generation && !isFinished(r.Status)
+}
+
+func (r *run) waitsForSignal(name string) bool {
+	for _, call := range r.Calls {
+		if call.Pending && call.Signal == name {
+			return true
+		}
+	}
+	return false
+}
+
+// activate makes the run due for an activation.
+func (r *run) activate(ch *mongostore.Changes) {
+	r.cancelTimer(ch)
+	r.Status, r.Outcome, r.ActivePath = statusRunning, "", ""
+	ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(wakeEvent)})
+}
+
+// wake activates the run if it is suspended.
+func (r *run) wake(ch *mongostore.Changes) {
+	if r.isSuspended() {
+		r.activate(ch)
+	}
+}
+
+// interrupt is like wake, but also stops an activation in progress from suspending the run.
+func (r *run) interrupt(ch *mongostore.Changes) {
+	r.Wakeups++
+	r.wake(ch)
+}
+
+func (r *run) cancelTimer(ch *mongostore.Changes) {
+	if r.isSuspended() {
+		ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: timerPath, Cancel: true})
+	}
+}
+
+// suspend sets the status and the timer for the pending calls. A blocked run waits only for its next retry.
+func (r *run) suspend(ch *mongostore.Changes) {
+	pending := r.pendingCalls()
+	if r.Blocked.Pending {
+		pending = pending[:1]
+	}
+	r.Status, r.Outcome = statusWaiting, ""
+	var names []string
+	var earliest time.Time
+	for _, call := range pending {
+		names = append(names, call.Name)
+		if call.Attempts > 0 {
+			r.Status, r.Outcome = statusRetrying, call.Error
+		}
+		if !call.Until.IsZero() && (earliest.IsZero() || call.Until.Before(earliest)) {
+			earliest = call.Until
+		}
+	}
+	r.ActivePath = texts.Truncate(strings.Join(names, ", "))
+	if !earliest.IsZero() {
+		ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: timerPath, FireAt: earliest})
+	}
+}
+
+const blockedName = "blocked"
+
+// pendingCalls returns the bug that blocks the run, if any, and then the pending calls by name.
+func (r *run) pendingCalls() (pending []Pending) {
+	add := func(name string, call callState) {
+		if call.Pending {
+			pending = append(pending, Pending{Name: name, Error: call.Error, Attempts: call.Attempts, Since: call.Since, Until: call.Until})
+		}
+	}
+	add(blockedName, r.Blocked)
+	for _, name := range slices.Sorted(maps.Keys(r.Calls)) {
+		add(name, r.Calls[name])
+	}
+	return pending
+}
+
+// finish gives the run a final status. A child then notifies its parent.
+func (r *run) finish(ch *mongostore.Changes, status, message string) {
+	r.cancelTimer(ch)
+	r.Status, r.Outcome, r.ActivePath = status, message, ""
+	r.Calls, r.Blocked = nil, callState{}
+	if r.ParentID != "" {
+		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: r.ParentID, Event: json.RawMessage(notifyEvent)})
+	}
+}
+
+// storable returns the text of an error as a run or a checkpoint can hold it.
+func storable(message string) string {
+	return strings.ReplaceAll(texts.Truncate(message), "\x00", "\uFFFD")
+}
+
+// roundUp rounds a deadline up to a time that a timer stores exactly. Otherwise the timer would fire too early,
+// again and again.
+func roundUp(t time.Time) time.Time {
+	unit := time.Microsecond
+	if t.Year() > 2240 { // see mongostore.TimerOp.FireAt
+		unit = time.Second
+	}
+	return t.Add(unit - 1).Truncate(unit).UTC()
+}
