@@ -185,8 +185,8 @@ func withoutTransaction(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// maintain does whatever is due of the setup, the start of the schedules and the cleanup. After an error, the next
-// call tries again. It is never called concurrently.
+// maintain does whatever is due of the setup, the start of the schedules and the cleanup. It is never called
+// concurrently.
 func (e *Engine) maintain(ctx context.Context) error {
 	if err := errors.Join(e.setUpOnce(ctx), e.startSchedules(ctx)); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/shardkey"
 )
 
@@ -45,7 +46,8 @@ func (q *queue) update(ctx context.Context, id, key string, change func(*run, *m
 }
 
 // Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same
-// errors. Run and Drain call it. A process that only starts runs needs it only if no engine has run yet.
+// errors. Run and Drain call it, unless their user lacks the privileges. Call it yourself from a deploy job in that
+// case, or to start runs in transactions before any engine has run.
 func (e *Engine) Setup(ctx context.Context) error {
 	ctx, err := withoutTransaction(ctx)
 	if err != nil {
@@ -61,11 +63,18 @@ func (e *Engine) Setup(ctx context.Context) error {
 	return nil
 }
 
+// setUpOnce leaves the setup to a deploy job if the user may not do it.
 func (e *Engine) setUpOnce(ctx context.Context) error {
 	if e.isSetUp.Load() {
 		return nil
 	}
-	return e.Setup(ctx)
+	err := e.Setup(ctx)
+	if mongox.HasCode(err, mongox.CodeUnauthorized) {
+		e.cfg.Logger.Info("flow: this user may not create collections and indexes; call Engine.Setup as another user", "queue", e.name)
+		e.isSetUp.Store(true)
+		return nil
+	}
+	return err
 }
 
 func (e *Engine) setUpCheckpoints(ctx context.Context) error {
