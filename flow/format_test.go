@@ -1,0 +1,81 @@
+package flow_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+// The documents below pin docs/storage-format.md. Never change them: every later release must continue these runs.
+
+const storedParent = `{"id":"order-1","definition_id":"order","status":"RETRYING","version":3,
+	"generation":"659200800102030405060708","input":{"json":"21"},
+	"calls":{"retry 1 ship":{"since":"2024-01-01T00:00:00Z","until":"2024-01-01T01:00:00Z","attempts":4,"error":"down","pending":true},
+		"sleep rest":{"since":"2024-01-01T00:00:00Z","until":"2024-01-01T02:00:00Z"}},
+	"resumes":{"ship":1},"wakeups":1,"labels":{"shop":"eu"},"carried":{"trace":"t1"},"last_signal":2,
+	"signals":[{"number":1,"name":"note","payload":{"json":"\"first\""}},{"number":2,"name":"note","payload":{"json":"\"second\""}}]}`
+
+const storedChild = `{"id":"pack-1","definition_id":"pack","parent_id":"order-1","status":"DONE","version":2,
+	"generation":"659200800102030405060709","input":{"json":"21"},"result":{"json":"42"},
+	"parent":{"generation":"659200800102030405060708","seq":5,"started_at":"2024-01-01T00:00:00Z"}}`
+
+func (f *fixture) insertStoredRuns() {
+	f.t.Helper()
+	const now = 1704067200.0
+	db := f.client.Database(f.db)
+	_, err := db.Collection("flow_executions").InsertMany(f.ctx(), []bson.M{
+		{"_id": "order-1", "definition_id": "order", "version": 3, "data": storedParent, "timers": bson.M{"wake": now + 3600}, "due_at": now + 3600},
+		{"_id": "pack-1", "definition_id": "pack", "version": 2, "data": storedChild, "due_at": now,
+			"outbox": bson.A{bson.M{"seq": 1, "target_id": "order-1", "event": `"notify"`}}},
+	})
+	require.NoError(f.t, err)
+	generation, err := bson.ObjectIDFromHex("659200800102030405060708")
+	require.NoError(f.t, err)
+	for i, cp := range []bson.M{
+		{"name": "step charge", "kind": "result", "data": `"receipt"`},
+		{"name": "signal note#1", "kind": "signal", "data": `"first"`, "signal": int64(1)},
+		{"name": "step ship", "kind": "error", "error": "no stock"},
+		{"name": "start pack-1", "kind": "result"},
+	} {
+		cp["_id"] = bson.D{{Key: "gen", Value: generation}, {Key: "run", Value: "order-1"}, {Key: "name", Value: cp["name"]}}
+		cp["attempts"], cp["at"], cp["seq"], cp["duration"] = int64(1), time.Unix(now, 0), int64(i+1), int64(0)
+		delete(cp, "name")
+		_, err := db.Collection("flow_checkpoints").InsertOne(f.ctx(), cp)
+		require.NoError(f.t, err)
+	}
+}
+
+func TestStoredRunsContinue(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		f.insertStoredRuns()
+		var attempts []flow.StepInfo
+		e := f.engine(flow.Options{Interceptor: func(ctx context.Context, step flow.StepInfo, next func(context.Context) error) error {
+			attempts = append(attempts, step)
+			return next(ctx)
+		}})
+		pack := flow.Register[int, int](e, "pack", nil)
+		order := flow.Register(e, "order", func(c *flow.Context, in int) ([]any, error) {
+			receipt, _ := flow.Step(c, "charge", func(context.Context) (string, error) { return "charged again", nil })
+			first, _ := flow.WaitForSignal[string](c, "note", 0)
+			key, _ := flow.Step(c, "ship", func(ctx context.Context) (string, error) { return flow.IdempotencyKey(ctx), nil })
+			packed, _ := flow.RunChild(c, pack, "pack-1", in)
+			second, _ := flow.WaitForSignal[string](c, "note", 0)
+			return []any{in, receipt, first, key, packed, second}, flow.Sleep(c, "rest", 100*time.Hour)
+		})
+
+		f.clock.RunUntilIdle(t, e)
+
+		require.Equal(t, []any{21.0, "receipt", "first", "61cad85b8c81fc993893f7528f141a44", 42.0, "second"}, result(f, order.Handle("order-1")))
+		require.Equal(t, []flow.StepInfo{{RunID: "order-1", Workflow: "order", Step: "ship", Attempt: 5, Carried: map[string]string{"trace": "t1"}}}, attempts)
+		page, err := e.Store().List(t.Context(), mongostore.ListOptions{Labels: map[string]string{"shop": "eu"}})
+		require.NoError(t, err)
+		require.Len(t, page.Items, 1)
+		require.Equal(t, time.Date(2024, 1, 1, 2, 0, 0, 0, time.UTC), page.Items[0].FinishedAt)
+	})
+}
