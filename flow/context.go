@@ -3,8 +3,11 @@ package flow
 import (
 	"fmt"
 	"maps"
+	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/execstore/mongostore/internal/texts"
@@ -120,6 +123,25 @@ func (c *Context) release() { c.inCall.Store(false) }
 func (c *Context) beginCall() {
 	c.acquire()
 	c.lastFailures = nil
+	if site := panicSite(); site != "" { // a deferred refund would be stored, and the fixed function would then ship
+		c.stopIf(bugf("panic at %s, after which a deferred function made a call", site))
+	}
+}
+
+// panicSite returns the file and line of the panic for which the caller runs as a deferred function, or "". Such a
+// panic cannot be recovered here, because only the deferred function itself may do that.
+func panicSite() string {
+	var pcs [64]uintptr
+	stack := pcs[:runtime.Callers(2, pcs[:])]
+	i := slices.IndexFunc(stack, func(pc uintptr) bool { return runtime.FuncForPC(pc-1).Name() == "runtime.gopanic" })
+	if i < 0 {
+		return ""
+	}
+	for frames := runtime.CallersFrames(slices.Clone(stack[i:])); ; {
+		if frame, more := frames.Next(); !more || !strings.HasPrefix(frame.Function, "runtime.") {
+			return fmt.Sprintf("%s:%d", filepath.Base(frame.File), frame.Line)
+		}
+	}
 }
 
 // replay reserves a checkpoint's name for the current call, and returns the checkpoint if the call has one.

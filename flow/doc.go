@@ -18,8 +18,9 @@
 // each call that has a checkpoint returns it. So I/O, clock reads and random numbers belong in steps.
 //
 // A call that has to wait suspends the run: it ends the function with runtime.Goexit, and the run holds no
-// goroutine until it is woken. Deferred functions therefore run at every suspension. A shutdown, a lost lease and
-// a database error end the function in the same way, and are never returned by a call.
+// goroutine until it is woken. A shutdown, a lost lease and a database error end the function in the same way, and
+// are never returned by a call. Deferred functions run each time, and also after a panic, but their calls of this
+// package then do nothing.
 //
 // A bug blocks a run instead of failing it. The run is retried until a deploy fixes the bug, and
 // [Engine.Describe] shows the cause. These are bugs: a panic in the function, a name that is used twice, an

@@ -26,6 +26,7 @@ type Handle[Out any] struct {
 // server is unavailable.
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
+// The last is wrapped with the cause if the run was RETRYING or could not be read.
 // Returns ErrNotFound if the run does not exist, and ErrDamaged if its result does not decode.
 // Returns ErrInvalid if the run belongs to another workflow, or ctx has an open transaction. It also does so
 // inside a step, where waiting could occupy every worker; use RunChild there.
@@ -62,11 +63,11 @@ func (e *Engine) awaitFinished(ctx context.Context, workflow, id string, created
 	defer unregister()
 	began, poll := time.Now(), time.NewTimer(minResultPoll-time.Since(createdAt))
 	defer poll.Stop()
-	for {
+	for lastProblem := ""; ; {
 		r := new(run)
 		select {
 		case <-ctx.Done():
-			return nil, withLastError(ctx.Err(), err)
+			return nil, withLastProblem(ctx.Err(), lastProblem)
 		case r = <-finished:
 			err = nil
 		case <-poll.C:
@@ -76,11 +77,15 @@ func (e *Engine) awaitFinished(ctx context.Context, workflow, id string, created
 		switch {
 		case isFinalReadError(err):
 			return nil, err
+		case ctx.Err() != nil && err != nil:
 		case err != nil:
+			lastProblem = err.Error()
 		case r.DefinitionID != workflow:
 			return nil, invalid("id", fmt.Sprintf("belongs to a run of workflow %q, not %q", r.DefinitionID, workflow))
 		case isFinished(r.Status):
 			return r, nil
+		default:
+			lastProblem = r.Outcome
 		}
 	}
 }
@@ -91,11 +96,11 @@ func isFinalReadError(err error) bool {
 		slices.ContainsFunc([]error{mongostore.ErrNotFound, mongostore.ErrInvalid, mongostore.ErrDamaged, mongo.ErrClientDisconnected}, matches)
 }
 
-func withLastError(ctxErr, last error) error {
-	if last == nil || errors.Is(last, ctxErr) {
+func withLastProblem(ctxErr error, problem string) error {
+	if problem == "" {
 		return ctxErr
 	}
-	return fmt.Errorf("%w; last read: %w", ctxErr, last)
+	return fmt.Errorf("%w; last error: %s", ctxErr, problem)
 }
 
 // resultWaiters hands a run that this engine has finished to the calls of Result that wait for it.
