@@ -130,6 +130,8 @@ func (t *attempt) callInTransaction(ctx context.Context) error {
 			fnErr = errors.New("a transactional step must neither use its flow.Context nor end its transaction")
 			return fnErr
 		}
+		ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
+		defer cancel()
 		_, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))
 		return insertErr
 	})

@@ -35,6 +35,10 @@ type Options struct {
 	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
 	// about LeaseFor, by default 30 s.
 	LeaseFor, PollEvery, StopTimeout time.Duration
+	// StuckAfter is how long a run may execute without suspending before Store.Stuck, Store.Stats and the log report it
+	// as long-running. Set it to at least a minute more than your longest step or Parallel. The default is 5 minutes,
+	// and a negative value disables the reports.
+	StuckAfter time.Duration
 	// Interceptor, if not nil, wraps each attempt of a step, but never a replay. It is called concurrently, and
 	// must call next once and wait for it. It may wrap the error of next, but cannot turn a failure into a success
 	// or a success into a failure. If it returns without calling next, the attempt has failed.
@@ -102,7 +106,8 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 		return nil, err
 	}
 	e.relay, err = q.runs.NewRelay(mongostore.Handlers{Outbox: e.handleEvent, Timer: e.handleTimer}, mongostore.RelayConfig{
-		Workers: opts.Workers, Batch: opts.Workers, GiveUpAfter: -1, LeaseFor: opts.LeaseFor, PollEvery: opts.PollEvery, StopTimeout: opts.StopTimeout,
+		Workers: opts.Workers, Batch: opts.Workers, GiveUpAfter: -1,
+		LeaseFor: opts.LeaseFor, PollEvery: opts.PollEvery, StopTimeout: opts.StopTimeout, StuckAfter: opts.StuckAfter,
 	})
 	if bad := (*mongostore.ValidationError)(nil); errors.As(err, &bad) {
 		return nil, invalid("Options."+strings.TrimSuffix(strings.TrimPrefix(bad.Field, "RelayConfig."), " and Batch"), bad.Reason)
