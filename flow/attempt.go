@@ -19,12 +19,13 @@ type attempt struct {
 	branch *Context
 	number int
 
-	wasCalled, returned bool  // of the step's function; it has panicked if only the first is true
-	err                 error // of the function, or of its transaction
-	result              *checkpoint
-	isCommitted         bool // the transaction has stored result
-	isDuplicate         bool // the transaction was aborted because the step already has a checkpoint
-	isDatabaseError     bool // err is not the function's fault
+	wasCalled       bool
+	openCalls       int   // calls of the interceptor and the function that have not returned; positive after a panic
+	err             error // of the function, or of its transaction
+	result          *checkpoint
+	isCommitted     bool // the transaction has stored result
+	isDuplicate     bool // the transaction was aborted because the step already has a checkpoint
+	isDatabaseError bool // err is not the function's fault
 }
 
 // attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
@@ -60,7 +61,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a, s := c.activation, try.step
 	s.state.Attempts, s.state.Error = try.number, storable(err.Error())
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
-	if panicked := try.wasCalled && !try.returned; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
+	if panicked := try.openCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
 		return c.store(a.stamp(&checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number}, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
@@ -73,7 +74,9 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	return nil
 }
 
-// intercept calls the step through Options.Interceptor. It returns an error unless the attempt has a result.
+var errNoResult = errors.New("the step did not return: it panicked, or Options.Interceptor did not call next")
+
+// intercept calls the step through Options.Interceptor. Its error matters only if the attempt has no result.
 func (t *attempt) intercept() error {
 	a := t.branch.activation
 	ctx := context.WithValue(a.ctx, stepKey{}, stepID{a.id, t.name})
@@ -81,11 +84,10 @@ func (t *attempt) intercept() error {
 		return t.call(ctx)
 	}
 	info := StepInfo{RunID: a.id.run, Workflow: a.initial.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(a.initial.Carried)}
+	t.openCalls++
 	err := a.opts.Interceptor(ctx, info, t.call)
-	if !t.returned {
-		return cmp.Or(err, errors.New("the step did not return: it panicked, or Options.Interceptor did not call next"))
-	}
-	return cmp.Or(err, t.err)
+	t.openCalls--
+	return cmp.Or(err, t.err, errNoResult)
 }
 
 func (t *attempt) call(ctx context.Context) error {
@@ -93,6 +95,7 @@ func (t *attempt) call(ctx context.Context) error {
 		return invalid("Options.Interceptor", "must call next only once")
 	}
 	t.wasCalled = true
+	t.openCalls++
 	if t.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, t.Timeout)
@@ -103,7 +106,7 @@ func (t *attempt) call(ctx context.Context) error {
 	} else {
 		t.result, t.err = t.callFunction(ctx)
 	}
-	t.returned = true
+	t.openCalls--
 	return t.err
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/execstore/mongostore"
 )
@@ -140,14 +139,10 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 		if isFinished(r.Status) {
 			return r.reopen(ch)
 		}
-		for name, call := range r.Calls {
-			if call.Attempts > 0 {
-				call.Until = time.Time{}
-				r.Calls[name] = call
-			}
-		}
-		if r.Status == statusRetrying {
-			r.wake(ch)
+		r.endBackoffs()
+		if r.Status != statusWaiting {
+			r.RetryRequests++
+			r.interrupt(ch)
 		}
 		return nil
 	})

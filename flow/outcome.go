@@ -112,6 +112,9 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	defer a.stateMu.Unlock()
 	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return a.consumedSignals[s.Number] })
 	r.Calls = maps.Clone(a.calls)
+	if r.RetryRequests != a.initial.RetryRequests {
+		r.endBackoffs()
+	}
 	wasInterrupted := r.Wakeups != a.initial.Wakeups
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
@@ -26,7 +27,15 @@ type payload struct {
 func (p payload) size() int { return len(p.JSON) + len(p.Binary) }
 
 // encode encodes a value of run id with Config.Codec. Its errors match ErrInvalid and name field.
-func (e *Engine) encode(id, field string, v any, maxBytes int) (payload, error) {
+func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err error) {
+	defer func() {
+		if p := recover(); p != nil { // as a failed attempt, it would repeat a successful step forever
+			err = invalid(field, fmt.Sprintf("cannot be encoded: panic: %v", p))
+		}
+	}()
+	if raw, ok := v.(json.RawMessage); ok && raw == nil { // as in encoding/json
+		v = json.RawMessage("null")
+	}
 	data, isJSON, err := e.root.Encode(id, field, v)
 	switch {
 	case err != nil:

@@ -34,14 +34,15 @@ const (
 type run struct {
 	mongostore.Header
 	generationState
-	Result     payload           `json:"result,omitzero"`
-	Signals    []signal          `json:"signals,omitempty"` // unread, oldest first
-	LastSignal int64             `json:"last_signal,omitempty"`
-	Cancel     bool              `json:"cancel,omitempty"`
-	Wakeups    int64             `json:"wakeups,omitempty"` // counts cancellations and finished children
-	Labels     map[string]string `json:"labels,omitempty"`
-	Carried    map[string]string `json:"carried,omitempty"`
-	Parent     parentLink        `json:"parent,omitzero"`
+	Result        payload           `json:"result,omitzero"`
+	Signals       []signal          `json:"signals,omitempty"` // unread, oldest first
+	LastSignal    int64             `json:"last_signal,omitempty"`
+	Cancel        bool              `json:"cancel,omitempty"`
+	Wakeups       int64             `json:"wakeups,omitempty"`        // counts the calls of interrupt
+	RetryRequests int64             `json:"retry_requests,omitempty"` // counts the calls of Resume, for an activation in progress
+	Labels        map[string]string `json:"labels,omitempty"`
+	Carried       map[string]string `json:"carried,omitempty"`
+	Parent        parentLink        `json:"parent,omitzero"`
 }
 
 // generationState is the part of a run that ContinueAsNew replaces.
@@ -104,6 +105,15 @@ func (r *run) waitsForSignal(name string) bool {
 		}
 	}
 	return false
+}
+
+func (r *run) endBackoffs() {
+	for name, call := range r.Calls {
+		if call.Attempts > 0 {
+			call.Until = time.Time{}
+			r.Calls[name] = call
+		}
+	}
 }
 
 // activate makes the run due for an activation.
