@@ -80,7 +80,7 @@ type peerResults struct {
 	}
 }
 
-// headlineTable compares commits with raw driver calls, and jobs with river, all with default settings.
+// headlineTable compares commits with raw driver calls, jobs with river and workflows with DBOS, all with default settings.
 func headlineTable(results []result, peers peerResults) string {
 	table := markdown.NewTable("", "mongostore", "compared with")
 	for _, line := range []struct{ name, label, baseline string }{
@@ -93,15 +93,17 @@ func headlineTable(results []result, peers peerResults) string {
 			table.Row(line.label, formatValue(r.Measured)+" "+r.Unit, formatValue(r.Baseline)+" "+r.Unit+": "+line.baseline)
 		}
 	}
-	peerLines := map[string]struct{ label, unit string }{
-		"enqueue":        {"enqueueing, 32 callers", " jobs/s"},
-		"drain":          {"delivery to no-op handlers", " jobs/s"},
-		"chain":          {"workflows of five chained steps", " workflows/s"},
-		"latency/remote": {"latency from enqueue to a handler in another process", " µs"},
+	peerLines := map[string]struct{ label, unit, peer string }{
+		"enqueue":         {"enqueueing, 32 callers", " jobs/s", "river"},
+		"drain":           {"delivery to no-op handlers", " jobs/s", "river"},
+		"chain":           {"workflows of five chained steps", " workflows/s", "river"},
+		"flow/concurrent": {"workflows of five steps with package `flow`, 32 callers", " workflows/s", "DBOS"},
+		"flow/single":     {"… one caller", " workflows/s", "DBOS"},
+		"latency/remote":  {"latency from enqueue to a handler in another process", " µs", "river"},
 	}
 	for _, r := range peers.Rows {
 		if line, ok := peerLines[r.Name]; ok {
-			table.Row(line.label, formatValue(r.Medians["default"])+line.unit, formatValue(r.Medians["river"])+line.unit+": river")
+			table.Row(line.label, formatValue(r.Medians["default"])+line.unit, formatValue(r.Medians[line.peer])+line.unit+": "+line.peer)
 		}
 	}
 	for _, r := range peers.Slow.Rows {
@@ -109,6 +111,6 @@ func headlineTable(results []result, peers peerResults) string {
 			table.Row(r.Label+" in 4 processes", fmt.Sprintf("%.2f s", r.Engines["mongostore"].Seconds), fmt.Sprintf("%.2f s: river", r.Engines["river"].Seconds))
 		}
 	}
-	return table.String() + "\nMedians. mongostore has its default settings on a replica set of one; river is tuned, on PostgreSQL. " +
+	return table.String() + "\nMedians. mongostore has its default settings on a replica set of one; river (tuned) and DBOS for Go use PostgreSQL. " +
 		"Client and server share one machine. [Performance](docs/performance.md) has the method, and names the versions and commits that were measured.\n"
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"runtime"
+	"runtime/pprof"
 	"slices"
 	"strings"
 	"time"
@@ -31,7 +32,7 @@ type openPeer struct {
 type rowSpec struct {
 	name       string
 	jobs       int    // jobs per round
-	requiredBy string // the row that consumes this row's jobs
+	requiredBy string // the row that consumes this row's jobs, or has it as its baseline
 	run        func(ctx context.Context, s openPeer, m *meter) error
 }
 
@@ -41,7 +42,9 @@ var noopRows = []rowSpec{
 	}},
 	{"drain", 10_000, "", func(ctx context.Context, s openPeer, m *meter) error { return s.engine.Drain(ctx, m) }},
 	{"chain", 600, "", func(ctx context.Context, s openPeer, m *meter) error { return s.engine.RunChains(ctx, m) }},
-	{"steps", 600, "", func(ctx context.Context, s openPeer, m *meter) error { return s.engine.RunSteps(ctx, m) }},
+	{stepsRow, 600, flowConcurrentRow, func(ctx context.Context, s openPeer, m *meter) error { return s.engine.RunSteps(ctx, m) }},
+	{flowConcurrentRow, 2000, "", workflowRow(jobs.Concurrency)},
+	{flowSingleRow, 200, "", workflowRow(1)},
 	{"latency/local", 15, "", localLatency},
 	{"latency/remote", 15, "", remoteLatency},
 	{"outbox/publish", 10_000, "outbox/drain", func(ctx context.Context, s openPeer, m *meter) error { return s.engine.Publish(ctx, m) }},
@@ -59,6 +62,10 @@ func (r rowSpec) jobsFor(peer string) int {
 	switch {
 	case strings.HasPrefix(r.name, "latency"):
 		if strings.HasSuffix(peer, beforeSuffix) {
+			return 0
+		}
+	case isFlowRow(r.name):
+		if peer == riverName || strings.HasSuffix(peer, beforeSuffix) {
 			return 0
 		}
 	case peer == dbosName:
@@ -118,11 +125,12 @@ func (b *noopBench) runRound(ctx context.Context, all samples, size func(int) in
 	return nil
 }
 
-func (r rowSpec) measure(ctx context.Context, s openPeer, m *meter) error {
+func (r rowSpec) measure(ctx context.Context, s openPeer, m *meter) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, rowTimeout)
 	defer cancel()
 	runtime.GC() // do not charge this peer for the previous peer's garbage
-	return r.run(ctx, s, m)
+	pprof.Do(ctx, pprof.Labels("row", r.name, "peer", s.name), func(ctx context.Context) { err = r.run(ctx, s, m) })
+	return err
 }
 
 func (b *noopBench) openPeers(ctx context.Context) (opened []openPeer, err error) {
@@ -139,7 +147,7 @@ func (b *noopBench) openPeers(ctx context.Context) (opened []openPeer, err error
 	return opened, nil
 }
 
-// isSelected reports whether BENCH selects the row, or the row that needs its jobs.
+// isSelected reports whether BENCH selects the row, or the row that requires it.
 func (b *noopBench) isSelected(r rowSpec) bool {
 	return strings.HasPrefix(r.name, b.prefix) || strings.HasPrefix(r.requiredBy, b.prefix)
 }

@@ -78,6 +78,14 @@ func fiveStepWorkflow(ctx dbos.Context, input jobs.Payload) (done int, err error
 	return done, nil
 }
 
+func runFiveSteps(running dbos.Context) (int, error) {
+	handle, err := dbos.RunWorkflow(running, fiveStepWorkflow, jobs.SamplePayload)
+	if err != nil {
+		return 0, err
+	}
+	return handle.GetResult()
+}
+
 func (d *dbosEngine) Enqueue(ctx context.Context) error {
 	_, err := dbos.Enqueue[int](d.client, dbosQueue, "job", jobs.SamplePayload)
 	return err
@@ -125,11 +133,7 @@ func (d *dbosEngine) RunSteps(ctx context.Context, m jobs.Meter) error {
 		return err
 	}
 	one := func(context.Context) error {
-		handle, err := dbos.RunWorkflow(running, fiveStepWorkflow, jobs.SamplePayload)
-		if err != nil {
-			return err
-		}
-		_, err = handle.GetResult()
+		_, err := runFiveSteps(running)
 		return err
 	}
 	return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.Jobs(), one) })

@@ -67,8 +67,8 @@ func runNoop(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	got, err := b.run(ctx)
-	if err != nil {
+	var got samples
+	if err := withCPUProfile(func() (err error) { got, err = b.run(ctx); return err }); err != nil {
 		return err
 	}
 	results, err := resultsOf(ctx, got, replicaSet, postgres)
@@ -76,6 +76,9 @@ func runNoop(ctx context.Context) error {
 		return err
 	}
 	fmt.Print("\n", results.markdown())
+	if results.hasFlowRows() {
+		fmt.Print("\n", results.flowMarkdown())
+	}
 	if !b.publish {
 		return nil
 	}

@@ -18,11 +18,12 @@ type sample struct {
 	Time     float64 // elapsed µs per job, or the median for a latency row
 	CPU      float64 // µs of client and server CPU time
 	LogBytes float64 // bytes written to the journal or write-ahead log
+	Commands float64 // requests that MongoDB received; 0 for PostgreSQL
 }
 
 func (m *meter) Jobs() int { return m.jobs }
 
-// Measure calls run and records its time, CPU and log volume per job.
+// Measure calls run and records its time, CPU, log volume and commands per job.
 func (m *meter) Measure(ctx context.Context, run func() error) error {
 	before, err := m.usage(ctx)
 	if err != nil {
@@ -37,6 +38,7 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 	m.result = sample{
 		Time: m.microsPerJob(took), CPU: m.microsPerJob(after.cpu - before.cpu),
 		LogBytes: float64(after.logBytes-before.logBytes) / float64(m.jobs),
+		Commands: float64(after.commands-before.commands) / float64(m.jobs),
 	}
 	return err
 }

@@ -45,6 +45,9 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 			User   int64 `bson:"user_time_us"`
 			System int64 `bson:"system_time_us"`
 		} `bson:"extra_info"`
+		Network struct {
+			Requests int64 `bson:"numRequests"`
+		}
 		WiredTiger struct {
 			Log struct {
 				Written int64 `bson:"log bytes written"`
@@ -53,7 +56,7 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 	}
 	err := m.client.Database("admin").RunCommand(ctx, bson.D{{Key: "serverStatus", Value: 1}}).Decode(&status)
 	cpu := time.Duration(status.Process.User+status.Process.System) * time.Microsecond
-	return usage{cpu: cpu, logBytes: status.WiredTiger.Log.Written}, err
+	return usage{cpu: cpu, logBytes: status.WiredTiger.Log.Written, commands: status.Network.Requests}, err
 }
 
 func (m *mongoServer) version(ctx context.Context) (string, error) {

@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// isCompleteRun reports whether no variable narrows the run. Only a complete run replaces published figures.
+// isCompleteRun reports whether no variable narrows or slows the run. Only a complete run replaces published figures.
 func isCompleteRun() bool {
-	return os.Getenv("BENCH")+os.Getenv("BENCH_SHORT")+os.Getenv("BENCH_ROUNDS")+os.Getenv("BENCH_PEERS") == ""
+	return os.Getenv("BENCH")+os.Getenv("BENCH_SHORT")+os.Getenv("BENCH_ROUNDS")+os.Getenv("BENCH_PEERS")+os.Getenv("BENCH_CPUPROFILE") == ""
 }
 
 func roundsFromEnv(usual int) (int, error) {

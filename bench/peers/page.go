@@ -40,6 +40,9 @@ func writePage() error {
 	if err != nil {
 		return err
 	}
+	if err := markdown.WriteBlock(performancePage, flowBlock, results.flowMarkdown()); err != nil {
+		return err
+	}
 	if err := markdown.WriteBlock(performancePage, "peers", results.markdown()); err != nil || results.Slow == nil {
 		return err
 	}
@@ -64,11 +67,15 @@ func (r *Results) markdown() string {
 				row.formatRatio(defaultName, shown.target), row.formatRatio(tunedName, shown.target), target)
 		}
 	}
-	text := t.String() + fmt.Sprintf("\nMeasured on %d cores with %s.", r.Cores, strings.Join(r.Versions, ", "))
+	text := t.String() + "\n" + r.environment()
 	if r.Base != "" {
 		text += " \"Before\" is mongostore " + r.Base + "."
 	}
 	return text + "\n"
+}
+
+func (r *Results) environment() string {
+	return fmt.Sprintf("Measured on %d cores with %s.", r.Cores, strings.Join(r.Versions, ", "))
 }
 
 // formatRatio returns a peer's ratio to river, followed by that of the base revision if it was measured.

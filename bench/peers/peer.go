@@ -13,7 +13,7 @@ import (
 const (
 	mongostoreName = "mongostore" // in the rows with slow handlers
 	defaultName    = "default"    // mongostore with default settings, on a replica set
-	tunedName      = "tuned"      // mongostore with tuned settings, on a standalone
+	tunedName      = "tuned"      // mongostore on a standalone, with tuned settings except in the rows of package flow
 	riverName      = "river"
 	dbosName       = "DBOS"
 
@@ -35,6 +35,7 @@ type server interface {
 type usage struct {
 	cpu      time.Duration
 	logBytes int64 // bytes written to the journal or write-ahead log
+	commands int64 // requests received from all clients; only MongoDB reports them
 }
 
 type mongostoreOpener = func(ctx context.Context, uri string, tuned bool) (jobs.Engine, error)

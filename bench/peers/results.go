@@ -27,9 +27,13 @@ type Result struct {
 	Unit    string             `json:"unit"`
 	Medians map[string]float64 `json:"medians"`
 	Ratios  map[string]Ratio   `json:"ratios_to_river"`
+
+	// Only the rows of package flow have these.
+	RatiosToDBOS  map[string]Ratio `json:"ratios_to_dbos,omitempty"`
+	RatiosToSteps map[string]Ratio `json:"ratios_to_steps,omitempty"` // to the same peer in the row "steps"
 }
 
-// Ratio is the median and range, over the rounds, of mongostore's value divided by river's.
+// Ratio is the median and range, over the rounds, of mongostore's value divided by another.
 type Ratio struct {
 	Median float64 `json:"median"`
 	Min    float64 `json:"min"`
@@ -42,16 +46,22 @@ type metric struct {
 	value      func(sample) float64
 }
 
+const commandsMetric = "/commands"
+
 // metricsOf returns the metrics of a row. Latency rows have only a time.
 func metricsOf(row string) []metric {
 	if strings.HasPrefix(row, "latency") {
 		return []metric{{"", "µs", func(s sample) float64 { return s.Time }}}
 	}
-	return []metric{
+	metrics := []metric{
 		{"", "per second", func(s sample) float64 { return 1e6 / s.Time }},
 		{"/cpu", "µs of CPU", func(s sample) float64 { return s.CPU }},
 		{"/logged", "bytes logged", func(s sample) float64 { return s.LogBytes }},
 	}
+	if row == stepsRow || isFlowRow(row) {
+		metrics = append(metrics, metric{commandsMetric, "commands", func(s sample) float64 { return s.Commands }})
+	}
+	return metrics
 }
 
 func resultsOf(ctx context.Context, all samples, mongo *mongoServer, postgres *postgresServer) (*Results, error) {
@@ -59,34 +69,60 @@ func resultsOf(ctx context.Context, all samples, mongo *mongoServer, postgres *p
 	if err != nil {
 		return nil, err
 	}
-	r := &Results{Versions: append(clientVersions(riverName, dbosName), servers...), Base: baseRevision, Cores: runtime.NumCPU()}
+	return &Results{Versions: append(clientVersions(riverName, dbosName), servers...), Base: baseRevision, Cores: runtime.NumCPU(), Rows: all.results()}, nil
+}
+
+func (all samples) results() (rows []Result) {
 	for _, row := range noopRows {
 		for _, g := range metricsOf(row.name) {
-			if byPeer := all[row.name]; byPeer != nil {
-				r.Rows = append(r.Rows, resultOf(row.name+g.name, g, byPeer))
+			if all[row.name] != nil {
+				rows = append(rows, all.resultOf(row.name, g))
 			}
 		}
 	}
-	return r, nil
+	return rows
 }
 
-func resultOf(name string, g metric, byPeer map[string][]sample) Result {
-	r := Result{Name: name, Unit: g.unit, Medians: map[string]float64{}, Ratios: map[string]Ratio{}}
-	river := byPeer[riverName]
-	for peer, got := range byPeer {
-		var values, ratios []float64
-		for round, s := range got {
+func (all samples) resultOf(row string, g metric) Result {
+	r := Result{
+		Name: row + g.name, Unit: g.unit, Medians: map[string]float64{},
+		Ratios: map[string]Ratio{}, RatiosToDBOS: map[string]Ratio{}, RatiosToSteps: map[string]Ratio{},
+	}
+	for peer, got := range all[row] {
+		onPostgres := peer == riverName || peer == dbosName
+		if onPostgres && g.name == commandsMetric {
+			continue
+		}
+		var values []float64
+		for _, s := range got {
 			values = append(values, g.value(s))
-			if river != nil && peer != riverName && peer != dbosName {
-				ratios = append(ratios, g.value(s)/g.value(river[round]))
+		}
+		if r.Medians[peer] = roundSignificant(median(values)); onPostgres {
+			continue
+		}
+		compare := func(ratios map[string]Ratio, baseline []sample) {
+			if baseline != nil {
+				ratios[peer] = g.ratio(got, baseline)
 			}
 		}
-		r.Medians[peer] = roundSignificant(median(values))
-		if ratios != nil {
-			r.Ratios[peer] = Ratio{roundSignificant(median(ratios)), roundSignificant(slices.Min(ratios)), roundSignificant(slices.Max(ratios))}
+		compare(r.Ratios, all[row][riverName])
+		if isFlowRow(row) && g.name != commandsMetric {
+			compare(r.RatiosToDBOS, all[row][dbosName])
+		}
+		if row == flowConcurrentRow {
+			compare(r.RatiosToSteps, all[stepsRow][peer])
 		}
 	}
 	return r
+}
+
+// ratio divides the values of the same round.
+func (g metric) ratio(got, baseline []sample) Ratio {
+	var ratios []float64
+	for round, s := range got {
+		ratios = append(ratios, g.value(s)/g.value(baseline[round]))
+	}
+	return Ratio{roundSignificant(median(ratios)), roundSignificant(slices.Min(ratios)), roundSignificant(slices.Max(ratios))}
 }
 
 func median(values []float64) float64 {

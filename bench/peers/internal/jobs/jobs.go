@@ -63,8 +63,13 @@ var SamplePayload = Payload{Order: "order-4711", Cents: 12900, Text: strings.Rep
 
 // RunConcurrently calls op n times, with at most Concurrency calls in flight.
 func RunConcurrently(ctx context.Context, n int, op func(context.Context) error) error {
+	return RunWithCallers(ctx, Concurrency, n, op)
+}
+
+// RunWithCallers is like RunConcurrently, with the given number of callers.
+func RunWithCallers(ctx context.Context, callers, n int, op func(context.Context) error) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(Concurrency)
+	group.SetLimit(callers)
 	for range n {
 		group.Go(func() error { return op(ctx) })
 	}
