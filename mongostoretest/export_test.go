@@ -7,3 +7,6 @@ func (c *Clock) SetRunTimeout(d time.Duration) { c.runTimeout = d }
 
 // DelayedReplies returns the number of replies that SlowDown has delayed.
 func (w *Weather) DelayedReplies() int { return w.proxy.Replies().Delayed }
+
+// SetMaxAdvances sets after how many clock advances per pending item RunUntilIdle gives up.
+func (c *Clock) SetMaxAdvances(n int) { c.maxAdvances = n }

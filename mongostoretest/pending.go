@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -15,14 +16,14 @@ const maxItemsInFailureOutput = 10
 
 // describePendingWork describes the undelivered work of the relays, with the last errors. For a
 // mongostore.Relay, it lists executions that have undelivered events, timers or child requests. For an
-// outbox.Bus, it lists messages that a handler has yet to process.
+// outbox.Bus, it lists messages that a handler has yet to process. For a flow.Engine, it lists runs with their
+// pending calls.
 func describePendingWork(tb testing.TB, relays []Relay) (lines []string) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), 10*time.Second)
 	defer cancel()
 	for _, relay := range relays {
-		backend := adminStoreOf(relay)
-		pending, err := backend.Pending(ctx)
+		pending, err := adminStoreOf(relay).Pending(ctx)
 		if err != nil {
 			return append(lines, "cannot read pending entries: "+err.Error())
 		}
@@ -31,15 +32,20 @@ func describePendingWork(tb testing.TB, relays []Relay) (lines []string) {
 				lines = append(lines, fmt.Sprintf("and %d more", len(pending)-i))
 				break
 			}
-			lines = append(lines, strings.ReplaceAll(formatPendingWork(ctx, backend, o), "\n", "\n  "))
+			lines = append(lines, strings.ReplaceAll(formatPendingWork(ctx, relay, o), "\n", "\n  "))
 		}
 	}
 	return lines
 }
 
-func formatPendingWork(ctx context.Context, store adminStore, pending admin.Pending) string {
+func formatPendingWork(ctx context.Context, relay Relay, pending admin.Pending) string {
+	if engine, ok := relay.(*flow.Engine); ok {
+		if run, err := engine.Describe(ctx, pending.ID); err == nil && len(run.Pending) > 0 {
+			return formatRun(run)
+		}
+	}
 	due := "due at " + formatTime(pending.Next)
-	switch store := store.(type) {
+	switch store := adminStoreOf(relay).(type) {
 	case *admin.Executions:
 		if inspection, err := store.Inspect(ctx, pending.ID); err == nil {
 			return formatExecution(inspection)

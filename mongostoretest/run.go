@@ -1,6 +1,7 @@
 package mongostoretest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,16 +35,17 @@ const (
 // milliseconds. The clock must be the Config.Clock of the relays' stores. If one relay's handlers create work
 // for another relay, pass both in the same call.
 //
-// RunFor stops the test, and prints the pending entries, if deliveries never end or a due entry is not
-// delivered.
+// RunFor stops the test, and prints the pending entries or calls with their errors, if deliveries never end, a due
+// entry is not delivered, or a handler, workflow or step calls t.Fatal. A flow.Engine also deletes the runs that are
+// past its retention, at most once per simulated hour.
 func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, c.Now().Add(d), relays)
 }
 
 // RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. Some workflows never become idle,
-// for example if a timer re-arms itself each time it fires. RunUntilIdle therefore stops the test after 200
-// clock advances per pending execution.
+// for example if a timer re-arms itself each time it fires, or an engine has a schedule. RunUntilIdle therefore
+// stops the test after 200 clock advances per pending execution. A run that waits without a timeout is not pending.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, time.Time{}, relays)
@@ -67,19 +69,24 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 			failAndListPendingWork(tb, relays, c.describeRunError(ctx, err))
 		}
 		next, pending, err := earliestDueTime(ctx, relays)
-		maxAdvances = max(maxAdvances, pending*maxClockAdvancesPerPendingItem)
+		maxAdvances = max(maxAdvances, pending*cmp.Or(c.maxAdvances, maxClockAdvancesPerPendingItem))
 		switch {
 		case err != nil:
 			failAndListPendingWork(tb, relays, c.describeRunError(ctx, err))
+		case delivered > 0 && anyRunCalledGoexit(ctx, relays):
+			failAndListPendingWork(tb, relays, "a workflow or step called t.Fatal or runtime.Goexit")
 		case next.IsZero(), !end.IsZero() && next.After(end):
-			c.advanceTo(end)
-			return
+			if !end.After(c.Now()) || !slices.ContainsFunc(relays, isFlowEngine) {
+				c.advanceTo(end)
+				return
+			}
+			next = end // an engine's purge is not pending work, so drain once more at the end
 		case delivered == 0 && pendingWorkShowsHandlerGoexit(tb, relays):
 			failAndListPendingWork(tb, relays, "a handler called t.Fatal or runtime.Goexit")
 		case !next.After(c.Now()) && delivered == 0:
 			failAndListPendingWork(tb, relays, "entries are due, but no relay delivers them")
 		case end.IsZero() && advances == maxAdvances:
-			failAndListPendingWork(tb, relays, fmt.Sprintf("relays are not idle after %d clock advances (clock at %s)", advances, formatTime(c.Now())))
+			failAndListPendingWork(tb, relays, fmt.Sprintf("relays are not idle after %d clock advances (clock at %s); if the work never ends, use RunFor", advances, formatTime(c.Now())))
 		}
 		c.advanceTo(next)
 	}
@@ -177,10 +184,11 @@ var defaultStartTime = time.Date(2024, time.January, 1, 0, 0, 0, 0, time.UTC)
 // starts at 2024-01-01 00:00:00 UTC; [NewClock] starts at another time. A Clock is safe for concurrent use
 // and must not be copied.
 type Clock struct {
-	mu         sync.Mutex
-	startTime  time.Time // zero means defaultStartTime
-	elapsed    time.Duration
-	runTimeout time.Duration // zero means defaultRunTimeout
+	mu          sync.Mutex
+	startTime   time.Time // zero means defaultStartTime
+	elapsed     time.Duration
+	runTimeout  time.Duration // zero means defaultRunTimeout
+	maxAdvances int           // per pending item; zero means maxClockAdvancesPerPendingItem
 }
 
 // NewClock returns a clock that starts at t.

@@ -1,0 +1,63 @@
+package mongostoretest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+// This file inspects the runs of a flow.Engine for RunFor and RunUntilIdle.
+
+func isFlowEngine(relay Relay) bool {
+	_, ok := relay.(*flow.Engine)
+	return ok
+}
+
+// anyRunCalledGoexit reports whether a workflow or step called t.Fatal or runtime.Goexit. An engine stores that as
+// the error of a retry, so the delivery succeeds. A failed read is ignored, because the next drain reports it.
+func anyRunCalledGoexit(ctx context.Context, relays []Relay) bool {
+	isGoexit := func(call flow.Pending) bool { return strings.Contains(call.Error, "called runtime.Goexit") }
+	for _, relay := range relays {
+		engine, ok := relay.(*flow.Engine)
+		if !ok {
+			continue
+		}
+		page, err := engine.Store().List(ctx, mongostore.ListOptions{Statuses: []string{"RETRYING"}})
+		if err != nil {
+			continue
+		}
+		for _, summary := range page.Items {
+			calls := []flow.Pending{{Error: summary.Outcome}}
+			if strings.Contains(summary.ActivePath, ", ") { // of several calls, the summary has only one error
+				if run, err := engine.Describe(ctx, summary.ID); err == nil {
+					calls = run.Pending
+				}
+			}
+			if slices.ContainsFunc(calls, isGoexit) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// formatRun returns a run's status and its pending calls.
+func formatRun(run *flow.Description) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "run %s of workflow %s has status %s", run.Summary.ID, run.Summary.DefinitionID, run.Summary.Status)
+	for _, call := range run.Pending {
+		switch {
+		case call.Attempts > 0:
+			fmt.Fprintf(&b, "\n  %s, tried %s, next at %s: %s", call.Name, formatAttemptCount(call.Attempts), formatTime(call.Until), joinLines(call.Error))
+		case call.Until.IsZero():
+			fmt.Fprintf(&b, "\n  %s, without a timeout", call.Name)
+		default:
+			fmt.Fprintf(&b, "\n  %s, until %s", call.Name, formatTime(call.Until))
+		}
+	}
+	return b.String()
+}

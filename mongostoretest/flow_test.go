@@ -1,0 +1,103 @@
+package mongostoretest_test
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/mongostoretest"
+)
+
+// startRun starts "run-1" of a workflow named "job" on a new engine.
+func startRun(t *testing.T, clock *mongostoretest.Clock, fn func(*flow.Context) error) *flow.Engine {
+	t.Helper()
+	engine, err := flow.New(newStore(t, clock), flow.Options{})
+	require.NoError(t, err)
+	job := flow.Register(engine, "job", func(c *flow.Context, _ int) (int, error) { return 0, fn(c) })
+	_, err = job.Start(t.Context(), "run-1", 0)
+	require.NoError(t, err)
+	return engine
+}
+
+func TestRunForTimesOutAndPurgesRun(t *testing.T) {
+	t.Parallel()
+	var clock mongostoretest.Clock
+	engine := startRun(t, &clock, func(c *flow.Context) error {
+		_, err := flow.WaitForSignal[bool](c, "approval", 48*time.Hour)
+		return err
+	})
+	clock.RunFor(t, 48*time.Hour-time.Second, engine)
+	mongostoretest.RequireStatus(t, engine.Store(), "run-1", "WAITING")
+	output := failureOutput(t, func(tb testing.TB) { mongostoretest.RequireNothingPending(tb, engine) })
+	require.Contains(t, output, "run run-1 of workflow job has status WAITING\n    signal approval#1, until 2024-01-03 00:00:00")
+	clock.RunFor(t, time.Second, engine)
+	mongostoretest.RequireStatus(t, engine.Store(), "run-1", "FAILED")
+
+	clock.RunFor(t, 29*24*time.Hour, engine)
+	mongostoretest.RequireStatus(t, engine.Store(), "run-1", "FAILED")
+	clock.RunFor(t, 2*24*time.Hour, engine)
+	_, err := engine.Describe(t.Context(), "run-1")
+	require.ErrorIs(t, err, mongostore.ErrNotFound)
+}
+
+func TestRunUntilIdleShowsPendingCallsOfEndlessRun(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		workflow func(*flow.Context) error
+		want     string
+	}{
+		"Blocked": {func(*flow.Context) error { panic("no tool") }, `blocked, tried \d+ times, next at 2024-.*: panic: no tool`},
+		"Retrying": {func(c *flow.Context) error {
+			return flow.Parallel(c,
+				func(c *flow.Context) error {
+					return flow.Do(c, "charge", func(context.Context) error { return errors.New("no route") })
+				},
+				func(c *flow.Context) error { _, err := flow.WaitForSignal[int](c, "stop", 0); return err })
+		}, `signal stop#1, without a timeout\n +step charge, tried \d+ times, next at 2024-.*: no route`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var clock mongostoretest.Clock
+			clock.SetMaxAdvances(5)
+			engine := startRun(t, &clock, tt.workflow)
+			output := failureOutput(t, func(tb testing.TB) { clock.RunUntilIdle(tb, engine) })
+			require.Contains(t, output, "run run-1 of workflow job has status RETRYING")
+			require.Regexp(t, tt.want, output)
+		})
+	}
+}
+
+func TestRunForStopsWhenRunCallsFatal(t *testing.T) {
+	t.Parallel()
+	step := func(name string, fn func()) func(*flow.Context) error {
+		return func(c *flow.Context) error {
+			return flow.Do(c, name, func(context.Context) error { fn(); return errors.New("no route") })
+		}
+	}
+	for name, workflow := range map[string]func(c *flow.Context, fatal func()) error{
+		"Workflow": func(_ *flow.Context, fatal func()) error { fatal(); return nil },
+		"Step":     func(c *flow.Context, fatal func()) error { return step("a", fatal)(c) },
+		"Branch": func(c *flow.Context, fatal func()) error {
+			return flow.Parallel(c, step("a", fatal), step("b", func() {}))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var clock mongostoretest.Clock
+			var calls atomic.Int64
+			engine := startRun(t, &clock, func(c *flow.Context) error {
+				return workflow(c, func() { calls.Add(1); runtime.Goexit() })
+			})
+			output := failureOutput(t, func(tb testing.TB) { clock.RunFor(tb, 48*time.Hour, engine) })
+			require.Contains(t, output, "a workflow or step called t.Fatal")
+			require.EqualValues(t, 1, calls.Load())
+		})
+	}
+}
