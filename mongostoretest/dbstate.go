@@ -2,15 +2,19 @@ package mongostoretest
 
 import (
 	"sync"
+	"sync/atomic"
 	"testing"
 )
 
 // sharedTestState is the in-memory state that [Twice] and [RequireEmitted] share for one test database.
 type sharedTestState struct {
-	handlerMu       sync.Mutex // lets one handler run at a time, so that database changes can be attributed to it
-	deliveredEvents sync.Map   // every mongostore.OutboxEntry passed to a handler, by entry ID
+	handlerMu       atomic.Pointer[sync.Mutex] // lets one handler run at a time, so that database changes can be attributed to it
+	deliveredEvents sync.Map                   // every mongostore.OutboxEntry passed to a handler, by entry ID
 	refCount        int
 }
+
+// replaceHandlerLock abandons the current lock, which a crashed process may hold.
+func (s *sharedTestState) replaceHandlerLock() { s.handlerMu.Store(new(sync.Mutex)) }
 
 var (
 	statesByDatabaseMu sync.Mutex
@@ -35,6 +39,7 @@ func retainSharedTestState(tb testing.TB, database string) *sharedTestState {
 	w := statesByDatabase[database]
 	if w == nil {
 		w = new(sharedTestState)
+		w.replaceHandlerLock()
 		statesByDatabase[database] = w
 	}
 	w.refCount++

@@ -3,7 +3,9 @@
 //
 //   - a database per test on a real MongoDB: [Database]
 //   - duplicate deliveries, to check that handlers are idempotent: [Twice], [EventTwice]
-//   - a fake clock that skips to the next timer or retry: [Clock.RunFor], [Clock.RunUntilIdle]
+//   - a fake clock that skips to the next timer or retry of a relay, an outbox.Bus or a flow.Engine:
+//     [Clock.RunFor], [Clock.RunUntilIdle]
+//   - a crash at each commit or checkpoint of a handler or workflow: [CrashAfterEachWrite]
 //   - killed workers, races and lost replies: [TestEngine], [BadWeather]
 //   - assertions that print the stored state on failure: [RequireStatus], [RequireEmitted], [RequireTimers],
 //     [RequireNothingPending]

@@ -120,8 +120,9 @@ func (r *idempotencyChecker) deliverTwice(ctx context.Context, call handlerCall)
 		return call.handle(ctx) // the handler is wrapped twice; the outer wrapper holds the lock and repeats the call
 	}
 	ctx = context.WithValue(ctx, insideDeliverTwiceCtxKey{}, true)
-	r.dbState.handlerMu.Lock()
-	defer r.dbState.handlerMu.Unlock()
+	mu := r.dbState.handlerMu.Load()
+	mu.Lock()
+	defer mu.Unlock()
 	if err := call.handle(ctx); err != nil {
 		return err // the relay retries a failed delivery anyway
 	}

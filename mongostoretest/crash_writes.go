@@ -1,0 +1,100 @@
+package mongostoretest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/testenv/proxy"
+)
+
+// This file classifies and describes the write commands that CrashAfterEachWrite sees.
+
+// isCrashPoint reports whether m commits data that is worth a crash. The library's settings and sequence numbers are
+// not, and the proxy already hides notifications.
+func isCrashPoint(m *proxy.Message) bool {
+	if !isCommittingWrite(m) || !isAcknowledged(m) {
+		return false
+	}
+	isLibraryCounter := func(id string) bool {
+		return id == "settings" || id == document.Outbox.Name() || id == document.Spawns.Name()
+	}
+	return !strings.HasSuffix(collectionOf(m), "counters") || !slices.ContainsFunc(writtenIDs(m), isLibraryCounter)
+}
+
+func isAcknowledged(m *proxy.Message) bool {
+	w, ok := m.Request.Lookup("writeConcern", "w").AsInt64OK()
+	return !ok || w != 0
+}
+
+// transactionSession returns the BSON of the ID of m's session, or "" if m is not part of a transaction.
+func transactionSession(m *proxy.Message) string {
+	if _, err := m.Request.LookupErr("autocommit"); err != nil {
+		return ""
+	}
+	id, _ := m.Request.Lookup("lsid").DocumentOK()
+	return string(id)
+}
+
+func collectionOf(m *proxy.Message) string {
+	name, _ := m.Request.Lookup(m.Command).StringValueOK()
+	return name
+}
+
+// describeWrite returns a text such as "update executions: order-1, order-2".
+func describeWrite(m *proxy.Message) string {
+	text, ids := strings.TrimSpace(m.Command+" "+collectionOf(m)), writtenIDs(m)
+	if more := len(ids) - maxItemsInFailureOutput; more > 0 {
+		ids = append(ids[:maxItemsInFailureOutput], fmt.Sprintf("and %d more", more))
+	}
+	if len(ids) > 0 {
+		text += ": " + strings.Join(ids, ", ")
+	}
+	return text
+}
+
+// writtenIDs returns the IDs of the documents that m inserts or selects by _id.
+func writtenIDs(m *proxy.Message) []string {
+	ids := formatIDs(m.Request.Lookup("query", "_id"))
+	for field, path := range map[string][]string{"documents": {"_id"}, "updates": {"q", "_id"}, "deletes": {"q", "_id"}} {
+		for _, value := range arrayValues(m.Request.Lookup(field)) {
+			if statement, ok := value.DocumentOK(); ok {
+				ids = append(ids, formatIDs(statement.Lookup(path...))...)
+			}
+		}
+	}
+	return slices.Compact(ids)
+}
+
+// formatIDs formats an _id, or the IDs in a condition on it.
+func formatIDs(id bson.RawValue) (ids []string) {
+	if id.IsZero() {
+		return nil
+	}
+	if doc, ok := id.DocumentOK(); ok {
+		run, hasRun := doc.Lookup("run").StringValueOK()
+		if name, ok := doc.Lookup("name").StringValueOK(); ok && hasRun { // a checkpoint
+			return []string{fmt.Sprintf("%q of %s", name, run)}
+		}
+		for _, value := range append(arrayValues(doc.Lookup("$in")), doc.Lookup("$eq")) {
+			ids = append(ids, formatIDs(value)...)
+		}
+		return ids
+	}
+	if text, ok := id.StringValueOK(); ok {
+		return []string{text}
+	}
+	return []string{id.String()}
+}
+
+func arrayValues(v bson.RawValue) []bson.RawValue {
+	array, ok := v.ArrayOK()
+	if !ok {
+		return nil
+	}
+	values, _ := array.Values() // the server rejects a malformed command
+	return values
+}
