@@ -151,7 +151,7 @@ func (c *crashTest) run(at crashPoint) runResult {
 			last.runApp(app, clock, at)
 		})
 	}
-	if last.outcome == nil || last.hasFailed.Load() {
+	if last.outcome == nil || first.hasFailed.Load() || last.hasFailed.Load() {
 		c.tb.Fatalf("mongostoretest: the failure occurred in a run in which %s", history)
 	}
 	return runResult{*last.outcome, first.gate.writeCount(), history}

@@ -58,7 +58,7 @@ func (p *process) execute(main func()) (crashed bool) {
 	p.running.Go(func() {
 		defer close(ended)
 		defer func() {
-			if p.isMuted() {
+			if p.isMuted() { // the code may panic on an error that only the end of the run causes
 				_ = recover()
 			}
 		}()
@@ -146,5 +146,6 @@ func (p *process) Fatalf(format string, args ...any) {
 func (p *process) Fail() {
 	if !p.isMuted() {
 		p.hasFailed.Store(true)
+		p.TB.Fail()
 	}
 }
