@@ -14,6 +14,10 @@
 //	err = bus.Publish(ctx, outbox.PublishOptions{Headers: telemetry.Headers(ctx)}, OrderPlaced{order.ID})
 //	_, err = telemetry.WatchOutbox(events)
 //
+// With package flow, each attempt of a step joins the trace of the request that started the run:
+//
+//	engine, err := flow.New(store, flow.Options{Interceptor: telemetry.StepInterceptor})
+//
 // Names and units follow the semantic conventions for messaging, where those define any. The conventions are
 // not yet stable, so names may change with a release of this module. Metrics have no ID or attempt
 // attributes, which keeps their cardinality bounded.

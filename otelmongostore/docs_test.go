@@ -17,8 +17,8 @@ func TestDocsMatchExamples(t *testing.T) {
 		return string(text)
 	}
 	blocks := strings.Split(read("../docs/observability.md"), "```go\n")[1:]
-	require.Len(t, blocks, 2)
-	for i, example := range []string{"example_test.go", "example_outbox_test.go"} {
+	require.Len(t, blocks, 3)
+	for i, example := range []string{"example_test.go", "example_outbox_test.go", "example_flow_test.go"} {
 		code, _, _ := strings.Cut(blocks[i], "```")
 		require.Contains(t, read(example), code)
 	}

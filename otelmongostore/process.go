@@ -61,9 +61,7 @@ func (p *handlerCallRecorder) runAndRecord(ctx context.Context, call handlerCall
 	err = errHandlerDidNotReturn
 	defer func() {
 		if err != nil {
-			attrs = append(attrs, sanitizeAttributes(semconv.ErrorType(stripErrorWrappers(err)))...)
-			span.SetAttributes(attrs[len(attrs)-1])
-			span.SetStatus(codes.Error, texts.ErrorText(err))
+			attrs = append(attrs, recordError(span, err))
 		}
 		p.durationHistogram.Record(ctx, time.Since(began).Seconds(), messagingOperation, messagingSystem, attrs...)
 		p.consumedCounter.Add(ctx, 1, messagingOperation, messagingSystem, attrs...)
@@ -71,6 +69,14 @@ func (p *handlerCallRecorder) runAndRecord(ctx context.Context, call handlerCall
 	}()
 	err = handle(ctx)
 	return err
+}
+
+// recordError marks span as failed, and returns its error.type attribute.
+func recordError(span trace.Span, err error) attribute.KeyValue {
+	errorType := sanitizeAttributes(semconv.ErrorType(stripErrorWrappers(err)))[0]
+	span.SetAttributes(errorType)
+	span.SetStatus(codes.Error, texts.ErrorText(err))
+	return errorType
 }
 
 // metricAttributes returns the low-cardinality attributes that metrics and spans share.

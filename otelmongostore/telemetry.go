@@ -25,9 +25,9 @@ type Telemetry struct {
 	// Attributes are added to every span and metric, for example to distinguish the stores of one program.
 	// Their values must have low cardinality.
 	Attributes []attribute.KeyValue
-	// NewTraces starts a new trace for each delivery, with a link to the commit's trace. By default a
-	// delivery joins the commit's trace, however old that is; some backends cannot store a trace that lasts
-	// for days.
+	// NewTraces starts a new trace for each delivery and each attempt of a step, with a link to the trace of
+	// the commit or of the run's start. By default they join that trace, however old it is; some backends
+	// cannot store a trace that lasts for days.
 	NewTraces bool
 }
 

@@ -1,0 +1,35 @@
+package otelmongostore_test
+
+import (
+	"context"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+func newEngine(store *mongostore.Store) (*flow.Engine, error) {
+	// Trace each attempt of a step.
+	return flow.New(store, flow.Options{Interceptor: telemetry.StepInterceptor})
+}
+
+// Carry stores the trace context with a run, and StepInterceptor continues the trace.
+func ExampleTelemetry_StepInterceptor() {
+	client, err := mongo.Connect()
+	if err != nil {
+		panic(err)
+	}
+	store, err := mongostore.New(client, mongostore.Config{Carry: telemetry.Carry})
+	if err != nil {
+		panic(err)
+	}
+	engine, err := newEngine(store)
+	if err != nil {
+		panic(err)
+	}
+	// Register your workflows here.
+	if err := engine.Run(context.Background()); err != nil {
+		panic(err)
+	}
+}
