@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"io"
 	"slices"
+	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
@@ -17,8 +19,12 @@ type app struct {
 	processEnvironment
 	uri, dbName, collectionPrefix, outboxPrefix string
 
+	// configPrefix is the application's Config.Prefix. If a queue is selected, collectionPrefix extends it.
+	configPrefix, queueName string
+
 	usesDefaultDB    bool // true if no database was named by -db, MONGOSTORE_DB or the URI
 	useOutbox        bool // operate on the outbox store instead of the execution store
+	useFlow          bool // operate on the workflow runs of queueName
 	jsonOutput       bool
 	changesConfirmed bool // -yes: apply changes instead of doing a dry run
 
@@ -36,6 +42,9 @@ type subcommand struct {
 	defineFlags  func(*flag.FlagSet) commandFunc
 }
 
+// changesRun reports whether the subcommand works only on a workflow run, and so implies -flow.
+func (c *subcommand) changesRun() bool { return strings.HasPrefix(c.argsSynopsis, "RUN") }
+
 // commandFunc runs a subcommand after its flags have been parsed.
 type commandFunc func(ctx context.Context, a *app, args []string) error
 
@@ -51,11 +60,16 @@ var subcommands = []subcommand{
 	{"bury", "ENTRY...", 1, -1, "dead-letter pending entries, which unblocks the entries behind them", buryCommand},
 	{"purge", "", 0, 0, "delete old finished executions or outbox deliveries", purgeCommand},
 	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
+	{"signal", "RUN NAME [JSON]", 2, 3, "send a signal to a workflow run", signalCommand},
+	{"cancel", "RUN", 1, 1, "ask a workflow run to stop, which lets it undo its effects", cancelCommand},
+	{"terminate", "RUN", 1, 1, "make a workflow run fail at once, without undoing its effects", terminateCommand},
+	{"resume", "RUN", 1, 1, "retry a failing, blocked, dead-lettered or failed workflow run now", resumeCommand},
 }
 
 func (a *app) runCommandLine(ctx context.Context, args []string) error {
 	a.uri, a.dbName = a.getenv("MONGOSTORE_URI"), a.getenv("MONGOSTORE_DB")
 	a.collectionPrefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
+	a.queueName = a.getenv("MONGOSTORE_QUEUE")
 	globalFlags := a.globalFlagSet("mongostore")
 	if err := globalFlags.Parse(args); err != nil {
 		return a.printHelpOrWrapUsageError(err, nil)
@@ -72,7 +86,7 @@ func (a *app) runCommandLine(ctx context.Context, args []string) error {
 	act := cmd.defineFlags(flags)
 	args, err := parseInterleavedFlags(flags, args[1:])
 	if err == nil {
-		err = a.validateArgs(cmd, flags, args)
+		err = cmp.Or(a.selectQueue(cmd), a.validateArgs(cmd, flags, args))
 	}
 	if err != nil {
 		return a.printHelpOrWrapUsageError(err, cmd)
@@ -97,6 +111,7 @@ func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags.BoolVar(&a.useOutbox, "outbox", a.useOutbox, "")
 	flags.BoolVar(&a.jsonOutput, "json", a.jsonOutput, "")
 	flags.BoolVar(&a.changesConfirmed, "yes", a.changesConfirmed, "")
+	a.defineQueueFlags(flags)
 	return flags
 }
 
@@ -133,6 +148,7 @@ var extraArgsHints = map[string]string{
 func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) (err error) {
 	flags.Visit(func(f *flag.Flag) {
 		switch forOutbox, storeSpecific := isOutboxOnlyFlag[f.Name]; {
+		case cmd.changesRun(): // the -key of signal is not the -key of list
 		case storeSpecific && forOutbox && !a.useOutbox:
 			err = usageErrorf("-%s requires -outbox", f.Name)
 		case storeSpecific && !forOutbox && a.useOutbox:

@@ -36,7 +36,7 @@ type listRow interface{ tableCells(a *app) []string }
 // execution's event, timer or request for a child. Scripts depend on its JSON field names.
 type pendingOrDeadEntry struct {
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`                // "event", "child", "timer" or "delivery"; "execution" if only the execution is known
+	Kind      string `json:"kind"`                // "event", "child", "timer" or "delivery"; "run" for a RETRYING run; "execution" if only the execution is known
 	Execution string `json:"execution,omitempty"` // ID of the execution that holds the entry
 	Target    string `json:"target,omitempty"`    // the ID of the event's recipient, the ID of the child, or the timer's name within its execution
 	Handler   string `json:"handler,omitempty"`   // Handler, Type, Key and Status are set only for outbox deliveries
@@ -73,7 +73,10 @@ func (e pendingOrDeadEntry) withoutPayload() pendingOrDeadEntry {
 // statusSummary describes the entry's target, attempts and delivery state in a few words.
 func (e pendingOrDeadEntry) statusSummary(a *app) string {
 	var words []string
-	if e.Target != "" && e.Kind != "timer" { // a timer's Target is its name, which the printed ID already contains
+	switch {
+	case e.Kind == "run":
+		words = append(words, "retrying at "+shellQuoteID(e.Target))
+	case e.Target != "" && e.Kind != "timer": // a timer's Target is its name, which the printed ID already contains
 		words = append(words, "for "+shellQuoteID(e.Target))
 	}
 	if e.Attempts > 0 {

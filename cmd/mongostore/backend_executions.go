@@ -13,12 +13,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 )
 
 type executionBackend struct {
 	*mongostore.Store
-	app *app
+	app    *app
+	engine *flow.Engine // nil unless Store holds a queue of workflow runs
 }
 
 func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
@@ -27,9 +29,9 @@ func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 		{"pending", s.Pending, "executions with pending entries (due now or later)", ""},
 		{"due", s.Due, "due (a relay can claim them now)", ""},
 		{"leased", s.Leased, "leased by a relay", ""},
-		{"long_running", s.LongRunning, "long-running (the handler may be hung)", "stuck"},
-		{"backing_off", s.BackingOff, "backing off until the next attempt", "stuck"},
-		{"dead", s.Dead, "dead-lettered entries", "dead -causes"},
+		{"long_running", s.LongRunning, "long-running (the handler may be hung)", x.app.withQueue("stuck")},
+		{"backing_off", s.BackingOff, "backing off until the next attempt", x.app.withQueue("stuck")},
+		{"dead", s.Dead, "dead-lettered entries", x.app.withQueue("dead -causes")},
 	}}, err
 }
 
@@ -188,13 +190,13 @@ func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (pendi
 			}
 		}
 	}
-	return pendingOrDeadEntry{}, notFoundError("dead letter", id, "dead")
+	return pendingOrDeadEntry{}, notFoundError("dead letter", id, x.app.withQueue("dead"))
 }
 
 func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	inspection, err := x.Inspect(ctx, executionIDFromEntryID(id))
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
-		return pendingOrDeadEntry{}, notFoundError("entry", id, "stuck")
+		return pendingOrDeadEntry{}, notFoundError("entry", id, x.app.withQueue("stuck"))
 	}
 	if err != nil {
 		return pendingOrDeadEntry{}, err
@@ -204,7 +206,7 @@ func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (pen
 			return e, nil
 		}
 	}
-	return pendingOrDeadEntry{}, notFoundError("entry", id, "stuck")
+	return pendingOrDeadEntry{}, notFoundError("entry", id, x.app.withQueue("stuck"))
 }
 
 // pendingEntries returns an execution's undelivered entries in delivery order. Attempts and errors are known

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// plannedChange is a change that the user requested with the requeue, bury or purge subcommand. The change is
-// always previewed, but is performed only if -yes is set.
+// plannedChange is a change that the user requested with a subcommand such as requeue or purge. The change
+// is always previewed, but is performed only if -yes is set.
 type plannedChange struct {
 	commandName              string // name of the subcommand, such as "requeue"
 	affectedCount            int64
@@ -17,7 +17,7 @@ type plannedChange struct {
 	perform                  func(ctx context.Context) (int64, error)
 }
 
-// changeResult is the -json output of requeue, bury and purge. Scripts depend on its JSON field names.
+// changeResult is the -json output of a plannedChange. Scripts depend on its JSON field names.
 type changeResult struct {
 	Action string `json:"action"`
 	Found  int64  `json:"found"`

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -59,12 +60,17 @@ func (a *app) disconnect() {
 	_ = a.client.Disconnect(ctx)
 }
 
-// openBackend connects and returns the outbox store if -outbox is set, and the execution store otherwise.
+// openBackend connects and returns the outbox store if -outbox is set, and otherwise the selected queue
+// or the execution store.
 func (a *app) openBackend(ctx context.Context) (backend, error) {
 	if a.useOutbox {
 		return a.openOutbox(ctx)
 	}
-	return a.openExecutions(ctx)
+	x, err := a.openExecutions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return x.backend(), nil
 }
 
 func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
@@ -91,10 +97,11 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 	return store, err
 }
 
-// newExecutionBackend opens the execution store with the settings saved by the application's Store.Setup.
+// newExecutionBackend opens the execution store with the settings saved by the application's Store.Setup. If a
+// queue is selected, it opens the queue's store, with the settings saved by Engine.Setup.
 func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error) {
 	db := a.client.Database(a.dbName)
-	cfg := mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix, OpTimeout: operationTimeout, OnDamaged: a.warnDamagedDocument}
+	cfg := mongostore.Config{Database: a.dbName, Prefix: a.configPrefix, OpTimeout: operationTimeout, OnDamaged: a.warnDamagedDocument}
 	stored, err := readSettings(ctx, db.Collection(a.collectionPrefix+"counters"))
 	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return nil, err // do not fall back to defaults: they may differ from the application's settings
@@ -102,7 +109,14 @@ func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error
 	stored.applyTo(&cfg)
 	store, err := mongostore.New(a.client, cfg)
 	a.executionStore = store
-	return &executionBackend{Store: store, app: a}, err
+	if err != nil || !a.useFlow {
+		return &executionBackend{Store: store, app: a}, err
+	}
+	engine, err := flow.New(store, flow.Options{Queue: a.queueName})
+	if err != nil {
+		return nil, err
+	}
+	return &executionBackend{Store: engine.Store(), app: a, engine: engine}, nil
 }
 
 func (a *app) newOutboxBackend() (*outboxBackend, error) {
@@ -131,7 +145,7 @@ func (a *app) verifyCollectionExists(ctx context.Context, name string, wantIndex
 	case !state.Exists:
 		return a.missingCollectionError(ctx, name)
 	case len(state.Missing) > 0:
-		a.logf("%s.%s is missing %s, so queries will be slow: call Store.Setup in the application", a.dbName, name, pluralize(len(state.Missing), "index", "indexes"))
+		a.logf("%s.%s is missing %s, so queries will be slow: call %s in the application", a.dbName, name, pluralize(len(state.Missing), "index", "indexes"), a.qualify("Setup"))
 	}
 	return nil
 }

@@ -105,9 +105,9 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 			return err
 		}
 		if len(found) == 0 {
-			return &exitError{exitNotFound, "no dead letter matches", "run `mongostore dead` to list them"}
+			return &exitError{exitNotFound, "no dead letter matches", "run `mongostore " + a.withQueue("dead") + "` to list them"}
 		}
-		watch := "mongostore watch"
+		watch := a.withQueue("mongostore watch")
 		if a.useOutbox {
 			watch += " -outbox"
 		}
@@ -119,7 +119,7 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 				err := requeueInBatches(ctx, store, found, &done)
 				if remaining := int64(len(found)) - done.Load(); err == nil && remaining > 0 {
 					err = &exitError{exitProblemFound, pluralize(remaining, "dead letter was", "dead letters were") +
-						" not requeued (malformed, or changed by another process)", "run `mongostore dead` to list the rest"}
+						" not requeued (malformed, or changed by another process)", "run `mongostore " + a.withQueue("dead") + "` to list the rest"}
 				}
 				return done.Load(), err
 			},

@@ -33,8 +33,9 @@ var doctorChecks = []struct {
 	{"process-clocks", checkClockSkewBetweenProcesses},
 	{"work", checkExecutionBacklog},
 	{"forgotten", checkEntriesInvisibleToRelays},
-	{"outbox-setup", checkOutboxSetup},
-	{"outbox-work", checkOutboxBacklog},
+	{"outbox-setup", withoutQueue(checkOutboxSetup)},
+	{"outbox-work", withoutQueue(checkOutboxBacklog)},
+	{"queues", noteUncheckedQueues},
 }
 
 // errNotApplicable leaves a check out of the report.

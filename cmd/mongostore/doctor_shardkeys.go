@@ -19,10 +19,14 @@ type shardableCollection struct {
 }
 
 // shardableCollections returns the collections of both stores, those of the selected store first.
+// If a queue is selected, it returns only those of the queue.
 func (x *doctorRun) shardableCollections() []shardableCollection {
 	executions := []shardableCollection{
 		{name: x.collectionPrefix + "executions", rule: shardkey.ByID},
 		{name: x.collectionPrefix + "counters", rule: shardkey.ByID, isSmall: true},
+	}
+	if x.useFlow {
+		return append(executions, shardableCollection{name: x.collectionPrefix + "checkpoints", rule: shardkey.ByRun})
 	}
 	outbox := []shardableCollection{
 		{name: x.outboxPrefix + "deliveries", rule: shardkey.ByOrderingKey},
@@ -51,7 +55,7 @@ func checkShardKeys(_ context.Context, x *doctorRun) error {
 	for _, c := range x.shardableCollections() {
 		switch key := x.cluster.Keys[c.name]; {
 		case !c.rule.Allows(key):
-			x.addFinding(severityBad, x.dbName+"."+c.name+" "+c.rule.Problem(key), "change the key with reshardCollection; until then, Store.Setup fails")
+			x.addFinding(severityBad, x.dbName+"."+c.name+" "+c.rule.Problem(key), "change the key with reshardCollection; until then, "+x.qualify("Setup")+" fails")
 		case key != nil:
 			x.addFinding(severityOK, fmt.Sprintf("%s.%s is sharded by %s", x.dbName, c.name, key), "")
 		case !c.isSmall && slices.Contains(x.requiredCollections(), c.name):
@@ -59,7 +63,7 @@ func checkShardKeys(_ context.Context, x *doctorRun) error {
 		}
 	}
 	if len(unsharded) > 0 {
-		x.addFinding(severityNote, "not sharded, so each is stored on a single shard: "+strings.Join(unsharded, ", "), "call Store.Shard if one shard is not enough")
+		x.addFinding(severityNote, "not sharded, so each is stored on a single shard: "+strings.Join(unsharded, ", "), "call "+x.qualify("Shard")+" if one shard is not enough")
 	}
 	return nil
 }

@@ -43,12 +43,18 @@ func (x *doctorRun) hasExecutionsCollection() bool {
 	return x.collections == nil || x.collections[x.collectionPrefix+"executions"] != nil
 }
 
-func (x *doctorRun) hasOutbox() bool { return x.collections[x.outboxPrefix+"deliveries"] != nil }
+// hasOutbox reports whether there is an outbox to check. A queue is checked on its own.
+func (x *doctorRun) hasOutbox() bool {
+	return !x.useFlow && x.collections[x.outboxPrefix+"deliveries"] != nil
+}
 
 // requiredCollections returns the collections on which an application needs privileges.
 func (x *doctorRun) requiredCollections() (names []string) {
 	if x.hasExecutionsCollection() {
 		names = append(names, x.collectionPrefix+"executions", x.collectionPrefix+"counters")
+	}
+	if x.useFlow {
+		names = append(names, x.collectionPrefix+"checkpoints")
 	}
 	if x.hasOutbox() {
 		names = append(names, x.outboxPrefix+"deliveries", x.outboxPrefix+"events", x.outboxPrefix+"keys")
@@ -60,7 +66,11 @@ func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
 	if x.collections == nil || !x.hasExecutionsCollection() {
 		return nil
 	}
-	return x.checkIndexesAndCollectionOptions(ctx, x.collectionPrefix, "executions", indexes.Executions, "counters")
+	others := []string{"counters"}
+	if x.useFlow {
+		others = append(others, "checkpoints")
+	}
+	return x.checkIndexesAndCollectionOptions(ctx, x.collectionPrefix, "executions", indexes.Executions, others...)
 }
 
 func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
@@ -91,21 +101,22 @@ func (x *doctorRun) checkIndexesAndCollectionOptions(ctx context.Context, prefix
 	if err != nil {
 		return err
 	}
-	const callSetup = "call Store.Setup at application startup, or once from a job"
+	setup := x.qualify("Setup")
+	callSetup := "call " + setup + " at application startup, or once from a job"
 	switch {
 	case len(state.Missing) == len(wantIndexes):
-		x.addFinding(severityBad, "Store.Setup was never called for "+x.dbName+"."+prefix+indexedCollection+", so claims and listings scan the collection", callSetup)
+		x.addFinding(severityBad, setup+" was never called for "+x.dbName+"."+prefix+indexedCollection+", so claims and listings scan the collection", callSetup)
 	case len(state.Missing) > 0:
 		x.addFinding(severityBad, x.dbName+"."+prefix+indexedCollection+" is missing index "+strings.Join(state.Missing, ", ")+", so some queries scan the collection", callSetup)
 	}
 	for _, wrong := range state.Mismatches {
 		index := strings.TrimPrefix(wrong.Name, prefix+indexedCollection+".")
-		x.addFinding(severityBad, "the index "+wrong.Error()+", so Store.Setup fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call Store.Setup", prefix+indexedCollection, index))
+		x.addFinding(severityBad, "the index "+wrong.Error()+", so "+setup+" fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call %s", prefix+indexedCollection, index, setup))
 	}
 	if spec := x.collections[prefix+notify.Collection]; spec == nil {
 		x.addFinding(severityNote, "collection "+x.dbName+"."+prefix+notify.Collection+" does not exist, so processes cannot notify each other and poll every second", callSetup)
 	} else if capped, _ := spec.Options.Lookup("capped").BooleanOK(); !capped {
-		x.addFinding(severityNote, x.dbName+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", "drop it and call Store.Setup")
+		x.addFinding(severityNote, x.dbName+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", "drop it and call "+setup)
 	}
 	return nil
 }
@@ -124,7 +135,7 @@ func checkApplicationSettings(ctx context.Context, x *doctorRun) (err error) {
 		x.addFinding(severityNote, "the application's Config changed in the last 24 hours: "+difference, "make sure that all processes use the new Config")
 	case n > 1:
 		x.addFinding(severityBad, "processes started in the last 24 hours use conflicting settings: "+difference,
-			"give all processes the same Config, restart them, and call Store.Adopt once")
+			"give all processes the same Config, restart them, and call "+x.adoptMethod()+" once")
 	}
 	standalone, err := mongox.IsStandalone(ctx, x.client)
 	if err == nil && !standalone && x.settings.canLoseCommitsOnFailover() {

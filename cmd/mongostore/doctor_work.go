@@ -22,6 +22,9 @@ func checkExecutionBacklog(ctx context.Context, x *doctorRun) error {
 	if err != nil {
 		return err
 	}
+	if x.useFlow {
+		return x.checkBacklog(ctx, store.backend(), x.withQueue(""), "some process calls Engine.Run for this queue")
+	}
 	return x.checkBacklog(ctx, store, "", "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition")
 }
 
@@ -37,7 +40,7 @@ func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
 }
 
 // checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix. The
-// fixes quote storeFlag (" -outbox" or "") and workerHint (what to check if no worker is active).
+// fixes quote storeFlag (such as " -outbox" or "") and workerHint (what to check if no worker is active).
 func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, workerHint string) error {
 	s, err := store.readStats(ctx)
 	if err != nil {
@@ -62,6 +65,9 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, 
 	}
 	if n := s.countByName("backing_off"); n > 0 {
 		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors")
+	}
+	if n := s.countByName("retrying"); n > 0 {
+		x.addFinding(severityNote, pluralize(n, "run is", "runs are")+" retrying a failing step or blocked by a bug", "run `mongostore stuck"+storeFlag+"` to see the errors")
 	}
 	return nil
 }
@@ -100,7 +106,7 @@ func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
 		}
 		if id != "" {
 			x.addFinding(severityBad, "no relay will deliver the "+kind.field+" of "+shellQuoteID(id)+", stored by the Python library harel or by a process with different Config.RelayKinds",
-				"give all processes the same Config, then call Store.Adopt once")
+				"give all processes the same Config, then call "+x.adoptMethod()+" once")
 			return nil
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -20,9 +21,9 @@ import (
 // Exit codes. Scripts depend on them, and docs/command.md and the help list them.
 const (
 	exitOK           = 0
-	exitProblemFound = 1 // a problem with the stored data or the setup
+	exitProblemFound = 1 // a problem with the stored data or the setup, or a run that rejects a change
 	exitUsage        = 2 // invalid command line; nothing was done
-	exitNotFound     = 3 // the collection, execution or entry does not exist
+	exitNotFound     = 3 // the collection, execution, run or entry does not exist
 	exitServerError  = 4 // the server is unavailable, returned an error or timed out
 	exitDryRun       = 5 // nothing was changed because -yes is missing
 	exitInterrupted  = 130
@@ -88,6 +89,12 @@ func toExitError(err error) *exitError {
 		return &exitError{exitServerError, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
 	case errors.Is(err, mongostore.ErrDamaged):
 		return &exitError{exitProblemFound, err.Error(), "see damaged documents in docs/troubleshooting.md"}
+	case errors.Is(err, flow.ErrFinished):
+		return &exitError{exitProblemFound, strings.TrimPrefix(err.Error(), "flow: "), ""}
+	case errors.Is(err, flow.ErrTooManySignals):
+		return &exitError{exitProblemFound, "the run has too many unread signals", "check the signal's name, and that an engine runs this queue"}
+	case errors.Is(err, mongostore.ErrNotFound):
+		return &exitError{exitNotFound, err.Error(), ""}
 	case errors.Is(err, mongostore.ErrInvalid):
 		return &exitError{exitUsage, err.Error(), ""}
 	case errors.Is(err, mongostore.ErrUnknownOutcome):

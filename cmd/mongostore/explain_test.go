@@ -27,6 +27,8 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		case i < 3000: // has a pending event and an overdue timer
 			doc = append(doc, bson.E{Key: "outbox", Value: bson.A{bson.D{{Key: "seq", Value: i + 1}}}}, bson.E{Key: "due_at", Value: now},
 				bson.E{Key: "timers", Value: bson.D{{Key: "a", Value: now - 900}}}, bson.E{Key: "timer_at", Value: now - 900})
+		case i >= 5990:
+			doc[2].Value = statusRetrying
 		case i < 3010:
 			doc = append(doc, bson.E{Key: "finished_at", Value: now - 900})
 		}
@@ -35,6 +37,8 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		deliveries = append(deliveries, delivery)
 	}
 	_, err := s.coll("executions").InsertMany(t.Context(), docs)
+	require.NoError(t, err)
+	_, err = s.coll("flow_executions").InsertMany(t.Context(), docs[:100])
 	require.NoError(t, err)
 	_, err = s.coll("outbox_deliveries").InsertMany(t.Context(), deliveries)
 	require.NoError(t, err)
@@ -56,6 +60,8 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 			return checkEntriesInvisibleToRelays(ctx, &doctorRun{app: a, database: client.Database(a.dbName)})
 		}, 1000},
 		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
+		{"retrying runs", func() error { _, err := (runBackend{x}).countRetrying(ctx); return err }, 10},
+		{"a run in another queue", func() error { require.True(t, a.queueHasRun(ctx, "", "x-0050")); return nil }, 1},
 		{"deliveries that can be purged", func() error { _, err := d.countPurgeable(ctx, before); return err }, 21},
 		{"an event and its deliveries", func() error { _, err := d.Named(ctx, "e-5"); return err }, 3},
 	} {

@@ -25,6 +25,7 @@ type fixture struct {
 	uri             string
 	client          *mongo.Client
 	db              *mongo.Database
+	queueVariable   string           // the value of MONGOSTORE_QUEUE
 	terminalColumns int              // 0 simulates output to a pipe
 	now             func() time.Time // the command's clock; nil means time.Now
 }
@@ -78,7 +79,7 @@ func (s *fixture) run(t *testing.T, args ...string) runResult {
 
 func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput func(out string), args ...string) runResult {
 	t.Helper()
-	env := map[string]string{"MONGOSTORE_URI": s.uri}
+	env := map[string]string{"MONGOSTORE_URI": s.uri, "MONGOSTORE_QUEUE": s.queueVariable}
 	if s.db != nil {
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}

@@ -19,14 +19,16 @@ const overviewHelp = `mongostore inspects and repairs the MongoDB data of the mo
   mongostore watch                print counts every 2 s to follow a backlog
 
   Other commands: stats, list, trace ID, bury ENTRY, purge, help COMMAND.
+  For workflow runs: signal RUN NAME, cancel RUN, terminate RUN, resume RUN.
 
 Global flags:
   -outbox  operate on the events of package outbox instead of executions
+  -flow    operate on workflow runs; -queue NAME selects a named queue
   -json    print one JSON value per line
-  -yes     apply changes; without it, requeue, bury and purge are dry runs
+  -yes     apply changes; without it, a command that changes data is a dry run
   -uri, -db, -prefix, -outbox-prefix
-           where the data is; or set MONGOSTORE_URI, _DB, _PREFIX and
-           _OUTBOX_PREFIX
+           where the data is; or set MONGOSTORE_URI, _DB, _PREFIX,
+           _OUTBOX_PREFIX and _QUEUE
 
 Exit codes: 0 success, 1 problem found, 2 usage error, 3 not found,
   4 server error or unavailable, 5 dry run (no -yes), 130 interrupted.
@@ -39,6 +41,13 @@ var subcommandHelpDetails = map[string]string{
 	"requeue": dryRunHelp,
 	"bury":    dryRunHelp,
 	"purge":   dryRunHelp,
+	"signal": `  JSON is the payload, by default null. Put -- before a negative number.
+  A payload that does not fit the workflow's type blocks the run.
+  Example: mongostore signal order-42 approval '{"approved":true}' -yes
+` + dryRunHelp,
+	"cancel":    dryRunHelp,
+	"terminate": dryRunHelp,
+	"resume":    dryRunHelp,
 	"watch": `
   PENDING      have pending entries, including timers that fire later
   DUE          can be delivered now; OLDEST is the longest time overdue
@@ -46,6 +55,7 @@ var subcommandHelpDetails = map[string]string{
   BACKING_OFF  failed and are waiting for the next attempt
   WAITING      with -outbox: queued behind an earlier event of the same key
   DEAD         dead letters
+  RETRYING     with -flow: runs with a failing step, or blocked by a bug
 
   Everything is delivered when PENDING and DEAD (with -outbox also PROCESSING)
   are 0.

@@ -68,6 +68,8 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 		emptyMessage := "no execution matches"
 		if a.useOutbox {
 			emptyMessage = "no delivery matches"
+		} else if a.useFlow {
+			emptyMessage = "no run matches"
 		}
 		t := a.newTableWriter(store.listColumns())
 		defer func() { _ = t.Flush() }() // the command ignores write errors in all text output

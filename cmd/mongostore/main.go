@@ -1,5 +1,5 @@
-// Mongostore is a command-line tool for operators of applications that use package mongostore or package
-// outbox. It diagnoses problems, lists pending and failing work, and requeues dead letters.
+// Mongostore is a command-line tool for operators of applications that use package mongostore, outbox or flow. It
+// diagnoses problems, lists pending and failing work, requeues dead letters, and controls workflow runs.
 //
 //	go install ./cmd/mongostore
 //	mongostore help

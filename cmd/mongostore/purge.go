@@ -36,6 +36,8 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		singular, plural, collection := "finished execution", "finished executions", a.collectionPrefix+"executions"
 		if a.useOutbox {
 			singular, plural, collection = p.deliveryStatusToPurge()+" delivery", p.deliveryStatusToPurge()+" deliveries", a.outboxPrefix+"deliveries"
+		} else if a.useFlow {
+			singular, plural = "finished run", "finished runs"
 		}
 		a.deleteCounter.collectionName = collection
 		return a.applyChange(ctx, plannedChange{

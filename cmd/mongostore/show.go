@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,21 +28,22 @@ func showCommand(*flag.FlagSet) commandFunc {
 		}
 		inspection, err := x.inspectByExecutionOrEntryID(ctx, args[0])
 		if errors.Is(err, mongostore.ErrNotFound) {
-			return notFoundError("execution", args[0], "list")
+			return a.executionNotFoundError(ctx, args[0])
 		}
 		if err != nil {
 			return err
 		}
 		d := newExecutionDetails(inspection, a.now())
+		readErr := inspection.Summary.Err // reported after the parts that could be read
+		if readErr == nil && x.engine != nil {
+			readErr = d.addRun(ctx, x.engine, a.now())
+		}
 		if a.jsonOutput {
 			err = a.printJSON(d)
 		} else {
 			d.print(a)
 		}
-		if err == nil && inspection.Summary.Err != nil {
-			return inspection.Summary.Err
-		}
-		return err
+		return cmp.Or(err, readErr)
 	}
 }
 
@@ -65,6 +67,8 @@ type executionDetails struct {
 	Pending         []pendingOrDeadEntry `json:"owes"`
 	Dead            []pendingOrDeadEntry `json:"dead"`
 	State           json.RawMessage      `json:"state"`
+
+	*runDetails // nil unless the execution is a workflow run
 }
 
 func newExecutionDetails(inspection *mongostore.Inspection, now time.Time) executionDetails {
@@ -133,6 +137,9 @@ func (d executionDetails) print(a *app) {
 		field("updated", fmt.Sprintf("%s, %s ago, version %d", formatTime(d.UpdatedAt), a.formatAge(d.UpdatedAt), d.Version))
 	}
 	field("size", fmt.Sprintf("%d bytes of 16 MiB, including %s", d.Bytes, pluralize(d.ProcessedEvents, "processed event ID", "processed event IDs")))
+	if d.runDetails != nil {
+		d.runDetails.print(a)
+	}
 	a.printEntries("pending entries, in delivery order", d.Pending)
 	a.printEntries("dead letters", d.Dead)
 	a.printJSONSection("state", d.State)

@@ -14,6 +14,9 @@ import (
 func (a *app) missingCollectionError(ctx context.Context, name string) error {
 	places := a.suggestStoreFlags(ctx)
 	fix := "call Store.Setup in the application, or check -db and -prefix"
+	if a.useFlow {
+		fix = "call Engine.Run or Engine.Setup in the application, or check -db, -prefix and -queue"
+	}
 	if len(places) > 0 {
 		fix = "try " + strings.Join(places, ", or ")
 	}
@@ -24,28 +27,47 @@ func (a *app) missingCollectionError(ctx context.Context, name string) error {
 	return &exitError{exitNotFound, problem, fix}
 }
 
-// suggestStoreFlags returns up to three combinations of -db and prefix flags that select an existing store.
+// suggestStoreFlags returns up to three combinations of -db, prefix and queue flags that select an existing store.
 // Stores in the current database come first.
 func (a *app) suggestStoreFlags(ctx context.Context) (flags []string) {
-	suffix, flag, defaultPrefix, currentPrefix := "executions", "-prefix ", "", a.collectionPrefix
+	pattern := "(executions|checkpoints)$"
 	if a.useOutbox {
-		suffix, flag, defaultPrefix, currentPrefix = "deliveries", "-outbox-prefix ", "outbox_", a.outboxPrefix
+		pattern = "deliveries$"
 	}
 	const maxSuggestions, maxDatabases = 3, 100
 	others, _ := a.client.ListDatabaseNames(ctx, bson.D{}, options.ListDatabases().SetAuthorizedDatabases(true)) // on error, search only the current database
 	others = slices.DeleteFunc(others, func(db string) bool { return slices.Contains([]string{a.dbName, "admin", "config", "local"}, db) })
 	for _, db := range append([]string{a.dbName}, others[:min(len(others), maxDatabases)]...) {
-		names, _ := a.client.Database(db).ListCollectionNames(ctx, bson.D{{Key: "name", Value: bson.Regex{Pattern: suffix + "$"}}})
+		names, _ := a.client.Database(db).ListCollectionNames(ctx, bson.D{{Key: "name", Value: bson.Regex{Pattern: pattern}}})
 		slices.Sort(names)
 		for _, name := range names {
-			place := "-db " + shellQuoteID(db)
-			if prefix := strings.TrimSuffix(name, suffix); prefix != defaultPrefix || currentPrefix != defaultPrefix {
-				place += " " + flag + shellQuoteID(prefix)
+			if more, ok := a.flagsForCollection(name, names); ok {
+				flags = append(flags, "-db "+shellQuoteID(db)+more)
 			}
-			if flags = append(flags, place); len(flags) == maxSuggestions {
+			if len(flags) == maxSuggestions {
 				return flags
 			}
 		}
 	}
 	return flags
+}
+
+// flagsForCollection returns the flags that select the store whose main collection is name, each after a space.
+// all lists the similar collections of the same database.
+func (a *app) flagsForCollection(name string, all []string) (flags string, ok bool) {
+	prefixFlag := func(flag, prefix, defaultPrefix, currentPrefix string) string {
+		if prefix == defaultPrefix && currentPrefix == defaultPrefix {
+			return ""
+		}
+		return " " + flag + " " + shellQuoteID(prefix)
+	}
+	if a.useOutbox {
+		return prefixFlag("-outbox-prefix", strings.TrimSuffix(name, "deliveries"), "outbox_", a.outboxPrefix), true
+	}
+	prefix, ok := strings.CutSuffix(name, "executions")
+	checkpoints := prefix + "checkpoints"
+	if configPrefix, queue, isQueue := parseCheckpointsName(checkpoints); isQueue && slices.Contains(all, checkpoints) {
+		return prefixFlag("-prefix", configPrefix, "", a.configPrefix) + " " + a.queueFlag(queue), ok
+	}
+	return prefixFlag("-prefix", prefix, "", a.configPrefix), ok && !a.useFlow
 }

@@ -17,6 +17,9 @@ func traceCommand(*flag.FlagSet) commandFunc {
 		if a.useOutbox {
 			return usageErrorf("trace cannot be used with -outbox; to inspect an event, use `mongostore show -outbox`")
 		}
+		if a.useFlow {
+			return usageErrorf("trace cannot be used with runs; to see a run's checkpoints, use `mongostore %s`", a.withQueue("show"))
+		}
 		x, err := a.openExecutions(ctx)
 		if err != nil {
 			return err

@@ -38,7 +38,7 @@ func TestCommandHelpIncludesHints(t *testing.T) {
 	const dryRun = "Without -yes, this is a dry run that changes nothing."
 	for command, want := range map[string]string{
 		"list": "mongostore list -label customer=bob", "watch": "Everything is delivered when PENDING and DEAD",
-		"requeue": dryRun, "bury": dryRun, "purge": dryRun,
+		"requeue": dryRun, "bury": dryRun, "purge": dryRun, "signal": dryRun, "cancel": dryRun, "terminate": dryRun, "resume": dryRun,
 		"show": "Put -- before an ID that starts with a dash", "trace": "Put -- before an ID that starts with a dash",
 	} {
 		require.Contains(t, (&fixture{}).run(t, "help", command).out, want)
@@ -75,6 +75,22 @@ func TestInvalidCommandLinesAreRejected(t *testing.T) {
 		{"purge -older 99999999d", "such as 30d"},
 		{"purge -older 30d -dead", "-dead requires -outbox"},
 		{"watch -every 1ms", "at least 100ms"},
+		{"list -flow -outbox", "cannot be used with -outbox"},
+		{"-queue a list -outbox", "cannot be used with -outbox"},
+		{"list -flow -key k", "-key requires -outbox"},
+		{"list -queue a_b", "only ASCII letters and digits"},
+		{"cancel r -queue " + uri, "only ASCII letters and digits"},
+		{"trace -queue a r", "mongostore show -queue a"},
+		{"cancel r -outbox", "cancel cannot be used with -outbox"},
+		{"resume", "resume requires RUN"},
+		{"terminate a b", "too many arguments for terminate"},
+		{"signal r", "signal requires RUN NAME [JSON]"},
+		{"signal r go " + uri, "JSON must be one JSON value"},
+		{"signal r go {}{}", "JSON must be one JSON value"},
+		{"signal r go \"\xff\"", "JSON must be one JSON value"},
+		{"signal r \xff", "NAME must be 1 to 1024 bytes"},
+		{"signal r " + strings.Repeat("n", 1025), "NAME must be 1 to 1024 bytes"},
+		{"signal r go -key " + strings.Repeat("k", 1025), "-key must be at most 1024 bytes"},
 		{"stats -db a/b", "Config.Database"},
 		{"stats -prefix $", "Config.Prefix"},
 		{"stats -outbox -outbox-prefix $", "Config.Prefix"},

@@ -1,0 +1,62 @@
+package main
+
+import (
+	"context"
+	"iter"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+// The statuses of a run that the command distinguishes.
+const (
+	statusWaiting  = "WAITING"
+	statusRetrying = "RETRYING"
+	statusFailed   = "FAILED"
+)
+
+// runBackend is the backend of a queue of workflow runs. A failing step is not a failing entry: its run is RETRYING,
+// and waits for a timer. So stats and stuck report those runs in addition.
+type runBackend struct{ *executionBackend }
+
+// backend returns x, extended for runs if x holds a queue.
+func (x *executionBackend) backend() backend {
+	if x.engine != nil {
+		return runBackend{x}
+	}
+	return x
+}
+
+func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
+	s, err := r.executionBackend.readStats(ctx)
+	if err != nil {
+		return s, err
+	}
+	n, err := r.countRetrying(ctx)
+	s.counts = append(s.counts, namedStatistic{"retrying", n, "runs with a failing step, or blocked by a bug", r.app.withQueue("stuck")})
+	return s, err
+}
+
+func (r runBackend) countRetrying(ctx context.Context) (int64, error) {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	runs := r.app.client.Database(r.app.dbName).Collection(r.app.collectionPrefix + "executions")
+	return runs.CountDocuments(ctx, bson.D{{Key: "status", Value: statusRetrying}})
+}
+
+// stuckEntries yields the stuck entries, and then the RETRYING runs by ID.
+func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error] {
+	return func(yield func(pendingOrDeadEntry, error) bool) {
+		for e, err := range r.executionBackend.stuckEntries(ctx) {
+			if !yield(e, err) {
+				return
+			}
+		}
+		for s, err := range r.All(ctx, mongostore.ListOptions{Statuses: []string{statusRetrying}}) {
+			if !yield(pendingOrDeadEntry{ID: s.ID, Kind: "run", Execution: s.ID, Target: s.ActivePath, Error: s.Outcome}, err) {
+				return
+			}
+		}
+	}
+}

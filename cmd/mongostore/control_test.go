@@ -1,0 +1,108 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+func TestChangesOfRunsNeedConfirmation(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "retry")
+	before := s.describe(t, "retry").Summary.Version
+	for _, line := range []string{"signal retry approval", "cancel retry", "terminate retry", "resume retry"} {
+		action := strings.Fields(line)[0]
+		s.requireRun(t, line, exitDryRun, "1 run in database "+s.db.Name()+" would ", "run again with -yes")
+		s.requireRun(t, line+" -json", exitDryRun, fmt.Sprintf(`{"action":%q,"found":1,"done":0}`, action))
+		s.requireRun(t, strings.Replace(line, "retry", "absent", 1)+" -yes", exitNotFound, "run absent not found: run `mongostore list -flow`")
+	}
+	require.Equal(t, before, s.describe(t, "retry").Summary.Version)
+}
+
+func TestSignal(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{Prefix: "app_"}, "slow")
+	s.start(t, "a", "b")
+	const flags = " -prefix app_ -queue slow -yes"
+	for range 2 {
+		s.requireRun(t, `signal a approval {"by":"$ann"} -key k`+flags, exitOK, "signal: 1 of 1 run\n")
+	}
+	require.Equal(t, 1, s.describe(t, "a").UnreadSignals)
+	s.requireRun(t, "signal b "+unprintable+flags, exitOK)
+	s.requireRun(t, "signal b approval -json"+flags, exitOK, `{"action":"signal","found":1,"done":1}`)
+	s.drain(t)
+	for id, want := range map[string]any{"a": map[string]any{"by": "$ann"}, "b": nil} {
+		require.Equal(t, "DONE", s.describe(t, id).Summary.Status)
+		got, err := s.order.Handle(id).Result(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+	s.requireRun(t, "signal a approval -key k"+flags, exitOK)
+	s.requireRun(t, "signal a approval -key other"+flags, exitProblemFound, `run has finished: "a" is DONE`)
+	s.requireRun(t, "signal a approval"+flags, exitProblemFound, "run a has finished as DONE")
+
+	s.start(t, "full")
+	require.NoError(t, s.engine.Signal(t.Context(), "full", "other", strings.Repeat("x", 1<<20-2), ""))
+	s.requireRun(t, "signal full other"+flags, exitProblemFound, "too many unread signals", "signal: 0 of 1 run")
+}
+
+func TestCancelAndTerminate(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "a", "b")
+	s.requireRun(t, "cancel a -yes", exitOK, "cancel: 1 of 1 run\n")
+	s.requireRun(t, "terminate b -reason duplicate -yes", exitOK, "terminate: 1 of 1 run\n")
+	s.drain(t)
+	require.Equal(t, "CANCELLED", s.describe(t, "a").Summary.Status)
+	s.requireRun(t, "show -flow b", exitOK, "FAILED duplicate")
+	for _, line := range []string{"cancel a", "terminate a -yes", "resume a"} {
+		s.requireRun(t, line, exitProblemFound, "run a has finished as CANCELLED")
+	}
+	s.requireRun(t, "resume b -yes", exitProblemFound, "only a run that ended with a failed step can be resumed")
+
+	s.requireRun(t, "purge -flow -older 1h -yes", exitOK, "nothing to purge")
+	s.clock.Advance(2 * time.Hour)
+	s.requireRun(t, "purge -flow -older 1h -yes", exitOK, "purge: 2 of 2 finished runs")
+	s.requireRun(t, "list -flow", exitOK, "no run matches")
+}
+
+func TestResume(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "retry", "fail", "healthy")
+	_, err := s.order.Start(t.Context(), "dead", "")
+	require.NoError(t, err)
+	stored, err := s.engine.Store().Inspect(t.Context(), "dead")
+	require.NoError(t, err)
+	s.requireRun(t, "bury -flow -yes -cause crashes "+stored.Outbox[0].EntryID(), exitOK)
+	s.requireRun(t, "dead -flow", exitOK, "outbox:dead:", "crashes")
+	s.requireRun(t, "show -flow dead", exitOK, "dead-lettered; fix the cause, then resume")
+	s.requireRun(t, "requeue -flow -cause other", exitNotFound, "`mongostore dead -flow`")
+
+	s.isFixed.Store(true)
+	s.requireRun(t, "resume healthy -yes", exitOK, "nothing to resume")
+	for _, id := range []string{"retry", "fail", "dead"} {
+		s.requireRun(t, "resume -yes "+id, exitOK, "resume: 1 of 1 run\n")
+		s.drain(t)
+		require.Equal(t, "signal approval#1", s.describe(t, id).Summary.ActivePath, id)
+	}
+}
+
+func TestDamagedRunIsReported(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "a", "b")
+	_, err := s.coll("flow_checkpoints").UpdateOne(t.Context(), bson.M{"_id.run": "a"}, bson.M{"$set": bson.M{"kind": "odd"}})
+	require.NoError(t, err)
+	s.requireRun(t, "show -flow a", exitProblemFound, "WAITING", "unknown kind")
+	_, err = s.coll("flow_executions").UpdateByID(t.Context(), "b", bson.M{"$set": bson.M{"data": "{"}})
+	require.NoError(t, err)
+	s.requireRun(t, "cancel b -yes", exitProblemFound, "damaged")
+}

@@ -1,0 +1,40 @@
+package main
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// noteUncheckedQueues names the queues of workflow runs, which doctor checks only if one is selected.
+func noteUncheckedQueues(_ context.Context, x *doctorRun) error {
+	queues := x.queuesAmong(slices.Collect(maps.Keys(x.collections)))
+	if x.useFlow || len(queues) == 0 {
+		return errNotApplicable
+	}
+	var commands []string
+	for _, queue := range queues {
+		commands = append(commands, "`mongostore doctor "+x.queueFlag(queue)+"`")
+	}
+	x.addFinding(severityNote, "the database also has workflow runs, which were not checked", "run "+strings.Join(commands, " and "))
+	return nil
+}
+
+// withoutQueue leaves a check out if a queue is selected.
+func withoutQueue(check func(context.Context, *doctorRun) error) func(context.Context, *doctorRun) error {
+	return func(ctx context.Context, x *doctorRun) error {
+		if x.useFlow {
+			return errNotApplicable
+		}
+		return check(ctx, x)
+	}
+}
+
+// adoptMethod returns the Go name of Store.Adopt for the selected store.
+func (x *doctorRun) adoptMethod() string {
+	if x.useFlow {
+		return "Engine.Store().Adopt"
+	}
+	return "Store.Adopt"
+}

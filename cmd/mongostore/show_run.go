@@ -1,0 +1,125 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore/flow"
+)
+
+// runDetails is what the show subcommand adds for a workflow run. Scripts depend on the JSON field names.
+type runDetails struct {
+	Checkpoints   []checkpointRow `json:"checkpoints"`
+	PendingCalls  []pendingCall   `json:"pending_calls"`
+	UnreadSignals int             `json:"unread_signals"`
+}
+
+type checkpointRow struct {
+	Name     string          `json:"name"`
+	Kind     string          `json:"kind"`
+	Error    string          `json:"error,omitempty"`
+	Attempts int             `json:"attempts"`
+	At       time.Time       `json:"at"`
+	Seconds  float64         `json:"seconds"`
+	Value    json.RawMessage `json:"value,omitempty"`
+}
+
+type pendingCall struct {
+	Name     string    `json:"name"`
+	Error    string    `json:"error,omitempty"`
+	Attempts int       `json:"attempts"`
+	Since    time.Time `json:"since,omitzero"`
+	Until    time.Time `json:"until,omitzero"`
+}
+
+// addRun adds the checkpoints and pending calls of the run that d describes.
+func (d *executionDetails) addRun(ctx context.Context, e *flow.Engine, now time.Time) error {
+	run, err := e.Describe(ctx, d.ID)
+	if err != nil {
+		return err
+	}
+	d.runDetails = &runDetails{Checkpoints: []checkpointRow{}, PendingCalls: []pendingCall{}, UnreadSignals: run.UnreadSignals}
+	for _, cp := range run.Checkpoints {
+		row := checkpointRow{Name: cp.Name, Kind: cp.Kind, Error: cp.Error, Attempts: cp.Attempts, At: cp.At, Seconds: cp.Duration.Seconds()}
+		_ = cp.Decode(&row.Value) // Value stays empty if there is none, or if it needs the application's Codec
+		d.Checkpoints = append(d.Checkpoints, row)
+	}
+	for _, call := range run.Pending {
+		d.PendingCalls = append(d.PendingCalls, pendingCall(call))
+	}
+	d.Why = d.runWaitReason(now)
+	return nil
+}
+
+// runWaitReason is waitReason in terms of workflows.
+func (d executionDetails) runWaitReason(now time.Time) string {
+	switch {
+	case len(d.Dead) > 0:
+		return "dead-lettered; fix the cause, then resume the run"
+	case !d.RunningSince.IsZero():
+		return "a step is still running after " + formatDuration(now.Sub(d.RunningSince)) + " and may be hung"
+	case d.LeasedUntil.After(now):
+		return "being executed by an engine, leased until " + formatTime(d.LeasedUntil)
+	case len(d.Pending) > 0 && d.Pending[0].Attempts > 0:
+		return "the run was interrupted, and an engine will continue it"
+	case len(d.Pending) > 0 && !d.Pending[0].DueAt.After(now):
+		return "due but unclaimed; check that an engine runs this queue"
+	case d.Status == statusRetrying && d.ActivePath == "blocked":
+		return "blocked by a bug until a deploy fixes it"
+	case d.Status == statusRetrying:
+		return "a step is failing and will be retried"
+	case d.Status == statusWaiting:
+		return "waiting for " + d.ActivePath
+	}
+	return d.Why
+}
+
+// print writes the latest checkpoints, and then the pending calls.
+func (d *runDetails) print(a *app) {
+	const maxCheckpoints = 20
+	if len(d.Checkpoints) > 0 {
+		a.printf("\ncheckpoints, oldest first\n")
+	}
+	omitted := max(len(d.Checkpoints)-maxCheckpoints, 0)
+	if omitted > 0 {
+		a.printf("... %d earlier; use -json to show all\n", omitted)
+	}
+	for _, cp := range d.Checkpoints[omitted:] {
+		summary := cp.Kind + " after " + formatDuration(time.Duration(cp.Seconds*float64(time.Second)))
+		if cp.Attempts > 1 {
+			summary += ", " + pluralize(cp.Attempts, "attempt", "attempts")
+		}
+		a.printCall(formatTime(cp.At)+"  "+cp.Name+"  "+summary, cp.Error+string(cp.Value))
+	}
+	if len(d.PendingCalls) > 0 {
+		a.printf("\npending calls\n")
+	}
+	for _, call := range d.PendingCalls {
+		a.printCall(call.Name+"  "+call.summary(a), call.Error)
+	}
+	if d.UnreadSignals > 0 {
+		a.printf("\n%s\n", pluralize(d.UnreadSignals, "unread signal", "unread signals"))
+	}
+}
+
+func (a *app) printCall(line, detail string) {
+	a.printf("%s\n", a.fitToTerminalWidth(line, 0))
+	if detail != "" {
+		a.printf("    %s\n", a.fitToTerminalWidth(detail, 4))
+	}
+}
+
+func (c pendingCall) summary(a *app) string {
+	words, next := []string{"waiting for " + a.formatAge(c.Since)}, "deadline"
+	if c.Attempts > 0 {
+		words[0], next = pluralize(c.Attempts, "attempt", "attempts")+" in "+a.formatAge(c.Since), "retry"
+	}
+	if now := a.now(); c.Until.After(now) {
+		words = append(words, next+" in "+formatDuration(c.Until.Sub(now)))
+	} else if !c.Until.IsZero() {
+		words = append(words, next+" due now")
+	}
+	return strings.Join(words, ", ")
+}
