@@ -15,9 +15,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
 )
 
 // CommandLines covers every subcommand and flag. The lines run in order, and the later ones modify the
@@ -41,6 +44,9 @@ var CommandLines = []string{
 	"requeue -json -yes -outbox -handler stuck",
 	"purge -json -older 30d", "purge -json -yes -older 30d", "purge -json -yes -outbox -older 12h", "purge -json -yes -outbox -dead -older 12h",
 	"purge -json -older 30d -keep-while-parent-runs",
+	"show -json run", "show -json -flow run", "show -json -queue other run", "list -json -flow", "stats -json -flow", "stuck -json -flow",
+	"signal -json run go", "signal -json -yes -key k run go true", "signal -json -yes run go nonsense", "resume -json -yes run",
+	"cancel -json -yes missing", "cancel -json -yes run", "terminate -json -yes -reason manual run", "cancel -json -yes run",
 }
 
 // Command runs CommandLines against db on the server at uri, and returns the program's exit codes and JSON
@@ -57,6 +63,9 @@ func Command(ctx context.Context, program, uri string, db *mongo.Database) ([]st
 	if err := r.interruptWhileConnecting(ctx, silent); err != nil {
 		return nil, err
 	}
+	if err := writeRun(ctx, db); err != nil {
+		return nil, err
+	}
 	for _, line := range CommandLines {
 		if err := r.run(ctx, line); err != nil {
 			return nil, fmt.Errorf("%s: %w", line, err)
@@ -68,6 +77,30 @@ func Command(ctx context.Context, program, uri string, db *mongo.Database) ([]st
 	err = r.run(ctx, "list -json -begins malformed")
 	slices.Sort(r.facts)
 	return slices.Compact(r.facts), err
+}
+
+// writeRun stores a workflow run that is retrying its second step. It does not use package flow, because this
+// package must also compile against the releases that lack it.
+func writeRun(ctx context.Context, db *mongo.Database) error {
+	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Prefix: "flow_"})
+	if err != nil {
+		return err
+	}
+	at := time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
+	run := struct {
+		mongostore.Header
+		Generation bson.ObjectID  `json:"generation"`
+		Calls      map[string]any `json:"calls"`
+	}{
+		mongostore.Header{ID: "run", DefinitionID: "order", Status: "RETRYING", ActivePath: "step ship", Outcome: "503"}, bson.NewObjectIDFromTimestamp(at),
+		map[string]any{"step ship": bson.M{"since": at, "until": at, "attempts": 1, "error": "503", "pending": true}},
+	}
+	if _, err := store.Commit(ctx, &run, mongostore.Changes{}); err != nil {
+		return err
+	}
+	id := bson.D{{Key: "gen", Value: run.Generation}, {Key: "run", Value: run.ID}, {Key: "name", Value: "step charge"}}
+	_, err = db.Collection("flow_checkpoints").InsertOne(ctx, bson.M{"_id": id, "kind": "result", "data": "true", "attempts": 1, "at": at, "seq": 1, "duration": 0})
+	return errors.Join(err, store.Close(ctx))
 }
 
 type commandRecorder struct {
@@ -132,6 +165,8 @@ func (r *commandRecorder) addRows(line string, args []string, rows []map[string]
 	command := args[0]
 	if slices.Contains(args, "-outbox") {
 		command += " -outbox"
+	} else if slices.Contains(args, "-flow") {
+		command += " -flow"
 	}
 	var ids []any
 	for _, row := range rows {
