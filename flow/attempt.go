@@ -4,13 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 
-	"go.mongodb.org/mongo-driver/v2/mongo"
-
 	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/outbox"
 )
 
 // attempt is one try of a step. The goroutine that calls the step's function fills it in.
@@ -19,13 +15,13 @@ type attempt struct {
 	branch *Context
 	number int
 
-	wasCalled       bool
-	openCalls       int   // calls of the interceptor and the function that have not returned; positive after a panic
-	err             error // of the function, or of its transaction
-	result          *checkpoint
-	isCommitted     bool // the transaction has stored result
-	isDuplicate     bool // the transaction was aborted because the step already has a checkpoint
-	isDatabaseError bool // err is not the function's fault
+	wasCalled   bool
+	openCalls   int   // calls of the interceptor and the function that have not returned; positive after a panic
+	err         error // of the function, or of its transaction
+	result      *checkpoint
+	isCommitted bool  // the transaction has stored result
+	isDuplicate bool  // the transaction was aborted because the step already has a checkpoint
+	failure     error // a bug or a database error, which ends the activation and does not count as an attempt
 }
 
 // attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
@@ -44,10 +40,8 @@ func (c *Context) attempt(s *step) *checkpoint {
 		c.yield()
 	case try.result != nil:
 		return c.store(try.result)
-	case errors.Is(try.err, outbox.ErrNoTransactions) && try.isDatabaseError:
-		c.stopIf(bugf("step %q: Transaction needs a replica set or a sharded cluster", s.name))
-	case try.isDatabaseError:
-		c.stopIf(try.err)
+	case try.failure != nil:
+		c.stopIf(try.failure)
 	case a.ctx.Err() != nil:
 		c.stopIf(context.Cause(a.ctx))
 	case a.isStopping() && !s.hasUnusableResult: // the shutdown may have caused the error
@@ -79,7 +73,7 @@ var errNoResult = errors.New("the step did not return: it panicked, or Options.I
 // intercept calls the step through Options.Interceptor. Its error matters only if the attempt has no result.
 func (t *attempt) intercept() error {
 	a := t.branch.activation
-	ctx := context.WithValue(a.ctx, stepKey{}, stepID{a.id, t.name})
+	ctx := t.withStepID(a.ctx)
 	if a.opts.Interceptor == nil {
 		return t.call(ctx)
 	}
@@ -90,12 +84,17 @@ func (t *attempt) intercept() error {
 	return cmp.Or(err, t.err, errNoResult)
 }
 
+func (t *attempt) withStepID(ctx context.Context) context.Context {
+	return context.WithValue(ctx, stepKey{}, stepID{t.branch.activation.id, t.name})
+}
+
 func (t *attempt) call(ctx context.Context) error {
 	if t.wasCalled {
 		return invalid("Options.Interceptor", "must call next only once")
 	}
 	t.wasCalled = true
 	t.openCalls++
+	ctx = t.withStepID(ctx) // the interceptor may have replaced ctx
 	if t.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, t.Timeout)
@@ -116,42 +115,4 @@ func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
 		return nil, err
 	}
 	return t.branch.activation.stamp(&checkpoint{name: t.checkpointName, kind: kindResult, data: data, attempts: t.number}, t.state.Since), nil
-}
-
-// callInTransaction inserts the checkpoint last. If another process has stored one, the duplicate key aborts the
-// transaction.
-func (t *attempt) callInTransaction(ctx context.Context) error {
-	a := t.branch.activation
-	var cp *checkpoint
-	var fnErr, insertErr error
-	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
-		insertErr = nil
-		if cp, fnErr = t.callFunction(ctx); fnErr != nil {
-			return fnErr
-		}
-		if t.branch.stopped.Load() || !mongo.SessionFromContext(ctx).TransactionRunning() {
-			fnErr = errors.New("a transactional step must neither use its flow.Context nor end its transaction")
-			return fnErr
-		}
-		ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
-		defer cancel()
-		_, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))
-		return insertErr
-	})
-	switch timedOut := ctx.Err() != nil && a.ctx.Err() == nil; {
-	case err == nil:
-		t.result, t.isCommitted = cp, true
-	case mongo.IsDuplicateKeyError(insertErr):
-		t.isDuplicate = true
-		return nil
-	case !timedOut && (fnErr == nil || isTransient(fnErr)):
-		t.isDatabaseError = true
-		return fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
-	}
-	return err
-}
-
-func isTransient(err error) bool {
-	var labeled mongo.LabeledError
-	return errors.As(err, &labeled) && labeled.HasErrorLabel("TransientTransactionError")
 }

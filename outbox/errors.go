@@ -23,7 +23,6 @@ var (
 // MongoDB error codes that only this package checks.
 const (
 	codeIllegalOperation      = 20  // "Transaction numbers are only allowed on a replica set member or mongos"
-	codeNoSuchTransaction     = 251 // also returned after the server has aborted the transaction
 	codeTransactionNotStarted = 263 // OperationNotSupportedInTransaction: an abort was the transaction's first command
 )
 

@@ -152,7 +152,7 @@ func isCommitOutcomeUnknown(err error) bool {
 	var labeled mongo.LabeledError
 	// NoSuchTransaction can mean that an earlier attempt committed and the server has since forgotten it.
 	return errors.As(err, &labeled) && labeled.HasErrorLabel(labelUnknownCommitResult) ||
-		isOutcomeUnknown(err) || mongox.IsNotSent(err) || mongox.HasCode(err, codeNoSuchTransaction)
+		isOutcomeUnknown(err) || mongox.IsNotSent(err) || mongox.HasCode(err, mongox.CodeNoSuchTransaction)
 }
 
 // isConfirmedAbort reports whether the server confirmed that the transaction was aborted. The error must have
@@ -170,7 +170,7 @@ func (txn *txnAttempt) confirmCommitFailed(ctx context.Context, err error) error
 	if txn.store.routing().IsSharded() {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
-	if abortErr := txn.abortAfterCommitSent(ctx); abortErr != nil && !mongox.HasCode(abortErr, codeNoSuchTransaction) {
+	if abortErr := txn.abortAfterCommitSent(ctx); abortErr != nil && !mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
 	return wrapErr("commit", err)
@@ -220,7 +220,7 @@ func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err er
 	defer cancel()
 	abortErr := txn.sendAbort(ctx)
 	if abortErr != nil && !mongox.HasCode(abortErr, codeTransactionNotStarted) {
-		if txn.consecutiveNetworkErrors = 0; mongox.HasCode(abortErr, codeNoSuchTransaction) {
+		if txn.consecutiveNetworkErrors = 0; mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
 			txn.abortInDriverOnly(ctx)
 		}
 		return true
@@ -249,7 +249,7 @@ func classifyTransientError(err error) (transient, fromServer bool) {
 		if isTransientError(err) {
 			transient = true
 			// NoSuchTransaction can result from the network reordering a transaction's commands.
-			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err) && !mongox.HasCode(err, codeNoSuchTransaction)
+			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err) && !mongox.HasCode(err, mongox.CodeNoSuchTransaction)
 		}
 	})
 	return transient, fromServer

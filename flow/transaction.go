@@ -1,0 +1,63 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// maxUnexplainedAborts limits the retries of a transaction that the server has aborted although the step's function
+// returned no error. A failover causes one such abort, and a function that ignores an error causes them forever.
+const maxUnexplainedAborts = 5
+
+// callInTransaction inserts the checkpoint last. If another process has stored one, the duplicate key aborts the
+// transaction.
+func (t *attempt) callInTransaction(ctx context.Context) error {
+	a := t.branch.activation
+	var cp *checkpoint
+	var fnErr, insertErr error
+	aborts := 0
+	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
+		insertErr = nil
+		if cp, fnErr = t.callFunction(ctx); fnErr != nil {
+			return fnErr
+		}
+		if t.branch.stopped.Load() || !mongo.SessionFromContext(ctx).TransactionRunning() {
+			fnErr = errors.New("a transactional step must neither use its flow.Context nor end its transaction")
+			return fnErr
+		}
+		ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
+		defer cancel()
+		if _, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id)); mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction) {
+			if aborts++; aborts == maxUnexplainedAborts {
+				return errors.New(insertErr.Error()) // without the label that causes a retry
+			}
+		}
+		return insertErr
+	})
+	switch timedOut := ctx.Err() != nil && a.ctx.Err() == nil; {
+	case err == nil:
+		t.result, t.isCommitted = cp, true
+	case mongo.IsDuplicateKeyError(insertErr):
+		t.isDuplicate = true
+		return nil
+	case timedOut, fnErr != nil && !isTransient(fnErr): // a failed attempt
+	case errors.Is(err, outbox.ErrNoTransactions):
+		t.failure = bugf("step %q: Transaction needs a replica set or a sharded cluster", t.name)
+	case aborts > 0 && a.ctx.Err() == nil:
+		t.failure = bugf("step %q: the transaction was aborted, by a server error that the step did not return or by the server's time limit", t.name)
+	default:
+		t.failure = fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
+	}
+	return err
+}
+
+func isTransient(err error) bool {
+	var labeled mongo.LabeledError
+	return errors.As(err, &labeled) && labeled.HasErrorLabel("TransientTransactionError")
+}
