@@ -16,6 +16,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // requireRunFailed returns the message of a run that is FAILED.
@@ -191,6 +192,20 @@ func TestRunResultThatCannotBeEncodedFailsRun(t *testing.T) {
 		f.drain(e)
 
 		require.Contains(t, requireRunFailed(f, e, run), "result")
+	})
+}
+
+func TestRunResultThatDoesNotFitDocumentFailsRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "stores a document of almost 16 MiB")
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e := verbatimEngine(f)
+		run := start(f, flow.Register(e, "job", func(*flow.Context, []byte) ([]byte, error) { return make([]byte, 256<<10), nil }), "run", nil)
+		padding := bson.M{"$set": bson.M{"padding": make([]byte, 16<<20-200<<10)}}
+		_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "run", padding)
+		require.NoError(t, err)
+		f.drain(e)
+
+		require.Contains(t, requireRunFailed(f, e, run), "too large")
 	})
 }
 

@@ -82,6 +82,17 @@ func TestInterceptorGetsValuesCarriedFromStart(t *testing.T) {
 	})
 }
 
+func TestStepKeepsIdempotencyKeyIfInterceptorReplacesContext(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		var key string
+		runIntercepted(f, func(_ context.Context, _ flow.StepInfo, next func(context.Context) error) error {
+			return next(t.Context())
+		}, func(ctx context.Context) error { key = flow.IdempotencyKey(ctx); return nil })
+
+		require.Len(t, key, 32)
+	})
+}
+
 func TestInterceptorMayWrapErrorAndMakeItPermanent(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		e := runIntercepted(f, func(ctx context.Context, _ flow.StepInfo, next func(context.Context) error) error {

@@ -209,6 +209,23 @@ func TestTransactionThatUsesContextBlocksRunAndWritesNothing(t *testing.T) {
 	})
 }
 
+// The server aborts the transaction, and then reports a transient error, as if a retry could succeed.
+func TestTransactionThatSwallowsServerErrorBlocksRun(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		account, calls := newTxAccount(f), 0
+		e, _ := startFunc(f, funcOfOneTransaction(func(ctx context.Context) (int, error) {
+			if calls++; calls > 30 {
+				return 0, mongostore.Permanent(errors.New("retried again and again"))
+			}
+			_, _ = account.coll.InsertOne(ctx, bson.M{"_id": 1})
+			return 0, nil
+		}))
+		f.drain(e)
+
+		requireBlockedBy(f, e, "run", "book")
+	})
+}
+
 func TestTransactionBlocksRunOnStandalone(t *testing.T) {
 	t.Parallel()
 	f, calls := newFixture(t, mongotest.Standalone(t)), 0
