@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,12 +21,12 @@ func constantBackoff(d time.Duration) func(int) time.Duration {
 	return func(int) time.Duration { return d }
 }
 
-// failTimes returns a step that fails n times and then succeeds.
-func failTimes(n int) func(context.Context) error {
-	calls := 0
+// failTimes returns a step that fails n times and then succeeds. It is safe for concurrent use.
+func failTimes(n int64) func(context.Context) error {
+	var calls atomic.Int64
 	return func(context.Context) error {
-		if calls++; calls <= n {
-			return fmt.Errorf("failure %d", calls)
+		if call := calls.Add(1); call <= n {
+			return fmt.Errorf("failure %d", call)
 		}
 		return nil
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -263,6 +264,25 @@ func TestSignalKeyDeduplicatesEvenAfterRunHasFinished(t *testing.T) {
 		require.ErrorIs(t, e.Signal(t.Context(), "run", "item", "", "d"), flow.ErrFinished)
 		require.ErrorIs(t, e.Signal(t.Context(), "run", "item", "", ""), flow.ErrFinished)
 		require.Zero(t, f.describe(e, "run").UnreadSignals)
+	})
+}
+
+func TestSignalKeyIsRememberedAmongLatest1000(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		e, _ := startFunc(f, funcOfOneStep(failTimes(0)))
+		var keys []string
+		for i := range 999 {
+			keys = append(keys, strconv.Itoa(i))
+		}
+		_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "run", bson.M{"$set": bson.M{"processed": keys}})
+		require.NoError(t, err)
+
+		var unread []int
+		for _, key := range []string{"999", "0", "1000", "0"} {
+			require.NoError(t, e.Signal(t.Context(), "run", "item", "", key))
+			unread = append(unread, f.describe(e, "run").UnreadSignals)
+		}
+		require.Equal(t, []int{1, 1, 2, 3}, unread)
 	})
 }
 
