@@ -149,7 +149,10 @@ func TestPanicInStepIsFailedAttemptButNeverTheLast(t *testing.T) {
 		f.requireStatus(e, "run", "RETRYING")
 		require.Contains(t, f.describe(e, "run").Pending[0].Error, "nil map")
 
-		f.clock.RunUntilIdle(t, e)
+		for range 2 { // RunFor would take the Goexit for a t.Fatal
+			f.clock.Advance(time.Minute)
+			f.drain(e)
+		}
 		require.Equal(t, "declined", requireOnlyCheckpoint(f, e, "error", 3).Error)
 	})
 }
