@@ -64,6 +64,12 @@ demo/shop: ## run a shop on the outbox while killing its processes, and check th
 	@$(TOOLS) && $(GO) build -o .bin/ ./examples/shop
 	@$(WITHMONGO) -only replicaset -- .bin/shop $(ARGS)
 
+.PHONY: demo/agent
+demo/agent: ## run an AI-agent service on package flow while killing its processes, and check that each effect is applied once
+	@echo "mongostore: building the demo (the first build takes minutes)"
+	@$(TOOLS) && $(GO) build -o .bin/agent ./examples/agent && $(GO) build -o .bin/agent-demo ./examples/agent/demo
+	@$(WITHMONGO) -only standalone -- .bin/agent-demo -service .bin/agent $(ARGS)
+
 .PHONY: demo/sharded
 demo/sharded: export MONGOSTORE_TEST_SERVER ?= path,conda,download
 demo/sharded: ## run the orders demo on a sharded cluster while chunks move and a shard is killed

@@ -1,0 +1,104 @@
+package main
+
+import (
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/execstore/mongostore/examples/internal/harness"
+)
+
+// effect is the work that a tool call asks for.
+type effect struct{ tool, in string }
+
+func (e effect) result() string { return e.tool + "(" + e.in + ")" }
+
+// call is an entry in the tool server's log.
+type call struct {
+	effect
+	key       string
+	isApplied bool // false if the key was known, so that the call was deduplicated
+	isKilled  bool // the caller was killed before it got the reply
+}
+
+// toolServer simulates slow tools that deduplicate by idempotency key. It serves POST /<process>/<tool>.
+type toolServer struct {
+	cfg   config
+	fleet *fleet
+
+	killMu sync.Mutex // held during a kill
+	kills  int
+
+	mu      sync.Mutex
+	calls   []call
+	applied map[string]effect // by key
+	steps   int               // applied effects, except those of the nightly job
+}
+
+func newToolServer(cfg config) *toolServer {
+	return &toolServer{cfg: cfg, applied: map[string]effect{}}
+}
+
+// ServeHTTP kills a caller at the worst moment: its effect is applied, but it cannot store the result.
+func (s *toolServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	caller, tool, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
+	in, err := io.ReadAll(r.Body)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	index, applied, step := s.apply(effect{tool, string(in)}, r.Header.Get("Idempotency-Key"))
+	if s.killIfDue(caller, step) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.calls[index].isKilled = true
+		return
+	}
+	harness.Sleep(r.Context(), s.cfg.toolTime)
+	io.WriteString(w, applied.result())
+}
+
+// apply logs a call, and returns its index and the effect that belongs to key. step numbers the new effects of the
+// runs from 1, and is 0 for any other call.
+func (s *toolServer) apply(e effect, key string) (index int, applied effect, step int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, isKnown := s.applied[key]
+	s.calls = append(s.calls, call{effect: e, key: key, isApplied: !isKnown})
+	if !isKnown {
+		s.applied[key] = e
+		if e.tool != digestTool {
+			s.steps++
+			step = s.steps
+		}
+	}
+	return len(s.calls) - 1, s.applied[key], step
+}
+
+// killIfDue spreads the kills evenly over the steps of all runs. If the caller is already dead, a later one is killed.
+func (s *toolServer) killIfDue(caller string, step int) bool {
+	if step == 0 {
+		return false
+	}
+	s.killMu.Lock()
+	defer s.killMu.Unlock()
+	if s.kills == s.cfg.kills || step*(s.cfg.kills+1) < (s.kills+1)*s.cfg.runs*stepsPerRun || !s.fleet.replace(caller) {
+		return false
+	}
+	s.kills++
+	return true
+}
+
+func (s *toolServer) log() []call {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.calls)
+}
+
+func (s *toolServer) wasCalled(matches func(call) bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.calls, matches)
+}
