@@ -1,0 +1,89 @@
+package flow_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// The function runs twice: until it has to wait, and again after the signal. The step runs once.
+func Example() {
+	ctx := context.Background()
+	store, done := exampleStore() // a real program calls mongostore.Connect
+	defer done()
+	e, err := flow.New(store, flow.Options{})
+	exampleCheck(err)
+
+	order := flow.Register(e, "order", func(c *flow.Context, item string) (string, error) {
+		cents, err := flow.Step(c, "charge", func(context.Context) (int, error) {
+			fmt.Println("charging for", item)
+			return 1200, nil
+		})
+		if err != nil {
+			return "", err
+		}
+		parcel, err := flow.WaitForSignal[string](c, "shipped", 48*time.Hour)
+		return fmt.Sprintf("%s for %d cents is in %s", item, cents, parcel), err
+	})
+
+	run, err := order.Start(ctx, "order-1", "a book")
+	exampleCheck(err)
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+	d, err := e.Describe(ctx, "order-1")
+	exampleCheck(err)
+	fmt.Println(d.Summary.Status, "for", d.Pending[0].Name)
+
+	exampleCheck(e.Signal(ctx, "order-1", "shipped", "parcel-7", "webhook-1"))
+	_, err = e.Drain(ctx)
+	exampleCheck(err)
+	result, err := run.Result(ctx)
+	exampleCheck(err)
+	fmt.Println(result)
+	// Output:
+	// charging for a book
+	// WAITING for signal shipped#1
+	// a book for 1200 cents is in parcel-7
+}
+
+// exampleStore returns a Store on a fresh database.
+func exampleStore() (store *mongostore.Store, done func()) {
+	tb := &exampleTB{}
+	client, database := mongotest.ReplicaSet(tb).Database(tb)
+	store, err := mongostore.New(client, mongostore.Config{Database: database})
+	exampleCheck(err)
+	return store, tb.cleanUp
+}
+
+func exampleCheck(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+// exampleTB is a minimal testing.TB, because package mongotest needs one and examples have none.
+type exampleTB struct {
+	testing.TB
+	cleanups []func()
+}
+
+func (tb *exampleTB) Helper()                   {}
+func (tb *exampleTB) Name() string              { return "Example" }
+func (tb *exampleTB) Context() context.Context  { return context.Background() }
+func (tb *exampleTB) Cleanup(f func())          { tb.cleanups = append(tb.cleanups, f) }
+func (tb *exampleTB) Logf(string, ...any)       {}
+func (tb *exampleTB) Errorf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
+func (tb *exampleTB) Fatal(a ...any)            { panic(fmt.Sprint(a...)) }
+func (tb *exampleTB) FailNow()                  { panic("failed") }
+
+func (tb *exampleTB) cleanUp() {
+	for _, f := range slices.Backward(tb.cleanups) {
+		f()
+	}
+}
