@@ -32,26 +32,38 @@ func TestNewcomer(t *testing.T) {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
 			server := serverFor(t)
-			_, database := server.Database(t)
-			text := strings.ReplaceAll(read(t, page), `"shop"`, `"`+database+`"`)
-			text = strings.ReplaceAll(text, "mongodb://localhost:27017", server.URI())
+			text, _ := pageOn(t, page, server)
 			programs, prints := blocks(text, "go"), blocks(text, "text")
 			require.NotEmpty(t, programs)
 			require.Len(t, prints, 1, "what the program prints")
 
-			module := t.TempDir()
-			for i, code := range slices.Concat(programs, blocks(read(t, "docs/relay.md"), "go")) { // relay.md has no program of its own
-				require.NoError(t, os.WriteFile(filepath.Join(module, fileName(i, code)), []byte(wholeFile(code)), 0o600))
-			}
-			for _, line := range goModCommands(t) {
-				goCommand(t, module, server, strings.Fields(line)...)
-			}
-			goCommand(t, module, server, "build", "-o", "program", ".")
+			module := buildProgram(t, server, slices.Concat(programs, blocks(read(t, "docs/relay.md"), "go"))) // relay.md has no program of its own
 			require.Equal(t, prints[0], output(t, filepath.Join(module, "program"), programs[0], prints[0]))
 			goCommand(t, module, server, "test", ".") // vets too
 			requireOnlyTheDriver(t, module)
 		})
 	}
+}
+
+// pageOn returns the text of a page, with the server's address and the name of a new database in its programs.
+func pageOn(t *testing.T, page string, server *mongotest.Server) (text, database string) {
+	t.Helper()
+	_, database = server.Database(t)
+	return strings.NewReplacer(`"shop"`, `"`+database+`"`, "mongodb://localhost:27017", server.URI()).Replace(read(t, page)), database
+}
+
+// buildProgram saves Go blocks in a new module, and builds them as the file "program" there.
+func buildProgram(t *testing.T, server *mongotest.Server, sources []string) (module string) {
+	t.Helper()
+	module = t.TempDir()
+	for i, code := range sources {
+		require.NoError(t, os.WriteFile(filepath.Join(module, fileName(i, code)), []byte(wholeFile(code)), 0o600))
+	}
+	for _, line := range goModCommands(t) {
+		goCommand(t, module, server, strings.Fields(line)...)
+	}
+	goCommand(t, module, server, "build", "-o", "program", ".")
+	return module
 }
 
 // requireOnlyTheDriver checks that a user's go.mod requires only mongostore, the driver and the
@@ -101,7 +113,7 @@ func wholeFile(code string) string {
 	}
 	file := "package main\n\n"
 	for _, path := range []string{
-		"context", "fmt", "testing", "time",
+		"context", "errors", "fmt", "testing", "time", "go.mongodb.org/mongo-driver/v2/mongo", "github.com/execstore/mongostore/flow",
 		"github.com/execstore/mongostore", "github.com/execstore/mongostore/mongostoretest", "github.com/execstore/mongostore/outbox",
 	} {
 		if regexp.MustCompile(`\b` + filepath.Base(path) + `\.[A-Z]`).MatchString(code) {
