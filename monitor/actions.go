@@ -21,6 +21,9 @@ var actionHandlers = map[string]func(m *monitor, r *pageRequest, selected []stri
 	"give up":            (*monitor).deadLetterSelectedEntries,
 	"requeue deliveries": (*monitor).requeueDeliveries,
 	"give up a delivery": (*monitor).deadLetterSelectedDeliveries,
+	"signal run":         (*monitor).signalRun,
+	"cancel run":         (*monitor).cancelRun,
+	"resume run":         (*monitor).resumeRun,
 }
 
 // performFormAction performs the action in a POSTed form, and redirects to the page that submitted the form.
@@ -42,6 +45,7 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 		m.renderError(w, req, &pageError{Code: http.StatusBadRequest, Title: "Nothing selected", Text: "Go back and select at least one row."})
 		return
 	}
+	req.form = r.PostForm
 	done, err := action(m, req, selected)
 	if err != nil {
 		m.renderError(w, req, toPageError(err))
@@ -117,7 +121,10 @@ func decodeEntryFormKeys(keys []string) (entries []mongostore.Entry, err error) 
 
 // actionConfirmationText turns the "done" query parameter into a confirmation message. It returns "" for
 // values that no action produces, so that a crafted link cannot put arbitrary text on the page.
-func actionConfirmationText(doneParam string) string {
+func (m *monitor) actionConfirmationText(doneParam string) string {
+	if text, ok := runConfirmations[doneParam]; ok && m.runs != nil {
+		return text
+	}
 	var n int
 	verb := doneParam[:strings.LastIndex(doneParam, " ")+1]
 	if _, err := fmt.Sscanf(doneParam[len(verb):], "%d", &n); err != nil || n < 0 {

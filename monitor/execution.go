@@ -1,6 +1,11 @@
 package monitor
 
-import "github.com/execstore/mongostore"
+import (
+	"errors"
+	"net/http"
+
+	"github.com/execstore/mongostore"
+)
 
 type executionPage struct {
 	*mongostore.Inspection
@@ -27,6 +32,9 @@ type pendingEntryRow struct {
 func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	id := r.query.Get("id")
 	inspection, err := m.executionStore.Inspect(r.ctx, id)
+	if m.runs != nil && errors.Is(err, mongostore.ErrNotFound) {
+		err = &pageError{Code: http.StatusNotFound, Title: "Run not found", Text: "No run of this queue has this ID. It may be in another queue, or may have been deleted.", Detail: err.Error()}
+	}
 	if err != nil {
 		return loadedPage{}, err
 	}
@@ -37,14 +45,26 @@ func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	data.Pending, data.MorePending = m.pendingEntryRows(r, inspection)
 	data.Steps, data.MoreSteps = m.timelineSteps(r, inspection)
 	if len(inspection.Data) > 0 {
-		data.State = m.newPayloadView(Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, maxShownStateOrDeliveryBytes)
+		data.State = m.newPayloadView(m.statePayload(id, inspection), maxShownStateOrDeliveryBytes)
 	}
 	children, err := m.executionStore.List(r.ctx, mongostore.ListOptions{ParentID: id, Limit: rowsPerPreviewTable})
 	if err != nil {
 		return loadedPage{}, err
 	}
 	data.Children, data.MoreChildren = r.newExecutionRows(children.Items, executionFilter{}), children.Next != ""
-	return loadedPage{title: escapeAndTruncateLine(id), templateData: data}, nil
+	page := loadedPage{title: escapeAndTruncateLine(id), templateData: data}
+	if m.runs != nil {
+		return m.loadRun(r, page, data)
+	}
+	return page, nil
+}
+
+func (m *monitor) statePayload(id string, inspection *mongostore.Inspection) Payload {
+	p := Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}
+	if m.runs != nil {
+		p.Data = expandRunValues(p.Data)
+	}
+	return p
 }
 
 func (m *monitor) loadStatePayload(r *pageRequest) (Payload, error) {
@@ -56,7 +76,7 @@ func (m *monitor) loadStatePayload(r *pageRequest) (Payload, error) {
 	if err != nil {
 		return Payload{}, err
 	}
-	return Payload{State, id, inspection.Summary.DefinitionID, inspection.Data}, nil
+	return m.statePayload(id, inspection), nil
 }
 
 // pendingEntryRows returns rows for the execution's pending children, events and timers, in that order, which is

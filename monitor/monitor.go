@@ -17,7 +17,8 @@ import (
 type Options struct {
 	// Outbox, if not nil, adds the pages for this outbox store.
 	Outbox *outbox.Store
-	// Actions lets anyone who can reach the pages requeue dead letters and dead-letter stuck entries.
+	// Actions lets anyone who can reach the pages requeue dead letters and dead-letter stuck entries, and
+	// signal, cancel and resume runs.
 	Actions bool
 	// Payload returns the text to show for stored application data, so that you can redact or format it. It
 	// is called concurrently. If Payload is nil, JSON is indented and other data is shown as is. IDs, labels,
@@ -26,9 +27,11 @@ type Options struct {
 }
 
 // New returns the monitor's HTTP handler. The handler is safe for concurrent use, and does not contact the
-// database until it serves a request. store may be nil to show only Options.Outbox.
+// database until it serves a request. store may be nil to show only Options.Outbox. If store is the result
+// of flow.Engine.Store, the page of each run shows its steps.
 func New(store *mongostore.Store, opts Options) http.Handler {
 	m := &monitor{opts: opts, executionStore: admin.ForStore(store), outboxStore: admin.ForOutbox(opts.Outbox)}
+	m.runs = openRunQueue(m.executionStore)
 	guard := http.NewCrossOriginProtection()
 	guard.SetDenyHandler(http.HandlerFunc(m.denyCrossOrigin))
 	return guard.Handler(m)
@@ -38,6 +41,7 @@ type monitor struct {
 	opts           Options
 	executionStore *admin.Executions // nil if New received no execution store
 	outboxStore    *admin.Deliveries // nil if Options.Outbox is nil
+	runs           *runQueue         // nil unless the execution store holds runs
 
 	executionIndexesExist, outboxIndexesExist atomic.Bool // true once the store's indexes are known to exist
 }
@@ -47,6 +51,7 @@ type monitor struct {
 type pageRequest struct {
 	ctx   context.Context
 	query url.Values
+	form  url.Values // the body of a POST request
 	now   time.Time
 }
 
@@ -55,8 +60,9 @@ func (r *pageRequest) newTimeView(t time.Time) timeView { return timeView{r.now,
 // loadedPage is a page whose data has been read and that is ready to render.
 type loadedPage struct {
 	title        string
-	httpStatus   int // 0 means 200
-	templateData any // passed to the template that is named after the page
+	httpStatus   int    // 0 means 200
+	templateName string // "" means the name of the page
+	templateData any    // passed to the template
 }
 
 // pageRoute describes how to serve a page. checkStoreReady verifies that the page's store is configured and

@@ -26,6 +26,7 @@ type layoutData struct {
 	Search     string // value of the search field
 	Executions bool   // Executions and Outbox report which stores are configured
 	Outbox     bool
+	Runs       bool // the executions are runs of package flow
 	Actions    bool
 	Notice     string // message that confirms the action just performed, such as a requeue
 	Data       any
@@ -67,9 +68,9 @@ func setResponseHeaders(w http.ResponseWriter, contentType string) {
 // renderPage buffers the page before sending it, so that a template error cannot produce a partial page.
 func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string, page loadedPage) {
 	var body bytes.Buffer
-	err := templates.ExecuteTemplate(&body, name+".html", layoutData{
-		Title: page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: actionConfirmationText(r.query.Get("done")),
-		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Actions: m.opts.Actions, Data: page.templateData,
+	err := templates.ExecuteTemplate(&body, cmp.Or(page.templateName, name)+".html", layoutData{
+		Title: page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: m.actionConfirmationText(r.query.Get("done")),
+		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Runs: m.runs != nil, Actions: m.opts.Actions, Data: page.templateData,
 	})
 	if err != nil {
 		http.Error(w, "Cannot render the page: "+err.Error(), http.StatusInternalServerError)
@@ -85,7 +86,7 @@ func (m *monitor) renderError(w http.ResponseWriter, r *pageRequest, pageErr *pa
 }
 
 // assetContentTypes lists the embedded files that may be served, with their content types.
-var assetContentTypes = map[string]string{"style.css": "text/css; charset=utf-8", "icon.svg": "image/svg+xml"}
+var assetContentTypes = map[string]string{"style.css": "text/css; charset=utf-8", "run.css": "text/css; charset=utf-8", "icon.svg": "image/svg+xml"}
 
 // assetURL returns an embedded file's URL, with a content hash so that browsers can cache it forever.
 func assetURL(name string) string { return pageURL("", "file", name, "is", assetHash(name)) }

@@ -1,0 +1,165 @@
+package monitor
+
+import (
+	"crypto/rand"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/admin/hook"
+)
+
+// runQueue is the queue of package flow whose runs the execution store holds.
+type runQueue struct {
+	name           string
+	engine         *flow.Engine // only describes and controls runs
+	err            error        // of flow.New
+	hasCustomCodec bool
+}
+
+var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
+
+// openRunQueue returns nil unless store is the result of flow.Engine.Store.
+func openRunQueue(store *admin.Executions) *runQueue {
+	if store == nil {
+		return nil
+	}
+	origin, name := store.Origin()
+	if origin == nil {
+		return nil
+	}
+	defaultCodec := flowSupportOf(store.Store).Config().Codec // a store of runs has no other
+	q := &runQueue{name: name, hasCustomCodec: flowSupportOf(origin).Config().Codec != defaultCodec}
+	q.engine, q.err = flow.New(origin, flow.Options{Queue: name})
+	return q
+}
+
+// runPage is the page of an execution that is a run.
+type runPage struct {
+	*executionPage
+	Snapshot      runSnapshot
+	ParentIsHere  bool // the parent is in this queue, so the page can link to it
+	Blocked       *pendingCallRow
+	Calls         []pendingCallRow // the first pending calls, failing ones first
+	MoreCalls     int
+	Chart         stepChart
+	Input, Result payloadView
+	Signals       []unreadSignalRow // the oldest unread signals
+	UnreadSignals int
+	HidesValues   bool // the values of steps are encoded by a custom codec
+	CanResume     bool
+	SignalNames   []string // of the signals that the run waits for
+	SignalKey     string   // makes a form that is submitted twice send one signal
+}
+
+type pendingCallRow struct {
+	callName
+	Error        string
+	Attempts     int
+	Since, Until timeView
+}
+
+type unreadSignalRow struct {
+	Name    string
+	Payload payloadView
+}
+
+// loadRun extends the page of an execution. A damaged run keeps that page, which shows the readable fields.
+func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionPage) (loadedPage, error) {
+	if m.runs.err != nil {
+		return page, m.runs.err
+	}
+	d, err := m.runs.engine.Describe(r.ctx, execution.ID)
+	if errors.Is(err, mongostore.ErrDamaged) || errors.Is(err, mongostore.ErrInvalid) {
+		execution.Summary.Err = err
+		return page, nil
+	}
+	if err != nil {
+		return page, err
+	}
+	s := parseRunSnapshot(execution.Data)
+	data := &runPage{
+		executionPage: execution, Snapshot: s, ParentIsHere: s.Parent.Queue == m.runs.name, UnreadSignals: d.UnreadSignals, HidesValues: m.runs.hasCustomCodec,
+		Input: m.newRunValueView(execution, Input, s.Input.bytes()), Result: m.newRunValueView(execution, Step, s.Result.bytes()),
+		CanResume: len(execution.Dead) > 0 || execution.Summary.Status == "RETRYING" || len(s.FailedSteps) > 0, SignalKey: rand.Text(),
+	}
+	data.setPendingCalls(r, d.Pending)
+	if data.Chart, err = m.newStepChart(r, execution, d); err != nil {
+		return page, err
+	}
+	// The snapshot keeps a consumed signal until the next commit. The count says whether it has any.
+	if d.UnreadSignals == len(s.Signals) {
+		for _, signal := range s.Signals[:min(len(s.Signals), rowsPerPreviewTable)] {
+			data.Signals = append(data.Signals, unreadSignalRow{signal.Name, m.newRunValueView(execution, Step, signal.Payload.bytes())})
+		}
+	}
+	page.templateName, page.templateData = "run", data
+	return page, nil
+}
+
+func (m *monitor) newRunValueView(run *executionPage, kind Kind, data []byte) payloadView {
+	if data == nil {
+		return payloadView{}
+	}
+	return m.newPayloadView(Payload{kind, run.ID, run.Summary.DefinitionID, data}, maxShownEntryStepOrHeaderBytes)
+}
+
+// blockedCallName is the name under which flow.Description.Pending reports a bug.
+const blockedCallName = "blocked"
+
+func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending) {
+	var failing, waiting []pendingCallRow
+	for _, call := range pending {
+		row := p.newPendingCallRow(r, call)
+		switch {
+		case call.Name == blockedCallName:
+			p.Blocked = &row
+		case call.Attempts > 0:
+			failing = append(failing, row)
+		default:
+			waiting = append(waiting, row)
+		}
+		if row.Type == "signal" && len(p.SignalNames) < rowsPerPage {
+			p.SignalNames = append(p.SignalNames, row.Name)
+		}
+	}
+	all := slices.Concat(failing, waiting)
+	p.Calls = all[:min(len(all), rowsPerPreviewTable)]
+	p.MoreCalls = len(all) - len(p.Calls)
+}
+
+func (p *executionPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCallRow {
+	return pendingCallRow{p.parseCallName(call.Name), call.Error, call.Attempts, r.newTimeView(call.Since), r.newTimeView(call.Until)}
+}
+
+// callName is a parsed flow.Checkpoint.Name.
+type callName struct {
+	Type      string // step, sleep, signal, start or child
+	Name      string // as the workflow passed it
+	Note      string // tells calls with one name apart
+	IsChild   bool
+	IsMissing bool // the child is known not to be in this queue
+}
+
+func (p *executionPage) parseCallName(name string) (c callName) {
+	c.Type, c.Name, _ = strings.Cut(name, " ")
+	switch c.Type {
+	case "retry":
+		count, step, _ := strings.Cut(c.Name, " ")
+		c.Type, c.Name, c.Note = "step", step, "resume "+count
+	case "signal":
+		if i := strings.LastIndexByte(c.Name, '#'); i >= 0 {
+			c.Name, c.Note = c.Name[:i], c.Name[i:]
+		}
+		if c.Note == "#1" {
+			c.Note = ""
+		}
+	case "child":
+		c.IsChild = true
+		c.IsMissing = !p.MoreChildren && !slices.ContainsFunc(p.Children, func(row executionRow) bool { return row.ID == c.Name })
+	}
+	return c
+}

@@ -1,0 +1,166 @@
+package monitor_test
+
+import (
+	"context"
+	"errors"
+	"html"
+	"maps"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/monitortest"
+	"github.com/execstore/mongostore/monitor"
+)
+
+var signalFieldPattern = regexp.MustCompile(`name="(entry|key|name)" value="([^"]*)"`)
+
+// signalForm returns the signal form of a run's page as it is prefilled, with the given payload.
+func signalForm(t testing.TB, h http.Handler, id, payload string) url.Values {
+	t.Helper()
+	form := url.Values{"do": {"signal run"}, "payload": {payload}}
+	for _, m := range signalFieldPattern.FindAllStringSubmatch(monitortest.Get(t, h, runURL(id)).Body, -1) {
+		form.Set(m[1], html.UnescapeString(m[2]))
+	}
+	return form
+}
+
+// pressButton submits a form that the run's page offers, and returns the text of the next page.
+func pressButton(t testing.TB, h http.Handler, id, action string) string {
+	t.Helper()
+	require.Contains(t, monitortest.Get(t, h, runURL(id)).Body, `value="`+action+`"`)
+	reply := post(t, h, runURL(id), url.Values{"do": {action}, "entry": {id}})
+	require.Equal(t, http.StatusSeeOther, reply.Code, reply.Body)
+	return visibleText(t, h, "/"+reply.Header.Get("Location"))
+}
+
+func TestResubmittedSignalIsSentOnce(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, waitForGo)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	form, fresh := signalForm(t, pages, "r", "1"), signalForm(t, pages, "r", "1")
+	edited := maps.Clone(form)
+	edited.Set("payload", "2")
+	for i, f := range []url.Values{form, edited, fresh} {
+		for range 2 {
+			require.Equal(t, "?done=signalled&id=r&page=execution", post(t, pages, runURL("r"), f).Header.Get("Location"))
+			require.Equal(t, i+1, runs.Describe(t, "r").UnreadSignals)
+		}
+	}
+	runs.Drain(t)
+	require.Contains(t, visibleText(t, pages, runURL("r")), "Result 1")
+	require.Equal(t, http.StatusSeeOther, post(t, pages, runURL("r"), form).Code, "the run has finished since")
+}
+
+func TestRejectedRunActionsChangeNothing(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, waitForGo)
+	runs.Start(t, "done", nil, func(*flow.Context, any) (any, error) { return nil, nil })
+	require.NoError(t, runs.Engine.Signal(t.Context(), "r", "other", strings.Repeat("x", 1<<20-10), ""))
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	valid, before := signalForm(t, pages, "r", "1"), runs.Describe(t, "r").Summary.Version
+	for _, c := range []struct {
+		changes url.Values
+		code    int
+		text    string
+	}{
+		{url.Values{"payload": {"{"}}, 400, "Invalid JSON"},
+		{url.Values{"payload": {""}}, 400, "Invalid JSON"},
+		{url.Values{"payload": {"\"\xff\""}}, 400, "invalid UTF-8"},
+		{url.Values{"payload": {strings.Repeat("1", 1<<20+1)}}, 400, "the limit is 1048576"},
+		{url.Values{"payload": {`"one signal too many"`}}, 409, "Too many unread signals"},
+		{url.Values{"name": {""}}, 400, "name: must not be empty"},
+		{url.Values{"key": nil}, 400, "no deduplication key"},
+		{url.Values{"entry": {"r", "done"}}, 400, "exactly one run"},
+		{url.Values{"entry": {"nobody"}}, 404, "not found"},
+		{url.Values{"entry": {"done"}}, 409, "Run has finished"},
+		{url.Values{"entry": {"done"}, "do": {"cancel run"}}, 409, "Run has finished"},
+		{url.Values{"entry": {"done"}, "do": {"resume run"}}, 409, "ended with a failed step"},
+	} {
+		form := maps.Clone(valid)
+		maps.Copy(form, c.changes)
+		requireErrorPage(t, post(t, pages, runURL("r"), form), c.code, c.text)
+	}
+	for _, action := range []string{"signal run", "cancel run", "resume run"} {
+		valid.Set("do", action)
+		requireErrorPage(t, post(t, monitor.New(runs.Engine.Store(), monitor.Options{}), "/", valid), http.StatusForbidden, "Read-only")
+		requireErrorPage(t, postFromSite(t, pages, "/", valid, "cross-site"), http.StatusForbidden, "another site")
+		requireErrorPage(t, post(t, monitor.New(runs.Store, monitor.Options{Actions: true}), "/", valid), http.StatusNotFound, "No runs")
+	}
+	require.Equal(t, before, runs.Describe(t, "r").Summary.Version)
+	require.NotContains(t, monitortest.Get(t, pages, runURL("done")).Body, `method="post"`)
+}
+
+func TestCancelRun(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, waitForGo)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	require.Regexp(t, "The run was asked to cancel.*Ready to run.*has been asked to cancel", pressButton(t, pages, "r", "cancel run"))
+	runs.Drain(t)
+	require.Regexp(t, "CANCELLED.*signal go cancelled", visibleText(t, pages, runURL("r")))
+}
+
+func TestResumeRun(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	for id, c := range map[string]struct {
+		err           error
+		before, after string
+	}{
+		"retrying": {errors.New("declined"), "Retrying step charge: 1 attempt", "step charge done, 2 attempts"},
+		"failed":   {mongostore.Permanent(errors.New("declined")), `Failed flow: step "charge" failed: declined`, "step charge resume 1 done"},
+		"blocked":  {nil, "The next attempt is in 1 s. panic: a bug", "step charge done"},
+	} {
+		isFixed := false
+		runs.Start(t, id, nil, func(ctx *flow.Context, _ any) (any, error) {
+			if !isFixed && c.err == nil {
+				panic("a bug")
+			}
+			return nil, flow.Do(ctx, "charge", func(context.Context) error { return map[bool]error{false: c.err}[isFixed] })
+		})
+		require.Contains(t, visibleText(t, pages, runURL(id)), c.before)
+		isFixed = true
+		require.Contains(t, pressButton(t, pages, id, "resume run"), "is due again")
+		runs.Drain(t)
+		require.Regexp(t, "DONE.*"+c.after, visibleText(t, pages, runURL(id)))
+	}
+}
+
+func TestRunIsResumableAfterItsEntryIsDeadLettered(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	store := runs.Engine.Store()
+	pages := monitor.New(store, monitor.Options{Actions: true})
+	for id, makeDue := range map[string]func(){
+		"timer": func() { runs.Clock.Advance(time.Hour) },
+		"event": func() { require.NoError(t, runs.Engine.Signal(t.Context(), "event", "go", nil, "")) },
+	} {
+		runs.Start(t, id, nil, func(c *flow.Context, _ any) (any, error) {
+			_, _ = flow.WaitForSignal[any](c, "go", time.Hour)
+			return nil, nil
+		})
+		makeDue()
+		leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
+		require.NoError(t, err)
+		require.Len(t, leases, 1)
+		require.NoError(t, store.Retry(t.Context(), leases[0], time.Minute, errors.New("disk full")))
+		require.Regexp(t, "cannot continue the run.*disk full", visibleText(t, pages, runURL(id)))
+		key := formValues(monitortest.Get(t, pages, runURL(id)).Body, "entry")[0]
+		require.Equal(t, http.StatusSeeOther, post(t, pages, runURL(id), url.Values{"do": {"give up"}, "entry": {key}}).Code)
+		require.Regexp(t, "Dead-lettered.*given up by an operator", visibleText(t, pages, runURL(id)))
+		pressButton(t, pages, id, "resume run")
+		runs.Drain(t)
+		require.Equal(t, "DONE", runs.Describe(t, id).Summary.Status, id)
+	}
+}

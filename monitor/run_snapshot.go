@@ -1,0 +1,75 @@
+package monitor
+
+import (
+	"bytes"
+	"encoding/json"
+)
+
+// runSnapshot holds the stored fields of a run that flow.Description lacks.
+type runSnapshot struct {
+	Input   runValue `json:"input"`
+	Result  runValue `json:"result"`
+	Signals []struct {
+		Name    string   `json:"name"`
+		Payload runValue `json:"payload"`
+	} `json:"signals"`
+	Cancel      bool     `json:"cancel"`
+	FailedSteps []string `json:"failed_steps"` // the steps that Resume would retry
+	Parent      struct {
+		Queue string `json:"queue"`
+	} `json:"parent"`
+}
+
+// parseRunSnapshot leaves out the fields that it cannot decode. Describe reports them.
+func parseRunSnapshot(data []byte) (s runSnapshot) {
+	_ = json.Unmarshal(data, &s)
+	return s
+}
+
+// runValue is an application's value in a run's snapshot: JSON text in a string, or the output of a custom codec.
+type runValue struct {
+	JSON   string `json:"json"`
+	Binary []byte `json:"binary"`
+}
+
+// bytes returns nil if there is no value.
+func (v runValue) bytes() []byte {
+	if v.JSON != "" {
+		return []byte(v.JSON)
+	}
+	return v.Binary
+}
+
+// expandRunValues replaces the JSON strings in a run's snapshot with their values. That is easier to read, and an
+// Options.Payload that redacts fields by name would miss them inside a string.
+func expandRunValues(snapshot []byte) []byte {
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(snapshot, &fields) != nil {
+		return snapshot
+	}
+	expandRunValue(fields, "input")
+	expandRunValue(fields, "result")
+	var signals []map[string]json.RawMessage
+	if json.Unmarshal(fields["signals"], &signals) == nil {
+		for _, signal := range signals {
+			expandRunValue(signal, "payload")
+		}
+		fields["signals"] = marshalUnescaped(signals)
+	}
+	return marshalUnescaped(fields)
+}
+
+func expandRunValue(fields map[string]json.RawMessage, name string) {
+	var v runValue
+	if json.Unmarshal(fields[name], &v) == nil && json.Valid([]byte(v.JSON)) {
+		fields[name] = json.RawMessage(v.JSON)
+	}
+}
+
+func marshalUnescaped(v any) []byte {
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(v) // cannot fail: v holds only valid JSON
+	return bytes.TrimSpace(text.Bytes())
+}

@@ -1,0 +1,189 @@
+package monitor
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// period is a time interval whose end is not before its start.
+type period struct{ start, end time.Time }
+
+// timeAxis maps times to positions. It is linear, except that it shortens the gaps that would leave no space for
+// the rest, such as a wait of days between steps of milliseconds.
+type timeAxis struct {
+	Breaks []axisRange // the shortened gaps
+	Ticks  []axisLabel // offsets from the start of the axis, or from the end of the previous break
+	Labels []axisLabel // the lengths of the breaks
+
+	times     []time.Time // each start and end, ascending
+	positions []percent   // of times
+}
+
+// percent is a position or a length on the axis. It prints as an SVG length, because the content security policy
+// forbids inline styles.
+type percent float64
+
+func (p percent) String() string { return strconv.FormatFloat(float64(p), 'f', 2, 64) + "%" }
+
+type axisRange struct{ X, Width percent }
+
+type axisLabel struct {
+	X    percent
+	Text string
+}
+
+// Anchor returns the SVG text-anchor that keeps the label inside the axis.
+func (l axisLabel) Anchor() string {
+	switch {
+	case l.X < l.width()/2:
+		return "start"
+	case l.X > 100-l.width()/2:
+		return "end"
+	}
+	return "middle"
+}
+
+const (
+	minBreakLength = 10 * time.Second
+	minBreakRatio  = 10 // of a shortened gap to all shorter gaps together
+
+	maxBreakWidth   percent = 22
+	maxBreaksWidth  percent = 50 // of all breaks together
+	minBarWidth     percent = 0.7
+	minTickDistance percent = 12
+)
+
+// newTimeAxis returns the axis for at least one period.
+func newTimeAxis(periods []period) timeAxis {
+	var a timeAxis
+	for _, p := range periods {
+		a.times = append(a.times, p.start, p.end)
+	}
+	slices.SortFunc(a.times, time.Time.Compare)
+	a.times = slices.CompactFunc(a.times, time.Time.Equal)
+	gaps := make([]time.Duration, len(a.times)-1)
+	for i := range gaps {
+		gaps[i] = a.times[i+1].Sub(a.times[i])
+	}
+	linear, linearLength := linearGaps(gaps)
+	breaks := percent(len(gaps) - len(linear))
+	breakWidth := min(maxBreakWidth, maxBreaksWidth/max(breaks, 1))
+	scale := (100 - breaks*breakWidth) / percent(max(linearLength, 1)) // per nanosecond
+	a.positions = make([]percent, len(a.times))
+	for i, gap := range gaps {
+		x, width := a.positions[i], percent(gap)*scale
+		if gap > linear[len(linear)-1] {
+			width = breakWidth
+			a.Breaks = append(a.Breaks, axisRange{x, width})
+			a.addLabel(&a.Labels, x+width/2, formatElapsed(gap))
+		}
+		a.positions[i+1] = x + width
+	}
+	a.addTicks(scale)
+	return a
+}
+
+// linearGaps returns the gaps that are drawn to scale, in ascending order, and their sum in nanoseconds. They
+// include the shortest gap.
+func linearGaps(gaps []time.Duration) (linear []time.Duration, sum float64) {
+	sorted := slices.Sorted(slices.Values(gaps))
+	for i, gap := range sorted {
+		if i > 0 && gap >= minBreakLength && float64(gap) >= minBreakRatio*sum {
+			return sorted[:i], sum
+		}
+		sum += float64(gap)
+	}
+	return sorted, sum
+}
+
+// addTicks marks round offsets in each stretch between the breaks.
+func (a *timeAxis) addTicks(scale percent) {
+	a.addLabel(&a.Ticks, 0, "0")
+	if len(a.times) == 1 {
+		return
+	}
+	step := roundTickStep(float64(minTickDistance / scale))
+	width := percent(step) * scale
+	var from percent
+	for _, next := range append(slices.Clone(a.Breaks), axisRange{X: 100}) {
+		for n := 1; from+percent(n)*width <= next.X+0.001; n++ {
+			a.addLabel(&a.Ticks, from+percent(n)*width, "+"+formatElapsed(time.Duration(n)*step))
+		}
+		from = next.X + next.Width
+	}
+}
+
+// addLabel adds a label to list, unless it would overlap another.
+func (a *timeAxis) addLabel(list *[]axisLabel, x percent, text string) {
+	label := axisLabel{x, text}
+	overlaps := func(other axisLabel) bool {
+		return other.left() < label.left()+label.width() && label.left() < other.left()+other.width()
+	}
+	if !slices.ContainsFunc(slices.Concat(a.Ticks, a.Labels), overlaps) {
+		*list = append(*list, label)
+	}
+}
+
+// width estimates the space that the label needs on a phone.
+func (l axisLabel) width() percent { return 1.8 * percent(len(l.Text)+1) }
+
+func (l axisLabel) left() percent {
+	return l.X - map[string]percent{"middle": 0.5, "end": 1}[l.Anchor()]*l.width()
+}
+
+// roundTickStep returns a round duration of at least the given number of nanoseconds.
+func roundTickStep(atLeast float64) time.Duration {
+	const day = 24 * time.Hour
+	for _, unit := range []struct {
+		length    time.Duration
+		multiples []time.Duration
+	}{
+		{time.Millisecond, []time.Duration{1, 2, 5, 10, 20, 50, 100, 200, 500}},
+		{time.Second, []time.Duration{1, 2, 5, 10, 15, 30}},
+		{time.Minute, []time.Duration{1, 2, 5, 10, 15, 30}},
+		{time.Hour, []time.Duration{1, 2, 3, 6, 12, 24}},
+		{day, []time.Duration{2, 5, 10, 20, 50, 100, 200, 500}},
+	} {
+		for _, n := range unit.multiples {
+			if float64(n*unit.length) >= atLeast {
+				return n * unit.length
+			}
+		}
+	}
+	return time.Duration(min(atLeast, math.MaxInt64/2))
+}
+
+// bar returns the range of one of the axis's periods. It is wide enough to be seen, and inside the axis.
+func (a *timeAxis) bar(p period) axisRange {
+	position := func(t time.Time) percent {
+		i, _ := slices.BinarySearchFunc(a.times, t, time.Time.Compare)
+		return a.positions[i]
+	}
+	width := max(position(p.end)-position(p.start), minBarWidth)
+	return axisRange{max(min(position(p.start), 100-width), 0), width}
+}
+
+// formatElapsed is a finer formatDuration, such as "5 ms", "1.2 s" or "48 h".
+func formatElapsed(d time.Duration) string {
+	unit, name := time.Millisecond, "ms"
+	switch {
+	case d < time.Millisecond:
+		return "<1 ms"
+	case d > 72*time.Hour:
+		unit, name = 24*time.Hour, "days"
+	case d >= 2*time.Hour:
+		unit, name = time.Hour, "h"
+	case d >= 2*time.Minute:
+		unit, name = time.Minute, "min"
+	case d >= time.Second:
+		unit, name = time.Second, "s"
+	}
+	n := math.Round(10*float64(d)/float64(unit)) / 10
+	if n >= 10 {
+		n = math.Round(n)
+	}
+	return fmt.Sprintf("%g %s", n, name)
+}
