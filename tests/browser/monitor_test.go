@@ -103,8 +103,7 @@ func serveForgedForm(w http.ResponseWriter, r *http.Request) {
 	_ = form.Execute(w, r.URL.Query()) // fails only if the client has disconnected
 }
 
-// TestScreenshots takes the screenshots for docs/monitor.md. It saves them only if MONGOSTORE_TEST_PICTURES
-// names a directory.
+// TestScreenshots takes the screenshots for docs/monitor.md, except that of a run.
 func TestScreenshots(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
@@ -123,13 +122,19 @@ func TestScreenshots(t *testing.T) {
 	} {
 		b.SetViewport(p.width, p.height, p.dark)
 		b.Open(server.URL + "/" + p.query)
-		picture := reducePalette(t, b.Screenshot())
-		require.Less(t, len(picture), 60<<10, "%s is too large for the docs", p.name)
-		t.Logf("%s has %d bytes", p.name, len(picture))
-		if folder := os.Getenv("MONGOSTORE_TEST_PICTURES"); folder != "" {
-			require.NoError(t, os.WriteFile(filepath.Join(folder, p.name), picture, 0o644))
-		}
+		savePicture(t, b, p.name)
 	}
 	_, consoleMessages := b.Activity()
 	require.Empty(t, consoleMessages)
+}
+
+// savePicture takes a screenshot for the docs. It saves it only if MONGOSTORE_TEST_PICTURES names a directory.
+func savePicture(t *testing.T, b *browser, name string) {
+	t.Helper()
+	picture := reducePalette(t, b.Screenshot())
+	require.Less(t, len(picture), 60<<10, "%s is too large for the docs", name)
+	t.Logf("%s has %d bytes", name, len(picture))
+	if folder := os.Getenv("MONGOSTORE_TEST_PICTURES"); folder != "" {
+		require.NoError(t, os.WriteFile(filepath.Join(folder, name), picture, 0o644))
+	}
 }
