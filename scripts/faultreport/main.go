@@ -3,8 +3,8 @@
 //
 //	go run ./scripts/faultreport [-page docs/reliability.md] [-readme README.md] FILE...
 //
-// Each FILE has one JSON record per line, from any number of runs. The tables for sharded clusters change only
-// if there are records from one, and the other blocks only if there are other fault records.
+// Each FILE has one JSON record per line, from any number of runs. A block changes only if there are records
+// for it, and a mutant without a record keeps its row.
 package main
 
 import (
@@ -43,19 +43,27 @@ func run(files []string, page, readme string) error {
 			return fmt.Errorf("%s: %w", file, err)
 		}
 	}
+	return r.write(page, readme)
+}
+
+func (r *report) write(page, readme string) error {
+	var errs []error
 	if len(r.sharded) > 0 {
-		if err := markdown.WriteBlock(page, "sharded", r.shardedTables()); err != nil {
-			return err
-		}
+		errs = append(errs, markdown.WriteBlock(page, "sharded", r.shardedTables()))
 	}
-	if len(r.faults) == 0 {
-		return nil
+	if len(r.flows) > 0 {
+		errs = append(errs, markdown.WriteBlock(page, "flow", r.flowTable()))
 	}
-	return errors.Join(
-		markdown.WriteBlock(page, "summary", r.summary()),
-		markdown.WriteBlock(page, "faults", r.faultTable()),
-		markdown.WriteBlock(page, "histories", r.historyTable()),
-		markdown.WriteBlock(page, "mutants", r.mutantTable()),
-		markdown.WriteBlock(readme, "reliability", r.headline()+"\n"),
-	)
+	if len(r.mutants) > 0 || len(r.faults) > 0 { // the summary counts the rows that are kept
+		errs = append(errs, r.writeMutants(page))
+	}
+	if len(r.faults) > 0 {
+		errs = append(errs,
+			markdown.WriteBlock(page, "summary", r.summary()),
+			markdown.WriteBlock(page, "faults", r.faultTable()),
+			markdown.WriteBlock(page, "histories", r.historyTable()),
+			markdown.WriteBlock(readme, "reliability", r.headline()+"\n"),
+		)
+	}
+	return errors.Join(errs...)
 }

@@ -7,7 +7,6 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/execstore/mongostore/internal/testenv/markdown"
@@ -37,11 +36,12 @@ var faultKinds = []faultKind{
 	{kindSmallPool, "small connection pool"},
 }
 
-// record is one line of a report file. At most one of Fault, History, Mutant and ProcessKills is set.
+// record is one line of a report file. At most one of Fault, History, Mutant, Flow and ProcessKills is set.
 type record struct {
 	Fault   string `json:"fault"`
 	History string `json:"history"`
 	Mutant  string `json:"mutant"`
+	Flow    string `json:"flow"` // the topology; flowRecord has the other fields
 
 	Kind        string `json:"kind"`
 	Version     string `json:"version"`  // of MongoDB; set only on a sharded cluster
@@ -103,17 +103,18 @@ func sumRecords(records map[string]record) (sum record) {
 
 // report aggregates the records of all runs.
 type report struct {
-	kinds             []faultKind        // the rows of the tables
-	sharded           map[string]*report // by MongoDB version; these records count nowhere else
-	faults, histories map[string]record  // sums by fault kind
-	mutants           map[string]record  // the worst result of each mutant
-	kills             record             // the sum of the tests that kill relay and bus processes
-	durations         map[string]bool    // the DURATION settings of the runs
+	kinds             []faultKind           // the rows of the tables
+	sharded           map[string]*report    // by MongoDB version; these records count nowhere else
+	faults, histories map[string]record     // sums by fault kind
+	mutants           map[string]record     // the worst result of each mutant
+	flows             map[string]flowRecord // the last record of each topology
+	kills             record                // the sum of the tests that kill relay and bus processes
+	durations         map[string]bool       // the DURATION settings of the runs
 }
 
 func newReport() *report {
 	return &report{
-		kinds: faultKinds, sharded: map[string]*report{},
+		kinds: faultKinds, sharded: map[string]*report{}, flows: map[string]flowRecord{},
 		faults: map[string]record{}, histories: map[string]record{}, mutants: map[string]record{}, durations: map[string]bool{},
 	}
 }
@@ -140,6 +141,8 @@ func (r *report) addLine(line []byte) error {
 		r = r.shardedReport(rec.Version)
 	}
 	switch {
+	case rec.Flow != "":
+		return r.addFlow(rec.Flow, line)
 	case rec.Mutant != "":
 		worst, seen := r.mutants[rec.Mutant]
 		if !seen || worst.Caught && (!rec.Caught || rec.Seconds > worst.Seconds) {
@@ -150,7 +153,7 @@ func (r *report) addLine(line []byte) error {
 		r.kills.Deliveries += rec.Deliveries
 		r.kills.Failed = r.kills.Failed || rec.Failed
 	case rec.Fault == "" && rec.History == "":
-		return fmt.Errorf("record %s is not a fault, history, mutant or process kill", line)
+		return fmt.Errorf("record %s is not a fault, history, mutant, workflow test or process kill", line)
 	case !slices.ContainsFunc(r.kinds, func(k faultKind) bool { return k.id == rec.Kind }):
 		return fmt.Errorf("scenario %q has unknown fault kind %q", rec.Fault+rec.History, rec.Kind)
 	case rec.History != "":
@@ -195,19 +198,6 @@ func (r *report) historyTable() string {
 	return t.String()
 }
 
-func (r *report) mutantTable() string {
-	t := markdown.NewTable("injected bug", "caught by", "seconds")
-	for _, name := range slices.Sorted(maps.Keys(r.mutants)) {
-		mutant := r.mutants[name]
-		test := "`" + mutant.Test + "`"
-		if !mutant.Caught {
-			test = "**not caught**"
-		}
-		t.Row(name, test, strconv.FormatFloat(mutant.Seconds, 'f', 1, 64))
-	}
-	return t.String()
-}
-
 // headline returns the text for the README. It omits fault counts that are zero.
 func (r *report) headline() string {
 	var faults []string
@@ -248,13 +238,7 @@ func (r *report) summary() string {
 		text += " " + r.historyChecks()
 	}
 	if len(r.mutants) > 0 {
-		caught := 0
-		for _, mutant := range r.mutants {
-			if mutant.Caught {
-				caught++
-			}
-		}
-		text += fmt.Sprintf(" The tests caught %d of %d injected bugs.", caught, len(r.mutants))
+		text += " " + r.mutantSummary()
 	}
 	return markdown.Wrap(text, 120) + "\n"
 }

@@ -25,27 +25,31 @@ func TestShardedRunsHaveATablePerVersion(t *testing.T) {
 
 func TestRunKeepsBlocksWithoutRecords(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	write := func(name, text string) string {
-		path := filepath.Join(dir, name)
-		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-		return path
+	generate := newPage(t)
+	all := generate(sampleRecords + shardedRecords + flowRecords)
+	require.Contains(t, all, "| server kills |")
+	require.Contains(t, all, "| shard kills |")
+	require.Contains(t, all, "| worker kills |")
+	for _, records := range []string{sampleRecords, shardedRecords, flowRecords} {
+		require.Equal(t, all, generate(records))
 	}
+}
+
+// newPage creates a page with empty blocks. generate updates it from records, and returns its text.
+func newPage(t *testing.T) (generate func(records string) string) {
+	t.Helper()
+	dir := t.TempDir()
+	page, file := filepath.Join(dir, "page.md"), filepath.Join(dir, "records.jsonl")
 	blocks := ""
-	for _, name := range []string{"summary", "faults", "histories", "mutants", "sharded", "reliability"} {
+	for _, name := range []string{"summary", "faults", "histories", "mutants", "sharded", "flow", "reliability"} {
 		blocks += "<!-- " + name + ":begin -->\n<!-- " + name + ":end -->\n"
 	}
-	plain, sharded := write("plain.jsonl", sampleRecords), write("sharded.jsonl", shardedRecords)
-	generate := func(page string, files ...string) string {
-		require.NoError(t, run(files, page, page))
+	require.NoError(t, os.WriteFile(page, []byte(blocks), 0o600))
+	return func(records string) string {
+		require.NoError(t, os.WriteFile(file, []byte(records), 0o600))
+		require.NoError(t, run([]string{file}, page, page))
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)
 		return string(text)
 	}
-	page := write("page.md", blocks)
-	both := generate(page, plain, sharded)
-	require.Contains(t, both, "| server kills |")
-	require.Contains(t, both, "| shard kills |")
-	require.Equal(t, both, generate(page, plain))
-	require.Equal(t, both, generate(page, sharded))
 }
