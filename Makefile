@@ -4,12 +4,16 @@
 #   SKIPS      file listing the tests that may skip  (default: any test may)
 #   FUZZTIME   duration of each fuzz target          (default: 10s)
 #   DURATION   duration of each fault scenario       (default: 10s)
+#   RUNS       workflow runs of test/faults/flow     (default: 10000)
+#   TOPOLOGY   its server: standalone or sharded     (default: replicaset)
 #   ARGS       arguments for a demo                  (e.g. '-orders 100 -kills 2')
 # See CONTRIBUTING.md for how the tests and demos choose a MongoDB server.
 
 GO        ?= go
 FUZZTIME  ?= 10s
 DURATION  ?= 10s
+RUNS      ?= 10000
+TOPOLOGY  ?= replicaset
 COVERAGE  ?= 90
 COVERFILE ?= cover.out
 
@@ -138,19 +142,25 @@ test/faults/sharded: ## move chunks, kill shards and routers and shard a live st
 	@rm -f $(REPORT)
 	@MONGOSTORE_TEST_SHARDED_FAULTS=1 MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(REPORT) $(TEST) faults-sharded -timeout 8h -run '^TestShardedCluster$$' $(TESTFLAGS) ./tests/faults
 
+.PHONY: test/faults/flow
+test/faults/flow: REPORT = $(CURDIR)/.bin/faults-flow-$(TOPOLOGY).jsonl
+test/faults/flow: ## execute RUNS workflows while killing workers and the server, and check that no step has two results
+	@mkdir -p .bin && rm -f $(REPORT)
+	@MONGOSTORE_TEST_FLOW_RUNS=$(RUNS) MONGOSTORE_TEST_FLOW_TOPOLOGY=$(TOPOLOGY) MONGOSTORE_TEST_REPORT=$(REPORT) $(GO) test -count 1 -v -timeout 8h -run '^TestFlowSurvivesKills$$' $(TESTFLAGS) ./tests/faults
+
 .PHONY: test/kills
 test/kills: ## run the tests of test/all that kill relay and bus processes, and record their results
 	@mkdir -p .bin
 	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -count 1 -timeout 30m -run 'TestContract/ReplicaSet$$/RelayProcesses/LoseNothingWhenKilled|TestBusProcessesThatAreKilled' ./tests/store ./outbox
 
 .PHONY: test/mutants
-test/mutants: ## inject bugs into the stores one at a time, and check that the fault suite detects each
+test/mutants: ## inject bugs one at a time, and check that a test detects each
 	@mkdir -p .bin
-	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags mutants -count 1 -v -timeout 30m -run '^TestMutants$$' ./tests/faults
+	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags mutants -count 1 -v -timeout 30m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: reliability
-reliability: ## regenerate the tables in docs/reliability.md for which test/faults, test/faults/sharded, test/kills and test/mutants left results
-	@$(GO) run ./scripts/faultreport $(wildcard $(FAULTS) .bin/faults-sharded-*.jsonl)
+reliability: ## regenerate the tables in docs/reliability.md for which test/faults*, test/kills and test/mutants left results
+	@$(GO) run ./scripts/faultreport $(wildcard $(FAULTS) .bin/faults-*.jsonl)
 
 .PHONY: test/long
 test/long: ## run test/all, test/faults, test/mutants and fuzz at full length (takes hours)

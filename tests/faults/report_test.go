@@ -2,6 +2,8 @@ package faults_test
 
 import (
 	"fmt"
+	"log"
+	"os"
 	"testing"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -52,4 +54,10 @@ func reportAndCheck(t *testing.T, r *faultRecord) {
 	}
 }
 
-func TestMain(m *testing.M) { mongotest.Main(m) }
+// TestMain runs a worker instead of the tests in a child process that a test has started.
+func TestMain(m *testing.M) {
+	if uri := os.Getenv(envFlowWorkerURI); uri != "" {
+		log.Fatal("flow worker: ", runFlowWorker(uri))
+	}
+	mongotest.Main(m)
+}
