@@ -33,6 +33,15 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"outbox: waiting delivery is not marked for repair", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
 	{"outbox: claim does not recheck the key", "outbox", propertyTest},
 	{"outbox: completion does not promote the next delivery", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},
+	{"flow: a checkpoint that does not decode is returned as an error", "flow", "TestCheckpointThatNoLongerDecodesBlocksUntilRollback"},
+	{"flow: a suspension is returned as an error", "flow", "TestSuspensionIsNotAnErrorAndRunsDeferredFunctions"},
+	{"flow: a database error is returned to the function", "flow", "TestDatabaseErrorIsNeverReturnedByCall"},
+	{"flow: Transaction inserts its checkpoint outside the transaction", "flow", "TestTransactionIsAbortedByCheckpointOfOtherLeaseHolder"},
+	{"flow: Resume reopens a run after its compensation", "flow", "TestResumeRefusesRunThatDidNotEndWithFailedStep"},
+	{"flow: a step that a crashed process may have begun is cancelled", "flow", "TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun"},
+	{"flow: Delete removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
+	{"flow: retention removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
+	{"flow: the loser of a duplicate insert keeps its own result", "flow", "TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit"},
 }
 
 const propertyTest = "TestPropertyOrderAndNothingLost"
@@ -51,6 +60,10 @@ type mutantRecord struct {
 // caught matches test failures that indicate a bug in a store rather than a problem with the machine.
 var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misreported)\b|history is not linearizable|which is not in the stored history|violated after|a later commit gets higher sequence numbers|delivered twice|the key is blocked`)
 
+// failedAssertion replaces caught for package flow, whose tests are deterministic. It matches a failed comparison,
+// but not the unexpected error or the timeout that a problem with the machine would cause.
+var failedAssertion = regexp.MustCompile(`Error:\s+(Not equal|Should |Expected error with|An error is expected|.* should have \d+ item)`)
+
 // TestMutants checks that each injected bug is caught in time, and that the same tests find no violation in
 // the unmodified code.
 func TestMutants(t *testing.T) {
@@ -60,7 +73,7 @@ func TestMutants(t *testing.T) {
 			continue
 		}
 		controls[m.test] = true
-		t.Run("no mutant in "+m.test, func(t *testing.T) {
+		t.Run("no mutant in "+m.pkg+": "+m.test, func(t *testing.T) {
 			out, _, err := runMutant(t, m.pkg, m.test, "", "5s")
 			require.NotRegexp(t, caught, out)
 			if m.test != propertyTest { // the outbox suite checks this test's other assertions
@@ -71,16 +84,19 @@ func TestMutants(t *testing.T) {
 	}
 	for _, m := range mutants {
 		t.Run(m.rule, func(t *testing.T) {
-			length := "5s"
+			length, symptom := "5s", caught
+			if m.pkg == "flow" {
+				symptom = failedAssertion
+			}
 			if m.test == propertyTest {
 				length = mutantTimeout.String() // the test stops at the first violation
 			}
 			out, took, err := runMutant(t, m.pkg, m.test, m.rule, length)
-			b := mutantRecord{Mutant: m.rule, Test: m.test, Seconds: took.Seconds(), Caught: err != nil && caught.MatchString(out)}
+			b := mutantRecord{Mutant: m.rule, Test: m.test, Seconds: took.Seconds(), Caught: err != nil && symptom.MatchString(out)}
 			mongotest.Report(t, b)
 			t.Logf("mutant %q: caught %t by %s in %.1f s", b.Mutant, b.Caught, b.Test, b.Seconds)
 			if assert.True(t, b.Caught, "%v: %s", err, out) {
-				t.Log(caught.FindString(out))
+				t.Log(symptom.FindString(out))
 			}
 		})
 	}
@@ -90,6 +106,7 @@ func TestMutants(t *testing.T) {
 func runMutant(t *testing.T, pkg, test, rule, length string) (out string, took time.Duration, err error) {
 	t.Helper()
 	tests := mutation.Build(t, pkg, rule, "mutants")
+	tests.Short = pkg == "flow" // one server is enough
 	ctx, cancel := context.WithTimeout(t.Context(), mutantTimeout+30*time.Second)
 	defer cancel()
 	began := time.Now()

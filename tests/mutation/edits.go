@@ -3,7 +3,7 @@ package mutation
 import "slices"
 
 // Edits are the bugs that tests can inject.
-var Edits = slices.Concat(outboxEdits, rootEdits)
+var Edits = slices.Concat(flowEdits, outboxEdits, rootEdits)
 
 var outboxEdits = []Edit{
 	{
