@@ -1,0 +1,141 @@
+package flow_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+func TestContinueAsNewStartsOverWithoutCheckpoints(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		keys := map[string]int{}
+		e := f.engine(flow.Options{})
+		began := f.clock.Now()
+		run := start(f, flow.Register(e, "loop", func(c *flow.Context, n int) (int, error) {
+			c.SetLabel(fmt.Sprint("round", n), "seen")
+			err := flow.Do(c, "work", func(ctx context.Context) error { keys[flow.IdempotencyKey(ctx)]++; return nil })
+			if err = errors.Join(err, flow.Sleep(c, "pause", time.Hour)); err != nil || n == 2 {
+				return n, err
+			}
+			return 0, fmt.Errorf("next round: %w", flow.ContinueAsNew(n+1))
+		}), "r", 0)
+		f.clock.RunUntilIdle(t, e)
+
+		require.Equal(t, 2, result(f, run))
+		require.Len(t, keys, 3)
+		require.Equal(t, 3*time.Hour, f.clock.Now().Sub(began))
+		require.Equal(t, 2, countStoredCheckpoints(f, "r"))
+		require.Len(t, f.describe(e, "r").Summary.Labels(), 3)
+	})
+}
+
+// registerSignalCollector registers a workflow that takes one signal in each generation, and returns five.
+func registerSignalCollector(e *flow.Engine, afterSignal func(n int)) *flow.Workflow[[]int, []int] {
+	return flow.Register(e, "collect", func(c *flow.Context, got []int) ([]int, error) {
+		n, err := flow.WaitForSignal[int](c, "n", 0)
+		if err != nil {
+			return nil, err
+		}
+		n, err = flow.Step(c, "copy", func(context.Context) (int, error) { afterSignal(n); return n, nil })
+		if got = append(got, n); err != nil || len(got) == 5 {
+			return got, err
+		}
+		return nil, flow.ContinueAsNew(got)
+	})
+}
+
+func TestContinueAsNewKeepsSignalsInFlightAcrossACrashBeforeItsCleanup(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{Retention: 24 * time.Hour})
+		send := func(n int) { assert.NoError(t, e.Signal(f.ctx(), "r", "n", n, fmt.Sprint(n))) }
+		var crashed *freezingProcess
+		crashed = newFreezingProcessOn(f, clientWithCommandHook(f, "delete flow_checkpoints", func() { crashed.freeze() }), 1)
+		registerSignalCollector(crashed.Engine, func(int) { send(3) }) // makes the commit conflict
+		run := start(f, registerSignalCollector(e, func(int) {}), "r", nil)
+		send(1)
+		send(2)
+		require.True(t, crashed.drainUntilFrozen(1))
+
+		send(1) // a duplicate of a signal of the previous generation
+		send(4)
+		f.drain(e)
+		require.Equal(t, 2, countStoredCheckpoints(f, "r"))
+		require.Empty(t, f.checkpoints(e, "r"))
+		f.clock.Advance(25 * time.Hour)
+		f.drain(e)
+		require.Zero(t, countStoredCheckpoints(f, "r"))
+		send(5)
+		f.drain(e)
+
+		f.requireStatus(e, "r", "DONE")
+		require.Equal(t, []int{1, 2, 3, 4, 5}, result(f, run))
+		require.Zero(t, f.describe(e, "r").UnreadSignals)
+	})
+}
+
+// The relay delivers the new generation's event under the same lease, and has a cached copy of the run.
+func TestActivationSeesChangesSinceThePreviousOneUnderItsLease(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		sender := f.engine(flow.Options{})
+		afterCommit := sync.OnceFunc(func() { assert.NoError(t, sender.Signal(f.ctx(), "r", "s", "in time", "")) })
+		e := f.engineOn(clientWithCommandHook(f, "delete flow_checkpoints", afterCommit), mongostore.Config{Clock: f.clock}, flow.Options{Workers: 1})
+		run := start(f, flow.Register(e, "w", func(c *flow.Context, isFirst bool) (string, error) {
+			if isFirst {
+				return "", errors.Join(new(stepJournal).do(c, "work"), flow.ContinueAsNew(false))
+			}
+			return flow.WaitForSignal[string](c, "s", -1)
+		}), "r", true)
+		f.drain(e)
+
+		require.Equal(t, "in time", result(f, run))
+	})
+}
+
+func TestContinueAsNewKeepsOnlyAnUndeliveredCancel(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		e := f.engine(flow.Options{})
+		w := flow.Register(e, "w", func(c *flow.Context, isFirst bool) (int, error) {
+			if !isFirst {
+				return 0, steps.do(c, "second round of "+c.RunID())
+			}
+			err := new(stepJournal).do(c, "work", func() { assert.NoError(t, e.Cancel(f.ctx(), c.RunID())) })
+			if c.RunID() == "delivered" {
+				assert.ErrorIs(t, awaitBareSignal(c, "never"), flow.ErrCancelled)
+			}
+			return 0, errors.Join(err, flow.ContinueAsNew(false))
+		})
+		start(f, w, "delivered", true)
+		start(f, w, "undelivered", true)
+		f.drain(e)
+
+		f.requireStatus(e, "delivered", "DONE")
+		f.requireStatus(e, "undelivered", "CANCELLED")
+		require.Equal(t, []string{"second round of delivered"}, steps.all())
+	})
+}
+
+func TestContinueAsNewWithAnInvalidInputBlocksTheRun(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		for id, in := range map[string]any{"wrong type": "text", "not encodable": make(chan int)} {
+			start(f, registerProcedure(e, id, func(c *flow.Context) error {
+				return errors.Join(new(stepJournal).do(c, "work"), flow.ContinueAsNew(in))
+			}), id, 0)
+			f.drain(e)
+
+			f.requireStatus(e, id, "RETRYING")
+			require.Contains(t, f.describe(e, id).Summary.Outcome, "ContinueAsNew")
+			require.Equal(t, []string{"step work: result"}, f.checkpoints(e, id))
+		}
+	})
+}
