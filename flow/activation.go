@@ -32,6 +32,7 @@ type activation struct {
 	replayed        map[string]*checkpoint // by name; constant
 	usedNames       map[string]bool
 	calls           map[string]callState
+	awaitedChildren []Pending
 	consumedSignals map[int64]bool
 	labels          map[string]string
 	lastSeq         int
@@ -86,6 +87,9 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 func (a *activation) loadState() error {
 	checkpoints, err := a.checkpoints.read(a.ctx, a.id)
 	if err != nil {
+		return err
+	}
+	if err := a.checkpoints.awaitJournaled(a.ctx, a.id, checkpoints); err != nil {
 		return err
 	}
 	a.replayed, a.usedNames = make(map[string]*checkpoint, len(checkpoints)), make(map[string]bool, len(checkpoints))

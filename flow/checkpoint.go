@@ -39,6 +39,10 @@ func (g generationID) filter() bson.D {
 	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.run}}
 }
 
+func (g generationID) filterByName(name string) bson.D {
+	return bson.D{{Key: "_id", Value: g.key(name)}, {Key: "_id.run", Value: g.run}}
+}
+
 // generationOf returns the generation to which a checkpoint's document belongs.
 func generationOf(doc bson.Raw) (g generationID, ok bool) {
 	generation, hasGeneration := doc.Lookup("_id", "gen").ObjectIDOK()

@@ -70,8 +70,27 @@ func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name st
 	if inserted, err := send(opCtx, doc); inserted || err != nil && !mongo.IsDuplicateKeyError(err) {
 		return doc, err
 	}
-	filter := bson.D{{Key: "_id", Value: g.key(name)}, {Key: "_id.run", Value: g.run}}
-	return s.coll.FindOneAndUpdate(opCtx, filter, rawbson.Op("$unset", rawbson.Op("no_such_field", "")))
+	return s.coll.FindOneAndUpdate(opCtx, g.filterByName(name), noChange)
+}
+
+var noChange = rawbson.Op("$unset", rawbson.Op("no_such_field", ""))
+
+// awaitJournaled waits until the checkpoints that read returned are durable. A standalone server shows another
+// process's insert before journaling it, and a replay must not act on a result that a server crash can still lose.
+func (s *checkpointStore) awaitJournaled(ctx context.Context, g generationID, read []*checkpoint) error {
+	if len(read) == 0 {
+		return nil
+	}
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	if needed, err := s.coll.MayReadUnjournaled(ctx); !needed {
+		return err
+	}
+	res, err := s.coll.UpdateOne(ctx, g.filterByName(read[len(read)-1].name), noChange)
+	if err == nil && res.MatchedCount == 0 {
+		err = fmt.Errorf("flow: a checkpoint of run %q has disappeared", g.run)
+	}
+	return err
 }
 
 // read returns the checkpoints of a generation, oldest first.

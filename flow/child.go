@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -24,7 +25,7 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 		c.blockIfInvalid("RunChild", invalid("w", "must be a workflow whose engine uses the same store"))
 	}
 	// The child may notify before its start has a checkpoint, and be deleted since.
-	started, cp := c.replay("start "+id), c.replay(childCheckpointName(id))
+	started, cp := c.replay(startPrefix+id), c.replay(childCheckpointName(id))
 	if started == nil && cp == nil {
 		input, err := encodeInput[In](w.engine, id, in)
 		c.blockIfInvalid("RunChild", err)
@@ -34,17 +35,45 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	case started != nil && started.kind != kindResult:
 		cp = started
 	case cp == nil:
-		cp = c.resolveOrSuspend(waitCall{name: childCheckpointName(id)})
+		cp = c.awaitChild(childCheckpointName(id), started.at)
 	}
 	return valueOf[Out](c, cp, c.errorOf(cp, id))
 }
 
+const startPrefix = "start "
+
 func childCheckpointName(id string) string { return "child " + id }
+
+// awaitChild suspends the branch, unless the run is cancelled. The child's notification inserts the checkpoint.
+func (c *Context) awaitChild(name string, since time.Time) *checkpoint {
+	a := c.activation
+	if !c.isCancelPending() {
+		a.stateMu.Lock()
+		a.awaitedChildren = append(a.awaitedChildren, Pending{Name: name})
+		a.stateMu.Unlock()
+		c.stop()
+	}
+	return c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled}, since))
+}
+
+// unfinishedChildren returns the children that were started and have not notified their parent.
+func unfinishedChildren(checkpoints []*checkpoint) (children []Pending) {
+	stored := make(map[string]bool, len(checkpoints))
+	for _, cp := range checkpoints {
+		stored[cp.name] = true
+	}
+	for _, cp := range checkpoints {
+		if id, ok := strings.CutPrefix(cp.name, startPrefix); ok && cp.kind == kindResult && !stored[childCheckpointName(id)] {
+			children = append(children, Pending{Name: childCheckpointName(id), Since: cp.at})
+		}
+	}
+	return children
+}
 
 // startChild is a step that cannot fail for a reason that a retry would fix: a database error ends the activation.
 func (c *Context) startChild(q *queue, child *run) *checkpoint {
 	a := c.activation
-	cp, since := &checkpoint{name: "start " + child.ID, kind: kindResult, attempts: 1}, a.now()
+	cp, since := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}, a.now()
 	if c.isCancelPending() && c.mayCancelStep {
 		cp.kind, cp.attempts = kindCancelled, 0
 		return c.store(a.stamp(cp, since))

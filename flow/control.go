@@ -78,7 +78,8 @@ func checkControlCall(ctx context.Context, id string) (context.Context, error) {
 }
 
 // Terminate makes a run FAILED at once, with reason as its error. The function gets no chance to compensate. A
-// running step is not interrupted, and the run may begin further steps for up to a second.
+// running step is not interrupted, and the run may begin further steps for up to a second. A child notifies its
+// parent once its running steps have returned.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Terminate(ctx context.Context, id, reason string) error {

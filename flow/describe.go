@@ -17,7 +17,7 @@ type Description struct {
 	Summary mongostore.Summary
 	// Checkpoints are the calls that have returned since the run started or last continued as new, oldest first.
 	Checkpoints []Checkpoint
-	// Pending are the waits and retries at which the run last stopped.
+	// Pending are the waits and retries at which the run last stopped, and its unfinished children, by name.
 	Pending []Pending
 	// UnreadSignals is the number of signals that no WaitForSignal has taken.
 	UnreadSignals int
@@ -88,7 +88,9 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 		consumed[cp.signal] = true
 		delete(r.Calls, cp.name)
 	}
-	d.Pending = r.pendingCalls()
+	if !isFinished(r.Status) {
+		d.Pending = r.pendingCalls(unfinishedChildren(checkpoints))
+	}
 	d.UnreadSignals = len(slices.DeleteFunc(r.Signals, func(s signal) bool { return consumed[s.Number] }))
 	if len(stored.Dead) > 0 {
 		d.DeadLetter = stored.Dead[0].Cause

@@ -203,7 +203,7 @@ func (e *Engine) maintain(ctx context.Context) error {
 func (e *Engine) maintainUntilDone(ctx context.Context) {
 	for {
 		if err := e.maintain(ctx); err != nil && ctx.Err() == nil {
-			e.log.Warn("flow: setup or cleanup failed and will be retried", "queue", e.name, "error", err)
+			e.log.Warn("flow: setup or hourly cleanup failed and will be retried", "queue", e.name, "error", err)
 		}
 		if !wait.For(ctx, cmp.Or(e.opts.PollEvery, 5*time.Second)) {
 			return

@@ -133,7 +133,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	case wasInterrupted, bug == nil && (a.mustYield || slices.ContainsFunc(r.Signals, hasSignal)):
 		r.activate(ch)
 	default:
-		r.suspend(ch)
+		r.suspend(ch, a.awaitedChildren)
 	}
 }
 

@@ -2,7 +2,6 @@ package flow
 
 import (
 	"encoding/json"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -143,8 +142,8 @@ func (r *run) cancelTimer(ch *mongostore.Changes) {
 }
 
 // suspend sets the status and the timer for the pending calls. A blocked run waits only for its next retry.
-func (r *run) suspend(ch *mongostore.Changes) {
-	pending := r.pendingCalls()
+func (r *run) suspend(ch *mongostore.Changes, children []Pending) {
+	pending := r.pendingCalls(children)
 	if r.Blocked.Pending {
 		pending = pending[:1]
 	}
@@ -168,17 +167,20 @@ func (r *run) suspend(ch *mongostore.Changes) {
 
 const blockedName = "blocked"
 
-// pendingCalls returns the bug that blocks the run, if any, and then the pending calls by name.
-func (r *run) pendingCalls() (pending []Pending) {
+// pendingCalls returns the pending calls by name, which puts a bug that blocks the run first. The waits for children
+// are not stored, because each child's notification would then rewrite the waits for all the others.
+func (r *run) pendingCalls(children []Pending) []Pending {
+	pending := slices.Clone(children)
 	add := func(name string, call callState) {
 		if call.Pending {
 			pending = append(pending, Pending{Name: name, Error: call.Error, Attempts: call.Attempts, Since: call.Since, Until: call.Until})
 		}
 	}
 	add(blockedName, r.Blocked)
-	for _, name := range slices.Sorted(maps.Keys(r.Calls)) {
-		add(name, r.Calls[name])
+	for name, call := range r.Calls {
+		add(name, call)
 	}
+	slices.SortFunc(pending, func(a, b Pending) int { return strings.Compare(a.Name, b.Name) })
 	return pending
 }
 

@@ -56,7 +56,7 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	return c.errorOf(c.await(waitCall{name: "sleep " + name, deadline: t, kindAtDeadline: kindResult}), name)
 }
 
-// waitCall is a call that waits for a signal, a deadline, or a checkpoint that a child's notification inserts.
+// waitCall is a call that waits for a signal or a deadline.
 type waitCall struct {
 	name           string    // of the checkpoint
 	deadline       time.Time // used if the call is reached for the first time; zero if there is none
@@ -65,15 +65,11 @@ type waitCall struct {
 	checkPayload   func(payload) error
 }
 
+// await returns the checkpoint of a wait, or suspends the branch if the wait has no outcome yet.
 func (c *Context) await(w waitCall) *checkpoint {
 	if cp := c.replay(w.name); cp != nil {
 		return cp
 	}
-	return c.resolveOrSuspend(w)
-}
-
-// resolveOrSuspend stores the outcome of a wait that has no checkpoint, or suspends the branch if there is none yet.
-func (c *Context) resolveOrSuspend(w waitCall) *checkpoint {
 	a := c.activation
 	state, isNew := a.callStateOrNew(w.name)
 	if state.Signal = w.signal; isNew && !w.deadline.IsZero() {

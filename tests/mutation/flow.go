@@ -18,12 +18,12 @@ var flowEdits = []Edit{
 		New: "c.activation.id, cp); if err != nil { return &checkpoint{kind: kindError, message: err.Error()} }",
 	},
 	{
-		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/attempt.go",
+		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/transaction.go",
 		Old: "_, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))",
 		New: "_ = ctx",
 	},
 	{
-		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/attempt.go",
+		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/transaction.go",
 		Old: "t.result, t.isCommitted = cp, true",
 		New: "t.result = cp",
 	},
