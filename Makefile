@@ -39,10 +39,11 @@ RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm
 PARALLEL = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
 
 # The slowest packages start first, so that none is left running alone at the end.
-ALL_PKGS = $$($(GO) list -e ./tests/store ./outbox ./... | grep -v /tests/sharded)
+ALL_PKGS = $$($(GO) list -e ./tests/store ./outbox ./flow ./... | grep -v /tests/sharded)
 
-# The part of test/sharded that CI runs: contract topics and outbox tests whose commands differ most behind a router.
+# The part of test/sharded that CI runs: contract topics and other tests whose commands differ most behind a router.
 SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|Targeting
+SHARDED_FLOW     = TestWorkflowContinuesOnAnotherEngine|TestLostReply.*|TestRetention.*
 SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestTakeover|TestTransactionalHandlers
 
 # Non-empty if PKGS or -run selects a subset of the tests; the other modules are then skipped.
@@ -102,16 +103,16 @@ test/all: ## run the full suite under the race detector; needs Python, and Chrom
 
 .PHONY: test/sharded test/sharded/quick
 test/sharded test/sharded/quick: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
-test/sharded: ## run the store contract, the outbox suite and the tests of shard failures on sharded clusters
+test/sharded: ## run the store contract, the outbox and flow suites and the tests of shard failures on sharded clusters
 	@echo "mongostore: testing on sharded clusters (the first build takes minutes)"
 	@$(TOOLS)
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-contract -timeout 30m -parallel 6 -run TestContract $(TESTFLAGS) ./tests/store
-	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -p 1 -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox ./flow
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded -p 1 -timeout 30m -parallel 4 $(TESTFLAGS) ./tests/sharded ./examples/orders
 
 test/sharded/quick: ## run the part of test/sharded that CI runs
 	@$(TOOLS)
-	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX))$$' ./tests/store ./outbox
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX)|$(SHARDED_FLOW))$$' ./tests/store ./outbox ./flow
 	@$(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
 
 .PHONY: test/otel
@@ -171,8 +172,8 @@ test/long: ## run test/all, test/faults, test/mutants and fuzz at full length (t
 	@$(MAKE) --no-print-directory fuzz FUZZTIME=1m
 
 .PHONY: cover
-cover: ## run make test, and fail if coverage of the root package or outbox is below COVERAGE percent
-	@$(MAKE) --no-print-directory test COVERFLAGS='-coverpkg=.,./outbox -coverprofile=$(COVERFILE)'
+cover: ## run make test, and fail if coverage of the root package, outbox or flow is below COVERAGE percent
+	@$(MAKE) --no-print-directory test COVERFLAGS='-coverpkg=.,./outbox,./flow -coverprofile=$(COVERFILE)'
 	@scripts/check-coverage $(COVERFILE) $(COVERAGE)
 
 .PHONY: fuzz
@@ -224,5 +225,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint build cover test/all test/sharded/quick test/faults fuzz demo demo/shop ## run the CI checks, except the MongoDB 8 and Docker passes
+verify: fmt/check vet lint build cover test/all test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench
