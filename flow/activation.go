@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -22,6 +23,9 @@ type activation struct {
 	id       generationID
 	initial  *run // as first loaded; never changed
 	began    time.Time
+	// isOvertaken means that another activation has written a checkpoint first, or has committed. It may hold the lease
+	// and have undone the next step already.
+	isOvertaken atomic.Bool
 
 	readMu           sync.Mutex // held during a reload, which the branches share
 	latest           *run       // the latest read; replaced, and changed only for the commit
@@ -146,17 +150,22 @@ func (a *activation) hasFailed() bool {
 	return a.failure != nil
 }
 
-func (a *activation) isStopping() bool {
+func (a *activation) isStopping() bool { return isClosed(a.stopping) }
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-a.stopping:
+	case <-c:
 		return true
 	default:
 		return false
 	}
 }
 
-// timeSlice ends an activation of many steps, so that it stores its labels and attempts and is not reported as stuck.
-const timeSlice = time.Minute
+// defaultTimeSlice ends an activation of many steps or attempts, so that it stores its labels and attempt counts, and is
+// not reported as stuck.
+const defaultTimeSlice = time.Minute
+
+func (a *activation) isPastTimeSlice() bool { return time.Since(a.began) > a.timeSlice }
 
 // shouldYield reports whether the activation should end now and leave the next step to a new one.
 func (a *activation) shouldYield(isOnlyBranch bool) bool {
@@ -164,7 +173,7 @@ func (a *activation) shouldYield(isOnlyBranch bool) bool {
 	defer a.stateMu.Unlock()
 	// The relay dead-letters an event after ten crashes, and cannot see checkpoints. A new event resets the count.
 	resetsCrashes := a.event.Attempt > 1 && a.madeProgress
-	return a.isStopping() || resetsCrashes || isOnlyBranch && time.Since(a.began) > timeSlice
+	return a.isStopping() || resetsCrashes || isOnlyBranch && a.isPastTimeSlice()
 }
 
 func (a *activation) addWorkingBranches(n int) {
@@ -201,6 +210,9 @@ func (a *activation) reload() (*run, error) {
 	err := a.runs.Load(a.ctx, a.id.run, r)
 	if errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.id.generation) {
 		return nil, errRunEnded
+	}
+	if err == nil && r.isSuspended() {
+		a.isOvertaken.Store(true)
 	}
 	return r, err
 }

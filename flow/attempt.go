@@ -62,7 +62,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a.log.Info("flow: step failed and will be retried", "run", a.id.run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
 	s.state.Until, c.mayCancelStep = roundUp(a.now().Add(delay)), true
 	a.setPending(s.checkpointName, s.state)
-	if a.root.HasCustomClock() && !c.isCancelPending() {
+	if a.root.HasCustomClock() && (s.IgnoreCancel || !c.isCancelPending()) {
 		c.stop()
 	}
 	return nil

@@ -74,11 +74,10 @@ func unfinishedChildren(checkpoints []*checkpoint) (children []Pending) {
 func (c *Context) startChild(q *queue, child *run) *checkpoint {
 	a := c.activation
 	cp, since := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}, a.now()
-	if c.isCancelPending() && c.mayCancelStep {
-		cp.kind, cp.attempts = kindCancelled, 0
-		return c.store(a.stamp(cp, since))
+	if state, _ := a.callStateOrNew(cp.name); c.isCancelPending() && (c.mayCancelStep || state.Cancelled) {
+		return c.cancelStep(cp.name, state)
 	}
-	c.yieldIfDue()
+	c.beforeEffect()
 	seq := a.reserveSeqs(2)
 	child.ParentID, child.Carried = a.id.run, a.initial.Carried
 	child.Parent = parentLink{Queue: a.name, Generation: a.id.generation, Seq: seq, StartedAt: since}

@@ -218,3 +218,24 @@ func TestNilRawMessageIsStoredAsNull(t *testing.T) {
 		require.Equal(t, "null", string(result(f, run)))
 	})
 }
+
+func TestContinueAsNewWithWrongInputIsFixedByADeployWithAnyCodec(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		deploy := func(next any) (*flow.Engine, *flow.Workflow[int, int]) {
+			e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: gobCodec{}}, flow.Options{})
+			return e, flow.Register(e, "w", func(_ *flow.Context, n int) (int, error) {
+				if n == 1 {
+					return 0, flow.ContinueAsNew(next)
+				}
+				return n, nil
+			})
+		}
+		e, w := deploy("2")
+		start(f, w, "r", 1)
+		f.drain(e)
+		f.requireStatus(e, "r", "RETRYING")
+		e, _ = deploy(2)
+		f.clock.RunFor(t, time.Minute, e)
+		f.requireStatus(e, "r", "DONE")
+	})
+}

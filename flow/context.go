@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -69,7 +70,7 @@ func (c *Context) runBranch(fn func()) (returned bool) {
 			c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
 			c.activation.fail(bugf("panic: %v", p))
 		case !returned:
-			c.activation.fail(bugf("the workflow called runtime.Goexit"))
+			c.activation.fail(bugf(goexitMessage))
 		case c.inCall.Load():
 			c.activation.fail(bugf("the workflow returned while another goroutine used its Context; use Parallel"))
 			returned = false
@@ -100,6 +101,33 @@ func (c *Context) blockIfInvalid(call string, err error) {
 	}
 }
 
+// snapshot is activation.snapshot, but stops the branch if the activation has failed or the run has ended.
+func (c *Context) snapshot(notBefore time.Time) *run {
+	if c.activation.hasFailed() {
+		c.stop()
+	}
+	r, err := c.activation.snapshot(notBefore)
+	c.stopIf(err)
+	return r
+}
+
+// isCancelPending reports whether the branch has yet to see a cancellation. It may stop the branch as snapshot does.
+func (c *Context) isCancelPending() bool { return c.snapshot(time.Time{}).Cancel && !c.sawCancel }
+
+func (c *Context) yieldIfDue() {
+	if c.activation.shouldYield(!c.isChildBranch) {
+		c.yield()
+	}
+}
+
+// beforeEffect ends the branch unless it may start a step or a child.
+func (c *Context) beforeEffect() {
+	if c.activation.isOvertaken.Load() {
+		c.yield()
+	}
+	c.yieldIfDue()
+}
+
 // yield ends the branch, and asks for another activation at once.
 func (c *Context) yield() {
 	c.activation.stateMu.Lock()
@@ -123,21 +151,31 @@ func (c *Context) release() { c.inCall.Store(false) }
 func (c *Context) beginCall() {
 	c.acquire()
 	c.lastFailures = nil
-	if site := panicSite(); site != "" { // a deferred refund would be stored, and the fixed function would then ship
-		c.stopIf(bugf("panic at %s, after which a deferred function made a call", site))
+	if cause := unwindingCause(); cause != "" { // a deferred refund would be stored, and the fixed function would then ship
+		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
 }
 
-// panicSite returns the file and line of the panic for which the caller runs as a deferred function, or "". Such a
+const goexitMessage = "the workflow called runtime.Goexit"
+
+// unwindingCause describes the panic or Goexit for which the caller runs as a deferred function, or returns "". Such a
 // panic cannot be recovered here, because only the deferred function itself may do that.
-func panicSite() string {
+func unwindingCause() string {
 	var pcs [64]uintptr
 	stack := pcs[:runtime.Callers(2, pcs[:])]
-	i := slices.IndexFunc(stack, func(pc uintptr) bool { return runtime.FuncForPC(pc-1).Name() == "runtime.gopanic" })
-	if i < 0 {
-		return ""
+	for i, pc := range stack {
+		switch runtime.FuncForPC(pc - 1).Name() {
+		case "runtime.Goexit":
+			return goexitMessage
+		case "runtime.gopanic":
+			return "panic at " + firstSiteOutsideRuntime(slices.Clone(stack[i:]))
+		}
 	}
-	for frames := runtime.CallersFrames(slices.Clone(stack[i:])); ; {
+	return ""
+}
+
+func firstSiteOutsideRuntime(stack []uintptr) string {
+	for frames := runtime.CallersFrames(stack); ; {
 		if frame, more := frames.Next(); !more || !strings.HasPrefix(frame.Function, "runtime.") {
 			return fmt.Sprintf("%s:%d", filepath.Base(frame.File), frame.Line)
 		}
@@ -168,7 +206,9 @@ func (c *Context) store(cp *checkpoint) *checkpoint {
 	stored, err := c.activation.checkpoints.insert(ctx, c.activation.id, cp)
 	c.stopIf(err)
 	c.activation.recordStored(stored)
-	c.mayCancelStep = stored == cp
+	if c.mayCancelStep = stored == cp; stored != cp {
+		c.activation.isOvertaken.Store(true)
+	}
 	return stored
 }
 

@@ -139,3 +139,24 @@ func TestContinueAsNewWithAnInvalidInputBlocksTheRun(t *testing.T) {
 		}
 	})
 }
+
+func TestContinueAsNewOfOneBranchDoesNotSwallowTheCancelOfAnother(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		start(f, flow.Register(e, "w", func(c *flow.Context, n int) (int, error) {
+			return 0, flow.Parallel(c,
+				func(c *flow.Context) error { return flow.Sleep(c, "at least a day", 24*time.Hour) },
+				func(c *flow.Context) error {
+					if _, err := flow.WaitForSignal[int](c, "next", 0); err != nil {
+						return err
+					}
+					return flow.ContinueAsNew(n + 1)
+				})
+		}), "r", 0)
+		require.NoError(t, e.Signal(f.ctx(), "r", "next", 1, ""))
+		f.drain(e)
+		require.NoError(t, e.Cancel(f.ctx(), "r"))
+		f.drain(e)
+		f.requireStatus(e, "r", "CANCELLED")
+	})
+}

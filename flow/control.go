@@ -49,7 +49,8 @@ func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key s
 func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinished, r.ID, r.Status) }
 
 // Cancel asks a run to stop. One call in each open branch then returns ErrCancelled. Later calls work, so that the
-// function can undo its effects. A second Cancel changes nothing.
+// function can undo its effects; see also StepOptions.IgnoreCancel. If no call follows, the run finishes normally.
+// A second Cancel changes nothing.
 //
 // A running step is not interrupted, and a step that a crashed process may have begun is attempted again first. So
 // a run that is cancelled before it begins still runs its first step. Children are not cancelled with their parent.

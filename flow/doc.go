@@ -3,10 +3,15 @@
 //
 //	e, err := flow.New(store, flow.Options{})
 //	order := flow.Register(e, "order", func(c *flow.Context, in Order) (Shipment, error) {
-//		if err := flow.Do(c, "charge", in.Charge); err != nil {
+//		payment := flow.StepOptions{IgnoreCancel: true}
+//		if err := flow.Do(c, "charge", in.Charge, payment); err != nil {
 //			return Shipment{}, err
 //		}
-//		return flow.WaitForSignal[Shipment](c, "shipped", 48*time.Hour)
+//		shipment, err := flow.WaitForSignal[Shipment](c, "shipped", 48*time.Hour)
+//		if err != nil {
+//			err = errors.Join(err, flow.Do(c, "refund", in.Refund, payment))
+//		}
+//		return shipment, err
 //	})
 //	go e.Run(ctx) // in any number of processes
 //	run, err := order.Start(ctx, "order-42", in)

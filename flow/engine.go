@@ -61,10 +61,12 @@ type Engine struct {
 	mu          sync.Mutex
 	isActive    bool                   // Run or Drain is in progress
 	definitions map[string]*definition // constant while isActive
-	schedules   []string               // the run IDs of schedules that this engine has yet to start
+	schedules   []string               // run IDs
 
-	isSetUp   atomic.Bool
-	nextPurge time.Time
+	timeSlice        time.Duration
+	isSetUp          atomic.Bool
+	startedSchedules int // the number of schedules that maintain has started
+	nextHourlyWork   time.Time
 }
 
 type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
@@ -101,7 +103,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}}
+	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}, timeSlice: defaultTimeSlice}
 	if e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database}); err != nil {
 		return nil, err
 	}
@@ -190,13 +192,22 @@ func withoutTransaction(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// maintain does whatever is due of the setup, the start of the schedules and the cleanup. It is never called
+// maintain does whatever is due of the setup, the start of the schedules and the hourly work. It is never called
 // concurrently.
 func (e *Engine) maintain(ctx context.Context) error {
 	if err := errors.Join(e.setUpOnce(ctx), e.startSchedules(ctx)); err != nil {
 		return err
 	}
-	return e.purgeIfDue(ctx)
+	now := e.now()
+	if now.Before(e.nextHourlyWork) {
+		return nil
+	}
+	isFirst := e.nextHourlyWork.IsZero()
+	e.nextHourlyWork = now.Add(time.Hour)
+	if isFirst {
+		return e.purge(ctx, now)
+	}
+	return errors.Join(e.wakeSchedules(ctx, e.schedules...), e.purge(ctx, now))
 }
 
 // maintainUntilDone sends no command while nothing is due.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -38,7 +39,11 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 // resumableSteps returns the steps that Resume may retry after the function returned err: none, unless each
 // *StepError in err is a failure that no call has followed.
 func (c *Context) resumableSteps(err error) (names []string) {
-	for _, failure := range stepErrorsIn(err) {
+	for _, cause := range rootCauses(err) {
+		failure, ok := cause.(*StepError)
+		if !ok {
+			continue
+		}
 		name, isLast := c.lastFailures[failure]
 		if !isLast || c.activation.initial.ParentID != "" {
 			return nil
@@ -49,16 +54,19 @@ func (c *Context) resumableSteps(err error) (names []string) {
 	return slices.Compact(names)
 }
 
-func stepErrorsIn(err error) (all []*StepError) {
-	switch err := err.(type) { //nolint:errorlint // errors.As would find only the first
-	case *StepError:
-		return []*StepError{err}
-	case interface{ Unwrap() error }:
-		return stepErrorsIn(err.Unwrap())
-	case interface{ Unwrap() []error }:
-		for _, wrapped := range err.Unwrap() {
-			all = append(all, stepErrorsIn(wrapped)...)
-		}
+// rootCauses returns the errors in err's tree that wrap no other.
+func rootCauses(err error) (all []error) {
+	var wrapped []error
+	if one := errors.Unwrap(err); one != nil {
+		wrapped = []error{one}
+	} else if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		wrapped = joined.Unwrap()
+	}
+	if len(wrapped) == 0 && err != nil {
+		return []error{err}
+	}
+	for _, err := range wrapped {
+		all = append(all, rootCauses(err)...)
 	}
 	return all
 }
@@ -88,6 +96,11 @@ func (a *activation) commit(o outcome) error {
 			return nil
 		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == statusDone:
 			o = outcome{returned: true, status: statusFailed, message: storable(err.Error())}
+		case errors.Is(err, mongostore.ErrTooLarge) && !r.Blocked.Pending:
+			bug = &bugError{"the state of the pending calls does not fit the run: " + err.Error(), maxBugBackoff}
+			a.stateMu.Lock()
+			a.calls = maps.Clone(a.initial.Calls)
+			a.stateMu.Unlock()
 		case !errors.Is(err, mongostore.ErrConflict):
 			return err
 		}
@@ -97,7 +110,7 @@ func (a *activation) commit(o outcome) error {
 	}
 }
 
-// unlessRunEnded returns nil if the run has ended, because Terminate has then removed the wake event.
+// unlessRunEnded returns nil if the run has ended. An activation need not commit then: Terminate has removed its event.
 func unlessRunEnded(err error) error {
 	if errors.Is(err, errRunEnded) {
 		return nil
@@ -111,7 +124,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return a.consumedSignals[s.Number] })
-	r.Calls = maps.Clone(a.calls)
+	r.Calls = withShortErrors(a.calls)
 	if r.RetryRequests != a.initial.RetryRequests {
 		r.endBackoffs()
 	}
@@ -135,6 +148,18 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	default:
 		r.suspend(ch, a.awaitedChildren)
 	}
+}
+
+// withShortErrors returns a copy of calls whose error texts have at most about 1 MiB in total.
+func withShortErrors(calls map[string]callState) map[string]callState {
+	short := make(map[string]callState, len(calls))
+	for name, call := range calls {
+		if limit := (1 << 20) / len(calls); len(call.Error) > limit {
+			call.Error = strings.ToValidUTF8(call.Error[:limit], "") + "..."
+		}
+		short[name] = call
+	}
+	return short
 }
 
 // blockedState returns the retry state after one more activation that met a bug.

@@ -51,10 +51,10 @@ func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err e
 	return payload{Binary: data}, nil
 }
 
-// encodeInput encodes the input of a run. It rejects JSON that would block the run because it does not decode.
+// encodeInput encodes the input of a run. It rejects a value that would block the run because it does not decode.
 func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	p, err := e.encode(id, "in", in, maxRunValueBytes)
-	if err == nil && p.JSON != "" {
+	if err == nil {
 		if _, err := decodeAs[In](e, p); err != nil {
 			return p, invalid("in", err.Error())
 		}

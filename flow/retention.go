@@ -9,16 +9,9 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-const purgeInterval = time.Hour
-
-// purgeIfDue deletes the runs that are past the retention, and only then the checkpoints without a run. In the
+// purge deletes the runs that are past the retention, and only then the checkpoints without a run. In the
 // other order, Resume could repeat the steps of a run.
-func (e *Engine) purgeIfDue(ctx context.Context) error {
-	now := e.now()
-	if now.Before(e.nextPurge) {
-		return nil
-	}
-	e.nextPurge = now.Add(purgeInterval)
+func (e *Engine) purge(ctx context.Context, now time.Time) error {
 	if e.opts.Retention < 0 {
 		return e.deleteOrphanedCheckpoints(ctx, now.Add(-defaultRetention))
 	}

@@ -57,12 +57,13 @@ type generationState struct {
 
 // callState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
 type callState struct {
-	Since    time.Time `json:"since,omitzero"`
-	Until    time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
-	Attempts int       `json:"attempts,omitempty"`
-	Error    string    `json:"error,omitempty"`
-	Signal   string    `json:"signal,omitempty"`
-	Pending  bool      `json:"pending,omitempty"` // the latest activation stopped at this call
+	Since     time.Time `json:"since,omitzero"`
+	Until     time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
+	Attempts  int       `json:"attempts,omitempty"`
+	Error     string    `json:"error,omitempty"`
+	Signal    string    `json:"signal,omitempty"`
+	Cancelled bool      `json:"cancelled,omitempty"` // no process may attempt the step
+	Pending   bool      `json:"pending,omitempty"`   // the latest activation stopped at this call
 }
 
 type signal struct {

@@ -13,7 +13,8 @@ import (
 // Schedule starts a run of w at each time that next returns, with the ID "<name>@<time in RFC 3339, UTC>" and the
 // input that in returns for that time. next gets the last scheduled time in UTC, at first the time when an engine
 // started the schedule, and must return a later one; any cron library has such a function. Of the times missed
-// while no engine ran, only the latest gets a run. Runs may overlap.
+// while no engine ran or had a free worker, only the latest gets a run. Runs may overlap. A changed next applies when an
+// engine starts, or within an hour after the last engine with the old one has stopped.
 //
 // The schedule is itself a run, with the ID "schedule <name>", so every engine may call Schedule. To remove a
 // schedule, take it out of the code, and then Terminate and Delete that run.
@@ -70,22 +71,36 @@ func scheduleInput(last time.Time) payload {
 	return payload{JSON: string(text)}
 }
 
-// startSchedules creates or wakes the run of each schedule once, so that a changed next function applies.
+// startSchedules creates or wakes the run of each schedule once.
 func (e *Engine) startSchedules(ctx context.Context) error {
-	for ; len(e.schedules) > 0; e.schedules = e.schedules[1:] {
-		id := e.schedules[0]
+	for ; e.startedSchedules < len(e.schedules); e.startedSchedules++ {
+		id := e.schedules[e.startedSchedules]
 		existing, err := e.create(ctx, e.newRun(id, id, scheduleInput(e.now().Truncate(time.Second))))
 		switch {
 		case errors.Is(err, mongostore.ErrExists), existing != nil && isFinished(existing.Status):
 			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; delete that run and restart", "run", id)
 			continue
 		case existing != nil:
-			err = e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
-				r.interrupt(ch)
-				return nil
-			})
+			err = e.wakeSchedules(ctx, id)
 		}
 		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// wakeSchedules makes schedules compute their next time again, which an engine with older code may have set.
+func (e *Engine) wakeSchedules(ctx context.Context, ids ...string) error {
+	for _, id := range ids {
+		err := e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
+			if isFinished(r.Status) || r.DefinitionID != id {
+				return errRunEnded
+			}
+			r.interrupt(ch)
+			return nil
+		})
+		if unlessRunEnded(err) != nil && !errors.Is(err, mongostore.ErrNotFound) {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package flow_test
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -172,5 +173,41 @@ func TestSchedulePanicsOnInvalidArguments(t *testing.T) {
 		}
 		require.Panics(t, func() { w.Schedule("a", nil, next) })
 		require.Panics(t, func() { w.Schedule("a", next, nil) })
+	})
+}
+
+func TestChangedScheduleAppliesAlthoughAnOldEngineExecutedItLast(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		var runs atomic.Int64
+		deploy := func(every time.Duration) *flow.Engine {
+			e := f.engine(flow.Options{})
+			flow.Register(e, "report", func(*flow.Context, int) (int, error) { runs.Add(1); return 0, nil }).
+				Schedule("s", func(last time.Time) time.Time { return last.Add(every) }, func(time.Time) int { return 0 })
+			return e
+		}
+		old, current := deploy(30*24*time.Hour), deploy(time.Hour)
+		f.drain(old)
+		f.drain(current)
+		f.clock.Advance(time.Hour)
+		f.drain(old) // takes the new timer, and then stops for good
+		f.clock.RunFor(t, 24*time.Hour, current)
+		require.GreaterOrEqual(t, runs.Load(), int64(23), "%+v", f.describe(current, "schedule s").Pending)
+	})
+}
+
+func TestScheduleRunsOnlyTheLatestTimeThatPassedWhileWorkersWereBusy(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{Workers: 1, LeaseFor: time.Hour})
+		var runs atomic.Int64
+		flow.Register(e, "report", func(*flow.Context, int) (int, error) { runs.Add(1); return 0, nil }).
+			Schedule("s", func(last time.Time) time.Time { return last.Add(time.Minute) }, func(time.Time) int { return 0 })
+		slow := flow.Register(e, "slow", func(c *flow.Context, _ int) (int, error) {
+			return 0, flow.Do(c, "work", func(context.Context) error { f.clock.Advance(5 * time.Minute); return nil })
+		})
+		f.drain(e)
+		start(f, slow, "r", 0)
+		f.drain(e)
+		f.drain(e)
+		require.EqualValues(t, 1, runs.Load())
 	})
 }

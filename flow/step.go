@@ -20,6 +20,17 @@ type StepOptions struct {
 	// Backoff returns the delay after a failed attempt, given its number from 1. The default is a random delay (full
 	// jitter) whose limit starts at 200 ms and doubles up to 1 minute.
 	Backoff func(attempt int) time.Duration
+	// IgnoreCancel keeps the step from returning ErrCancelled, which a later call then returns. Engine.Cancel can then
+	// neither skip the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt
+	// may have had an effect.
+	IgnoreCancel bool
+}
+
+func (o StepOptions) withDefaults(defaults StepOptions) StepOptions {
+	if o.Backoff == nil {
+		o.Backoff = defaults.Backoff
+	}
+	return StepOptions{cmp.Or(o.MaxAttempts, defaults.MaxAttempts), cmp.Or(o.Timeout, defaults.Timeout), o.Backoff, o.IgnoreCancel || defaults.IgnoreCancel}
 }
 
 // StepInfo describes an attempt to Options.Interceptor.
@@ -108,6 +119,7 @@ type step struct {
 	fn                   func(context.Context) (payload, error)
 	isTransaction        bool
 	state                callState
+	isIdle               bool
 	hasUnusableResult    bool // fn succeeded, but its result cannot be stored
 }
 
@@ -118,10 +130,7 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 		err = invalid("fn", "must not be nil")
 	}
 	c.blockIfInvalid("step", cmp.Or(validateName("name", s.name), err))
-	s.StepOptions = StepOptions{cmp.Or(own.MaxAttempts, a.opts.Step.MaxAttempts), cmp.Or(own.Timeout, a.opts.Step.Timeout), own.Backoff}
-	if s.Backoff == nil {
-		s.Backoff = a.opts.Step.Backoff
-	}
+	s.StepOptions = own.withDefaults(a.opts.Step)
 	s.checkpointName = "step " + s.name
 	if n := a.initial.Resumes[s.name]; n > 0 {
 		s.checkpointName = fmt.Sprintf("retry %d %s", n, s.name)
@@ -135,73 +144,4 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 		c.lastFailures = map[*StepError]string{failure: s.name}
 	}
 	return cp, err
-}
-
-// retryUntilStored attempts the step until it has a checkpoint, unless the branch stops first.
-func (c *Context) retryUntilStored(s *step) *checkpoint {
-	a := c.activation
-	s.state, _ = a.callStateOrNew(s.checkpointName)
-	for {
-		// No process begins an attempt during a backoff.
-		isBackingOff := a.now().Before(s.state.Until)
-		if c.isCancelPending() && (c.mayCancelStep || isBackingOff) {
-			return c.store(a.stamp(&checkpoint{name: s.checkpointName, kind: kindCancelled, attempts: s.state.Attempts}, s.state.Since))
-		}
-		if isBackingOff {
-			c.awaitBackoff(s)
-			continue
-		}
-		c.yieldIfDue()
-		if cp := c.attempt(s); cp != nil {
-			return cp
-		}
-	}
-}
-
-// isCancelPending stops the branch if the activation has failed or the run has ended. Otherwise it reports whether
-// the branch has yet to see a cancellation.
-func (c *Context) isCancelPending() bool {
-	return c.snapshot(time.Time{}).Cancel && !c.sawCancel
-}
-
-func (c *Context) snapshot(notBefore time.Time) *run {
-	if c.activation.hasFailed() {
-		c.stop()
-	}
-	r, err := c.activation.snapshot(notBefore)
-	c.stopIf(err)
-	return r
-}
-
-func (c *Context) yieldIfDue() {
-	if c.activation.shouldYield(!c.isChildBranch) {
-		c.yield()
-	}
-}
-
-const maxBackoffInMemory = time.Second
-
-// awaitBackoff waits in memory if the backoff is short, or while another branch works. Otherwise it suspends the
-// branch. A custom clock need not advance while the engine waits, so it always suspends.
-func (c *Context) awaitBackoff(s *step) {
-	a := c.activation
-	a.setPending(s.checkpointName, s.state)
-	if a.root.HasCustomClock() {
-		c.stop()
-	}
-	remaining := s.state.Until.Sub(a.now())
-	timer := time.NewTimer(remaining)
-	defer timer.Stop()
-	if remaining > maxBackoffInMemory {
-		a.addWorkingBranches(-1)
-		defer a.addWorkingBranches(1)
-	}
-	select {
-	case <-timer.C:
-		return
-	case <-a.idle:
-	case <-a.stopping:
-	case <-a.ctx.Done():
-	}
-	c.stop()
 }

@@ -259,3 +259,15 @@ func TestRelayOfUserAndEngineOnOneStoreSeeOnlyTheirOwnTimers(t *testing.T) {
 		mongostoretest.RequireStatus(t, store, "run", "OPEN")
 	})
 }
+
+func TestExpiredWaitSeesASignalThatWasAcknowledgedBeforeIt(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		h := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
+			_ = flow.Do(c, "ask", func(ctx context.Context) error { return e.Signal(ctx, "r", "answer", 7, "k") })
+			return flow.WaitForSignal[int](c, "answer", -time.Second)
+		}), "r", 0)
+		f.drain(e)
+		require.Equal(t, 7, result(f, h))
+	})
+}

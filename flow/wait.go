@@ -82,7 +82,9 @@ func (c *Context) await(w waitCall) *checkpoint {
 	var notBefore time.Time
 	isOver := !state.Until.IsZero() && !a.now().Before(state.Until)
 	if isOver && w.signal != "" {
-		notBefore = state.Until
+		if notBefore = state.Until; isNew {
+			notBefore = a.now().Add(1) // forces a read, even on a clock that stands still
+		}
 	}
 	r := c.snapshot(notBefore)
 	cp := &checkpoint{name: w.name}

@@ -32,7 +32,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 	if fn != nil {
 		def.execute = func(c *Context, input payload) (payload, error) {
 			out, err := fn(c, mustDecode[In](c, "the input", input))
-			if next := (*continueAsNewError)(nil); errors.As(err, &next) {
+			if next := asContinueAsNew(err); next != nil {
 				input, err := encodeInput[In](e, c.RunID(), next.in)
 				c.blockIfInvalid("ContinueAsNew", err)
 				return input, next
@@ -63,13 +63,26 @@ func (e *Engine) define(caller, name string, def *definition) {
 }
 
 // ContinueAsNew returns an error that makes a run start over with a new input and without checkpoints, when its
-// function returns that error. Use it before a run has about 10,000 checkpoints, because each replay reads them
-// all. The run keeps its ID, its labels, its unread signals and a cancellation that no call has returned yet.
+// function returns that error and no other with it. Use it before a run has about 10,000 checkpoints, because
+// each replay reads them all. The run keeps its ID, its labels, its unread signals and a cancellation that no call has
+// returned yet.
 func ContinueAsNew(in any) error { return &continueAsNewError{in} }
 
 type continueAsNewError struct{ in any }
 
 func (*continueAsNewError) Error() string { return "flow: continue as new" }
+
+// asContinueAsNew returns nil if err also holds another error, such as that of a sibling branch.
+func asContinueAsNew(err error) (first *continueAsNewError) {
+	for _, cause := range rootCauses(err) {
+		next, ok := cause.(*continueAsNewError)
+		if !ok {
+			return nil
+		}
+		first = cmp.Or(first, next)
+	}
+	return first
+}
 
 // StartOptions configures Workflow.Start.
 type StartOptions struct {
