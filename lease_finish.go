@@ -257,7 +257,7 @@ type leaseFinishRequest struct {
 const maxLeasesPerFinishBatch = 200
 
 func (f *leaseFinisher) init(s *Store) {
-	f.store, f.Send, f.MaxBatch = s, f.sendBatch, maxLeasesPerFinishBatch
+	f.store, f.Send, f.MaxBatch, f.AwaitsBursts = s, f.sendBatch, maxLeasesPerFinishBatch, s.isQueue()
 }
 
 // enqueueFinish queues the update that finishes l, and later calls done with its error, if any.

@@ -6,8 +6,10 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
@@ -43,6 +45,13 @@ func init() {
 
 const queueSeqBlock = 1000
 
+// queueClaimInterval gathers the runs that start under load into one claim. They then share the commands of all
+// their steps.
+const queueClaimInterval = 10 * time.Millisecond
+
+// isQueue reports whether s holds the runs of package flow.
+func (s *Store) isQueue() bool { return s.origin.store != nil }
+
 // Queue returns the store for the runs of a queue. Its snapshots are JSON with any Codec, because package flow
 // encodes each payload itself. Operators can therefore read, cancel and resume a run without the Codec.
 func (f flowSupport) Queue(name string) (*Store, error) {
@@ -63,6 +72,7 @@ func (f flowSupport) Queue(name string) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	queue.initBatchers(batch.Config{PrefersLargeBatches: true})
 	if f.queues.byName == nil {
 		f.queues.byName = map[string]*Store{}
 	}

@@ -178,10 +178,14 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		retryPolicy: runner.NewRetryPolicy(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), rateLimitedLog: texts.RateLimited(s.cfg.Logger),
 	}
 	r.leaseFinisher.init(s)
-	r.runner = runner.New[*Lease](relayLeaseSource{r}, runner.Config{
+	scheduling := runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
 		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.crashSuspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
-	})
+	}
+	if s.isQueue() {
+		scheduling.MinClaimInterval = queueClaimInterval
+	}
+	r.runner = runner.New[*Lease](relayLeaseSource{r}, scheduling)
 	return r, nil
 }
 

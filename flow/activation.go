@@ -70,6 +70,8 @@ var errRunEnded = errors.New("the run was terminated or deleted")
 // activate handles a wake event. An error makes the relay deliver the event again.
 func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) error {
 	a := &activation{Engine: e, ctx: ctx, event: event, began: time.Now(), workingBranches: 1, idle: make(chan struct{})}
+	e.executing.Store(event.ExecutionID, a)
+	defer e.executing.CompareAndDelete(event.ExecutionID, a)
 	a.stopping, _ = ctx.Value(stoppingKey{}).(<-chan struct{})
 	a.closeIdle = sync.OnceFunc(func() { close(a.idle) })
 	a.initial, a.readAt, a.readAtSystemTime = new(run), e.now(), time.Now()

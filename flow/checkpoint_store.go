@@ -32,9 +32,9 @@ func newCheckpointStore(runs support) *checkpointStore {
 	s := &checkpointStore{coll: runs.Checkpoints(), withOpTimeout: runs.WithOpTimeout, usesMajority: runs.Config().WriteConcern.W == "majority"}
 	isSharded := func() bool { return s.coll.KnownRouting().IsSharded() }
 	s.inserts = batch.New(batch.Inserts{Coll: s.coll}, batch.Config{
-		WithTimeout: s.withOpTimeout, IsSharded: isSharded, KeepWaiting: func(context.Context) bool { return !isSharded() },
+		PrefersLargeBatches: true, WithTimeout: s.withOpTimeout, IsSharded: isSharded, KeepWaiting: func(context.Context) bool { return !isSharded() },
 	})
-	s.reads = batch.New(checkpointReader{s}, batch.Config{WithTimeout: s.withOpTimeout, IsSharded: isSharded, ReadOnly: true})
+	s.reads = batch.New(checkpointReader{s}, batch.Config{WithTimeout: s.withOpTimeout, IsSharded: isSharded, ReadOnly: true, PrefersLargeBatches: true})
 	return s
 }
 

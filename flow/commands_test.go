@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -151,4 +152,28 @@ func TestConcurrentStepsShareInsertsUnlessTheyAreLarge(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A standalone server shows another process's checkpoint before it is on disk.
+func TestReplayOnAStandaloneWaitsForTheJournal(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, mongotest.Standalone(t))
+	var commands mongotest.Commands
+	e := f.engineOn(f.server.Client(t, options.Client().SetMonitor(commands.Monitor())), mongostore.Config{Clock: f.clock}, flow.Options{})
+	var beforeFunction []string
+	start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
+		beforeFunction = nil
+		for _, command := range commands.Commands() {
+			if collection, _ := command.Body.Lookup(command.Name).StringValueOK(); collection == "flow_checkpoints" {
+				journaled, _ := command.Body.Lookup("writeConcern", "j").BooleanOK()
+				beforeFunction = append(beforeFunction, fmt.Sprint(command.Name, " ", journaled))
+			}
+		}
+		return 0, errors.Join(flow.Sleep(c, "at once", 0), flow.Sleep(c, "later", time.Hour))
+	}), "run-1", 0)
+	f.drain(e)
+	commands.Reset()
+	f.clock.Advance(time.Hour)
+	f.drain(e)
+	require.Equal(t, []string{"find false", "update true"}, beforeFunction[len(beforeFunction)-2:])
 }

@@ -56,6 +56,7 @@ type Engine struct {
 	relay        *mongostore.Relay
 	transactions *outbox.Store // only runs transactions; it stores nothing
 	waiters      resultWaiters
+	executing    sync.Map // the activations in progress, by run ID
 	otherQueues  sync.Map // by name; the queues of parents
 
 	mu          sync.Mutex

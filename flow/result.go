@@ -71,8 +71,11 @@ func (e *Engine) awaitFinished(ctx context.Context, workflow, id string, created
 		case r = <-finished:
 			err = nil
 		case <-poll.C:
-			err = e.runs.Load(ctx, id, r)
 			poll.Reset(min(max(time.Since(began)/10, minResultPoll), maxResultPoll))
+			if _, isHere := e.executing.Load(id); isHere && time.Since(began) < maxResultPoll {
+				continue // a short run ends with a notification; a long one may be terminated elsewhere
+			}
+			err = e.runs.Load(ctx, id, r)
 		}
 		switch {
 		case isFinalReadError(err):

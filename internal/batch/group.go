@@ -49,6 +49,10 @@ type Config struct {
 	// cancelled once no caller waits for it.
 	ReadOnly bool
 
+	// PrefersLargeBatches is for callers that each send a series of requests, and stay together if they share a
+	// command. Only one command is then in flight, and a straggler does not make the next burst start alone.
+	PrefersLargeBatches bool
+
 	// MaxInFlight is how many commands may be in flight before further requests are queued. More commands
 	// would only wait for a CPU. Defaults to two per CPU, and at least 4.
 	MaxInFlight int
@@ -94,7 +98,10 @@ func New[Request, Value any](sender Sender[Request, Value], cfg Config) *Group[R
 	if cfg.IsSharded == nil {
 		cfg.IsSharded = func() bool { return false }
 	}
-	limits := load{maxInFlight: cmp.Or(cfg.MaxInFlight, max(4, 2*runtime.GOMAXPROCS(0))), slotTimeout: cmp.Or(cfg.SlotTimeout, 100*time.Millisecond)}
+	limits := load{burstMemory: 1, maxInFlight: cmp.Or(cfg.MaxInFlight, max(4, 2*runtime.GOMAXPROCS(0))), slotTimeout: cmp.Or(cfg.SlotTimeout, 100*time.Millisecond)}
+	if cfg.PrefersLargeBatches {
+		limits.maxInFlight, limits.burstMemory = 1, 8
+	}
 	return &Group[Request, Value]{cfg: cfg, sender: sender, load: limits}
 }
 
@@ -119,7 +126,7 @@ func (g *Group[Request, Value]) Do(ctx context.Context, request Request) (Value,
 func (g *Group[Request, Value]) startOrEnqueue(ctx context.Context, request Request) (own *command, queued *call[Request, Value], overdueAfter time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.pause.isActive(time.Now) || len(g.queue) == 0 && !g.load.expectsBurst && g.load.mayStart(1) {
+	if g.pause.isActive(time.Now) || len(g.queue) == 0 && g.load.expectedBursts == 0 && g.load.mayStart(1) {
 		return g.load.start(1), nil, 0
 	}
 	queued = &call[Request, Value]{request: request, ctx: ctx, reply: reply[Value]{done: make(chan struct{})}}

@@ -185,3 +185,22 @@ func TestAbandonedReadIsCancelled(t *testing.T) {
 		f.answer(sent)
 	})
 }
+
+func TestGroupThatPrefersLargeBatchesHasOneCommandInFlight(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newGroupFixture(t, 0)
+		f.Group = New(f.echoSender, Config{WithTimeout: context.WithCancel, PrefersLargeBatches: true})
+		first := f.call(10)
+		require.Equal(t, []int{1}, sizes(first))
+		shared := f.answer(first...)
+		require.Equal(t, []int{9}, sizes(shared))
+		require.Empty(t, f.call(9))
+		shared = f.answer(shared...)
+		require.Equal(t, []int{9}, sizes(shared))
+		f.answer(shared...)
+		lone := f.call(1) // the fake clock stands still, so no timer sends it
+		require.Equal(t, []int{1}, sizes(lone))
+		f.answer(lone...)
+	})
+}

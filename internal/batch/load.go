@@ -14,10 +14,11 @@ const minShareOfLoad = 4
 type load struct {
 	maxInFlight int
 	slotTimeout time.Duration
+	burstMemory int // how many single requests in a row show that the load is low again
 
-	inFlight      []*command    // commands that started less than slotTimeout ago, oldest first
-	expectsBurst  bool          // the latest command was shared, so the next request is unlikely to be alone
-	medianLatency time.Duration // running estimate over recent commands
+	inFlight       []*command    // commands that started less than slotTimeout ago, oldest first
+	expectedBursts int           // positive after a shared command, because the next request is then unlikely to be alone
+	medianLatency  time.Duration // running estimate over recent commands
 }
 
 type command struct {
@@ -52,7 +53,10 @@ func (l *load) untilOldestStalls() time.Duration {
 
 func (l *load) start(requests int) *command {
 	c := &command{startedAt: time.Now(), requests: requests}
-	l.inFlight, l.expectsBurst = append(l.inFlight, c), requests > 1
+	l.inFlight, l.expectedBursts = append(l.inFlight, c), max(l.expectedBursts-1, 0)
+	if requests > 1 {
+		l.expectedBursts = l.burstMemory
+	}
 	return c
 }
 

@@ -2,6 +2,8 @@ package runner
 
 import (
 	"sync"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Batcher groups items into batches without blocking the caller. Items added while a batch is in flight go
@@ -11,6 +13,8 @@ type Batcher[T any] struct {
 	Send func(batch []T)
 	// MaxBatch is the maximum number of items in a batch.
 	MaxBatch int
+	// AwaitsBursts lets the goroutines that are about to add items join the next batch.
+	AwaitsBursts bool
 
 	mu              sync.Mutex
 	queue           []T
@@ -34,7 +38,16 @@ func (c *Batcher[T]) sendLoop() {
 	}
 }
 
+func (c *Batcher[T]) queueLen() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.queue)
+}
+
 func (c *Batcher[T]) takeBatch() []T {
+	if c.AwaitsBursts && c.queueLen() > 0 {
+		wait.ForBurst(c.queueLen, c.MaxBatch)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := min(len(c.queue), c.MaxBatch)

@@ -13,6 +13,7 @@ const (
 
 func (st *runState[T]) claimLoop(ctx context.Context) {
 	interval, next := minPollInterval, time.Now()
+	var lastClaim time.Time
 	poll := time.NewTimer(0)
 	defer poll.Stop()
 	for ctx.Err() == nil {
@@ -26,10 +27,12 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 		case <-st.wakeSignal:
 		case <-poll.C:
 		}
+		st.awaitClaimInterval(ctx, lastClaim)
 		d, ok := st.awaitWorkerCapacity(ctx)
 		if !ok {
 			return
 		}
+		lastClaim = time.Now()
 		// A poll looks for all due work, whereas Wake may name just one ID. Poll on schedule even after a
 		// Wake, so that frequent Wake calls cannot starve the other work.
 		polled := st.tryBeginScheduledPoll(next)
@@ -47,6 +50,28 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 		next = st.schedulePoll(next)
 		poll.Reset(time.Until(next))
 	}
+}
+
+// awaitClaimInterval waits until Config.MinClaimInterval has passed since the last claim, or all workers are idle.
+func (st *runState[T]) awaitClaimInterval(ctx context.Context, lastClaim time.Time) {
+	rest := st.cfg.MinClaimInterval - time.Since(lastClaim)
+	if rest <= 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, rest)
+	defer cancel()
+	for ctx.Err() == nil && st.hasBusyWorker() {
+		select {
+		case <-st.workerCapacityChanged:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (st *runState[T]) hasBusyWorker() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return len(st.policy.running) > 0
 }
 
 // claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed.

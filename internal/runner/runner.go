@@ -33,7 +33,7 @@ type Source[T comparable] interface {
 	Notify()
 }
 
-// Config configures a Runner. Only Batch and IdleDelay are optional.
+// Config configures a Runner. Only Batch, MinClaimInterval and IdleDelay are optional.
 type Config struct {
 	Workers                          int
 	Batch                            int // maximum leases per claim; 0 means defaultMaxClaimSize
@@ -44,6 +44,9 @@ type Config struct {
 	Suspects                         *Suspects
 	Logger                           *slog.Logger
 
+	// MinClaimInterval is the least time between the starts of two claims while a worker is busy, so that work
+	// that arrives meanwhile shares the commands of one claim.
+	MinClaimInterval time.Duration
 	// IdleDelay, if not nil, chooses how long to sleep after a poll that found no work, given the default.
 	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
 }

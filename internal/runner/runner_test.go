@@ -277,3 +277,18 @@ func TestLocallyExpiredLeaseIsNotStarted(t *testing.T) {
 		require.Zero(t, j.runs)
 	})
 }
+
+func TestClaimIntervalAppliesOnlyWhileAWorkerIsBusy(t *testing.T) {
+	t.Parallel()
+	for firstDuration, wantClaimAt := range map[time.Duration]time.Duration{time.Hour: 10 * ms, 3 * ms: 3 * ms, ms / 2: ms} {
+		simulate(t, 0, func(t *testing.T, src *fakeSource) {
+			src.add(1, fakeJob{duration: firstDuration})
+			src.run(t, runner.Config{MinClaimInterval: 10 * ms})
+			time.Sleep(ms)
+			second := src.add(1, fakeJob{duration: ms})
+			src.runners[0].Wake("")
+			src.await(second)
+			require.Equal(t, wantClaimAt, src.copyOf(second[0]).claimed)
+		})
+	}
+}
