@@ -57,7 +57,7 @@ func awaitBareSignal(c *flow.Context, name string) error {
 // cancelAndAge cancels a run from inside a step, and ages the activation's snapshot so that its next call notices.
 func cancelAndAge(f *fixture, e *flow.Engine, id string) func() {
 	return func() {
-		assert.NoError(f.t, e.Cancel(f.ctx(), id))
+		assert.NoError(f.t, e.Cancel(f.ctx(), id)) //nolint:testifylint // not in the test's goroutine
 		f.clock.Advance(2 * time.Second)
 	}
 }
@@ -278,9 +278,9 @@ func TestTerminateStopsARunBeforeItsNextStep(t *testing.T) {
 		e := f.engine(flow.Options{})
 		order := registerProcedure(e, "order", func(c *flow.Context) error {
 			terminate := func() {
-				assert.NoError(t, e.Terminate(f.ctx(), c.RunID(), "fraud"))
+				assert.NoError(t, e.Terminate(f.ctx(), c.RunID(), "fraud")) //nolint:testifylint // not in the test's goroutine
 				if c.RunID() == "deleted" {
-					assert.NoError(t, e.Delete(f.ctx(), "deleted"))
+					assert.NoError(t, e.Delete(f.ctx(), "deleted")) //nolint:testifylint // not in the test's goroutine
 				}
 				f.clock.Advance(2 * time.Second)
 			}

@@ -110,7 +110,7 @@ func TestContinueAsNewKeepsOnlyAnUndeliveredCancel(t *testing.T) {
 			}
 			err := new(stepJournal).do(c, "work", func() { assert.NoError(t, e.Cancel(f.ctx(), c.RunID())) })
 			if c.RunID() == "delivered" {
-				assert.ErrorIs(t, awaitBareSignal(c, "never"), flow.ErrCancelled)
+				assert.ErrorIs(t, awaitBareSignal(c, "never"), flow.ErrCancelled) //nolint:testifylint // not in the test's goroutine
 			}
 			return 0, errors.Join(err, flow.ContinueAsNew(false))
 		})

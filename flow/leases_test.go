@@ -33,7 +33,7 @@ func TestLostLeaseEndsTheStepsContextButKeepsItsResult(t *testing.T) {
 		deploy(old, func(ctx context.Context) (string, error) {
 			f.clock.Advance(time.Minute)
 			leases, err := e.Store().Claim(f.ctx(), mongostore.ClaimOptions{})
-			assert.NoError(t, err)
+			assert.NoError(t, err) //nolint:testifylint // not in the test's goroutine
 			assert.Len(t, leases, 1)
 			awaitClosed(f, ctx.Done())
 			assert.ErrorIs(t, context.Cause(ctx), mongostore.ErrLeaseLost)
@@ -78,7 +78,7 @@ func outlastLeases(ctx context.Context, f *fixture, rival *flow.Engine, id strin
 	for range 10 {
 		now := f.clock.Advance(lease * 8 / 10)
 		_, err := rival.Drain(f.ctx())
-		assert.NoError(f.t, err)
+		assert.NoError(f.t, err) //nolint:testifylint // not in the test's goroutine
 		for isRenewed := false; !isRenewed; time.Sleep(lease / 20) {
 			stored, err := rival.Store().Inspect(ctx, id)
 			if err != nil {

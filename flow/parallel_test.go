@@ -74,7 +74,7 @@ func TestSuspendedBranchContinuesAfterTheOthersHaveStopped(t *testing.T) {
 		e := f.engine(flow.Options{})
 		approve := func() {
 			awaitClosed(f, suspended)
-			assert.NoError(t, e.Signal(f.ctx(), "r", "approved", nil, ""))
+			assert.NoError(t, e.Signal(f.ctx(), "r", "approved", nil, "")) //nolint:testifylint // not in the test's goroutine
 			f.clock.Advance(2 * time.Second)
 		}
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {

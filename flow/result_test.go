@@ -83,7 +83,7 @@ func TestResultNeedsNoReadIfItsEngineFinishesTheRun(t *testing.T) {
 			polled := make(chan struct{})
 			waiters.Go(func() {
 				got, err := run.Result(unpollableContext{f.ctx(), sync.OnceFunc(func() { close(polled) })})
-				assert.NoError(t, err)
+				assert.NoError(t, err) //nolint:testifylint // not in the test's goroutine
 				assert.Equal(t, 42, got)
 			})
 			awaitClosed(f, polled)
@@ -129,7 +129,7 @@ func TestResultsOfAnotherEngineArePolledInBatches(t *testing.T) {
 		for i := range 30 {
 			waiters.Go(func() {
 				got, err := remote.Handle(fmt.Sprint(i)).Result(f.ctx())
-				assert.NoError(t, err)
+				assert.NoError(t, err) //nolint:testifylint // not in the test's goroutine
 				assert.Equal(t, i, got)
 			})
 		}

@@ -122,7 +122,7 @@ func TestRunIsDeletedBeforeItsCheckpoints(t *testing.T) {
 		var runsLeft []int64
 		client := clientWithCommandHook(f, "delete flow_checkpoints", func() {
 			n, err := f.client.Database(f.db).Collection("flow_executions").CountDocuments(f.ctx(), bson.M{})
-			assert.NoError(t, err)
+			assert.NoError(t, err) //nolint:testifylint // not in the test's goroutine
 			runsLeft = append(runsLeft, n)
 		})
 		e := f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{Retention: time.Hour})

@@ -100,7 +100,7 @@ func TestScheduleStartsOneRunIfItsEngineCrashesAfterTheStart(t *testing.T) {
 		report := flow.Register[time.Time, int](crashed.Engine, "report", nil)
 		report.Schedule("report", scheduleEvery(24*time.Hour), func(at time.Time) time.Time {
 			_, err := report.Start(f.ctx(), "report@"+at.Format(time.RFC3339), at)
-			assert.NoError(t, err)
+			assert.NoError(t, err) //nolint:testifylint // not in the test's goroutine
 			crashed.freeze()
 			return at
 		})

@@ -101,7 +101,8 @@ func TestWriteConflictInTransactionIsNotAnAttempt(t *testing.T) {
 				return 0, err
 			}
 			if calls++; calls <= 2 {
-				assert.NoError(t, account.add(t.Context(), 1)) // outside the transaction, after its snapshot
+				// This write is outside the transaction, after its snapshot.
+				assert.NoError(t, account.add(t.Context(), 1)) //nolint:testifylint // not in the test's goroutine
 			}
 			if err := account.add(ctx, 10); err != nil {
 				return 0, fmt.Errorf("book: %w", err)
