@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -23,9 +22,9 @@ type activation struct {
 	id       generationID
 	initial  *run // as first loaded; never changed
 	began    time.Time
-	// isOvertaken means that another activation has written a checkpoint first, or has committed. It may hold the lease
-	// and have undone the next step already.
-	isOvertaken atomic.Bool
+	// windingDown is closed by windDown, after which no branch begins an attempt or waits for a backoff.
+	windingDown chan struct{}
+	windDown    func()
 
 	readMu           sync.Mutex // held during a reload, which the branches share
 	latest           *run       // the latest read; replaced, and changed only for the commit
@@ -40,12 +39,10 @@ type activation struct {
 	consumedSignals map[int64]bool
 	labels          map[string]string
 	lastSeq         int
-	madeProgress    bool          // a call has a new checkpoint
-	mustYield       bool          // a branch stopped although it could have continued
-	failure         error         // the first bug or other reason that stops all branches
-	workingBranches int           // branches that have not ended, and wait neither for branches nor for a long backoff
-	idle            chan struct{} // closed when workingBranches first drops to zero, or a failure is recorded
-	closeIdle       func()
+	madeProgress    bool  // a call has a new checkpoint
+	mustYield       bool  // a branch stopped although it could have continued
+	failure         error // the first bug or other reason that stops all branches
+	workingBranches int   // branches that have not ended, and wait neither for branches nor for a long backoff
 }
 
 // bugError blocks a run until a deploy fixes the cause.
@@ -69,11 +66,11 @@ var errRunEnded = errors.New("the run was terminated or deleted")
 
 // activate handles a wake event. An error makes the relay deliver the event again.
 func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) error {
-	a := &activation{Engine: e, ctx: ctx, event: event, began: time.Now(), workingBranches: 1, idle: make(chan struct{})}
+	a := &activation{Engine: e, ctx: ctx, event: event, began: time.Now(), workingBranches: 1, windingDown: make(chan struct{})}
 	e.executing.Store(event.ExecutionID, a)
 	defer e.executing.CompareAndDelete(event.ExecutionID, a)
 	a.stopping, _ = ctx.Value(stoppingKey{}).(<-chan struct{})
-	a.closeIdle = sync.OnceFunc(func() { close(a.idle) })
+	a.windDown = sync.OnceFunc(func() { close(a.windingDown) })
 	a.initial, a.readAt, a.readAtSystemTime = new(run), e.now(), time.Now()
 	if err := e.runs.Load(ctx, event.ExecutionID, a.initial); err != nil { // Update could use a cached, outdated snapshot
 		return err
@@ -139,7 +136,7 @@ func (a *activation) fail(cause error) {
 	if a.failure == nil {
 		a.failure = cause
 	}
-	a.closeIdle()
+	a.windDown()
 }
 
 // hasFailed reports whether a failure was recorded, and records the end of the lease as one.
@@ -182,7 +179,7 @@ func (a *activation) addWorkingBranches(n int) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	if a.workingBranches += n; a.workingBranches == 0 {
-		a.closeIdle()
+		a.windDown()
 	}
 }
 
@@ -213,8 +210,8 @@ func (a *activation) reload() (*run, error) {
 	if errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.id.generation) {
 		return nil, errRunEnded
 	}
-	if err == nil && r.isSuspended() {
-		a.isOvertaken.Store(true)
+	if err == nil && r.isSuspended() { // another activation has committed
+		a.windDown()
 	}
 	return r, err
 }

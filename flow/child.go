@@ -74,7 +74,7 @@ func unfinishedChildren(checkpoints []*checkpoint) (children []Pending) {
 func (c *Context) startChild(q *queue, child *run) *checkpoint {
 	a := c.activation
 	cp, since := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}, a.now()
-	if state, _ := a.callStateOrNew(cp.name); c.isCancelPending() && (c.mayCancelStep || state.Cancelled) {
+	if state, _ := a.callStateOrNew(cp.name); c.isCancelPending() && c.mayCancelStep || state.Cancelled {
 		return c.cancelStep(cp.name, state)
 	}
 	c.beforeEffect()

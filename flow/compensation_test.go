@@ -11,7 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // effectLog records the steps that have had an effect.
@@ -169,5 +171,51 @@ func TestDeferredCompensationDoesNotRunAfterGoexit(t *testing.T) {
 		f.drain(e)
 		f.requireStatus(e, "r", "RETRYING")
 		require.Empty(t, log.all())
+	})
+}
+
+func TestCancelledBranchCompensatesWhileASiblingRetries(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		var log effectLog
+		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return 50 * time.Millisecond }}})
+		e.SetTimeSlice(time.Hour)
+		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
+			return 0, flow.Parallel(c, func(c *flow.Context) error {
+				_ = flow.Do(c, "reserve", log.step("reserve"))
+				err := flow.Do(c, "ship", log.step("ship"))
+				return errors.Join(err, flow.Do(c, "release", log.step("release")))
+			}, func(c *flow.Context) error {
+				return flow.Do(c, "charge", func(context.Context) error { return errors.New("503") }, flow.StepOptions{IgnoreCancel: true})
+			})
+		}), "r", 0)
+		require.NoError(t, e.Cancel(f.ctx(), "r"))
+		f.run(e)
+		require.Eventually(t, func() bool { return len(log.all()) == 2 }, mongotest.Timeout, 20*time.Millisecond)
+		require.Equal(t, []string{"reserve", "release"}, log.all())
+	})
+}
+
+func TestStepWhoseCancellationIsCommittedIsNotAttemptedAfterADeploy(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		var log effectLog
+		var activations atomic.Int32
+		var isDeployed atomic.Bool
+		e := f.engine(flow.Options{})
+		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
+			if activations.Add(1) > 1 && !isDeployed.Load() {
+				panic("holds the run between the two phases")
+			}
+			_ = flow.Do(c, "reserve", log.step("reserve"))
+			if isDeployed.Load() {
+				_ = flow.Do(c, "audit", log.step("audit"))
+				_ = flow.Do(c, "metrics", log.step("metrics")) // best effort
+			}
+			return 0, flow.Do(c, "charge", log.step("charge"))
+		}), "r", 0)
+		require.NoError(t, e.Cancel(f.ctx(), "r"))
+		f.drain(e)
+		isDeployed.Store(true)
+		f.clock.RunFor(t, time.Minute, e)
+		require.NotContains(t, log.all(), "charge", "%v", f.checkpoints(e, "r"))
 	})
 }

@@ -122,7 +122,7 @@ func (c *Context) yieldIfDue() {
 
 // beforeEffect ends the branch unless it may start a step or a child.
 func (c *Context) beforeEffect() {
-	if c.activation.isOvertaken.Load() {
+	if isClosed(c.activation.windingDown) {
 		c.yield()
 	}
 	c.yieldIfDue()
@@ -206,8 +206,8 @@ func (c *Context) store(cp *checkpoint) *checkpoint {
 	stored, err := c.activation.checkpoints.insert(ctx, c.activation.id, cp)
 	c.stopIf(err)
 	c.activation.recordStored(stored)
-	if c.mayCancelStep = stored == cp; stored != cp {
-		c.activation.isOvertaken.Store(true)
+	if c.mayCancelStep = stored == cp; stored != cp { // the winner may hold the lease, and have undone the next step already
+		c.activation.windDown()
 	}
 	return stored
 }

@@ -52,8 +52,9 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 // function can undo its effects; see also StepOptions.IgnoreCancel. If no call follows, the run finishes normally.
 // A second Cancel changes nothing.
 //
-// A running step is not interrupted, and a step that a crashed process may have begun is attempted again first. So
-// a run that is cancelled before it begins still runs its first step. Children are not cancelled with their parent.
+// A running step is not interrupted, and delays the compensation of other branches. A step that a crashed process may
+// have begun is attempted again first, so a run that is cancelled before it begins still runs its first step. Children
+// are not cancelled with their parent.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Cancel(ctx context.Context, id string) error {
@@ -88,8 +89,9 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	if err != nil {
 		return err
 	}
-	return e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
-		if isFinished(r.Status) {
+	var terminated *run
+	err = e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
+		if terminated = r; isFinished(r.Status) {
 			return r.finishedError()
 		}
 		stored, err := e.runs.Inspect(ctx, id)
@@ -100,6 +102,10 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 		r.finish(ch, statusFailed, storable(cmp.Or(reason, "terminated")))
 		return nil
 	})
+	if err == nil {
+		e.waiters.notify(terminated)
+	}
+	return err
 }
 
 func pendingAndDeadEntries(stored *mongostore.Inspection) (entries []mongostore.Entry) {

@@ -86,7 +86,7 @@ func (a *activation) commit(o outcome) error {
 	a.readMu.Lock()
 	latest := *a.latest
 	a.readMu.Unlock()
-	for r := &latest; ; {
+	for r, droppedCalls := &latest, false; ; {
 		ch := mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 		a.applyOutcome(r, &ch, o, bug)
 		_, err := a.runs.Commit(a.ctx, r, ch)
@@ -96,7 +96,8 @@ func (a *activation) commit(o outcome) error {
 			return nil
 		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == statusDone:
 			o = outcome{returned: true, status: statusFailed, message: storable(err.Error())}
-		case errors.Is(err, mongostore.ErrTooLarge) && !r.Blocked.Pending:
+		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
+			droppedCalls = true
 			bug = &bugError{"the state of the pending calls does not fit the run: " + err.Error(), maxBugBackoff}
 			a.stateMu.Lock()
 			a.calls = maps.Clone(a.initial.Calls)

@@ -22,8 +22,8 @@ type Handle[Out any] struct {
 }
 
 // Result waits until the run has finished, and returns its result. It returns at once if this engine finishes the
-// run. Otherwise it polls after a tenth of the time waited so far, from 20 ms to 1 s. It keeps waiting while the
-// server is unavailable.
+// run. Otherwise it polls after a tenth of the time waited so far, from 20 ms to 1 s, but not while this engine
+// executes a run in the first second after its Start. It keeps waiting while the server is unavailable.
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
 // The last is wrapped with the cause if the run was RETRYING or could not be read.
@@ -72,7 +72,7 @@ func (e *Engine) awaitFinished(ctx context.Context, workflow, id string, created
 			err = nil
 		case <-poll.C:
 			poll.Reset(min(max(time.Since(began)/10, minResultPoll), maxResultPoll))
-			if _, isHere := e.executing.Load(id); isHere && time.Since(began) < maxResultPoll {
+			if _, isHere := e.executing.Load(id); isHere && time.Since(createdAt) < maxResultPoll {
 				continue // a short run ends with a notification; a long one may be terminated elsewhere
 			}
 			err = e.runs.Load(ctx, id, r)

@@ -9,7 +9,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	defer s.setIdle(a, false)
 	for {
 		isBackingOff := a.now().Before(s.state.Until) // no process begins an attempt then
-		if isPending := c.isCancelPending(); isPending && !s.IgnoreCancel && (c.mayCancelStep || isBackingOff || s.state.Cancelled) {
+		if isPending := c.isCancelPending(); s.state.Cancelled || isPending && !s.IgnoreCancel && (c.mayCancelStep || isBackingOff) {
 			return c.cancelStep(s.checkpointName, s.state)
 		}
 		if isBackingOff {
@@ -21,9 +21,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			return cp
 		}
 		if a.isPastTimeSlice() { // branches that only retry must not hold a worker throughout an outage
-			if s.setIdle(a, true); isClosed(a.idle) {
-				c.stop()
-			}
+			s.setIdle(a, true)
 		}
 	}
 }
@@ -34,6 +32,7 @@ func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	if !state.Cancelled {
 		state.Cancelled = true
 		c.activation.setPending(name, state)
+		c.activation.windDown()
 		c.yield()
 	}
 	return c.store(c.activation.stamp(&checkpoint{name: name, kind: kindCancelled, attempts: state.Attempts}, state.Since))
@@ -59,7 +58,7 @@ func (c *Context) awaitBackoff(s *step) {
 	select {
 	case <-timer.C:
 		return
-	case <-a.idle:
+	case <-a.windingDown:
 	case <-a.stopping:
 	case <-a.ctx.Done():
 	}

@@ -91,7 +91,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 }
 
 // wakeSchedules makes schedules compute their next time again, which an engine with older code may have set.
-func (e *Engine) wakeSchedules(ctx context.Context, ids ...string) error {
+func (e *Engine) wakeSchedules(ctx context.Context, ids ...string) (failures error) {
 	for _, id := range ids {
 		err := e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
 			if isFinished(r.Status) || r.DefinitionID != id {
@@ -101,8 +101,8 @@ func (e *Engine) wakeSchedules(ctx context.Context, ids ...string) error {
 			return nil
 		})
 		if unlessRunEnded(err) != nil && !errors.Is(err, mongostore.ErrNotFound) {
-			return err
+			failures = errors.Join(failures, err)
 		}
 	}
-	return nil
+	return failures
 }

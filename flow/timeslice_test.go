@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -66,6 +68,88 @@ func TestRetryStateOfManyBranchesFitsTheRun(t *testing.T) {
 				return flow.Do(c, fmt.Sprint(i), func(context.Context) error { return mongostore.RetryAfter(time.Hour, page) })
 			})
 		}), "r", 4200)
+		f.drain(e)
+		f.requireStatus(e, "r", "RETRYING")
+	})
+}
+
+func TestCancelEndsTheRetriesOfAStepWhoseAttemptsOutlastTheTimeSlice(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		const slice = 200 * time.Millisecond
+		e := f.engine(flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return time.Minute }}})
+		e.SetTimeSlice(slice)
+		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
+			return 0, flow.Do(c, "export", func(context.Context) error { time.Sleep(slice); return errors.New("timed out") })
+		}), "r", 0)
+		require.NoError(t, e.Cancel(f.ctx(), "r"))
+		f.clock.RunFor(t, 5*time.Minute, e)
+		f.requireStatus(e, "r", "CANCELLED")
+	})
+}
+
+func TestBranchKeepsRetryingWhileASiblingThatOnceFailedWorks(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		const slice = 300 * time.Millisecond
+		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return 10 * time.Millisecond }}})
+		e.SetTimeSlice(slice)
+		var copies, pings atomic.Int32
+		copying, pinged := make(chan struct{}), make(chan struct{})
+		run := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (retried bool, err error) {
+			err = flow.Parallel(c, func(c *flow.Context) error {
+				err := flow.Do(c, "connect", func(context.Context) error {
+					if copies.Add(1) == 1 {
+						time.Sleep(slice)
+						return errors.New("503")
+					}
+					close(copying)
+					time.Sleep(100 * time.Millisecond)
+					return nil
+				})
+				if err != nil {
+					return err
+				}
+				retried, err = flow.Step(c, "long copy", func(context.Context) (bool, error) {
+					select {
+					case <-pinged:
+						return true, nil
+					case <-f.ctx().Done():
+						return false, nil
+					}
+				})
+				return err
+			}, func(c *flow.Context) error {
+				return flow.Do(c, "ping", func(context.Context) error {
+					if <-copying; pings.Add(1) == 1 {
+						return errors.New("503")
+					}
+					close(pinged)
+					return nil
+				})
+			})
+			return retried, err
+		}), "r", 0)
+		f.run(e)
+		require.True(t, result(f, run), "a backoff of 10 ms lasted until the sibling had finished")
+	})
+}
+
+func TestBugBlocksARunWhosePendingCallsDoNotFit(t *testing.T) {
+	mongotest.SkipIfShort(t, "runs 17,000 branches")
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		const n = 17000
+		e := f.engine(flow.Options{})
+		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
+			var asleep sync.WaitGroup
+			asleep.Add(n)
+			return 0, flow.ForEach(c, make([]int, n+1), n+1, func(c *flow.Context, i, _ int) error {
+				if i == n {
+					asleep.Wait()
+					panic("bug")
+				}
+				defer asleep.Done()
+				return flow.Sleep(c, fmt.Sprint(i, strings.Repeat("x", 1000)), time.Hour)
+			})
+		}), "r", 0)
 		f.drain(e)
 		f.requireStatus(e, "r", "RETRYING")
 	})

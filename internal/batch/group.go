@@ -50,7 +50,8 @@ type Config struct {
 	ReadOnly bool
 
 	// PrefersLargeBatches is for callers that each send a series of requests, and stay together if they share a
-	// command. Only one command is then in flight, and a straggler does not make the next burst start alone.
+	// command. Only a full batch then starts beside another command, and a straggler does not make the next burst
+	// start alone.
 	PrefersLargeBatches bool
 
 	// MaxInFlight is how many commands may be in flight before further requests are queued. More commands
@@ -100,7 +101,7 @@ func New[Request, Value any](sender Sender[Request, Value], cfg Config) *Group[R
 	}
 	limits := load{burstMemory: 1, maxInFlight: cmp.Or(cfg.MaxInFlight, max(4, 2*runtime.GOMAXPROCS(0))), slotTimeout: cmp.Or(cfg.SlotTimeout, 100*time.Millisecond)}
 	if cfg.PrefersLargeBatches {
-		limits.maxInFlight, limits.burstMemory = 1, 8
+		limits.oneAtATime, limits.burstMemory = true, 8
 	}
 	return &Group[Request, Value]{cfg: cfg, sender: sender, load: limits}
 }

@@ -186,7 +186,7 @@ func TestAbandonedReadIsCancelled(t *testing.T) {
 	})
 }
 
-func TestGroupThatPrefersLargeBatchesHasOneCommandInFlight(t *testing.T) {
+func TestGroupThatPrefersLargeBatchesStartsOnlyFullOnesConcurrently(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := newGroupFixture(t, 0)
@@ -198,7 +198,9 @@ func TestGroupThatPrefersLargeBatchesHasOneCommandInFlight(t *testing.T) {
 		require.Empty(t, f.call(9))
 		shared = f.answer(shared...)
 		require.Equal(t, []int{9}, sizes(shared))
-		f.answer(shared...)
+		full := f.call(maxBatchSize)
+		require.Equal(t, []int{maxBatchSize}, sizes(full))
+		f.answer(slices.Concat(shared, full)...)
 		lone := f.call(1) // the fake clock stands still, so no timer sends it
 		require.Equal(t, []int{1}, sizes(lone))
 		f.answer(lone...)

@@ -14,7 +14,8 @@ const minShareOfLoad = 4
 type load struct {
 	maxInFlight int
 	slotTimeout time.Duration
-	burstMemory int // how many single requests in a row show that the load is low again
+	oneAtATime  bool // only a full batch may start while a command is in flight
+	burstMemory int  // how many single requests in a row show that the load is low again
 
 	inFlight       []*command    // commands that started less than slotTimeout ago, oldest first
 	expectedBursts int           // positive after a shared command, because the next request is then unlikely to be alone
@@ -43,7 +44,8 @@ func (l *load) mayStart(n int) bool {
 	for _, c := range l.inFlight {
 		requests += c.requests
 	}
-	return len(l.inFlight) < l.maxInFlight && (n*minShareOfLoad > requests || n >= maxBatchSize)
+	hasFairShare := n*minShareOfLoad > requests && (!l.oneAtATime || requests == 0)
+	return len(l.inFlight) < l.maxInFlight && (hasFairShare || n >= maxBatchSize)
 }
 
 // untilOldestStalls returns how much longer the oldest command counts as in flight. There must be one.

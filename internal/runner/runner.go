@@ -44,8 +44,8 @@ type Config struct {
 	Suspects                         *Suspects
 	Logger                           *slog.Logger
 
-	// MinClaimInterval is the least time between the starts of two claims while a worker is busy, so that work
-	// that arrives meanwhile shares the commands of one claim.
+	// MinClaimInterval delays a claim while a worker is busy, until this long after the previous one began. Work
+	// that arrives meanwhile shares the commands of one claim. A backlog is claimed without this delay.
 	MinClaimInterval time.Duration
 	// IdleDelay, if not nil, chooses how long to sleep after a poll that found no work, given the default.
 	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
