@@ -3,6 +3,7 @@ package monitor
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 )
 
 // runSnapshot holds the stored fields of a run that flow.Description lacks.
@@ -61,8 +62,12 @@ func expandRunValues(snapshot []byte) []byte {
 
 func expandRunValue(fields map[string]json.RawMessage, name string) {
 	var v runValue
-	if json.Unmarshal(fields[name], &v) == nil && json.Valid([]byte(v.JSON)) {
+	switch {
+	case json.Unmarshal(fields[name], &v) != nil:
+	case json.Valid([]byte(v.JSON)):
 		fields[name] = json.RawMessage(v.JSON)
+	case v.Binary != nil: // in base64, it would slip past Options.Payload
+		fields[name] = fmt.Appendf(nil, `"%d bytes, encoded by Config.Codec"`, len(v.Binary))
 	}
 }
 

@@ -2,6 +2,7 @@ package monitor_test
 
 import (
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -215,4 +216,32 @@ func TestDamagedRunKeepsAPage(t *testing.T) {
 	_, err := runs.Client.Database(runs.Database).Collection("flow_checkpoints").UpdateMany(t.Context(), bson.M{}, bson.M{"$set": bson.M{"kind": "odd"}})
 	require.NoError(t, err)
 	require.Regexp(t, `Damaged document.* unknown kind "odd"`, visibleText(t, pages, runURL("r")))
+}
+
+// readableCodec stands in for a custom codec that does not encrypt.
+type readableCodec struct{}
+
+func (readableCodec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
+func (readableCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
+
+func TestValuesOfACustomCodecCanBeRedacted(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, readableCodec{})
+	runs.Start(t, "r", "secret", func(c *flow.Context, in any) (any, error) {
+		_, err := waitForGo(c, nil)
+		return in, err
+	})
+	for _, name := range []string{"unread", "go"} {
+		require.NoError(t, runs.Engine.Signal(t.Context(), "r", name, "secret", ""))
+	}
+	runs.Drain(t)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Payload: func(p monitor.Payload) string {
+		return strings.ReplaceAll(string(p.Data), "secret", "hidden")
+	}})
+	require.Contains(t, visibleText(t, pages, runURL("r")), `Input "hidden"`)
+	for _, address := range []string{runURL("r"), "/?text=state&id=r"} {
+		body := monitortest.Get(t, pages, address).Body
+		require.NotContains(t, body, base64.StdEncoding.EncodeToString([]byte(`"secret"`)), address)
+		require.Equal(t, 3, strings.Count(body, "8 bytes, encoded by Config.Codec"), address)
+	}
 }
