@@ -16,7 +16,7 @@ import (
 var runConfirmations = map[string]string{
 	"signalled": "The signal was sent.",
 	"cancelled": "The run was asked to cancel. It may still run steps to undo its effects.",
-	"resumed":   "The run's failed or dead-lettered work is due again.",
+	"resumed":   "If the run had failed or dead-lettered work, it is due again.",
 }
 
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {

@@ -137,6 +137,15 @@ func TestResumeRun(t *testing.T) {
 	}
 }
 
+func TestResumeFromAStalePageClaimsNoWork(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, waitForGo)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	reply := post(t, pages, runURL("r"), url.Values{"do": {"resume run"}, "entry": {"r"}})
+	require.Regexp(t, "If the run had failed or dead-lettered work.*WAITING", visibleText(t, pages, "/"+reply.Header.Get("Location")))
+}
+
 func TestRunIsResumableAfterItsEntryIsDeadLettered(t *testing.T) {
 	t.Parallel()
 	runs := monitortest.NewRuns(t, nil)
