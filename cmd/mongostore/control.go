@@ -16,7 +16,7 @@ import (
 type runChange struct {
 	commandName, effectDescription string // as in plannedChange
 	// check reports whether the run needs the change. It lets a dry run fail as the change would.
-	check   func(run *mongostore.Inspection) (needed bool, err error)
+	check   func(ctx context.Context, e *flow.Engine, run *mongostore.Inspection) (needed bool, err error)
 	perform func(ctx context.Context, e *flow.Engine) error
 }
 
@@ -34,7 +34,7 @@ func (a *app) changeRun(ctx context.Context, id string, c runChange) error {
 	case run.Summary.Err != nil:
 		return run.Summary.Err
 	}
-	needed, err := c.check(run)
+	needed, err := c.check(ctx, x.engine, run)
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (a *app) changeRun(ctx context.Context, id string, c runChange) error {
 	return a.applyChange(ctx, change)
 }
 
-func checkUnfinished(run *mongostore.Inspection) (needed bool, err error) {
+func checkUnfinished(_ context.Context, _ *flow.Engine, run *mongostore.Inspection) (needed bool, err error) {
 	if s := run.Summary; !s.FinishedAt.IsZero() {
 		return false, &exitError{exitProblemFound, "run " + shellQuoteID(s.ID) + " has finished as " + s.Status, ""}
 	}
@@ -72,11 +72,17 @@ func signalCommand(flags *flag.FlagSet) commandFunc {
 		}
 		return a.changeRun(ctx, id, runChange{
 			commandName: "signal", effectDescription: "get the signal " + shellQuoteID(name),
-			check: func(run *mongostore.Inspection) (bool, error) {
+			check: func(ctx context.Context, e *flow.Engine, run *mongostore.Inspection) (bool, error) {
 				if *key != "" {
-					return true, nil // a repeated key succeeds even if the run has finished since
+					switch isRepeat, err := e.Store().IsProcessed(ctx, id, *key); {
+					case err != nil:
+						return false, err
+					case isRepeat: // succeeds even if the run has finished since
+						a.logf("the run has already had a signal with the key %s", shellQuoteID(*key))
+						return false, nil
+					}
 				}
-				return checkUnfinished(run)
+				return checkUnfinished(ctx, e, run)
 			},
 			perform: func(ctx context.Context, e *flow.Engine) error {
 				err := e.Signal(ctx, id, name, payload, *key)
@@ -133,10 +139,10 @@ func resumeCommand(*flag.FlagSet) commandFunc {
 }
 
 // checkResumable accepts every FAILED run, because only Engine.Resume knows whether it can be reopened.
-func checkResumable(run *mongostore.Inspection) (needed bool, err error) {
+func checkResumable(ctx context.Context, e *flow.Engine, run *mongostore.Inspection) (needed bool, err error) {
 	if len(run.Dead) > 0 || run.Summary.Status == statusRetrying || run.Summary.Status == statusFailed {
 		return true, nil
 	}
-	_, err = checkUnfinished(run)
+	_, err = checkUnfinished(ctx, e, run)
 	return false, err
 }

@@ -31,9 +31,8 @@ func TestSignal(t *testing.T) {
 	s := newFlowFixture(t, mongostore.Config{Prefix: "app_"}, "slow")
 	s.start(t, "a", "b")
 	const flags = " -prefix app_ -queue slow -yes"
-	for range 2 {
-		s.requireRun(t, `signal a approval {"by":"$ann"} -key k`+flags, exitOK, "signal: 1 of 1 run\n")
-	}
+	s.requireRun(t, `signal a approval {"by":"$ann"} -key k`+flags, exitOK, "signal: 1 of 1 run\n")
+	s.requireRun(t, "signal a approval -key k -json"+flags, exitOK, "already had a signal with the key k", `"found":0,"done":0`)
 	require.Equal(t, 1, s.describe(t, "a").UnreadSignals)
 	s.requireRun(t, "signal b "+unprintable+flags, exitOK)
 	s.requireRun(t, "signal b approval -json"+flags, exitOK, `{"action":"signal","found":1,"done":1}`)
@@ -45,7 +44,7 @@ func TestSignal(t *testing.T) {
 		require.Equal(t, want, got)
 	}
 	s.requireRun(t, "signal a approval -key k"+flags, exitOK)
-	s.requireRun(t, "signal a approval -key other"+flags, exitProblemFound, `run has finished: "a" is DONE`)
+	s.requireRun(t, "signal a approval -key other -prefix app_ -queue slow", exitProblemFound, "run a has finished as DONE")
 	s.requireRun(t, "signal a approval"+flags, exitProblemFound, "run a has finished as DONE")
 
 	s.start(t, "full")
