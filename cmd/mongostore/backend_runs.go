@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"iter"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -15,6 +16,17 @@ const (
 	statusRetrying = "RETRYING"
 	statusFailed   = "FAILED"
 )
+
+// runSnapshot holds the stored fields of a run that flow.Description lacks.
+type runSnapshot struct {
+	FailedSteps []string `json:"failed_steps"` // the steps that Resume would retry
+}
+
+// parseRunSnapshot leaves out the fields that it cannot decode. The engine's methods report them.
+func parseRunSnapshot(data []byte) (s runSnapshot) {
+	_ = json.Unmarshal(data, &s)
+	return s
+}
 
 // runBackend is the backend of a queue of workflow runs. A failing step is not a failing entry: its run is RETRYING,
 // and waits for a timer. So stats and stuck report those runs in addition.

@@ -138,10 +138,12 @@ func resumeCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// checkResumable accepts every FAILED run, because only Engine.Resume knows whether it can be reopened.
 func checkResumable(ctx context.Context, e *flow.Engine, run *mongostore.Inspection) (needed bool, err error) {
-	if len(run.Dead) > 0 || run.Summary.Status == statusRetrying || run.Summary.Status == statusFailed {
+	if len(run.Dead) > 0 || run.Summary.Status == statusRetrying || len(parseRunSnapshot(run.Data).FailedSteps) > 0 {
 		return true, nil
+	}
+	if run.Summary.Status == statusFailed {
+		return false, &exitError{exitProblemFound, "run " + shellQuoteID(run.Summary.ID) + " has finished as FAILED", "only a run that ended with a failed step can be resumed"}
 	}
 	_, err = checkUnfinished(ctx, e, run)
 	return false, err

@@ -64,7 +64,10 @@ func TestCancelAndTerminate(t *testing.T) {
 	for _, line := range []string{"cancel a", "terminate a -yes", "resume a"} {
 		s.requireRun(t, line, exitProblemFound, "run a has finished as CANCELLED")
 	}
-	s.requireRun(t, "resume b -yes", exitProblemFound, "only a run that ended with a failed step can be resumed")
+	for _, line := range []string{"resume b", "resume b -yes"} {
+		s.requireRun(t, line, exitProblemFound, "only a run that ended with a failed step can be resumed")
+	}
+	require.NotContains(t, s.requireRun(t, "show -flow b", exitOK).out, "resume")
 
 	s.requireRun(t, "purge -flow -older 1h -yes", exitOK, "nothing to purge")
 	s.clock.Advance(2 * time.Hour)

@@ -30,7 +30,7 @@ func TestInspectRuns(t *testing.T) {
 	s.requireRun(t, "show -flow ok", exitOK, "why         waiting for signal approval#1\n", "step charge  result after 0s\n    \"receipt\"\n",
 		"signal approval#1  waiting for 0s, deadline in 2d\n", "1 unread signal\n")
 	s.requireRun(t, "show -flow retry", exitOK, "a step is failing", "step charge  1 attempt in 0s, retry in 1h\n    503")
-	s.requireRun(t, "show -flow fail", exitOK, "finished", "step charge  error after 0s\n    declined")
+	s.requireRun(t, "show -flow fail", exitOK, "`mongostore resume -flow`", "step charge  error after 0s\n    declined")
 	s.requireRun(t, "show -flow panic", exitOK, "blocked by a bug", "nil map")
 
 	at := func(d time.Duration) string { return s.now().Add(d).UTC().Format(time.RFC3339) }

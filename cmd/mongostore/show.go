@@ -36,7 +36,7 @@ func showCommand(*flag.FlagSet) commandFunc {
 		d := newExecutionDetails(inspection, a.now())
 		readErr := inspection.Summary.Err // reported after the parts that could be read
 		if readErr == nil && x.engine != nil {
-			readErr = d.addRun(ctx, x.engine, a.now())
+			readErr = d.addRun(ctx, a, x.engine)
 		}
 		if a.jsonOutput {
 			err = a.printJSON(d)

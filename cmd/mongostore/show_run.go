@@ -35,7 +35,7 @@ type pendingCall struct {
 }
 
 // addRun adds the checkpoints and pending calls of the run that d describes.
-func (d *executionDetails) addRun(ctx context.Context, e *flow.Engine, now time.Time) error {
+func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) error {
 	run, err := e.Describe(ctx, d.ID)
 	if err != nil {
 		return err
@@ -49,15 +49,17 @@ func (d *executionDetails) addRun(ctx context.Context, e *flow.Engine, now time.
 	for _, call := range run.Pending {
 		d.PendingCalls = append(d.PendingCalls, pendingCall(call))
 	}
-	d.Why = d.runWaitReason(now)
+	d.Why = d.runWaitReason(a)
 	return nil
 }
 
 // runWaitReason is waitReason in terms of workflows.
-func (d executionDetails) runWaitReason(now time.Time) string {
-	switch {
+func (d executionDetails) runWaitReason(a *app) string {
+	switch now := a.now(); {
 	case len(d.Dead) > 0:
 		return "dead-lettered; fix the cause, then resume the run"
+	case len(parseRunSnapshot(d.State).FailedSteps) > 0:
+		return "a step failed; fix the cause, then use `mongostore " + a.withQueue("resume") + "`"
 	case !d.RunningSince.IsZero():
 		return "a step is still running after " + formatDuration(now.Sub(d.RunningSince)) + " and may be hung"
 	case d.LeasedUntil.After(now):
