@@ -20,6 +20,10 @@ const (
 // runSnapshot holds the stored fields of a run that flow.Description lacks.
 type runSnapshot struct {
 	FailedSteps []string `json:"failed_steps"` // the steps that Resume would retry
+	Calls       map[string]struct {
+		Signal  string `json:"signal"`
+		Pending bool   `json:"pending"`
+	} `json:"calls"`
 }
 
 // parseRunSnapshot leaves out the fields that it cannot decode. The engine's methods report them.

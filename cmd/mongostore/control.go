@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"unicode/utf8"
 
@@ -82,6 +84,7 @@ func signalCommand(flags *flag.FlagSet) commandFunc {
 						return false, nil
 					}
 				}
+				a.noteOtherAwaitedSignals(run, name)
 				return checkUnfinished(ctx, e, run)
 			},
 			perform: func(ctx context.Context, e *flow.Engine) error {
@@ -93,6 +96,21 @@ func signalCommand(flags *flag.FlagSet) commandFunc {
 				return err
 			},
 		})
+	}
+}
+
+// noteOtherAwaitedSignals points out a name that may be misspelled. That is no error, because a signal may come early.
+func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
+	var awaited []string
+	for _, call := range parseRunSnapshot(run.Data).Calls {
+		if call.Pending && call.Signal != "" {
+			awaited = append(awaited, shellQuoteID(call.Signal))
+		}
+	}
+	isSuspended := run.Summary.Status == statusWaiting || run.Summary.Status == statusRetrying
+	if isSuspended && len(awaited) > 0 && !slices.Contains(awaited, shellQuoteID(name)) {
+		slices.Sort(awaited)
+		a.logf("the run is waiting for the signal %s, not for %s", strings.Join(awaited, " or "), shellQuoteID(name))
 	}
 }
 

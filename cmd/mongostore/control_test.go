@@ -34,8 +34,9 @@ func TestSignal(t *testing.T) {
 	s.requireRun(t, `signal a approval {"by":"$ann"} -key k`+flags, exitOK, "signal: 1 of 1 run\n")
 	s.requireRun(t, "signal a approval -key k -json"+flags, exitOK, "already had a signal with the key k", `"found":0,"done":0`)
 	require.Equal(t, 1, s.describe(t, "a").UnreadSignals)
-	s.requireRun(t, "signal b "+unprintable+flags, exitOK)
-	s.requireRun(t, "signal b approval -json"+flags, exitOK, `{"action":"signal","found":1,"done":1}`)
+	s.requireRun(t, "signal b "+unprintable+flags, exitOK, "the run is waiting for the signal approval, not for ")
+	r := s.requireRun(t, "signal b approval -json"+flags, exitOK, `{"action":"signal","found":1,"done":1}`)
+	require.NotContains(t, r.err, "is waiting for")
 	s.drain(t)
 	for id, want := range map[string]any{"a": map[string]any{"by": "$ann"}, "b": nil} {
 		require.Equal(t, "DONE", s.describe(t, id).Summary.Status)
