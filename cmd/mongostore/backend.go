@@ -74,6 +74,8 @@ func (e pendingOrDeadEntry) withoutPayload() pendingOrDeadEntry {
 func (e pendingOrDeadEntry) statusSummary(a *app) string {
 	var words []string
 	switch {
+	case e.Kind == "run" && e.Target == blockedCallName:
+		words = append(words, "blocked")
 	case e.Kind == "run":
 		words = append(words, "retrying at "+shellQuoteID(e.Target))
 	case e.Target != "" && e.Kind != "timer": // a timer's Target is its name, which the printed ID already contains

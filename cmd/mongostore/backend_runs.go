@@ -17,6 +17,9 @@ const (
 	statusFailed   = "FAILED"
 )
 
+// blockedCallName is the ActivePath of a run that a bug blocks.
+const blockedCallName = "blocked"
+
 // runSnapshot holds the stored fields of a run that flow.Description lacks.
 type runSnapshot struct {
 	FailedSteps []string `json:"failed_steps"` // the steps that Resume would retry

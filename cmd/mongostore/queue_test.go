@@ -25,7 +25,7 @@ func TestInspectRuns(t *testing.T) {
 	s.requireRun(t, "list -flow -status WAITING", exitOK, "WAITING  order       ok\n")
 	s.requireRun(t, "stats -flow", exitOK, "2  runs with a failing step", "see mongostore stuck -flow")
 	s.requireRun(t, "stats -flow -json", exitOK, `"retrying":2`)
-	s.requireRun(t, "stuck -flow", exitOK, "panic  retrying at blocked\n", "retry  retrying at 'step charge'\n    503\\x1b")
+	s.requireRun(t, "stuck -flow", exitOK, "panic  blocked\n", "retry  retrying at 'step charge'\n    503\\x1b")
 	s.requireRun(t, "stuck -flow -json -limit 1", exitOK, `{"id":"panic","kind":"run","execution":"panic","target":"blocked"`, "truncated")
 	s.requireRun(t, "show -flow ok", exitOK, "why         waiting for signal approval#1\n", "step charge  result after 0s\n    \"receipt\"\n",
 		"signal approval#1  waiting for 0s, deadline in 2d\n", "1 unread signal\n")

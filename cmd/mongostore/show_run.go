@@ -68,7 +68,7 @@ func (d executionDetails) runWaitReason(a *app) string {
 		return "the run was interrupted, and an engine will continue it"
 	case len(d.Pending) > 0 && !d.Pending[0].DueAt.After(now):
 		return "due but unclaimed; check that an engine runs this queue"
-	case d.Status == statusRetrying && d.ActivePath == "blocked":
+	case d.Status == statusRetrying && d.ActivePath == blockedCallName:
 		return "blocked by a bug until a deploy fixes it"
 	case d.Status == statusRetrying:
 		return "a step is failing and will be retried"
