@@ -55,7 +55,11 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, 
 	default:
 		x.addFinding(severityBad, "work has been due for "+formatDuration(overdue)+" although workers are active", "run `mongostore watch"+storeFlag+"`; if the backlog does not shrink, add workers or processes")
 	}
-	if n := s.countByName("long_running"); n > 0 {
+	if n := s.countByName("long_running"); n > 0 && x.useFlow {
+		x.addFinding(severityBad, pluralize(n, "run has", "runs have")+" been executing for longer than flow.Options.StuckAfter and may be hung",
+			"run `mongostore stuck"+storeFlag+"` to find the run, take a goroutine dump of the process, then restart it. "+
+				"Give the step a StepOptions.Timeout that it respects, or raise flow.Options.StuckAfter if it needs this long")
+	} else if n > 0 {
 		x.addFinding(severityBad, pluralize(n, "handler has", "handlers have")+" been running longer than StuckAfter and may be hung",
 			"run `mongostore stuck"+storeFlag+"` to find the entry, take a goroutine dump of the process, then restart it. "+
 				"Give the handler a timeout that it respects, or raise StuckAfter if it needs this long")

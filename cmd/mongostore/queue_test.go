@@ -154,7 +154,7 @@ func TestDoctorOnQueue(t *testing.T) {
 	s.requireRun(t, "show -queue slow late", exitOK, "a step is still running after 1h")
 	require.NoError(t, runs.Indexes().DropOne(t.Context(), "status_id"))
 	found := s.doctorFindings(t)
-	require.Regexp(t, `^.*is missing index status_id.*call Engine.Setup.*\n.*longer than StuckAfter.*stuck -queue slow.*\n$`, found["bad"])
+	require.Regexp(t, `^.*is missing index status_id.*call Engine.Setup.*\n.*1 run has been executing for longer than flow.Options.StuckAfter.*stuck -queue slow.*StepOptions.Timeout.*\n$`, found["bad"])
 }
 
 func TestDoctorChecksShardKeyOfCheckpoints(t *testing.T) {
