@@ -24,15 +24,18 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	if w == nil || w.engine.cfg.Database != a.cfg.Database || w.engine.cfg.Prefix != a.cfg.Prefix {
 		c.blockIfInvalid("RunChild", invalid("w", "must be a workflow whose engine uses the same store"))
 	}
-	// The child may notify before its start has a checkpoint, and be deleted since.
 	started, cp := c.replay(startPrefix+id), c.replay(childCheckpointName(id))
-	if started == nil && cp == nil {
+	switch {
+	case started != nil:
+	case cp != nil: // the child notified before its start had a checkpoint, and may have been deleted since
+		started = c.store(&checkpoint{name: startPrefix + id, kind: kindResult, attempts: 1, at: cp.at.Add(-cp.duration), seq: cp.seq - 1})
+	default:
 		input, err := encodeInput[In](w.engine, id, in)
 		c.blockIfInvalid("RunChild", err)
 		started = c.startChild(w.engine.queue, a.newRun(w.name, id, input))
 	}
 	switch {
-	case started != nil && started.kind != kindResult:
+	case started.kind != kindResult:
 		cp = started
 	case cp == nil:
 		cp = c.awaitChild(childCheckpointName(id), started.at)

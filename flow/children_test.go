@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -284,5 +285,24 @@ func TestManyChildrenWithLargeResultsFinishOnOneWorker(t *testing.T) {
 		for i, size := range sizes {
 			require.Equal(t, 10_000+i, size)
 		}
+	})
+}
+
+func TestParentRecordsTheStartOfAChildThatNotifiedFirst(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		parents, children := f.engine(flow.Options{}), f.engine(flow.Options{Queue: "children"})
+		child := flow.Register(children, "child", func(_ *flow.Context, n int) (int, error) { return 2 * n, nil })
+		run := start(f, flow.Register(parents, "parent", func(c *flow.Context, n int) (int, error) { return flow.RunChild(c, child, "c", n) }), "p", 21)
+		f.drain(parents)
+		_, err := f.client.Database(f.db).Collection("flow_checkpoints").DeleteMany(t.Context(), bson.M{}) // as after a crash before the insert
+		require.NoError(t, err)
+		f.drain(children)
+		require.NoError(t, children.Delete(t.Context(), "c"))
+
+		f.drain(parents)
+		require.Equal(t, 42, result(f, run))
+		require.Equal(t, []string{"start c: result", "child c: result"}, f.checkpoints(parents, "p"))
+		_, err = children.Describe(t.Context(), "c")
+		require.ErrorIs(t, err, mongostore.ErrNotFound, "the child must not start again")
 	})
 }
