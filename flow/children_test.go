@@ -269,6 +269,9 @@ func TestInvalidChildBlocksItsParent(t *testing.T) {
 func TestManyChildrenWithLargeResultsFinishOnOneWorker(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		sizes := make([]int, mongotest.Scale(1000, 110))
+		if f.server.IsSharded() { // 1,000 take minutes there
+			sizes = sizes[:110]
+		}
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Workers: 1})
 		child := flow.Register(e, "child", func(_ *flow.Context, i int) (string, error) { return strings.Repeat("x", 10_000+i), nil })
 		run := start(f, registerProcedure(e, "parent", func(c *flow.Context) error {

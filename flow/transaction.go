@@ -23,6 +23,12 @@ func (t *attempt) callInTransaction(ctx context.Context) error {
 	var fnErr, insertErr error
 	aborts := 0
 	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
+		// The abort shows in the insert, or behind a router only in the commit.
+		if cp != nil && (insertErr == nil || mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction)) {
+			if aborts++; aborts == maxUnexplainedAborts {
+				return errors.New("the server keeps aborting the transaction")
+			}
+		}
 		insertErr = nil
 		if cp, fnErr = t.callFunction(ctx); fnErr != nil {
 			return fnErr
@@ -33,11 +39,7 @@ func (t *attempt) callInTransaction(ctx context.Context) error {
 		}
 		ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
 		defer cancel()
-		if _, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id)); mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction) {
-			if aborts++; aborts == maxUnexplainedAborts {
-				return errors.New(insertErr.Error()) // without the label that causes a retry
-			}
-		}
+		_, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))
 		return insertErr
 	})
 	switch timedOut := ctx.Err() != nil && a.ctx.Err() == nil; {
