@@ -79,3 +79,18 @@ func TestStoredRunsContinue(t *testing.T) {
 		require.Equal(t, time.Date(2024, 1, 1, 2, 0, 0, 0, time.UTC), page.Items[0].FinishedAt)
 	})
 }
+
+func TestDescribeReportsDamagedRunsAndCheckpoints(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		f.insertStoredRuns()
+		db := f.client.Database(f.db)
+		_, err := db.Collection("flow_checkpoints").UpdateMany(t.Context(), bson.M{"kind": "error"}, bson.M{"$set": bson.M{"kind": "unknown"}})
+		require.NoError(t, err)
+		_, err = db.Collection("flow_executions").UpdateByID(t.Context(), "pack-1", bson.M{"$set": bson.M{"data": `{"generation":1}`}})
+		require.NoError(t, err)
+		for _, id := range []string{"order-1", "pack-1"} {
+			_, err := f.engine(flow.Options{}).Describe(t.Context(), id)
+			require.ErrorIs(t, err, mongostore.ErrDamaged, id)
+		}
+	})
+}
