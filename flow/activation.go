@@ -171,8 +171,8 @@ func (a *activation) shouldYield(isOnlyBranch bool) bool {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	// The relay dead-letters an event after ten crashes, and cannot see checkpoints. A new event resets the count.
-	resetsCrashes := a.event.Attempt > 1 && a.madeProgress
-	return a.isStopping() || resetsCrashes || isOnlyBranch && a.isPastTimeSlice()
+	followsCrash := a.event.Attempt > 1
+	return a.isStopping() || a.madeProgress && (followsCrash || isOnlyBranch && a.isPastTimeSlice())
 }
 
 func (a *activation) addWorkingBranches(n int) {

@@ -154,3 +154,22 @@ func TestBugBlocksARunWhosePendingCallsDoNotFit(t *testing.T) {
 		f.requireStatus(e, "r", "RETRYING")
 	})
 }
+
+func TestRunWhoseReplayOutlastsTheTimeSliceStillFinishes(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		e.SetTimeSlice(0)
+		activations := 0
+		run := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
+			if activations++; activations > 10 {
+				return 0, errors.New("the run yields without progress")
+			}
+			if err := flow.Sleep(c, "none", 0); err != nil {
+				return 0, err
+			}
+			return flow.Step(c, "answer", func(context.Context) (int, error) { return 42, nil })
+		}), "run-1", 0)
+		f.drain(e)
+		require.Equal(t, 42, result(f, run))
+	})
+}
