@@ -27,7 +27,7 @@ type activation struct {
 	windDown    func()
 
 	readMu           sync.Mutex // held during a reload, which the branches share
-	latest           *run       // the latest read; replaced, and changed only for the commit
+	latest           *run       // the latest read; replaced, never changed
 	readAt           time.Time  // when that read began, by Config.Clock
 	readAtSystemTime time.Time
 

@@ -15,7 +15,7 @@ type StepOptions struct {
 	// negative, there is no limit. A crash may add attempts, and a panic is never the last one.
 	MaxAttempts int
 	// Timeout limits the ctx of one attempt, in real time. By default, or if it is negative, there is no limit. The
-	// engine always waits for the step to return, and keeps a result that arrives late.
+	// engine always waits for the step to return. It keeps a result that arrives late, except that of a Transaction.
 	Timeout time.Duration
 	// Backoff returns the delay after a failed attempt, given its number from 1. The default is a random delay (full
 	// jitter) whose limit starts at 200 ms and doubles up to 1 minute.
@@ -70,7 +70,8 @@ func Do(c *Context, name string, fn func(context.Context) error, opts ...StepOpt
 // Transaction is a Step whose writes are applied exactly once, because they commit in one transaction with its
 // checkpoint. fn must pass its ctx to each call, use the store's client, and return every server error. It may run
 // again after a write conflict, which does not count as an attempt. Otherwise the transaction is that of
-// outbox.Store.Transaction. On a standalone server, which has no transactions, the call blocks the run.
+// outbox.Store.Transaction. Keep slow work out of fn: the server aborts a transaction after 60 s by default, which
+// blocks the run. So does a standalone server, which has no transactions.
 func Transaction[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name, isTransaction: true}, fn, opts)
 }
