@@ -3,11 +3,8 @@ package flow
 import (
 	"fmt"
 	"maps"
-	"path/filepath"
 	"runtime"
 	"runtime/debug"
-	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -153,32 +150,6 @@ func (c *Context) beginCall() {
 	c.lastFailures = nil
 	if cause := unwindingCause(); cause != "" { // a deferred refund would be stored, and the fixed function would then ship
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
-	}
-}
-
-const goexitMessage = "the workflow called runtime.Goexit"
-
-// unwindingCause describes the panic or Goexit for which the caller runs as a deferred function, or returns "". Such a
-// panic cannot be recovered here, because only the deferred function itself may do that.
-func unwindingCause() string {
-	var pcs [64]uintptr
-	stack := pcs[:runtime.Callers(2, pcs[:])]
-	for i, pc := range stack {
-		switch runtime.FuncForPC(pc - 1).Name() {
-		case "runtime.Goexit":
-			return goexitMessage
-		case "runtime.gopanic":
-			return "panic at " + firstSiteOutsideRuntime(slices.Clone(stack[i:]))
-		}
-	}
-	return ""
-}
-
-func firstSiteOutsideRuntime(stack []uintptr) string {
-	for frames := runtime.CallersFrames(stack); ; {
-		if frame, more := frames.Next(); !more || !strings.HasPrefix(frame.Function, "runtime.") {
-			return fmt.Sprintf("%s:%d", filepath.Base(frame.File), frame.Line)
-		}
 	}
 }
 

@@ -58,7 +58,7 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Cancel(ctx context.Context, id string) error {
-	ctx, err := checkControlCall(ctx, id)
+	ctx, err := checkIDAndContext(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (e *Engine) Cancel(ctx context.Context, id string) error {
 	})
 }
 
-func checkControlCall(ctx context.Context, id string) (context.Context, error) {
+func checkIDAndContext(ctx context.Context, id string) (context.Context, error) {
 	if err := validateName("id", id); err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func checkControlCall(ctx context.Context, id string) (context.Context, error) {
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
-	ctx, err := checkControlCall(ctx, id)
+	ctx, err := checkIDAndContext(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func deadEntries(stored *mongostore.Inspection) (entries []mongostore.Entry) {
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {
-	ctx, err := checkControlCall(ctx, id)
+	ctx, err := checkIDAndContext(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -178,7 +178,7 @@ func (r *run) reopen(ch *mongostore.Changes) error {
 // Returns ErrNotFound, or ErrConflict if the run is unfinished or has yet to notify its parent.
 // Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Delete(ctx context.Context, id string) error {
-	ctx, err := checkControlCall(ctx, id)
+	ctx, err := checkIDAndContext(ctx, id)
 	if err != nil {
 		return err
 	}

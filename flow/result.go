@@ -55,7 +55,7 @@ func (e *Engine) awaitFinished(ctx context.Context, workflow, id string, created
 	if ctx.Value(stepKey{}) != nil {
 		return nil, invalid("ctx", "belongs to a step, which must not wait for a run; use RunChild")
 	}
-	ctx, err := checkControlCall(ctx, id)
+	ctx, err := checkIDAndContext(ctx, id)
 	if err != nil {
 		return nil, err
 	}

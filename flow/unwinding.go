@@ -1,0 +1,35 @@
+package flow
+
+import (
+	"fmt"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+)
+
+const goexitMessage = "the workflow called runtime.Goexit"
+
+// unwindingCause describes the panic or Goexit for which the caller runs as a deferred function, or returns "". Such a
+// panic cannot be recovered here, because only the deferred function itself may do that.
+func unwindingCause() string {
+	var pcs [64]uintptr
+	stack := pcs[:runtime.Callers(2, pcs[:])]
+	for i, pc := range stack {
+		switch runtime.FuncForPC(pc - 1).Name() {
+		case "runtime.Goexit":
+			return goexitMessage
+		case "runtime.gopanic":
+			return "panic at " + firstSiteOutsideRuntime(slices.Clone(stack[i:]))
+		}
+	}
+	return ""
+}
+
+func firstSiteOutsideRuntime(stack []uintptr) string {
+	for frames := runtime.CallersFrames(stack); ; {
+		if frame, more := frames.Next(); !more || !strings.HasPrefix(frame.Function, "runtime.") {
+			return fmt.Sprintf("%s:%d", filepath.Base(frame.File), frame.Line)
+		}
+	}
+}
