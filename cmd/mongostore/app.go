@@ -7,7 +7,6 @@ import (
 	"flag"
 	"io"
 	"slices"
-	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
@@ -42,13 +41,12 @@ type subcommand struct {
 	defineFlags  func(*flag.FlagSet) commandFunc
 }
 
-// changesRun reports whether the subcommand works only on a workflow run, and so implies -flow.
-func (c *subcommand) changesRun() bool { return strings.HasPrefix(c.argsSynopsis, "RUN") }
-
 // commandFunc runs a subcommand after its flags have been parsed.
 type commandFunc func(ctx context.Context, a *app, args []string) error
 
-var subcommands = []subcommand{
+var subcommands = slices.Concat(inspectionSubcommands, remedySubcommands)
+
+var inspectionSubcommands = []subcommand{
 	{"doctor", "", 0, 0, "check for common problems and suggest fixes", doctorCommand},
 	{"stats", "", 0, 0, "count pending, failing and dead-lettered entries", statsCommand},
 	{"stuck", "", 0, 0, "list failing and long-running entries with their last error", listStuckEntriesCommand},
@@ -56,14 +54,7 @@ var subcommands = []subcommand{
 	{"trace", "ID", 1, 1, "show the timeline of an execution", traceCommand},
 	{"list", "", 0, 0, "list executions by status, definition, parent or labels", listCommand},
 	{"dead", "", 0, 0, "list dead letters", listDeadLettersCommand},
-	{"requeue", "[ENTRY...]", 0, -1, "requeue dead letters for delivery, selected by ID or by cause", requeueCommand},
-	{"bury", "ENTRY...", 1, -1, "dead-letter pending entries, which unblocks the entries behind them", buryCommand},
-	{"purge", "", 0, 0, "delete old finished executions or outbox deliveries", purgeCommand},
 	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
-	{"signal", "RUN NAME [JSON]", 2, 3, "send a signal to a workflow run", signalCommand},
-	{"cancel", "RUN", 1, 1, "ask a workflow run to stop, which lets it undo its effects", cancelCommand},
-	{"terminate", "RUN", 1, 1, "make a workflow run fail at once, without undoing its effects", terminateCommand},
-	{"resume", "RUN", 1, 1, "retry a failing, blocked, dead-lettered or failed workflow run now", resumeCommand},
 }
 
 func (a *app) runCommandLine(ctx context.Context, args []string) error {
