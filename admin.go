@@ -25,7 +25,7 @@ import (
 type adminQueries struct{ *Store }
 
 func init() {
-	type queries = hook.ExecutionQueries[Store, Clock, Stats, PurgeOptions]
+	type queries = hook.ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, Inspection]
 	hook.Register(hook.Provider[Store, Relay, queries]{
 		OfStore:  func(s *Store) queries { return adminQueries{s} },
 		OfRunner: func(r *Relay) (*Store, queries) { return r.store, adminQueries{r.store} },
@@ -41,10 +41,11 @@ func (q adminQueries) Database() *mongo.Database {
 }
 
 // Pending returns all executions with pending entries, ordered by when each can next be claimed. An execution
-// can be claimed once it is due and its lease, if any, has ended.
+// can be claimed once it is due and its lease, if any, has ended. Paused executions are left out.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 	docs, err := q.findExecutionDocs(withoutSession(ctx), document.Query{
-		Filter: rawbson.Op("due_at", rawbson.Op("$exists", true)), Fields: bson.D{{Key: "due_at", Value: 1}, {Key: "lease", Value: 1}},
+		Filter: bson.D{{Key: "due_at", Value: rawbson.Op("$exists", true)}, {Key: "paused_at", Value: rawbson.Op("$exists", false)}},
+		Fields: bson.D{{Key: "due_at", Value: 1}, {Key: "lease", Value: 1}},
 	})
 	if err != nil {
 		return nil, wrapDriverError("list pending executions", "", err)

@@ -246,7 +246,7 @@ func (c claimableExecution) previousHolderMayHaveCrashed() bool {
 
 // selectClaimableExecutions returns the executions in docs that have due entries. It also updates the other documents,
 // so that later claims do not keep finding them:
-//   - A document that has nothing due, or is still leased, gets a corrected due_at.
+//   - A document that has nothing due, or is leased or paused, gets a corrected due_at.
 //   - A document with an invalid _id is excluded from all future claims.
 //
 // locked lists the executions whose due_at update timed out.
@@ -265,7 +265,7 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 		l, malformed := s.decodeLease(id, doc, now)
 		n := len(l.Outbox) + len(l.Spawns)
 		switch {
-		case stored.HasUntil && stored.Until > now, n+len(l.Timers)+len(malformed) == 0:
+		case stored.HasUntil && stored.Until > now, !pausedAt(doc).IsZero(), n+len(l.Timers)+len(malformed) == 0:
 			notDue = append(notDue, id)
 		default:
 			simple := len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries && (len(l.Timers) == 0 || l.observed.Timers != nil)

@@ -105,18 +105,23 @@ func (s *Store) executionExists(ctx context.Context, filter bson.D) (bool, error
 // updateWithRetry runs an update, and retries it once after an error that leaves the outcome unknown. The
 // update must be idempotent.
 func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) (matched int64, err error) {
-	for range 2 {
+	matched, _, err = s.updateAndResendOnce(ctx, filter, update)
+	return matched, err
+}
+
+// updateAndResendOnce is like updateWithRetry, and also reports whether it has sent the update twice.
+func (s *Store) updateAndResendOnce(ctx context.Context, filter bson.D, update any) (matched int64, resent bool, err error) {
+	for ; ; resent = true {
 		opCtx, cancel := s.withOpTimeout(ctx)
-		res, updateErr := s.executions.UpdateOne(opCtx, filter, update)
+		res, err := s.executions.UpdateOne(opCtx, filter, update)
 		cancel()
-		if updateErr == nil {
-			return res.MatchedCount, nil
+		if err == nil {
+			return res.MatchedCount, resent, nil
 		}
-		if err = updateErr; !writeMayHaveApplied(err) || ctx.Err() != nil {
-			break
+		if resent || !writeMayHaveApplied(err) || ctx.Err() != nil {
+			return 0, resent, err
 		}
 	}
-	return 0, err
 }
 
 // updateExecutions updates n executions in one command. See sharding.Routing.Updates for build.

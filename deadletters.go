@@ -148,19 +148,11 @@ func (s *Store) requeueDeadLetter(ctx context.Context, k entryKey) (moved bool, 
 		return false, err
 	}
 	dead, update := s.documentRules.Requeue(k.Key, now)
-	for resent := false; ; resent = true {
-		opCtx, cancel := s.withOpTimeout(ctx)
-		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(k.executionID), dead...), update)
-		cancel()
-		switch {
-		case err == nil && resent && res.MatchedCount == 0:
-			return s.executionExists(ctx, append(document.ByID(k.executionID), k.RequeuedCondition()))
-		case err == nil:
-			return res.MatchedCount == 1, nil
-		case !writeMayHaveApplied(err) || resent || ctx.Err() != nil:
-			return false, err
-		}
+	matched, resent, err := s.updateAndResendOnce(ctx, append(document.ByID(k.executionID), dead...), update)
+	if err == nil && resent && matched == 0 {
+		return s.executionExists(ctx, append(document.ByID(k.executionID), k.RequeuedCondition()))
 	}
+	return matched == 1, err
 }
 
 // DeadLetterOptions configures [Store.DeadLetters].
@@ -350,15 +342,6 @@ func (s *Store) Discard(ctx context.Context, entries ...Entry) (int, error) {
 
 func (s *Store) discardDeadLetter(ctx context.Context, key entryKey) (removed bool, err error) {
 	dead, update := document.Discard(key.Key)
-	for resent := false; ; resent = true {
-		opCtx, cancel := s.withOpTimeout(ctx)
-		res, err := s.executions.UpdateOne(opCtx, append(document.ByID(key.executionID), dead), update)
-		cancel()
-		if err == nil {
-			return resent || res.MatchedCount == 1, nil
-		}
-		if resent || !writeMayHaveApplied(err) || ctx.Err() != nil {
-			return false, err
-		}
-	}
+	matched, resent, err := s.updateAndResendOnce(ctx, append(document.ByID(key.executionID), dead), update)
+	return err == nil && (resent || matched == 1), err
 }

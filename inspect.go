@@ -85,7 +85,7 @@ func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 // Stats holds counts of a store's pending work.
 type Stats struct {
 	// Pending is the number of executions with pending entries, whether due now or later. It includes
-	// executions that are leased or backing off.
+	// executions that are leased, backing off or paused.
 	Pending int64
 	// Due is the number of executions that could be claimed now.
 	Due int64
@@ -100,6 +100,9 @@ type Stats struct {
 	// LongRunning is the number of leased executions whose current handler call has run for at least
 	// RelayConfig.StuckAfter and may be hanging. Store.Stuck lists them.
 	LongRunning int64
+	// Paused is the number of paused executions, with or without pending entries. They are neither Due nor
+	// BackingOff.
+	Paused int64
 }
 
 // Stats counts pending work and dead letters, using Config.Clock. It reads only the executions that have
@@ -129,6 +132,7 @@ func (s *Store) runPendingStatsPipeline(ctx context.Context, stages mongo.Pipeli
 	st.Leased, _ = rawbson.WholeNumber(counts.Lookup("leased"))
 	st.BackingOff, _ = rawbson.WholeNumber(counts.Lookup("backing"))
 	st.LongRunning, _ = rawbson.WholeNumber(counts.Lookup("running"))
+	st.Paused, _ = rawbson.WholeNumber(counts.Lookup("paused"))
 	if oldest, ok := document.ReadSeconds(counts.Lookup("oldest")); ok {
 		st.OldestDue = document.Time(oldest)
 	}
@@ -166,8 +170,11 @@ type Stuck struct {
 	LastError string
 	// Since is when the first attempt failed or its lease expired, or zero if unknown or none has failed.
 	Since time.Time
-	// RetryAt is when the backoff ends. It is zero if an attempt is running or can start immediately.
+	// RetryAt is when the backoff ends. It is zero if an attempt is running or can start immediately, or if the
+	// execution is paused.
 	RetryAt time.Time
+	// PausedAt is when the execution was paused, or zero if it is not paused.
+	PausedAt time.Time
 	// LeasedUntil is the end of the current lease, or zero if the execution is not leased.
 	LeasedUntil time.Time
 	// RunningSince is when a handler call that may be hanging began, by Config.Clock. It is zero until the
@@ -209,7 +216,7 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	if err != nil {
 		return nil, err
 	}
-	last, reason := decodeStuckCursor(opts.Cursor)
+	last, reason := decodeTimeCursor(opts.Cursor, stuckCursorFilterHash, "Stuck")
 	if reason != "" {
 		return nil, invalidFieldError("StuckOptions.Cursor", reason)
 	}
@@ -217,7 +224,7 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	// The query can also return executions that are not stuck, so repeat it until the page is full. Repeats
 	// read at least defaultPageSize documents, to avoid many small queries.
 	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) {
-		docs, err := s.findExecutionDocs(withoutSession(ctx), document.StuckQuery(last.stuckSince, last.executionID, want))
+		docs, err := s.findExecutionDocs(withoutSession(ctx), document.StuckQuery(last.seconds, last.executionID, want))
 		if err != nil {
 			return nil, wrapDriverError("list stuck executions", "", err)
 		}
@@ -225,13 +232,13 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 			r := document.ReadFound(doc)
 			if found := s.describeStuckEntry(r.ID, doc); found != nil {
 				if len(page.Items) == limit {
-					page.Next = last.encode()
+					page.Next = last.encode(stuckCursorFilterHash)
 					return page, nil
 				}
 				page.Items = append(page.Items, *found)
 			}
 			last.executionID = r.ID
-			last.stuckSince, _ = r.Seconds("stuck_at")
+			last.seconds, _ = r.Seconds("stuck_at")
 		}
 		if len(docs) < want {
 			return page, nil
@@ -271,9 +278,10 @@ func (s *Store) describeStuckEntry(id string, doc bson.Raw) *Stuck {
 	if running {
 		found.RunningSince = document.Time(began)
 	}
-	switch {
+	switch found.PausedAt = pausedAt(doc); {
 	case lease.IsHeld(now):
 		found.LeasedUntil = document.Time(lease.Until)
+	case !found.PausedAt.IsZero():
 	case lease.Token == "" && lease.HasUntil && lease.Until > now:
 		found.RetryAt = document.Time(lease.Until)
 	case lease.RetryAt > now:
@@ -293,27 +301,28 @@ func (s *Store) firstDueEntry(id string, doc bson.Raw, work document.Work) Entry
 	return nil
 }
 
-// stuckListCursor is the position of the last execution on a page of Store.Stuck; zero means the start.
-type stuckListCursor struct {
-	stuckSince  float64
+var stuckCursorFilterHash = cursor.Digest("stuck")
+
+// timeCursor is the position of the last execution on a page that is ordered by a time and then by ID. The zero
+// value is the start.
+type timeCursor struct {
+	seconds     float64
 	executionID string
 }
 
-var stuckCursorFilterHash = cursor.Digest("stuck")
-
-func (p stuckListCursor) encode() string {
-	return cursor.Encode(strconv.FormatFloat(p.stuckSince, 'g', -1, 64)+" "+p.executionID, stuckCursorFilterHash)
+func (p timeCursor) encode(filterHash []byte) string {
+	return cursor.Encode(strconv.FormatFloat(p.seconds, 'g', -1, 64)+" "+p.executionID, filterHash)
 }
 
-func decodeStuckCursor(text string) (p stuckListCursor, reason string) {
-	after, reason := cursor.Decode(text, stuckCursorFilterHash)
+func decodeTimeCursor(text string, filterHash []byte, listing string) (p timeCursor, reason string) {
+	after, reason := cursor.Decode(text, filterHash)
 	if reason != "" || after == "" {
 		return p, reason
 	}
-	since, id, _ := strings.Cut(after, " ")
-	at, err := strconv.ParseFloat(since, 64)
+	seconds, id, _ := strings.Cut(after, " ")
+	at, err := strconv.ParseFloat(seconds, 64)
 	if err != nil || !document.FitsSeconds(at) || id == "" {
-		return p, "must be a cursor returned by Stuck"
+		return p, "must be a cursor returned by " + listing
 	}
-	return stuckListCursor{at, id}, ""
+	return timeCursor{at, id}, ""
 }

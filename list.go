@@ -26,6 +26,9 @@ type ListOptions struct {
 	Labels map[string]string
 	// RootsOnly excludes executions that have a parent.
 	RootsOnly bool
+	// Paused selects the executions that Store.Pause has paused. The cost of each page is then proportional to
+	// the number of executions that are paused or have pending entries.
+	Paused bool
 	// UpdatedBefore and FinishedBefore select executions known to have been updated or finished before that
 	// time. Their cost is proportional to the number of executions that the other filters match.
 	UpdatedBefore, FinishedBefore time.Time
@@ -49,6 +52,8 @@ type Summary struct {
 	Version                                                 int64
 	// UpdatedAt and FinishedAt come from the clock of the store that wrote them. They are zero if unknown.
 	UpdatedAt, FinishedAt time.Time
+	// PausedAt is when Store.Pause paused the execution, or zero if it is not paused.
+	PausedAt time.Time
 	// Err is a *DamagedError if the document is unreadable, and only ID is set then. Otherwise it is nil.
 	Err error
 
@@ -146,12 +151,15 @@ func (o ListOptions) validate() error {
 
 // filterDigest hashes the filter, so that a cursor from another filter can be rejected.
 func (o ListOptions) filterDigest() []byte {
-	labels := "" // an empty label filter adds nothing to the hash, so that cursors of earlier releases stay valid
+	optional := "" // these filters add nothing to the hash when unset, so that cursors of earlier releases stay valid
 	if len(o.Labels) > 0 {
-		labels = fmt.Sprintf(" %q", o.Labels)
+		optional = fmt.Sprintf(" %q", o.Labels)
+	}
+	if o.Paused {
+		optional += " paused"
 	}
 	return cursor.Digest("%q %q %q %q %t %d %d%s", o.DefinitionID, o.ParentID, o.IDPrefix, o.Statuses, o.RootsOnly,
-		o.UpdatedBefore.UnixMicro(), o.FinishedBefore.UnixMicro(), labels)
+		o.UpdatedBefore.UnixMicro(), o.FinishedBefore.UnixMicro(), optional)
 }
 
 // readSummaries lists the matching executions after the given ID, until it has enough or none are left. The
@@ -162,7 +170,7 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 	}
 	listing := document.Listing{
 		DefinitionID: opts.DefinitionID, ParentID: opts.ParentID, IDPrefix: opts.IDPrefix, Statuses: opts.Statuses,
-		Labels: opts.Labels, RootsOnly: opts.RootsOnly, UpdatedBefore: opts.UpdatedBefore, FinishedBefore: opts.FinishedBefore,
+		Labels: opts.Labels, RootsOnly: opts.RootsOnly, Paused: opts.Paused, UpdatedBefore: opts.UpdatedBefore, FinishedBefore: opts.FinishedBefore,
 	}
 	var items []Summary
 	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // after the first query, read at least a default page, to avoid many small queries
@@ -196,7 +204,7 @@ func decodeSummary(r *document.Reader) Summary {
 	return Summary{
 		ID: r.ID, DefinitionID: row.DefinitionID, ParentID: row.ParentID, Status: row.Status, Outcome: row.Outcome, ActivePath: row.ActivePath,
 		Version: version, UpdatedAt: timeOrZero(row.Updated), FinishedAt: timeOrZero(row.Finished),
-		labels: labels,
+		PausedAt: pausedAt(r.Document()), labels: labels,
 	}
 }
 

@@ -15,11 +15,14 @@ type (
 	ActiveCounts = hook.ActiveCounts
 	// NameCount is a status or a workflow definition, with the number of executions that have it.
 	NameCount = hook.NameCount
+	// Leased is an execution that a relay is working on.
+	Leased = hook.Leased[mongostore.Summary, mongostore.Entry]
 	// Queries are the admin queries that both stores have.
 	Queries = hook.Queries[mongostore.Clock]
 
-	executionQueries = hook.ExecutionQueries[mongostore.Store, mongostore.Clock, mongostore.Stats, mongostore.PurgeOptions]
-	deliveryQueries  = hook.DeliveryQueries[mongostore.Clock, outbox.Delivery, outbox.Page, outbox.ListOptions, outbox.StuckOptions]
+	executionQueries = hook.ExecutionQueries[mongostore.Store, mongostore.Clock, mongostore.Stats, mongostore.PurgeOptions,
+		mongostore.Summary, mongostore.Entry, mongostore.Page, mongostore.Inspection]
+	deliveryQueries = hook.DeliveryQueries[mongostore.Clock, outbox.Delivery, outbox.Page, outbox.ListOptions, outbox.StuckOptions]
 )
 
 var (

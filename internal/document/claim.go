@@ -33,9 +33,9 @@ type ClaimParams struct {
 	TimersPass  bool     // due timers may be delivered while a failed event waits for its retry
 }
 
-// ClaimableFilter matches executions that are due, and neither leased nor backing off.
+// ClaimableFilter matches executions that are due, and are not leased, backing off or paused.
 func (t ClaimParams) ClaimableFilter(now float64) bson.D {
-	return filterByDefinitionIDs(t.Definitions, e("due_at", op("$lte", now)), excludeLeasesEndingBetween(now, maxUnixSeconds))
+	return filterByDefinitionIDs(t.Definitions, e("due_at", op("$lte", now)), notPausedFilter, excludeLeasesEndingBetween(now, maxUnixSeconds))
 }
 
 func filterByDefinitionIDs(definitions []string, conditions ...bson.E) bson.D {
@@ -100,9 +100,9 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 // update changes no index. The caller must already have read all their pending entries. The filter matches
 // only if those entries are unchanged. Either every execution in read has a due timer, or none has.
 func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token string) (filter bson.D, update any) {
-	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(claim.Definitions, e("lease", nil), e("due_at", op("$lte", now)))...)
+	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(claim.Definitions, e("lease", nil), e("due_at", op("$lte", now)), notPausedFilter)...)
 	filter = append(filter, r.pendingEntriesFilter("$eq", read)...)
-	lease := bson.D{e("token", token), e("until", claim.Until), e("attempts", 1)}
+	lease := bson.D{e("token", token), e("until", claim.Until), e("claimed_at", now), e("attempts", 1)}
 	if claim.Queued {
 		lease = append(lease, e("queued", true))
 	}
@@ -135,7 +135,7 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 		head = cond(round, idMatchingNoEntry, head)
 	}
 	lease := bson.D{
-		e("token", literal(token)), e("until", claim.Until),
+		e("token", literal(token)), e("until", claim.Until), e("claimed_at", now),
 		e("attempts", cond("$$tried", op("$add", bson.A{"$lease.attempts", 1}), 1)), e("head", head),
 		e("since", cond("$$tried", "$lease.since", removeField)), e("deaths", crashCountExpr), e("excused", cond("$$tried", expiriesAwaitingWorkerCountExpr, removeField)),
 		e("stuck", cond("$$tried", stuckSinceExpr(now), removeField)), e("cause", cond("$$tried", "$lease.cause", removeField)),
@@ -228,7 +228,7 @@ func attemptsBelongToEntryExpr(entryName any) bson.D {
 
 // RecomputeDueAt returns the update that corrects due_at, timer_at and stuck_at.
 func (r *Rules) RecomputeDueAt(now float64) bson.A {
-	return bson.A{r.WithSplitLeases().stageToResetRetryIfEntryChanged(now, isUnset("$lease.token")), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
+	return append(bson.A{r.WithSplitLeases().stageToResetRetryIfEntryChanged(now, hasNoHolderExpr)}, r.rescheduleStages(now)...)
 }
 
 // Every claim counts one attempt. If the previous lease expired, the claim also counts one crash, unless that

@@ -55,7 +55,7 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 // updateBackoffAndDueAtStages returns the stages that correct the retry delay and due_at after an entry was
 // dead-lettered or requeued by a caller that does not hold the lease.
 func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
-	return bson.A{r.stageToResetRetryIfEntryChanged(now, isUnset("$lease.token")), r.endBackoffOfRemovedEntryStage(), r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage}
+	return append(bson.A{r.stageToResetRetryIfEntryChanged(now, hasNoHolderExpr), r.endBackoffOfRemovedEntryStage()}, r.rescheduleStages(now)...)
 }
 
 // stageToStoreNextEntryIDInLease returns a stage that records which entry the lease's attempt count belongs
@@ -68,7 +68,7 @@ func (r *Rules) stageToStoreNextEntryIDInLease() bson.D {
 // endBackoffOfRemovedEntryStage returns a stage that ends a backoff once the failed entry is no longer first in line,
 // because the new first entry has not failed. A lease that has a holder is left unchanged.
 func (r *Rules) endBackoffOfRemovedEntryStage() bson.D {
-	stale := and(isUnset("$lease.token"), not(attemptsBelongToEntryExpr(r.nextEntryToDeliverIDExpr())))
+	stale := and(hasNoHolderExpr, not(attemptsBelongToEntryExpr(r.nextEntryToDeliverIDExpr())))
 	return op("$set", op("lease", cond(stale, removeField, ifNull("$lease", removeField))))
 }
 

@@ -62,7 +62,7 @@ func mustNotPurgeExpr(now float64) bson.D {
 	// finished while they still run. They are recognized by their missing status.
 	createdByHarel := and(not(neverCommittedExpr), isNullOrMissingExpr("$status"))
 	return or(
-		createdByHarel,
+		createdByHarel, isPausedExpr,
 		hasEntriesExpr("outbox"), hasEntriesExpr("spawns"), hasEntriesExpr("dead"), timersAreDamagedExpr, compare(timersArrayExpr, "$ne", bson.A{}),
 		compare(activeLeaseEndExpr(now), "$ne", nil),
 	)

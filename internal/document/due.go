@@ -62,11 +62,12 @@ func dueAtKeepingQueuePositionExpr(now float64) bson.D {
 
 // dueAtAndTimerAtFields returns the $set fields that recompute timer_at (when the earliest timer fires) and
 // due_at (when the execution can be claimed). due_at becomes dueAtExpr, or is removed if nothing is pending.
-// In dueAtExpr, $$next is the earliest time at which any event, spawn or timer can be delivered.
+// In dueAtExpr, $$next is the earliest time at which any event, spawn or timer can be delivered. A paused
+// execution gets PausedDueAt instead.
 func (r *Rules) dueAtAndTimerAtFields(now float64, dueAtExpr bson.D) bson.D {
 	return bson.D{
 		e("timer_at", recomputedTimerAtExpr),
-		e("due_at", letExpr("next", r.nextDeliveryTimeExpr(now), cond(compare("$$next", "$eq", nil), removeField, dueAtExpr))),
+		e("due_at", cond(isPausedExpr, PausedDueAt, letExpr("next", r.nextDeliveryTimeExpr(now), cond(compare("$$next", "$eq", nil), removeField, dueAtExpr)))),
 	}
 }
 
@@ -87,22 +88,23 @@ func NextDueQuery(after float64, definitions []string, ids IDRange) Query {
 //   - due: executions that can be claimed now
 //   - leased: executions whose lease has a holder
 //   - backing: executions that are backing off
+//   - paused: paused executions
 //   - running: leased executions with a long-running attempt
 //   - oldest: the earliest due time of any claimable execution
 func (r *Rules) CountPending(now float64) mongo.Pipeline {
 	held, pending := compare(activeLeaseEndExpr(now), "$ne", nil), compare("$since", "$ne", nil)
-	due := and(compare("$due_at", "$lte", now), pending, compare("$since", "$lte", now), not("$held"))
+	due := and(compare("$due_at", "$lte", now), pending, compare("$since", "$lte", now), not("$held"), not("$paused"))
 	count := func(when any) bson.D { return op("$sum", cond(when, 1, 0)) }
 	return mongo.Pipeline{
 		op("$match", op("due_at", op("$exists", true))),
 		op("$project", bson.D{
-			e("due_at", 1), e("since", r.WithSplitLeases().nextDeliveryTimeExpr("$due_at")), e("held", held),
+			e("due_at", 1), e("since", r.WithSplitLeases().nextDeliveryTimeExpr("$due_at")), e("held", held), e("paused", isPausedExpr),
 			e("leased", and(held, compare(op("$type", "$lease.token"), "$eq", "string"))),
 			e("passable", isTimeExpr(eventRetryAtPath)), e("marked", isTimeExpr("$"+handlerRunningSinceField)),
 		}),
 		op("$group", bson.D{
-			e("_id", nil), e("pending", count(pending)), e("due", count(due)), e("leased", count("$leased")),
-			e("backing", count(and(or("$held", and("$passable", not(due))), not("$leased"), pending))), e("running", count(and("$leased", "$marked"))),
+			e("_id", nil), e("pending", count(pending)), e("due", count(due)), e("leased", count("$leased")), e("paused", count("$paused")),
+			e("backing", count(and(or("$held", and("$passable", not(due))), not("$leased"), not("$paused"), pending))), e("running", count(and("$leased", "$marked"))),
 			e("oldest", op("$min", cond(due, op("$max", bson.A{"$since", "$due_at"}), nil))), // a failed timer is due when its retry delay ends, not at its fire time
 		}),
 	}

@@ -12,6 +12,7 @@ type Lease struct {
 	Token        string  // empty if the lease has no holder; Until may then be the end of a backoff
 	Until        float64 // expiry time
 	HasUntil     bool    // Until is set
+	ClaimedAt    float64 // when the holder claimed the execution; 0 if unknown
 	Attempts     int     // delivery attempts of the entry that was next to deliver at claim time
 	Crashes      int     // consecutive earlier attempts that ended in a crash
 	Crashed      bool    // an earlier lease expired, and no handler error has been stored since
@@ -34,6 +35,7 @@ func readLease(lease bson.RawValue) (l Lease) {
 	}
 	l.Token, _ = rawbson.OptionalString(rawbson.Field(lease, "token"))
 	l.Until, l.HasUntil = ReadSeconds(rawbson.Field(lease, "until"))
+	l.ClaimedAt, _ = ReadSeconds(rawbson.Field(lease, "claimed_at"))
 	attempts, _ := rawbson.WholeNumber(rawbson.Field(lease, "attempts"))
 	deaths, crashed := rawbson.WholeNumber(rawbson.Field(lease, "deaths"))
 	excused, _ := rawbson.WholeNumber(rawbson.Field(lease, "excused"))

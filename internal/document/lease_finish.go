@@ -103,7 +103,7 @@ func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 // arrays. Entries that were already acked may be included too. If relays are configured to deliver timers,
 // then either entries includes all timers of each execution, or no execution may have any.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
-	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)))
+	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)), notPausedFilter)
 	filter = append(filter, r.pendingEntriesFilter("$setIsSubset", entries)...)
 	var set bson.D
 	for _, kind := range SequencedKinds {

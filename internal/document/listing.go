@@ -16,15 +16,19 @@ type Listing struct {
 	DefinitionID, ParentID, IDPrefix string
 	Labels                           map[string]string
 	Statuses                         []string
-	RootsOnly                        bool
+	RootsOnly, Paused                bool
 	UpdatedBefore, FinishedBefore    time.Time
 }
 
 // Query returns a query for the next page: up to limit documents, in ID order, starting after the given ID.
-// The server gets this order from indexes and need not sort. Documents written by the Python library harel
+// The server gets this order from indexes, except with Paused. Documents written by the Python library harel
 // lack the fields to filter on and are returned anyway, so the caller must check results with Matches.
 func (l Listing) Query(after string, limit int) Query {
-	return Query{Filter: l.pageFilter(after), Fields: RowFields, Sort: ascendingSort("_id"), Limit: limit}
+	q := Query{Filter: l.pageFilter(after), Fields: RowFields, Sort: ascendingSort("_id"), Limit: limit}
+	if l.Paused {
+		q.Filter, q.Hint = append(q.Filter, e("due_at", op("$exists", true)), pausedFilter), ascendingSort("due_at")
+	}
+	return q
 }
 
 func (l Listing) pageFilter(afterID string) bson.D {
@@ -135,7 +139,7 @@ type Row struct {
 // status, as in documents written by the Python library harel.
 var RowFields = bson.D{
 	e("version", 1), e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
-	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("data", cond(isNullOrMissingExpr("$status"), "$data", removeField)),
+	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("paused_at", 1), e("data", cond(isNullOrMissingExpr("$status"), "$data", removeField)),
 }
 
 // Row decodes the top-level summary fields or, if the document has none, takes them from its JSON snapshot.

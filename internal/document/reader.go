@@ -42,6 +42,9 @@ func ReadFound(doc bson.Raw) *Reader {
 	return r
 }
 
+// Document returns the document that r reads.
+func (r *Reader) Document() bson.Raw { return r.doc }
+
 // SetDamage records a damaged field, unless one is already recorded.
 func (r *Reader) SetDamage(field, reason string) {
 	if r.Damage == nil {

@@ -50,7 +50,7 @@ func StuckQuery(since float64, after string, limit int) Query {
 }
 
 var stuckQueryProjection = rawbson.MustMarshal(bson.D{
-	e("stuck_at", 1), e("lease", 1), e("timers", 1), e("outbox", op("$slice", 1)), e("spawns", op("$slice", 1)),
+	e("stuck_at", 1), e("paused_at", 1), e("lease", 1), e("timers", 1), e("outbox", op("$slice", 1)), e("spawns", op("$slice", 1)),
 })
 
 // IsHeld reports whether the lease has a holder and has not expired at now.

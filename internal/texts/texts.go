@@ -12,6 +12,9 @@ import (
 // MaxBytes is the length at which Truncate cuts a string.
 const MaxBytes = 4096
 
+// Interrupted is stored as the error of an attempt whose lease an operator has revoked.
+const Interrupted = "interrupted by an operator"
+
 // ErrorText returns the truncated text of err for storing in a document, or "" if err is nil.
 func ErrorText(err error) string {
 	if err == nil {

@@ -57,6 +57,10 @@ func testMixedVersions(t *testing.T, commit string) {
 		t.Parallel()
 		testOldReleaseDeliversMetadata(t, mongotest.Standalone(t), programs["old"])
 	})
+	t.Run("Pause", func(t *testing.T) {
+		t.Parallel()
+		testOldReleaseRespectsPause(t, mongotest.Standalone(t), programs["old"])
+	})
 	t.Run("Outbox", func(t *testing.T) {
 		t.Parallel()
 		testMixedOutbox(t, mongotest.ReplicaSet(t), programs)

@@ -75,6 +75,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"DeadLetters":    exerciseDeadLetters,
 	"Stuck":          exerciseStuck,
 	"Discard":        exerciseDiscard,
+	"Pause":          exercisePause,
 	"Rearm":          exerciseRearm,
 	"BuryInFlight":   exerciseBuryInFlight,
 	"Batches":        exerciseBatches,

@@ -93,6 +93,10 @@ func checkTrace(t *testing.T, doc bson.Raw) {
 
 // checkDueTimes checks that timer_at and due_at are no later than the pending entries require.
 func (b *bundle) checkDueTimes(t *testing.T, doc bson.Raw) {
+	if isPaused(doc) {
+		require.Equal(t, bson.TypeDouble, doc.Lookup("due_at").Type, "due_at of %s", doc)
+		return
+	}
 	elements, err := doc.Lookup("timers").Document().Elements()
 	require.NoError(t, err)
 	hasPending := len(arrayValues(t, doc, "outbox")) > 0 || len(arrayValues(t, doc, "spawns")) > 0
@@ -109,6 +113,8 @@ func (b *bundle) checkDueTimes(t *testing.T, doc bson.Raw) {
 	}
 }
 
+func isPaused(doc bson.Raw) bool { return doc.Lookup("paused_at").Type != 0 }
+
 // checkLease checks the lease, which has no token during a backoff, and that dead_at is set only with dead
 // letters.
 func checkLease(t *testing.T, doc bson.Raw) {
@@ -116,7 +122,7 @@ func checkLease(t *testing.T, doc bson.Raw) {
 		require.Equal(t, bson.TypeDouble, doc.Lookup("lease", "until").Type, "lease of %s", doc)
 		attempts, _ := doc.Lookup("lease", "attempts").AsInt64OK()
 		untried := doc.Lookup("lease", "carry").Type != 0 || doc.Lookup("lease", "timer").Type != 0 // the lease scope ran out of time, or only a timer is failing
-		require.True(t, attempts > 0 || untried, "lease of %s", doc)
+		require.True(t, attempts > 0 || untried || isPaused(doc), "lease of %s", doc)
 		token := doc.Lookup("lease", "token")
 		require.True(t, token.Type == 0 || token.StringValue() != "", "lease of %s", doc)
 	}

@@ -18,8 +18,9 @@ type Queries[Clock any] interface {
 }
 
 // ExecutionQueries are the admin queries of a mongostore.Store.
-type ExecutionQueries[Store, Clock, Stats, PurgeOptions any] interface {
+type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, Inspection any] interface {
 	Queries[Clock]
+	ActivityQueries[Summary, Entry, Page, Inspection]
 	Origin() (*Store, string)
 	FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error)
 	Statuses(ctx context.Context, maxNames, maxCount int) ([]NameCount, error)

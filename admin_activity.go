@@ -1,0 +1,140 @@
+package mongostore
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/cursor"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// This file has the admin queries that show what is happening now. No index holds the leases, because every
+// claim would have to update it. The queries search bounded parts of the due_at index instead.
+
+const (
+	maxDocumentsPerScan    = 1000
+	maxUsualLeaseSeconds   = 300 // a search that has passed this point in the future has seen all leases
+	maxDocumentsPerDueScan = maxDocumentsPerScan / 2
+)
+
+// scanActivity returns the lease and pause of the executions that are most likely to have either. complete is
+// false if it may have missed some.
+func (q adminQueries) scanActivity(ctx context.Context, now float64) (docs []bson.Raw, complete bool, err error) {
+	due, next, paused := document.ActivityQueries(now, maxDocumentsPerDueScan)
+	complete = true
+	seen := map[string]bool{}
+	for _, query := range []document.Query{due, next, paused} {
+		found, err := q.findExecutionDocs(ctx, query)
+		if err != nil {
+			return nil, false, err
+		}
+		if len(found) == query.Limit {
+			last, _ := document.ReadSeconds(found[len(found)-1].Lookup("due_at"))
+			complete = complete && last > now+maxUsualLeaseSeconds
+		}
+		for _, doc := range found {
+			if id := lookupString(doc, "_id"); id != "" && !seen[id] {
+				docs, seen[id] = append(docs, doc), true
+			}
+		}
+	}
+	return docs, complete, nil
+}
+
+// findActive reads the first limit executions for which since reports true, ordered by the time that it returns.
+func (q adminQueries) findActive(ctx context.Context, now float64, limit int, since func(bson.Raw) (float64, bool)) ([]bson.Raw, bool, error) {
+	oldestFirst := func(docs []bson.Raw) []bson.Raw {
+		docs = slices.DeleteFunc(docs, func(doc bson.Raw) bool { _, ok := since(doc); return !ok })
+		slices.SortFunc(docs, func(a, b bson.Raw) int {
+			atA, _ := since(a)
+			atB, _ := since(b)
+			return cmp.Or(cmp.Compare(atA, atB), cmp.Compare(lookupString(a, "_id"), lookupString(b, "_id")))
+		})
+		return docs
+	}
+	docs, complete, err := q.scanActivity(ctx, now)
+	if docs = oldestFirst(docs); err != nil || len(docs) == 0 || limit < 1 {
+		return nil, complete && len(docs) == 0, err
+	}
+	var ids []string
+	for _, doc := range docs[:min(len(docs), limit, maxDocumentsPerScan)] {
+		ids = append(ids, lookupString(doc, "_id"))
+	}
+	ids = mongox.SplitBatches(ids, estimateIDBytes)[0]
+	found, err := q.findExecutionDocs(ctx, document.Query{Filter: document.AnyID(ids), Fields: document.SummaryAndFirstEntryFields})
+	return oldestFirst(found), complete && len(ids) == len(docs), err
+}
+
+// InProgress returns up to limit leased executions, longest leased first. complete is false if there are more, or
+// may be: the search ends after 500 due executions and 500 that are due next.
+func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []hook.Leased[Summary, Entry], complete bool, err error) {
+	now := q.now()
+	docs, complete, err := q.findActive(withoutSession(ctx), now, limit, func(doc bson.Raw) (float64, bool) {
+		lease := document.LeaseOf(doc)
+		running, _ := document.RunningSince(doc, now)
+		return cmp.Or(running, lease.ClaimedAt, now), lease.IsHeld(now)
+	})
+	for _, doc := range docs {
+		r, lease := document.ReadFound(doc), document.LeaseOf(doc)
+		rules := &q.documentRules
+		if _, timerHasPassed := document.PassedLease(doc); timerHasPassed {
+			rules = rules.OnlyTimers()
+		}
+		l := hook.Leased[Summary, Entry]{Summary: decodeSummary(r), Entry: q.firstDueEntry(r.ID, doc, rules.ReadPending(doc, now)), Attempt: max(lease.Attempts, 1), Until: document.Time(lease.Until)}
+		if running, _ := document.RunningSince(doc, now); cmp.Or(running, lease.ClaimedAt) != 0 {
+			l.Since = document.Time(cmp.Or(running, lease.ClaimedAt))
+		}
+		leased = append(leased, l)
+	}
+	return leased, complete, wrapDriverError("list leased executions", "", err)
+}
+
+// Paused returns up to limit paused executions, longest paused first. Unlike List it reads at most 500 of them,
+// and can miss one that has had a commit since a relay last ran.
+func (q adminQueries) Paused(ctx context.Context, limit int) (paused []Summary, err error) {
+	docs, _, err := q.findActive(withoutSession(ctx), q.now(), limit, document.PausedSince)
+	for _, doc := range docs {
+		paused = append(paused, decodeSummary(document.ReadFound(doc)))
+	}
+	return paused, wrapDriverError("list paused executions", "", err)
+}
+
+var finishedCursorFilterHash = cursor.Digest("finished")
+
+// RecentlyFinished returns a page of finished executions, newest first. A page can be short although Next is set,
+// because the index also has the traces that never became executions.
+func (q adminQueries) RecentlyFinished(ctx context.Context, after string, limit int) (*Page, error) {
+	limit, err := validateAndDefaultLimit("limit", limit)
+	if err != nil {
+		return nil, err
+	}
+	last, reason := decodeTimeCursor(after, finishedCursorFilterHash, "the list of finished executions")
+	if reason != "" {
+		return nil, invalidFieldError("cursor", reason)
+	}
+	docs, err := q.findExecutionDocs(withoutSession(ctx), document.RecentlyFinishedQuery(last.seconds, last.executionID, limit+1))
+	if err != nil {
+		return nil, wrapDriverError("list finished executions", "", err)
+	}
+	page := &Page{}
+	for _, doc := range docs[:min(len(docs), limit)] {
+		r := document.ReadFound(doc)
+		last.executionID = r.ID
+		last.seconds, _ = r.Seconds("finished_at")
+		if r.IsStub() {
+			continue
+		}
+		if row := decodeSummary(r); row.Err != nil || !row.FinishedAt.IsZero() {
+			page.Items = append(page.Items, row)
+		}
+	}
+	if len(docs) > limit {
+		page.Next = last.encode(finishedCursorFilterHash)
+	}
+	return page, nil
+}

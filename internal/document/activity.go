@@ -1,0 +1,56 @@
+package document
+
+import "go.mongodb.org/mongo-driver/v2/bson"
+
+// This file has the queries with which operators see what is happening now.
+
+// SummaryAndFirstEntryFields projects an execution's listing row, lease and first entry of each kind.
+var SummaryAndFirstEntryFields = append(bson.D{
+	e("lease", 1), e("timers", 1), e("outbox", firstElementExpr("$outbox")), e("spawns", firstElementExpr("$spawns")),
+}, RowFields...)
+
+func firstElementExpr(path string) bson.D {
+	return cond(op("$isArray", path), op("$slice", bson.A{path, 1}), path)
+}
+
+// ActivityQueries returns queries for the parts of the due_at index in which leased and paused executions are:
+// the due executions, those that are due next, and the paused ones. A lease leaves due_at unchanged or sets it to
+// the lease's end, so it has no range of its own.
+func ActivityQueries(now float64, limit int) (due, next, paused Query) {
+	query := func(bounds ...bson.E) Query {
+		fields := bson.D{e("due_at", 1), e("paused_at", 1), e("lease.token", 1), e("lease.until", 1), e("lease.claimed_at", 1), e(handlerRunningSinceField, 1)}
+		return Query{Filter: op("due_at", bson.D(bounds)), Fields: fields, Sort: ascendingSort("due_at"), Limit: limit}
+	}
+	return query(e("$lte", now)), query(e("$gt", now), e("$lt", PausedDueAt)), query(e("$gte", PausedDueAt))
+}
+
+// RecentlyFinishedQuery returns a query for executions in descending order of finished_at and ID. For the next
+// page, set at to the last result's finished_at and before to its ID. For the first page, leave before empty.
+func RecentlyFinishedQuery(at float64, before string, limit int) Query {
+	earlier := func(than float64) bson.D {
+		return bson.D{e("finished_at", bson.D{e("$gt", float64(minUnixSeconds)), e("$lt", than)}), e("_id", bson.D{stringTypeCondition})}
+	}
+	filter := earlier(maxUnixSeconds)
+	if before != "" {
+		filter = op("$or", bson.A{bson.D{e("finished_at", at), e("_id", bson.D{e("$lt", before), stringTypeCondition})}, earlier(at)})
+	}
+	return Query{Filter: filter, Fields: RowFields, Sort: bson.D{e("finished_at", -1), e("_id", -1)}, Limit: limit}
+}
+
+// troubleFields projects an execution's parent, and the fields that show whether it needs attention.
+var troubleFields = bson.D{e("parent_id", 1), e("status", 1), e("dead_at", 1), e("stuck_at", 1), e("paused_at", 1)}
+
+// ChildrenQuery returns a query for the children of the given executions, with troubleFields.
+func ChildrenQuery(parents []string, limit int) Query {
+	return Query{Filter: op("parent_id", op("$in", parents)), Fields: troubleFields, Hint: ascendingSort("parent_id", "_id"), Limit: limit}
+}
+
+// TroubleQueries returns queries for executions that have dead letters, are stuck or are paused, with troubleFields.
+func TroubleQueries(limit int) []Query {
+	_, _, paused := ActivityQueries(0, limit)
+	all := []Query{DeadLettersQuery("", false, "", limit), StuckQuery(0, "", limit), paused}
+	for i := range all {
+		all[i].Fields = troubleFields
+	}
+	return all
+}

@@ -1,0 +1,93 @@
+package document
+
+import "go.mongodb.org/mongo-driver/v2/bson"
+
+// An execution is paused while it has the field paused_at. Claims skip it, and its due_at is PausedDueAt even if
+// nothing is pending, so the due_at index finds every paused execution. A commit may lower due_at, and the next
+// claim restores it.
+
+// PausedDueAt is a time near the end of the year 9999.
+const PausedDueAt float64 = maxUnixSeconds - 800
+
+var (
+	isPausedExpr    = compare(op("$type", "$paused_at"), "$ne", "missing")
+	notPausedFilter = e("paused_at", op("$exists", false))
+	pausedFilter    = e("paused_at", op("$exists", true))
+	hasNoHolderExpr = isUnset("$lease.token")
+)
+
+// PausedSince returns when the execution was paused, or 0 if that time is damaged.
+func PausedSince(doc bson.Raw) (since float64, isPaused bool) {
+	stored := doc.Lookup("paused_at")
+	if at, ok := ReadSeconds(stored); ok {
+		return at, true
+	}
+	return 0, stored.Type != 0
+}
+
+// Committed matches the execution with the given ID, unless it has only trace steps.
+func Committed(id string) bson.D { return append(ByID(id), excludeUncommittedFilter) }
+
+// rescheduleStages returns the stages that recompute due_at and stuck_at outside a lease. They give a paused
+// execution an endless backoff, which is all that relays of earlier releases understand.
+func (r *Rules) rescheduleStages(now float64) bson.A {
+	endless := mergeObjects(subdocumentIfPresentExpr("$lease"), op("until", PausedDueAt))
+	return bson.A{
+		setLeaseStage(cond(and(isPausedExpr, hasNoHolderExpr), endless, ifNull("$lease", removeField))),
+		r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage,
+	}
+}
+
+// Pause returns the conditions and update that pause an execution.
+func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
+	return bson.D{notPausedFilter}, append(bson.A{op("$set", op("paused_at", now))}, r.rescheduleStages(now)...)
+}
+
+// Resume returns the conditions and update that end a pause and any backoff. The pause does not count as time
+// for which the first entry has been failing.
+func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
+	pausedFor := op("$subtract", bson.A{now, ifNull(timeOrNullExpr("$paused_at"), now)})
+	since := op("$min", bson.A{now, op("$add", bson.A{"$lease.since", pausedFor})})
+	stages := bson.A{
+		setLeaseStage(cond(isTimeExpr("$lease.since"), mergeObjects("$lease", op("since", since)), ifNull("$lease", removeField))),
+		op("$unset", "paused_at"), endBackoffStage(now),
+	}
+	return bson.D{pausedFilter}, append(stages, r.rescheduleStages(now)...)
+}
+
+// RetryNow returns the conditions and update that end a backoff. They also correct a due_at that is far too
+// late, as it is after a backoff was removed from the document by hand.
+func (r *Rules) RetryNow(now float64) (conditions bson.D, update bson.A) {
+	backoffEnd := op("$max", bson.A{timeOrNullExpr("$lease.until"), timeOrNullExpr(eventRetryAtPath), timeOrNullExpr(timerRetryStatePath + ".until")})
+	isLate := compare("$due_at", "$gt", op("$add", bson.A{op("$max", bson.A{"$$next", now}), longLeaseThresholdSeconds}))
+	isDelayed := letExpr("next", r.nextDeliveryTimeExpr(now), and(compare("$$next", "$ne", nil), or(compare(backoffEnd, "$gt", now), isLate)))
+	return bson.D{notPausedFilter, e("$expr", and(not(leaseIsHeldExpr(now)), isDelayed))}, append(bson.A{endBackoffStage(now)}, r.rescheduleStages(now)...)
+}
+
+// endBackoffStage returns a stage that ends the backoffs of events and timers, and keeps their attempt counts.
+// It leaves a live lease unchanged.
+func endBackoffStage(now float64) bson.D {
+	ended := func(field, path string) bson.D {
+		return cond(isTimeExpr(path), op(field, op("$min", bson.A{path, now})), nil)
+	}
+	timer := cond(isSubdocumentExpr(timerRetryStatePath), op("timer", mergeObjects(timerRetryStatePath, ended("until", timerRetryStatePath+".until"))), nil)
+	lease := mergeObjects("$lease", ended("until", "$lease.until"), ended("retry_at", eventRetryAtPath), timer)
+	lease = cond(compare(withoutField("until", "$lease"), "$eq", literal(bson.D{})), removeField, lease)
+	return setLeaseStage(cond(and(isSubdocumentExpr("$lease"), not(leaseIsHeldExpr(now))), lease, ifNull("$lease", removeField)))
+}
+
+func leaseIsHeldExpr(now float64) bson.D {
+	return and(leaseStillHasTokenExpr, compare(activeLeaseEndExpr(now), "$ne", nil))
+}
+
+// Interrupt returns the conditions and update that turn a live lease into a failed attempt. The backoff ends when
+// the lease would have, because the holder may not notice the loss before then.
+func (r *Rules) Interrupt(now float64, cause string) (conditions bson.D, update bson.A) {
+	orNow := func(path string) bson.D { return op("$min", bson.A{timeOrNullExpr(path), now}) }
+	stages := bson.A{
+		r.stageToStoreNextEntryIDInLease(),
+		op("$set", bson.D{e("lease.cause", literal(cause)), e("lease.since", orNow("$lease.since")), e("lease.stuck", orNow("$lease.stuck"))}),
+		op("$unset", bson.A{"lease.token", "lease.claimed_at", "lease.queued", "lease.due", "lease.deaths", handlerRunningSinceField, ackedTimersField}),
+	}
+	return bson.D{e("$expr", leaseIsHeldExpr(now))}, append(stages, r.rescheduleStages(now)...)
+}

@@ -1,0 +1,98 @@
+package mongostore
+
+import (
+	"context"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/texts"
+)
+
+// This file lets an operator stop, restart and hasten the deliveries of one execution.
+
+// Pause stops relays and Claim from leasing an execution until Resume, and reports false if it is paused
+// already. Commits still succeed, and their entries wait. Purge keeps a paused execution. Summary.PausedAt,
+// ListOptions.Paused and Stats.Paused show paused executions.
+//
+// Pause does not end a lease. A relay that has claimed the execution finishes its handler call, and starts
+// further calls for at most a second; see Interrupt. PendingOutbox, PendingSpawns and DueTimers ignore a pause.
+//
+// Returns ErrNotFound if the execution does not exist, and ErrTooLarge if its document is full. Returns
+// ErrInvalid if id is not valid or ctx has an open transaction.
+func (s *Store) Pause(ctx context.Context, id string) (bool, error) {
+	return s.changeSchedule(ctx, "pause", id, s.documentRules.Pause)
+}
+
+// Resume ends the pause of an execution, and reports false if it is not paused. Its pending events and spawns,
+// and the timers that fired meanwhile, are due at once, even if one was waiting for a retry. The pause does not
+// count towards RelayConfig.GiveUpAfter.
+//
+// Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
+// transaction.
+func (s *Store) Resume(ctx context.Context, id string) (bool, error) {
+	return s.changeSchedule(ctx, "resume", id, s.documentRules.Resume)
+}
+
+// RetryNow ends the backoff of an execution's failed entry, which keeps its attempt count. It never fires a timer
+// early. It reports false if no entry is waiting for a retry, or if the execution is leased or paused.
+//
+// Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
+// transaction.
+func (s *Store) RetryNow(ctx context.Context, id string) (bool, error) {
+	return s.changeSchedule(ctx, "retry", id, s.documentRules.RetryNow)
+}
+
+// Interrupt revokes the lease on an execution, for example because its handler hangs, and reports false if there
+// is no unexpired lease. The attempt counts as failed. The holder's acks return ErrLeaseLost from then on, so all
+// entries that it has not acked are delivered again.
+//
+// A relay cancels the handler's ctx when it next renews the lease. The retry waits until the lease would have
+// expired, so it overlaps only with a handler that ignores its ctx, or if RetryNow, Resume or Bury ends the wait.
+//
+// Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
+// transaction.
+func (s *Store) Interrupt(ctx context.Context, id string) (bool, error) {
+	return s.changeSchedule(ctx, "interrupt", id, func(now float64) (bson.D, bson.A) {
+		return s.documentRules.Interrupt(now, texts.Interrupted)
+	})
+}
+
+// changeSchedule updates an execution if it meets the conditions from build, and reports whether it did. After a
+// lost reply it reports true, because the update itself makes the conditions false.
+func (s *Store) changeSchedule(ctx context.Context, op, id string, build func(now float64) (conditions bson.D, update bson.A)) (bool, error) {
+	if err := validateRequiredText("id", id); err != nil {
+		return false, err
+	}
+	ctx, err := rejectTransaction(ctx)
+	if err != nil {
+		return false, err
+	}
+	now, err := s.validatedNowSeconds()
+	if err != nil {
+		return false, err
+	}
+	conditions, update := build(now)
+	matched, resent, err := s.updateAndResendOnce(ctx, append(document.Committed(id), conditions...), update)
+	if err == nil && matched == 0 {
+		var exists bool
+		if exists, err = s.executionExists(ctx, document.Committed(id)); err == nil && !exists {
+			return false, &opError{op: op, executionID: id, sentinel: ErrNotFound}
+		}
+	}
+	if err != nil || matched == 0 && !resent {
+		return false, wrapDriverError(op, id, err)
+	}
+	s.leaseScopeFor(ctx, id).invalidateCache()
+	s.wakeRelays(id, nil, now)
+	return true, nil
+}
+
+// pausedAt returns when the execution in doc was paused, or the zero time if it is not paused.
+func pausedAt(doc bson.Raw) time.Time {
+	if since, isPaused := document.PausedSince(doc); isPaused {
+		return document.Time(since)
+	}
+	return time.Time{}
+}
