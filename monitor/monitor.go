@@ -17,9 +17,12 @@ import (
 type Options struct {
 	// Outbox, if not nil, adds the pages for this outbox store.
 	Outbox *outbox.Store
-	// Actions lets anyone who can reach the pages requeue dead letters and dead-letter stuck entries, and
-	// signal, cancel and resume runs.
+	// Actions lets anyone who can reach the pages requeue dead letters, dead-letter, retry and interrupt stuck
+	// entries, pause and resume executions, and signal, cancel and resume runs.
 	Actions bool
+	// PermanentActions also lets them discard dead letters, terminate runs and repair damaged executions.
+	// These cannot be undone, so each asks for confirmation. It has no effect without Actions.
+	PermanentActions bool
 	// Payload returns the text to show for stored application data, so that you can redact or format it. It
 	// is called concurrently. If Payload is nil, JSON is indented and other data is shown as is. IDs, labels,
 	// statuses and errors are not payloads and are always shown.
