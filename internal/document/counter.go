@@ -25,3 +25,13 @@ func TakeBlockUpdate(minSize, maxSize, limit, restartAt int64) bson.A {
 		op("$set", op("block_last", ifValid("$n", "$block_last"))),
 	}
 }
+
+// RestartCounterUpdate returns the update that raises a counter to restartAt, whatever its document holds. It
+// removes the record of the last block, so that the next block ends all runs however little the counter has moved.
+func RestartCounterUpdate(restartAt int64) bson.A {
+	stored := op("$convert", bson.D{e("input", "$n"), e("to", "long"), e("onError", int64(0)), e("onNull", int64(0))})
+	return bson.A{
+		op("$set", op("n", op("$max", bson.A{stored, restartAt}))),
+		op("$unset", bson.A{"floor", "block_above", "block_last"}),
+	}
+}

@@ -27,6 +27,7 @@ func TestSequenceRuns(t *testing.T) {
 		"aborted transaction":             seqRunInAbortedTransaction,
 		"lost reply":                      seqRunAfterLostReply,
 		"restore":                         seqRunAfterRestore,
+		"restore with a recent counter":   seqRunAfterSmallRaise,
 		"counter stays behind the clock":  seqCounterStaysBehindClock,
 		"damaged counter":                 seqCounterIsDamaged,
 	} {
@@ -174,7 +175,8 @@ func seqRunAfterRestore(t *testing.T, f *seqFixture) {
 		_, err := f.db.Collection("counters").UpdateMany(t.Context(), bson.M{"n": bson.M{"$exists": true}}, bson.M{"$inc": bson.M{"n": 1_000_000}})
 		require.NoError(t, err)
 	}
-	for _, step := range []func(){raiseByAMillion, func() { f.endRuns(time.Now()) }} { // the same backup is restored twice
+	afterRestore := func() { require.NoError(t, f.process(0).AfterRestore(t.Context())) }
+	for _, step := range []func(){raiseByAMillion, afterRestore} { // the same backup is restored twice
 		for key, doc := range backup {
 			_, err := f.db.Collection(key[0]).ReplaceOne(t.Context(), bson.M{"_id": key[1]}, doc)
 			require.NoError(t, err)
@@ -187,19 +189,24 @@ func seqRunAfterRestore(t *testing.T, f *seqFixture) {
 	}
 }
 
-// endRuns performs the step that docs/operations.md requires after a restore.
-func (f *seqFixture) endRuns(now time.Time) {
+// A counter that was raised by an earlier restore is close to the clock, so AfterRestore hardly moves it.
+func seqRunAfterSmallRaise(t *testing.T, f *seqFixture) {
+	f.createCounter(time.Now().Add(time.Hour))
+	first := f.emit(f.process(1000), newSeqExecution("e", 0))
+	require.NoError(t, f.process(0).AfterRestore(t.Context()))
+	s := f.process(1000)
+	require.Greater(t, f.emit(s, f.load(s, "e")), first+1, "the run has ended")
+}
+
+// createCounter creates the event counter as a restart at the given time would.
+func (f *seqFixture) createCounter(at time.Time) {
 	f.t.Helper()
-	next := now.UnixMilli() * 1000
-	for _, id := range []string{"outbox", "spawn"} {
-		update := bson.M{"$max": bson.M{"n": next}}
-		_, err := f.db.Collection("counters").UpdateByID(f.t.Context(), id, update, options.UpdateOne().SetUpsert(true))
-		require.NoError(f.t, err)
-	}
+	_, err := f.db.Collection("counters").InsertOne(f.t.Context(), bson.M{"_id": "outbox", "n": at.UnixMicro()})
+	require.NoError(f.t, err)
 }
 
 func seqCounterStaysBehindClock(t *testing.T, f *seqFixture) {
-	f.endRuns(time.Now().Add(-2 * time.Minute))
+	f.createCounter(time.Now().Add(-2 * time.Minute))
 	for _, id := range []string{"a", "b", "c", "d"} { // four full blocks would take over four minutes' worth of numbers
 		f.emit(f.process(1_000_000), newSeqExecution(id, 0))
 	}
@@ -220,4 +227,6 @@ func seqCounterIsDamaged(t *testing.T, f *seqFixture) {
 		require.ErrorIs(t, err, mongostore.ErrDamaged)
 		require.ErrorContains(t, err, "counters."+field)
 	}
+	require.NoError(t, f.process(0).AfterRestore(t.Context()))
+	f.emit(f.process(1000), newSeqExecution("b", 0))
 }

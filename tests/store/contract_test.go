@@ -53,6 +53,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Size":     exerciseSize,
 
 	"Counters": exerciseCounters,
+	"Restore":  exerciseRestore,
 	"Sweeps":   exerciseSweeps,
 	"Timers":   exerciseTimers,
 	"Paths":    exercisePaths,
