@@ -3,7 +3,6 @@ package outbox
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	mrand "math/rand/v2"
@@ -195,7 +194,7 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	if err != nil || len(candidates) == 0 {
 		return p, err
 	}
-	token := rand.Text()
+	token := newLeaseToken(now)
 	leaseErr := c.leaseSelectedDeliveries(ctx, candidates, now, token)
 	unreserve()
 	// Read the events only after leasing. Until its delivery is leased, an event can be deleted and published

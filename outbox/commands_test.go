@@ -1,6 +1,7 @@
 package outbox_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -108,6 +109,13 @@ var commandsTests = tests{
 			sent.Reset()
 			require.NoError(t, leaseOps[name](t.Context(), s, d))
 			require.Equal(t, want, sent.Names(), name)
+		}
+		for _, remedy := range []func(context.Context, ...string) (int, error){s.Interrupt, s.RetryNow} {
+			sent.Reset()
+			n, err := remedy(t.Context(), "Extend:e-Extend")
+			require.NoError(t, err)
+			require.Equal(t, 1, n)
+			require.Equal(t, []string{"update"}, sent.Names())
 		}
 		sent.Reset()
 		n, err := s.Requeue(t.Context(), "Bury:e-Bury")

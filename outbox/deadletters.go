@@ -53,7 +53,7 @@ func (s *Store) requeueBatch(ctx context.Context, refs []deliveryRef) (int, erro
 	keyed := kv("$and", bson.A{fieldIsStringExpr("$handler"), fieldIsStringExpr("$key"), kv("$gt", bson.A{"$key", ""})})
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
-	matched, err := s.updateDeadLetters(ctx, "requeue", refs, bson.A{
+	matched, err := s.updateMatching(ctx, "requeue", refs, kv("status", statusDead), bson.A{
 		kv("$set", kv(
 			"status", either(statusWaitingForPredecessor, statusPending),
 			"available_at", now,
@@ -83,9 +83,9 @@ func (s *Store) requeueBatch(ctx context.Context, refs []deliveryRef) (int, erro
 	return matched, err
 }
 
-// updateDeadLetters applies an update pipeline to the dead letters among refs, and returns how many matched.
-func (s *Store) updateDeadLetters(ctx context.Context, op string, refs []deliveryRef, pipeline bson.A) (int, error) {
-	matched, err := s.updateDeliveries(ctx, s.updateEach(refs, kv("status", statusDead), pipeline)...)
+// updateMatching applies an update pipeline to those of refs that match conditions, and returns their number.
+func (s *Store) updateMatching(ctx context.Context, op string, refs []deliveryRef, conditions bson.D, pipeline bson.A) (int, error) {
+	matched, err := s.updateDeliveries(ctx, s.updateEach(refs, conditions, pipeline)...)
 	if isOutcomeUnknown(err) {
 		return 0, unknownOutcomeError(op, err, ctx.Err())
 	}
@@ -112,7 +112,7 @@ func (s *Store) Discard(ctx context.Context, deliveryIDs ...string) (int, error)
 // holder that calls Complete would find its token on a completed delivery, and wrongly report success.
 func (s *Store) discardBatch(ctx context.Context, refs []deliveryRef) (int, error) {
 	reason := kv("$cond", bson.A{fieldIsStringExpr("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
-	return s.updateDeadLetters(ctx, "discard", refs, bson.A{
+	return s.updateMatching(ctx, "discard", refs, kv("status", statusDead), bson.A{
 		kv("$set", kv("status", statusCompleted, "finished_at", s.now(), "last_error", reason)),
 		kv("$unset", "token"),
 	})

@@ -35,6 +35,9 @@ type Delivery struct {
 	DueAt time.Time
 	// Until is when the lease expires, by Config.Clock, or zero if the delivery is not leased.
 	Until time.Time
+	// ClaimedAt is when the current lease began, by Config.Clock. It is zero if the delivery is not leased, or was
+	// claimed by a release that does not record the time.
+	ClaimedAt time.Time
 	// StuckSince is when the first attempt failed. If that attempt ended in a crash, it is when the lease
 	// expired. It is zero if no attempt has failed or the delivery is finished.
 	StuckSince time.Time
@@ -127,6 +130,13 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	return d
 }
 
+// mayBeRunning reports whether d has an unexpired lease, or had one that Interrupt has revoked. Only Interrupt
+// leaves an attempted delivery pending without a token.
+func (d storedDelivery) mayBeRunning(now time.Time) bool {
+	interrupted := d.status == statusPending && d.attempts > 0 && d.leaseToken == ""
+	return (d.status == statusProcessing || interrupted) && d.dueAt.After(now)
+}
+
 func eventIDOf(d storedDelivery) string { return d.eventID }
 
 // toDelivery converts d to a Delivery without the payload or the lease token, which only Claim exposes.
@@ -138,7 +148,7 @@ func (d storedDelivery) toDelivery() *Delivery {
 		handlerCallCount: int(d.handlerCallCount), consecutiveCrashes: int(d.consecutiveCrashes), failingSince: d.failingSince,
 	}
 	if d.status == statusProcessing {
-		out.Until = d.dueAt
+		out.Until, out.ClaimedAt = d.dueAt, claimTimeOf(d.leaseToken)
 	}
 	return out
 }

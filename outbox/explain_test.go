@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -129,6 +130,9 @@ func checkQueryPlans(t *testing.T, opts *options.ClientOptions) {
 		{"Bury without a token", 60, func() error { return s.Bury(ctx, &outbox.Delivery{ID: held[4].ID}, nil) }},
 		{"Requeue", 60, func() error { _, err := s.Requeue(ctx, held[6].ID, "h:old-1"); return err }},
 		{"Discard", 60, func() error { _, err := s.Discard(ctx, "h:old-3", "h:old-4", "h:never"); return err }},
+		{"Interrupt", 60, func() error { _, err := s.Interrupt(ctx, held[7].ID, "h:old-4", "h:never"); return err }},
+		{"RetryNow", 60, func() error { _, err := s.RetryNow(ctx, held[7].ID, "h:old-4", "h:never"); return err }},
+		{"InProgress", 10, func() error { _, _, err := admin.ForOutbox(s).InProgress(ctx, 5); return err }},
 		{"Claim of requeued deliveries", 100, func() error { claim("h", "g"); return nil }},
 		{"Append to a hot key", 60, func() error { return appendInTxn(ctx, s, msg("n-1", "hot", "h", "g")) }},
 		{"Append of many", 1000, func() error {

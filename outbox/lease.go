@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"strconv"
+	"strings"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -49,6 +51,22 @@ func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cau
 	return s.scheduleRetry(ctx, d, after, cause)
 }
 
+// newLeaseToken returns a random token that ends with a dot and the claim's time in Unix milliseconds. A separate
+// field would outlive the lease, because an earlier release replaces only the token when it claims the delivery.
+func newLeaseToken(claimedAt time.Time) string {
+	return rand.Text() + "." + strconv.FormatInt(claimedAt.UnixMilli(), 10)
+}
+
+// claimTimeOf returns the time in a lease token, or zero if it has none.
+func claimTimeOf(token string) time.Time {
+	_, digits, _ := strings.Cut(token, ".")
+	millis, err := strconv.ParseInt(digits, 10, 64)
+	if at := time.UnixMilli(millis).UTC(); err == nil && inYearRange(at, 1) {
+		return at
+	}
+	return time.Time{}
+}
+
 // leasedWithToken matches deliveries that are leased with token, even if the lease has expired.
 func leasedWithToken(token string) bson.D { return kv("status", statusProcessing, "token", token) }
 
@@ -86,7 +104,8 @@ func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	if err != nil {
 		return nil, err
 	}
-	now, token := s.now(), rand.Text()
+	now := s.now()
+	token := newLeaseToken(now)
 	unleased := kv("$or", bson.A{kv("status", statusPending), kv("status", statusProcessing, "due_at", kv("$lte", now))})
 	lease := kv("$set", kv("status", statusProcessing, "token", token, "due_at", now.Add(defaultLeaseDuration)))
 	for _, ref := range refs {

@@ -64,7 +64,7 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 		case other.id == d.id:
 		case other.sequence < d.sequence:
 			return blockedByPredecessor
-		case other.status == statusProcessing && other.dueAt.After(now):
+		case other.mayBeRunning(now):
 			reason = blockedByLeaseOfLaterDelivery
 		}
 	}
@@ -79,7 +79,7 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 // requeued dead letter, later ones count too, because they were free to start while it was dead.
 func (v *keyQueueSnapshot) hasCompetingLease(own storedDelivery, now time.Time) bool {
 	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool {
-		return d.id != own.id && d.status == statusProcessing && d.dueAt.After(now) && (d.sequence < own.sequence || own.requeueCount > 0)
+		return d.id != own.id && d.mayBeRunning(now) && (d.sequence < own.sequence || own.requeueCount > 0)
 	})
 }
 

@@ -41,6 +41,7 @@ type DeliveryQueries[Clock, Delivery, Page, ListOptions, StuckOptions any] inter
 	StuckRows(ctx context.Context, opts StuckOptions) (*Page, error)
 	Delivery(ctx context.Context, id string) (*Delivery, error)
 	Named(ctx context.Context, id string) ([]Delivery, error)
+	InProgress(ctx context.Context, limit int) (leased []Delivery, complete bool, err error)
 	Drain(ctx context.Context) (int, error)
 }
 
