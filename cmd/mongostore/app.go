@@ -54,6 +54,7 @@ var inspectionSubcommands = []subcommand{
 	{"trace", "ID", 1, 1, "show the timeline of an execution", traceCommand},
 	{"list", "", 0, 0, "list executions by status, definition, parent or labels", listCommand},
 	{"dead", "", 0, 0, "list dead letters", listDeadLettersCommand},
+	{"monitor", "", 0, 0, "serve the web monitor, by default read-only and on loopback", monitorCommand},
 	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
 }
 

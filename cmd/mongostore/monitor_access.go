@@ -1,0 +1,128 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"io"
+	"net"
+	"net/url"
+	"os"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/execstore/mongostore/internal/webserver"
+)
+
+const (
+	defaultMonitorHost = "127.0.0.1"
+	defaultMonitorPort = "7070"
+	passwordVariable   = "MONGOSTORE_MONITOR_PASSWORD"
+	maxPasswordBytes   = 1024
+)
+
+// monitorAccess holds the flags that decide who can reach the monitor.
+type monitorAccess struct {
+	listen, passwordFile string
+	hosts                []string
+	withoutPassword      bool
+}
+
+func (m *monitorAccess) addFlags(flags *flag.FlagSet) {
+	flags.StringVar(&m.listen, "listen", defaultMonitorHost+":"+defaultMonitorPort, "listen on `HOST:PORT`, by default "+defaultMonitorHost+":"+defaultMonitorPort+"; port 0 picks a free one. An address other than loopback requires a password")
+	flags.StringVar(&m.passwordFile, "password-file", "", "require the password in `FILE`; or set "+passwordVariable)
+	flags.BoolVar(&m.withoutPassword, "no-password", false, "allow any address without a password, as behind a proxy that authenticates")
+	flags.Func("host", "also answer to the host `NAME`, besides localhost and IP addresses; may be repeated", func(list string) error {
+		for _, name := range strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
+			host, _, ok := splitTypedAddress(name)
+			if !ok || host == "" || strings.Contains(host, "*") {
+				return errors.New("must be a host name such as ops.example.com, without wildcards")
+			}
+			m.hosts = append(m.hosts, host)
+		}
+		return nil
+	})
+}
+
+// resolve returns the address to listen on and the requests to accept. It refuses to expose the pages by accident.
+func (m *monitorAccess) resolve(getenv func(string) string) (address *net.TCPAddr, access webserver.Access, err error) {
+	if access.Password, err = m.readPassword(getenv); err != nil {
+		return nil, access, err
+	}
+	host, port, ok := splitTypedAddress(m.listen)
+	if _, err := strconv.ParseUint(host, 10, 64); err == nil && port == "" { // only a port
+		host, port = defaultMonitorHost, host
+	}
+	port = cmp.Or(port, defaultMonitorPort)
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil || !ok {
+		return nil, access, usageErrorf("-listen must be HOST:PORT or a port from 0 to 65535, such as 127.0.0.1:8080")
+	}
+	if address, err = net.ResolveTCPAddr("tcp", net.JoinHostPort(host, port)); err != nil {
+		return nil, access, usageErrorf("-listen has an unknown host; use an address of this machine, such as 127.0.0.1:8080")
+	}
+	switch {
+	case m.withoutPassword && access.Password != "":
+		return nil, access, usageErrorf("-no-password cannot be used with -password-file or %s", passwordVariable)
+	case !address.IP.IsLoopback() && access.Password == "" && !m.withoutPassword:
+		return nil, access, usageErrorf("other machines can reach %s, so it requires a password: set %s or -password-file, or opt out with -no-password", address, passwordVariable)
+	}
+	if access.Hosts = m.hosts; host != "" {
+		access.Hosts = append(access.Hosts, host)
+	}
+	return address, access, nil
+}
+
+// networkOf keeps 0.0.0.0 from also listening on IPv6, as the network "tcp" would.
+func networkOf(address *net.TCPAddr) string {
+	if address.IP.To4() != nil {
+		return "tcp4"
+	}
+	return "tcp"
+}
+
+// splitTypedAddress splits HOST, HOST:PORT, :PORT, an IPv6 address, or an HTTP URL without a path.
+func splitTypedAddress(text string) (host, port string, ok bool) {
+	text = strings.TrimSpace(text)
+	if net.ParseIP(text) != nil {
+		return text, "", true
+	}
+	if !strings.Contains(text, "://") {
+		text = "http://" + text
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.User != nil || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" || strings.Trim(u.Host, ":") == "" {
+		return "", "", false
+	}
+	return u.Hostname(), u.Port(), true
+}
+
+// readPassword returns the password, without the byte order mark and the line break that an editor adds to a file.
+func (m *monitorAccess) readPassword(getenv func(string) string) (string, error) {
+	password, source := getenv(passwordVariable), passwordVariable
+	if m.passwordFile != "" {
+		content, err := readUpTo(m.passwordFile, 2*maxPasswordBytes)
+		if err != nil {
+			return "", usageErrorf("cannot read -password-file: %s", cmp.Or(errors.Unwrap(err), err)) // omit the name, which may be the password itself
+		}
+		password, source = strings.TrimPrefix(content, "\uFEFF"), "-password-file"
+	} else if password == "" {
+		return "", nil
+	}
+	password = strings.TrimRight(password, "\r\n")
+	if strings.TrimSpace(password) == "" || len(password) > maxPasswordBytes || !utf8.ValidString(password) || strings.ContainsFunc(password, unicode.IsControl) {
+		return "", usageErrorf("%s must hold one line of UTF-8 text, of 1 to %d bytes", source, maxPasswordBytes)
+	}
+	return password, nil
+}
+
+func readUpTo(name string, limit int64) (string, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = f.Close() }()
+	content, err := io.ReadAll(io.LimitReader(f, limit))
+	return string(content), err
+}

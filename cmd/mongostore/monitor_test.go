@@ -1,0 +1,158 @@
+package main
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// servedMonitor is a running `mongostore monitor`.
+type servedMonitor struct {
+	t           *testing.T
+	url, output string
+}
+
+// startMonitor runs the command on a free port until the test ends, and then requires exit code 0.
+func (s *fixture) startMonitor(t *testing.T, args ...string) servedMonitor {
+	t.Helper()
+	printed, ended := make(chan string, 1), make(chan runResult, 1)
+	go func() {
+		defer close(printed)
+		ended <- s.runWithContext(t, t.Context(), func(out string) { printed <- out }, append([]string{"monitor", "-listen", "0"}, args...)...)
+	}()
+	t.Cleanup(func() { r := <-ended; assert.Zero(t, r.code, r.err) })
+	output := <-printed
+	port := regexp.MustCompile(`http://[\w.]+(:\d+/)`).FindStringSubmatch(output)
+	require.NotNil(t, port, output)
+	return servedMonitor{t, "http://127.0.0.1" + port[1], output}
+}
+
+// request gets a page, or posts form if it is not nil. headers holds alternating names and values.
+func (m servedMonitor) request(page string, form url.Values, headers ...string) (status int, body string) {
+	m.t.Helper()
+	method := map[bool]string{true: http.MethodGet, false: http.MethodPost}[form == nil]
+	r, err := http.NewRequestWithContext(context.Background(), method, m.url+page, strings.NewReader(form.Encode()))
+	require.NoError(m.t, err)
+	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	for i := 0; i < len(headers); i += 2 {
+		r.Header.Set(headers[i], headers[i+1])
+	}
+	if password := r.Header.Get("Password"); password != "" {
+		r.SetBasicAuth("anybody", password)
+	}
+	r.Host = r.Header.Get("Host")
+	response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(r)
+	require.NoError(m.t, err)
+	defer func() { require.NoError(m.t, response.Body.Close()) }()
+	text, err := io.ReadAll(response.Body)
+	require.NoError(m.t, err)
+	return response.StatusCode, string(text)
+}
+
+func (m servedMonitor) requireStatus(want int, page string, form url.Values, headers ...string) {
+	m.t.Helper()
+	status, body := m.request(page, form, headers...)
+	require.Equal(m.t, want, status, "%s %v: %s", page, headers, body)
+}
+
+func writeFile(t *testing.T, content string) string {
+	name := filepath.Join(t.TempDir(), "file")
+	require.NoError(t, os.WriteFile(name, []byte(content), 0o600))
+	return name
+}
+
+func TestMonitorAccess(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.Standalone(t))
+	store := s.setUpStore(t, mongostore.Config{})
+	commit(t, store, order{Header: mongostore.Header{ID: "order-1"}, Note: "a secret"}, changesEmittingTo("mailer"))
+	pending, err := store.PendingOutbox(t.Context(), 1)
+	require.NoError(t, err)
+	require.NoError(t, store.Bury(t.Context(), pending[0], nil))
+
+	guarded := s.startMonitor(t, "-json", "-actions", "-hide-payloads", "-listen", "0.0.0.0:0", "-host", "a.example, https://Ops.example:8443/", "-password-file", writeFile(t, "\uFEFFpäss word\r\n"))
+	require.Regexp(t, `^\{"url":"http://localhost:\d+/","database":"`+s.db.Name()+`","actions":true,"password":true\}`, guarded.output)
+	_, page := guarded.request("?page=execution&id=order-1", nil, "Password", "päss word")
+	require.NotContains(t, page, "a secret")
+	requeue := url.Values{"do": {"requeue"}, "entry": {regexp.MustCompile(`name="shown" value="([^"]+)"`).FindStringSubmatch(page)[1]}}
+	for _, form := range []url.Values{nil, requeue} {
+		guarded.requireStatus(http.StatusUnauthorized, "", form)
+		guarded.requireStatus(http.StatusUnauthorized, "", form, "Password", "päss")
+		guarded.requireStatus(http.StatusMisdirectedRequest, "", form, "Password", "päss word", "Host", "other.example")
+	}
+	guarded.requireStatus(http.StatusForbidden, "", requeue, "Password", "päss word", "Sec-Fetch-Site", "cross-site")
+	guarded.requireStatus(http.StatusOK, "", nil, "Password", "päss word", "Host", "192.0.2.1:7070")
+
+	plain := s.startMonitor(t)
+	require.Regexp(t, `^http://127\.0\.0\.1:\d+/\nMonitoring database `+s.db.Name()+`, read-only`, plain.output)
+	_, page = plain.request("?page=execution&id=order-1", nil)
+	require.Contains(t, page, "a secret")
+	plain.requireStatus(http.StatusForbidden, "", requeue)
+	plain.requireStatus(http.StatusNotFound, "favicon.ico", nil)
+	for host, want := range map[string]int{"localhost:9": 200, "[::1]:9": 200, "localhost.example": 421, "127.0.0.1.example:9": 421, "192.0.2.1": 421} {
+		plain.requireStatus(want, "", nil, "Host", host)
+	}
+	taken := s.run(t, "monitor", "-listen", plain.url)
+	require.Equal(t, exitUsage, taken.code)
+	require.Contains(t, taken.err, "choose another address with -listen")
+
+	require.Len(t, s.run(t, "dead", "-json").jsonLines(t), 1, "no rejected request may change anything")
+	guarded.requireStatus(http.StatusSeeOther, "", requeue, "Password", "päss word", "Host", "ops.example")
+	require.Empty(t, s.run(t, "dead", "-json").jsonLines(t))
+	s.startMonitor(t, "-listen", ":0", "-no-password").requireStatus(http.StatusOK, "", nil)
+}
+
+func TestMonitorShowsTheStoresThatExist(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.ReplicaSet(t))
+	require.Equal(t, exitNotFound, s.run(t, "monitor", "-listen", "0").code)
+	check := func(executions, outbox int, args ...string) {
+		m := s.startMonitor(t, args...)
+		m.requireStatus(executions, "?page=executions", nil)
+		m.requireStatus(outbox, "?page=outbox", nil)
+	}
+	s.setUpOutbox(t)
+	check(http.StatusNotFound, http.StatusOK)
+	engine, err := flow.New(s.setUpStore(t, mongostore.Config{}), flow.Options{Queue: "mail"})
+	require.NoError(t, err)
+	require.NoError(t, engine.Setup(t.Context()))
+	check(http.StatusOK, http.StatusOK)
+	check(http.StatusNotFound, http.StatusOK, "-outbox")
+	check(http.StatusOK, http.StatusNotFound, "-queue", "mail")
+	require.Equal(t, exitNotFound, s.run(t, "monitor", "-listen", "0", "-flow").code)
+}
+
+func TestMonitorRejectsUnsafeAndInvalidFlags(t *testing.T) {
+	t.Parallel()
+	for reason, all := range map[string][][]string{
+		"requires a password":          {{"-listen", ":8080"}, {"-listen", "0.0.0.0"}, {"-listen", "::"}, {"-listen", "http://192.0.2.1:80/"}},
+		"-listen must be HOST:PORT":    {{"-listen", ""}, {"-listen", "65536"}, {"-listen", "localhost:http"}, {"-listen", "mongodb://u:secret@localhost"}},
+		"without wildcards":            {{"-host", "*.example"}},
+		"cannot read -password-file":   {{"-password-file", "secret"}},
+		"must hold one line":           {{"-password-file", writeFile(t, "\n")}, {"-password-file", writeFile(t, "a\nb")}, {"-password-file", writeFile(t, strings.Repeat("a", 5000))}},
+		"-no-password cannot be used ": {{"-no-password", "-password-file", writeFile(t, "secret")}},
+	} {
+		for _, args := range all {
+			r := new(fixture).run(t, append([]string{"monitor"}, args...)...)
+			require.Equal(t, exitUsage, r.code, args)
+			require.Contains(t, r.err, reason, args)
+			require.NotContains(t, r.err, "secret", args)
+		}
+	}
+	_, access, err := (&monitorAccess{listen: ":0"}).resolve(func(name string) string { return map[string]string{passwordVariable: "secret"}[name] })
+	require.NoError(t, err)
+	require.Equal(t, "secret", access.Password)
+}
