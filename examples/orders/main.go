@@ -9,7 +9,7 @@
 //	go run ./examples/orders -uri mongodb://localhost:27017
 //
 // Or run `make demo`, which also starts a server. `make demo/sharded` passes -sharded, which starts a sharded
-// cluster, moves its chunks and kills a shard (cluster.go and outage.go).
+// cluster, moves its chunks and kills a shard (cluster.go and outage.go). -monitor keeps the monitor open.
 package main
 
 import (
@@ -30,6 +30,7 @@ type config struct {
 	harness.Config
 	payWait time.Duration
 	sharded bool
+	monitor bool
 	cluster *cluster // set in the parent once the cluster of -sharded is running
 }
 
@@ -47,6 +48,7 @@ func parseFlags(args []string) (cfg config, err error) {
 	p.StartsServer = func() bool { return cfg.sharded }
 	cfg.Config, err = p.ParseFlags(args, func(flags *flag.FlagSet) {
 		flags.DurationVar(&cfg.payWait, "pay-wait", 2*time.Second, "time that an order waits for payment before it sends a reminder, and again before it is cancelled")
+		flags.BoolVar(&cfg.monitor, "monitor", false, "serve the monitor, and keep it open after the checks until Ctrl-C")
 		flags.BoolVar(&cfg.sharded, "sharded", false, "run on a temporary sharded cluster while chunks move and a shard is killed; -uri and -keep have no effect")
 	})
 	return cfg, err
@@ -84,15 +86,21 @@ func runDemo(ctx context.Context, cfg config, out *harness.Screen) (err error) {
 	}
 	out.Line("orders: %d orders, %d accounts, %d workers, %d kills, seed %d, database %s",
 		cfg.Orders, accountCount(cfg.Orders), cfg.Workers, cfg.Kills, cfg.Seed, cfg.Database)
-	result, err := runOrders(ctx, cfg, store, out)
-	if err != nil {
-		return err
+	run := func() error {
+		result, err := runOrders(ctx, cfg, store, out)
+		if err != nil {
+			return err
+		}
+		state, err := readFinalState(ctx, store, newLedger(db))
+		if err != nil {
+			return err
+		}
+		return printResults(out, cfg, result, state)
 	}
-	state, err := readFinalState(ctx, store, newLedger(db))
-	if err != nil {
-		return err
+	if cfg.monitor {
+		return runWithMonitor(ctx, store, out, run)
 	}
-	return printResults(out, cfg, result, state)
+	return run()
 }
 
 // runResult holds the statistics of a run.
