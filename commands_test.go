@@ -131,6 +131,9 @@ func checkCommandsSent(t *testing.T, server *mongotest.Server, sweep []string, a
 	for _, l := range leases[1:] {
 		expectCommands("Release", func() error { return store.Release(ctx, l) }, "update")
 	}
+	expectCommands("Pause", func() error { _, err := store.Pause(ctx, "o"); return err }, "update")
+	expectCommands("RetryNow that changes nothing", func() error { _, err := store.RetryNow(ctx, "o"); return err }, "update", "find")
+	expectCommands("Resume", func() error { _, err := store.Resume(ctx, "o"); return err }, "update")
 	sent.Reset()
 	require.NoError(t, store.Setup(ctx), "again")
 	names := slices.DeleteFunc(sent.Names(), func(name string) bool { return name == "listCollections" }) // Setup sends listCollections twice on MongoDB 6

@@ -77,7 +77,8 @@
 //
 // A failed entry is retried with backoff and blocks the execution's later entries; [Store.Stuck]
 // lists such entries. After a week of failures, or at once for a [Permanent] error, it becomes a
-// dead letter; see [Store.DeadLetters], [Store.Requeue] and [Store.Discard].
+// dead letter; see [Store.DeadLetters], [Store.Requeue] and [Store.Discard]. Operators can
+// also [Store.Pause] an execution, skip its backoff with [Store.RetryNow], and [Store.Interrupt] a hung handler.
 //
 // If a handler loses its lease, its ctx is cancelled with cause [ErrLeaseLost], and a commit that
 // has the entry in Changes.Acks fails with that error. Such a commit therefore handles an entry
