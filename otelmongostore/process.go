@@ -26,6 +26,13 @@ const (
 	messagingOperation = "process"
 )
 
+// durationBucketSeconds holds the boundaries that the semantic conventions recommend, which end at 10 s, and further
+// ones for handlers that take minutes or hours.
+var durationBucketSeconds = []float64{
+	0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10,
+	30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 14400, 28800,
+}
+
 type handlerCallInfo struct {
 	destinationName, consumerGroup string // these have few distinct values, so metrics can use them as attributes
 	messageID, conversationID      string
@@ -43,8 +50,7 @@ type handlerCallRecorder struct {
 func (t Telemetry) newHandlerCallRecorder() *handlerCallRecorder {
 	p := &handlerCallRecorder{Telemetry: t, tracer: t.tracer()}
 	var err, consumedErr error
-	bounds := metric.WithExplicitBucketBoundaries(0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10) // the buckets that the semantic conventions recommend
-	p.durationHistogram, err = messagingconv.NewProcessDuration(t.meter(), bounds)
+	p.durationHistogram, err = messagingconv.NewProcessDuration(t.meter(), metric.WithExplicitBucketBoundaries(durationBucketSeconds...))
 	p.consumedCounter, consumedErr = messagingconv.NewClientConsumedMessages(t.meter())
 	if err = errors.Join(err, consumedErr); err != nil {
 		otel.Handle(err) // report the error and continue: an instrument that could not be created records nothing
