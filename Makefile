@@ -126,6 +126,11 @@ test/browser: ## test the monitor in Chromium
 	@echo "mongostore: testing the module tests/browser"
 	@cd tests/browser && $(TEST) browser $(RACE) $(TESTFLAGS) ./...
 
+.PHONY: test/install
+test/install: ## install the library, the command and otelmongostore from the last commit as a user would, and run them
+	@$(TOOLS)
+	@$(WITHMONGO) -only standalone -memory -- env GO='$(GO)' scripts/with-local-origin HEAD '$(CURDIR)/scripts/check-install'
+
 .PHONY: test/slowest
 test/slowest: ## list the 20 slowest tests of the last quick suite
 	@$(GO) -C tools tool gotestsum tool slowest --num 20 --jsonfile ../.bin/quick.json
@@ -225,5 +230,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint build cover test/all test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
+verify: fmt/check vet lint build cover test/all test/install test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench
