@@ -13,10 +13,10 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// backlogStats holds the Stats fields that the execution store and the outbox store have in common.
+// backlogStats holds the values of the gauges, for the execution store or the outbox store.
 type backlogStats struct {
-	dueCount, leasedCount, longRunningCount, backingOffCount, deadLetterCount int64
-	oldestDueAt                                                               time.Time // zero if nothing is due
+	dueCount, leasedCount, longRunningCount, backingOffCount, pausedCount, deadLetterCount int64
+	oldestDueAt                                                                            time.Time // zero if nothing is due
 }
 
 var backlogGauges = []struct {
@@ -27,6 +27,7 @@ var backlogGauges = []struct {
 	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlogStats) float64 { return float64(b.leasedCount) }},
 	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlogStats) float64 { return float64(b.longRunningCount) }},
 	{"mongostore.backing_off", "{item}", "Number of executions or outbox deliveries waiting for a retry after a handler error.", func(b backlogStats) float64 { return float64(b.backingOffCount) }},
+	{"mongostore.paused", "{item}", "Number of paused executions. Always 0 for the outbox.", func(b backlogStats) float64 { return float64(b.pausedCount) }},
 	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlogStats) float64 { return float64(b.deadLetterCount) }},
 	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlogStats.oldestDueAgeSeconds},
 }
@@ -45,6 +46,7 @@ func (b backlogStats) oldestDueAgeSeconds() float64 {
 //	mongostore.leased          executions that a relay has leased
 //	mongostore.long_running    leased executions whose handler has run for StuckAfter or longer
 //	mongostore.backing_off     executions that wait for a retry after a handler error
+//	mongostore.paused          executions that Store.Pause has paused
 //	mongostore.dead            dead-lettered entries
 //	mongostore.oldest_due.age  how long the oldest due execution has waited, in seconds
 //
@@ -56,17 +58,17 @@ func (b backlogStats) oldestDueAgeSeconds() float64 {
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)
-		return backlogStats{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
+		return backlogStats{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Paused, st.Dead, st.OldestDue}, err
 	})
 }
 
 // WatchOutbox is like [Telemetry.Watch], but for a store of package outbox. The gauges count deliveries, and
-// their attribute mongostore.store is "outbox". Returns an error if the MeterProvider cannot register the
-// gauges.
+// their attribute mongostore.store is "outbox". Deliveries cannot be paused, so mongostore.paused is 0. Returns
+// an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("outbox", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)
-		return backlogStats{st.Due, st.Processing, st.LongRunning, st.BackingOff, st.Dead, st.OldestDue}, err
+		return backlogStats{st.Due, st.Processing, st.LongRunning, st.BackingOff, 0, st.Dead, st.OldestDue}, err
 	})
 }
 

@@ -23,6 +23,11 @@ func TestWatchReportsBacklog(t *testing.T) {
 	f.deliverAllDue(t, t.Context(), mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { return mongostore.Permanent(errors.New("no")) }})
 	f.commitInSpan(t, "due", changesEmitting("1"))
 	f.commitInSpan(t, "due too", changesEmitting("1"))
+	for _, id := range []string{"paused 1", "paused 2", "paused 3"} {
+		f.commitInSpan(t, id, changesEmitting("1"))
+		_, err = f.store.Pause(t.Context(), id)
+		require.NoError(t, err)
+	}
 	require.NoError(t, f.events.Transaction(t.Context(), func(ctx context.Context) error {
 		return f.events.Append(ctx, outbox.Message{ID: "e", Type: "t", Payload: 1, Handlers: []string{"h"}})
 	}))
@@ -30,7 +35,7 @@ func TestWatchReportsBacklog(t *testing.T) {
 
 	metrics := f.collectMetrics(t)
 	executionAttrs, outboxAttrs := attributeSet("mongostore.store", "executions"), attributeSet("mongostore.store", "outbox")
-	for name, want := range map[string]float64{"mongostore.due": 2, "mongostore.leased": 0, "mongostore.long_running": 0, "mongostore.backing_off": 0, "mongostore.dead": 1} {
+	for name, want := range map[string]float64{"mongostore.due": 2, "mongostore.leased": 0, "mongostore.long_running": 0, "mongostore.backing_off": 0, "mongostore.paused": 3, "mongostore.dead": 1} {
 		require.Equal(t, want, metrics[name][executionAttrs], name)
 		require.Contains(t, metrics[name], outboxAttrs, name)
 	}
