@@ -227,7 +227,7 @@ vet: ## run go vet
 
 .PHONY: lint
 lint: ## run golangci-lint (the first run compiles it, which takes minutes)
-	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' ./...) || exit; done
+	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./...) || exit; done
 
 .PHONY: verify
 verify: fmt/check vet lint build cover test/all test/install test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
