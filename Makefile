@@ -63,6 +63,10 @@ demo: ## run 1,000 orders on a real server while killing workers, and check that
 	@$(TOOLS) && $(GO) build -o .bin/ ./examples/orders
 	@$(WITHMONGO) -only standalone -- .bin/orders $(ARGS)
 
+.PHONY: demo/monitor
+demo/monitor: ## run the demo with the monitor, and keep it open until Ctrl-C
+	@$(MAKE) --no-print-directory demo ARGS='-monitor $(ARGS)'
+
 .PHONY: demo/shop
 demo/shop: ## run a shop on the outbox while killing its processes, and check that every order is emailed and counted
 	@echo "mongostore: building the demo (the first build takes minutes)"
