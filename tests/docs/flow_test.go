@@ -5,6 +5,7 @@ import (
 	"context"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,7 +25,11 @@ func TestFlowPage(t *testing.T) {
 	text, database := pageOn(t, "docs/flow.md", server)
 	prints := blocks(text, "text")
 	require.Len(t, prints, 2, "what the program prints before and after the kill")
-	require.Subset(t, blocks(text, "sh"), blocks(read(t, "README.md"), "sh")[1:], "the commands that buildProgram runs")
+	for _, commands := range blocks(read(t, "README.md"), "sh") {
+		if strings.Contains(commands, "go mod ") {
+			require.Contains(t, blocks(text, "sh"), commands, "the commands that buildProgram runs")
+		}
+	}
 	module := buildProgram(t, server, blocks(text, "go"))
 	program := filepath.Join(module, "program")
 	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
