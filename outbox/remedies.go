@@ -5,9 +5,9 @@ import (
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
-)
 
-const interruptedErrorText = "interrupted by an operator"
+	"github.com/execstore/mongostore/internal/texts"
+)
 
 // RetryNow ends the backoff of pending deliveries that have failed, wakes their handlers, and returns how many it
 // made due. Attempt counts and last errors are kept. It ignores unknown IDs, and deliveries that are already due,
@@ -61,7 +61,7 @@ func (s *Store) interruptBatch(ctx context.Context, refs []deliveryRef) (int, er
 	ifRetried := func(field string) bson.D { return kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), field, nil}) }
 	return s.updateMatching(ctx, "interrupt", refs, kv("status", statusProcessing, "due_at", kv("$gt", now)), bson.A{
 		kv("$set", kv(
-			"status", statusPending, "available_at", "$due_at", "last_error", interruptedErrorText, "stuck_at", stuckAtExpr(now),
+			"status", statusPending, "available_at", "$due_at", "last_error", texts.Interrupted, "stuck_at", stuckAtExpr(now),
 			"runs", kv("$max", bson.A{ifRetried("$runs"), int64(1)}), "deaths", int64(0),
 			"failing_since", kv("$ifNull", bson.A{ifRetried("$failing_since"), now}),
 		)),
