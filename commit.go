@@ -78,6 +78,10 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 	contents.Acks.CoversAllPending = scope.acksAllEvents(contents.Acks)
 	start := time.Now()
 	a, err := s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
+	if errors.Is(err, ErrTooLarge) && !inTransaction && contents.Trace != nil {
+		contents.DropsTraceTimes = true
+		a, err = s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
+	}
 	if err != nil && !inTransaction && s.tryDropMetadataAfterRejection(a, err) {
 		a, err = s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
 	}

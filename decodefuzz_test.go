@@ -29,7 +29,7 @@ func validDocument(id any) bson.D {
 		{Key: "timers", Value: bson.D{{Key: "A．B", Value: 5.5}, {Key: "$x", Value: 6}}},
 		{Key: "status", Value: "NEW"}, {Key: "parent_id", Value: "p"}, {Key: "outcome", Value: ""}, {Key: "active_path", Value: "A"}, {Key: "updated_at", Value: 1.5},
 		{Key: "finished_at", Value: 2.5}, {Key: "commits", Value: bson.D{{Key: document.SlotKey(3), Value: bson.ObjectID(document.NewCommitID(3))}}}, {Key: "trace_next", Value: 1},
-		{Key: "labels", Value: bson.A{"a=1", "b%3D=2"}},
+		{Key: "labels", Value: bson.A{"a=1", "b%3D=2"}}, {Key: "trace_at", Value: bson.D{{Key: "0", Value: int64(1) << 40}}},
 		{Key: "seq_hi", Value: bson.D{{Key: "outbox", Value: 2}, {Key: "spawn", Value: 1}}}, {Key: "due_at", Value: 1.5}, {Key: "timer_at", Value: 5.5},
 		{Key: "lease", Value: bson.D{{Key: "token", Value: "t"}, {Key: "until", Value: 2.5}, {Key: "attempts", Value: 1}, {Key: "head", Value: "spawn:1"}, {Key: "cause", Value: "c"}, {Key: "since", Value: 1.5}, {Key: "stuck", Value: 1.5}, {Key: "deaths", Value: 1}}}, {Key: "stuck_at", Value: 1.5},
 		{Key: "dead", Value: bson.A{

@@ -30,6 +30,10 @@ type Inspection struct {
 	Dead []DeadLetter
 	// Trace holds the execution's history as raw BSON steps, oldest first. ReadTrace returns them decoded.
 	Trace []bson.Raw
+	// TraceTimes holds, for each step of Trace, when it was committed or appended, by the writer's Config.Clock and
+	// to the millisecond. A time is zero if it is unknown: at most the latest 256 are kept, and the Python library
+	// harel and earlier releases store none.
+	TraceTimes []time.Time
 	// Processed is the number of event IDs kept for deduplication. Bytes is the size of the document.
 	Processed, Bytes int
 	// LeasedUntil is when the lease ends; the time may be in the past. It is zero if the execution is not
@@ -68,6 +72,7 @@ func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 	for _, step := range r.Documents("trace") {
 		in.Trace = append(in.Trace, bytes.Clone(step))
 	}
+	in.TraceTimes = document.TraceTimes(doc, in.Trace)
 	for _, l := range s.readDeadLetters(doc) {
 		in.Dead = append(in.Dead, l.letter)
 	}

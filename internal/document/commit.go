@@ -27,6 +27,8 @@ type Contents struct {
 	Acks         Acks
 	CarryEnabled bool   // the store is configured to propagate metadata
 	Carried      string // metadata to store with the new entries; may be empty
+
+	DropsTraceTimes bool // remove the times of all trace steps, because the document has no space for them
 }
 
 // Emit is an event to append to the execution's outbox.

@@ -66,7 +66,7 @@ func (r *Rules) pipelineSetFields(c *Commit) bson.D {
 	var set bson.D
 	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendSetFields(dst, c) })) {
 		switch key := field.Key(); {
-		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerTraceIndex: // these fields are set after the loop
+		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerTraceIndex, strings.HasPrefix(key, traceTimesField): // these fields are set after the loop
 		default:
 			set = append(set, e(key, literal(field.Value())))
 		}
@@ -78,6 +78,13 @@ func (r *Rules) pipelineSetFields(c *Commit) bson.D {
 		set = append(set, removeAckedAndAppendItems("trace", nil, bson.A{addPositionToTraceStepExpr(c.Trace)}, r.TraceMax), e("trace_next", toInt32OrInt64Expr(incrementedTraceIndexExpr)))
 	case c.Trace != nil:
 		set = append(set, removeAckedAndAppendItems("trace", nil, literal(buildArray(c.appendTraceStep)), r.TraceMax))
+	}
+	if c.storesTraceTime() {
+		index := any(c.TraceIndex)
+		if c.ServerTraceIndex {
+			index = "$trace_next"
+		}
+		set = append(set, e(traceTimesField, r.addTraceTimeExpr(c.Trace, index, c.Now)))
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
 		set = append(set, removeAckedAndAppendItems("processed", nil, literal(buildArray(c.appendProcessedEventID)), r.ProcessedMax))

@@ -123,12 +123,13 @@ var arrayAndSubdocumentTypesProjection = func() (types bson.D) {
 	for _, c := range fieldsCommitsModifyInPlace {
 		types = append(types, e(c.name, op("$type", "$"+c.name)))
 	}
-	return types
+	return append(types, e(traceTimesField, op("$type", "$"+traceTimesField)))
 }()
 
 // CheckContainers checks the types of the array and subdocument fields in doc, which was read with
 // DiagnosticFields. nulls lists the fields that another writer has set to null; RepairNull can fix them. If a
-// field has any other wrong type, only damage is returned, and it describes the first such field.
+// field has any other wrong type, only damage is returned, and it describes the first such field. The times of
+// trace steps are dispensable, so any wrong type of that field counts as null.
 func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 	for _, c := range fieldsCommitsModifyInPlace {
 		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.name)); found {
@@ -139,11 +140,17 @@ func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 			return nil, &Damage{c.name, "is " + found + ", not " + c.bsonType}
 		}
 	}
+	if found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", traceTimesField)); found != "object" && found != "missing" {
+		nulls = append(nulls, Damage{traceTimesField, "is " + found + ", not object"})
+	}
 	return nulls, nil
 }
 
 // RepairNull returns the filter and update that replace a null field with an empty array or subdocument.
 func RepairNull(id, field string) (filter, update bson.D) {
+	if field == traceTimesField {
+		return append(ByID(id), e("$expr", not(isSubdocumentExpr("$"+field)))), op("$unset", op(field, ""))
+	}
 	for _, c := range fieldsCommitsModifyInPlace {
 		if c.name == field {
 			update = op("$set", op(field, c.emptyValue))

@@ -13,10 +13,11 @@ var TraceOnly = op("trace", 1)
 // field, the server fills in its position, which saves a read. A trace that is not an array is left as is.
 func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 	numbered, after := any(addPositionToTraceStepExpr(step)), any(incrementedTraceIndexExpr)
+	times := any(r.addTraceTimeExpr(step, "$trace_next", now))
 	if given, err := step.LookupErr("index"); err == nil {
-		numbered, after = literal(step), "$trace_next"
+		numbered, after, times = literal(step), "$trace_next", "$"+traceTimesField
 		if n, ok := rawbson.WholeNumber(given); ok {
-			after = op("$max", bson.A{"$trace_next", n + 1})
+			after, times = op("$max", bson.A{"$trace_next", n + 1}), r.addTraceTimeExpr(step, n, now)
 		}
 	}
 	set := func(field string, value any) bson.D {
@@ -24,7 +25,7 @@ func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
 	}
 	return bson.A{
 		set("trace_next", nextTraceIndexExpr), set("trace", lastElementsExpr(concatArrays(orEmptyArray("$trace"), bson.A{numbered}), r.TraceMax)),
-		set("trace_next", toInt32OrInt64Expr(after)), set("finished_at", cond(neverCommittedExpr, now, "$finished_at")),
+		set(traceTimesField, times), set("trace_next", toInt32OrInt64Expr(after)), set("finished_at", cond(neverCommittedExpr, now, "$finished_at")),
 	}
 }
 

@@ -43,6 +43,9 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 	if c.Trace != nil {
 		dst = rawbson.AppendInt(dst, "trace_next", c.TraceIndex+1)
 	}
+	if c.storesTraceTime() {
+		dst = r.appendTraceTime(dst, traceTimesField+".", c)
+	}
 	for _, kind := range SequencedKinds {
 		if c.Count(kind) > 0 {
 			dst = rawbson.AppendInt(dst, "seq_hi."+kind.Name(), c.LastSeq(kind))
@@ -218,6 +221,9 @@ func (r *Rules) appendUnsetFields(dst []byte, c *Commit) []byte {
 	if r.mustUnsetFinishedAt(c) {
 		dst = bsoncore.AppendStringElement(dst, "finished_at", "")
 	}
+	if c.DropsTraceTimes {
+		dst = bsoncore.AppendStringElement(dst, traceTimesField, "")
+	}
 	return c.appendUnsetLabels(dst)
 }
 
@@ -325,6 +331,9 @@ func (r *Rules) appendFieldsPythonLibraryLacks(dst []byte, c *Commit) []byte {
 		next++
 	}
 	dst = rawbson.AppendInt(dst, "trace_next", next)
+	if c.storesTraceTime() {
+		dst = rawbson.AppendDocument(dst, traceTimesField, func(dst []byte) []byte { return r.appendTraceTime(dst, "", c) })
+	}
 	dst = rawbson.AppendDocument(dst, "seq_hi", func(dst []byte) []byte {
 		for _, kind := range SequencedKinds {
 			if c.Count(kind) > 0 {

@@ -25,6 +25,7 @@ var mongostoreFields = map[string][]bson.Type{
 	"seq_hi":      {bson.TypeEmbeddedDocument},
 	"commits":     {bson.TypeEmbeddedDocument},
 	"trace_next":  {bson.TypeInt32},
+	"trace_at":    {bson.TypeEmbeddedDocument},
 	"due_at":      {bson.TypeDouble},
 	"timer_at":    {bson.TypeDouble},
 }

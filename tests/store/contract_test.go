@@ -42,6 +42,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Children":    exerciseChildren,
 	"Acks":        exerciseAcks,
 	"Trace":       exerciseTrace,
+	"TraceTimes":  exerciseTraceTimes,
 	"Delete":      exerciseDelete,
 	"Carried":     exerciseCarried,
 

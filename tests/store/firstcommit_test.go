@@ -29,7 +29,7 @@ func documentShape(t *testing.T, doc bson.Raw) string {
 	for _, key := range keys {
 		value := doc.Lookup(key).String()
 		switch key {
-		case "_id", "data", "commits", "trace", "trace_next":
+		case "_id", "data", "commits", "trace", "trace_next", "trace_at":
 			value = ""
 		case "outbox", "spawns":
 			value = fmt.Sprint(len(arrayValues(t, doc, key)))
