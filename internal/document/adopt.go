@@ -40,7 +40,7 @@ func AdoptQuery(after string, limit int) Query {
 // filter then checks the version, so that these copies cannot overwrite a newer commit.
 func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	filter = bson.D{e("_id", doc.Lookup("_id"))}
-	if Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 { // AppendTrace created this document for an execution that has no commit yet
+	if isOnlyTrace(doc) {
 		return append(filter, e("version", nil), e("data", nil), e("finished_at", nil)), op("$set", op("finished_at", now))
 	}
 	set := r.dueAtAndTimerAtFields(now, op("$min", bson.A{timeOrNullExpr("$due_at"), "$$next"})) // never raise due_at, so that overdue work keeps its place in the claim order

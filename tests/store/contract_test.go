@@ -102,6 +102,7 @@ var topics = map[string]func(*testing.T, *harness){
 
 	"Damaged":       exerciseDamaged,
 	"DamagedFields": exerciseDamagedFields,
+	"Repair":        exerciseRepair,
 
 	"Outcome":              exerciseOutcome,
 	"OutcomeUnknown":       exerciseOutcomeUnknown,

@@ -473,6 +473,8 @@ var rejectedSessionTests = tests{
 		requireInvalid(t, b.store.AppendTrace(tx, "o-1", d("n", 1)), "ctx")
 		requireInvalid(t, b.store.Setup(tx), "ctx")
 		requireInvalid(t, b.store.AfterRestore(tx), "ctx")
+		_, err = b.store.Repair(tx, "o-1")
+		requireInvalid(t, err, "ctx")
 		_, err = b.store.Adopt(tx)
 		requireInvalid(t, err, "ctx")
 		require.Equal(t, before, b.doc(t, "o-1"))
