@@ -29,7 +29,9 @@ func documentShape(t *testing.T, doc bson.Raw) string {
 	for _, key := range keys {
 		value := doc.Lookup(key).String()
 		switch key {
-		case "_id", "data", "commits", "trace", "trace_next", "trace_at":
+		case "trace_at": // present only with a step
+			continue
+		case "_id", "data", "commits", "trace", "trace_next":
 			value = ""
 		case "outbox", "spawns":
 			value = fmt.Sprint(len(arrayValues(t, doc, key)))
