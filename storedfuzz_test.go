@@ -50,7 +50,33 @@ func FuzzStoreToleratesAnyStoredDocument(f *testing.F) {
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
 		s.callAllMethods(ctx, t, id)
+		if validateRequiredText("id", id) == nil {
+			s.checkRepair(ctx, t, id, doc)
+		}
 	})
+}
+
+// checkRepair stores doc again. After Repair, only its snapshot may be damaged, and a commit must succeed.
+func (s *Store) checkRepair(ctx context.Context, t *testing.T, id string, doc bson.Raw) {
+	if _, err := s.executions.DeleteMany(ctx, bson.D{}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.executions.InsertOne(ctx, doc); err != nil {
+		t.Fatal(err)
+	}
+	_, err := s.Repair(ctx, id)
+	if damage := new(DamagedError); err != nil && (!errors.As(err, &damage) || damage.Field != "data") {
+		t.Fatalf("Repair of %s: %v", doc, err)
+	}
+	in, inspectErr := s.Inspect(ctx, id)
+	if inspectErr != nil || err == nil && in.Summary.Err != nil {
+		t.Fatalf("Inspect after Repair of %s: %v, %+v", doc, inspectErr, in)
+	}
+	exe := &struct{ Header }{Header{ID: id, Version: in.Summary.Version}}
+	all := Changes{Emits: []Emit{{}}, Spawns: []Spawn{{ChildID: "c"}}, Timers: []TimerOp{{Path: "t", FireAt: time.Unix(5, 0)}}, Processed: "p", Trace: bson.D{}}
+	if _, err := s.Commit(ctx, exe, all); err != nil {
+		t.Fatalf("Commit after Repair of %s: %v", doc, err)
+	}
 }
 
 // makeStorable returns doc with an _id, or nil if it is malformed or too large for fast fuzzing.
