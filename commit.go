@@ -156,6 +156,11 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 	if count == (sequence.Counts{}) {
 		return nil
 	}
+	for _, kind := range document.SequencedKinds {
+		if count[kind] > 0 && a.Base.SeqHigh[kind] >= document.CountLimit { // raising the counter that far would exhaust it for all executions
+			return &DamagedError{ExecutionID: a.ID, Field: "seq_hi." + kind.Name(), Reason: "or the number of an entry is too high"}
+		}
+	}
 	ctx = withoutSession(ctx)
 	switch usesRuns, err := s.usesRuns(ctx); {
 	case err != nil:

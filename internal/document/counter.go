@@ -5,6 +5,9 @@ import "go.mongodb.org/mongo-driver/v2/bson"
 // minRestoreStep is the least by which an operator raises a counter after restoring a backup.
 const minRestoreStep = 1_000_000
 
+// CountLimit is far above any real sequence number, version or trace index. A stored value that reaches it is damaged.
+const CountLimit int64 = 1 << 62
+
 // TakeBlockUpdate returns the update that takes a block for runs from a counter: maxSize numbers, or fewer if the
 // counter would pass limit, but at least minSize. Afterwards the block is block_above+1 to n.
 //
@@ -31,7 +34,7 @@ func TakeBlockUpdate(minSize, maxSize, limit, restartAt int64) bson.A {
 func RestartCounterUpdate(restartAt int64) bson.A {
 	stored := op("$convert", bson.D{e("input", "$n"), e("to", "long"), e("onError", int64(0)), e("onNull", int64(0))})
 	return bson.A{
-		op("$set", op("n", op("$max", bson.A{stored, restartAt}))),
+		op("$set", op("n", op("$max", bson.A{cond(compare(stored, "$lt", CountLimit), stored, nil), restartAt}))),
 		op("$unset", bson.A{"floor", "block_above", "block_last"}),
 	}
 }

@@ -1,6 +1,8 @@
 package document
 
 import (
+	"slices"
+
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -92,8 +94,12 @@ func (c *Commit) RefreshAckedTimers(doc bson.Raw) {
 
 // highestSeq returns the highest sequence number that doc has used for events or for spawns. Older writers do
 // not record that number in seq_hi, so the pending entries and dead letters are scanned too.
-func highestSeq(doc bson.Raw, kind Kind) int64 {
-	highest, _ := rawbson.WholeNumber(rawbson.LookupNested(doc, "seq_hi", kind.Name()))
+func highestSeq(doc bson.Raw, kind Kind) int64 { return slices.Max(recordedSeqs(doc, kind)) }
+
+// recordedSeqs returns the sequence numbers of one kind in doc. The first is that of seq_hi, or 0.
+func recordedSeqs(doc bson.Raw, kind Kind) []int64 {
+	high, _ := rawbson.WholeNumber(rawbson.LookupNested(doc, "seq_hi", kind.Name()))
+	seqs := []int64{high}
 	for _, field := range []string{kind.Field(), "dead"} {
 		entries, _ := doc.Lookup(field).ArrayOK()
 		for e := range rawbson.Elements(bson.Raw(entries)) {
@@ -101,10 +107,10 @@ func highestSeq(doc bson.Raw, kind Kind) int64 {
 				continue
 			}
 			seq, _ := rawbson.WholeNumber(rawbson.Field(e.Value(), "seq"))
-			highest = max(highest, seq)
+			seqs = append(seqs, seq)
 		}
 	}
-	return highest
+	return seqs
 }
 
 // fieldModifiedInPlace is an array or subdocument field that commits modify in place. The server rejects the update if

@@ -52,6 +52,13 @@ func isTime(v bson.RawValue) bool {
 	return ok
 }
 
+func isUsableCount(v bson.RawValue) bool { return IsCount(v) && !exceedsCountLimit(v) }
+
+func exceedsCountLimit(v bson.RawValue) bool {
+	n, _ := rawbson.WholeNumber(v)
+	return n >= CountLimit
+}
+
 func ofType(t bson.Type) func(bson.RawValue) bool {
 	return func(v bson.RawValue) bool { return v.Type == t }
 }
@@ -84,7 +91,13 @@ func ReadAllEntries(doc bson.Raw) (w Work) {
 		if r.Damage != nil {
 			w.Malformed = append(w.Malformed, MalformedEntry{Damage: *r.Damage, Kind: kind, WholeField: true})
 		}
-		return all
+		return slices.DeleteFunc(all, func(entry bson.RawValue) bool {
+			tooHigh := exceedsCountLimit(rawbson.Field(entry, "seq"))
+			if tooHigh {
+				w.Malformed = append(w.Malformed, MalformedEntry{Damage: Damage{kind.Field() + ".seq", "is too high"}, Kind: kind, Value: entry})
+			}
+			return tooHigh
+		})
 	}
 	w.Outbox, w.Spawns = values(Outbox), values(Spawns)
 	r := Read("", doc)
@@ -135,12 +148,12 @@ func (r *Rules) BookkeepingFixes(doc bson.Raw, now float64) (fixes []Fix) {
 	}{
 		{"processed", ofType(bson.TypeArray), bson.A{}, nil},
 		{"trace", containerOf(bson.TypeArray, bson.TypeEmbeddedDocument), filterExpr(orEmptyArray("$trace"), isSubdocumentExpr("$$this")), nil},
-		{"trace_next", IsCount, removeField, nil}, // the next step then follows the last stored one
+		{"trace_next", isUsableCount, removeField, nil}, // the next step then follows the last stored one
 		{"commits", containerOf(bson.TypeEmbeddedDocument, bson.TypeObjectID), cond(isSubdocumentExpr("$commits"), commitIDs, literal(bson.D{})), nil},
-		{"seq_hi", isValidSeqHigh, literal(bson.D{e(Outbox.Name(), highestSeq(doc, Outbox)), e(Spawns.Name(), highestSeq(doc, Spawns))}), nil},
+		{"seq_hi", isValidSeqHigh, literal(rebuildSeqHigh(doc)), nil},
 		{"labels", containerOf(bson.TypeArray, bson.TypeString), validLabelsExpr, nil},
 		{"lease", isValidLease, removeField, r.rescheduleStages(now)},
-		{"dead", containerOf(bson.TypeArray, bson.TypeEmbeddedDocument), wrapMalformedDeadLettersExpr(now), bson.A{recomputeDeadAtStage(now)}},
+		{"dead", areValidDeadLetters, wrapMalformedDeadLettersExpr(now), bson.A{recomputeDeadAtStage(now)}},
 	} {
 		if isInvalid(doc.Lookup(f.name), f.isValid) {
 			fixes = append(fixes, replaceField(doc, f.name, f.value, f.stages...))
@@ -156,7 +169,23 @@ func (r *Rules) BookkeepingFixes(doc bson.Raw, now float64) (fixes []Fix) {
 
 func isValidSeqHigh(v bson.RawValue) bool {
 	return v.Type == bson.TypeEmbeddedDocument &&
-		!slices.ContainsFunc(SequencedKinds[:], func(kind Kind) bool { return isInvalid(rawbson.Field(v, kind.Name()), IsCount) })
+		!slices.ContainsFunc(SequencedKinds[:], func(kind Kind) bool { return isInvalid(rawbson.Field(v, kind.Name()), isUsableCount) })
+}
+
+func rebuildSeqHigh(doc bson.Raw) (seqHigh bson.D) {
+	for _, kind := range SequencedKinds {
+		usable := slices.DeleteFunc(recordedSeqs(doc, kind), func(seq int64) bool { return seq >= CountLimit })
+		seqHigh = append(seqHigh, e(kind.Name(), slices.Max(append(usable, 0))))
+	}
+	return seqHigh
+}
+
+func areValidDeadLetters(v bson.RawValue) bool {
+	letters, ok := v.ArrayOK()
+	for letter := range rawbson.Elements(bson.Raw(letters)) {
+		ok = ok && letter.Value().Type == bson.TypeEmbeddedDocument && !exceedsCountLimit(rawbson.Field(letter.Value(), "seq"))
+	}
+	return ok
 }
 
 // isValidLease checks the fields of a lease that decide who holds it, or that are copied to indexed fields.
@@ -168,5 +197,6 @@ func isValidLease(v bson.RawValue) bool {
 // wrapMalformedDeadLettersExpr returns an expression for the dead letters, in which any other value is kept as one.
 func wrapMalformedDeadLettersExpr(now float64) bson.D {
 	letter := bson.D{e("kind", "damaged"), e("field", "dead"), e("cause", "is not a dead letter"), e("at", now), e("value", "$$this")}
-	return mapExpr(cond(op("$isArray", "$dead"), "$dead", bson.A{"$dead"}), cond(isSubdocumentExpr("$$this"), "$$this", letter))
+	isValid := and(isSubdocumentExpr("$$this"), not(and(op("$isNumber", "$$this.seq"), compare("$$this.seq", "$gte", CountLimit))))
+	return mapExpr(cond(op("$isArray", "$dead"), "$dead", bson.A{"$dead"}), cond(isValid, "$$this", letter))
 }

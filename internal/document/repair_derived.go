@@ -38,7 +38,7 @@ func (r *Rules) DerivedFixes(doc bson.Raw, now float64) (fixes []Fix) {
 		}
 		return fixes
 	}
-	if !IsCount(doc.Lookup("version")) {
+	if !isUsableCount(doc.Lookup("version")) {
 		return []Fix{replaceField(doc, "version", toInt32OrInt64Expr(highestRecordedVersion(doc)))}
 	}
 	for _, fix := range []Fix{r.headerFix(doc, now), r.scheduleFix(doc, now), deadAtFix(doc, now)} {
@@ -56,7 +56,10 @@ func highestRecordedVersion(doc bson.Raw) int64 {
 	}
 	text, _ := doc.Lookup("data").StringValueOK()
 	_ = json.Unmarshal([]byte(text), &snapshot) // an unreadable snapshot records no version
-	version := max(snapshot.Version, 1)
+	version := int64(1)
+	if snapshot.Version < CountLimit {
+		version = max(snapshot.Version, 1)
+	}
 	commits, _ := doc.Lookup("commits").DocumentOK()
 	for slot := range rawbson.Elements(commits) {
 		id, _ := slot.Value().ObjectIDOK()

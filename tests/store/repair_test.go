@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -39,6 +40,9 @@ var otherDamage = func() (all []damageCase) {
 		"due_at": {nil, nan, "soon", bson.A{1.0}, 9e10}, "timer_at": {nil, nan, "soon", d(), 9e10},
 	} {
 		all = append(all, casesFor(field, damageCase{adopt: field}, values...)...)
+	}
+	for _, field := range []string{"version", "trace_next", "seq_hi.outbox", "outbox.0.seq", "spawns.1.seq"} {
+		all = append(all, casesFor(field, damageCase{adopt: field}, math.MaxInt64)...)
 	}
 	for _, field := range []string{"outbox.0.seq", "due_at", "timer_at", "status"} {
 		all = append(all, damageCase{unset: field, adopt: field})
@@ -180,6 +184,16 @@ var repairTests = tests{
 			require.NoError(t, err)
 		}
 		require.Empty(t, b.deadValues(t, "o-1"))
+	},
+
+	"HugeSequenceNumberDoesNotExhaustTheCounter": func(t *testing.T, b *bundle) {
+		b.create(t, "o-1", emit(1))
+		b.set(t, "o-1", d("seq_hi.outbox", math.MaxInt64, "dead", bson.A{d("kind", "outbox", "seq", math.MaxInt64)}))
+		_, err := b.store.Commit(t.Context(), b.load(t, "o-1"), emit(1))
+		requireDamaged(t, err, "o-1", "seq_hi.outbox")
+		b.create(t, "o-2", emit(1))
+		require.Equal(t, []string{"dead", "seq_hi"}, b.repair(t, "o-1"))
+		require.Equal(t, []int64{3}, b.commit(t, b.load(t, "o-1"), emit(1)).OutboxSeqs)
 	},
 
 	"RepairsEverythingAtOnce": func(t *testing.T, b *bundle) {

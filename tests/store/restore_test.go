@@ -95,6 +95,14 @@ var restoreTests = tests{
 		require.Equal(t, []int64{ahead, ahead}, []int64{b.counter(t, "outbox"), b.counter(t, "spawn")})
 	},
 
+	"RestartsAnExhaustedCounter": func(t *testing.T, b *bundle) {
+		commitEntries(t, b.store, newOrder("o-1"), 1, 1)
+		b.setCounters(t, math.MaxInt64)
+		require.NoError(t, b.store.AfterRestore(t.Context()))
+		events, _ := commitEntries(t, b.store, newOrder("o-2"), 1, 1)
+		require.Less(t, events[0], int64(1)<<53)
+	},
+
 	"RepairsDamagedCounters": func(t *testing.T, b *bundle) {
 		commitEntries(t, b.store, newOrder("o"), 1, 1)
 		for i, n := range []any{"x", nil, 1.5, nan, math.Inf(1), 1e300, bson.A{1}, d("a", 1), true} {
