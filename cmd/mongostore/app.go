@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"io"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -26,8 +25,16 @@ type app struct {
 	useFlow          bool // operate on the workflow runs of queueName
 	jsonOutput       bool
 	changesConfirmed bool // -yes: apply changes instead of doing a dry run
+	showsVersion     bool
+
+	commands     []subcommand // subcommands; a subcommand cannot refer to that table, which refers to it
+	line         commandLine
+	uriSource    string   // the flag or variable that set uri
+	warnings     []string // about the command line; printed on connecting, so that a usage error stays one line
+	foundNothing bool     // a listing was empty
 
 	client         *mongo.Client
+	openedStore    filterExplainer   // nil until a store is opened
 	executionStore *mongostore.Store // nil until the execution store is opened
 	deleteCounter  deleteCounter
 }
@@ -44,7 +51,7 @@ type subcommand struct {
 // commandFunc runs a subcommand after its flags have been parsed.
 type commandFunc func(ctx context.Context, a *app, args []string) error
 
-var subcommands = slices.Concat(inspectionSubcommands, remedySubcommands)
+var subcommands = slices.Concat(inspectionSubcommands, remedySubcommands, toolSubcommands)
 
 var inspectionSubcommands = []subcommand{
 	{"doctor", "", 0, 0, "check for common problems and suggest fixes", doctorCommand},
@@ -58,32 +65,87 @@ var inspectionSubcommands = []subcommand{
 	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
 }
 
-func (a *app) runCommandLine(ctx context.Context, args []string) error {
-	a.uri, a.dbName = a.getenv("MONGOSTORE_URI"), a.getenv("MONGOSTORE_DB")
+// toolSubcommands need no server.
+var toolSubcommands = []subcommand{
+	{"version", "", 0, 0, "print the version of this program", versionCommand},
+	{"completion", "bash|zsh|fish", 1, 1, "print a script that completes commands and flags in a shell", completionCommand},
+}
+
+// changesData reports whether the subcommand is a dry run without -yes.
+func (c *subcommand) changesData() bool {
+	return slices.ContainsFunc(remedySubcommands, func(r subcommand) bool { return r.name == c.name })
+}
+
+// ownFlags returns the subcommand's flags, without the global ones.
+func (c *subcommand) ownFlags() *flag.FlagSet {
+	flags := flag.NewFlagSet(c.name, flag.ContinueOnError)
+	c.defineFlags(flags)
+	return flags
+}
+
+func (a *app) runCommandLine(ctx context.Context, words []string) error {
+	a.readEnvironment()
+	a.commands = subcommands
+	a.line = commandLine{flags: a.globalFlagSet("mongostore"), given: map[string]string{}}
+	words, err := a.line.parse(words)
+	switch {
+	case err != nil:
+		return a.printHelpOrWrapUsageError(err, nil)
+	case a.showsVersion:
+		return a.printVersion()
+	case len(words) == 0 || words[0] == "help":
+		return a.printHelp(words)
+	}
+	cmd := findSubcommand(words[0])
+	if cmd == nil {
+		return a.explainFailure(ctx, unknownCommandError(words[0]))
+	}
+	return a.explainFailure(ctx, a.runSubcommand(ctx, cmd, words[1:]))
+}
+
+func (a *app) readEnvironment() {
+	a.uriSource = "MONGOSTORE_URI"
+	if a.getenv(a.uriSource) == "" {
+		a.uriSource = "MONGODB_URI"
+	}
+	a.uri, a.dbName = a.getenv(a.uriSource), a.getenv("MONGOSTORE_DB")
 	a.collectionPrefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
 	a.queueName = a.getenv("MONGOSTORE_QUEUE")
-	globalFlags := a.globalFlagSet("mongostore")
-	if err := globalFlags.Parse(args); err != nil {
-		return a.printHelpOrWrapUsageError(err, nil)
+}
+
+func (a *app) runSubcommand(ctx context.Context, cmd *subcommand, words []string) error {
+	a.line.cmd, a.line.flags = cmd, a.globalFlagSet(cmd.name)
+	act := cmd.defineFlags(a.line.flags)
+	_, err := a.line.parse(words)
+	if err == nil && a.showsVersion {
+		return a.printVersion()
 	}
-	args = globalFlags.Args()
-	if len(args) == 0 || args[0] == "help" {
-		return a.printHelp(args)
-	}
-	cmd := findSubcommand(args[0])
-	if cmd == nil {
-		return usageErrorf("unknown command; see `mongostore help`") // do not echo the argument: it may be a connection string
-	}
-	flags := a.globalFlagSet(cmd.name)
-	act := cmd.defineFlags(flags)
-	args, err := parseInterleavedFlags(flags, args[1:])
 	if err == nil {
-		err = cmp.Or(a.selectQueue(cmd), a.validateArgs(cmd, flags, args))
+		err = cmp.Or(a.selectQueue(cmd), a.validateArgs(cmd, a.line.flags, a.line.args), a.validateIDsFlag(), a.checkEmptyFilters())
 	}
 	if err != nil {
 		return a.printHelpOrWrapUsageError(err, cmd)
 	}
+	args, err := a.argsWithStdinIDs(ctx)
+	if err != nil {
+		return err
+	}
 	return act(ctx, a, args)
+}
+
+// unknownCommandError does not quote name, which may be a connection string.
+func unknownCommandError(name string) error {
+	if near := nearestName(name, append(subcommandNames(subcommands), "help")); near != "" {
+		return usageErrorf("unknown command (did you mean %s?); see `mongostore help`", near)
+	}
+	return usageErrorf("unknown command; see `mongostore help`")
+}
+
+func subcommandNames(all []subcommand) (names []string) {
+	for _, c := range all {
+		names = append(names, c.name)
+	}
+	return names
 }
 
 func findSubcommand(name string) *subcommand {
@@ -95,7 +157,6 @@ func findSubcommand(name string) *subcommand {
 
 func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
-	flags.SetOutput(io.Discard) // the flag package's usage text would print the URI, which may contain a password
 	flags.StringVar(&a.uri, "uri", a.uri, "")
 	flags.StringVar(&a.dbName, "db", a.dbName, "")
 	flags.StringVar(&a.collectionPrefix, "prefix", a.collectionPrefix, "")
@@ -103,29 +164,16 @@ func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags.BoolVar(&a.useOutbox, "outbox", a.useOutbox, "")
 	flags.BoolVar(&a.jsonOutput, "json", a.jsonOutput, "")
 	flags.BoolVar(&a.changesConfirmed, "yes", a.changesConfirmed, "")
+	flags.BoolVar(&a.showsVersion, "version", a.showsVersion, "")
 	a.defineQueueFlags(flags)
 	return flags
-}
-
-// parseInterleavedFlags parses flags that may appear anywhere before "--", and returns the positional arguments.
-func parseInterleavedFlags(flags *flag.FlagSet, args []string) (positional []string, err error) {
-	for {
-		if err := flags.Parse(args); err != nil {
-			return nil, err
-		}
-		rest := flags.Args()
-		parsed := len(args) - len(rest)
-		if len(rest) == 0 || parsed > 0 && args[parsed-1] == "--" {
-			return append(positional, rest...), nil
-		}
-		positional, args = append(positional, rest[0]), rest[1:]
-	}
 }
 
 // isOutboxOnlyFlag maps a flag name to true if the flag needs -outbox, and to false if the flag cannot be
 // used with -outbox. Flags that work either way are not listed.
 var isOutboxOnlyFlag = map[string]bool{
 	"execution": false, "definition": false, "parent": false, "begins": false, "label": false, "keep-while-parent-runs": false,
+	"paused": false, "finished": false,
 	"handler": true, "key": true, "type": true, "dead": true,
 }
 
@@ -134,6 +182,7 @@ var extraArgsHints = map[string]string{
 	"list":  "to filter by label, use `mongostore list -label customer=bob`",
 	"stuck": "to inspect one execution, use `mongostore show ID`",
 	"dead":  "to inspect one execution, use `mongostore show ID`",
+	"purge": "write the age as one word, such as -older 90d",
 }
 
 // validateArgs rejects flags that do not apply to the selected store, and a wrong number of arguments.
@@ -156,6 +205,23 @@ func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) 
 		return &exitError{exitUsage, "too many arguments for " + cmd.name, extraArgsHints[cmd.name]}
 	}
 	return nil
+}
+
+// checkEmptyFilters handles a filter whose value is empty, usually because a variable is unset. Such a filter
+// would select everything, so it is an error. The subcommands of earlier releases only warn, because scripts may
+// pass optional filters in this way.
+func (a *app) checkEmptyFilters() (err error) {
+	rejects := !slices.Contains([]string{"list", "dead", "requeue"}, a.line.cmd.name) || a.line.isSet("ids")
+	a.line.flags.Visit(func(f *flag.Flag) {
+		switch value := a.line.given[f.Name]; {
+		case !isFilter(f):
+		case rejects && trimInvisible(value) == "":
+			err = usageErrorf("-%s must not be empty", f.Name)
+		case value == "":
+			a.warnings = append(a.warnings, "-"+f.Name+" is empty, so it is ignored")
+		}
+	})
+	return err
 }
 
 // printHelpOrWrapUsageError prints the help if err is flag.ErrHelp. Otherwise it adds "see mongostore help" to err.

@@ -21,6 +21,9 @@ type executionBackend struct {
 	*mongostore.Store
 	app    *app
 	engine *flow.Engine // nil unless Store holds a queue of workflow runs
+
+	deadByOwner, pendingByOwner entryCache
+	unlistedStatuses            []string // the statuses of -status that no listed row has
 }
 
 func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
@@ -33,56 +36,6 @@ func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 		{"backing_off", s.BackingOff, "backing off until the next attempt", x.app.withQueue("stuck")},
 		{"dead", s.Dead, "dead-lettered entries", x.app.withQueue("dead -causes")},
 	}}, err
-}
-
-// executionRow is an execution as the list subcommand prints it. Scripts depend on its JSON field names.
-type executionRow struct {
-	ID         string            `json:"id"`
-	Definition string            `json:"definition,omitempty"`
-	Parent     string            `json:"parent,omitempty"`
-	Status     string            `json:"status,omitempty"`
-	Outcome    string            `json:"outcome,omitempty"`
-	ActivePath string            `json:"active_path,omitempty"`
-	Labels     map[string]string `json:"labels,omitempty"`
-	Version    int64             `json:"version"`
-	UpdatedAt  time.Time         `json:"updated_at,omitzero"`
-	FinishedAt time.Time         `json:"finished_at,omitzero"`
-	Damage     string            `json:"damage,omitempty"`
-}
-
-func newExecutionRow(s mongostore.Summary) executionRow {
-	row := executionRow{
-		ID: s.ID, Definition: s.DefinitionID, Parent: s.ParentID, Status: s.Status, Outcome: s.Outcome, ActivePath: s.ActivePath,
-		Labels: s.Labels(), Version: s.Version, UpdatedAt: s.UpdatedAt, FinishedAt: s.FinishedAt,
-	}
-	if s.Err != nil {
-		row.Damage = s.Err.Error()
-	}
-	return row
-}
-
-func (x *executionBackend) listColumns() []string {
-	return []string{"UPDATED", "STATUS", "DEFINITION", "ID"}
-}
-
-// tableCells returns the row's cells. The ID comes last, because it may be long and users copy it.
-func (e executionRow) tableCells(a *app) []string {
-	status := e.Status
-	if e.Damage != "" {
-		status = "(damaged)"
-	}
-	const maxCellWidth = 24
-	return []string{a.formatAge(e.UpdatedAt), truncate(escapeLine(status), maxCellWidth), truncate(escapeLine(e.Definition), maxCellWidth), shellQuoteID(e.ID)}
-}
-
-func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
-	return func(yield func(listRow, error) bool) {
-		for s, err := range x.All(ctx, f.executionListOptions()) {
-			if !yield(newExecutionRow(s), err) {
-				return
-			}
-		}
-	}
 }
 
 func newEntry(source mongostore.Entry, attempts int) pendingOrDeadEntry {
@@ -182,31 +135,63 @@ func entriesFromAllPages[T any](toEntry func(T) pendingOrDeadEntry, fetchPage fu
 	}
 }
 
-func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error) {
-	if owner := executionIDFromEntryID(id); owner != "" {
-		for e, err := range x.deadLetters(ctx, deadLetterFilter{executionID: owner}) {
-			if err != nil || e.ID == id {
-				return e, err
-			}
+// entryCache holds entries by execution ID and entry ID. Without it, looking up all n entries of an execution
+// would read that execution n times.
+type entryCache map[string]map[string]pendingOrDeadEntry
+
+// find returns the entry with the given ID. It calls read to get the entries of the execution that the ID names.
+func (c *entryCache) find(id string, read func(owner string) ([]pendingOrDeadEntry, error)) (e pendingOrDeadEntry, found bool, err error) {
+	owner := executionIDFromEntryID(id)
+	byID, cached := (*c)[owner]
+	if !cached && owner != "" {
+		all, err := read(owner)
+		if err != nil {
+			return e, false, err
+		}
+		byID = make(map[string]pendingOrDeadEntry, len(all))
+		for _, e := range slices.Backward(all) { // the first entry with an ID wins
+			byID[e.ID] = e
+		}
+		if *c == nil {
+			*c = entryCache{}
+		}
+		const minCached = 10 // reading a smaller execution again is cheaper than keeping its payloads
+		if len(all) >= minCached {
+			(*c)[owner] = byID
 		}
 	}
-	return pendingOrDeadEntry{}, notFoundError("dead letter", id, x.app.withQueue("dead"))
+	e, found = byID[id]
+	return e, found, nil
+}
+
+func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error) {
+	e, found, err := x.deadByOwner.find(id, func(owner string) (all []pendingOrDeadEntry, err error) {
+		for e, err := range x.deadLetters(ctx, deadLetterFilter{executionID: owner}) {
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, e)
+		}
+		return all, nil
+	})
+	if err == nil && !found {
+		err = notFoundError("dead letter", id, x.app.withQueue("dead"))
+	}
+	return e, err
 }
 
 func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error) {
-	inspection, err := x.Inspect(ctx, executionIDFromEntryID(id))
-	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
-		return pendingOrDeadEntry{}, notFoundError("entry", id, x.app.withQueue("stuck"))
-	}
-	if err != nil {
-		return pendingOrDeadEntry{}, err
-	}
-	for _, e := range pendingEntries(inspection) {
-		if e.ID == id {
-			return e, nil
+	e, found, err := x.pendingByOwner.find(id, func(owner string) ([]pendingOrDeadEntry, error) {
+		inspection, err := x.Inspect(ctx, owner)
+		if err != nil {
+			return nil, err
 		}
+		return pendingEntries(inspection), nil
+	})
+	if err == nil && !found || errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
+		err = notFoundError("entry", id, x.app.withQueue("stuck"))
 	}
-	return pendingOrDeadEntry{}, notFoundError("entry", id, x.app.withQueue("stuck"))
+	return e, err
 }
 
 // pendingEntries returns an execution's undelivered entries in delivery order. Attempts and errors are known

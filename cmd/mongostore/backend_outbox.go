@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"strconv"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -41,23 +40,6 @@ func entryFromDelivery(d outbox.Delivery) pendingOrDeadEntry {
 		ID: d.ID, Kind: "delivery", Handler: d.Handler, Type: d.Message.Type, Key: d.Message.Key, Status: d.Status,
 		Attempts: d.Attempt, Error: d.LastError, FailingSince: d.StuckSince, DueAt: d.DueAt, LeasedUntil: d.Until,
 		RunningSince: d.RunningSince,
-	}
-}
-
-func (d *outboxBackend) listColumns() []string { return []string{"STATUS", "ATTEMPTS", "TYPE", "ID"} }
-
-func (e pendingOrDeadEntry) tableCells(*app) []string {
-	const maxTypeWidth = 32
-	return []string{e.Status, strconv.Itoa(e.Attempts), truncate(escapeLine(e.Type), maxTypeWidth), shellQuoteID(e.ID)}
-}
-
-func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
-	return func(yield func(listRow, error) bool) {
-		for e, err := range d.listEntries(ctx, f.outboxListOptions()) {
-			if !yield(e, err) {
-				return
-			}
-		}
 	}
 }
 

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"sync/atomic"
+	"time"
 )
 
 // plannedChange is a change that the user requested with a subcommand such as requeue or purge. The change
@@ -10,9 +11,10 @@ import (
 type plannedChange struct {
 	commandName              string // name of the subcommand, such as "requeue"
 	affectedCount            int64
-	singularNoun, pluralNoun string // noun for the affected items, such as "entry" and "entries"
-	effectDescription        string // completes the sentence "3 entries will ...", such as "be deleted"
-	successHint              string // printed after at least one item was changed
+	singularNoun, pluralNoun string    // noun for the affected items, such as "entry" and "entries"
+	effectDescription        string    // completes the sentence "3 entries will ...", such as "be deleted"
+	successHint              string    // printed after at least one item was changed
+	cutoff                   time.Time // for purge: only items that finished before this time are affected
 	doneCount                *atomic.Int64
 	perform                  func(ctx context.Context) (int64, error)
 }
@@ -22,6 +24,8 @@ type changeResult struct {
 	Action string `json:"action"`
 	Found  int64  `json:"found"`
 	Done   int64  `json:"done"`
+
+	Cutoff time.Time `json:"cutoff,omitzero"`
 }
 
 // applyChange describes the change to the user, performs it if -yes is set, and prints the result.
@@ -35,7 +39,7 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		}
 		a.logf("%s in database %s %s %s", pluralize(c.affectedCount, c.singularNoun, c.pluralNoun), a.dbName, will, c.effectDescription)
 	}
-	out := changeResult{Action: c.commandName, Found: c.affectedCount}
+	out := changeResult{Action: c.commandName, Found: c.affectedCount, Cutoff: c.cutoff}
 	if a.changesConfirmed && c.affectedCount > 0 {
 		end := a.showProgress(c.pluralNoun+" done", c.doneCount)
 		out.Done, err = c.perform(ctx)

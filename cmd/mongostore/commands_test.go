@@ -137,10 +137,20 @@ func (s *fixture) requireDryRunThenChange(t *testing.T, found int, args ...strin
 	dryRun := s.run(t, append(args, "-json")...)
 	require.Equal(t, exitDryRun, dryRun.code, dryRun.err)
 	require.Contains(t, dryRun.err, "nothing was changed: run again with -yes")
-	require.Equal(t, []map[string]any{{"action": args[0], "found": float64(found), "done": 0.0}}, dryRun.jsonLines(t))
+	require.Equal(t, []map[string]any{{"action": args[0], "found": float64(found), "done": 0.0}}, withoutCutoff(dryRun.jsonLines(t)))
 	done := s.run(t, append(args, "-json", "-yes")...)
 	require.Equal(t, exitOK, done.code, done.err)
-	require.Equal(t, []map[string]any{{"action": args[0], "found": float64(found), "done": float64(found)}}, done.jsonLines(t))
+	require.Equal(t, []map[string]any{{"action": args[0], "found": float64(found), "done": float64(found)}}, withoutCutoff(done.jsonLines(t)))
+}
+
+// withoutCutoff removes the field of purge that depends on the clock.
+func withoutCutoff(results []map[string]any) []map[string]any {
+	for _, r := range results {
+		if r["action"] == "purge" {
+			delete(r, "cutoff")
+		}
+	}
+	return results
 }
 
 func TestWriteCommandsRequireYes(t *testing.T) {
@@ -180,7 +190,9 @@ func TestWriteCommandsRequireYes(t *testing.T) {
 	commit(t, store, order{Header: mongostore.Header{ID: "old", Status: "DONE"}}, mongostore.Changes{})
 	s.requireDryRunThenChange(t, 1, "purge", "-older", "0s")
 	require.ErrorIs(t, store.Load(t.Context(), "old", &order{}), mongostore.ErrNotFound)
-	require.Equal(t, runResult{exitOK, "", "mongostore: nothing to purge\n"}, s.run(t, "purge", "-older", "0s"))
+	r = s.run(t, "purge", "-older", "0s")
+	require.Equal(t, runResult{exitOK, "", r.err}, r)
+	require.Regexp(t, "^mongostore: selecting .*\nmongostore: nothing to purge\n$", r.err)
 }
 
 func TestWriteCommandsOnOutbox(t *testing.T) {

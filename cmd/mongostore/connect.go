@@ -25,18 +25,28 @@ const (
 
 // connect creates the client and sets the default database and outbox prefix. It does not wait for a server.
 func (a *app) connect() error {
-	if a.uri == "" {
-		return usageErrorf("no connection string: set MONGOSTORE_URI or -uri; see `mongostore help`")
+	if a.client != nil {
+		return nil
+	}
+	if a.uri = trimInvisible(a.uri); a.uri == "" {
+		return usageErrorf("no connection string: set MONGOSTORE_URI, MONGODB_URI or -uri; see `mongostore help`")
+	}
+	if _, given := a.line.given["uri"]; given {
+		a.uriSource = "-uri"
 	}
 	client, err := mongo.Connect(a.clientOptions())
 	if err != nil {
-		return usageErrorf("-uri %s", mongox.InvalidURIReason(a.uri, err))
+		return usageErrorf("%s %s", a.uriSource, mongox.InvalidURIReason(a.uri, err))
 	}
 	a.client = client
 	a.dbName = cmp.Or(a.dbName, mongox.URIDatabase(a.uri))
 	a.usesDefaultDB = a.dbName == ""
 	a.dbName = cmp.Or(a.dbName, "harel")
 	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
+	for _, warning := range a.warnings {
+		a.logf("%s", warning)
+	}
+	a.warnings = nil
 	return nil
 }
 
@@ -63,6 +73,7 @@ func (a *app) disconnect() {
 // openBackend connects and returns the outbox store if -outbox is set, and otherwise the selected queue
 // or the execution store.
 func (a *app) openBackend(ctx context.Context) (backend, error) {
+	a.warnOfIgnoredPrefix()
 	if a.useOutbox {
 		return a.openOutbox(ctx)
 	}
@@ -71,6 +82,16 @@ func (a *app) openBackend(ctx context.Context) (backend, error) {
 		return nil, err
 	}
 	return x.backend(), nil
+}
+
+// warnOfIgnoredPrefix warns if the only prefix on the command line belongs to the store that is not selected.
+func (a *app) warnOfIgnoredPrefix() {
+	switch executions, events := a.line.given["prefix"] != "", a.line.given["outbox-prefix"] != ""; {
+	case a.useOutbox && executions && !events:
+		a.warnings = append(a.warnings, "-prefix is ignored with -outbox, which uses -outbox-prefix")
+	case !a.useOutbox && events && !executions:
+		a.warnings = append(a.warnings, "-outbox-prefix is ignored without -outbox")
+	}
 }
 
 func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
@@ -83,7 +104,11 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	if err := a.verifyCollectionExists(ctx, a.collectionPrefix+"executions", indexes.Executions); err != nil {
 		return nil, err
 	}
-	return a.newExecutionBackend(ctx)
+	store, err := a.newExecutionBackend(ctx)
+	if err == nil {
+		a.openedStore = store
+	}
+	return store, err
 }
 
 func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
@@ -93,6 +118,9 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 	store, err := a.newOutboxBackend()
 	if err == nil {
 		err = a.verifyCollectionExists(ctx, a.outboxPrefix+"deliveries", indexes.Deliveries)
+	}
+	if err == nil {
+		a.openedStore = store
 	}
 	return store, err
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -15,4 +16,25 @@ func TestServerSelectionOutlastsAMissedHeartbeat(t *testing.T) {
 	chosen := (&app{uri: "mongodb://localhost/?heartbeatFrequencyMS=7000&serverSelectionTimeoutMS=9000"}).clientOptions()
 	require.Equal(t, 7*time.Second, *chosen.HeartbeatInterval)
 	require.Equal(t, 9*time.Second, *chosen.ServerSelectionTimeout)
+}
+
+func TestConnectionStringSources(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ own, fallback, args, want string }{
+		{"", "bad", "stats", "MONGODB_URI is not a connection string"},
+		{"bad", "worse", "stats", "MONGOSTORE_URI is not a connection string"},
+		{"", "worse", "stats -uri bad", "-uri is not a connection string"},
+		{"", "worse", "stats -uri=", "no connection string"},
+	} {
+		env := map[string]string{"MONGOSTORE_URI": c.own, "MONGODB_URI": c.fallback}
+		a := &app{processEnvironment: processEnvironment{getenv: func(name string) string { return env[name] }}}
+		require.ErrorContains(t, a.runCommandLine(t.Context(), strings.Fields(c.args)), c.want)
+	}
+
+	pasted := " mongodb://" + startClosingServer(t) + "/shop\r\n"
+	a := &app{processEnvironment: processEnvironment{getenv: func(name string) string { return map[string]string{"MONGODB_URI": pasted}[name] }}}
+	a.readEnvironment()
+	require.NoError(t, a.connect())
+	defer a.disconnect()
+	require.Equal(t, "shop", a.dbName)
 }

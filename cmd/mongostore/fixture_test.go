@@ -25,7 +25,8 @@ type fixture struct {
 	uri             string
 	client          *mongo.Client
 	db              *mongo.Database
-	queueVariable   string           // the value of MONGOSTORE_QUEUE
+	queueVariable   string // the value of MONGOSTORE_QUEUE
+	stdin           string
 	terminalColumns int              // 0 simulates output to a pipe
 	now             func() time.Time // the command's clock; nil means time.Now
 }
@@ -84,7 +85,7 @@ func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput fun
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}
 	out, errs := &syncBuffer{onWrite: onOutput}, &syncBuffer{}
-	w := processEnvironment{stdout: out, stderr: errs, terminalColumns: s.terminalColumns, stderrIsTerminal: s.terminalColumns > 0, getenv: func(name string) string { return env[name] }, now: s.now}
+	w := processEnvironment{stdin: strings.NewReader(s.stdin), stdout: out, stderr: errs, terminalColumns: s.terminalColumns, stderrIsTerminal: s.terminalColumns > 0, getenv: func(name string) string { return env[name] }, now: s.now}
 	if w.now == nil {
 		w.now = time.Now
 	}

@@ -4,50 +4,80 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 )
 
-// overviewHelp must fit on an 80x24 terminal. It lists the commands in the order of a typical diagnosis.
-const overviewHelp = `mongostore inspects and repairs the MongoDB data of the mongostore Go library.
-
+// overviewTemplate, with the groups of commands, must fit on an 80x24 terminal. Its examples are in the order of a
+// typical diagnosis.
+const overviewTemplate = `mongostore inspects and repairs the MongoDB data of the mongostore Go library.
   export MONGOSTORE_URI=mongodb://localhost:27017 MONGOSTORE_DB=shop
-  mongostore doctor               check for problems and suggest fixes
-  mongostore stuck                list failing or hung entries with their errors
-  mongostore show ID              show an execution and why it is waiting
-  mongostore dead -causes         count dead letters by cause
-  mongostore requeue -cause TEXT  retry dead letters after fixing the cause
-  mongostore watch                print counts every 2 s to follow a backlog
+  mongostore doctor        check for problems and suggest fixes
+  mongostore stuck         list failing or hung entries with their errors
+  mongostore show ID       show an execution and why it is waiting
+  mongostore dead -causes  count dead letters by cause
 
-  Other commands: stats, list, trace ID, bury ENTRY, purge, help COMMAND.
-  For workflow runs: signal RUN NAME, cancel RUN, terminate RUN, resume RUN.
-
+Commands ("help all" describes each in a line, and "help COMMAND" in full):
+%s
 Global flags:
   -outbox  operate on the events of package outbox instead of executions
   -flow    operate on workflow runs; -queue NAME selects a named queue
   -json    print one JSON value per line
   -yes     apply changes; without it, a command that changes data is a dry run
-  -uri, -db, -prefix, -outbox-prefix
-           where the data is; or set MONGOSTORE_URI, _DB, _PREFIX,
-           _OUTBOX_PREFIX and _QUEUE
+  -uri, -db, -prefix, -outbox-prefix  where the data is; or set MONGOSTORE_URI
+           (or MONGODB_URI), MONGOSTORE_DB, _PREFIX, _OUTBOX_PREFIX and _QUEUE
 
 Exit codes: 0 success, 1 problem found, 2 usage error, 3 not found,
   4 server error or unavailable, 5 dry run (no -yes), 130 interrupted.
 `
 
+type commandGroup struct {
+	title    string
+	commands []subcommand
+}
+
+func commandGroups() []commandGroup {
+	change, runs := commandGroup{title: "Change"}, commandGroup{title: "Runs"}
+	for _, c := range remedySubcommands {
+		if c.changesRun() {
+			runs.commands = append(runs.commands, c)
+		} else {
+			change.commands = append(change.commands, c)
+		}
+	}
+	return []commandGroup{{"Inspect", inspectionSubcommands}, change, runs, {"Other", toolSubcommands}}
+}
+
+func overviewHelp() string {
+	var groups strings.Builder
+	for _, g := range commandGroups() {
+		fmt.Fprintf(&groups, "  %-8s %s\n", g.title, wrapText(strings.Join(subcommandNames(g.commands), ", "), strings.Repeat(" ", 11)))
+	}
+	return fmt.Sprintf(overviewTemplate, groups.String())
+}
+
+func (a *app) printCommandSummaries() {
+	for _, g := range commandGroups() {
+		a.printf("%s:\n", g.title)
+		for _, c := range g.commands {
+			a.printf("  %-14s %s\n", c.name, wrapText(c.summary, strings.Repeat(" ", 17)))
+		}
+	}
+}
+
 var subcommandHelpDetails = map[string]string{
-	"show":    idWithLeadingDashHelp,
-	"trace":   idWithLeadingDashHelp,
-	"list":    "  Example: mongostore list -label customer=bob\n",
-	"requeue": dryRunHelp,
-	"bury":    dryRunHelp,
-	"purge":   dryRunHelp,
+	"show":  idWithLeadingDashHelp,
+	"trace": idWithLeadingDashHelp,
+	"list":  "  Example: mongostore list -label customer=bob\n",
+	"completion": `  Add one of these lines to the shell's startup file (in zsh, after compinit):
+    eval "$(mongostore completion bash)"
+    eval "$(mongostore completion zsh)"
+    mongostore completion fish | source
+`,
 	"signal": `  JSON is the payload, by default null. Put -- before a negative number.
   A payload that does not fit the workflow's type blocks the run.
   Example: mongostore signal order-42 approval '{"approved":true}' -yes
-` + dryRunHelp,
-	"cancel":    dryRunHelp,
-	"terminate": dryRunHelp,
-	"resume":    dryRunHelp,
+`,
 	"watch": `
   PENDING      have pending entries, including timers that fire later
   DUE          can be delivered now; OLDEST is the longest time overdue
@@ -64,30 +94,45 @@ var subcommandHelpDetails = map[string]string{
 
 const idWithLeadingDashHelp = "  Put -- before an ID that starts with a dash.\n"
 
+const stdinHelp = "  The argument - reads the IDs from standard input, one per line.\n"
+
 const dryRunHelp = "  Without -yes, this is a dry run that changes nothing.\n"
 
 // printHelp prints the help of the subcommand args[1], or the overview if there is no such argument.
 func (a *app) printHelp(args []string) error {
-	if len(args) < 2 {
-		_, err := io.WriteString(a.stdout, overviewHelp)
+	switch {
+	case len(args) < 2 || slices.Contains([]string{"help", "-h", "-help", "--help"}, args[1]):
+		_, err := io.WriteString(a.stdout, overviewHelp())
 		return err
+	case args[1] == "all":
+		a.printCommandSummaries()
+		return nil
 	}
 	cmd := findSubcommand(args[1])
 	if cmd == nil {
-		return usageErrorf("unknown command; see `mongostore help`")
+		return unknownCommandError(args[1])
 	}
-	fmt.Fprintf(a.stdout, "mongostore %s\n\n  %s.\n", joinWords([]string{cmd.name, cmd.argsSynopsis}), strings.ToUpper(cmd.summary[:1])+cmd.summary[1:])
+	fmt.Fprintf(a.stdout, "mongostore %s\n\n  %s\n", joinWords([]string{cmd.name, cmd.argsSynopsis}), wrapText(strings.ToUpper(cmd.summary[:1])+cmd.summary[1:]+".", "  "))
 	fmt.Fprint(a.stdout, subcommandHelpDetails[cmd.name])
-	flags := flag.NewFlagSet(cmd.name, flag.ContinueOnError)
-	cmd.defineFlags(flags)
+	if cmd.maxArgs < 0 {
+		fmt.Fprint(a.stdout, stdinHelp)
+	}
+	if cmd.changesData() {
+		fmt.Fprint(a.stdout, dryRunHelp)
+	}
 	printedHeading := false
-	flags.VisitAll(func(f *flag.Flag) {
+	cmd.ownFlags().VisitAll(func(f *flag.Flag) {
 		if !printedHeading {
 			fmt.Fprintln(a.stdout, "\nFlags:")
 			printedHeading = true
 		}
 		value, description := flag.UnquoteUsage(f)
-		fmt.Fprintf(a.stdout, "  %-18s %s\n", joinWords([]string{"-" + f.Name, value}), wrapText(description, strings.Repeat(" ", 21)))
+		const width = 18
+		synopsis, indent := joinWords([]string{"-" + f.Name, value}), strings.Repeat(" ", width+3)
+		if len(synopsis) > width {
+			synopsis += "\n" + indent[1:]
+		}
+		fmt.Fprintf(a.stdout, "  %-*s %s\n", width, synopsis, wrapText(description, indent))
 	})
 	fmt.Fprintln(a.stdout, "\nSee `mongostore help` for global flags and exit codes.")
 	return nil

@@ -4,16 +4,14 @@ import (
 	"context"
 	"flag"
 	"strings"
-
-	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/outbox"
 )
 
 type listFilter struct {
-	statuses                         string // comma-separated
+	statuses                         []string // the value of each -status flag, which may be a comma-separated list
 	definitionID, parentID, idPrefix string
 	labels                           labelFlags
 	handlerName, eventKey, eventType string
+	paused, finished                 bool
 }
 
 type labelFlags map[string]string
@@ -25,7 +23,7 @@ func (l labelFlags) Set(text string) error {
 	if !found {
 		return errLabelSyntax
 	}
-	if _, twice := l[key]; twice {
+	if previous, twice := l[key]; twice && previous != value {
 		return errDuplicateLabel
 	}
 	l[key] = value
@@ -33,29 +31,24 @@ func (l labelFlags) Set(text string) error {
 }
 
 var (
-	errLabelSyntax    = usageErrorf("a label must be KEY=VALUE")
-	errDuplicateLabel = usageErrorf("each label key may be given only once")
+	errLabelSyntax    = usageErrorf("must be KEY=VALUE")
+	errDuplicateLabel = usageErrorf("has two values for one key, but each label key may be given only once")
 )
-
-func (f listFilter) executionListOptions() mongostore.ListOptions {
-	opts := mongostore.ListOptions{DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels}
-	if f.statuses != "" {
-		opts.Statuses = strings.Split(f.statuses, ",")
-	}
-	return opts
-}
-
-func (f listFilter) outboxListOptions() outbox.ListOptions {
-	return outbox.ListOptions{Handler: f.handlerName, Key: f.eventKey, Type: f.eventType, Status: f.statuses}
-}
 
 func listCommand(flags *flag.FlagSet) commandFunc {
 	f := listFilter{labels: labelFlags{}}
-	flags.StringVar(&f.statuses, "status", "", "only this `STATUS`; executions accept a list, such as A,B")
+	flags.Func("status", "only this `STATUS`, or any of a list such as A,B; repeatable", func(value string) error {
+		if value != "" {
+			f.statuses = append(f.statuses, value)
+		}
+		return nil
+	})
 	flags.StringVar(&f.definitionID, "definition", "", "only executions of definition `ID`")
 	flags.StringVar(&f.parentID, "parent", "", "only children of execution `ID`")
 	flags.StringVar(&f.idPrefix, "begins", "", "only executions whose ID starts with `TEXT`")
 	flags.Var(f.labels, "label", "only executions with the label `KEY=VALUE`; repeatable")
+	flags.BoolVar(&f.paused, "paused", false, "only paused executions")
+	flags.BoolVar(&f.finished, "finished", false, "only finished executions, the most recent first")
 	flags.StringVar(&f.handlerName, "handler", "", "with -outbox: only deliveries to handler `NAME`")
 	flags.StringVar(&f.eventKey, "key", "", "with -outbox: only events with this `KEY`, in order")
 	flags.StringVar(&f.eventType, "type", "", "with -outbox: only events of this `TYPE`")
@@ -75,8 +68,4 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 		defer func() { _ = t.Flush() }() // the command ignores write errors in all text output
 		return printItems(a, *limit, emptyMessage, store.listRows(ctx, f), func(r listRow) { t.addRow(r.tableCells(a)) })
 	}
-}
-
-func addLimitFlag(flags *flag.FlagSet) *int {
-	return flags.Int("limit", -1, "print at most `N` rows, 0 for all (default 50, or all with -json)")
 }

@@ -20,16 +20,21 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second Ctrl-C terminates the process immediately
-	env := processEnvironment{stdout: os.Stdout, stderr: os.Stderr, stderrIsTerminal: isTerminal(os.Stderr), getenv: os.Getenv, now: time.Now}
+	env := processEnvironment{
+		stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr, stdinIsTerminal: isTerminal(os.Stdin), stderrIsTerminal: isTerminal(os.Stderr),
+		getenv: os.Getenv, now: time.Now,
+	}
 	if isTerminal(os.Stdout) {
 		env.terminalColumns = terminalWidth(os.Getenv("COLUMNS"))
 	}
 	os.Exit(run(ctx, env, os.Args[1:]))
 }
 
-// processEnvironment holds the output streams, environment variables and clock. Tests replace them.
+// processEnvironment holds the standard streams, environment variables and clock. Tests replace them.
 type processEnvironment struct {
+	stdin            io.Reader
 	stdout, stderr   io.Writer
+	stdinIsTerminal  bool
 	terminalColumns  int  // 0 if stdout is not a terminal, which disables truncation
 	stderrIsTerminal bool // progress is shown only on a terminal
 	getenv           func(string) string

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"iter"
 	"strconv"
@@ -58,15 +59,18 @@ func escapeUnprintableJSON(text []byte) []byte {
 
 const defaultRowLimit = 50
 
-// printItems prints the items as JSON if -json is set, and with printText otherwise. If there are no items,
-// it logs emptyMessage.
+// printItems prints the items as JSON if -json is set, their IDs if -ids is, and with printText otherwise. If
+// there are no items, it logs emptyMessage.
 //
 // limit is the maximum number of items to print, and 0 means all. A negative limit selects the default:
-// defaultRowLimit for text, and all items for JSON, because a script would not notice missing rows.
+// defaultRowLimit for text, and all items for JSON and IDs, because a script would not notice missing rows.
 func printItems[T any](a *app, limit int, emptyMessage string, items iter.Seq2[T, error], printText func(T)) error {
 	if limit < 0 {
+		if _, given := a.line.given["limit"]; given {
+			a.logf("-limit is negative, so the default applies; use -limit 0 to show all rows")
+		}
 		limit = defaultRowLimit
-		if a.jsonOutput {
+		if a.jsonOutput || a.line.isSet("ids") {
 			limit = 0
 		}
 	}
@@ -79,16 +83,51 @@ func printItems[T any](a *app, limit int, emptyMessage string, items iter.Seq2[T
 			a.logf("output truncated; use -limit 0 to show all rows")
 			return nil
 		}
-		if !a.jsonOutput {
+		switch {
+		case a.line.isSet("ids"):
+			err = a.printID(item)
+		case a.jsonOutput:
+			err = a.printJSON(item)
+		default:
 			printText(item)
-		} else if err := a.printJSON(item); err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
 	if n == 0 {
+		a.foundNothing = true
 		a.logf("%s", emptyMessage)
 	}
 	return nil
+}
+
+// addLimitFlag defines the flags of printItems, -limit and -ids, and returns the value of -limit.
+func addLimitFlag(flags *flag.FlagSet) *int {
+	flags.Bool("ids", false, "print only the IDs, one per line, for a command that reads them with -")
+	return flags.Int("limit", -1, "print at most `N` rows, 0 for all (default 50, or all with -json or -ids)")
+}
+
+func (a *app) validateIDsFlag() error {
+	for _, other := range []string{"json", "causes"} {
+		if a.line.isSet("ids") && a.line.isSet(other) {
+			return usageErrorf("-ids cannot be used with -%s", other)
+		}
+	}
+	return nil
+}
+
+func (e executionRow) itemID() string       { return e.ID }
+func (e pendingOrDeadEntry) itemID() string { return e.ID }
+
+// printID prints the item's whole ID in the form that parseIDLine reads.
+func (a *app) printID(item any) error {
+	identified, ok := item.(interface{ itemID() string })
+	if !ok {
+		return usageErrorf("-ids cannot be used here, because the rows have no IDs")
+	}
+	_, err := fmt.Fprintln(a.stdout, shellQuote(identified.itemID()))
+	return err
 }
 
 // tableWriter prints aligned columns, 100 rows at a time. It prints the header only if there is a row.

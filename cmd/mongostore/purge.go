@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"flag"
-	"strconv"
-	"strings"
 	"time"
 )
 
@@ -16,19 +14,23 @@ type purgeFilter struct {
 }
 
 func purgeCommand(flags *flag.FlagSet) commandFunc {
-	older := flags.String("older", "", "delete items finished more than `AGE` ago, such as 30d or 12h")
+	older := flags.String("older", "", "delete items finished more than `AGE` ago, such as 30d, 12h or 2w, or before a date in UTC, such as 2026-01-31")
 	dead := flags.Bool("dead", false, "with -outbox: delete dead deliveries instead of completed ones")
 	keepChildren := flags.Bool("keep-while-parent-runs", false, "keep a child until its parent has finished")
 	return func(ctx context.Context, a *app, _ []string) error {
-		age, err := parseAge(*older)
+		if *older == "" {
+			return usageErrorf("purge requires -older AGE, such as -older 30d")
+		}
+		now := a.now()
+		cutoff, err := parseCutoff(*older, now)
 		if err != nil {
-			return err
+			return usageErrorf("-older %s", err)
 		}
 		store, err := a.openBackend(ctx)
 		if err != nil {
 			return err
 		}
-		p := purgeFilter{finishedBefore: a.now().Add(-age), selectsDeadDeliveries: *dead, keepWhileParentRuns: *keepChildren}
+		p := purgeFilter{finishedBefore: cutoff, selectsDeadDeliveries: *dead, keepWhileParentRuns: *keepChildren}
 		n, err := store.countPurgeable(ctx, p)
 		if err != nil {
 			return err
@@ -39,26 +41,15 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		} else if a.useFlow {
 			singular, plural = "finished run", "finished runs"
 		}
+		age := now.Sub(cutoff)
+		if age > time.Second {
+			age = age.Truncate(time.Second) // the age of a date has the clock's nanoseconds
+		}
+		a.logf("selecting %s older than %s (finished before %s)", plural, spellDuration(age), formatTime(cutoff))
 		a.deleteCounter.collectionName = collection
 		return a.applyChange(ctx, plannedChange{
 			commandName: "purge", affectedCount: n, singularNoun: singular, pluralNoun: plural, effectDescription: "be deleted permanently", doneCount: &a.deleteCounter.deletedCount,
-			perform: func(ctx context.Context) (int64, error) { return store.purge(ctx, p) },
+			cutoff: cutoff.UTC(), perform: func(ctx context.Context) (int64, error) { return store.purge(ctx, p) },
 		})
 	}
-}
-
-// parseAge parses a non-negative Go duration or a number of days, such as "30d".
-func parseAge(text string) (time.Duration, error) {
-	if text == "" {
-		return 0, usageErrorf("purge requires -older AGE, such as -older 30d")
-	}
-	days, isDays := strings.CutSuffix(text, "d")
-	if n, err := strconv.Atoi(days); isDays && err == nil && n >= 0 && n <= 36_500 {
-		return time.Duration(n) * 24 * time.Hour, nil
-	}
-	d, err := time.ParseDuration(text)
-	if err != nil || d < 0 {
-		return 0, usageErrorf("-older must be an age such as 30d or 12h")
-	}
-	return d, nil
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -17,6 +18,17 @@ func TestPurgeDryRunCountMatchesDeletions(t *testing.T) {
 	for id, parent := range map[string]string{"unacknowledged": "running", "child": "running", "grandchild": "child", "orphan": "gone"} {
 		commit(t, store, order{Header: mongostore.Header{ID: id, ParentID: parent, Status: "FAILED"}}, mongostore.Changes{})
 	}
+	s.now = func() time.Time { return time.Date(2026, 2, 2, 6, 0, 0, 0, time.UTC) }
+	for older, want := range map[string][2]string{
+		"6m":         {"6 minutes (finished before 2026-02-02 05:54:00Z)", "2026-02-02T05:54:00Z"},
+		"2w":         {"14 days (finished before 2026-01-19 06:00:00Z)", "2026-01-19T06:00:00Z"},
+		"1d12h":      {"1 day 12 hours (finished before 2026-01-31 18:00:00Z)", "2026-01-31T18:00:00Z"},
+		"2026-01-31": {"2 days 6 hours (finished before 2026-01-31 00:00:00Z)", "2026-01-31T00:00:00Z"},
+	} {
+		s.requireRun(t, "purge -older "+older, exitOK, "selecting finished executions older than "+want[0])
+		s.requireRun(t, "purge -json -older "+older, exitOK, `"cutoff":"`+want[1]+`"`)
+	}
+	s.now = nil
 	s.requireDryRunThenChange(t, 2, "purge", "-older", "0s", "-keep-while-parent-runs")
 	require.NoError(t, store.Load(t.Context(), "child", &order{}))
 	s.requireDryRunThenChange(t, 1, "purge", "-older", "0s")

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -36,9 +37,15 @@ const maxShownIDBytes = 1000
 
 // shellQuoteID quotes an ID for the shell, so that the user can paste it into a command.
 func shellQuoteID(id string) string {
+	if len(id) > maxShownIDBytes {
+		return shellQuote(strings.ToValidUTF8(id[:maxShownIDBytes], "")) + fmt.Sprintf("... (%d bytes)", len(id))
+	}
+	return shellQuote(id)
+}
+
+// shellQuote is shellQuoteID without a limit on the length.
+func shellQuote(id string) string {
 	switch {
-	case len(id) > maxShownIDBytes:
-		return shellQuoteID(strings.ToValidUTF8(id[:maxShownIDBytes], "")) + fmt.Sprintf("... (%d bytes)", len(id))
 	case shellSafePattern.MatchString(id):
 		return id
 	case escapeLine(id) == id && utf8.ValidString(id):
@@ -59,6 +66,13 @@ func shellQuoteID(id string) string {
 		}
 	}
 	return "$'" + b.String() + "'"
+}
+
+const typographicQuotes = "‘’‚“”„«»"
+
+// trimInvisible removes the white space, byte order marks and zero-width spaces that surround pasted text.
+func trimInvisible(text string) string {
+	return strings.TrimFunc(text, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' })
 }
 
 // truncate shortens text to at most maxRunes characters, ending in "..." if it was cut.
@@ -99,20 +113,6 @@ func wrapText(text, indent string) string {
 		column += length
 	}
 	return b.String()
-}
-
-// formatDuration formats d in its largest whole unit, such as "3m".
-func formatDuration(d time.Duration) string {
-	const day = 24 * time.Hour
-	for _, unit := range []struct {
-		length time.Duration
-		name   string
-	}{{day, "d"}, {time.Hour, "h"}, {time.Minute, "m"}} {
-		if d >= unit.length {
-			return strconv.Itoa(int(d/unit.length)) + unit.name
-		}
-	}
-	return strconv.Itoa(int(max(d, 0)/time.Second)) + "s"
 }
 
 // formatAge formats the time since t, or returns "-" if t is zero.

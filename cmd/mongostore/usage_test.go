@@ -4,7 +4,6 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -14,14 +13,15 @@ func TestHelpFitsOneScreenAndListsEveryCommand(t *testing.T) {
 	s := &fixture{}
 	for _, args := range [][]string{{}, {"help"}, {"-h"}, {"--help"}} {
 		r := s.run(t, args...)
-		require.Equal(t, runResult{exitOK, overviewHelp, ""}, r)
+		require.Equal(t, runResult{exitOK, overviewHelp(), ""}, r)
 	}
-	require.LessOrEqual(t, strings.Count(overviewHelp, "\n"), 24)
-	for l := range strings.Lines(overviewHelp) {
+	require.LessOrEqual(t, strings.Count(overviewHelp(), "\n"), 24)
+	for l := range strings.Lines(overviewHelp() + s.run(t, "help", "all").out) {
 		require.LessOrEqual(t, len(l), 81, l)
 	}
 	for _, c := range subcommands {
-		require.Regexp(t, `\b`+c.name+`\b`, overviewHelp)
+		require.Regexp(t, `\b`+c.name+`\b`, overviewHelp())
+		require.Contains(t, s.run(t, "help", "all").out, "\n  "+c.name+" ")
 		for _, args := range [][]string{{"help", c.name}, {c.name, "-h"}} {
 			r := s.run(t, args...)
 			require.Equal(t, exitOK, r.code)
@@ -114,10 +114,10 @@ func TestFlagsAreAcceptedInAnyPosition(t *testing.T) {
 		require.ErrorContains(t, a.runCommandLine(t.Context(), strings.Fields(args)), "MONGOSTORE_URI", args)
 		require.True(t, a.jsonOutput && a.dbName == "d", args)
 	}
-	flags := (&app{}).globalFlagSet("show")
-	others, err := parseInterleavedFlags(flags, []string{"a", "-json", "--", "-b", "-yes"})
+	line := commandLine{cmd: findSubcommand("show"), flags: (&app{}).globalFlagSet("show"), given: map[string]string{}}
+	_, err := line.parse([]string{"a", "-prefix", "--", "-json", "--", "-b", "-yes"})
 	require.NoError(t, err)
-	require.Equal(t, []string{"a", "-b", "-yes"}, others)
+	require.Equal(t, []string{"a", "-b", "-yes"}, line.args)
 }
 
 func TestEscapeAndTruncate(t *testing.T) {
@@ -151,16 +151,8 @@ func TestQuotedIDRoundTripsThroughBash(t *testing.T) {
 	require.Less(t, len(shellQuoteID(strings.Repeat("\x1b", 1<<20))), 5000)
 }
 
-func TestDurationAndWidthFormatting(t *testing.T) {
+func TestWidthFormatting(t *testing.T) {
 	t.Parallel()
-	for d, want := range map[time.Duration]string{-time.Hour: "0s", 59 * time.Second: "59s", time.Minute: "1m", 2*time.Hour - 1: "1h", 50 * time.Hour: "2d"} {
-		require.Equal(t, want, formatDuration(d))
-	}
-	for text, want := range map[string]time.Duration{"30d": 720 * time.Hour, "0s": 0, "1h30m": 90 * time.Minute} {
-		d, err := parseAge(text)
-		require.NoError(t, err)
-		require.Equal(t, want, d)
-	}
 	require.Equal(t, []int{80, 80, 80, 132}, []int{terminalWidth(""), terminalWidth("x"), terminalWidth("5"), terminalWidth("132")})
 	require.Equal(t, strings.Repeat("a", 72)+" bbb\n    cc", wrapText(strings.Repeat("a", 72)+"  bbb\ncc", "    "))
 }

@@ -1,0 +1,236 @@
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// commandLine parses the flags and arguments of one run. It accepts the syntax of package flag, with flags
+// anywhere before "--". Unlike that package, it drops no filter silently, and its errors never quote a value,
+// which may be a connection string.
+type commandLine struct {
+	cmd   *subcommand // nil while the flags before the subcommand are parsed
+	flags *flag.FlagSet
+
+	args       []string
+	stdinIndex []int             // the positions in args of each "-" before "--"
+	given      map[string]string // the last value of each flag
+
+	// suspicion is a likely typing error in input that is nevertheless valid. It is reported only if the
+	// command fails or finds nothing, because stored text may look the same.
+	suspicion string
+}
+
+var globalFlagNames = flagNames((&app{}).globalFlagSet(""))
+
+func flagNames(flags *flag.FlagSet) (names []string) {
+	flags.VisitAll(func(f *flag.Flag) { names = append(names, f.Name) })
+	return names
+}
+
+func isBoolFlag(f *flag.Flag) bool {
+	b, ok := f.Value.(interface{ IsBoolFlag() bool })
+	return ok && b.IsBoolFlag()
+}
+
+// isFilter reports whether f is a flag of a subcommand and has no default, like -status. Other flags are
+// settings, which a script may override by repeating them.
+func isFilter(f *flag.Flag) bool {
+	return f.DefValue == "" && !slices.Contains(globalFlagNames, f.Name)
+}
+
+// parse sets the flags in words. If c.cmd is nil, it stops at the first argument and returns the remaining
+// words. Otherwise it collects the arguments in c.args.
+func (c *commandLine) parse(words []string) (rest []string, err error) {
+	for len(words) > 0 {
+		word := words[0]
+		switch {
+		case word == "--" && c.cmd == nil:
+			return words[1:], nil
+		case word == "--":
+			c.args = append(c.args, words[1:]...)
+			return nil, nil
+		case len(word) > 1 && word[0] == '-':
+			if words, err = c.parseFlag(words); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		if err := c.rejectTypographicDash(word); err != nil {
+			return nil, err
+		}
+		if c.cmd == nil {
+			return words, nil
+		}
+		if word == "-" {
+			c.stdinIndex = append(c.stdinIndex, len(c.args))
+		}
+		c.suspectPastedText("an argument", word)
+		c.args, words = append(c.args, word), words[1:]
+	}
+	return nil, nil
+}
+
+// parseFlag sets the flag in words[0], and returns the words after it and its value.
+func (c *commandLine) parseFlag(words []string) (rest []string, err error) {
+	name, value, hasValue := strings.Cut(strings.TrimPrefix(words[0][1:], "-"), "=")
+	f, rest := c.flags.Lookup(name), words[1:]
+	switch {
+	case f == nil:
+		return nil, c.unknownFlagError(name)
+	case hasValue:
+	case isBoolFlag(f):
+		value = "true"
+		if len(rest) > 0 {
+			err = c.checkWordAfterBool(name, rest[0])
+		}
+	case len(rest) == 0:
+		err = usageErrorf("-%s needs a value", name)
+	default:
+		value, rest = rest[0], rest[1:]
+		if next, _, _ := strings.Cut(strings.TrimLeft(value, "-"), "="); strings.HasPrefix(value, "-") && c.flags.Lookup(next) != nil {
+			c.suspect("-%s took -%s as its value, perhaps because a variable is unset", name, next)
+		}
+		if len(rest) > 0 && strings.HasSuffix(value, ",") {
+			c.suspect("the value of -%s ends with a comma; put quotes around a list that has spaces", name)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return rest, c.set(f, value)
+}
+
+func (c *commandLine) set(f *flag.Flag, value string) error {
+	c.suspectPastedText("the value of -"+f.Name, value)
+	getter, isSingleValued := f.Value.(flag.Getter) // the flags of FlagSet.Func and FlagSet.Var handle repeats themselves
+	if previous, repeated := c.given[f.Name]; repeated && previous != value && isSingleValued && isFilter(f) {
+		return usageErrorf("-%s was given twice with different values, but takes only one", f.Name)
+	}
+	c.given[f.Name] = value
+	var err error
+	if isSingleValued {
+		value, err = normalizeValue(getter.Get(), value)
+	}
+	if err == nil {
+		err = c.flags.Set(f.Name, value)
+	}
+	if err != nil {
+		return usageErrorf("invalid value for -%s: %s", f.Name, err)
+	}
+	return nil
+}
+
+// normalizeValue converts text to the syntax that package flag expects for a value of the same type as current.
+func normalizeValue(current any, text string) (string, error) {
+	switch current.(type) {
+	case bool:
+		if _, err := strconv.ParseBool(text); err != nil {
+			return "", errors.New("must be true or false")
+		}
+	case time.Duration:
+		d, err := parseDuration(text)
+		return d.String(), err
+	case int:
+		text = strings.TrimSpace(text)
+		n, err := strconv.ParseInt(text, 10, 0) // package flag would read 010 as 8
+		if errors.Is(err, strconv.ErrSyntax) {
+			n, err = strconv.ParseInt(text, 0, 0)
+		}
+		switch {
+		case errors.Is(err, strconv.ErrRange):
+			return "", errors.New("is out of range")
+		case err != nil:
+			return "", errors.New("must be a whole number, such as 1000")
+		}
+		return strconv.FormatInt(n, 10), nil
+	}
+	return text, nil
+}
+
+// checkWordAfterBool handles "-yes false", which sets -yes and has the argument "false".
+func (c *commandLine) checkWordAfterBool(name, word string) error {
+	isWord := slices.Contains([]string{"true", "false", "yes", "no", "on", "off"}, strings.ToLower(word))
+	const advice = "-%[1]s takes no separate value; write -%[1]s or -%[1]s=false"
+	switch {
+	case isWord && c.cmd != nil && c.cmd.changesData():
+		return usageErrorf(advice+", or put -- before the arguments", name)
+	case isWord, word == "0", word == "1":
+		c.suspect(advice, name)
+	}
+	return nil
+}
+
+var flagNamePattern = regexp.MustCompile(`^[A-Za-z][\w-]{0,29}$`)
+
+func (c *commandLine) unknownFlagError(name string) error {
+	switch {
+	case name == "h" || name == "help":
+		return flag.ErrHelp
+	case !flagNamePattern.MatchString(name):
+		return usageErrorf("a flag is not defined; put -- before an argument that starts with a dash")
+	}
+	problem := "flag provided but not defined: -" + name
+	var owners []string
+	for _, cmd := range subcommands {
+		if cmd.ownFlags().Lookup(name) != nil {
+			owners = append(owners, cmd.name)
+		}
+	}
+	near := nearestName(name, flagNames(c.flags))
+	switch {
+	case len(owners) > 0 && c.cmd == nil:
+		return usageErrorf("%s; put it after the command", problem)
+	case near != "":
+		return usageErrorf("%s (did you mean -%s?)", problem, near)
+	case len(owners) > 0:
+		return usageErrorf("%s, which is a flag of %s", problem, strings.Join(owners, ", "))
+	}
+	return usageErrorf("%s", problem)
+}
+
+// rejectTypographicDash rejects a flag whose dash a word processor or a chat program has replaced.
+func (c *commandLine) rejectTypographicDash(word string) error {
+	const dashes = "-\u2010\u2011\u2012\u2013\u2014\u2015\u2212\uff0d"
+	trimmed := strings.TrimLeft(word, dashes)
+	if name, _, _ := strings.Cut(trimmed, "="); trimmed != word && (c.flags.Lookup(name) != nil || name == "help") {
+		return usageErrorf("-%s was written with a typographic dash; type it with a hyphen", name)
+	}
+	return nil
+}
+
+func (c *commandLine) suspectPastedText(subject, text string) {
+	switch {
+	case strings.Trim(text, typographicQuotes) != text:
+		c.suspect("%s has typographic quotes, which the shell does not remove; use ' instead", subject)
+	case trimInvisible(text) != text:
+		c.suspect("%s starts or ends with a space or an invisible character", subject)
+	}
+}
+
+// suspect records the first suspicion only, because later ones usually follow from it.
+func (c *commandLine) suspect(format string, args ...any) {
+	if c.suspicion == "" {
+		c.suspicion = fmt.Sprintf(format, args...)
+	}
+}
+
+// filter returns the value of the filter with the given name, or "" if there is none.
+func (c *commandLine) filter(name string) string {
+	if value, given := c.given[name]; given && isFilter(c.flags.Lookup(name)) {
+		return value
+	}
+	return ""
+}
+
+// isSet reports whether the subcommand has a Boolean flag with the given name, and it is true.
+func (c *commandLine) isSet(name string) bool {
+	on, _ := strconv.ParseBool(c.given[name])
+	return on
+}

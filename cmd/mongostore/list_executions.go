@@ -1,0 +1,153 @@
+package main
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+)
+
+// executionRow is an execution as the list subcommand prints it. Scripts depend on its JSON field names.
+type executionRow struct {
+	ID         string            `json:"id"`
+	Definition string            `json:"definition,omitempty"`
+	Parent     string            `json:"parent,omitempty"`
+	Status     string            `json:"status,omitempty"`
+	Outcome    string            `json:"outcome,omitempty"`
+	ActivePath string            `json:"active_path,omitempty"`
+	Labels     map[string]string `json:"labels,omitempty"`
+	Version    int64             `json:"version"`
+	UpdatedAt  time.Time         `json:"updated_at,omitzero"`
+	FinishedAt time.Time         `json:"finished_at,omitzero"`
+	PausedAt   time.Time         `json:"paused_at,omitzero"`
+	Damage     string            `json:"damage,omitempty"`
+}
+
+func newExecutionRow(s mongostore.Summary) executionRow {
+	row := executionRow{
+		ID: s.ID, Definition: s.DefinitionID, Parent: s.ParentID, Status: s.Status, Outcome: s.Outcome, ActivePath: s.ActivePath,
+		Labels: s.Labels(), Version: s.Version, UpdatedAt: s.UpdatedAt, FinishedAt: s.FinishedAt, PausedAt: s.PausedAt,
+	}
+	if s.Err != nil {
+		row.Damage = s.Err.Error()
+	}
+	return row
+}
+
+func (x *executionBackend) listColumns() []string {
+	if x.app.line.isSet("finished") {
+		return []string{"FINISHED", "STATUS", "DEFINITION", "ID"}
+	}
+	return []string{"UPDATED", "STATUS", "DEFINITION", "ID"}
+}
+
+// tableCells returns the row's cells. The ID comes last, because it may be long and users copy it.
+func (e executionRow) tableCells(a *app) []string {
+	const maxCellWidth = 24
+	at, status := e.UpdatedAt, truncate(escapeLine(e.Status), maxCellWidth)
+	if a.line.isSet("finished") {
+		at = e.FinishedAt
+	}
+	switch {
+	case e.Damage != "":
+		status = "(damaged)"
+	case !e.PausedAt.IsZero():
+		status = joinWords([]string{status, "(paused)"})
+	}
+	return []string{a.formatAge(at), status, truncate(escapeLine(e.Definition), maxCellWidth), shellQuoteID(e.ID)}
+}
+
+func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
+	return func(yield func(listRow, error) bool) {
+		statuses, err := x.resolveStatuses(ctx, f.statuses)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		x.unlistedStatuses = slices.Clone(statuses)
+		opts := mongostore.ListOptions{
+			Statuses: statuses, DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels, Paused: f.paused,
+		}
+		all := x.All
+		if f.finished {
+			all = x.recentlyFinished
+		}
+		for s, err := range all(ctx, opts) {
+			x.unlistedStatuses = slices.DeleteFunc(x.unlistedStatuses, func(status string) bool { return status == s.Status })
+			if !yield(newExecutionRow(s), err) {
+				return
+			}
+		}
+	}
+}
+
+// resolveStatuses splits the values of -status at commas, and removes the spaces around each status. It leaves
+// text alone that is a stored status.
+func (x *executionBackend) resolveStatuses(ctx context.Context, values []string) (statuses []string, err error) {
+	for _, value := range values {
+		parts := strings.Split(value, ",")
+		if len(parts) == 1 && trimInvisible(value) == value || trimInvisible(value) == "" {
+			statuses = append(statuses, value)
+			continue
+		}
+		switch stored, err := x.hasMatch(ctx, mongostore.ListOptions{Statuses: []string{value}}); {
+		case err != nil:
+			return nil, err
+		case stored:
+			parts = []string{value}
+		case len(parts) == 1:
+			parts = []string{trimInvisible(value)}
+		default:
+			if parts, err = x.resolveStatuses(ctx, parts); err != nil {
+				return nil, err
+			}
+		}
+		statuses = append(statuses, parts...)
+	}
+	slices.Sort(statuses)
+	return slices.Compact(statuses), nil
+}
+
+func (x *executionBackend) hasMatch(ctx context.Context, opts mongostore.ListOptions) (bool, error) {
+	opts.Limit = 1
+	page, err := x.List(ctx, opts)
+	return err == nil && len(page.Items) > 0, err
+}
+
+// recentlyFinished yields the finished executions that match opts, the most recent first. No index has both that
+// order and the filters, so it reads the others too.
+func (x *executionBackend) recentlyFinished(ctx context.Context, opts mongostore.ListOptions) iter.Seq2[mongostore.Summary, error] {
+	return func(yield func(mongostore.Summary, error) bool) {
+		const pageSize = 500
+		for cursor, more := "", true; more; more = cursor != "" {
+			page, err := admin.ForStore(x.Store).RecentlyFinished(ctx, cursor, pageSize)
+			if err != nil {
+				yield(mongostore.Summary{}, err)
+				return
+			}
+			for _, s := range page.Items {
+				if matchesListOptions(s, opts) && !yield(s, nil) {
+					return
+				}
+			}
+			cursor = page.Next
+		}
+	}
+}
+
+func matchesListOptions(s mongostore.Summary, opts mongostore.ListOptions) bool {
+	for key, want := range opts.Labels {
+		if value, ok := s.Labels()[key]; !ok || value != want {
+			return false
+		}
+	}
+	return (opts.Statuses == nil || slices.Contains(opts.Statuses, s.Status)) &&
+		(opts.DefinitionID == "" || s.DefinitionID == opts.DefinitionID) &&
+		(opts.ParentID == "" || s.ParentID == opts.ParentID) &&
+		(!opts.Paused || !s.PausedAt.IsZero()) &&
+		strings.HasPrefix(s.ID, opts.IDPrefix)
+}

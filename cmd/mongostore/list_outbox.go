@@ -1,0 +1,58 @@
+package main
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/execstore/mongostore/outbox"
+)
+
+func (d *outboxBackend) listColumns() []string { return []string{"STATUS", "ATTEMPTS", "TYPE", "ID"} }
+
+func (e pendingOrDeadEntry) tableCells(*app) []string {
+	const maxTypeWidth = 32
+	return []string{e.Status, strconv.Itoa(e.Attempts), truncate(escapeLine(e.Type), maxTypeWidth), shellQuoteID(e.ID)}
+}
+
+// listRows lists one status after another. With a key, it keeps the order of the key's events instead.
+func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
+	return func(yield func(listRow, error) bool) {
+		statuses, err := parseDeliveryStatuses(f.statuses)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		queries := statuses
+		if len(statuses) == 0 || len(statuses) > 1 && f.eventKey != "" {
+			queries = []string{""}
+		}
+		for _, status := range queries {
+			for e, err := range d.listEntries(ctx, outbox.ListOptions{Handler: f.handlerName, Key: f.eventKey, Type: f.eventType, Status: status}) {
+				matches := err != nil || len(statuses) == 0 || slices.Contains(statuses, e.Status)
+				if matches && !yield(e, err) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// parseDeliveryStatuses splits the values of -status. It ignores case, because the statuses are a fixed set.
+func parseDeliveryStatuses(values []string) (statuses []string, err error) {
+	known := []string{"waiting", "pending", "processing", "completed", "dead"}
+	for _, value := range values {
+		for part := range strings.SplitSeq(value, ",") {
+			status := strings.ToLower(trimInvisible(part))
+			if !slices.Contains(known, status) {
+				return nil, usageErrorf("with -outbox, -status must be waiting, pending, processing, completed or dead%s", didYouMean(nearestName(status, known)))
+			}
+			if !slices.Contains(statuses, status) {
+				statuses = append(statuses, status)
+			}
+		}
+	}
+	return statuses, nil
+}

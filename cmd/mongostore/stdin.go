@@ -1,0 +1,152 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
+const (
+	maxStdinIDs   = 1_000_000
+	maxStdinBytes = 128 << 20
+)
+
+// argsWithStdinIDs returns the subcommand's arguments. If it takes any number of IDs, "-" is replaced by the IDs
+// on standard input. It reads them all first, so that bad input changes nothing.
+func (a *app) argsWithStdinIDs(ctx context.Context) ([]string, error) {
+	line := &a.line
+	if line.cmd.maxArgs >= 0 || len(line.stdinIndex) == 0 {
+		return line.args, nil
+	}
+	if len(line.stdinIndex) > 1 {
+		return nil, usageErrorf("- may be given only once, because it reads all of standard input")
+	}
+	if a.stdinIsTerminal {
+		a.logf("reading one ID per line from standard input; end with Ctrl-D")
+	}
+	data, err := readAll(ctx, io.LimitReader(a.stdin, maxStdinBytes+1))
+	if err != nil {
+		return nil, err
+	}
+	ids, err := parseIDs(data)
+	if err != nil {
+		return nil, err
+	}
+	if len(ids) == 0 { // without IDs, some subcommands would select by their flags instead
+		return nil, &exitError{exitNotFound, "standard input has no IDs, so nothing was changed", ""}
+	}
+	i := line.stdinIndex[0]
+	return slices.Concat(line.args[:i], ids, line.args[i+1:]), nil
+}
+
+// readAll reads r to its end, unless ctx ends first. Ctrl-C does not interrupt a read.
+func readAll(ctx context.Context, r io.Reader) ([]byte, error) {
+	var data []byte
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		data, err = io.ReadAll(r)
+		done <- err
+	}()
+	select {
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case err := <-done:
+		if err != nil {
+			return nil, usageErrorf("cannot read standard input: %s", err)
+		}
+		return data, ctx.Err() // Ctrl-C also ends the program that writes to the pipe, so data may be incomplete
+	}
+}
+
+// parseIDs returns the ID on each line that is not blank.
+func parseIDs(data []byte) (ids []string, err error) {
+	if len(data) > maxStdinBytes {
+		return nil, usageErrorf("standard input must have at most %d MiB; split it", maxStdinBytes>>20)
+	}
+	text, err := decodeText(data)
+	if err != nil {
+		return nil, err
+	}
+	number := 0
+	for line := range strings.Lines(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)) {
+		number++
+		if line = trimInvisible(line); line == "" {
+			continue
+		}
+		if !utf8.ValidString(line) || strings.Contains(line, "\x00") {
+			return nil, usageErrorf("line %d of standard input is not text in UTF-8, or in UTF-16 with a byte order mark", number)
+		}
+		id, ok := parseIDLine(line)
+		switch {
+		case !ok:
+			return nil, usageErrorf("line %d of standard input starts with a quote, but is not one quoted ID; use -ids to list only IDs", number)
+		case len(ids) == maxStdinIDs:
+			return nil, usageErrorf("standard input must have at most %d IDs; split it", maxStdinIDs)
+		}
+		ids = append(ids, id)
+	}
+	return ids, nil
+}
+
+// decodeText converts UTF-16 with a byte order mark, which Windows PowerShell writes, and leaves other data alone.
+func decodeText(data []byte) (string, error) {
+	var order binary.ByteOrder
+	switch {
+	case bytes.HasPrefix(data, []byte{0xff, 0xfe}):
+		order = binary.LittleEndian
+	case bytes.HasPrefix(data, []byte{0xfe, 0xff}):
+		order = binary.BigEndian
+	default:
+		return string(data), nil
+	}
+	if len(data)%2 != 0 {
+		return "", usageErrorf("standard input ends in the middle of a UTF-16 character")
+	}
+	units := make([]uint16, len(data)/2)
+	for i := range units {
+		units[i] = order.Uint16(data[2*i:])
+	}
+	return string(utf16.Decode(units)), nil
+}
+
+var singleQuotedPattern = regexp.MustCompile(`^'(?:[^']|'\\'')*'$`)
+
+// parseIDLine reverses shellQuote, and also unquotes a JSON string. A line without quotes is the ID itself.
+func parseIDLine(line string) (id string, ok bool) {
+	switch {
+	case strings.HasPrefix(line, `"`):
+		err := json.Unmarshal([]byte(line), &id)
+		return id, err == nil && id != ""
+	case strings.HasPrefix(line, "$'"):
+		return unescapeDollarQuoted(line[2:])
+	case singleQuotedPattern.MatchString(line):
+		return strings.ReplaceAll(line[1:len(line)-1], `'\''`, "'"), len(line) > 2
+	}
+	return line, line[0] != '\''
+}
+
+// unescapeDollarQuoted decodes the text after the $' of a shell string.
+func unescapeDollarQuoted(rest string) (id string, ok bool) {
+	var text []byte
+	for rest != "'" {
+		r, multibyte, tail, err := strconv.UnquoteChar(rest, '\'')
+		if err != nil {
+			return "", false
+		}
+		if rest = tail; multibyte {
+			text = utf8.AppendRune(text, r)
+		} else {
+			text = append(text, byte(r))
+		}
+	}
+	return string(text), len(text) > 0
+}
