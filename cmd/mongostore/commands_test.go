@@ -71,7 +71,7 @@ func TestReadCommandsOnExecutions(t *testing.T) {
 		{"show outbox:o-1:2", []string{"o-1\n  why"}, `{"id":"o-1",`},
 		{"show o-1", []string{"why         the first pending entry is failing and blocks the rest", "outbox:o-1:1  for mailer, 1 attempt in 0s, retry in 1h\n    connection refused\n    {\"for\":\"mailer\"}\n", "outbox:o-1:2  for packer\n", "\nstate\n{\n", `"note": "hello"`},
 			`{"id":"o-1","definition":"checkout","status":"PAID","active_path":"pay","labels":{"step":"PAID"},"version":1,"updated_at":"`},
-		{"trace o-1", []string{"    0  2023-11-14 22:13:20Z  event=paid  did=[1,\"b\"]\n"}, `{"at":{"$date":"2023-11-14T22:13:20Z"},"event":"paid","did":[1,"b"],"index":0}`},
+		{"trace o-1", []string{"Z  at={\"$date\":\"2023-11-14T22:13:20Z\"}  event=paid  did=[1,\"b\"]\n"}, `{"at":{"$date":"2023-11-14T22:13:20Z"},"event":"paid","did":[1,"b"],"index":0}`},
 		{"dead", []string{"outbox:o-2:3  for mailer, 1 attempt, dead-lettered 0s ago\n    no such customer\n"}, `{"id":"outbox:o-2:3","kind":"event","execution":"o-2","target":"mailer","attempts":1,"error":"no such customer","buried_at":"`},
 		{"dead -causes", []string{"  COUNT  LAST  CAUSE\n      1    0s  no such customer\n"}, `{"cause":"no such customer","count":1,"last":"`},
 		{"dead -cause such -execution o-2", []string{"outbox:o-2:3"}, `"id":"outbox:o-2:3"`},

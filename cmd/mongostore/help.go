@@ -67,7 +67,7 @@ func (a *app) printCommandSummaries() {
 
 var subcommandHelpDetails = map[string]string{
 	"show":  idWithLeadingDashHelp,
-	"trace": idWithLeadingDashHelp,
+	"trace": "  The time of a step is when it was committed, if that was recorded.\n" + idWithLeadingDashHelp,
 	"list":  "  Example: mongostore list -label customer=bob\n",
 	"completion": `  Add one of these lines to the shell's startup file (in zsh, after compinit):
     eval "$(mongostore completion bash)"

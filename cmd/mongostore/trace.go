@@ -31,10 +31,11 @@ func traceCommand(*flag.FlagSet) commandFunc {
 		if len(steps) == 0 {
 			return &exitError{exitNotFound, "no timeline found for " + shellQuoteID(args[0]), "the execution does not exist, or the application records no trace steps"}
 		}
-		for _, step := range steps {
-			if !a.jsonOutput {
-				a.printTraceStep(step)
-			} else if err := a.printJSON(toExtendedJSON(step)); err != nil {
+		if !a.jsonOutput {
+			return x.printTrace(ctx, args[0], steps)
+		}
+		for _, step := range steps { // without commit times, because any field name may be the application's
+			if err := a.printJSON(toExtendedJSON(step)); err != nil {
 				return err
 			}
 		}
@@ -42,13 +43,32 @@ func traceCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
+// printTrace prints the steps with their commit times. The trace may have changed since the steps were read, so it
+// finds each step by its content, which includes its number.
+func (x *executionBackend) printTrace(ctx context.Context, id string, steps []bson.Raw) error {
+	inspection, err := x.Inspect(ctx, id)
+	if err != nil {
+		return err
+	}
+	committedAt := map[string]time.Time{}
+	for i, at := range inspection.TraceTimes {
+		committedAt[string(inspection.Trace[i])] = at
+	}
+	for _, step := range steps {
+		x.app.printTraceStep(step, committedAt[string(step)])
+	}
+	return nil
+}
+
 // printTraceStep prints one step of an execution's trace (its recorded history). The output has the step's
-// number, its time if it has one, and then its other fields.
-func (a *app) printTraceStep(step bson.Raw) {
+// number, its commit time, and then its fields. If the commit time is unknown, a time among the fields takes its place.
+func (a *app) printTraceStep(step bson.Raw, committedAt time.Time) {
 	elements, _ := step.Elements() // a malformed step yields the elements that could be parsed
 	timeIndex := slices.IndexFunc(elements, func(e bson.RawElement) bool { return !parseStepTime(e).IsZero() })
 	at := strings.Repeat(" ", len(time.DateTime)+1)
-	if timeIndex >= 0 {
+	if !committedAt.IsZero() {
+		at, timeIndex = formatTime(committedAt), -1
+	} else if timeIndex >= 0 {
 		at = formatTime(parseStepTime(elements[timeIndex]))
 	}
 	index, _ := rawbson.WholeNumber(step.Lookup("index"))
