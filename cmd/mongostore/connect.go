@@ -43,6 +43,9 @@ func (a *app) connect() error {
 	a.usesDefaultDB = a.dbName == ""
 	a.dbName = cmp.Or(a.dbName, "harel")
 	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
+	if name, given := a.line.given["db"]; given && name == "" {
+		a.warnings = append(a.warnings, "-db is empty, so the database is "+a.dbName)
+	}
 	for _, warning := range a.warnings {
 		a.logf("%s", warning)
 	}

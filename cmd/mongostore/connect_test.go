@@ -37,4 +37,7 @@ func TestConnectionStringSources(t *testing.T) {
 	require.NoError(t, a.connect())
 	defer a.disconnect()
 	require.Equal(t, "shop", a.dbName)
+
+	s := &fixture{uri: "mongodb://" + startClosingServer(t) + "/shop?serverSelectionTimeoutMS=1"}
+	s.requireRun(t, "stats -db=", exitServerError, "-db is empty, so the database is shop")
 }
