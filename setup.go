@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -53,7 +54,9 @@ func (s *Store) Setup(ctx context.Context) error {
 	if err := indexes.Create(ctx, s.withOpTimeout, s.executions.Collection, s.requiredIndexes()); err != nil {
 		return wrapSetupErr(s.executions.Collection, err)
 	}
-	s.recordSettings(ctx)
+	if !hook.KeepsStoredSettings(ctx) {
+		s.recordSettings(ctx)
+	}
 	s.createNotifierCollection(ctx)
 	return nil
 }
