@@ -24,6 +24,13 @@ type backend interface {
 	findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error)
 	findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error)
 	requeue(ctx context.Context, some []pendingOrDeadEntry) (int, error)
+	discard(ctx context.Context, some []pendingOrDeadEntry) (int, error)
+	// explainMissingEntry improves the error of a lookup if id names an execution or an event instead of an entry.
+	explainMissingEntry(ctx context.Context, id string, notFound error) error
+	// retryNow returns the change that ends the backoff of a stuck entry.
+	retryNow(e pendingOrDeadEntry) itemChange
+	// inProgress returns the leased work, oldest first. complete is false if there may be more.
+	inProgress(ctx context.Context) (all []pendingOrDeadEntry, complete bool, err error)
 	moveToDeadLetters(ctx context.Context, e pendingOrDeadEntry, cause error) error
 	countPurgeable(ctx context.Context, p purgeFilter) (int64, error)
 	purge(ctx context.Context, p purgeFilter) (int64, error)
@@ -50,6 +57,8 @@ type pendingOrDeadEntry struct {
 	FailingSince time.Time       `json:"failing_since,omitzero"`
 	LeasedUntil  time.Time       `json:"leased_until,omitzero"`
 	RunningSince time.Time       `json:"running_since,omitzero"`
+	ClaimedAt    time.Time       `json:"claimed_at,omitzero"` // set only by stats -running
+	PausedAt     time.Time       `json:"paused_at,omitzero"`  // when the execution was paused
 	BuriedAt     time.Time       `json:"buried_at,omitzero"`
 	Content      json.RawMessage `json:"content,omitempty"` // the event's payload, or the child execution's input
 
@@ -88,28 +97,41 @@ func (e pendingOrDeadEntry) statusSummary(a *app) string {
 		}
 		words = append(words, attempts)
 	}
-	now := a.now()
-	switch {
-	case !e.BuriedAt.IsZero():
-		words = append(words, "dead-lettered "+a.formatAge(e.BuriedAt)+" ago")
-	case e.Status == "dead":
-		words = append(words, "dead-lettered")
-	case e.Status == "completed", e.Status == "waiting":
-		words = append(words, e.Status)
-	case !e.RunningSince.IsZero():
-		words = append(words, "still running after "+a.formatAge(e.RunningSince))
-	case e.LeasedUntil.After(now):
-		words = append(words, "in progress")
-	case e.DueAt.After(now) && e.Attempts > 0:
-		words = append(words, "retry in "+formatDuration(e.DueAt.Sub(now)))
-	case e.DueAt.After(now):
-		words = append(words, "due in "+formatDuration(e.DueAt.Sub(now)))
-	case !e.DueAt.IsZero():
-		words = append(words, "due "+a.formatAge(e.DueAt)+" ago")
-	case e.Attempts > 0:
-		words = append(words, "retry due now")
+	if state := e.deliveryState(a); state != "" {
+		words = append(words, state)
+	}
+	if !e.PausedAt.IsZero() {
+		words = append(words, "paused for "+a.formatAge(e.PausedAt))
 	}
 	return strings.Join(words, ", ")
+}
+
+func (e pendingOrDeadEntry) deliveryState(a *app) string {
+	switch now := a.now(); {
+	case !e.BuriedAt.IsZero():
+		return "dead-lettered " + a.formatAge(e.BuriedAt) + " ago"
+	case e.Status == "dead":
+		return "dead-lettered"
+	case e.Status == "completed", e.Status == "waiting":
+		return e.Status
+	case !e.ClaimedAt.IsZero():
+		return "in progress for " + a.formatAge(e.ClaimedAt)
+	case !e.RunningSince.IsZero():
+		return "still running after " + a.formatAge(e.RunningSince)
+	case e.LeasedUntil.After(now):
+		return "in progress"
+	case !e.PausedAt.IsZero():
+		return ""
+	case e.DueAt.After(now) && e.Attempts > 0:
+		return "retry in " + formatDuration(e.DueAt.Sub(now))
+	case e.DueAt.After(now):
+		return "due in " + formatDuration(e.DueAt.Sub(now))
+	case !e.DueAt.IsZero():
+		return "due " + a.formatAge(e.DueAt) + " ago"
+	case e.Attempts > 0:
+		return "retry due now"
+	}
+	return ""
 }
 
 // print writes the entry's ID and summary, on two lines if the terminal is too narrow, followed by its error.

@@ -31,10 +31,11 @@ func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 	return storeStats{oldestDueAt: s.OldestDue, counts: []namedStatistic{
 		{"pending", s.Pending, "executions with pending entries (due now or later)", ""},
 		{"due", s.Due, "due (a relay can claim them now)", ""},
-		{"leased", s.Leased, "leased by a relay", ""},
+		{"leased", s.Leased, "leased by a relay", x.app.withQueue("stats -running")},
 		{"long_running", s.LongRunning, "long-running (the handler may be hung)", x.app.withQueue("stuck")},
 		{"backing_off", s.BackingOff, "backing off until the next attempt", x.app.withQueue("stuck")},
 		{"dead", s.Dead, "dead-lettered entries", x.app.withQueue("dead -causes")},
+		{"paused", s.Paused, "paused", x.app.withQueue("list -paused")},
 	}}, err
 }
 
@@ -86,7 +87,7 @@ func entryFromStuckReport(s mongostore.Stuck) pendingOrDeadEntry {
 		e.ID, e.Kind = e.Execution, "execution"
 	}
 	e.Error, e.FailingSince, e.DueAt = s.LastError, s.Since, s.RetryAt
-	e.LeasedUntil, e.RunningSince = s.LeasedUntil, s.RunningSince
+	e.LeasedUntil, e.RunningSince, e.PausedAt = s.LeasedUntil, s.RunningSince, s.PausedAt
 	return e
 }
 

@@ -27,7 +27,7 @@ func (d *outboxBackend) readStats(ctx context.Context) (storeStats, error) {
 		{"pending", s.Pending, "pending deliveries (next for their handler and key)", "list -outbox -status pending"},
 		{"due", s.Due, "due (can be claimed now)", ""},
 		{"waiting", s.Waiting, "waiting behind an earlier delivery of their key", ""},
-		{"processing", s.Processing, "being processed by a handler", ""},
+		{"processing", s.Processing, "being processed by a handler", "stats -outbox -running"},
 		{"long_running", s.LongRunning, "long-running (the handler may be hung)", "stuck -outbox"},
 		{"backing_off", s.BackingOff, "backing off until the next attempt", "stuck -outbox"},
 		{"completed", s.Completed, "completed", "purge -outbox"},

@@ -27,6 +27,9 @@ type runSnapshot struct {
 		Signal  string `json:"signal"`
 		Pending bool   `json:"pending"`
 	} `json:"calls"`
+	Parent struct {
+		Queue string `json:"queue"`
+	} `json:"parent"`
 }
 
 // parseRunSnapshot leaves out the fields that it cannot decode. The engine's methods report them.
@@ -73,7 +76,7 @@ func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEnt
 			}
 		}
 		for s, err := range r.All(ctx, mongostore.ListOptions{Statuses: []string{statusRetrying}}) {
-			if !yield(pendingOrDeadEntry{ID: s.ID, Kind: "run", Execution: s.ID, Target: s.ActivePath, Error: s.Outcome}, err) {
+			if !yield(pendingOrDeadEntry{ID: s.ID, Kind: "run", Execution: s.ID, Target: s.ActivePath, Error: s.Outcome, PausedAt: s.PausedAt}, err) {
 				return
 			}
 		}

@@ -61,7 +61,7 @@ func TestReadCommandsOnExecutions(t *testing.T) {
 		}
 	}
 	s.requireOutputs(t, []outputCase{
-		{"stats", []string{"1  executions with pending entries", "1  backing off", "see mongostore stuck", "1  dead-lettered entries"}, `{"backing_off":1,"dead":1,"due":0,"leased":0,"long_running":0,"pending":1}`},
+		{"stats", []string{"1  executions with pending entries", "1  backing off", "see mongostore stuck", "1  dead-lettered entries"}, `{"backing_off":1,"dead":1,"due":0,"leased":0,"long_running":0,"paused":0,"pending":1}`},
 		{"list", []string{"UPDATED  STATUS  DEFINITION  ID\n", "PAID    checkout    o-1\n"}, `{"id":"o-1","definition":"checkout","status":"PAID","active_path":"pay","labels":{"step":"PAID"},"version":1,"updated_at":"`},
 		{"list -label step=PAID", []string{"ID\n0s       PAID    checkout    o-1\n"}, `{"id":"o-1",`},
 		{"list -status NEW,OLD -parent o-1 -begins o", []string{"o-2"}, `{"id":"o-2","parent":"o-1","status":"NEW","labels":{"step":"NEW"},"version":1`},

@@ -97,12 +97,18 @@ func (a *app) warnOfIgnoredPrefix() {
 	}
 }
 
-func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
+// connectAndValidateNames connects, and rejects an invalid database name or prefix.
+func (a *app) connectAndValidateNames() error {
 	if err := a.connect(); err != nil {
-		return nil, err
+		return err
 	}
-	if _, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix}); err != nil {
-		return nil, err // invalid database name or prefix
+	_, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix})
+	return err
+}
+
+func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
+	if err := a.connectAndValidateNames(); err != nil {
+		return nil, err
 	}
 	if err := a.verifyCollectionExists(ctx, a.collectionPrefix+"executions", indexes.Executions); err != nil {
 		return nil, err
@@ -176,7 +182,7 @@ func (a *app) verifyCollectionExists(ctx context.Context, name string, wantIndex
 	case !state.Exists:
 		return a.missingCollectionError(ctx, name)
 	case len(state.Missing) > 0:
-		a.logf("%s.%s is missing %s, so queries will be slow: call %s in the application", a.dbName, name, pluralize(len(state.Missing), "index", "indexes"), a.qualify("Setup"))
+		a.logf("%s.%s is missing %s, so queries will be slow: run `mongostore %s`", a.dbName, name, pluralize(len(state.Missing), "index", "indexes"), a.withStore("setup"))
 	}
 	return nil
 }

@@ -40,6 +40,9 @@ func (a *app) changeRun(ctx context.Context, id string, c runChange) error {
 	if err != nil {
 		return err
 	}
+	if !run.Summary.PausedAt.IsZero() {
+		a.logf("the run is paused, so no engine continues it until %s", a.suggest("resume", id))
+	}
 	change := plannedChange{
 		commandName: c.commandName, singularNoun: "run", pluralNoun: "runs", effectDescription: c.effectDescription, doneCount: new(atomic.Int64),
 		perform: func(ctx context.Context) (int64, error) {
@@ -145,24 +148,4 @@ func terminateCommand(flags *flag.FlagSet) commandFunc {
 			perform: func(ctx context.Context, e *flow.Engine) error { return e.Terminate(ctx, args[0], *reason) },
 		})
 	}
-}
-
-func resumeCommand(*flag.FlagSet) commandFunc {
-	return func(ctx context.Context, a *app, args []string) error {
-		return a.changeRun(ctx, args[0], runChange{
-			commandName: "resume", effectDescription: "be retried now", check: checkResumable,
-			perform: func(ctx context.Context, e *flow.Engine) error { return e.Resume(ctx, args[0]) },
-		})
-	}
-}
-
-func checkResumable(ctx context.Context, e *flow.Engine, run *mongostore.Inspection) (needed bool, err error) {
-	if len(run.Dead) > 0 || run.Summary.Status == statusRetrying || len(parseRunSnapshot(run.Data).FailedSteps) > 0 {
-		return true, nil
-	}
-	if run.Summary.Status == statusFailed {
-		return false, &exitError{exitProblemFound, "run " + shellQuoteID(run.Summary.ID) + " has finished as FAILED", "only a run that ended with a failed step can be resumed"}
-	}
-	_, err = checkUnfinished(ctx, e, run)
-	return false, err
 }

@@ -21,7 +21,7 @@ func TestChangesOfRunsNeedConfirmation(t *testing.T) {
 		action := strings.Fields(line)[0]
 		s.requireRun(t, line, exitDryRun, "1 run in database "+s.db.Name()+" would ", "run again with -yes")
 		s.requireRun(t, line+" -json", exitDryRun, fmt.Sprintf(`{"action":%q,"found":1,"done":0}`, action))
-		s.requireRun(t, strings.Replace(line, "retry", "absent", 1)+" -yes", exitNotFound, "run absent not found: run `mongostore list -flow`")
+		s.requireRun(t, strings.Replace(line, "retry", "absent", 1)+" -flow -yes", exitNotFound, "run absent not found: run `mongostore list -flow`")
 	}
 	require.Equal(t, before, s.describe(t, "retry").Summary.Version)
 }
@@ -108,4 +108,5 @@ func TestDamagedRunIsReported(t *testing.T) {
 	_, err = s.coll("flow_executions").UpdateByID(t.Context(), "b", bson.M{"$set": bson.M{"data": "{"}})
 	require.NoError(t, err)
 	s.requireRun(t, "cancel b -yes", exitProblemFound, "damaged")
+	s.requireChange(t, "delete -flow b", 1, "run b is damaged")
 }

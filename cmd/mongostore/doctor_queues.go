@@ -30,11 +30,3 @@ func withoutQueue(check func(context.Context, *doctorRun) error) func(context.Co
 		return check(ctx, x)
 	}
 }
-
-// adoptMethod returns the Go name of Store.Adopt for the selected store.
-func (x *doctorRun) adoptMethod() string {
-	if x.useFlow {
-		return "Engine.Store().Adopt"
-	}
-	return "Store.Adopt"
-}

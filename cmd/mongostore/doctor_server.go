@@ -95,7 +95,7 @@ func checkPrivileges(ctx context.Context, x *doctorRun) error {
 	switch {
 	case len(lacking) == 0:
 	case canRead && !canWrite:
-		x.addFinding(severityNote, "this user is read-only, which is enough for inspection", "requeue, bury, purge and applications need the write privileges in docs/reference.md")
+		x.addFinding(severityNote, "this user is read-only, which is enough for inspection", "applications, and commands that change data, need the write privileges in docs/reference.md")
 	default:
 		x.addFinding(severityBad, "this user lacks "+strings.Join(lacking, ", "), "grant the privileges in docs/reference.md")
 	}

@@ -13,9 +13,10 @@ import (
 )
 
 type shardableCollection struct {
-	name    string
-	rule    shardkey.Rule
-	isSmall bool // Store.Shard leaves it unsharded
+	name     string
+	rule     shardkey.Rule
+	isSmall  bool // Store.Shard leaves it unsharded
+	isOutbox bool
 }
 
 // shardableCollections returns the collections of both stores, those of the selected store first.
@@ -29,9 +30,9 @@ func (x *doctorRun) shardableCollections() []shardableCollection {
 		return append(executions, shardableCollection{name: x.collectionPrefix + "checkpoints", rule: shardkey.ByRun})
 	}
 	outbox := []shardableCollection{
-		{name: x.outboxPrefix + "deliveries", rule: shardkey.ByOrderingKey},
-		{name: x.outboxPrefix + "events", rule: shardkey.ByID},
-		{name: x.outboxPrefix + "keys", rule: shardkey.ByID},
+		{name: x.outboxPrefix + "deliveries", rule: shardkey.ByOrderingKey, isOutbox: true},
+		{name: x.outboxPrefix + "events", rule: shardkey.ByID, isOutbox: true},
+		{name: x.outboxPrefix + "keys", rule: shardkey.ByID, isOutbox: true},
 	}
 	if x.useOutbox {
 		return append(outbox, executions...)
@@ -51,19 +52,19 @@ func checkShardKeys(_ context.Context, x *doctorRun) error {
 	if x.skipWithoutCatalog() {
 		return nil
 	}
-	var unsharded []string
+	var unsharded, commands []string
 	for _, c := range x.shardableCollections() {
 		switch key := x.cluster.Keys[c.name]; {
 		case !c.rule.Allows(key):
-			x.addFinding(severityBad, x.dbName+"."+c.name+" "+c.rule.Problem(key), "change the key with reshardCollection; until then, "+x.qualify("Setup")+" fails")
+			x.addFinding(severityBad, x.dbName+"."+c.name+" "+c.rule.Problem(key), "change the key with reshardCollection; until then, Setup fails")
 		case key != nil:
 			x.addFinding(severityOK, fmt.Sprintf("%s.%s is sharded by %s", x.dbName, c.name, key), "")
 		case !c.isSmall && slices.Contains(x.requiredCollections(), c.name):
-			unsharded = append(unsharded, c.name)
+			unsharded, commands = append(unsharded, c.name), append(commands, x.setupCommandFor(c.isOutbox, " -shard"))
 		}
 	}
 	if len(unsharded) > 0 {
-		x.addFinding(severityNote, "not sharded, so each is stored on a single shard: "+strings.Join(unsharded, ", "), "call "+x.qualify("Shard")+" if one shard is not enough")
+		x.addFinding(severityNote, "not sharded, so each is stored on a single shard: "+strings.Join(unsharded, ", "), "run "+strings.Join(slices.Compact(commands), " and ")+" if one shard is not enough")
 	}
 	return nil
 }

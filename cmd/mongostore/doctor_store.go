@@ -101,24 +101,40 @@ func (x *doctorRun) checkIndexesAndCollectionOptions(ctx context.Context, prefix
 	if err != nil {
 		return err
 	}
-	setup := x.qualify("Setup")
-	callSetup := "call " + setup + " at application startup, or once from a job"
+	setup := x.setupCommandFor(indexedCollection == "deliveries", "")
+	callSetup := "run " + setup
 	switch {
 	case len(state.Missing) == len(wantIndexes):
-		x.addFinding(severityBad, setup+" was never called for "+x.dbName+"."+prefix+indexedCollection+", so claims and listings scan the collection", callSetup)
+		x.addFinding(severityBad, "Setup was never called for "+x.dbName+"."+prefix+indexedCollection+", so claims and listings scan the collection", callSetup)
 	case len(state.Missing) > 0:
 		x.addFinding(severityBad, x.dbName+"."+prefix+indexedCollection+" is missing index "+strings.Join(state.Missing, ", ")+", so some queries scan the collection", callSetup)
 	}
 	for _, wrong := range state.Mismatches {
-		index := strings.TrimPrefix(wrong.Name, prefix+indexedCollection+".")
-		x.addFinding(severityBad, "the index "+wrong.Error()+", so "+setup+" fails", fmt.Sprintf("db.getCollection(%q).dropIndex(%q), then call %s", prefix+indexedCollection, index, setup))
+		x.addFinding(severityBad, "the index "+wrong.Error()+", so Setup fails", dropIndexAdvice(prefix+indexedCollection, wrong)+", then run "+setup)
 	}
 	if spec := x.collections[prefix+notify.Collection]; spec == nil {
 		x.addFinding(severityNote, "collection "+x.dbName+"."+prefix+notify.Collection+" does not exist, so processes cannot notify each other and poll every second", callSetup)
 	} else if capped, _ := spec.Options.Lookup("capped").BooleanOK(); !capped {
-		x.addFinding(severityNote, x.dbName+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", "drop it and call "+setup)
+		x.addFinding(severityNote, x.dbName+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", "drop it and run "+setup)
 	}
 	return nil
+}
+
+// setupCommandFor returns the quoted command that sets up the outbox, or else the selected queue or execution store.
+func (x *doctorRun) setupCommandFor(isOutbox bool, flags string) string {
+	if isOutbox {
+		return "`mongostore " + x.withOutbox("setup") + flags + " -yes`"
+	}
+	return "`mongostore " + x.withQueue("setup") + flags + " -yes`"
+}
+
+func (x *doctorRun) repairAllCommand() string {
+	return "`mongostore " + x.withQueue("repair") + " -all -yes`"
+}
+
+// dropIndexAdvice leaves it to the operator to drop a conflicting index, because something else may need it.
+func dropIndexAdvice(collection string, wrong *indexes.MismatchError) string {
+	return fmt.Sprintf("db.getCollection(%q).dropIndex(%q)", collection, strings.TrimPrefix(wrong.Name, collection+"."))
 }
 
 // checkApplicationSettings reports conflicting settings between processes, and an unsafe write concern.
@@ -135,7 +151,7 @@ func checkApplicationSettings(ctx context.Context, x *doctorRun) (err error) {
 		x.addFinding(severityNote, "the application's Config changed in the last 24 hours: "+difference, "make sure that all processes use the new Config")
 	case n > 1:
 		x.addFinding(severityBad, "processes started in the last 24 hours use conflicting settings: "+difference,
-			"give all processes the same Config, restart them, and call "+x.adoptMethod()+" once")
+			"give all processes the same Config, restart them, and run "+x.repairAllCommand())
 	}
 	standalone, err := mongox.IsStandalone(ctx, x.client)
 	if err == nil && !standalone && x.settings.canLoseCommitsOnFailover() {

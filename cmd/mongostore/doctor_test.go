@@ -76,10 +76,10 @@ func TestDoctorReportsProblems(t *testing.T) {
 	}{
 		"Setup was never called": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("executions").Indexes().DropAll(t.Context()))
-		}, "setup", severityBad, "Setup was never called", "call Store.Setup", false},
+		}, "setup", severityBad, "Setup was never called", "`mongostore setup -yes`", false},
 		"an index is missing": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			drop(t, s.coll("executions"), "due_at_partial")
-		}, "setup", severityBad, "is missing index due_at_partial", "call Store.Setup", false},
+		}, "setup", severityBad, "is missing index due_at_partial", "`mongostore setup -yes`", false},
 		"an index has different keys": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			drop(t, s.coll("executions"), "status_id")
 			_, err := s.coll("executions").Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: bson.D{{Key: "status", Value: 1}}, Options: options.Index().SetName("status_id")})
@@ -91,7 +91,7 @@ func TestDoctorReportsProblems(t *testing.T) {
 		}, "setup", severityBad, "counters has a collation", "without a collation", false},
 		"the notification collection is missing": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
-		}, "setup", severityNote, "cannot notify each other", "call Store.Setup", false},
+		}, "setup", severityNote, "cannot notify each other", "`mongostore setup -yes`", false},
 		"the notification collection is not capped": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "bell"))
@@ -123,7 +123,7 @@ func TestDoctorReportsProblems(t *testing.T) {
 			other := s.setUpStore(t, mongostore.Config{RelayKinds: mongostore.KindOutbox})
 			commit(t, other, order{Header: mongostore.Header{ID: "o-1"}}, mongostore.Changes{Timers: []mongostore.TimerOp{{Path: "wait", FireAt: time.Now().Add(-time.Hour)}}})
 			require.NoError(t, store.Setup(t.Context()))
-		}, "forgotten", severityBad, "no relay will deliver the timers of o-1", "Store.Adopt", false},
+		}, "forgotten", severityBad, "no relay will deliver the timers of o-1", "`mongostore repair -all -yes`", false},
 		"no relay is running": {func(t *testing.T, s *fixture, store *mongostore.Store) {
 			commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, changesEmittingTo("mailer"))
 			_, err := s.coll("executions").UpdateOne(t.Context(), bson.D{{Key: "_id", Value: "o-1"}}, bson.D{{Key: "$inc", Value: bson.D{{Key: "due_at", Value: -600}}}})
@@ -163,7 +163,7 @@ func TestDoctorChecksOutbox(t *testing.T) {
 	require.NoError(t, store.Bury(t.Context(), ds[0], nil))
 	s.requireFinding(t, "outbox-work", severityBad, "1 dead letter needs attention", "mongostore dead -causes -outbox")
 	require.NoError(t, s.coll("outbox_deliveries").Indexes().DropOne(t.Context(), "claim"))
-	s.requireFinding(t, "outbox-setup", severityBad, "is missing index claim", "call Store.Setup")
+	s.requireFinding(t, "outbox-setup", severityBad, "is missing index claim", "`mongostore setup -outbox -yes`")
 
 	standalone := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, standalone.db.CreateCollection(t.Context(), "outbox_deliveries"))

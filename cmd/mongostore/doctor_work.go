@@ -25,7 +25,7 @@ func checkExecutionBacklog(ctx context.Context, x *doctorRun) error {
 	if x.useFlow {
 		return x.checkBacklog(ctx, store.backend(), x.withQueue(""), "some process calls Engine.Run for this queue")
 	}
-	return x.checkBacklog(ctx, store, "", "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition")
+	return x.checkBacklog(ctx, store, x.withQueue(""), "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition")
 }
 
 func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
@@ -36,7 +36,7 @@ func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
 	if err != nil {
 		return err
 	}
-	return x.checkBacklog(ctx, store, " -outbox", "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`")
+	return x.checkBacklog(ctx, store, x.withOutbox(""), "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`")
 }
 
 // checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix. The
@@ -57,21 +57,33 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, 
 	}
 	if n := s.countByName("long_running"); n > 0 && x.useFlow {
 		x.addFinding(severityBad, pluralize(n, "run has", "runs have")+" been executing for longer than flow.Options.StuckAfter and may be hung",
-			"run `mongostore stuck"+storeFlag+"` to find the run, take a goroutine dump of the process, then restart it. "+
+			"run `mongostore stuck"+storeFlag+"` to find the run, take a goroutine dump of the process, then run `mongostore interrupt"+storeFlag+" ID -yes`, or restart the process if the step ignores its context. "+
 				"Give the step a StepOptions.Timeout that it respects, or raise flow.Options.StuckAfter if it needs this long")
 	} else if n > 0 {
 		x.addFinding(severityBad, pluralize(n, "handler has", "handlers have")+" been running longer than StuckAfter and may be hung",
-			"run `mongostore stuck"+storeFlag+"` to find the entry, take a goroutine dump of the process, then restart it. "+
+			"run `mongostore stuck"+storeFlag+"` to find the entry, take a goroutine dump of the process, then run `mongostore interrupt"+storeFlag+" ID -yes`, or restart the process if the handler ignores its context. "+
 				"Give the handler a timeout that it respects, or raise StuckAfter if it needs this long")
 	}
 	if n := s.countByName("dead"); n > 0 {
-		x.addFinding(severityBad, pluralize(n, "dead letter needs", "dead letters need")+" attention", "run `mongostore dead -causes"+storeFlag+"` to list the causes, fix them, then run `mongostore requeue"+storeFlag+" -cause TEXT -yes`")
+		giveUp := "`mongostore discard" + storeFlag + " -cause TEXT`"
+		if x.useFlow {
+			giveUp = "`mongostore terminate" + storeFlag + " RUN`"
+		}
+		x.addFinding(severityBad, pluralize(n, "dead letter needs", "dead letters need")+" attention", "run `mongostore dead -causes"+storeFlag+"` to list the causes, fix them, then run `mongostore requeue"+storeFlag+" -cause TEXT -yes`. "+
+			"If a cause cannot be fixed, use "+giveUp)
 	}
 	if n := s.countByName("backing_off"); n > 0 {
-		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors")
+		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors; after a fix, `mongostore retry"+storeFlag+" -all -yes` ends the backoffs")
 	}
 	if n := s.countByName("retrying"); n > 0 {
 		x.addFinding(severityNote, pluralize(n, "run is", "runs are")+" retrying a failing step or blocked by a bug", "run `mongostore stuck"+storeFlag+"` to see the errors")
+	}
+	if n := s.countByName("paused"); n > 0 {
+		singular, plural := "execution is", "executions are"
+		if x.useFlow {
+			singular, plural = "run is", "runs are"
+		}
+		x.addFinding(severityNote, pluralize(n, singular, plural)+" paused", "run `mongostore list -paused"+storeFlag+"` to find them, and `mongostore resume"+storeFlag+" ID -yes` to end a pause")
 	}
 	return nil
 }
@@ -110,7 +122,7 @@ func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
 		}
 		if id != "" {
 			x.addFinding(severityBad, "no relay will deliver the "+kind.field+" of "+shellQuoteID(id)+", stored by the Python library harel or by a process with different Config.RelayKinds",
-				"give all processes the same Config, then call "+x.adoptMethod()+" once")
+				"give all processes the same Config, then run "+x.repairAllCommand())
 			return nil
 		}
 	}

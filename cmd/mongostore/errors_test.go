@@ -86,7 +86,7 @@ func TestMissingCollectionSuggestsPrefix(t *testing.T) {
 	}
 	r := s.run(t, "stats", "-prefix", "harel_")
 	require.Equal(t, exitOK, r.code)
-	require.Contains(t, r.err, "indexes, so queries will be slow: call Store.Setup")
+	require.Contains(t, r.err, "indexes, so queries will be slow: run `mongostore setup -prefix harel_`")
 }
 
 // Without a database name, the command uses the default database and suggests the one that holds a store.

@@ -86,11 +86,35 @@ var subcommandHelpDetails = map[string]string{
   WAITING      with -outbox: queued behind an earlier event of the same key
   DEAD         dead letters
   RETRYING     with -flow: runs with a failing step, or blocked by a bug
+  PAUSED       are not delivered until they are resumed; see list -paused
 
   Everything is delivered when PENDING and DEAD (with -outbox also PROCESSING)
   are 0.
 `,
+	"purge":   "  Executions with dead letters are kept until you requeue or discard those.\n",
+	"dead":    "  To deliver them, use requeue. To remove them for good, use discard.\n",
+	"discard": "  It refuses a dead letter that a workflow run needs in order to continue.\n",
+	"bury":    "  It does not stop a running handler; see interrupt.\n",
+	"retry":   executionOrEntryHelp + "  Timers keep their times. For dead letters, use requeue.\n",
+	"interrupt": executionOrEntryHelp + `  The handler's context is cancelled when its lease is next renewed, and the
+  attempt counts as failed. The retry begins when the lease would have expired.
+  Only a restart of its process stops a handler that ignores its context.
+`,
+	"pause": executionOrEntryHelp + "  Commits still succeed, and a running handler finishes.\n",
+	"resume": `  With -flow, it also retries a run that is failing, blocked or dead-lettered,
+  or that ended with a failed step. IDs that only runs have imply -flow.
+`,
+	"repair": "  With -all, it reads every execution, and is safe while the application runs.\n",
+	"delete": "  Children are not deleted. A workflow run must have finished.\n",
+	"setup": `  It sets up the execution store, or the store that -outbox, -flow or -queue
+  selects. It is safe to repeat, and waits until the indexes are built.
+`,
+	"after-restore": `  Run it before any process of the application starts. It covers the execution
+  store and every workflow queue with the selected -prefix.
+`,
 }
+
+const executionOrEntryHelp = "  ID is that of an execution or of one of its entries, as stuck prints it.\n"
 
 const idWithLeadingDashHelp = "  Put -- before an ID that starts with a dash.\n"
 

@@ -54,22 +54,6 @@ func (a *app) queueFlag(name string) string {
 	return "-queue " + shellQuoteID(name)
 }
 
-// withQueue adds the flag of the selected queue, if any, to the arguments of a suggested command.
-func (a *app) withQueue(args string) string {
-	if a.useFlow {
-		return args + " " + a.queueFlag(a.queueName)
-	}
-	return args
-}
-
-// qualify returns the Go name of a method, such as Setup, that both a Store and a flow.Engine have.
-func (a *app) qualify(method string) string {
-	if a.useFlow {
-		return "Engine." + method
-	}
-	return "Store." + method
-}
-
 var checkpointsPattern = regexp.MustCompile(`^(.*?)flow_(?:([A-Za-z0-9]+)_)?checkpoints$`)
 
 // parseCheckpointsName returns the Config.Prefix and the queue to which a collection of checkpoints belongs.

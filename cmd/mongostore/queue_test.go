@@ -154,7 +154,7 @@ func TestDoctorOnQueue(t *testing.T) {
 	s.requireRun(t, "show -queue slow late", exitOK, "a step is still running after 1h")
 	require.NoError(t, runs.Indexes().DropOne(t.Context(), "status_id"))
 	found := s.doctorFindings(t)
-	require.Regexp(t, `^.*is missing index status_id.*call Engine.Setup.*\n.*1 run has been executing for longer than flow.Options.StuckAfter.*stuck -queue slow.*StepOptions.Timeout.*\n$`, found["bad"])
+	require.Regexp(t, `^.*is missing index status_id.*mongostore setup -queue slow -yes.*\n.*1 run has been executing for longer than flow.Options.StuckAfter.*stuck -queue slow.*StepOptions.Timeout.*\n$`, found["bad"])
 }
 
 func TestDoctorChecksShardKeyOfCheckpoints(t *testing.T) {
@@ -164,11 +164,11 @@ func TestDoctorChecksShardKeyOfCheckpoints(t *testing.T) {
 		want string
 	}{
 		severityOK:   {shardkey.Hashed("_id.run"), `shop.flow_checkpoints is sharded by {_id.run: "hashed"}`},
-		severityNote: {nil, "single shard: flow_checkpoints: call Engine.Shard"},
-		severityBad:  {shardkey.Hashed("_id"), "until then, Engine.Setup fails"},
+		severityNote: {nil, "single shard: flow_checkpoints: run `mongostore setup -flow -shard -yes`"},
+		severityBad:  {shardkey.Hashed("_id"), "until then, Setup fails"},
 	} {
 		keys := map[string]shardkey.Key{"flow_executions": shardkey.Hashed("_id"), "flow_checkpoints": c.key}
-		x := &doctorRun{app: &app{dbName: "shop", collectionPrefix: "flow_", useFlow: true}, cluster: &shardkey.Cluster{Keys: keys}}
+		x := &doctorRun{app: &app{processEnvironment: processEnvironment{getenv: func(string) string { return "" }}, dbName: "shop", collectionPrefix: "flow_", useFlow: true}, cluster: &shardkey.Cluster{Keys: keys}}
 		require.NoError(t, checkShardKeys(t.Context(), x))
 		require.Len(t, x.findings, 2)
 		require.Equal(t, level, x.findings[1].Level)

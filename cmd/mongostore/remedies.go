@@ -5,12 +5,20 @@ import "strings"
 // remedySubcommands change data, and do so only with -yes.
 var remedySubcommands = []subcommand{
 	{"requeue", "[ENTRY...]", 0, -1, "requeue dead letters for delivery, selected by ID or by cause", requeueCommand},
+	{"discard", "[ENTRY...]", 0, -1, "remove dead letters permanently, selected by ID or by cause", discardCommand},
 	{"bury", "ENTRY...", 1, -1, "dead-letter pending entries, which unblocks the entries behind them", buryCommand},
+	{"retry", "[ID...]", 0, -1, "retry failing work now instead of after its backoff", retryCommand},
+	{"interrupt", "ID...", 1, -1, "revoke the lease of a hung handler, so that its entry is retried", interruptCommand},
+	{"pause", "ID...", 1, -1, "stop delivering the entries of executions until they are resumed", pauseCommand},
+	{"resume", "ID...", 1, -1, "end the pause of executions, or continue workflow runs", resumeCommand},
+	{"repair", "[ID...]", 0, -1, "repair damaged executions", repairCommand},
+	{"delete", "ID...", 1, -1, "delete executions permanently, with their undelivered entries", deleteCommand},
 	{"purge", "", 0, 0, "delete old finished executions or outbox deliveries", purgeCommand},
+	{"setup", "", 0, 0, "create the collections and indexes of a store, and optionally shard it", setupCommand},
+	{"after-restore", "", 0, 0, "keep a database restored from a backup from reusing entry IDs", afterRestoreCommand},
 	{"signal", "RUN NAME [JSON]", 2, 3, "send a signal to a workflow run", signalCommand},
 	{"cancel", "RUN", 1, 1, "ask a workflow run to stop, which lets it undo its effects", cancelCommand},
 	{"terminate", "RUN", 1, 1, "make a workflow run fail at once, without undoing its effects", terminateCommand},
-	{"resume", "RUN", 1, 1, "retry a failing, blocked, dead-lettered or failed workflow run now", resumeCommand},
 }
 
 // changesRun reports whether the subcommand works only on a workflow run, and so implies -flow.

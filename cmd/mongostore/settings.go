@@ -18,8 +18,9 @@ import (
 
 // storedSettings holds the application's Config values that Store.Setup saves in the counters collection.
 type storedSettings struct {
-	RelayKinds   []string `bson:"relay_kinds"`
-	WriteConcern struct {
+	RelayKinds       []string `bson:"relay_kinds"`
+	FinishedStatuses []string `bson:"finished_statuses"`
+	WriteConcern     struct {
 		W any   `bson:"w"`
 		J *bool `bson:"j"`
 	} `bson:"write_concern"`
@@ -53,6 +54,7 @@ func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 			cfg.RelayKinds |= kind
 		}
 	}
+	cfg.FinishedStatuses = s.FinishedStatuses
 	w := s.WriteConcern.W
 	if n, ok := w.(int32); ok {
 		w = int(n)
@@ -60,6 +62,17 @@ func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 	if w != nil || s.WriteConcern.J != nil {
 		cfg.WriteConcern = &writeconcern.WriteConcern{W: w, Journal: s.WriteConcern.J}
 	}
+}
+
+// newStoreWithPrefix opens the store or queue with the given collection prefix, with the application's settings.
+func (a *app) newStoreWithPrefix(ctx context.Context, prefix string, onDamaged func(*mongostore.DamagedError)) (*mongostore.Store, error) {
+	stored, err := readSettings(ctx, a.client.Database(a.dbName).Collection(prefix+"counters"))
+	if err != nil {
+		return nil, err
+	}
+	cfg := mongostore.Config{Database: a.dbName, Prefix: prefix, OpTimeout: operationTimeout, OnDamaged: onDamaged}
+	stored.applyTo(&cfg)
+	return mongostore.New(a.client, cfg)
 }
 
 // isDeliveredByRelays reports whether the application's relays deliver one kind of entry. field is the

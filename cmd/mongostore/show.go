@@ -38,6 +38,10 @@ func showCommand(*flag.FlagSet) commandFunc {
 		if readErr == nil && x.engine != nil {
 			readErr = d.addRun(ctx, a, x.engine)
 		}
+		readErr = cmp.Or(readErr, d.addBlockedDescendants(ctx, x))
+		if !d.PausedAt.IsZero() {
+			d.Why = "paused for " + a.formatAge(d.PausedAt) + "; use " + a.suggest("resume", d.ID)
+		}
 		if a.jsonOutput {
 			err = a.printJSON(d)
 		} else {
@@ -68,6 +72,9 @@ type executionDetails struct {
 	Dead            []pendingOrDeadEntry `json:"dead"`
 	State           json.RawMessage      `json:"state"`
 
+	BlockedDescendants []blockedDescendant `json:"blocked_descendants,omitempty"`
+	MoreDescendants    bool                `json:"more_descendants,omitempty"` // some descendants were not checked
+
 	*runDetails // nil unless the execution is a workflow run
 }
 
@@ -79,8 +86,8 @@ func newExecutionDetails(inspection *mongostore.Inspection, now time.Time) execu
 	for _, e := range pendingEntries(inspection) {
 		d.Pending = append(d.Pending, e.withPayloadJSON())
 	}
-	for _, l := range inspection.Dead {
-		d.Dead = append(d.Dead, entryFromDeadLetter(l).withPayloadJSON())
+	for _, e := range deadEntries(inspection) {
+		d.Dead = append(d.Dead, e.withPayloadJSON())
 	}
 	if inspection.Stuck != nil {
 		d.RunningSince = inspection.Stuck.RunningSince
@@ -98,7 +105,7 @@ func (d executionDetails) waitReason(now time.Time) string {
 	if len(d.Pending) == 0 {
 		switch {
 		case len(d.Dead) > 0:
-			return "no pending entries, but dead letters that need to be requeued"
+			return "no pending entries, but dead letters to requeue or discard"
 		case !d.FinishedAt.IsZero():
 			return "finished, with no pending entries"
 		}
@@ -136,7 +143,11 @@ func (d executionDetails) print(a *app) {
 	if !d.UpdatedAt.IsZero() {
 		field("updated", fmt.Sprintf("%s, %s ago, version %d", formatTime(d.UpdatedAt), a.formatAge(d.UpdatedAt), d.Version))
 	}
+	if !d.PausedAt.IsZero() {
+		field("paused", "since "+formatTime(d.PausedAt))
+	}
 	field("size", fmt.Sprintf("%d bytes of 16 MiB, including %s", d.Bytes, pluralize(d.ProcessedEvents, "processed event ID", "processed event IDs")))
+	d.printBlockedDescendants(a)
 	if d.runDetails != nil {
 		d.runDetails.print(a)
 	}

@@ -10,11 +10,19 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-func statsCommand(*flag.FlagSet) commandFunc {
+func statsCommand(flags *flag.FlagSet) commandFunc {
+	running := flags.Bool("running", false, "list the work in progress with its age, oldest first")
+	limit := addLimitFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
+		if !*running && (a.line.isSet("limit") || a.line.isSet("ids")) {
+			return usageErrorf("-limit and -ids require -running")
+		}
 		store, err := a.openBackend(ctx)
 		if err != nil {
 			return err
+		}
+		if *running {
+			return a.printInProgress(ctx, store, *limit)
 		}
 		s, err := store.readStats(ctx)
 		if err != nil {
@@ -81,21 +89,31 @@ func (a *app) printStatsLine(s storeStats, lineIndex int) error {
 		return a.printJSON(s)
 	}
 	const headerInterval = 20 // fewer than a terminal's 24 lines, so a header is always visible
-	var head, counts strings.Builder
-	for _, c := range s.counts {
-		if c.name == "completed" || c.name == "long_running" {
-			continue // omit the two least useful counts, so that the line fits in 80 columns
-		}
-		fmt.Fprintf(&head, "  %7s", c.name)
-		fmt.Fprintf(&counts, "  %*d", max(7, len(c.name)), c.value)
+	minWidth := 7
+	if a.useFlow {
+		minWidth = 5 // makes space for RETRYING in 80 columns
 	}
-	if lineIndex%headerInterval == 0 {
-		a.printf("%-8s%s  %6s\n", "TIME", strings.ToUpper(head.String()), "OLDEST")
+	var head, line strings.Builder
+	addColumn := func(name string, minWidth int, value any) {
+		fmt.Fprintf(&head, "  %*s", minWidth, strings.ToUpper(name))
+		fmt.Fprintf(&line, "  %*v", max(minWidth, len(name)), value)
+	}
+	for _, c := range s.counts {
+		if c.name != "completed" && c.name != "long_running" && c.name != "paused" { // the first two would not fit
+			addColumn(c.name, minWidth, c.value)
+		}
 	}
 	oldest := "-"
 	if overdue := a.now().Sub(s.oldestDueAt); !s.oldestDueAt.IsZero() && overdue >= 0 {
 		oldest = formatDuration(overdue)
 	}
-	a.printf("%s%s  %6s\n", a.now().Format(time.TimeOnly), counts.String(), oldest)
+	addColumn("oldest", 7, strings.ReplaceAll(oldest, " ", "")) // scripts split the line at spaces
+	if !a.useOutbox {
+		addColumn("paused", 0, s.countByName("paused")) // last, so that the other columns stay where scripts expect them
+	}
+	if lineIndex%headerInterval == 0 {
+		a.printf("%-8s%s\n", "TIME", head.String())
+	}
+	a.printf("%s%s\n", a.now().Format(time.TimeOnly), line.String())
 	return nil
 }

@@ -13,10 +13,13 @@ import (
 // databases and prefixes, because the usual cause is a forgotten -db flag.
 func (a *app) missingCollectionError(ctx context.Context, name string) error {
 	places := a.suggestStoreFlags(ctx)
-	fix := "call Store.Setup in the application, or check -db and -prefix"
-	if a.useFlow {
-		fix = "call Engine.Run or Engine.Setup in the application, or check -db, -prefix and -queue"
+	fix := "check -db and -prefix"
+	if a.useOutbox {
+		fix = "check -db and -outbox-prefix"
+	} else if a.useFlow {
+		fix = "check -db, -prefix and -queue"
 	}
+	fix += ", or create the store with `mongostore " + a.withStore("setup") + "`"
 	if len(places) > 0 {
 		fix = "try " + strings.Join(places, ", or ")
 	}

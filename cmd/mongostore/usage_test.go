@@ -82,7 +82,7 @@ func TestInvalidCommandLinesAreRejected(t *testing.T) {
 		{"cancel r -queue " + uri, "only ASCII letters and digits"},
 		{"trace -queue a r", "mongostore show -queue a"},
 		{"cancel r -outbox", "cancel cannot be used with -outbox"},
-		{"resume", "resume requires RUN"},
+		{"resume", "resume requires ID"},
 		{"terminate a b", "too many arguments for terminate"},
 		{"signal r", "signal requires RUN NAME [JSON]"},
 		{"signal r go " + uri, "JSON must be one JSON value"},

@@ -51,7 +51,7 @@ func TestDiagnoseRequeueAndWatch(t *testing.T) {
 	watching, stopWatching := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer stopWatching()
 	drained := func(out string) bool {
-		return strings.Contains(out, `"dead":0,"due":0,"leased":0,"long_running":0,"pending":0`)
+		return strings.Contains(out, `"dead":0,"due":0,"leased":0,"long_running":0,"paused":0,"pending":0`)
 	}
 	seen := s.runWithContext(t, watching, func(out string) {
 		if drained(out) {

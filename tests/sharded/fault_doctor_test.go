@@ -85,6 +85,10 @@ func testDoctorReportsLayout(t *testing.T, doctor doctorProgram) {
 
 	db := doctorDatabase(t, cluster, nil)
 	require.Contains(t, doctor.run(t, cluster, db, 0)["shard-keys note"], "single shard: executions\n")
+	out, err := exec.CommandContext(t.Context(), string(doctor), "setup", "-shard", "-split-at", "m", "-prefix", "new_", "-yes", "-uri", cluster.URI(), "-db", db).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	ranged := bson.M{"_id": db + ".new_executions", "key._id": 1}
+	require.NoError(t, cluster.Client().Database("config").Collection("collections").FindOne(t.Context(), ranged).Err())
 
 	cluster.ShardCollection(db, "executions", bson.D{{Key: "_id", Value: 1}})
 	store, err := mongostore.New(cluster.Client(), mongostore.Config{Database: db})

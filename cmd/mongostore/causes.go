@@ -1,0 +1,108 @@
+package main
+
+import (
+	"cmp"
+	"flag"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/execstore/mongostore/internal/causes"
+)
+
+// filterByCause yields the entries whose error matches the value of a -cause flag. The value may be pasted from
+// the command's output, so it may be a group, contain escapes or end in "...".
+func filterByCause(all iter.Seq2[pendingOrDeadEntry, error], cause string) iter.Seq2[pendingOrDeadEntry, error] {
+	pattern := cmp.Or(strings.TrimSuffix(cause, "..."), cause) // "..." alone must not select everything
+	matches := func(text string) bool {
+		if causes.Matches(text, pattern) {
+			return true
+		}
+		return strings.Contains(pattern, `\`) && (strings.Contains(escapeLine(text), pattern) || strings.Contains(escapeLine(causes.Group(text)), pattern))
+	}
+	return func(yield func(pendingOrDeadEntry, error) bool) {
+		for e, err := range all {
+			if (err != nil || matches(e.Error)) && !yield(e, err) {
+				return
+			}
+		}
+	}
+}
+
+func addCausesFlag(flags *flag.FlagSet) *bool {
+	return flags.Bool("causes", false, "group by cause, most frequent first; * stands for a port, an ID or a time that varies")
+}
+
+// errorCauseCount is the number of failing or dead-lettered entries whose error texts belong together.
+type errorCauseCount struct {
+	Cause   string    `json:"cause"` // the text if all are equal, and otherwise their group; either is a value for -cause
+	Count   int       `json:"count"`
+	Last    time.Time `json:"last,omitzero"`     // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
+	Example string    `json:"example,omitempty"` // one of the texts, if they differ
+}
+
+// causeCounts holds the counts by causes.Group.
+type causeCounts map[string]*errorCauseCount
+
+func (all causeCounts) add(text string, failedAt time.Time) {
+	group := causes.Group(text)
+	c := all[group]
+	switch {
+	case c == nil:
+		c = &errorCauseCount{Cause: text}
+		all[group] = c
+	case c.Example == "" && c.Cause != text:
+		c.Cause, c.Example = group, c.Cause
+	}
+	c.Count++
+	if failedAt.After(c.Last) {
+		c.Last = failedAt
+	}
+}
+
+// sorted returns the counts, most frequent first.
+func (all causeCounts) sorted() []*errorCauseCount {
+	return slices.SortedFunc(maps.Values(all), func(a, b *errorCauseCount) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Cause, b.Cause))
+	})
+}
+
+// printCauseCounts prints each cause, with the number of entries that have it and the time of their latest failure.
+func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2[pendingOrDeadEntry, error], failedAt func(pendingOrDeadEntry) time.Time) error {
+	counts := causeCounts{}
+	var read atomic.Int64
+	end := a.showProgress("entries read", &read)
+	defer end()
+	for e, err := range entries {
+		if err != nil {
+			return err
+		}
+		counts.add(e.Error, failedAt(e))
+		read.Add(1)
+	}
+	end()
+	width := len("LAST")
+	for _, c := range counts {
+		width = max(width, len(a.formatAge(c.Last)))
+	}
+	if len(counts) > 0 && !a.jsonOutput {
+		a.printf("%7s  %*s  %s\n", "COUNT", width, "LAST", "CAUSE")
+	}
+	return printItems(a, limit, emptyMessage, withoutErrors(counts.sorted()), func(c *errorCauseCount) {
+		a.printf("%7d  %*s  %s\n", c.Count, width, a.formatAge(c.Last), a.fitToTerminalWidth(c.Cause, 11+width))
+	})
+}
+
+// withoutErrors adapts a slice for printItems.
+func withoutErrors[T any](items []T) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		for _, item := range items {
+			if !yield(item, nil) {
+				return
+			}
+		}
+	}
+}

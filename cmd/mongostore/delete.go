@@ -1,0 +1,70 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"slices"
+
+	"github.com/execstore/mongostore"
+)
+
+func deleteCommand(*flag.FlagSet) commandFunc {
+	return func(ctx context.Context, a *app, ids []string) error {
+		if a.useOutbox {
+			return usageErrorf("delete cannot be used with -outbox, because a deleted event could be published again; use `mongostore bury -outbox`, then `mongostore discard -outbox`")
+		}
+		return a.changeExecutions(ctx, ids, "delete", "be deleted permanently", rejectEntryIDs(ids, (*executionBackend).planDelete))
+	}
+}
+
+// rejectEntryIDs keeps the ID of an entry from standing for its whole execution.
+func rejectEntryIDs(ids []string, plan executionPlanner) executionPlanner {
+	named := make(map[string]bool, len(ids))
+	for _, id := range ids {
+		named[id] = true
+	}
+	return func(x *executionBackend, in *mongostore.Inspection) (itemChange, error) {
+		if !named[in.Summary.ID] {
+			return nil, &exitError{exitUsage, "delete does not take the ID of an entry of " + x.app.nameItem(in.Summary.ID), "to remove one entry, use bury and then discard"}
+		}
+		return plan(x, in)
+	}
+}
+
+func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, error) {
+	a, s := x.app, in.Summary
+	name, pending, dead := a.nameItem(s.ID), pendingEntries(in), deadEntries(in)
+	remove := func(ctx context.Context, id string) error { return x.Delete(ctx, id, s.Version) }
+	switch {
+	case x.engine == nil:
+	case s.Err != nil || !json.Valid(in.Data): // the engine can neither end nor delete it
+		a.logf("%s is damaged, so no parent is notified, and its checkpoints stay until flow.Options.Retention has passed", name)
+	case s.FinishedAt.IsZero():
+		return nil, cannotChange(name+" is "+s.Status, "first use "+a.suggest("cancel", s.ID)+" or "+a.suggest("terminate", s.ID))
+	case slices.ContainsFunc(slices.Concat(pending, dead), pendingOrDeadEntry.notifiesParent):
+		return nil, cannotChange(name+" has yet to notify its parent", "see "+a.suggest("show", s.ID))
+	default:
+		remove = x.engine.Delete
+	}
+	if s.FinishedAt.IsZero() {
+		a.logf("%s has not finished", name)
+	}
+	if len(pending) > 0 {
+		a.logf("%s has %s that will be lost: %s", name, pluralize(len(pending), "pending entry", "pending entries"), joinFirst(quotedEntryIDs(pending)))
+	}
+	if len(dead) > 0 {
+		a.logf("%s has %s that will be lost: %s", name, pluralize(len(dead), "dead letter", "dead letters"), joinFirst(quotedEntryIDs(dead)))
+	}
+	return a.changeByID(func(ctx context.Context, id string) (bool, error) {
+		err := remove(ctx, id)
+		if errors.Is(err, mongostore.ErrConflict) && !errors.Is(err, mongostore.ErrNotFound) {
+			return false, nil
+		}
+		return err == nil, err
+	}, s.ID, cannotChange(name+" has changed meanwhile, and was not deleted", "run the command again")), nil
+}
+
+// notifiesParent reports whether an entry of a workflow run passes the run's result to its parent.
+func (e pendingOrDeadEntry) notifiesParent() bool { return e.Kind == "event" && e.Target != "" }

@@ -1,0 +1,89 @@
+package main
+
+import "strings"
+
+// withStore adds the flags that select the current store to the arguments of a suggested command. Without them,
+// the command could change another store.
+func (a *app) withStore(args string) string {
+	if a.useOutbox {
+		return a.withOutbox(args)
+	}
+	return a.withQueue(args)
+}
+
+// withQueue is withStore for the selected queue, or else the execution store.
+func (a *app) withQueue(args string) string {
+	args += a.givenFlags("db", "prefix")
+	if a.useFlow {
+		return args + " " + a.queueFlag(a.queueName)
+	}
+	return args
+}
+
+func (a *app) withOutbox(args string) string {
+	return args + a.givenFlags("db", "outbox-prefix") + " -outbox"
+}
+
+// givenFlags returns those of the named flags that are on the command line, each after a space.
+func (a *app) givenFlags(names ...string) (flags string) {
+	for _, name := range names {
+		if value, given := a.line.given[name]; given {
+			flags += " -" + name + " " + shellQuoteID(value)
+		}
+	}
+	return flags
+}
+
+// commandFor returns the command line that applies a subcommand to an ID in the selected store.
+func (a *app) commandFor(subcommand, id string) string {
+	separator := " "
+	if strings.HasPrefix(id, "-") {
+		separator = " -- "
+	}
+	return "mongostore " + a.withStore(subcommand) + separator + shellQuoteID(id)
+}
+
+// suggest returns commandFor in backquotes, for use in a sentence.
+func (a *app) suggest(subcommand, id string) string { return "`" + a.commandFor(subcommand, id) + "`" }
+
+// itemNouns returns the singular and the plural of what the selected store holds.
+func (a *app) itemNouns() (singular, plural string) {
+	switch {
+	case a.useOutbox:
+		return "delivery", "deliveries"
+	case a.useFlow:
+		return "run", "runs"
+	}
+	return "execution", "executions"
+}
+
+// nameItem returns an ID with its noun, such as "run order-1".
+func (a *app) nameItem(id string) string {
+	noun, _ := a.itemNouns()
+	return noun + " " + shellQuoteID(id)
+}
+
+// joinFirst joins the first few texts with commas, and counts the others.
+func joinFirst(texts []string) string {
+	const maxShown = 5
+	if len(texts) <= maxShown {
+		return strings.Join(texts, ", ")
+	}
+	return strings.Join(texts[:maxShown], ", ") + " and " + pluralize(len(texts)-maxShown, "other", "others")
+}
+
+func quotedEntryIDs(entries []pendingOrDeadEntry) (ids []string) {
+	for _, e := range entries {
+		ids = append(ids, shellQuoteID(e.ID))
+	}
+	return ids
+}
+
+// commandForDeadLetters returns the command line that applies a subcommand to the dead letters of an execution.
+func (a *app) commandForDeadLetters(subcommand, id string) string {
+	return "mongostore " + a.withQueue(subcommand) + " -execution " + shellQuoteID(id)
+}
+
+func (a *app) suggestForDeadLetters(subcommand, id string) string {
+	return "`" + a.commandForDeadLetters(subcommand, id) + "`"
+}

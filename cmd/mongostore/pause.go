@@ -1,0 +1,128 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+func pauseCommand(*flag.FlagSet) commandFunc {
+	return func(ctx context.Context, a *app, ids []string) error {
+		if a.useOutbox {
+			return usageErrorf("pause cannot be used with -outbox, because deliveries have no pause; to set one aside, use `mongostore bury -outbox`")
+		}
+		return a.changeExecutions(ctx, ids, "pause", "be paused until `mongostore "+a.withQueue("resume")+"`", (*executionBackend).planPause)
+	}
+}
+
+func (x *executionBackend) planPause(in *mongostore.Inspection) (itemChange, error) {
+	a, id := x.app, in.Summary.ID
+	alreadyPaused := needsNoChange(a.nameItem(id)+" is already paused", "")
+	if !in.Summary.PausedAt.IsZero() {
+		return nil, alreadyPaused
+	}
+	if in.LeasedUntil.After(a.now()) {
+		a.logf("%s has a running handler, which a pause does not stop: if it hangs, use %s", a.nameItem(id), a.suggest("interrupt", id))
+	}
+	return a.changeByID(x.Pause, id, alreadyPaused), nil
+}
+
+func resumeCommand(*flag.FlagSet) commandFunc {
+	return func(ctx context.Context, a *app, ids []string) error {
+		if a.useOutbox {
+			return usageErrorf("resume cannot be used with -outbox, because deliveries have no pause; use `mongostore retry -outbox` or `mongostore requeue -outbox`")
+		}
+		if err := a.selectQueueIfOnlyRuns(ctx, ids); err != nil {
+			return err
+		}
+		return a.changeExecutions(ctx, ids, "resume", "be resumed", (*executionBackend).planResume)
+	}
+}
+
+// selectQueueIfOnlyRuns acts as -flow if the first ID is that of a run, and no ID is that of an execution.
+func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
+	if a.useFlow || !validQueueName.MatchString(a.queueName) {
+		return nil
+	}
+	if err := a.connectAndValidateNames(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	found, err := a.hasAnyExecution(ctx, ids)
+	if mongox.HasCode(err, mongox.CodeUnauthorized) { // the user may have privileges only on the queue
+		err = nil
+	}
+	if err == nil && !found && a.queueHasRun(ctx, a.queueName, ids[0]) {
+		a.switchToQueue(a.queueName)
+	}
+	return err
+}
+
+func (a *app) switchToQueue(name string) {
+	a.useFlow, a.queueName, a.collectionPrefix = true, name, a.configPrefix+hook.QueuePrefix(name)
+}
+
+func (a *app) hasAnyExecution(ctx context.Context, ids []string) (bool, error) {
+	executions := a.client.Database(a.dbName).Collection(a.configPrefix + "executions")
+	for batch := range slices.Chunk(ids, 100) {
+		filter := bson.D{{Key: "_id", Value: bson.D{{Key: "$in", Value: batch}}}}
+		if err := executions.FindOne(ctx, filter, options.FindOne().SetProjection(document.OnlyID)).Err(); !errors.Is(err, mongo.ErrNoDocuments) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+func (x *executionBackend) planResume(in *mongostore.Inspection) (itemChange, error) {
+	a, id := x.app, in.Summary.ID
+	notPaused := a.nameItem(id) + " is not paused"
+	switch {
+	case !in.Summary.PausedAt.IsZero():
+		return a.changeByID(x.Resume, id, needsNoChange(notPaused, "")), nil
+	case x.engine != nil:
+		return x.planResumeRun(in)
+	case len(in.Dead) > 0:
+		return nil, needsNoChange(notPaused, "for its dead letters, use "+a.suggestForDeadLetters("requeue", id))
+	case in.Stuck != nil && !in.Stuck.RetryAt.IsZero():
+		return nil, needsNoChange(notPaused, "to end its backoff, use "+a.suggest("retry", id))
+	}
+	return nil, needsNoChange(notPaused, "")
+}
+
+// planResumeRun plans Engine.Resume, and rejects the runs that it would reject.
+func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange, error) {
+	s, name := in.Summary, x.app.nameItem(in.Summary.ID)
+	switch {
+	case s.Err != nil:
+		return nil, s.Err
+	case len(in.Dead) > 0 || s.Status == statusRetrying || len(parseRunSnapshot(in.Data).FailedSteps) > 0:
+		return x.resumeRun(s.ID), nil
+	case s.Status == statusFailed:
+		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")
+	case !s.FinishedAt.IsZero():
+		return nil, cannotChange(name+" has finished as "+s.Status, "")
+	}
+	return nil, needsNoChange(name+" is neither paused nor failing", "")
+}
+
+func (x *executionBackend) resumeRun(id string) itemChange {
+	return x.app.changeByID(func(ctx context.Context, id string) (bool, error) {
+		err := x.engine.Resume(ctx, id)
+		if errors.Is(err, flow.ErrFinished) {
+			return false, nil
+		}
+		return true, err
+	}, id, cannotChange(x.app.nameItem(id)+" has finished meanwhile", ""))
+}

@@ -1,0 +1,89 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"strings"
+	"sync/atomic"
+
+	"github.com/execstore/mongostore"
+)
+
+func repairCommand(flags *flag.FlagSet) commandFunc {
+	all := flags.Bool("all", false, "recompute the fields by which relays and listings find each execution")
+	return func(ctx context.Context, a *app, ids []string) error {
+		switch {
+		case a.useOutbox:
+			return usageErrorf("repair cannot be used with -outbox, because a bus repairs its queues itself, and dead-letters damaged deliveries")
+		case (len(ids) > 0) == *all:
+			return usageErrorf("repair requires exactly one of: IDs, or -all")
+		}
+		x, err := a.openExecutions(ctx)
+		if err == nil {
+			err = a.checkSettingsAreKnown(ctx)
+		}
+		switch {
+		case err != nil:
+			return err
+		case *all:
+			return a.repairAll(ctx)
+		}
+		return x.changeEach(ctx, ids, "repair", "be checked, and repaired if damaged", (*executionBackend).planRepair)
+	}
+}
+
+// checkSettingsAreKnown fails if the user may not read the application's settings, from which a repair derives
+// when an execution is due and whether it has finished.
+func (a *app) checkSettingsAreKnown(ctx context.Context) error {
+	stored, err := readSettings(ctx, a.client.Database(a.dbName).Collection(a.collectionPrefix+"counters"))
+	if err == nil && stored == nil && !a.useFlow {
+		a.logf("the application has not recorded its settings, so the defaults apply: relays deliver every kind of entry, and DONE, CANCELLED and FAILED are the finished statuses")
+	}
+	return err
+}
+
+func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, error) {
+	a, id := x.app, in.Summary.ID
+	if in.Summary.Err != nil {
+		a.logf("%s", in.Summary.Err)
+	}
+	repair := func(ctx context.Context, id string) (bool, error) {
+		fields, err := x.Repair(ctx, id)
+		if len(fields) > 0 {
+			a.logf("%s: repaired %s", a.nameItem(id), strings.Join(fields, ", "))
+		}
+		if errors.Is(err, mongostore.ErrDamaged) {
+			err = cannotChange(err.Error(), "this cannot be repaired; restore it from a backup, or use "+a.suggest("delete", id))
+		}
+		return len(fields) > 0, err
+	}
+	return a.changeByID(repair, id, needsNoChange(a.nameItem(id)+" needs no repair", "")), nil
+}
+
+// repairAll calls Adopt. Only a scan can tell how many executions need it, so the preview counts all.
+func (a *app) repairAll(ctx context.Context) error {
+	countCtx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	n, err := a.client.Database(a.dbName).Collection(a.collectionPrefix + "executions").EstimatedDocumentCount(countCtx)
+	if err != nil {
+		return err
+	}
+	damaged := 0
+	store, err := a.newStoreWithPrefix(ctx, a.collectionPrefix, func(damage *mongostore.DamagedError) {
+		damaged++
+		a.warnDamagedDocument(damage)
+	})
+	if err != nil {
+		return err
+	}
+	c := plannedChange{commandName: "repair", affectedCount: n, effectDescription: "be checked, and their derived fields recomputed", doneCount: new(atomic.Int64), perform: store.Adopt}
+	c.singularNoun, c.pluralNoun = a.itemNouns()
+	if err := a.applyChange(ctx, c); err != nil {
+		return err
+	}
+	if damaged > 0 {
+		return &exitError{exitProblemFound, pluralize(damaged, c.singularNoun+" is", c.pluralNoun+" are") + " damaged in other fields", "use `mongostore " + a.withQueue("repair") + " ID` for each"}
+	}
+	return nil
+}

@@ -1,0 +1,88 @@
+package main
+
+import (
+	"context"
+	"flag"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+// restoredStore is the execution store or the store of a queue.
+type restoredStore struct {
+	*mongostore.Store
+	counters string // the name of its collection of counters
+}
+
+func afterRestoreCommand(*flag.FlagSet) commandFunc {
+	return func(ctx context.Context, a *app, _ []string) error {
+		if a.useOutbox {
+			return usageErrorf("after-restore cannot be used with -outbox, because the IDs of outbox events do not come from a counter")
+		}
+		stores, err := a.openAllStores(ctx)
+		if err != nil {
+			return err
+		}
+		var names []string
+		for _, s := range stores {
+			names = append(names, s.counters)
+		}
+		a.logf("all processes of the application must be stopped from before the restore until this command has succeeded")
+		var done atomic.Int64
+		return a.applyChange(ctx, plannedChange{
+			commandName: "after-restore", affectedCount: int64(len(stores)), singularNoun: "store", pluralNoun: "stores", doneCount: &done,
+			effectDescription: "skip all sequence numbers issued so far (" + strings.Join(names, ", ") + ")",
+			perform: func(ctx context.Context) (int64, error) {
+				for _, s := range stores {
+					if err := s.AfterRestore(ctx); err != nil {
+						return done.Load(), err
+					}
+					a.logf("raised the sequence numbers of events and children in %s.%s", a.dbName, s.counters)
+					done.Add(1)
+				}
+				return done.Load(), nil
+			},
+		})
+	}
+}
+
+// openAllStores opens the execution store, if it exists, and every queue with the selected Config.Prefix. It
+// ignores -flow and -queue, so that no store is forgotten.
+func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err error) {
+	a.useFlow, a.collectionPrefix = false, a.configPrefix
+	if err := a.connectAndValidateNames(); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	collections, err := a.client.Database(a.dbName).ListCollectionNames(ctx, bson.D{})
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(collections)
+	for _, name := range collections {
+		prefix, isStore := strings.CutSuffix(name, "executions")
+		switch {
+		case !isStore:
+			continue
+		case prefix != a.configPrefix && len(a.queuesAmong([]string{prefix + "checkpoints"})) == 0:
+			if slices.Contains(collections, prefix+"counters") {
+				a.logf("%s.%s has another prefix, and needs a call of its own with -prefix", a.dbName, name)
+			}
+			continue
+		}
+		store, err := a.newStoreWithPrefix(ctx, prefix, nil)
+		if err != nil {
+			return nil, err
+		}
+		stores = append(stores, restoredStore{store, prefix + "counters"})
+	}
+	if len(stores) == 0 {
+		return nil, a.missingCollectionError(ctx, a.configPrefix+"executions")
+	}
+	return stores, nil
+}

@@ -1,0 +1,142 @@
+package main
+
+import (
+	"context"
+	"flag"
+	"slices"
+
+	"github.com/execstore/mongostore"
+)
+
+const retryEffect = "be retried now"
+
+func retryCommand(flags *flag.FlagSet) commandFunc {
+	cause := flags.String("cause", "", "only work whose last error contains `TEXT`")
+	all := flags.Bool("all", false, "retry all work that is waiting for a retry")
+	return func(ctx context.Context, a *app, ids []string) error {
+		switch {
+		case (len(ids) > 0) == (*cause != "" || *all):
+			return usageErrorf("retry requires exactly one of: IDs, or a selection such as -cause TEXT or -all; run `mongostore %s` to list failing work", a.withStore("stuck"))
+		case len(ids) == 0:
+			return a.retryByCause(ctx, *cause)
+		case a.useOutbox:
+			return a.changeDeliveries(ctx, ids, "retry", retryEffect, (*outboxBackend).planRetry)
+		}
+		return a.changeExecutions(ctx, ids, "retry", retryEffect, (*executionBackend).planRetry)
+	}
+}
+
+// retryByCause retries the stuck entries that match cause, or all if it is empty.
+func (a *app) retryByCause(ctx context.Context, cause string) error {
+	store, err := a.openBackend(ctx)
+	if err != nil {
+		return err
+	}
+	set, seen, paused, active := &changeSet{app: a}, map[string]bool{}, 0, 0
+	for e, err := range filterByCause(labelRunningEntries(store.stuckEntries(ctx)), cause) {
+		switch {
+		case err != nil:
+			return err
+		case !e.PausedAt.IsZero():
+			paused++
+		case e.Kind != "run" && (e.LeasedUntil.After(a.now()) || !e.DueAt.After(a.now())):
+			active++
+		case e.Execution == "" || !seen[e.Execution]: // a run can be both stuck and RETRYING
+			seen[e.Execution] = true
+			set.changes = append(set.changes, store.retryNow(e))
+		}
+	}
+	if cause != "" && len(set.changes)+paused+active == 0 {
+		return &exitError{exitNotFound, "no failing work matches", "run `mongostore " + a.withStore("stuck -causes") + "` to list the causes"}
+	}
+	singular, plural := a.itemNouns()
+	if paused > 0 {
+		a.logf("skipping %s: see `mongostore %s`", pluralize(paused, "paused "+singular, "paused "+plural), a.withQueue("list -paused"))
+	}
+	if active > 0 {
+		a.logf("skipping %s already due or in progress", pluralize(active, singular+" that is", plural+" that are"))
+	}
+	return set.apply(ctx, "retry", retryEffect)
+}
+
+func (a *app) notBackingOff(id string) error {
+	return needsNoChange(a.nameItem(id)+" is not waiting for a retry", "")
+}
+
+func (a *app) alreadyInProgress(id string) error {
+	return needsNoChange(a.nameItem(id)+" is in progress", "if its handler hangs, use "+a.suggest("interrupt", id))
+}
+
+func (x *executionBackend) retryNow(e pendingOrDeadEntry) itemChange {
+	if e.Kind == "run" {
+		return x.resumeRun(e.ID)
+	}
+	return x.app.changeByID(x.RetryNow, e.Execution, x.app.notBackingOff(e.Execution))
+}
+
+func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, error) {
+	a, id, now := x.app, in.Summary.ID, x.app.now()
+	hasDueEntry := slices.ContainsFunc(pendingEntries(in), func(e pendingOrDeadEntry) bool { return e.Attempts > 0 || !e.DueAt.After(now) })
+	switch {
+	case !in.Summary.PausedAt.IsZero():
+		return nil, cannotChange(a.nameItem(id)+" is paused", "use "+a.suggest("resume", id))
+	case in.LeasedUntil.After(now):
+		return nil, a.alreadyInProgress(id)
+	case hasDueEntry: // only the store can tell whether it is delayed
+		return x.retryNow(pendingOrDeadEntry{Execution: id}), nil
+	case len(in.Dead) > 0:
+		return nil, cannotChange(a.nameItem(id)+" has dead letters, which are not retried", "use "+a.suggestForDeadLetters("requeue", id))
+	case x.engine != nil && in.Summary.Status == statusRetrying:
+		return x.resumeRun(id), nil
+	case x.engine != nil && len(parseRunSnapshot(in.Data).FailedSteps) > 0:
+		return nil, cannotChange(a.nameItem(id)+" has finished as FAILED", "to reopen it, use "+a.suggest("resume", id))
+	}
+	return nil, a.notBackingOff(id)
+}
+
+func (d *outboxBackend) retryNow(e pendingOrDeadEntry) itemChange {
+	return d.app.changeByID(forOneDelivery(d.RetryNow), e.ID, d.app.notBackingOff(e.ID))
+}
+
+func (d *outboxBackend) planRetry(e pendingOrDeadEntry) (itemChange, error) {
+	a := d.app
+	switch {
+	case e.Status == "dead":
+		return nil, cannotChange(a.nameItem(e.ID)+" is a dead letter", "use "+a.suggest("requeue", e.ID))
+	case e.LeasedUntil.After(a.now()):
+		return nil, a.alreadyInProgress(e.ID)
+	case e.Status == "pending" && e.Attempts > 0 && e.DueAt.After(a.now()):
+		return d.retryNow(e), nil
+	}
+	return nil, a.notBackingOff(e.ID)
+}
+
+func interruptCommand(*flag.FlagSet) commandFunc {
+	const effect = "be interrupted, and retried when the lease would have expired"
+	return func(ctx context.Context, a *app, ids []string) error {
+		if a.useOutbox {
+			return a.changeDeliveries(ctx, ids, "interrupt", effect, (*outboxBackend).planInterrupt)
+		}
+		return a.changeExecutions(ctx, ids, "interrupt", effect, (*executionBackend).planInterrupt)
+	}
+}
+
+func (a *app) notInProgress(id string) error {
+	return needsNoChange(a.nameItem(id)+" is not in progress", "")
+}
+
+func (x *executionBackend) planInterrupt(in *mongostore.Inspection) (itemChange, error) {
+	a, id := x.app, in.Summary.ID
+	if !in.LeasedUntil.After(a.now()) {
+		return nil, a.notInProgress(id)
+	}
+	return a.changeByID(x.Interrupt, id, a.notInProgress(id)), nil
+}
+
+func (d *outboxBackend) planInterrupt(e pendingOrDeadEntry) (itemChange, error) {
+	a := d.app
+	if !e.LeasedUntil.After(a.now()) {
+		return nil, a.notInProgress(e.ID)
+	}
+	return a.changeByID(forOneDelivery(d.Interrupt), e.ID, a.notInProgress(e.ID)), nil
+}

@@ -1,0 +1,155 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"unicode/utf8"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/outbox"
+)
+
+type setupOptions struct {
+	shard, claimByDefinition bool
+	splitAt                  splitPoints
+}
+
+// splitPoints is the repeatable flag -split-at. It stays sorted and unique, as ShardOptions.SplitAt must be.
+type splitPoints []string
+
+func (p *splitPoints) String() string { return "" }
+
+func (p *splitPoints) Set(id string) error {
+	const maxPoints = 1000
+	i, isRepeat := slices.BinarySearch(*p, id)
+	switch {
+	case id == "" || !utf8.ValidString(id):
+		return errors.New("an ID must be UTF-8 and not empty")
+	case isRepeat:
+	case len(*p) == maxPoints:
+		return errors.New("the limit is 1,000 IDs")
+	default:
+		*p = slices.Insert(*p, i, id)
+	}
+	return nil
+}
+
+// setupPlan describes the setup of the selected store.
+type setupPlan struct {
+	collection   string // the one with the indexes
+	indexes      []indexes.Spec
+	setUp, shard func(context.Context) error
+}
+
+func setupCommand(flags *flag.FlagSet) commandFunc {
+	var opts setupOptions
+	flags.BoolVar(&opts.shard, "shard", false, "also shard the collections, by default with hashed keys")
+	flags.Var(&opts.splitAt, "split-at", "with -shard: shard executions by ranges of IDs, and start a range at `ID`; repeatable")
+	flags.BoolVar(&opts.claimByDefinition, "by-definition", false, "add the index for Config.ClaimByDefinition")
+	return func(ctx context.Context, a *app, _ []string) error {
+		switch {
+		case len(opts.splitAt) > 0 && !opts.shard:
+			return usageErrorf("-split-at requires -shard")
+		case len(opts.splitAt) > 0 && (a.useOutbox || a.useFlow):
+			return usageErrorf("-split-at cannot be used with -outbox, -flow or -queue, whose shard keys are always hashed")
+		case opts.claimByDefinition && (a.useOutbox || a.useFlow):
+			return usageErrorf("-by-definition cannot be used with -outbox, -flow or -queue, which have no such index")
+		}
+		plan, err := a.planSetup(opts)
+		if err == nil {
+			err = a.previewSetup(ctx, plan, opts.shard)
+		}
+		if err != nil {
+			return err
+		}
+		perform, effect := plan.setUp, "be set up"
+		if opts.shard {
+			perform, effect = plan.shard, "be set up and sharded"
+		}
+		if opts.claimByDefinition {
+			effect += ", with the index for Config.ClaimByDefinition"
+		}
+		return a.applyChange(ctx, plannedChange{
+			commandName: "setup", affectedCount: 1, singularNoun: "store", pluralNoun: "stores", effectDescription: effect, doneCount: new(atomic.Int64),
+			perform: func(ctx context.Context) (int64, error) {
+				err := perform(hook.KeepStoredSettings(ctx))
+				switch {
+				case errors.Is(err, mongostore.ErrInvalid): // the flags are valid, so the cause is an existing collection
+					return 0, &exitError{exitProblemFound, err.Error(), ""}
+				case err != nil:
+					return 0, err
+				}
+				return 1, nil
+			},
+		})
+	}
+}
+
+// planSetup opens the selected store, whose collections need not exist.
+func (a *app) planSetup(opts setupOptions) (setupPlan, error) {
+	if err := a.connect(); err != nil {
+		return setupPlan{}, err
+	}
+	if a.useOutbox {
+		d, err := a.newOutboxBackend()
+		if err != nil {
+			return setupPlan{}, err
+		}
+		return setupPlan{a.outboxPrefix + "deliveries", indexes.Deliveries, d.Setup, d.Shard}, nil
+	}
+	store, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.configPrefix, OpTimeout: operationTimeout, ClaimByDefinition: opts.claimByDefinition})
+	if err != nil {
+		return setupPlan{}, err
+	}
+	plan := setupPlan{a.collectionPrefix + "executions", indexes.Executions, store.Setup, func(ctx context.Context) error {
+		return store.Shard(ctx, mongostore.ShardOptions{SplitAt: opts.splitAt})
+	}}
+	if a.useFlow {
+		engine, err := flow.New(store, flow.Options{Queue: a.queueName})
+		if err != nil {
+			return setupPlan{}, err
+		}
+		plan.setUp, plan.shard = engine.Setup, engine.Shard
+	}
+	return plan, nil
+}
+
+// previewSetup says what is missing. It lets a dry run fail for the wrong kind of server or a conflicting index.
+func (a *app) previewSetup(ctx context.Context, plan setupPlan, shard bool) error {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	server, err := mongox.Hello(ctx, a.client)
+	switch {
+	case err != nil:
+		return err
+	case shard && !server.Router:
+		return &exitError{exitProblemFound, "-shard requires a sharded cluster, but the server is not a router (mongos)", "connect to a router, or omit -shard"}
+	case a.useOutbox && server.Standalone:
+		return outbox.ErrNoTransactions
+	}
+	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(plan.collection), plan.indexes)
+	name := a.dbName + "." + plan.collection
+	switch {
+	case err != nil:
+		return err
+	case len(state.Mismatches) > 0:
+		return &exitError{exitProblemFound, "the index " + state.Mismatches[0].Error(), dropIndexAdvice(plan.collection, state.Mismatches[0]) + ", then run the command again"}
+	case !state.Exists && a.usesDefaultDB:
+		a.logf("%s does not exist yet; MONGOSTORE_DB is not set, so this is the default database", name)
+	case !state.Exists:
+		a.logf("%s does not exist yet", name)
+	case len(state.Missing) > 0:
+		a.logf("%s is missing %s (%s); the build takes minutes for millions of documents", name, pluralize(len(state.Missing), "index", "indexes"), strings.Join(state.Missing, ", "))
+	default:
+		a.logf("%s already has the required indexes", name)
+	}
+	return nil
+}
