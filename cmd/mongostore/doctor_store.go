@@ -115,7 +115,7 @@ func (x *doctorRun) checkIndexesAndCollectionOptions(ctx context.Context, prefix
 	if spec := x.collections[prefix+notify.Collection]; spec == nil {
 		x.addFinding(severityNote, "collection "+x.dbName+"."+prefix+notify.Collection+" does not exist, so processes cannot notify each other and poll every second", callSetup)
 	} else if capped, _ := spec.Options.Lookup("capped").BooleanOK(); !capped {
-		x.addFinding(severityNote, x.dbName+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", "drop it and run "+setup)
+		x.addFinding(severityNote, x.dbName+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", callSetup)
 	}
 	return nil
 }

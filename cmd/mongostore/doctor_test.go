@@ -95,7 +95,7 @@ func TestDoctorReportsProblems(t *testing.T) {
 		"the notification collection is not capped": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "bell"))
-		}, "setup", severityNote, "bell is not capped", "drop it", false},
+		}, "setup", severityNote, "bell is not capped", "`mongostore setup -yes`", false},
 		"the clock of this machine is behind": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
 			s.now = func() time.Time { return time.Now().Add(-20 * time.Second) }
 		}, "clocks", severityBad, "clock is 20s behind the server's", "NTP", false},

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"unicode/utf8"
 
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin/hook"
@@ -47,6 +49,7 @@ type setupPlan struct {
 	collection   string // the one with the indexes
 	indexes      []indexes.Spec
 	setUp, shard func(context.Context) error
+	uncappedBell *mongo.Collection // to drop first; may be nil
 }
 
 func setupCommand(flags *flag.FlagSet) commandFunc {
@@ -67,6 +70,9 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 		if err == nil {
 			err = a.previewSetup(ctx, plan, opts.shard)
 		}
+		if err == nil {
+			plan.uncappedBell, err = a.findUncappedBell(ctx)
+		}
 		if err != nil {
 			return err
 		}
@@ -80,6 +86,11 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 		return a.applyChange(ctx, plannedChange{
 			commandName: "setup", affectedCount: 1, singularNoun: "store", pluralNoun: "stores", effectDescription: effect, doneCount: new(atomic.Int64),
 			perform: func(ctx context.Context) (int64, error) {
+				if plan.uncappedBell != nil {
+					if err := plan.uncappedBell.Drop(ctx); err != nil {
+						return 0, err
+					}
+				}
 				err := perform(hook.KeepStoredSettings(ctx))
 				switch {
 				case errors.Is(err, mongostore.ErrInvalid): // the flags are valid, so the cause is an existing collection
@@ -103,13 +114,13 @@ func (a *app) planSetup(opts setupOptions) (setupPlan, error) {
 		if err != nil {
 			return setupPlan{}, err
 		}
-		return setupPlan{a.outboxPrefix + "deliveries", indexes.Deliveries, d.Setup, d.Shard}, nil
+		return setupPlan{collection: a.outboxPrefix + "deliveries", indexes: indexes.Deliveries, setUp: d.Setup, shard: d.Shard}, nil
 	}
 	store, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.configPrefix, OpTimeout: operationTimeout, ClaimByDefinition: opts.claimByDefinition})
 	if err != nil {
 		return setupPlan{}, err
 	}
-	plan := setupPlan{a.collectionPrefix + "executions", indexes.Executions, store.Setup, func(ctx context.Context) error {
+	plan := setupPlan{collection: a.collectionPrefix + "executions", indexes: indexes.Executions, setUp: store.Setup, shard: func(ctx context.Context) error {
 		return store.Shard(ctx, mongostore.ShardOptions{SplitAt: opts.splitAt})
 	}}
 	if a.useFlow {

@@ -88,3 +88,18 @@ func TestAfterRestoreCoversEveryStore(t *testing.T) {
 	s.requireRun(t, "after-restore -prefix other_ -yes", exitOK, "after-restore: 1 of 1 store\n", "children in "+s.db.Name()+".other_counters\n")
 	require.Len(t, raised(), 4)
 }
+
+func TestSetupReplacesAnUncappedBellUnlessItHoldsOtherData(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.Standalone(t))
+	_, err := s.coll("bell").InsertMany(t.Context(), []any{bson.M{"due": 1.0}, bson.M{"due": 2.0, "quiet_ms": 5}, bson.M{"due": 3.0, "owner": "ada"}})
+	require.NoError(t, err)
+	s.requireRun(t, "setup -yes", exitOK, "holds other data")
+	deleted, err := s.coll("bell").DeleteOne(t.Context(), bson.M{"owner": "ada"})
+	require.NoError(t, err)
+	require.EqualValues(t, 1, deleted.DeletedCount)
+	s.requireRun(t, "setup", exitDryRun, "setup replaces it")
+	s.requireRun(t, "doctor", exitOK, "capped")
+	s.requireRun(t, "setup -yes", exitOK, "setup replaces it")
+	require.NotContains(t, s.requireRun(t, "doctor", exitOK).out, "capped")
+}
