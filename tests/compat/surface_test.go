@@ -33,7 +33,7 @@ func TestCommand(t *testing.T) {
 func requireEveryFlagIsUsed(t *testing.T, program string) {
 	used := map[string][]string{}
 	for _, line := range surface.CommandLines {
-		if args := strings.Fields(line); slices.Contains(args, "-json") {
+		if args := strings.Fields(line); slices.Contains(args, "-json") || slices.Contains(args, "-ids") {
 			used[args[0]] = append(used[args[0]], args[1:]...)
 		}
 	}

@@ -47,6 +47,12 @@ var CommandLines = []string{
 	"show -json run", "show -json -flow run", "show -json -queue other run", "list -json -flow", "stats -json -flow", "stuck -json -flow",
 	"signal -json run go", "signal -json -yes -key k run go true", "signal -json -yes run go nonsense", "resume -json -yes run",
 	"cancel -json -yes missing", "cancel -json -yes run", "terminate -json -yes -reason manual run", "cancel -json -yes run",
+	"version -json", "list -ids", "stuck -ids", "dead -ids", "stats -json -running -limit 1", "stats -running -ids", "list -json -finished",
+	"pause -json -yes due", "list -json -paused", "resume -json -yes due", "interrupt -json -yes leased", "retry -json -cause 503", "retry -json -yes -all",
+	"bury -json -yes outbox:stuck:1 -cause hopeless", "discard -json -execution stuck", "discard -json -yes -cause hopeless", "discard -json -all -outbox -handler dead",
+	"repair -json -yes due", "repair -json -yes -all", "delete -json -yes due", "after-restore -json -yes",
+	"setup -json -yes -by-definition", "setup -json -shard -split-at m",
+	"monitor -json -actions -hide-payloads -listen 0 -host ops -no-password -password-file missing",
 }
 
 // Command runs CommandLines against db on the server at uri, and returns the program's exit codes and JSON
