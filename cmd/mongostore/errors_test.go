@@ -117,7 +117,7 @@ func TestDamagedDocumentIsReported(t *testing.T) {
 	require.Equal(t, exitOK, r.code, "a damaged document must not fail the listing")
 	require.Contains(t, r.out, "good")
 	require.Contains(t, r.out, "(damaged)")
-	const hint = "see damaged documents in docs/troubleshooting.md"
+	const hint = "see damaged documents in docs/runbook.md"
 	require.Contains(t, r.err, hint)
 	for _, command := range []string{"show", "trace"} {
 		r = s.run(t, command, "hurt")

@@ -88,7 +88,7 @@ func toExitError(err error) *exitError {
 	case errors.Is(err, outbox.ErrNoTransactions):
 		return &exitError{exitServerError, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
 	case errors.Is(err, mongostore.ErrDamaged):
-		return &exitError{exitProblemFound, err.Error(), "try `mongostore repair ID`, or see damaged documents in docs/troubleshooting.md"}
+		return &exitError{exitProblemFound, err.Error(), "try `mongostore repair ID`, or see damaged documents in docs/runbook.md"}
 	case errors.Is(err, flow.ErrFinished):
 		return &exitError{exitProblemFound, strings.TrimPrefix(err.Error(), "flow: "), ""}
 	case errors.Is(err, flow.ErrTooManySignals):

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -31,7 +32,11 @@ func (s *fixture) startMonitor(t *testing.T, args ...string) servedMonitor {
 	printed, ended := make(chan string, 1), make(chan runResult, 1)
 	go func() {
 		defer close(printed)
-		ended <- s.runWithContext(t, t.Context(), func(out string) { printed <- out }, append([]string{"monitor", "-listen", "0"}, args...)...)
+		env := map[string]string{"MONGOSTORE_URI": s.uri, "MONGOSTORE_DB": s.db.Name()}
+		out, errs := &syncBuffer{onWrite: func(out string) { printed <- out }}, &syncBuffer{}
+		process := processEnvironment{stdout: out, stderr: errs, getenv: func(name string) string { return env[name] }, now: time.Now}
+		code := run(t.Context(), process, append([]string{"monitor", "-listen", "0"}, args...))
+		ended <- runResult{code: code, err: errs.String()}
 	}()
 	t.Cleanup(func() { r := <-ended; assert.Zero(t, r.code, r.err) })
 	output := <-printed

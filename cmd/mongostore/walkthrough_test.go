@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// This test follows the walkthrough in docs/command.md from the diagnosis to the drained backlog.
+// This test follows docs/runbook.md from the diagnosis to the drained backlog.
 func TestDiagnoseRequeueAndWatch(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
