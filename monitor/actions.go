@@ -1,146 +1,146 @@
 package monitor
 
 import (
-	"errors"
-	"fmt"
+	"cmp"
+	"context"
 	"net/http"
-	"strings"
-
-	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/outbox"
+	"net/url"
 )
 
 // maxFormBytes limits the body of a POST request. It is large because a form can submit many long IDs.
 const maxFormBytes = 4 << 20
 
-// actionHandlers maps the form field "do" to the function that acts on the selected rows. Each function
-// returns a summary such as "requeued 3", from which the next page builds a confirmation. Keep the keys and
-// summaries stable, because a browser may still show a page from an earlier release.
-var actionHandlers = map[string]func(m *monitor, r *pageRequest, selected []string) (done string, err error){
-	"requeue":            (*monitor).requeueEntries,
-	"give up":            (*monitor).deadLetterSelectedEntries,
-	"requeue deliveries": (*monitor).requeueDeliveries,
-	"give up a delivery": (*monitor).deadLetterSelectedDeliveries,
-	"signal run":         (*monitor).signalRun,
-	"cancel run":         (*monitor).cancelRun,
-	"resume run":         (*monitor).resumeRun,
+// formAction acts on the rows that a form has selected.
+type formAction struct {
+	checkStoreReady func(*monitor, context.Context) error
+	// perform returns a summary such as "requeued 3", from which the next page builds its notice.
+	perform func(m *monitor, r *pageRequest, selected []string) (done string, err error)
+	// describe is set only for a permanent action. It says what perform would do, and changes nothing.
+	describe func(m *monitor, r *pageRequest, selected []string) (*confirmationPage, error)
+}
+
+// formActions maps the form field "do" to its action. Keep the keys and summaries stable, because a browser
+// may still show a page from an earlier release.
+var formActions = map[string]formAction{
+	"requeue":   {(*monitor).requireExecutionStoreReady, (*monitor).requeueEntries, nil},
+	"give up":   {(*monitor).requireExecutionStoreReady, (*monitor).deadLetterEntries, nil},
+	"discard":   {(*monitor).requireExecutionStoreReady, (*monitor).discardEntries, (*monitor).describeDiscardEntries},
+	"retry":     {(*monitor).requireExecutionStoreReady, (*monitor).retryExecutions, nil},
+	"interrupt": {(*monitor).requireExecutionStoreReady, (*monitor).interruptExecutions, nil},
+	"pause":     {(*monitor).requireExecutionStoreReady, (*monitor).pauseExecutions, nil},
+	"resume":    {(*monitor).requireExecutionStoreReady, (*monitor).resumeExecutions, nil},
+	"repair":    {(*monitor).requireExecutionStoreReady, (*monitor).repairExecution, (*monitor).describeRepair},
+
+	"requeue deliveries":   {(*monitor).requireOutboxStoreReady, (*monitor).requeueDeliveries, nil},
+	"give up a delivery":   {(*monitor).requireOutboxStoreReady, (*monitor).deadLetterDeliveries, nil},
+	"discard deliveries":   {(*monitor).requireOutboxStoreReady, (*monitor).discardDeliveries, (*monitor).describeDiscardDeliveries},
+	"retry deliveries":     {(*monitor).requireOutboxStoreReady, (*monitor).retryDeliveries, nil},
+	"interrupt deliveries": {(*monitor).requireOutboxStoreReady, (*monitor).interruptDeliveries, nil},
+
+	"signal run":    {(*monitor).requireRunsReady, (*monitor).signalRun, nil},
+	"cancel run":    {(*monitor).requireRunsReady, (*monitor).cancelRun, nil},
+	"resume run":    {(*monitor).requireRunsReady, (*monitor).resumeRun, nil},
+	"terminate run": {(*monitor).requireRunsReady, (*monitor).terminateRun, (*monitor).describeTerminate},
+}
+
+// permissions says which buttons the pages offer.
+type permissions struct{ Actions, Permanent bool }
+
+func (m *monitor) permissions() permissions {
+	return permissions{m.opts.Actions, m.opts.Actions && m.opts.PermanentActions}
+}
+
+var (
+	errReadOnly = &pageError{
+		Code: http.StatusForbidden, Title: "Read-only",
+		Text: "Nothing was changed. To allow actions, start “mongostore monitor” with -actions, or set Options.Actions where your application mounts the monitor.",
+	}
+	errPermanentActionsDisabled = &pageError{
+		Code: http.StatusForbidden, Title: "Permanent actions are disabled",
+		Text: "Nothing was changed. Use the mongostore command, or set Options.PermanentActions where your application mounts the monitor.",
+	}
+)
+
+func invalidFormError(reason string) *pageError {
+	return &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed. " + reason}
+}
+
+// confirmationPage asks whether to perform a permanent action. Its form repeats the request, with "confirmed" set.
+type confirmationPage struct {
+	Question, Consequence string
+	Detail                string // an error that the action remedies
+	DeadLetters           deadLetterTable
+	Deliveries            deliveryTable
+	AsksForReason         bool
+	Button                string // empty if there is nothing to confirm
+	Selected              []string
+
+	Action, BackURL string
 }
 
 // performFormAction performs the action in a POSTed form, and redirects to the page that submitted the form.
-func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req *pageRequest) {
+// A permanent action that is not yet confirmed gets a confirmation page instead.
+func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req *pageRequest) error {
 	if !m.opts.Actions {
-		m.renderError(w, req, &pageError{Code: http.StatusForbidden, Title: "Read-only", Text: "Nothing was changed. The monitor is read-only because Options.Actions is not set."})
-		return
+		return errReadOnly
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
 	if err := r.ParseForm(); err != nil {
-		m.renderError(w, req, &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed.", Detail: err.Error()})
-		return
-	}
-	action, selected := actionHandlers[r.PostForm.Get("do")], r.PostForm["entry"]
-	if r.PostForm.Has("all") {
-		selected = r.PostForm["shown"]
-	}
-	if action == nil || len(selected) == 0 {
-		m.renderError(w, req, &pageError{Code: http.StatusBadRequest, Title: "Nothing selected", Text: "Go back and select at least one row."})
-		return
+		return &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed.", Detail: err.Error()}
 	}
 	req.form = r.PostForm
-	done, err := action(m, req, selected)
+	name, selected := parseActionForm(req.form)
+	action, known := formActions[name]
+	switch {
+	case !known || len(selected) == 0:
+		return &pageError{Code: http.StatusBadRequest, Title: "Nothing selected", Text: "Go back and select at least one row."}
+	case action.describe != nil && !m.opts.PermanentActions:
+		return errPermanentActionsDisabled
+	}
+	if err := action.checkStoreReady(m, req.ctx); err != nil {
+		return err
+	}
+	req.query.Del("done")
+	if action.describe != nil && req.form.Get("confirmed") != "yes" {
+		data, err := action.describe(m, req, selected)
+		if err != nil {
+			return err
+		}
+		data.Action, data.BackURL = name, "?"+req.query.Encode()
+		m.renderPage(w, req, "confirm", loadedPage{title: data.Question, templateData: data})
+		return nil
+	}
+	done, err := action.perform(m, req, selected)
 	if err != nil {
-		m.renderError(w, req, toPageError(err))
-		return
+		return err
 	}
 	req.query.Set("done", done)
-	w.Header().Set("Location", "?"+req.query.Encode()) // http.Redirect would use the request path, which http.StripPrefix may have shortened
+	redirect(w, "?"+req.query.Encode())
+	return nil
+}
+
+// parseActionForm returns the name of a form's action, and its rows. A button submits only one field, so the
+// buttons for all rows name their action in "all". Earlier releases sent "do" as well.
+func parseActionForm(form url.Values) (name string, selected []string) {
+	if form.Has("all") {
+		return cmp.Or(form.Get("do"), form.Get("all")), form["shown"]
+	}
+	return form.Get("do"), form["entry"]
+}
+
+// redirect replaces http.Redirect, which would use the request path that http.StripPrefix may have shortened.
+func redirect(w http.ResponseWriter, location string) {
+	w.Header().Set("Location", location)
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, error) {
-	if err := m.requireExecutionStoreReady(r.ctx); err != nil {
-		return "", err
+// selectedIDs decodes the IDs of executions or deliveries in a form.
+func selectedIDs(selected []string) []string {
+	ids := make([]string, len(selected))
+	for i, id := range selected {
+		ids[i] = unescapeFilterValue(id)
 	}
-	entries, err := decodeEntryFormKeys(selected)
-	if err != nil {
-		return "", err
-	}
-	n, err := m.executionStore.Requeue(r.ctx, entries...)
-	return fmt.Sprintf("requeued %d", n), err
-}
-
-func (m *monitor) deadLetterSelectedEntries(r *pageRequest, selected []string) (string, error) {
-	if err := m.requireExecutionStoreReady(r.ctx); err != nil {
-		return "", err
-	}
-	entries, err := decodeEntryFormKeys(selected)
-	for _, e := range entries {
-		if err == nil {
-			err = m.executionStore.Bury(r.ctx, e, errDeadLetteredByOperator)
-		}
-	}
-	return fmt.Sprintf("gave up %d", len(entries)), err
-}
-
-// errDeadLetteredByOperator is stored as the cause of an entry that an operator dead-letters in the monitor.
-var errDeadLetteredByOperator = errors.New("given up by an operator")
-
-func (m *monitor) requeueDeliveries(r *pageRequest, selected []string) (string, error) {
-	if err := m.requireOutboxStoreReady(r.ctx); err != nil {
-		return "", err
-	}
-	ids := make([]string, 0, len(selected))
-	for _, id := range selected {
-		ids = append(ids, unescapeFilterValue(id))
-	}
-	n, err := m.outboxStore.Requeue(r.ctx, ids...)
-	return fmt.Sprintf("requeued %d", n), err
-}
-
-func (m *monitor) deadLetterSelectedDeliveries(r *pageRequest, selected []string) (string, error) {
-	if err := m.requireOutboxStoreReady(r.ctx); err != nil {
-		return "", err
-	}
-	for _, id := range selected {
-		if err := m.outboxStore.Bury(r.ctx, &outbox.Delivery{ID: unescapeFilterValue(id)}, errDeadLetteredByOperator); err != nil {
-			return "", err
-		}
-	}
-	return fmt.Sprintf("gave up %d", len(selected)), nil
-}
-
-func decodeEntryFormKeys(keys []string) (entries []mongostore.Entry, err error) {
-	for _, key := range keys {
-		e := decodeEntryIdentityFromForm(key)
-		if e == nil {
-			return nil, &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed. The form contains an invalid entry key."}
-		}
-		entries = append(entries, e)
-	}
-	return entries, nil
-}
-
-// actionConfirmationText turns the "done" query parameter into a confirmation message. It returns "" for
-// values that no action produces, so that a crafted link cannot put arbitrary text on the page.
-func (m *monitor) actionConfirmationText(doneParam string) string {
-	if text, ok := runConfirmations[doneParam]; ok && m.runs != nil {
-		return text
-	}
-	var n int
-	verb := doneParam[:strings.LastIndex(doneParam, " ")+1]
-	if _, err := fmt.Sscanf(doneParam[len(verb):], "%d", &n); err != nil || n < 0 {
-		return ""
-	}
-	subject := "1 entry was"
-	if n != 1 {
-		subject = fmt.Sprintf("%d entries were", n)
-	}
-	switch verb {
-	case "requeued ":
-		return subject + " requeued for delivery."
-	case "gave up ":
-		return subject + " dead-lettered and can be requeued."
-	}
-	return ""
+	return ids
 }
 
 func (m *monitor) denyCrossOrigin(w http.ResponseWriter, r *http.Request) {

@@ -70,9 +70,11 @@ func TestActions(t *testing.T) {
 
 	for i, name := range monitortest.OddNames {
 		address := "/ops/?page=execution&id=" + url.QueryEscape(name)
-		stuck := formValues(monitortest.Get(t, pages, address).Body, "entry")
-		require.Len(t, stuck, 1, name)
-		done = post(t, pages, address, url.Values{"do": {"give up"}, "entry": stuck})
+		body := monitortest.Get(t, pages, address).Body
+		for _, button := range []string{"Retry now", "Pause"} {
+			require.Regexp(t, `done=\w+\+1&`, post(t, pages, address, formOfButton(t, body, button)).Header.Get("Location"), name)
+		}
+		done = post(t, pages, address, formOfButton(t, body, "Move to dead letters"))
 		require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
 		require.Equal(t, i+1, s.CountDeadLetters(t))
 		require.Equal(t, http.StatusOK, monitortest.Get(t, pages, "/ops/"+done.Header.Get("Location")).Code)

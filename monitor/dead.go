@@ -1,17 +1,38 @@
 package monitor
 
-import "github.com/execstore/mongostore"
+import (
+	"cmp"
+
+	"github.com/execstore/mongostore"
+)
 
 type deadLettersPage struct {
-	ID    string // if set, only this execution's dead letters are listed
-	Table deadLetterTable
-	Pager paginationLinks
+	ID     string // if set, only this execution's dead letters are listed
+	Causes *causeSummary
+	Table  deadLetterTable
+	Pager  paginationLinks
 }
 
-// deadLetterTable is a table of dead letters. It has requeue buttons if Actions is true.
+// deadLetterTable is a table of dead letters. Its rows can be selected if it has buttons.
 type deadLetterTable struct {
 	Rows    []deadLetterRow
-	Actions bool
+	Buttons []bulkButton
+}
+
+// bulkButton performs an action on the selected rows of a table, or on all its rows.
+type bulkButton struct {
+	Action, Label string
+	Permanent     bool
+}
+
+// bulkButtons returns those of the buttons that the options allow.
+func (m *monitor) bulkButtons(buttons ...bulkButton) (allowed []bulkButton) {
+	for _, b := range buttons {
+		if m.opts.Actions && (m.opts.PermanentActions || !b.Permanent) {
+			allowed = append(allowed, b)
+		}
+	}
+	return allowed
 }
 
 type deadLetterRow struct {
@@ -21,26 +42,29 @@ type deadLetterRow struct {
 	Buried   timeView
 }
 
-func (m *monitor) loadDeadLetters(r *pageRequest) (loadedPage, error) {
-	id := r.query.Get("id")
-	opts := mongostore.DeadLetterOptions{ExecutionID: id, Limit: rowsPerPage, Cursor: r.query.Get("after")}
-	page, err := m.executionStore.DeadLetters(r.ctx, opts)
-	if err == nil {
-		// The page's form for requeuing dead letters lists every row, and must fit in maxFormBytes. If it
-		// does not, query again for fewer rows. Just dropping rows would make the next page skip them.
-		if opts.Limit = len(deadLettersFittingInForm(page.Items)); opts.Limit < len(page.Items) {
-			page, err = m.executionStore.DeadLetters(r.ctx, opts)
-		}
+func (m *monitor) loadDeadLetters(r *pageRequest) (_ loadedPage, err error) {
+	data := &deadLettersPage{ID: r.query.Get("id")}
+	listing := causeListing[mongostore.DeadLetter]{
+		read: func(cursor string, limit int) ([]mongostore.DeadLetter, string, error) {
+			page, err := m.executionStore.DeadLetters(r.ctx, mongostore.DeadLetterOptions{ExecutionID: data.ID, Limit: limit, Cursor: cursor})
+			if err != nil {
+				return nil, "", err
+			}
+			return page.Items, page.Next, nil
+		},
+		causeOf:     func(l mongostore.DeadLetter) string { return cmp.Or(l.Cause, causeUnknown) },
+		rowsThatFit: func(letters []mongostore.DeadLetter) int { return len(deadLettersFittingInForm(letters)) },
+		params:      []string{"page", "dead", "id", data.ID},
 	}
-	if err != nil {
+	var letters []mongostore.DeadLetter
+	if letters, data.Causes, data.Pager, err = listing.load(r); err != nil {
 		return loadedPage{}, err
 	}
-	data := &deadLettersPage{ID: id, Table: m.newDeadLetterTable(r, page.Items)}
-	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return pageURL("dead", "id", id, "after", after) })
+	data.Table = m.newDeadLetterTable(r, letters)
 	return loadedPage{title: "Dead letters", templateData: data}, nil
 }
 
-// deadLettersFittingInForm returns as many leading dead letters as the requeue form can submit within
+// deadLettersFittingInForm returns as many leading dead letters as their form can submit within
 // maxFormBytes. It always keeps the first dead letter.
 func deadLettersFittingInForm(letters []mongostore.DeadLetter) []mongostore.DeadLetter {
 	size := len("do=requeue&all=yes")
@@ -54,9 +78,9 @@ func deadLettersFittingInForm(letters []mongostore.DeadLetter) []mongostore.Dead
 }
 
 func (m *monitor) newDeadLetterTable(r *pageRequest, letters []mongostore.DeadLetter) deadLetterTable {
-	table := deadLetterTable{Actions: m.opts.Actions}
+	table := deadLetterTable{Buttons: m.bulkButtons(bulkButton{"requeue", "Requeue", false}, bulkButton{"discard", "Discard", true})}
 	for _, l := range letters {
-		table.Rows = append(table.Rows, deadLetterRow{r.newEntryView(l.Entry), l.Cause, l.Attempts, r.newTimeView(l.BuriedAt)})
+		table.Rows = append(table.Rows, deadLetterRow{m.newEntryView(r, l.Entry), cmp.Or(l.Cause, causeUnknown), l.Attempts, r.newTimeView(l.BuriedAt)})
 	}
 	return table
 }

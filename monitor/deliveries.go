@@ -1,23 +1,31 @@
 package monitor
 
 import (
+	"cmp"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/outbox"
 )
 
 type deliveriesPage struct {
 	Filter   outbox.ListOptions
 	Statuses []string
+	Hints    []filterHint
+	Causes   *causeSummary // nil unless the page lists only failures
 	Table    deliveryTable
 	Pager    paginationLinks
 }
 
-// deliveryTable is a table of outbox deliveries. It has requeue buttons if Requeue is true.
+// deliveryTable is a table of outbox deliveries. Its rows can be selected if it has buttons.
 type deliveryTable struct {
 	Rows    []deliveryRow
-	Requeue bool
+	Buttons []bulkButton
 }
 
 type deliveryRow struct {
@@ -25,10 +33,11 @@ type deliveryRow struct {
 	Due     timeView
 	Since   timeView // when the delivery started failing
 	Running timeView // when the current attempt started; set only if it is long-running
+	Claimed timeView // when the current attempt started, if known
 }
 
 func (r *pageRequest) newDeliveryRow(d *outbox.Delivery) *deliveryRow {
-	return &deliveryRow{*d, r.newTimeView(d.DueAt), r.newTimeView(d.StuckSince), r.newTimeView(d.RunningSince)}
+	return &deliveryRow{*d, r.newTimeView(d.DueAt), r.newTimeView(d.StuckSince), r.newTimeView(d.RunningSince), r.newTimeView(d.ClaimedAt)}
 }
 
 func (r *pageRequest) newDeliveryRows(items []outbox.Delivery) (rows []deliveryRow) {
@@ -41,23 +50,97 @@ func (r *pageRequest) newDeliveryRows(items []outbox.Delivery) (rows []deliveryR
 var deliveryStatuses = []string{"pending", "processing", "waiting", "dead", "completed"}
 
 func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
-	param := func(name string) string { return unescapeFilterValue(r.query.Get(name)) }
 	data := &deliveriesPage{Statuses: deliveryStatuses}
-	data.Filter = outbox.ListOptions{
-		Handler: param("handler"), Type: param("type"), Key: param("key"), Status: param("status"), Limit: rowsPerPage, Cursor: r.query.Get("after"),
-	}
-	page, err := m.outboxStore.Rows(r.ctx, data.Filter)
+	err := m.interpretDeliveryFilter(r, data)
 	if err != nil {
 		return loadedPage{}, err
 	}
-	data.Table = deliveryTable{r.newDeliveryRows(page.Items), m.opts.Actions && data.Filter.Status == "dead"}
-	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return data.listingURL(data.Filter.Status, after) })
-	return loadedPage{title: "Deliveries", templateData: data}, nil
+	read := func(cursor string, limit int) ([]outbox.Delivery, string, error) {
+		opts := data.Filter
+		opts.Cursor, opts.Limit = cursor, limit
+		return unpackDeliveryPage(m.outboxStore.Rows(r.ctx, opts))
+	}
+	var items []outbox.Delivery
+	if data.Filter.Status == "dead" {
+		listing := causeListing[outbox.Delivery]{read: read, causeOf: causeOfDelivery, params: data.params("dead")}
+		items, data.Causes, data.Pager, err = listing.load(r)
+		data.Table.Buttons = m.bulkButtons(bulkButton{"requeue deliveries", "Requeue", false}, bulkButton{"discard deliveries", "Discard", true})
+	} else {
+		var next string
+		items, next, err = read(r.query.Get("after"), rowsPerPage)
+		data.Pager = newPaginationLinks(r, next, func(after string) string { return data.listingURL(data.Filter.Status, after) })
+	}
+	if err == nil && len(items) == 0 && data.Filter.Handler != "" {
+		err = m.hintAtHandler(r, data)
+	}
+	data.Table.Rows = r.newDeliveryRows(items)
+	return loadedPage{title: "Deliveries", templateData: data}, err
+}
+
+func unpackDeliveryPage(page *outbox.Page, err error) ([]outbox.Delivery, string, error) {
+	if err != nil {
+		return nil, "", err
+	}
+	return page.Items, page.Next, nil
+}
+
+func causeOfDelivery(d outbox.Delivery) string {
+	switch {
+	case d.LastError != "" || d.Status == "dead":
+		return cmp.Or(d.LastError, causeUnknown)
+	case !d.RunningSince.IsZero():
+		return causeHung
+	}
+	return causeCrashed
+}
+
+// interpretDeliveryFilter sets the filter that the operator means.
+func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) (err error) {
+	f := &data.Filter
+	f.Status = cmp.Or(findIgnoringCase(deliveryStatuses, r.query.Get("status")), strings.TrimFunc(r.query.Get("status"), isSpaceOrInvisible))
+	for _, field := range []struct {
+		param string
+		value *string
+	}{{"handler", &f.Handler}, {"key", &f.Key}, {"type", &f.Type}} {
+		readings := readingsOf(r.query.Get(field.param))
+		*field.value, _, err = firstMatching(readings, func(reading string) (bool, error) {
+			if *field.value = reading; reading == "" || len(readings) == 1 {
+				return true, nil
+			}
+			page, err := m.outboxStore.Rows(r.ctx, outbox.ListOptions{Handler: f.Handler, Key: f.Key, Type: f.Type, Limit: 1})
+			if errors.Is(err, mongostore.ErrInvalid) { // if no other reading matches, the listing reports it
+				return false, nil
+			}
+			return err == nil && len(page.Items) > 0, err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hintAtHandler explains an empty listing if the filter's handler is in the wrong case.
+func (m *monitor) hintAtHandler(r *pageRequest, data *deliveriesPage) error {
+	known, err := m.outboxStore.Handlers(r.ctx, "", maxNamesForHints)
+	if err != nil || slices.Contains(known, data.Filter.Handler) {
+		return err
+	}
+	corrected := *data
+	if corrected.Filter.Handler = findIgnoringCase(known, r.query.Get("handler")); corrected.Filter.Handler != "" {
+		text := fmt.Sprintf("No delivery has the handler “%s”.", escapeAndTruncateLine(data.Filter.Handler))
+		data.Hints = []filterHint{{text, corrected.Filter.Handler, corrected.WithStatus(data.Filter.Status)}}
+	}
+	return nil
+}
+
+func (p *deliveriesPage) params(status string) []string {
+	f := p.Filter
+	return []string{"page", "deliveries", "handler", escapeFilterValue(f.Handler), "type", escapeFilterValue(f.Type), "key", escapeFilterValue(f.Key), "status", status}
 }
 
 func (p *deliveriesPage) listingURL(status, after string) string {
-	f := p.Filter
-	return pageURL("deliveries", "handler", escapeFilterValue(f.Handler), "type", escapeFilterValue(f.Type), "key", escapeFilterValue(f.Key), "status", status, "after", after)
+	return pageURL("", append(p.params(status), "after", after)...)
 }
 
 // WithStatus returns the URL of the same listing filtered by another status.
@@ -67,6 +150,9 @@ type deliveryPage struct {
 	deliveryRow
 	Payload, Headers payloadView
 }
+
+// IsDiscarded reports whether a completed delivery was discarded instead of delivered.
+func (p *deliveryPage) IsDiscarded() bool { return strings.HasPrefix(p.LastError, "discarded") }
 
 func (m *monitor) loadDelivery(r *pageRequest) (loadedPage, error) {
 	d, err := m.readDelivery(r)

@@ -2,9 +2,9 @@
 //
 //	mux.Handle("/ops/", operatorsOnly(monitor.New(store, monitor.Options{})))
 //
-// The pages show stuck executions and their errors, executions by status, definition and labels, each
-// execution's timeline, dead letters, and the handlers, keys and deliveries of package outbox. They use no
-// JavaScript and load nothing from other hosts.
+// The pages show stuck executions and dead letters by cause, work in progress, executions by status, definition
+// and labels, each execution's timeline, and the handlers, keys and deliveries of package outbox. They use no
+// JavaScript and load nothing from other hosts. The command "mongostore monitor" serves them without any Go code.
 //
 // # Runs
 //
@@ -16,8 +16,8 @@
 // The handler performs no authentication, and anyone who can reach it sees all stored data. Wrap it in your
 // own middleware, like operatorsOnly above. See the example of [New].
 //
-// The pages are read-only unless Options.Actions is set, which adds buttons to requeue dead letters, to
-// dead-letter stuck entries, and to signal, cancel and resume runs. The buttons send POST requests, and
+// The pages are read-only unless Options.Actions is set, which adds buttons such as requeue, retry and pause.
+// Options.PermanentActions adds discard, terminate and repair. The buttons send POST requests, and
 // [http.CrossOriginProtection] rejects requests from other sites.
 //
 // # Mounting
@@ -27,6 +27,6 @@
 //
 // # Database load
 //
-// Counts stop at 1,000, and a page reads little more than it shows, regardless of how much is stored. The
+// Counts and summaries of causes stop at 1,000, so the cost of a page does not grow with the stored data. The
 // exception is the page of a run, which reads all checkpoints of that run.
 package monitor

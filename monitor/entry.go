@@ -14,22 +14,35 @@ type entryView struct {
 	Kind      string // event, child or timer
 	Target    string // the event's target ID, or the child's ID
 	Path      string // for a timer, its name within the execution; for a spawn, the workflow node at which the child starts
-	Seq       int64
 	FireAt    timeView
+	Preview   string // the start of the payload
+	EntryID   string // as the command accepts it
 	Key       string // identifies the entry in an HTML form
 }
 
-func (r *pageRequest) newEntryView(e mongostore.Entry) entryView {
-	row := entryView{Key: encodeEntryIdentityForForm(e)}
+func (m *monitor) newEntryView(r *pageRequest, e mongostore.Entry) entryView {
+	row := entryView{Execution: executionIDOf(e), EntryID: e.EntryID(), Key: encodeEntryIdentityForForm(e)}
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
-		row.Execution, row.Kind, row.Target, row.Seq = e.ExecutionID, "event", e.TargetID, e.Seq
+		row.Kind, row.Target, row.Preview = "event", e.TargetID, m.previewPayload(r, Emitted, e.ExecutionID, e.Event)
 	case mongostore.SpawnEntry:
-		row.Execution, row.Kind, row.Target, row.Path, row.Seq = e.ParentID, "child", e.ChildID, e.RootPath, e.Seq
+		row.Kind, row.Target, row.Path, row.Preview = "child", e.ChildID, e.RootPath, m.previewPayload(r, Input, e.ParentID, toExtendedJSON(e.Input))
 	case mongostore.Timer:
-		row.Execution, row.Kind, row.Path, row.FireAt = e.ExecutionID, "timer", e.Path, r.newTimeView(e.FireAt)
+		row.Kind, row.Path, row.FireAt = "timer", e.Path, r.newTimeView(e.FireAt)
 	}
 	return row
+}
+
+func executionIDOf(e mongostore.Entry) string {
+	switch e := e.(type) {
+	case mongostore.OutboxEntry:
+		return e.ExecutionID
+	case mongostore.SpawnEntry:
+		return e.ParentID
+	case mongostore.Timer:
+		return e.ExecutionID
+	}
+	return ""
 }
 
 // entryIdentityInForm identifies an event, child spawn or timer in an HTML form. It is sent as base64 JSON, because
@@ -73,4 +86,15 @@ func decodeEntryIdentityFromForm(text string) mongostore.Entry {
 		return mongostore.Timer{ExecutionID: k.ID, Path: k.Path, FireAt: k.FireAt}
 	}
 	return nil
+}
+
+func decodeEntryFormKeys(keys []string) (entries []mongostore.Entry, err error) {
+	for _, key := range keys {
+		e := decodeEntryIdentityFromForm(key)
+		if e == nil {
+			return nil, invalidFormError("The form contains an invalid entry key.")
+		}
+		entries = append(entries, e)
+	}
+	return entries, nil
 }

@@ -36,6 +36,8 @@ func classifyStoreErrorAsPageError(err error) *pageError {
 		return &pageError{Code: http.StatusNotFound, Title: "Execution not found", Text: "No execution has this ID. It may have been deleted, may not exist yet, or may be an event target that is not an execution."}
 	case errors.Is(err, mongostore.ErrInvalid):
 		return &pageError{Code: http.StatusBadRequest, Title: "Invalid request", Text: "A parameter is invalid, or the cursor belongs to a different listing."}
+	case errors.Is(err, mongostore.ErrDamaged):
+		return &pageError{Code: http.StatusInternalServerError, Title: "Damaged document", Text: "Repair the execution first, on its page or with “mongostore repair”."}
 	case errors.Is(err, mongostore.ErrLeaseLost):
 		return &pageError{Code: http.StatusConflict, Title: "Delivery is not pending", Text: "The delivery is being processed, is waiting behind another, or has already finished."}
 	case mongox.HasCode(err, mongox.CodeUnauthorized):

@@ -24,6 +24,7 @@ import (
 // to.
 var allPageURLs = []string{
 	"/", "/?page=executions", "/?page=execution&id=order-1002", "/?page=stuck", "/?page=dead", "/?page=outbox", "/?page=failing", "/?page=deliveries",
+	"/?page=running", "/?page=paused", "/?page=finished",
 	"/?page=delivery&id=mailer:evt-5001", "/?text=state&id=order-1002", "/?text=event&id=mailer:evt-5001",
 }
 
@@ -52,6 +53,7 @@ func TestInvalidURLsReturnErrorPages(t *testing.T) {
 		"/?page=execution&id=%ff":                     {400, "is not UTF-8"},
 		"/?page=executions&after=x":                   {400, "ListOptions.Cursor"},
 		"/?page=stuck&after=x":                        {400, "StuckOptions.Cursor"},
+		"/?page=finished&after=x":                     {400, "cursor"},
 		"/?page=dead&after=x":                         {400, "DeadLetterOptions.Cursor"},
 		"/?page=deliveries&after=x":                   {400, "ListOptions.Cursor"},
 		"/?page=deliveries&status=lost":               {400, "ListOptions.Status"},
@@ -92,7 +94,7 @@ func TestPagesRequireSetup(t *testing.T) {
 	store, events := newStores(t, client, database)
 	pages := monitor.New(store, monitor.Options{Outbox: events})
 	for _, address := range allPageURLs {
-		requireErrorPage(t, monitortest.Get(t, pages, address), http.StatusServiceUnavailable, "Setup")
+		requireErrorPage(t, monitortest.Get(t, pages, address), http.StatusServiceUnavailable, "Run “mongostore setup")
 	}
 	require.NoError(t, store.Setup(t.Context()))
 	requireErrorPage(t, monitortest.Get(t, pages, "/"), http.StatusServiceUnavailable, "Store.Setup of package outbox")
@@ -169,7 +171,7 @@ func TestMissingPrivileges(t *testing.T) {
 	overview := monitortest.Get(t, pages, "/")
 	requireErrorPage(t, overview, http.StatusInternalServerError, "Permission denied")
 	require.Contains(t, overview.Body, "Nothing is stuck")
-	refused := post(t, pages, "/?page=execution&id=order-1", url.Values{"do": {"give up"}, "entry": {eventFormKey("order-1", 1)}})
+	refused := post(t, pages, "/?page=execution&id=order-1", url.Values{"do": {"requeue"}, "entry": {eventFormKey("order-1", 1)}})
 	requireErrorPage(t, refused, http.StatusInternalServerError, "Permission denied")
 
 	store, _ = newStores(t, connectAs("nobody"), "shop")

@@ -12,6 +12,8 @@ type executionPage struct {
 	ID           string
 	Updated      timeView
 	Finished     timeView
+	Paused       timeView
+	Descendants  blockedDescendants
 	Labels       []labelLink
 	WaitReason   executionWaitReason
 	Pending      []pendingEntryRow
@@ -22,6 +24,23 @@ type executionPage struct {
 	Steps        []timelineStep // newest first
 	MoreSteps    int
 	State        payloadView
+}
+
+// NeedsWaitReason is false if a pause, a blocked descendant or damage already explains why the execution waits.
+func (p *executionPage) NeedsWaitReason() bool {
+	switch w := p.WaitReason; {
+	case w.Stuck != nil || w.LeasedUntil.IsSet():
+		return true
+	case p.Paused.IsSet():
+		return false
+	default:
+		return w.Kind != "" || len(p.Dead) > 0 || len(p.Descendants.Rows) == 0 && p.Summary.Err == nil
+	}
+}
+
+// CanPause reports whether a pause would hold anything back, now or after a commit.
+func (p *executionPage) CanPause() bool {
+	return p.Summary.Version > 0 && !p.Paused.IsSet() && (len(p.Pending) > 0 || !p.Finished.IsSet())
 }
 
 type pendingEntryRow struct {
@@ -38,9 +57,10 @@ func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	if err != nil {
 		return loadedPage{}, err
 	}
+	r.rememberDefinition(&inspection.Summary)
 	data := &executionPage{
 		Inspection: inspection, ID: id, Updated: r.newTimeView(inspection.Summary.UpdatedAt), Finished: r.newTimeView(inspection.Summary.FinishedAt), Labels: labelLinks(inspection.Summary.Labels(), executionFilter{}.WithLabel),
-		WaitReason: r.newExecutionWaitReason(inspection), DeadLetters: m.newDeadLetterTable(r, deadLettersFittingInForm(inspection.Dead[:min(len(inspection.Dead), rowsPerPage)])),
+		Paused: r.newTimeView(inspection.Summary.PausedAt), WaitReason: m.newExecutionWaitReason(r, inspection), DeadLetters: m.newDeadLetterTable(r, deadLettersFittingInForm(inspection.Dead[:min(len(inspection.Dead), rowsPerPage)])),
 	}
 	data.Pending, data.MorePending = m.pendingEntryRows(r, inspection)
 	data.Steps, data.MoreSteps = m.timelineSteps(r, inspection)
@@ -52,6 +72,11 @@ func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	data.Children, data.MoreChildren = r.newExecutionRows(children.Items, executionFilter{}), children.Next != ""
+	if len(children.Items) > 0 {
+		if data.Descendants, err = m.readBlockedDescendants(r, id); err != nil {
+			return loadedPage{}, err
+		}
+	}
 	page := loadedPage{title: escapeAndTruncateLine(id), templateData: data}
 	if m.runs != nil {
 		return m.loadRun(r, page, data)
@@ -86,13 +111,13 @@ func (m *monitor) pendingEntryRows(r *pageRequest, inspection *mongostore.Inspec
 		return m.newPayloadView(Payload{kind, inspection.Summary.ID, inspection.Summary.DefinitionID, data}, maxShownEntryStepOrHeaderBytes)
 	}
 	for _, e := range inspection.Spawns[:min(len(inspection.Spawns), rowsPerPage)] {
-		rows = append(rows, pendingEntryRow{r.newEntryView(e), payloadOf(Input, toExtendedJSON(e.Input))})
+		rows = append(rows, pendingEntryRow{m.newEntryView(r, e), payloadOf(Input, toExtendedJSON(e.Input))})
 	}
 	for _, e := range inspection.Outbox[:min(len(inspection.Outbox), rowsPerPage)] {
-		rows = append(rows, pendingEntryRow{r.newEntryView(e), payloadOf(Emitted, e.Event)})
+		rows = append(rows, pendingEntryRow{m.newEntryView(r, e), payloadOf(Emitted, e.Event)})
 	}
 	for _, t := range inspection.Timers[:min(len(inspection.Timers), rowsPerPage)] {
-		rows = append(rows, pendingEntryRow{entryView: r.newEntryView(t)})
+		rows = append(rows, pendingEntryRow{entryView: m.newEntryView(r, t)})
 	}
 	return rows, len(inspection.Spawns) + len(inspection.Outbox) + len(inspection.Timers) - len(rows)
 }
@@ -105,9 +130,9 @@ type executionWaitReason struct {
 	Timer       timeView // fire time, if the next pending entry is a timer
 }
 
-func (r *pageRequest) newExecutionWaitReason(inspection *mongostore.Inspection) (w executionWaitReason) {
+func (m *monitor) newExecutionWaitReason(r *pageRequest, inspection *mongostore.Inspection) (w executionWaitReason) {
 	if inspection.Stuck != nil {
-		row := r.newStuckRow(inspection.Stuck)
+		row := m.newStuckRow(r, inspection.Stuck)
 		w.Stuck = &row
 	}
 	if inspection.LeasedUntil.After(r.now) {

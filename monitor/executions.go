@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"maps"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -14,6 +13,7 @@ type executionsPage struct {
 	Filter      executionFilter
 	Statuses    []admin.NameCount // choices for the status filter
 	Definitions []admin.NameCount // suggestions for the definition filter
+	Hints       []filterHint
 	Rows        []executionRow
 	Pager       paginationLinks
 }
@@ -21,16 +21,16 @@ type executionsPage struct {
 // executionRow is an execution in a listing. If its document cannot be decoded, only ID and Err are set.
 type executionRow struct {
 	mongostore.Summary
-	Updated timeView
-	Labels  []labelLink
-	Filter  executionFilter // the listing's current filter; each filter link in this row adds a condition to it
+	Updated, Paused, Finished timeView
+	Labels                    []labelLink
+	Filter                    executionFilter // the listing's current filter; each filter link in this row adds a condition to it
 }
 
 type labelLink struct{ Name, Value, URL string }
 
 func (r *pageRequest) newExecutionRows(items []mongostore.Summary, filter executionFilter) (rows []executionRow) {
 	for _, s := range items {
-		rows = append(rows, executionRow{s, r.newTimeView(s.UpdatedAt), labelLinks(s.Labels(), filter.WithLabel), filter})
+		rows = append(rows, executionRow{s, r.newTimeView(s.UpdatedAt), r.newTimeView(s.PausedAt), r.newTimeView(s.FinishedAt), labelLinks(s.Labels(), filter.WithLabel), filter})
 	}
 	return rows
 }
@@ -43,25 +43,32 @@ func labelLinks(labels map[string]string, urlFor func(name, value string) string
 }
 
 type executionFilter struct {
-	Status, Definition, Parent, Prefix string
-	Labels                             map[string]string
+	Statuses                   []string // sorted
+	Definition, Parent, Prefix string
+	Labels                     map[string]string
+}
+
+func (f executionFilter) listOptions(limit int, cursor string) mongostore.ListOptions {
+	return mongostore.ListOptions{
+		Statuses: f.Statuses, DefinitionID: f.Definition, ParentID: f.Parent, IDPrefix: f.Prefix, Labels: f.Labels, Limit: limit, Cursor: cursor,
+	}
 }
 
 func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
-	f := parseExecutionFilter(r.query)
-	data := &executionsPage{Filter: f}
-	opts := mongostore.ListOptions{
-		DefinitionID: f.Definition, ParentID: f.Parent, IDPrefix: f.Prefix, Labels: f.Labels,
-		Limit: rowsPerPage, Cursor: r.query.Get("after"),
-	}
-	if f.Status != "" {
-		opts.Statuses = []string{f.Status}
-	}
-	page, err := m.executionStore.List(r.ctx, opts)
+	f, hints, err := m.interpretExecutionFilter(r)
 	if err != nil {
 		return loadedPage{}, err
 	}
-	data.Rows = r.newExecutionRows(page.Items, f)
+	page, err := m.executionStore.List(r.ctx, f.listOptions(rowsPerPage, r.query.Get("after")))
+	if err != nil {
+		return loadedPage{}, err
+	}
+	if len(page.Items) == 0 && len(hints) > 0 {
+		if target, err := m.findPageOfPastedID(r, r.query.Get("prefix")); target != "" || err != nil {
+			return loadedPage{redirectURL: target}, err
+		}
+	}
+	data := &executionsPage{Filter: f, Hints: hints, Rows: r.newExecutionRows(page.Items, f)}
 	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return f.listingURL("after", after) })
 	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, 0); err != nil {
 		return loadedPage{}, err
@@ -70,23 +77,23 @@ func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Executions", templateData: data}, err
 }
 
-func parseExecutionFilter(query url.Values) executionFilter {
-	f := executionFilter{
-		Status: unescapeFilterValue(query.Get("status")), Definition: unescapeFilterValue(query.Get("definition")),
-		Parent: unescapeFilterValue(query.Get("parent")), Prefix: unescapeFilterValue(query.Get("prefix")),
-	}
-	for _, label := range query["label"] {
-		if name, value, _ := strings.Cut(label, "="); name != "" {
-			f = f.copyWithLabel(unescapeFilterValue(name), unescapeFilterValue(value))
+// sortedSet sorts values and removes duplicates and empty strings. It returns nil if nothing is left.
+func sortedSet(values []string) (set []string) {
+	for _, v := range slices.Compact(slices.Sorted(slices.Values(values))) {
+		if v != "" {
+			set = append(set, v)
 		}
 	}
-	return f
+	return set
 }
 
 // listingURL returns the URL of the executions page with this filter. extra holds further query parameters as
 // alternating names and values.
 func (f executionFilter) listingURL(extra ...string) string {
-	query := []string{"status", escapeFilterValue(f.Status), "definition", escapeFilterValue(f.Definition), "parent", escapeFilterValue(f.Parent), "prefix", escapeFilterValue(f.Prefix)}
+	query := []string{"definition", escapeFilterValue(f.Definition), "parent", escapeFilterValue(f.Parent), "prefix", escapeFilterValue(f.Prefix)}
+	for _, status := range f.Statuses {
+		query = append(query, "status", escapeFilterValue(status))
+	}
 	for _, name := range slices.Sorted(maps.Keys(f.Labels)) {
 		query = append(query, "label", escapeFilterValue(name)+"="+escapeFilterValue(f.Labels[name]))
 	}
@@ -95,9 +102,16 @@ func (f executionFilter) listingURL(extra ...string) string {
 
 // With returns the URL of the listing with one filter parameter replaced.
 func (f executionFilter) With(param, value string) string {
+	return f.copyWith(param, value).listingURL()
+}
+
+// HasStatus reports whether the filter names the status.
+func (f executionFilter) HasStatus(status string) bool { return slices.Contains(f.Statuses, status) }
+
+func (f executionFilter) copyWith(param, value string) executionFilter {
 	switch param {
 	case "status":
-		f.Status = value
+		f.Statuses = sortedSet([]string{value})
 	case "definition":
 		f.Definition = value
 	case "parent":
@@ -105,7 +119,7 @@ func (f executionFilter) With(param, value string) string {
 	case "prefix":
 		f.Prefix = value
 	}
-	return f.listingURL()
+	return f
 }
 
 func (f executionFilter) copyWithLabel(label, value string) executionFilter {

@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
@@ -26,14 +27,18 @@ func TestPageQueriesAreBounded(t *testing.T) {
 	_, database := server.Database(t)
 	s := monitortest.SetUpShop(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database)
 	s.Fill(t)
+	s.Emit(t, "many", "") // the parent of the backlog
 	fillLargeBacklog(t, s)
 	db := s.Client.Database(s.Database)
-	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
+	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, Payload: func(monitor.Payload) string { return "hidden" }})
 	require.Equal(t, 200, monitortest.Get(t, pages, "/").Code) // the first request also checks the indexes
 	addresses := append([]string{
 		"/?page=executions&status=many", "/?page=executions&definition=many", "/?page=executions&label=owner%3Dbob", "/?page=executions&parent=many", "/?page=executions&prefix=x",
 		"/?page=executions&status=many&definition=many&label=owner%3Dbob", "/?page=execution&id=x-0000001", "/?page=dead&id=order-1014",
 		"/?page=deliveries&status=dead", "/?page=deliveries&status=waiting", "/?page=deliveries&handler=many", "/?page=deliveries&key=many", "/?page=deliveries&key=many&handler=many&status=waiting",
+		"/?page=stuck&cause=no", "/?page=dead&cause=no", "/?page=failing&cause=no", "/?page=deliveries&status=dead&cause=no", "/?page=execution&id=many",
+		"/?page=executions&status=many,+RUNNING", "/?page=executions&status=Many&definition=Many", "/?page=executions&prefix=+'x-1'&label=owner+%3D+bob",
+		"/?page=executions&prefix=outbox:nobody:1", "/?page=deliveries&handler=+many&key='many'", "/?page=deliveries&handler=Many",
 	}, allPageURLs...)
 	for _, address := range addresses {
 		sent.Reset()
@@ -62,7 +67,7 @@ func TestPageQueriesAreBounded(t *testing.T) {
 }
 
 // fillLargeBacklog stores many executions that are all due, stuck and identically labelled, and have a dead
-// letter. It also stores the same number of outbox deliveries, all with one key.
+// letter. It also stores as many finished or paused executions, and as many outbox deliveries, all with one key.
 func fillLargeBacklog(t testing.TB, s *monitortest.Shop) {
 	t.Helper()
 	stored, err := strconv.Atoi(os.Getenv("MONGOSTORE_TEST_STORED"))
@@ -93,9 +98,16 @@ func fillLargeBacklog(t testing.TB, s *monitortest.Shop) {
 			"outbox", bson.A{d("seq", 1, "event", "1")}, "spawns", bson.A{}, "timers", bson.D{}, "due_at", now-float64(i%1000), "updated_at", now,
 			"lease", d("until", now+60, "attempts", 3, "cause", "no", "stuck", now-60), "stuck_at", now-float64(i%1000), "dead", bson.A{dead}, "dead_at", now)
 	})
+	insert("executions", func(i int) bson.D { // finished or paused
+		doc := d("_id", fmt.Sprintf("y-%07d", i), "version", 1, "data", "{}", "status", "DONE", "updated_at", now)
+		if i%2 == 0 {
+			return append(doc, d("finished_at", now-float64(i%1000))...)
+		}
+		return append(doc, d("paused_at", now, "due_at", document.PausedDueAt)...)
+	})
 	insert("outbox_deliveries", func(i int) bson.D {
 		id := fmt.Sprintf("e-%07d", i)
-		doc := d("_id", "many:"+id, "event_id", id, "type", "many", "handler", "many", "key", "many", "sequence", int64(i+1), "available_at", at, "attempts", int64(0))
+		doc := d("_id", "many:"+id, "event_id", id, "type", "many", "handler", "many", "key", "many", "sequence", int64(i+1), "available_at", at, "attempts", int64(i%4/3))
 		switch i % 4 {
 		case 0:
 			return append(doc, d("status", "waiting", "waiting_lane", "many:many")...)
@@ -104,6 +116,6 @@ func fillLargeBacklog(t testing.TB, s *monitortest.Shop) {
 		case 2:
 			return append(doc, d("status", "completed", "finished_at", at)...)
 		}
-		return append(doc, d("status", "pending", "due_at", at, "active_lane", fmt.Sprintf("many:%d", i))...)
+		return append(doc, d("status", "pending", "due_at", at, "stuck_at", at, "last_error", "no", "active_lane", fmt.Sprintf("many:%d", i))...)
 	})
 }

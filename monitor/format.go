@@ -43,10 +43,12 @@ const maxLineRunes = 200
 
 // escapeAndTruncateLine returns stored text as one line of at most maxLineRunes characters. Unprintable characters,
 // including bidirectional overrides, are escaped as in a Go string.
-func escapeAndTruncateLine(s string) string {
+func escapeAndTruncateLine(s string) string { return escapeAndTruncate(s, maxLineRunes) }
+
+func escapeAndTruncate(s string, maxRunes int) string {
 	var b strings.Builder
 	for i, n := 0, 0; i < len(s); n++ {
-		if n == maxLineRunes {
+		if n == maxRunes {
 			return b.String() + "…"
 		}
 		r, width := utf8.DecodeRuneInString(s[i:])
@@ -61,6 +63,37 @@ func escapeAndTruncateLine(s string) string {
 		i += width
 	}
 	return b.String()
+}
+
+// firstLine returns the start of an error text for a table, in which the rest is folded away.
+func firstLine(s string) string {
+	const maxRunes = 140
+	line, rest, _ := strings.Cut(strings.TrimSpace(s), "\n")
+	if rest != "" {
+		line = strings.TrimSpace(line) + " …"
+	}
+	return escapeAndTruncate(line, maxRunes)
+}
+
+func collapseSpaces(s string) string { return strings.Join(strings.Fields(s), " ") }
+
+// truncateBytes returns at most maxBytes leading bytes of s, without splitting a character.
+func truncateBytes(s string, maxBytes int) string {
+	if len(s) <= maxBytes {
+		return s
+	}
+	for maxBytes > 0 && !utf8.RuneStart(s[maxBytes]) {
+		maxBytes--
+	}
+	return s[:maxBytes]
+}
+
+// pluralize returns n with the words that agree with it, as in "1 run is".
+func pluralize(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return strconv.Itoa(n) + " " + many
 }
 
 // formatCount formats an integer of any type, and shows values above maxDisplayedCount as "1,000+".
@@ -90,6 +123,12 @@ func (m timeView) Exact() string { return m.shownTime.UTC().Format("2006-01-02 1
 // ISO formats the time for the datetime attribute of an HTML time element.
 func (m timeView) ISO() string { return m.shownTime.UTC().Format("2006-01-02T15:04:05.000Z") }
 
+// Clock formats the time in UTC without its year.
+func (m timeView) Clock() string { return m.shownTime.UTC().Format("Jan 2 15:04:05.000") }
+
+// Age formats how long ago the time was, as in "3 min 5 s".
+func (m timeView) Age() string { return formatDuration(max(m.requestTime.Sub(m.shownTime), 0)) }
+
 // Relative formats the time as, for example, "3 min ago" or "in 2 h".
 func (m timeView) Relative() string {
 	switch d := m.requestTime.Sub(m.shownTime); {
@@ -102,16 +141,22 @@ func (m timeView) Relative() string {
 	}
 }
 
-// formatDuration formats d in the largest unit that gives a number of at least 2, such as "90 min" or "2 h".
+// formatDuration formats d in its two largest units, such as "1 day 23 h". One unit alone could understate d by half.
 func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
-	for _, unit := range []struct {
-		length time.Duration
-		name   string
-	}{{365 * day, "years"}, {30 * day, "months"}, {day, "days"}, {time.Hour, "h"}, {time.Minute, "min"}} {
-		if d >= 2*unit.length {
-			return fmt.Sprintf("%d %s", d/unit.length, unit.name)
+	units := []struct {
+		length    time.Duration
+		one, many string
+	}{{365 * day, "year", "years"}, {day, "day", "days"}, {time.Hour, "h", "h"}, {time.Minute, "min", "min"}, {time.Second, "s", "s"}}
+	for i, unit := range units[:len(units)-1] {
+		if d < unit.length {
+			continue
 		}
+		text, next := pluralize(int(d/unit.length), unit.one, unit.many), units[i+1]
+		if rest := int(d % unit.length / next.length); rest > 0 {
+			text += " " + pluralize(rest, next.one, next.many)
+		}
+		return text
 	}
 	return fmt.Sprintf("%d s", d/time.Second)
 }

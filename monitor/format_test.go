@@ -12,9 +12,9 @@ func TestTimesAreRelative(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 3, 12, 9, 30, 0, 0, time.UTC)
 	for d, want := range map[time.Duration]string{
-		0: "just now", 999 * time.Millisecond: "just now", 59 * time.Second: "59 s ago", 119 * time.Second: "119 s ago", 2 * time.Minute: "2 min ago",
-		119 * time.Minute: "119 min ago", 47 * time.Hour: "47 h ago", 48 * time.Hour: "2 days ago", 70 * 24 * time.Hour: "2 months ago", 1000 * 24 * time.Hour: "2 years ago",
-		-time.Minute: "in 60 s", -3 * time.Hour: "in 3 h",
+		0: "just now", 999 * time.Millisecond: "just now", 59 * time.Second: "59 s ago", 119 * time.Second: "1 min 59 s ago", 2 * time.Minute: "2 min ago",
+		119 * time.Minute: "1 h 59 min ago", 71 * time.Hour: "2 days 23 h ago", 48 * time.Hour: "2 days ago", 70 * 24 * time.Hour: "70 days ago", 731 * 24 * time.Hour: "2 years 1 day ago",
+		-time.Minute: "in 1 min", -3 * time.Hour: "in 3 h", -47*time.Hour - 58*time.Minute: "in 1 day 23 h",
 	} {
 		require.Equal(t, want, timeView{now, now.Add(-d)}.Relative())
 	}

@@ -56,6 +56,9 @@ type pageRequest struct {
 	query url.Values
 	form  url.Values // the body of a POST request
 	now   time.Time
+
+	refresh     autoRefresh
+	definitions map[string]string // by execution ID; only those that the page has read
 }
 
 func (r *pageRequest) newTimeView(t time.Time) timeView { return timeView{r.now, t} }
@@ -66,6 +69,7 @@ type loadedPage struct {
 	httpStatus   int    // 0 means 200
 	templateName string // "" means the name of the page
 	templateData any    // passed to the template
+	redirectURL  string // if set, the browser is sent there instead
 }
 
 // pageRoute describes how to serve a page. checkStoreReady verifies that the page's store is configured and
@@ -81,6 +85,9 @@ var pageRoutes = map[string]pageRoute{
 	"overview":   {"overview", (*monitor).requireAnyStoreConfigured, (*monitor).loadOverview},
 	"executions": {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadExecutions},
 	"execution":  {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadExecution},
+	"paused":     {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadPaused},
+	"finished":   {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadFinished},
+	"running":    {"running", (*monitor).requireAnyStoreConfigured, (*monitor).loadInProgress},
 	"stuck":      {"stuck", (*monitor).requireExecutionStoreReady, (*monitor).loadStuckExecutions},
 	"dead":       {"dead", (*monitor).requireExecutionStoreReady, (*monitor).loadDeadLetters},
 	"outbox":     {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadOutbox},
@@ -95,7 +102,9 @@ func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	req := &pageRequest{ctx: r.Context(), query: r.URL.Query(), now: m.now()}
 	switch {
 	case r.Method == http.MethodPost:
-		m.performFormAction(w, r, req)
+		if err := m.performFormAction(w, r, req); err != nil {
+			m.renderError(w, req, toPageError(err))
+		}
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		w.Header().Set("Allow", "GET, HEAD, POST")
 		m.renderError(w, req, &pageError{Code: http.StatusMethodNotAllowed, Title: "Method not allowed", Text: "Use GET for pages and POST for actions."})
@@ -115,16 +124,25 @@ func (m *monitor) servePage(w http.ResponseWriter, r *pageRequest) {
 		m.renderError(w, r, &pageError{Code: http.StatusNotFound, Title: "Page not found", Text: "The URL names a page that does not exist."})
 		return
 	}
-	var v loadedPage
-	err := rt.checkStoreReady(m, r.ctx)
-	if err == nil {
-		v, err = rt.loadPage(m, r)
-	}
-	if err != nil {
+	switch page, err := m.loadPage(r, rt); {
+	case err != nil:
 		m.renderError(w, r, toPageError(err))
-		return
+	case page.redirectURL != "":
+		redirect(w, page.redirectURL)
+	default:
+		m.renderPage(w, r, name, page)
 	}
-	m.renderPage(w, r, name, v)
+}
+
+func (m *monitor) loadPage(r *pageRequest, rt pageRoute) (_ loadedPage, err error) {
+	// This comes first, so that an error page reloads too and the page returns after an outage.
+	if r.refresh, err = parseAutoRefresh(r.query); err != nil {
+		return loadedPage{}, err
+	}
+	if err := rt.checkStoreReady(m, r.ctx); err != nil {
+		return loadedPage{}, err
+	}
+	return rt.loadPage(m, r)
 }
 
 // now reads the store's clock, so that the pages and the store agree on which work is due.

@@ -8,6 +8,7 @@ import (
 type handlerTable struct {
 	Rows []handlerRow
 	Next string // cursor for the next page; empty on the last page
+	Dead int    // of all handlers, up to maxDisplayedCount+1
 }
 
 type handlerRow struct {
@@ -27,7 +28,7 @@ func (m *monitor) readHandlerTable(r *pageRequest, after string, limit int) (*ha
 	if err != nil {
 		return nil, err
 	}
-	data := &handlerTable{}
+	data := &handlerTable{Dead: all}
 	for _, name := range names {
 		h := handlerRow{Name: name, Dead: dead[name], MoreDead: all > maxDisplayedCount}
 		if h.ActiveCounts, err = m.outboxStore.Active(r.ctx, name, maxDisplayedCount+1); err != nil {
@@ -48,7 +49,6 @@ func (m *monitor) readHandlerTable(r *pageRequest, after string, limit int) (*ha
 type outboxPage struct {
 	Handlers     *handlerTable
 	Stuck        deliveryTable
-	MoreStuck    bool // more deliveries are stuck than are shown
 	KeyQueues    []keyQueueRow
 	NextKeyQueue string
 }
@@ -71,19 +71,21 @@ func (m *monitor) loadOutbox(r *pageRequest) (loadedPage, error) {
 	if err != nil {
 		return loadedPage{}, err
 	}
-	data.Stuck.Rows, data.MoreStuck = r.newDeliveryRows(stuck.Items), stuck.Next != ""
+	data.Stuck.Rows = r.newDeliveryRows(stuck.Items)
 	err = m.readKeysWithWaitingDeliveries(r, &data)
 	return loadedPage{title: "Outbox", templateData: &data}, err
 }
 
 func (m *monitor) loadFailingDeliveries(r *pageRequest) (loadedPage, error) {
-	page, err := m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: rowsPerPage, Cursor: r.query.Get("after")})
-	if err != nil {
-		return loadedPage{}, err
+	listing := causeListing[outbox.Delivery]{
+		read: func(cursor string, limit int) ([]outbox.Delivery, string, error) {
+			return unpackDeliveryPage(m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: limit, Cursor: cursor}))
+		},
+		causeOf: causeOfDelivery, params: []string{"page", "failing"},
 	}
-	data := &deliveriesPage{Table: deliveryTable{Rows: r.newDeliveryRows(page.Items)}}
-	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return pageURL("failing", "after", after) })
-	return loadedPage{title: "Failing deliveries", templateData: data}, nil
+	items, summary, pager, err := listing.load(r)
+	table := deliveryTable{r.newDeliveryRows(items), m.bulkButtons(bulkButton{"retry deliveries", "Retry", false})}
+	return loadedPage{title: "Failing deliveries", templateData: &deliveriesPage{Causes: summary, Table: table, Pager: pager}}, err
 }
 
 func (m *monitor) readKeysWithWaitingDeliveries(r *pageRequest, data *outboxPage) error {

@@ -1,68 +1,152 @@
 package monitor
 
 import (
+	"slices"
 	"time"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/outbox"
 )
 
 const (
-	rowsPerPreviewTable = 8  // maximum rows in a table that shares its page with other sections
-	rowsPerPage         = 50 // rows of a full listing
+	rowsPerOverviewTable = 5  // maximum rows in a table that links to its full listing
+	rowsPerPreviewTable  = 8  // maximum rows in a table that shares its page with other sections
+	rowsPerPage          = 50 // rows of a full listing
 )
 
 type overviewPage struct {
+	Findings      []finding // most urgent first; the first is the headline
 	Stats         mongostore.Stats
 	StatsComplete bool // false if Stats covers only the first maxDisplayedCount pending executions
 	Oldest        timeView
 	Overdue       bool // the oldest entry has been due for over a minute
-	Stuck         []stuckEntryRow
-	MoreStuck     bool // more executions are stuck than are shown
+	Retrying      int  // runs
+	Stuck         stuckTable
+	InProgress    inProgressPage
+	Paused        pausedTable
+	Finished      []executionRow
 	Statuses      []admin.NameCount
 
 	Handlers    *handlerTable // nil if the outbox is not configured or cannot be read
 	OutboxError *pageError    // set if the outbox cannot be read
 }
 
+// finding is something that needs an operator's attention.
+type finding struct{ Text, URL string }
+
+// addFinding adds a finding such as "3 runs are retrying", unless count is 0.
+func (p *overviewPage) addFinding(count int, one, many, url string) {
+	switch {
+	case count == 1:
+		p.Findings = append(p.Findings, finding{"1 " + one, url})
+	case count > maxDisplayedCount:
+		p.Findings = append(p.Findings, finding{"More than 1,000 " + many, url})
+	case count > 0:
+		p.Findings = append(p.Findings, finding{formatCount(count) + " " + many, url})
+	}
+}
+
 // loadOverview loads the summary of the execution store and the outbox. If only the outbox cannot be read,
 // the executions are still shown.
 func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
-	v, data := loadedPage{title: "Overview"}, &overviewPage{}
+	data := &overviewPage{}
+	v := loadedPage{title: "Overview", templateData: data}
 	if m.executionStore != nil {
-		if err := m.readExecutionSummary(r, data); err != nil {
+		if err := m.requireExecutionStoreReady(r.ctx); err != nil {
 			return v, err
+		}
+		for _, read := range []func(*pageRequest, *overviewPage) error{m.readStuckSummary, m.readExecutionCounts, m.readExecutionActivity} {
+			if err := read(r, data); err != nil {
+				return v, err
+			}
 		}
 	}
 	if m.outboxStore != nil {
-		err := m.requireOutboxStoreReady(r.ctx)
-		if err == nil {
-			data.Handlers, err = m.readHandlerTable(r, "", rowsPerPreviewTable)
-		}
-		if err != nil {
+		if err := m.readOutboxSummary(r, data); err != nil {
 			data.OutboxError = toPageError(err)
 			v.httpStatus = data.OutboxError.Code
 		}
 	}
-	v.templateData = data
 	return v, nil
 }
 
-func (m *monitor) readExecutionSummary(r *pageRequest, data *overviewPage) error {
-	err := m.requireExecutionStoreReady(r.ctx)
+func isOverdue(due timeView) bool {
+	return due.IsSet() && due.requestTime.Sub(due.shownTime) > time.Minute
+}
+
+// countWithRest returns the number of items on a page, plus 1 if there is a next page.
+func countWithRest[T any](items []T, next string) int { return len(items) + min(len(next), 1) }
+
+func firstOverviewRows[T any](items []T) []T { return items[:min(len(items), rowsPerOverviewTable)] }
+
+func (m *monitor) readStuckSummary(r *pageRequest, data *overviewPage) error {
+	stuck, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: maxDisplayedCount})
 	if err != nil {
 		return err
 	}
+	data.Stuck.Rows = m.newStuckRows(r, firstOverviewRows(stuck.Items))
+	data.addFinding(countWithRest(stuck.Items, stuck.Next), "execution is stuck", "executions are stuck", pageURL("stuck"))
+	return nil
+}
+
+func (m *monitor) readExecutionCounts(r *pageRequest, data *overviewPage) (err error) {
 	if data.Stats, data.StatsComplete, err = m.executionStore.FirstStats(r.ctx, maxDisplayedCount); err != nil {
 		return err
 	}
+	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, maxDisplayedCount+1); err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(data.Statuses, func(s admin.NameCount) bool { return s.Name == statusRetrying }); i >= 0 && m.runs != nil {
+		data.Retrying = data.Statuses[i].Count
+		data.addFinding(data.Retrying, "run is retrying", "runs are retrying", pageURL("executions", "status", statusRetrying))
+	}
 	data.Oldest = r.newTimeView(data.Stats.OldestDue)
-	data.Overdue = data.Oldest.IsSet() && r.now.Sub(data.Stats.OldestDue) > time.Minute
-	stuck, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: rowsPerPreviewTable})
+	if data.Overdue = isOverdue(data.Oldest); data.Overdue {
+		data.Findings = append(data.Findings, finding{Text: "Work is overdue"})
+	}
+	data.addFinding(int(data.Stats.Dead), "execution has dead letters", "executions have dead letters", pageURL("dead"))
+	return nil
+}
+
+// readExecutionActivity also raises the counts of leased and paused executions, which need not be among those
+// that Stats covers.
+func (m *monitor) readExecutionActivity(r *pageRequest, data *overviewPage) error {
+	leased, _, err := m.executionStore.InProgress(r.ctx, maxDisplayedCount)
 	if err != nil {
 		return err
 	}
-	data.Stuck, data.MoreStuck = r.newStuckRows(stuck.Items), stuck.Next != ""
-	data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, maxDisplayedCount+1)
-	return err
+	data.InProgress.Executions = m.newLeasedRows(r, firstOverviewRows(leased))
+	data.Stats.Leased = max(data.Stats.Leased, int64(len(leased)))
+	paused, err := m.executionStore.Paused(r.ctx, maxPausedRows)
+	if err != nil {
+		return err
+	}
+	data.Stats.Paused = max(data.Stats.Paused, int64(len(paused)))
+	data.Paused = pausedTable{Rows: r.newExecutionRows(firstOverviewRows(paused), executionFilter{}), More: len(paused) == maxPausedRows}
+	finished, err := m.executionStore.RecentlyFinished(r.ctx, "", rowsPerOverviewTable)
+	if err != nil {
+		return err
+	}
+	data.Finished = r.newExecutionRows(finished.Items, executionFilter{})
+	return nil
+}
+
+func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err error) {
+	if err := m.readDeliveriesInProgress(r, &data.InProgress, rowsPerOverviewTable); err != nil {
+		return err
+	}
+	failing, err := m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: maxDisplayedCount})
+	if err != nil {
+		return err
+	}
+	if data.Handlers, err = m.readHandlerTable(r, "", rowsPerPreviewTable); err != nil {
+		return err
+	}
+	data.addFinding(countWithRest(failing.Items, failing.Next), "delivery is failing", "deliveries are failing", pageURL("failing"))
+	if slices.ContainsFunc(data.Handlers.Rows, func(h handlerRow) bool { return isOverdue(h.Oldest) }) {
+		data.Findings = append(data.Findings, finding{"Deliveries are overdue", pageURL("outbox")})
+	}
+	data.addFinding(data.Handlers.Dead, "delivery is dead-lettered", "deliveries are dead-lettered", pageURL("deliveries", "status", "dead"))
+	return nil
 }

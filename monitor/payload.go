@@ -51,14 +51,8 @@ type payloadView struct {
 // newPayloadView formats p and truncates the text to maxBytes. HTML escaping is left to the template.
 func (m *monitor) newPayloadView(p Payload, maxBytes int) payloadView {
 	text := m.formatPayload(p)
-	if len(text) <= maxBytes {
-		return payloadView{Text: text}
-	}
-	end := maxBytes
-	for end > 0 && !utf8.RuneStart(text[end]) {
-		end--
-	}
-	return payloadView{text[:end], len(text) - end}
+	shown := truncateBytes(text, maxBytes)
+	return payloadView{shown, len(text) - len(shown)}
 }
 
 // formatPayload returns the text for p, using Options.Payload if it is set. If Options.Payload panics, the

@@ -15,11 +15,13 @@ var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"link": pageURL, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
+	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
 }).ParseFS(embeddedFiles, "pages/*.html"))
 
 // layoutData is the value passed to every page template. Its Data field is specific to the page, and the
 // other fields are common to all pages.
 type layoutData struct {
+	permissions
 	Title      string
 	Tabs       []navTab
 	Now        timeView
@@ -27,8 +29,9 @@ type layoutData struct {
 	Executions bool   // Executions and Outbox report which stores are configured
 	Outbox     bool
 	Runs       bool // the executions are runs of package flow
-	Actions    bool
-	Notice     string // message that confirms the action just performed, such as a requeue
+	Database   string
+	Notice     notice
+	Refresh    autoRefresh
 	Data       any
 }
 
@@ -40,7 +43,11 @@ type navTab struct {
 func (m *monitor) navTabs(current string) []navTab {
 	tabs := []navTab{{Page: "overview", Name: "Overview"}}
 	if m.executionStore != nil {
-		tabs = append(tabs, navTab{Page: "executions", Name: "Executions"}, navTab{Page: "stuck", Name: "Stuck"}, navTab{Page: "dead", Name: "Dead letters"})
+		tabs = append(tabs, navTab{Page: "executions", Name: "Executions"})
+	}
+	tabs = append(tabs, navTab{Page: "running", Name: "In progress"})
+	if m.executionStore != nil {
+		tabs = append(tabs, navTab{Page: "stuck", Name: "Stuck"}, navTab{Page: "dead", Name: "Dead letters"})
 	}
 	if m.outboxStore != nil {
 		tabs = append(tabs, navTab{Page: "outbox", Name: "Outbox"})
@@ -69,8 +76,8 @@ func setResponseHeaders(w http.ResponseWriter, contentType string) {
 func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string, page loadedPage) {
 	var body bytes.Buffer
 	err := templates.ExecuteTemplate(&body, cmp.Or(page.templateName, name)+".html", layoutData{
-		Title: page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: m.actionConfirmationText(r.query.Get("done")),
-		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Runs: m.runs != nil, Actions: m.opts.Actions, Data: page.templateData,
+		Title: page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: m.noticeFor(r.query.Get("done")),
+		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Runs: m.runs != nil, permissions: m.permissions(), Database: m.databaseName(), Refresh: r.refresh, Data: page.templateData,
 	})
 	if err != nil {
 		http.Error(w, "Cannot render the page: "+err.Error(), http.StatusInternalServerError)

@@ -37,6 +37,9 @@ func openRunQueue(store *admin.Executions) *runQueue {
 	return q
 }
 
+// statusRetrying is the status of a run that has a failing step or a bug.
+const statusRetrying = "RETRYING"
+
 // runPage is the page of an execution that is a run.
 type runPage struct {
 	*executionPage
@@ -60,6 +63,7 @@ type pendingCallRow struct {
 	Error        string
 	Attempts     int
 	Since, Until timeView
+	IsPaused     bool // the run is paused, so nothing happens at Until
 }
 
 type unreadSignalRow struct {
@@ -84,7 +88,7 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	data := &runPage{
 		executionPage: execution, Snapshot: s, ParentIsHere: s.Parent.Queue == m.runs.name, UnreadSignals: d.UnreadSignals, HidesValues: m.runs.hasCustomCodec,
 		Input: m.newRunValueView(execution, Input, s.Input.bytes()), Result: m.newRunValueView(execution, Step, s.Result.bytes()),
-		CanResume: len(execution.Dead) > 0 || execution.Summary.Status == "RETRYING" || len(s.FailedSteps) > 0, SignalKey: rand.Text(),
+		CanResume: hasFailedWork(execution.Inspection), SignalKey: rand.Text(),
 	}
 	data.setPendingCalls(r, d.Pending)
 	if data.Chart, err = m.newStepChart(r, execution, d); err != nil {
@@ -132,7 +136,7 @@ func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending) {
 }
 
 func (p *executionPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCallRow {
-	return pendingCallRow{p.parseCallName(call.Name), call.Error, call.Attempts, r.newTimeView(call.Since), r.newTimeView(call.Until)}
+	return pendingCallRow{p.parseCallName(call.Name), call.Error, call.Attempts, r.newTimeView(call.Since), r.newTimeView(call.Until), p.Paused.IsSet()}
 }
 
 // callName is a parsed flow.Checkpoint.Name.

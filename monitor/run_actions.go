@@ -1,38 +1,61 @@
 package monitor
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 )
 
-// runConfirmations maps the summary of an action on a run to its confirmation message.
-var runConfirmations = map[string]string{
-	"signalled": "The signal was sent.",
-	"cancelled": "The run was asked to cancel. It may still run steps to undo its effects.",
-	"resumed":   "If the run had failed or dead-lettered work, it is due again.",
-}
-
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
-	return "signalled", m.controlRun(r, selected, func(id string) error {
-		name, payload, formKey := unescapeFilterValue(r.form.Get("name")), r.form.Get("payload"), r.form.Get("key")
+	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
+		typedName, payload, formKey := r.form.Get("name"), strings.TrimFunc(r.form.Get("payload"), isSpaceOrInvisible), r.form.Get("key")
 		if formKey == "" {
-			return &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed. The form has no deduplication key."}
+			return "", invalidFormError("The form has no deduplication key.")
 		}
 		if err := validateJSON(payload); err != nil {
 			text := `Nothing was changed. The payload must be one JSON value, such as {"approved": true}, "text" or null.`
-			return &pageError{Code: http.StatusBadRequest, Title: "Invalid JSON", Text: text, Detail: err.Error()}
+			return "", &pageError{Code: http.StatusBadRequest, Title: "Invalid JSON", Text: text, Detail: err.Error()}
+		}
+		name, err := resolveSignalName(typedName, parseRunSnapshot(run.Data).awaitedSignals())
+		if err != nil {
+			return "", err
 		}
 		// A form that was edited before it is submitted again is another signal.
-		key := fmt.Sprintf("monitor %x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", formKey, name, payload)))
-		return m.runs.engine.Signal(r.ctx, id, name, json.RawMessage(payload), key)
+		key := fmt.Sprintf("monitor %x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", formKey, typedName, payload)))
+		return "signalled", m.runs.engine.Signal(r.ctx, run.Summary.ID, name, json.RawMessage(payload), key)
 	})
+}
+
+// resolveSignalName returns the signal that an operator means, given those that the run waits for. Any other
+// name is sent as typed, because the run may wait for it later.
+func resolveSignalName(typed string, awaited []string) (string, error) {
+	readings := append([]string{typed}, readingsOf(typed)...)
+	for _, name := range readings {
+		if slices.Contains(awaited, name) {
+			return name, nil
+		}
+	}
+	if name := findIgnoringCase(awaited, typed); name != "" {
+		return "", invalidFormError(fmt.Sprintf("Signal names are case-sensitive, and the run waits for “%s”.", escapeAndTruncateLine(name)))
+	}
+	return unquote(strings.TrimFunc(typed, isSpaceOrInvisible)), nil
+}
+
+// signalFieldValue returns a signal's name as the form offers it. A text field cannot hold line breaks.
+func signalFieldValue(name string) string {
+	if strings.ContainsAny(name, "\r\n") {
+		return escapeFilterValue(name)
+	}
+	return name
 }
 
 func validateJSON(text string) error {
@@ -43,33 +66,96 @@ func validateJSON(text string) error {
 }
 
 func (m *monitor) cancelRun(r *pageRequest, selected []string) (string, error) {
-	return "cancelled", m.controlRun(r, selected, func(id string) error { return m.runs.engine.Cancel(r.ctx, id) })
+	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
+		err := m.runs.engine.Cancel(r.ctx, run.Summary.ID)
+		if parseRunSnapshot(run.Data).Cancel {
+			return "already asked", err
+		}
+		return "cancelled", err
+	})
 }
 
 func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
-	return "resumed", m.controlRun(r, selected, func(id string) error { return m.runs.engine.Resume(r.ctx, id) })
+	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
+		if !hasFailedWork(run) && !isFinished(run) { // for a finished run, Resume explains why it cannot be reopened
+			return "nothing failed", nil
+		}
+		return "resumed", m.runs.engine.Resume(r.ctx, run.Summary.ID)
+	})
 }
 
-// controlRun calls act with the ID of the selected run, and explains the errors of package flow.
-func (m *monitor) controlRun(r *pageRequest, selected []string, act func(id string) error) error {
-	switch {
-	case m.runs == nil:
-		return &pageError{Code: http.StatusNotFound, Title: "No runs", Text: "Nothing was changed. The application did not pass the store of a flow.Engine to monitor.New."}
-	case len(selected) != 1:
-		return &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed. The form must name exactly one run."}
+// hasFailedWork reports whether Engine.Resume has anything to retry.
+func hasFailedWork(run *mongostore.Inspection) bool {
+	return len(run.Dead) > 0 || run.Summary.Status == statusRetrying || len(parseRunSnapshot(run.Data).FailedSteps) > 0
+}
+
+func isFinished(e *mongostore.Inspection) bool { return !e.Summary.FinishedAt.IsZero() }
+
+func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirmationPage, error) {
+	id, err := m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
+		if isFinished(run) {
+			return "", fmt.Errorf("%w: %q is %s", flow.ErrFinished, run.Summary.ID, run.Summary.Status)
+		}
+		return run.Summary.ID, nil
+	})
+	return &confirmationPage{
+		Question: "Terminate “" + escapeAndTruncateLine(id) + "”?", Button: "Terminate", AsksForReason: true, Selected: selected,
+		Consequence: "The run fails at once, without undoing its effects, and cannot be resumed. Its children keep running. To let the run undo its effects, cancel it instead.",
+	}, err
+}
+
+func (m *monitor) terminateRun(r *pageRequest, selected []string) (string, error) {
+	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
+		reason := "terminated by an operator"
+		if typed := strings.TrimFunc(r.form.Get("reason"), isSpaceOrInvisible); typed != "" {
+			reason += ": " + typed
+		}
+		return "terminated", m.runs.engine.Terminate(r.ctx, run.Summary.ID, reason)
+	})
+}
+
+// checkNoRunIsStranded returns an error if a run would wait forever without the dead letters of run. An
+// unfinished run has no other entry that wakes it, and the entry of a finished run notifies its parent.
+func (m *monitor) checkNoRunIsStranded(ctx context.Context, run *mongostore.Inspection) error {
+	waiting := run
+	if isFinished(run) && run.Summary.ParentID != "" && parseRunSnapshot(run.Data).Parent.Queue == m.runs.name {
+		parent, err := m.executionStore.Inspect(ctx, run.Summary.ParentID)
+		if errors.Is(err, mongostore.ErrNotFound) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		waiting = parent
 	}
-	if err := errors.Join(m.runs.err, m.requireExecutionStoreReady(r.ctx)); err != nil {
-		return err
+	if isFinished(waiting) {
+		return nil
 	}
-	switch err := act(unescapeFilterValue(selected[0])); {
+	text := fmt.Sprintf("Nothing was changed. Without the dead letter, the run “%s” would wait forever. Requeue the dead letter, or terminate that run.", escapeAndTruncateLine(waiting.Summary.ID))
+	return &pageError{Code: http.StatusConflict, Title: "A run needs this dead letter", Text: text}
+}
+
+// controlRun calls act with the selected run, and explains the errors of package flow.
+func (m *monitor) controlRun(r *pageRequest, selected []string, act func(run *mongostore.Inspection) (string, error)) (string, error) {
+	if len(selected) != 1 {
+		return "", invalidFormError("The form must name exactly one run.")
+	}
+	run, err := m.executionStore.Inspect(r.ctx, unescapeFilterValue(selected[0]))
+	if err != nil {
+		return "", err
+	}
+	if run.Summary.Err != nil {
+		return "", run.Summary.Err
+	}
+	switch result, err := act(run); {
 	case errors.Is(err, flow.ErrFinished):
-		return &pageError{Code: http.StatusConflict, Title: "Run has finished", Text: "Nothing was changed.", Detail: err.Error()}
+		return "", &pageError{Code: http.StatusConflict, Title: "Run has finished", Text: "Nothing was changed.", Detail: err.Error()}
 	case errors.Is(err, flow.ErrTooManySignals):
 		text := "Nothing was changed. A run holds at most 1,000 unread signals, or 1 MiB of them. Send the signal again after the run has read some."
-		return &pageError{Code: http.StatusConflict, Title: "Too many unread signals", Text: text, Detail: err.Error()}
+		return "", &pageError{Code: http.StatusConflict, Title: "Too many unread signals", Text: text, Detail: err.Error()}
 	case errors.Is(err, mongostore.ErrInvalid):
-		return &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed.", Detail: err.Error()}
+		return "", &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed.", Detail: err.Error()}
 	default:
-		return err
+		return result, err
 	}
 }

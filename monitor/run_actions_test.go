@@ -106,6 +106,7 @@ func TestCancelRun(t *testing.T) {
 	runs.Start(t, "r", nil, waitForGo)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
 	require.Regexp(t, "The run was asked to cancel.*Ready to run.*has been asked to cancel", pressButton(t, pages, "r", "cancel run"))
+	require.Contains(t, submit(t, pages, runURL("r"), url.Values{"do": {"cancel run"}, "entry": {"r"}}), "Nothing was changed.")
 	runs.Drain(t)
 	require.Regexp(t, "CANCELLED.*signal go cancelled", visibleText(t, pages, runURL("r")))
 }
@@ -143,7 +144,7 @@ func TestResumeFromAStalePageClaimsNoWork(t *testing.T) {
 	runs.Start(t, "r", nil, waitForGo)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
 	reply := post(t, pages, runURL("r"), url.Values{"do": {"resume run"}, "entry": {"r"}})
-	require.Regexp(t, "If the run had failed or dead-lettered work.*WAITING", visibleText(t, pages, "/"+reply.Header.Get("Location")))
+	require.Regexp(t, "Nothing was changed. The run has no failed or dead-lettered work.*WAITING", visibleText(t, pages, "/"+reply.Header.Get("Location")))
 }
 
 func TestRunIsResumableAfterItsEntryIsDeadLettered(t *testing.T) {
@@ -165,9 +166,8 @@ func TestRunIsResumableAfterItsEntryIsDeadLettered(t *testing.T) {
 		require.Len(t, leases, 1)
 		require.NoError(t, store.Retry(t.Context(), leases[0], time.Minute, errors.New("disk full")))
 		require.Regexp(t, "cannot continue the run.*disk full", visibleText(t, pages, runURL(id)))
-		key := formValues(monitortest.Get(t, pages, runURL(id)).Body, "entry")[0]
-		require.Equal(t, http.StatusSeeOther, post(t, pages, runURL(id), url.Values{"do": {"give up"}, "entry": {key}}).Code)
-		require.Regexp(t, "Dead-lettered.*given up by an operator", visibleText(t, pages, runURL(id)))
+		form := formOfButton(t, monitortest.Get(t, pages, runURL(id)).Body, "Move to dead letters")
+		require.Regexp(t, "Dead-lettered.*given up by an operator: disk full", submit(t, pages, runURL(id), form))
 		pressButton(t, pages, id, "resume run")
 		runs.Drain(t)
 		require.Equal(t, "DONE", runs.Describe(t, id).Summary.Status, id)

@@ -14,11 +14,28 @@ type runSnapshot struct {
 		Name    string   `json:"name"`
 		Payload runValue `json:"payload"`
 	} `json:"signals"`
-	Cancel      bool     `json:"cancel"`
-	FailedSteps []string `json:"failed_steps"` // the steps that Resume would retry
+	Calls       map[string]runCallState `json:"calls"`
+	Cancel      bool                    `json:"cancel"`
+	FailedSteps []string                `json:"failed_steps"` // the steps that Resume would retry
 	Parent      struct {
 		Queue string `json:"queue"`
 	} `json:"parent"`
+}
+
+// runCallState is the state of a call that has no checkpoint yet.
+type runCallState struct {
+	Signal  string `json:"signal"`
+	Pending bool   `json:"pending"`
+}
+
+// awaitedSignals returns the names of the signals that the run waits for.
+func (s runSnapshot) awaitedSignals() (names []string) {
+	for _, call := range s.Calls {
+		if call.Pending {
+			names = append(names, call.Signal)
+		}
+	}
+	return sortedSet(names)
 }
 
 // parseRunSnapshot leaves out the fields that it cannot decode. Describe reports them.

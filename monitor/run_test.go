@@ -49,7 +49,7 @@ func TestRunPage(t *testing.T) {
 	text := visibleText(t, pages, runURL("order-1042"))
 	for _, want := range []string{
 		"step send receipt: 3 attempts, first tried 11 min ago. The next attempt is in 4 min. POST https://mail.example",
-		"signal shipped: began 11 min ago, times out in 2 days.",
+		"signal shipped: began 11 min ago, times out in 2 days 23 h.",
 		`step validate done 5 ms child fraud-1042 done 640 ms value "low risk" step apply coupon failed 180 ms coupon "SPRING" has expired signal amended timed out 48 h step charge`,
 		"step send receipt retrying, 3 attempts 11 min", `Unread signals: 1 notepayload "fragile"`, `Input { "cents": 2240,`, `"input": { "cents": 2240,`,
 	} {
@@ -197,7 +197,7 @@ func TestRunPageReadsOnlyItsOwnCheckpoints(t *testing.T) {
 	sent.Reset()
 	visibleText(t, pages, runURL("order-1042"))
 	commands := sent.Commands()
-	require.Len(t, commands, 4)
+	require.Len(t, commands, 6) // two of them search the children and grandchildren
 	for _, c := range commands {
 		cost := mongotest.Explain(t, runs.Client.Database(runs.Database), c.Body)
 		require.False(t, cost.CollectionScan(), c.Body)
@@ -212,7 +212,7 @@ func TestDamagedRunKeepsAPage(t *testing.T) {
 		return nil, errors.Join(runs.Step(c, "charge", 0, nil, nil), flow.Sleep(c, "nap", time.Hour))
 	})
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
-	require.Contains(t, visibleText(t, pages, runURL("r")), "sleep nap: began just now, ends in 60 min.")
+	require.Contains(t, visibleText(t, pages, runURL("r")), "sleep nap: began just now, ends in 1 h.")
 	_, err := runs.Client.Database(runs.Database).Collection("flow_checkpoints").UpdateMany(t.Context(), bson.M{}, bson.M{"$set": bson.M{"kind": "odd"}})
 	require.NoError(t, err)
 	require.Regexp(t, `Damaged document.* unknown kind "odd"`, visibleText(t, pages, runURL("r")))

@@ -61,7 +61,7 @@ func TestHighLatencyServer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for a slow server")
 	s := monitortest.NewShop(t)
-	for i := range 12 { // the overview needs two commands for each status
+	for i := range 6 { // the overview needs a dozen commands, and two for each status
 		s.Commit(t, &monitortest.Order{Header: mongostore.Header{ID: fmt.Sprint("o-", i), Status: fmt.Sprint("S", i)}}, mongostore.Changes{})
 	}
 	s.Commit(t, &monitortest.Order{Header: mongostore.Header{ID: "o"}}, mongostore.Changes{Emits: make([]mongostore.Emit, 3)})

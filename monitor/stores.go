@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -16,16 +17,46 @@ const maxDisplayedCount = 1000
 
 func (m *monitor) requireExecutionStoreReady(ctx context.Context) error {
 	if m.executionStore == nil {
-		return &pageError{Code: http.StatusNotFound, Title: "No execution store", Text: "The application passed no execution store to monitor.New."}
+		return &pageError{Code: http.StatusNotFound, Title: "No execution store", Text: "This monitor shows only the outbox. An application passes the execution store to monitor.New."}
 	}
-	return requireIndexesExist(ctx, m.executionStore, &m.executionIndexesExist, "Store.Setup of package mongostore")
+	setup := "“mongostore setup”, or call Store.Setup of package mongostore"
+	if m.runs != nil {
+		setup = "“mongostore setup -flow” for this queue, or call Engine.Setup of package flow"
+	}
+	return requireIndexesExist(ctx, m.executionStore, &m.executionIndexesExist, setup)
 }
 
 func (m *monitor) requireOutboxStoreReady(ctx context.Context) error {
 	if m.outboxStore == nil {
-		return &pageError{Code: http.StatusNotFound, Title: "No outbox store", Text: "The application did not set Options.Outbox."}
+		return &pageError{Code: http.StatusNotFound, Title: "No outbox store", Text: "This monitor shows no outbox. An application adds one with Options.Outbox."}
 	}
-	return requireIndexesExist(ctx, m.outboxStore, &m.outboxIndexesExist, "Store.Setup of package outbox")
+	return requireIndexesExist(ctx, m.outboxStore, &m.outboxIndexesExist, "“mongostore setup -outbox”, or call Store.Setup of package outbox")
+}
+
+func (m *monitor) requireRunsReady(ctx context.Context) error {
+	switch {
+	case m.runs == nil:
+		return &pageError{Code: http.StatusNotFound, Title: "No runs", Text: "Nothing was changed. This monitor does not show the store of a flow.Engine."}
+	case m.runs.err != nil:
+		return m.runs.err
+	}
+	return m.requireExecutionStoreReady(ctx)
+}
+
+// databaseName names the data that the pages show, so that operators can tell their monitors apart.
+func (m *monitor) databaseName() string {
+	var names []string
+	if m.executionStore != nil {
+		names = append(names, m.executionStore.Database().Name())
+	}
+	if m.outboxStore != nil {
+		names = append(names, m.outboxStore.Database().Name())
+	}
+	names = slices.Compact(names)
+	if m.runs != nil && m.runs.name != "" {
+		names = append(names, "queue "+m.runs.name)
+	}
+	return strings.Join(names, ", ")
 }
 
 func (m *monitor) requireAnyStoreConfigured(ctx context.Context) error {
@@ -38,13 +69,13 @@ func (m *monitor) requireAnyStoreConfigured(ctx context.Context) error {
 // requireIndexesExist returns an error page if the store lacks indexes, because queries would then scan whole
 // collections. After a successful check it sets indexesExist and does not check again. If the server does not
 // respond, it returns nil and leaves the page's own queries to report the outage.
-func requireIndexesExist(ctx context.Context, store admin.Queries, indexesExist *atomic.Bool, setupFuncName string) error {
+func requireIndexesExist(ctx context.Context, store admin.Queries, indexesExist *atomic.Bool, setup string) error {
 	if indexesExist.Load() {
 		return nil
 	}
 	missing := store.MissingIndexes(ctx)
 	if len(missing) > 0 {
-		text := fmt.Sprintf("The database has no index %s. To avoid collection scans, the pages are disabled until the application calls %s.", strings.Join(missing, ", "), setupFuncName)
+		text := fmt.Sprintf("The database has no index %s. To avoid collection scans, the pages are disabled until it is set up. Run %s.", strings.Join(missing, ", "), setup)
 		return &pageError{Code: http.StatusServiceUnavailable, Title: "Not set up", Text: text}
 	}
 	indexesExist.Store(missing != nil)

@@ -3,41 +3,66 @@ package monitor
 import "github.com/execstore/mongostore"
 
 type stuckPage struct {
-	Rows  []stuckEntryRow
-	Pager paginationLinks
+	Causes *causeSummary
+	Table  stuckTable
+	Pager  paginationLinks
+}
+
+// stuckTable is a table of stuck executions. Its rows can be selected if it has buttons.
+type stuckTable struct {
+	Rows    []stuckEntryRow
+	Buttons []bulkButton
 }
 
 type stuckEntryRow struct {
 	entryView
 	Error       string // the handler's last error; empty if the entry is stuck because of a crash or a slow handler
+	Cause       string // Error, or the reason why there is none
 	Attempts    int
 	Since, Next timeView
-	InProgress  bool     // a relay currently holds the lease
+	InProgress  bool // a relay currently holds the lease
+	IsPaused    bool
 	Running     timeView // when the current attempt started; set only if it is long-running
 	EntryGone   bool     // the event, spawn or timer was deleted while its handler runs, so only the execution ID is known
 }
 
 func (m *monitor) loadStuckExecutions(r *pageRequest) (loadedPage, error) {
-	page, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: rowsPerPage, Cursor: r.query.Get("after")})
-	if err != nil {
-		return loadedPage{}, err
+	listing := causeListing[mongostore.Stuck]{
+		read: func(cursor string, limit int) ([]mongostore.Stuck, string, error) {
+			page, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: limit, Cursor: cursor})
+			if err != nil {
+				return nil, "", err
+			}
+			return page.Items, page.Next, nil
+		},
+		causeOf: causeOfStuck, params: []string{"page", "stuck"},
 	}
-	data := &stuckPage{Rows: r.newStuckRows(page.Items)}
-	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return pageURL("stuck", "after", after) })
-	return loadedPage{title: "Stuck", templateData: data}, nil
+	items, summary, pager, err := listing.load(r)
+	table := stuckTable{m.newStuckRows(r, items), m.bulkButtons(bulkButton{"retry", "Retry", false})}
+	return loadedPage{title: "Stuck", templateData: &stuckPage{summary, table, pager}}, err
 }
 
-func (r *pageRequest) newStuckRows(items []mongostore.Stuck) (rows []stuckEntryRow) {
+func causeOfStuck(s mongostore.Stuck) string {
+	switch {
+	case s.LastError != "":
+		return s.LastError
+	case !s.RunningSince.IsZero() && s.Attempts == 1:
+		return causeHung
+	}
+	return causeCrashed
+}
+
+func (m *monitor) newStuckRows(r *pageRequest, items []mongostore.Stuck) (rows []stuckEntryRow) {
 	for _, s := range items {
-		rows = append(rows, r.newStuckRow(&s))
+		rows = append(rows, m.newStuckRow(r, &s))
 	}
 	return rows
 }
 
-func (r *pageRequest) newStuckRow(s *mongostore.Stuck) stuckEntryRow {
+func (m *monitor) newStuckRow(r *pageRequest, s *mongostore.Stuck) stuckEntryRow {
 	return stuckEntryRow{
-		entryView: r.newEntryView(s.Entry), Error: s.LastError, Attempts: s.Attempts,
+		entryView: m.newEntryView(r, s.Entry), Error: s.LastError, Cause: causeOfStuck(*s), Attempts: s.Attempts,
 		Since: r.newTimeView(s.Since), Next: r.newTimeView(s.RetryAt), InProgress: s.LeasedUntil.After(r.now),
-		Running: r.newTimeView(s.RunningSince), EntryGone: s.EntryGone,
+		IsPaused: !s.PausedAt.IsZero(), Running: r.newTimeView(s.RunningSince), EntryGone: s.EntryGone,
 	}
 }

@@ -15,29 +15,27 @@ import (
 // timelineStep is the template data for one step of an execution's history. A step is a document whose fields
 // the application chooses.
 type timelineStep struct {
-	At     timeView // unset if the step has no recognizable timestamp
+	At     timeView // when the step was committed, or else the step's own timestamp; unset if neither is known
 	Index  string
-	Fields []timelineStepField
+	Fields []namedValue
 	// Nested holds the step's fields whose values are documents or arrays. If Options.Payload is set, Nested
 	// holds all fields instead, so that Options.Payload can redact any of them.
 	Nested payloadView
 }
 
-type timelineStepField struct{ Name, Value string }
+type namedValue struct{ Name, Value string }
 
 // timelineSteps returns the latest steps of an execution's history, newest first, and how many it omitted.
 func (m *monitor) timelineSteps(r *pageRequest, inspection *mongostore.Inspection) (steps []timelineStep, more int) {
-	trace := slices.Clone(inspection.Trace)
-	slices.Reverse(trace)
-	shown := trace[:min(len(trace), rowsPerPage)]
-	for _, raw := range shown {
-		steps = append(steps, m.newTimelineStep(r, inspection, raw))
+	more = max(len(inspection.Trace)-rowsPerPage, 0)
+	for i := len(inspection.Trace) - 1; i >= more; i-- {
+		steps = append(steps, m.newTimelineStep(r, inspection, inspection.Trace[i], inspection.TraceTimes[i]))
 	}
-	return steps, len(trace) - len(shown)
+	return steps, more
 }
 
-func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspection, raw bson.Raw) timelineStep {
-	var s timelineStep
+func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspection, raw bson.Raw, committed time.Time) timelineStep {
+	s := timelineStep{At: r.newTimeView(committed)}
 	var nested bson.D
 	elements, _ := raw.Elements() // malformed elements are not shown
 	for _, e := range elements {
@@ -47,11 +45,14 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 			s.Index = formatScalar(value)
 		case !at.IsZero() && !s.At.IsSet():
 			s.At = r.newTimeView(at)
+		case !at.IsZero() && at.Sub(committed).Abs() < time.Second: // it would only repeat the time of the commit
+		case !at.IsZero():
+			s.Fields = append(s.Fields, namedValue{name, r.newTimeView(at).Exact()})
 		case isEmptyValue(value):
 		case isDocumentOrArray(value):
 			nested = append(nested, bson.E{Key: name, Value: value})
 		default:
-			s.Fields = append(s.Fields, timelineStepField{escapeAndTruncateLine(name), escapeAndTruncateLine(formatScalar(value))})
+			s.Fields = append(s.Fields, namedValue{escapeAndTruncateLine(name), escapeAndTruncateLine(formatScalar(value))})
 		}
 	}
 	if m.opts.Payload != nil {

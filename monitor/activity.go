@@ -1,0 +1,96 @@
+package monitor
+
+import (
+	"github.com/execstore/mongostore/internal/admin"
+)
+
+const (
+	maxInProgressRows = 200 // leases change too fast for paging
+	maxPausedRows     = 500 // the most that the store finds
+)
+
+// inProgressPage lists the work that handlers hold, oldest first.
+type inProgressPage struct {
+	Executions     []leasedRow
+	MoreExecutions bool
+	Deliveries     []deliveryRow
+	MoreDeliveries bool
+	OutboxError    *pageError // set if the outbox cannot be read
+}
+
+type leasedRow struct {
+	ID, Definition string
+	Entry          *entryView // nil if the handler's entry is gone
+	Attempt        int
+	Since          timeView // unset if a relay of an earlier release holds the lease
+	IsPaused       bool
+}
+
+// loadInProgress shows the executions even if the outbox cannot be read.
+func (m *monitor) loadInProgress(r *pageRequest) (loadedPage, error) {
+	data := &inProgressPage{}
+	page := loadedPage{title: "In progress", templateData: data}
+	if m.executionStore != nil {
+		if err := m.requireExecutionStoreReady(r.ctx); err != nil {
+			return page, err
+		}
+		leased, complete, err := m.executionStore.InProgress(r.ctx, maxInProgressRows)
+		if err != nil {
+			return page, err
+		}
+		data.Executions, data.MoreExecutions = m.newLeasedRows(r, leased), !complete
+	}
+	if m.outboxStore != nil {
+		if err := m.readDeliveriesInProgress(r, data, maxInProgressRows); err != nil {
+			data.OutboxError = toPageError(err)
+			page.httpStatus = data.OutboxError.Code
+		}
+	}
+	return page, nil
+}
+
+func (m *monitor) readDeliveriesInProgress(r *pageRequest, data *inProgressPage, limit int) error {
+	if err := m.requireOutboxStoreReady(r.ctx); err != nil {
+		return err
+	}
+	claimed, complete, err := m.outboxStore.InProgress(r.ctx, limit)
+	data.Deliveries, data.MoreDeliveries = r.newDeliveryRows(claimed), !complete
+	return err
+}
+
+func (m *monitor) newLeasedRows(r *pageRequest, leased []admin.Leased) (rows []leasedRow) {
+	for _, l := range leased {
+		s := l.Summary
+		r.rememberDefinition(&s)
+		row := leasedRow{ID: s.ID, Definition: s.DefinitionID, Attempt: l.Attempt, Since: r.newTimeView(l.Since), IsPaused: !s.PausedAt.IsZero()}
+		if l.Entry != nil {
+			entry := m.newEntryView(r, l.Entry)
+			row.Entry = &entry
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+// pausedTable is a table of paused executions. Its rows can be selected if it has buttons.
+type pausedTable struct {
+	Rows    []executionRow
+	More    bool
+	Buttons []bulkButton
+}
+
+func (m *monitor) loadPaused(r *pageRequest) (loadedPage, error) {
+	paused, err := m.executionStore.Paused(r.ctx, maxPausedRows)
+	data := pausedTable{r.newExecutionRows(paused, executionFilter{}), len(paused) == maxPausedRows, m.bulkButtons(bulkButton{"resume", "Resume", false})}
+	return loadedPage{title: "Paused", templateData: data}, err
+}
+
+func (m *monitor) loadFinished(r *pageRequest) (loadedPage, error) {
+	page, err := m.executionStore.RecentlyFinished(r.ctx, r.query.Get("after"), rowsPerPage)
+	if err != nil {
+		return loadedPage{}, err
+	}
+	data := &executionsPage{Rows: r.newExecutionRows(page.Items, executionFilter{})}
+	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return pageURL("finished", "after", after) })
+	return loadedPage{title: "Recently finished", templateData: data}, nil
+}

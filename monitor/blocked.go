@@ -1,0 +1,46 @@
+package monitor
+
+import "github.com/execstore/mongostore"
+
+// blockedDescendants are the children, grandchildren and so on that may keep an execution waiting.
+type blockedDescendants struct {
+	Rows       []blockedRow
+	Incomplete bool // there are more, or the search did not reach every descendant
+}
+
+type blockedRow struct {
+	ID      string
+	Parent  string // empty for a child of the page's execution
+	Problem string // completes a sentence whose subject is the descendant
+	Error   string
+}
+
+func (m *monitor) readBlockedDescendants(r *pageRequest, id string) (b blockedDescendants, err error) {
+	found, complete, err := m.executionStore.BlockedDescendants(r.ctx, id, rowsPerOverviewTable)
+	for _, d := range found {
+		row := blockedRow{ID: d.Summary.ID}
+		if row.Problem, row.Error = describeBlockage(d); d.Summary.ParentID != id {
+			row.Parent = d.Summary.ParentID
+		}
+		b.Rows = append(b.Rows, row)
+	}
+	b.Incomplete = !complete
+	return b, err
+}
+
+func describeBlockage(d *mongostore.Inspection) (problem, cause string) {
+	switch {
+	case len(d.Dead) > 0:
+		problem, cause = "has a dead letter", d.Dead[0].Cause
+	case d.Stuck != nil:
+		problem, cause = "is stuck", causeOfStuck(*d.Stuck)
+	case d.Summary.Status == statusRetrying:
+		problem, cause = "is retrying", d.Summary.Outcome
+	default:
+		return "is paused", ""
+	}
+	if !d.Summary.PausedAt.IsZero() {
+		problem = "is paused and " + problem
+	}
+	return problem, cause
+}

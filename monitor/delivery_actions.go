@@ -1,0 +1,63 @@
+package monitor
+
+import (
+	"fmt"
+
+	"github.com/execstore/mongostore/outbox"
+)
+
+func (m *monitor) requeueDeliveries(r *pageRequest, selected []string) (string, error) {
+	n, err := m.outboxStore.Requeue(r.ctx, selectedIDs(selected)...)
+	return fmt.Sprintf("requeued %d", n), err
+}
+
+func (m *monitor) retryDeliveries(r *pageRequest, selected []string) (string, error) {
+	n, err := m.outboxStore.RetryNow(r.ctx, selectedIDs(selected)...)
+	return fmt.Sprintf("retried %d", n), err
+}
+
+func (m *monitor) interruptDeliveries(r *pageRequest, selected []string) (string, error) {
+	n, err := m.outboxStore.Interrupt(r.ctx, selectedIDs(selected)...)
+	return fmt.Sprintf("interrupted %d", n), err
+}
+
+func (m *monitor) discardDeliveries(r *pageRequest, selected []string) (string, error) {
+	n, err := m.outboxStore.Discard(r.ctx, selectedIDs(selected)...)
+	return fmt.Sprintf("discarded %d", n), err
+}
+
+func (m *monitor) describeDiscardDeliveries(r *pageRequest, selected []string) (*confirmationPage, error) {
+	var dead []outbox.Delivery
+	for _, id := range selectedIDs(selected) {
+		d, err := m.outboxStore.Delivery(r.ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		if d != nil && d.Status == "dead" {
+			d.Message.Payload = nil // the page does not show it, and it may be large
+			dead = append(dead, *d)
+		}
+	}
+	page := newDiscardConfirmation(len(dead))
+	page.Deliveries.Rows = r.newDeliveryRows(dead)
+	for _, d := range dead {
+		page.Selected = append(page.Selected, escapeFilterValue(d.ID))
+	}
+	return page, nil
+}
+
+func (m *monitor) deadLetterDeliveries(r *pageRequest, selected []string) (string, error) {
+	for _, id := range selectedIDs(selected) {
+		d, err := m.outboxStore.Delivery(r.ctx, id)
+		if err != nil {
+			return "", err
+		}
+		if d == nil {
+			d = &outbox.Delivery{ID: id} // Bury reports that it is not pending
+		}
+		if err := m.outboxStore.Bury(r.ctx, d, operatorCause(d.LastError)); err != nil {
+			return "", err
+		}
+	}
+	return fmt.Sprintf("gave up %d", len(selected)), nil
+}

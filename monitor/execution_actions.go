@@ -1,0 +1,229 @@
+package monitor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore"
+)
+
+func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, error) {
+	entries, err := decodeEntryFormKeys(selected)
+	if err != nil {
+		return "", err
+	}
+	n, err := m.executionStore.Requeue(r.ctx, entries...)
+	return fmt.Sprintf("requeued %d", n), err
+}
+
+func (m *monitor) deadLetterEntries(r *pageRequest, selected []string) (string, error) {
+	entries, err := decodeEntryFormKeys(selected)
+	if err != nil {
+		return "", err
+	}
+	count := 0
+	for _, e := range entries {
+		wasPending, err := m.deadLetterEntry(r.ctx, e)
+		if err != nil {
+			return "", err
+		}
+		if wasPending {
+			count++
+		}
+	}
+	return fmt.Sprintf("gave up %d", count), nil
+}
+
+// deadLetterEntry reads the execution first, because Bury neither keeps the handler's last error nor reports
+// whether the entry was pending.
+func (m *monitor) deadLetterEntry(ctx context.Context, e mongostore.Entry) (wasPending bool, err error) {
+	stored, err := m.executionStore.Inspect(ctx, executionIDOf(e))
+	if errors.Is(err, mongostore.ErrNotFound) {
+		return false, nil
+	}
+	if err != nil || !isPending(stored, e.EntryID()) {
+		return false, err
+	}
+	lastError := ""
+	if s := stored.Stuck; s != nil && s.Entry.EntryID() == e.EntryID() {
+		lastError, e = s.LastError, withAttempt(e, s.Attempts)
+	}
+	return true, m.executionStore.Bury(ctx, e, operatorCause(lastError))
+}
+
+func isPending(stored *mongostore.Inspection, entryID string) bool {
+	return containsEntry(stored.Outbox, entryID) || containsEntry(stored.Spawns, entryID) || containsEntry(stored.Timers, entryID)
+}
+
+func containsEntry[E mongostore.Entry](entries []E, entryID string) bool {
+	return slices.ContainsFunc(entries, func(e E) bool { return e.EntryID() == entryID })
+}
+
+// withAttempt sets the number of attempts that Bury stores.
+func withAttempt(e mongostore.Entry, attempt int) mongostore.Entry {
+	switch e := e.(type) {
+	case mongostore.OutboxEntry:
+		e.Attempt = attempt
+		return e
+	case mongostore.SpawnEntry:
+		e.Attempt = attempt
+		return e
+	case mongostore.Timer:
+		e.Attempt = attempt
+		return e
+	}
+	return e
+}
+
+// operatorCause returns the cause to store when an operator dead-letters an entry or a delivery.
+func operatorCause(lastError string) error {
+	const givenUp = "given up by an operator"
+	switch {
+	case lastError == "":
+		return errors.New(givenUp)
+	case strings.HasPrefix(lastError, givenUp): // a requeued delivery keeps its cause as its last error
+		return errors.New(lastError)
+	}
+	return errors.New(givenUp + ": " + lastError)
+}
+
+func (m *monitor) describeDiscardEntries(r *pageRequest, selected []string) (*confirmationPage, error) {
+	letters, err := m.readLettersToDiscard(r, selected)
+	if err != nil {
+		return nil, err
+	}
+	page := newDiscardConfirmation(len(letters))
+	if m.runs != nil && len(letters) > 0 {
+		page.Consequence += " If a run has a parent in another queue, that parent will not get the run's result."
+	}
+	page.DeadLetters.Rows = m.newDeadLetterTable(r, letters).Rows
+	for _, row := range page.DeadLetters.Rows {
+		page.Selected = append(page.Selected, row.Key)
+	}
+	return page, nil
+}
+
+func newDiscardConfirmation(count int) *confirmationPage {
+	if count == 0 {
+		return &confirmationPage{Question: "Nothing to discard", Consequence: countedNotices["discarded"].whyNone}
+	}
+	letters := pluralize(count, "dead letter", "dead letters")
+	return &confirmationPage{
+		Question: "Discard " + letters + "?", Button: "Discard " + letters,
+		Consequence: "A discarded dead letter is never delivered, and cannot be requeued.",
+	}
+}
+
+func (m *monitor) discardEntries(r *pageRequest, selected []string) (string, error) {
+	letters, err := m.readLettersToDiscard(r, selected)
+	if err != nil {
+		return "", err
+	}
+	var entries []mongostore.Entry
+	for _, l := range letters {
+		entries = append(entries, l.Entry)
+	}
+	n, err := m.executionStore.Discard(r.ctx, entries...)
+	return fmt.Sprintf("discarded %d", n), err
+}
+
+// readLettersToDiscard returns those of the selected entries that are dead letters. It fails if a run needs one.
+func (m *monitor) readLettersToDiscard(r *pageRequest, selected []string) (letters []mongostore.DeadLetter, err error) {
+	entries, err := decodeEntryFormKeys(selected)
+	if err != nil {
+		return nil, err
+	}
+	var executions []string
+	for _, e := range entries {
+		executions = append(executions, executionIDOf(e))
+	}
+	slices.Sort(executions)
+	for _, id := range slices.Compact(executions) {
+		stored, err := m.executionStore.Inspect(r.ctx, id)
+		if errors.Is(err, mongostore.ErrNotFound) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		chosen := slices.DeleteFunc(stored.Dead, func(l mongostore.DeadLetter) bool { return !containsEntry(entries, l.Entry.EntryID()) })
+		if m.runs != nil && len(chosen) > 0 {
+			if err := m.checkNoRunIsStranded(r.ctx, stored); err != nil {
+				return nil, err
+			}
+		}
+		letters = append(letters, chosen...)
+	}
+	return letters, nil
+}
+
+func (m *monitor) retryExecutions(r *pageRequest, selected []string) (string, error) {
+	return changeExecutions(r, selected, "retried", m.executionStore.RetryNow)
+}
+
+func (m *monitor) interruptExecutions(r *pageRequest, selected []string) (string, error) {
+	return changeExecutions(r, selected, "interrupted", m.executionStore.Interrupt)
+}
+
+func (m *monitor) pauseExecutions(r *pageRequest, selected []string) (string, error) {
+	return changeExecutions(r, selected, "paused", m.executionStore.Pause)
+}
+
+func (m *monitor) resumeExecutions(r *pageRequest, selected []string) (string, error) {
+	return changeExecutions(r, selected, "resumed", m.executionStore.Resume)
+}
+
+// changeExecutions counts the selected executions that change has changed. One that was deleted since the list
+// was shown does not keep the others from being changed.
+func changeExecutions(r *pageRequest, selected []string, verb string, change func(context.Context, string) (bool, error)) (string, error) {
+	count := 0
+	for _, id := range selectedIDs(selected) {
+		changed, err := change(r.ctx, id)
+		if err != nil && (len(selected) == 1 || !errors.Is(err, mongostore.ErrNotFound)) {
+			return "", err
+		}
+		if changed {
+			count++
+		}
+	}
+	return fmt.Sprintf("%s %d", verb, count), nil
+}
+
+var errOneExecutionExpected = invalidFormError("The form must name exactly one execution.")
+
+func (m *monitor) describeRepair(r *pageRequest, selected []string) (*confirmationPage, error) {
+	if len(selected) != 1 {
+		return nil, errOneExecutionExpected
+	}
+	stored, err := m.executionStore.Inspect(r.ctx, unescapeFilterValue(selected[0]))
+	if err != nil {
+		return nil, err
+	}
+	page := &confirmationPage{
+		Question: "Repair “" + escapeAndTruncateLine(stored.Summary.ID) + "”?", Button: "Repair", Selected: selected,
+		Consequence: "Malformed entries become dead letters, and derived fields are recomputed. Other fields lose their damaged parts; if those are processed event IDs, repeats of these events are no longer recognized. The state is not changed.",
+	}
+	if stored.Summary.Err != nil {
+		page.Detail = stored.Summary.Err.Error()
+	}
+	return page, nil
+}
+
+func (m *monitor) repairExecution(r *pageRequest, selected []string) (string, error) {
+	if len(selected) != 1 {
+		return "", errOneExecutionExpected
+	}
+	fields, err := m.executionStore.Repair(r.ctx, unescapeFilterValue(selected[0]))
+	if errors.Is(err, mongostore.ErrDamaged) {
+		text := "The execution's state is unreadable, and a repair never changes it. Restore the document from a backup, or remove the execution with “mongostore delete”."
+		if len(fields) > 0 {
+			text += " These fields were repaired: " + strings.Join(fields, ", ") + "."
+		}
+		return "", &pageError{Code: http.StatusConflict, Title: "Cannot repair the state", Text: text, Detail: err.Error()}
+	}
+	return fmt.Sprintf("repaired %d", len(fields)), err
+}

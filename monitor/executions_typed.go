@@ -1,0 +1,210 @@
+package monitor
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+)
+
+// filterInterpreter finds the filter that an operator means. It reads each field on its own, and
+// collects hints for those that match no execution.
+type filterInterpreter struct {
+	m      *monitor
+	r      *pageRequest
+	filter executionFilter
+	hints  []filterHint
+}
+
+func (m *monitor) interpretExecutionFilter(r *pageRequest) (executionFilter, []filterHint, error) {
+	in := &filterInterpreter{m: m, r: r}
+	in.filter.Definition = unescapeFilterValue(r.query.Get("definition")) // for the links in hints about statuses
+	for _, interpret := range []func() error{in.interpretIDs, in.interpretLabels, in.interpretStatuses, in.interpretDefinition} {
+		if err := interpret(); err != nil {
+			return in.filter, nil, err
+		}
+	}
+	return in.filter, in.hints, nil
+}
+
+func (in *filterInterpreter) matches(f executionFilter) (bool, error) {
+	page, err := in.m.executionStore.List(in.r.ctx, f.listOptions(1, ""))
+	if errors.Is(err, mongostore.ErrInvalid) { // if no other reading matches, the listing reports it
+		return false, nil
+	}
+	return err == nil && len(page.Items) > 0, err
+}
+
+// interpretText returns the first reading of typed that matches an execution when used as the given parameter.
+// An empty reading does not filter, so it always matches.
+func (in *filterInterpreter) interpretText(param, typed string) (string, bool, error) {
+	return firstMatching(readingsOf(typed), func(value string) (bool, error) {
+		if value == "" {
+			return true, nil
+		}
+		return in.matches(executionFilter{}.copyWith(param, value))
+	})
+}
+
+func (in *filterInterpreter) interpretIDs() (err error) {
+	if in.filter.Parent, _, err = in.interpretText("parent", in.r.query.Get("parent")); err != nil {
+		return err
+	}
+	var found bool
+	if in.filter.Prefix, found, err = in.interpretText("prefix", in.r.query.Get("prefix")); !found {
+		in.hint("No execution's ID starts with “%s”. IDs are case-sensitive.", in.filter.Prefix)
+	}
+	return err
+}
+
+func (in *filterInterpreter) hint(format, value string) *filterHint {
+	in.hints = append(in.hints, filterHint{Text: fmt.Sprintf(format, escapeAndTruncateLine(value))})
+	return &in.hints[len(in.hints)-1]
+}
+
+func (in *filterInterpreter) interpretDefinition() (err error) {
+	typed := in.r.query.Get("definition")
+	var found bool
+	if in.filter.Definition, found, err = in.interpretText("definition", typed); found || err != nil {
+		return err
+	}
+	known, err := in.m.executionStore.Definitions(in.r.ctx, maxNamesForHints)
+	hint := in.hint("No execution has the definition “%s”.", in.filter.Definition)
+	if name := findIgnoringCase(namesOf(known), typed); name != "" {
+		hint.Suggestion, hint.URL = name, in.filter.With("definition", name)
+	} else if strings.Contains(typed, ",") {
+		hint.Text += " The filter takes one definition."
+	}
+	return err
+}
+
+func (in *filterInterpreter) interpretStatuses() error {
+	var statuses, unknown []string
+	for _, list := range in.r.query["status"] {
+		status, found, err := in.interpretText("status", list)
+		if err != nil {
+			return err
+		}
+		if found {
+			statuses = append(statuses, status)
+			continue
+		}
+		for _, typed := range splitList(list) {
+			if status, found, err = in.interpretText("status", typed); err != nil {
+				return err
+			}
+			if statuses = append(statuses, status); !found {
+				unknown = append(unknown, status)
+			}
+		}
+	}
+	in.filter.Statuses = sortedSet(statuses)
+	if len(unknown) == 0 {
+		return nil
+	}
+	known, err := in.m.executionStore.Statuses(in.r.ctx, maxNamesForHints, 0)
+	for _, status := range unknown {
+		hint := in.hint("No execution has the status “%s”.", status)
+		if name := findIgnoringCase(namesOf(known), status); name != "" {
+			corrected := in.filter
+			corrected.Statuses = sortedSet(append(slices.DeleteFunc(slices.Clone(statuses), func(s string) bool { return s == status }), name))
+			hint.Suggestion, hint.URL = name, corrected.listingURL()
+		}
+	}
+	return err
+}
+
+// maxListItems limits the items of a typed list, because each costs queries. The last item takes the rest.
+const maxListItems = 20
+
+// splitList splits a list at its commas, or at its spaces if it has no comma.
+func splitList(list string) []string {
+	list = unquote(strings.TrimFunc(list, isSpaceOrInvisible))
+	if !strings.Contains(list, ",") {
+		list = strings.Join(strings.Fields(list), ",")
+	}
+	items := strings.SplitN(list, ",", maxListItems)
+	for i := range items {
+		items[i] = strings.TrimFunc(items[i], isSpaceOrInvisible)
+	}
+	return slices.DeleteFunc(items, func(item string) bool { return item == "" })
+}
+
+func (in *filterInterpreter) interpretLabels() error {
+	in.filter.Labels = map[string]string{}
+	for _, typed := range in.r.query["label"] {
+		if strings.TrimFunc(typed, isSpaceOrInvisible) == "" {
+			continue
+		}
+		labels, found, err := firstMatching(readingsOfLabels(typed), func(labels map[string]string) (bool, error) {
+			return in.matches(executionFilter{Labels: labels})
+		})
+		switch name, _, hasValue := strings.Cut(typed, "="); {
+		case err != nil:
+			return err
+		case found:
+		case name == "" || !hasValue:
+			in.hint("“%s” is not a label. A label has the form name=value.", typed)
+		default:
+			in.hint("No execution has the label “%s”. Labels are case-sensitive.", unescapeFilterValue(typed))
+		}
+		maps.Copy(in.filter.Labels, labels)
+	}
+	delete(in.filter.Labels, "")
+	return nil
+}
+
+// readingsOfLabels is like readingsOf for "name=value", or for a list of such labels.
+func readingsOfLabels(typed string) (readings []map[string]string) {
+	add := func(clean func(string) string, labels ...string) {
+		reading := map[string]string{}
+		for _, label := range labels {
+			name, value, _ := strings.Cut(label, "=")
+			reading[clean(name)] = clean(value)
+		}
+		if len(reading) > 0 && !slices.ContainsFunc(readings, func(other map[string]string) bool { return maps.Equal(other, reading) }) {
+			readings = append(readings, reading)
+		}
+	}
+	tidy := func(s string) string { return unquote(strings.TrimFunc(s, isSpaceOrInvisible)) }
+	add(unescapeFilterValue, typed)
+	add(func(s string) string { return s }, typed)
+	add(tidy, typed)
+	add(tidy, tidy(typed))
+	add(tidy, splitList(typed)...)
+	return readings
+}
+
+// findPageOfPastedID returns the URL of the page for an entry ID or a delivery ID in the search box, or "".
+func (m *monitor) findPageOfPastedID(r *pageRequest, typed string) (string, error) {
+	if typed == "" {
+		return "", nil
+	}
+	hasOutbox := m.requireOutboxStoreReady(r.ctx) == nil
+	for _, text := range readingsOf(typed) {
+		if id := executionIDOfEntryID(text); id != "" {
+			summary, err := m.readSummary(r, id)
+			if summary != nil || err != nil {
+				return pageURL("execution", "id", id), err
+			}
+		}
+		if hasOutbox && strings.Contains(text, ":") {
+			// The search is for executions, so it does not fail with the outbox.
+			if d, _ := m.outboxStore.Delivery(r.ctx, text); d != nil {
+				return pageURL("delivery", "id", text), nil
+			}
+		}
+	}
+	return "", nil
+}
+
+func namesOf(counts []admin.NameCount) (names []string) {
+	for _, c := range counts {
+		names = append(names, c.Name)
+	}
+	return names
+}

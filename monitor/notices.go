@@ -1,0 +1,54 @@
+package monitor
+
+import (
+	"strconv"
+	"strings"
+)
+
+// notice reports the outcome of the action that led to a page.
+type notice struct {
+	Text    string
+	Changed bool
+}
+
+// runNotices maps the summaries that have no count to their notices.
+var runNotices = map[string]notice{
+	"signalled":      {"The signal was sent.", true},
+	"cancelled":      {"The run was asked to cancel. It may still run steps to undo its effects.", true},
+	"resumed":        {"The run is due again.", true},
+	"terminated":     {"The run was terminated.", true},
+	"already asked":  {"Nothing was changed. The run had already been asked to cancel.", false},
+	"nothing failed": {"Nothing was changed. The run has no failed or dead-lettered work.", false},
+}
+
+// countedNotices maps the verb of a summary such as "requeued 3" to the parts of its notice.
+var countedNotices = map[string]struct{ one, many, outcome, whyNone string }{
+	"requeued":    {"entry was", "entries were", "requeued for delivery.", "The selected entries are no longer dead letters, or are malformed and can only be discarded."},
+	"gave up":     {"entry was", "entries were", "dead-lettered and can be requeued.", "The entry is no longer pending."},
+	"discarded":   {"dead letter was", "dead letters were", "discarded.", "The selected entries are no longer dead letters."},
+	"retried":     {"retry is", "retries are", "due now.", "The selected work is not waiting for a retry: it is already due, in progress, paused or finished."},
+	"interrupted": {"handler was", "handlers were", "interrupted. Unfinished work is retried when its lease expires.", "No handler holds a lease on the selected work."},
+	"paused":      {"execution was", "executions were", "paused.", "The execution was already paused."},
+	"resumed":     {"execution was", "executions were", "resumed.", "The selected executions are not paused."},
+	"repaired":    {"field was", "fields were", "repaired.", "No field needs a repair."},
+}
+
+// noticeFor turns the "done" query parameter into a notice. The notice is empty for values that no action
+// produces, so that a crafted link cannot put arbitrary text on the page.
+func (m *monitor) noticeFor(done string) notice {
+	if n, ok := runNotices[done]; ok && m.runs != nil {
+		return n
+	}
+	space := strings.LastIndex(done, " ")
+	parts, known := countedNotices[done[:max(space, 0)]]
+	count, err := strconv.Atoi(done[space+1:])
+	switch {
+	case !known || err != nil || count < 0:
+		return notice{}
+	case count == 0:
+		return notice{"Nothing was changed. " + parts.whyNone, false}
+	case count == 1:
+		return notice{"1 " + parts.one + " " + parts.outcome, true}
+	}
+	return notice{strconv.Itoa(count) + " " + parts.many + " " + parts.outcome, true}
+}

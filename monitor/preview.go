@@ -1,0 +1,67 @@
+package monitor
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"unicode/utf8"
+
+	"github.com/execstore/mongostore"
+)
+
+const maxPreviewRunes = 80
+
+// previewPayload returns the start of an entry's payload as one line, or "" if there is nothing to show.
+func (m *monitor) previewPayload(r *pageRequest, kind Kind, executionID string, data []byte) string {
+	if len(data) == 0 || kind == Input && string(data) == "{}" {
+		return ""
+	}
+	if m.opts.Payload == nil {
+		if !utf8.Valid(data) {
+			return formatBytes(len(data)) + " of binary data"
+		}
+		return previewText(data)
+	}
+	// Options.Payload may redact by definition, which listings of entries lack. Without it, nothing is shown.
+	definition, known := r.definitions[executionID]
+	if !known {
+		summary, err := m.readSummary(r, executionID)
+		if err != nil || summary == nil || summary.Err != nil {
+			return ""
+		}
+		definition = r.rememberDefinition(summary)
+	}
+	return previewText([]byte(m.formatPayload(Payload{kind, executionID, definition, data})))
+}
+
+func (r *pageRequest) rememberDefinition(s *mongostore.Summary) string {
+	if r.definitions == nil {
+		r.definitions = map[string]string{}
+	}
+	if s.Err == nil {
+		r.definitions[s.ID] = s.DefinitionID
+	}
+	return s.DefinitionID
+}
+
+// readSummary returns nil if no execution has the ID. Unlike Inspect, it does not fetch the execution's data.
+func (m *monitor) readSummary(r *pageRequest, id string) (*mongostore.Summary, error) {
+	page, err := m.executionStore.List(r.ctx, mongostore.ListOptions{IDPrefix: id, Limit: 1})
+	switch {
+	case errors.Is(err, mongostore.ErrInvalid):
+		return nil, nil
+	case err != nil || len(page.Items) == 0 || page.Items[0].ID != id:
+		return nil, err
+	}
+	return &page.Items[0], nil
+}
+
+func previewText(text []byte) string {
+	const maxExaminedBytes = 4 << 10
+	var compact bytes.Buffer
+	if len(text) <= maxExaminedBytes && json.Compact(&compact, text) == nil {
+		text = compact.Bytes()
+	}
+	start := string(text[:min(len(text), maxExaminedBytes)])
+	return escapeAndTruncate(collapseSpaces(start), maxPreviewRunes)
+}
