@@ -88,8 +88,8 @@ func TestActionsInABrowser(t *testing.T) {
 	b.Open(server.URL + "/ops/")
 	b.Click("dd a[href*=dead]")
 	b.Eval("document.querySelector('[type=checkbox]').click()")
-	b.Click("main button")
-	require.Equal(t, "1 entry was requeued for delivery.", b.Eval("document.querySelector('[role=status]').textContent"))
+	b.Click(".bulk button")
+	require.Equal(t, "1 entry was requeued for delivery.", b.Eval(noticeText))
 	require.Equal(t, server.URL+"/ops/?done=requeued+1&page=dead", b.Eval("location.href"))
 	require.Equal(t, 3, s.CountDeadLetters(t))
 	b.Click("button[name=all]")
@@ -108,7 +108,7 @@ func TestScreenshots(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
 	s.Fill(t)
-	server := httptest.NewServer(monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true}))
+	server := httptest.NewServer(monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, PermanentActions: true}))
 	defer server.Close()
 	b := startBrowser(t)
 	for _, p := range []struct {
@@ -118,7 +118,7 @@ func TestScreenshots(t *testing.T) {
 	}{
 		{"monitor-overview.png", "", 1080, 840, false},
 		{"monitor-execution.png", "?page=execution&id=order-1002", 1080, 840, true},
-		{"monitor-phone.png", "?page=dead", 390, 720, false},
+		{"monitor-phone.png", "?page=dead", 390, 800, false},
 	} {
 		b.SetViewport(p.width, p.height, p.dark)
 		b.Open(server.URL + "/" + p.query)
@@ -131,6 +131,7 @@ func TestScreenshots(t *testing.T) {
 // savePicture takes a screenshot for the docs. It saves it only if MONGOSTORE_TEST_PICTURES names a directory.
 func savePicture(t *testing.T, b *browser, name string) {
 	t.Helper()
+	b.Eval("document.querySelector('.database').textContent = 'shop'") // a test database has a random name
 	picture := reducePalette(t, b.Screenshot())
 	require.Less(t, len(picture), 60<<10, "%s is too large for the docs", name)
 	t.Logf("%s has %d bytes", name, len(picture))
