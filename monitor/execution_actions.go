@@ -97,9 +97,6 @@ func (m *monitor) describeDiscardEntries(r *pageRequest, selected []string) (*co
 		return nil, err
 	}
 	page := newDiscardConfirmation(len(letters))
-	if m.runs != nil && len(letters) > 0 {
-		page.Consequence += " If a run has a parent in another queue, that parent will not get the run's result."
-	}
 	page.DeadLetters.Rows = m.newDeadLetterTable(r, letters).Rows
 	for _, row := range page.DeadLetters.Rows {
 		page.Selected = append(page.Selected, row.Key)

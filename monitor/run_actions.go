@@ -118,8 +118,12 @@ func (m *monitor) terminateRun(r *pageRequest, selected []string) (string, error
 // unfinished run has no other entry that wakes it, and the entry of a finished run notifies its parent.
 func (m *monitor) checkNoRunIsStranded(ctx context.Context, run *mongostore.Inspection) error {
 	waiting := run
-	if isFinished(run) && run.Summary.ParentID != "" && parseRunSnapshot(run.Data).Parent.Queue == m.runs.name {
-		parent, err := m.executionStore.Inspect(ctx, run.Summary.ParentID)
+	if isFinished(run) && run.Summary.ParentID != "" {
+		engine, err := flow.New(m.runs.origin, flow.Options{Queue: parseRunSnapshot(run.Data).Parent.Queue})
+		if err != nil {
+			return err
+		}
+		parent, err := engine.Store().Inspect(ctx, run.Summary.ParentID)
 		if errors.Is(err, mongostore.ErrNotFound) {
 			return nil
 		}

@@ -136,7 +136,7 @@ func TestRunValuesOfACustomCodecStayEncoded(t *testing.T) {
 	require.NotContains(t, text, "secret")
 }
 
-func TestRelativesInAnotherQueueAreNotLinked(t *testing.T) {
+func TestRelativesInAnotherQueue(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.ReplicaSet(t).Database(t)
 	runs := monitortest.OpenRuns(t, client, database, nil)
@@ -150,6 +150,11 @@ func TestRelativesInAnotherQueueAreNotLinked(t *testing.T) {
 	require.Contains(t, visibleText(t, children, runURL("frame")), "child of film in the default queue")
 	require.NotContains(t, monitortest.Get(t, children, runURL("frame")).Body, "id=film")
 	requireErrorPage(t, monitortest.Get(t, parents, runURL("frame")), http.StatusNotFound, "may be in another queue")
+	require.Contains(t, visibleText(t, children, "/"), database+", queue gpu")
+
+	require.NoError(t, gpu.Terminate(t.Context(), "frame", ""))
+	children = monitor.New(gpu.Store(), monitor.Options{Actions: true, PermanentActions: true})
+	requireErrorPage(t, discardAllDeadLetters(t, gpu.Store(), children), http.StatusConflict, "the run “film” would wait forever")
 }
 
 func TestStepsAreInOrderAndPaginated(t *testing.T) {
