@@ -38,6 +38,9 @@ var requests = []string{
 	"POST /?page=dead do=requeue&all=1&shown=" + stuckEntry,
 	"POST /?page=failing do=give+up+a+delivery&entry=stuck:e1", "GET /?page=deliveries&status=dead&handler=stuck",
 	"POST /?page=deliveries do=requeue+deliveries&entry=stuck:e1", "POST / do=nonsense",
+	"GET /?page=running", "GET /?page=paused", "GET /?page=finished", "GET /?page=stuck&cause=503", "GET /?refresh=5", "GET /?refresh=nonsense",
+	"POST / do=pause&entry=due", "POST / do=resume&entry=due", "POST / do=retry&entry=stuck", "POST / do=interrupt&entry=leased",
+	"POST / do=retry+deliveries&entry=stuck:e1", "POST / do=interrupt+deliveries&entry=stuck:e1", "POST / do=discard&entry=" + stuckEntry,
 }
 
 var (
