@@ -296,7 +296,20 @@ func TestRemediesOnOutbox(t *testing.T) {
 	s.requireNoChange(t, "retry -outbox mailer:a", "not waiting for a retry")
 	s.requireChange(t, "bury -outbox mailer:c", 1)
 	s.requireRefusal(t, "retry -outbox mailer:c", exitProblemFound, "`mongostore requeue -outbox mailer:c`")
-	s.requireChange(t, "retry -outbox -all", 2)
+	s.requireChange(t, "retry -outbox -all", 1, "skipping 1 interrupted delivery")
+	s.requireChange(t, "retry -outbox mailer:hung", 1, "may overlap")
 	s.requireChange(t, "discard -outbox -handler mailer", 1, `"buried by hand: refused c" (1)`)
 	s.requireRun(t, "stats -outbox -json", exitOK, `"backing_off":0,"completed":1,"dead":0,"due":3`)
+}
+
+func TestRetryAllLeavesInterruptedWorkWaiting(t *testing.T) {
+	t.Parallel()
+	s := newStoreFixture(t)
+	s.failing(t, "failing", "", "refused")
+	s.leased(t, "hung", "")
+	s.requireRun(t, "interrupt hung -yes", exitOK)
+	s.requireChange(t, "retry -all", 1, "skipping 1 interrupted execution")
+	require.EqualValues(t, 1, s.stats(t).BackingOff)
+	s.requireRun(t, "retry -cause interrupted", exitOK, "skipping 1 interrupted execution")
+	s.requireChange(t, "retry hung", 1, "execution hung was interrupted", "may overlap")
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/texts"
 )
 
 const retryEffect = "be retried now"
@@ -32,7 +33,8 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 	if err != nil {
 		return err
 	}
-	set, seen, paused, active := &changeSet{app: a}, map[string]bool{}, 0, 0
+	set, seen := &changeSet{app: a}, map[string]bool{}
+	var paused, active, interrupted int
 	for e, err := range filterByCause(labelRunningEntries(store.stuckEntries(ctx)), cause) {
 		switch {
 		case err != nil:
@@ -41,12 +43,15 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 			paused++
 		case e.Kind != "run" && (e.LeasedUntil.After(a.now()) || !e.DueAt.After(a.now())):
 			active++
+		case e.Error == texts.Interrupted: // the wait gives the old handler time to stop
+			seen[e.Execution] = true
+			interrupted++
 		case e.Execution == "" || !seen[e.Execution]: // a run can be both stuck and RETRYING
 			seen[e.Execution] = true
 			set.changes = append(set.changes, store.retryNow(e))
 		}
 	}
-	if cause != "" && len(set.changes)+paused+active == 0 {
+	if cause != "" && len(set.changes)+paused+active+interrupted == 0 {
 		return &exitError{exitNotFound, "no failing work matches", "run `mongostore " + a.withStore("stuck -causes") + "` to list the causes"}
 	}
 	singular, plural := a.itemNouns()
@@ -56,7 +61,16 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 	if active > 0 {
 		a.logf("skipping %s already due or in progress", pluralize(active, singular+" that is", plural+" that are"))
 	}
+	if interrupted > 0 {
+		a.logf("skipping %s, whose old handler may still be running; a retry by ID does not wait for it", pluralize(interrupted, "interrupted "+singular, "interrupted "+plural))
+	}
 	return set.apply(ctx, "retry", retryEffect)
+}
+
+func (a *app) warnIfInterrupted(id, lastError string) {
+	if lastError == texts.Interrupted {
+		a.logf("%s was interrupted, so a retry now may overlap the old handler", a.nameItem(id))
+	}
 }
 
 func (a *app) notBackingOff(id string) error {
@@ -83,6 +97,9 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 	case in.LeasedUntil.After(now):
 		return nil, a.alreadyInProgress(id)
 	case hasDueEntry: // only the store can tell whether it is delayed
+		if in.Stuck != nil && in.Stuck.RetryAt.After(now) {
+			a.warnIfInterrupted(id, in.Stuck.LastError)
+		}
 		return x.retryNow(pendingOrDeadEntry{Execution: id}), nil
 	case len(in.Dead) > 0:
 		return nil, cannotChange(a.nameItem(id)+" has dead letters, which are not retried", "use "+a.suggestForDeadLetters("requeue", id))
@@ -106,6 +123,7 @@ func (d *outboxBackend) planRetry(e pendingOrDeadEntry) (itemChange, error) {
 	case e.LeasedUntil.After(a.now()):
 		return nil, a.alreadyInProgress(e.ID)
 	case e.Status == "pending" && e.Attempts > 0 && e.DueAt.After(a.now()):
+		a.warnIfInterrupted(e.ID, e.Error)
 		return d.retryNow(e), nil
 	}
 	return nil, a.notBackingOff(e.ID)
