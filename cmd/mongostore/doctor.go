@@ -80,7 +80,7 @@ const (
 )
 
 func (x *doctorRun) addFinding(level severity, problem, fix string) {
-	x.findings = append(x.findings, finding{x.currentCheckName, level, problem, fix})
+	x.findings = append(x.findings, finding{x.currentCheckName, level, redactURIs(problem), redactURIs(fix)})
 }
 
 func doctorCommand(*flag.FlagSet) commandFunc {

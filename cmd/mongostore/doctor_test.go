@@ -270,3 +270,12 @@ func TestDoctorReportsUnavailableServer(t *testing.T) {
 	s.uri = "mongodb://ann:s3cr3t@" + startClosingServer(t) + "/?serverSelectionTimeoutMS=300"
 	s.requireFinding(t, "server", severityBad, "no server is available", "start the server")
 }
+
+func TestDoctorPrintsNoConnectionString(t *testing.T) {
+	t.Parallel()
+	s := &fixture{uri: mongotest.Standalone(t).URI()}
+	for _, format := range []string{"", " -json"} {
+		r := s.requireRun(t, "doctor -db mongodb://bob:secret@db.example/shop"+format, exitProblemFound, "mongodb://...")
+		require.NotContains(t, r.out+r.err, "secret")
+	}
+}

@@ -60,9 +60,11 @@ func (a *app) reportError(err error) int {
 // uriPattern matches connection strings, which are redacted because they may contain a password.
 var uriPattern = regexp.MustCompile(`(?i)mongodb(\+srv)?:/*[^\s"]*`)
 
+func redactURIs(text string) string { return uriPattern.ReplaceAllString(text, "mongodb://...") }
+
 // logf prints one line to stderr, with connection strings redacted and control characters escaped.
 func (a *app) logf(format string, args ...any) {
-	text := uriPattern.ReplaceAllString(fmt.Sprintf(format, args...), "mongodb://...")
+	text := redactURIs(fmt.Sprintf(format, args...))
 	const maxMessageRunes = 2000 // an error may quote stored data of any size
 	fmt.Fprintln(a.stderr, "mongostore: "+truncate(escapeLine(strings.TrimPrefix(text, "mongostore: ")), maxMessageRunes))
 }
