@@ -27,6 +27,7 @@ func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
 		x.collections[found[i].Name] = &found[i]
 	}
 	if x.hasExecutionsCollection() && !x.useOutbox || x.hasOutbox() {
+		x.notePrefixWithoutStore()
 		return nil
 	}
 	x.skipRemainingChecks = true
@@ -35,6 +36,18 @@ func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
 		name = x.outboxPrefix + "deliveries"
 	}
 	return x.missingCollectionError(ctx, name)
+}
+
+// notePrefixWithoutStore reports a prefix that selects nothing. The checks of a missing store pass, because an
+// application may use only the other store.
+func (x *doctorRun) notePrefixWithoutStore() {
+	const problem = " does not exist, so that store was not checked"
+	if x.configPrefix != "" && !x.hasExecutionsCollection() {
+		x.addFinding(severityNote, x.collectionPrefix+"executions"+problem, "check -prefix and MONGOSTORE_PREFIX")
+	}
+	if x.outboxPrefix != "outbox_" && !x.useFlow && !x.hasOutbox() {
+		x.addFinding(severityNote, x.outboxPrefix+"deliveries"+problem, "check -outbox-prefix and MONGOSTORE_OUTBOX_PREFIX")
+	}
 }
 
 // hasExecutionsCollection reports whether the executions collection exists, or may exist because the

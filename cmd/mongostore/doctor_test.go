@@ -279,3 +279,13 @@ func TestDoctorPrintsNoConnectionString(t *testing.T) {
 		require.NotContains(t, r.out+r.err, "secret")
 	}
 }
+
+func TestDoctorNotesAPrefixWithoutAStore(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.ReplicaSet(t))
+	s.setUpStore(t, mongostore.Config{})
+	s.setUpOutbox(t)
+	s.requireRun(t, "doctor -prefix typo_", exitOK, "note  database: ", "typo_executions")
+	s.requireRun(t, "doctor -outbox-prefix typo_", exitOK, "note  database: ", "typo_deliveries")
+	require.NotContains(t, s.requireRun(t, "doctor", exitOK).out, "database: ")
+}
