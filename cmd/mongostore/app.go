@@ -121,7 +121,7 @@ func (a *app) runSubcommand(ctx context.Context, cmd *subcommand, words []string
 		return a.printVersion()
 	}
 	if err == nil {
-		err = cmp.Or(a.selectQueue(cmd), a.validateArgs(cmd, a.line.flags, a.line.args), a.validateIDsFlag(), a.checkEmptyFilters())
+		err = cmp.Or(a.selectQueue(cmd), a.validateArgs(cmd, a.line.flags, a.line.args), a.validateIDsFlag(), a.checkEmptyFilters(), a.checkStoreSelection())
 	}
 	if err != nil {
 		return a.printHelpOrWrapUsageError(err, cmd)

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -43,7 +44,7 @@ func (a *app) connect() error {
 	a.usesDefaultDB = a.dbName == ""
 	a.dbName = cmp.Or(a.dbName, "harel")
 	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
-	if name, given := a.line.given["db"]; given && name == "" {
+	if a.line.isEmpty("db") {
 		a.warnings = append(a.warnings, "-db is empty, so the database is "+a.dbName)
 	}
 	for _, warning := range a.warnings {
@@ -76,7 +77,6 @@ func (a *app) disconnect() {
 // openBackend connects and returns the outbox store if -outbox is set, and otherwise the selected queue
 // or the execution store.
 func (a *app) openBackend(ctx context.Context) (backend, error) {
-	a.warnOfIgnoredPrefix()
 	if a.useOutbox {
 		return a.openOutbox(ctx)
 	}
@@ -85,6 +85,34 @@ func (a *app) openBackend(ctx context.Context) (backend, error) {
 		return nil, err
 	}
 	return x.backend(), nil
+}
+
+// checkStoreSelection handles flags that may select another store than the user intends. An empty value usually
+// comes from an unset variable.
+func (a *app) checkStoreSelection() error {
+	cmd, line := a.line.cmd, &a.line
+	if cmd.name != "doctor" && cmd.name != "monitor" { // these open both stores
+		a.warnOfIgnoredPrefix()
+	}
+	if !cmd.changesData() {
+		return nil
+	}
+	if line.isEmpty("db") && !slices.Contains([]string{"requeue", "bury", "purge"}, cmd.name) { // earlier releases accept it for these
+		return usageErrorf("-db must not be empty")
+	}
+	if _, given := line.given["uri"]; !given && a.uriSource == "MONGODB_URI" {
+		a.warnings = append(a.warnings, "MONGOSTORE_URI is not set, so the server is that of MONGODB_URI")
+	}
+	if line.isEmpty("prefix") && !a.useOutbox {
+		a.warnings = append(a.warnings, "-prefix is empty, so the store without a prefix is selected")
+	}
+	if line.isEmpty("outbox-prefix") && a.useOutbox {
+		a.warnings = append(a.warnings, "-outbox-prefix is empty, so the prefix is outbox_")
+	}
+	if line.isEmpty("queue") {
+		a.warnings = append(a.warnings, "-queue is empty, so the queue without a name is selected")
+	}
+	return nil
 }
 
 // warnOfIgnoredPrefix warns if the only prefix on the command line belongs to the store that is not selected.

@@ -41,3 +41,25 @@ func TestConnectionStringSources(t *testing.T) {
 	s := &fixture{uri: "mongodb://" + startClosingServer(t) + "/shop?serverSelectionTimeoutMS=1"}
 	s.requireRun(t, "stats -db=", exitServerError, "-db is empty, so the database is shop")
 }
+
+func TestChangesWarnOfAnUnintendedStore(t *testing.T) {
+	t.Parallel()
+	s := &fixture{uri: "mongodb://" + startClosingServer(t) + "/shop?serverSelectionTimeoutMS=1"}
+	for line, want := range map[string]string{
+		"delete a -outbox-prefix x":            "-outbox-prefix is ignored without -outbox",
+		"interrupt a -outbox -prefix x":        "-prefix is ignored with -outbox",
+		"setup -outbox -prefix x":              "-prefix is ignored with -outbox",
+		"purge -older 1d -db=":                 "-db is empty, so the database is shop",
+		"purge -older 1d -prefix=":             "-prefix is empty, so the store without a prefix is selected",
+		"purge -older 1d -queue=":              "-queue is empty, so the queue without a name is selected",
+		"discard -all -outbox -outbox-prefix=": "-outbox-prefix is empty, so the prefix is outbox_",
+	} {
+		s.requireRun(t, line, exitServerError, want)
+	}
+	s.requireRun(t, "discard -all -yes -db=", exitUsage, "-db must not be empty")
+
+	env := map[string]string{"MONGODB_URI": s.uri}
+	var stderr syncBuffer
+	run(t.Context(), processEnvironment{stderr: &stderr, getenv: func(name string) string { return env[name] }}, []string{"delete", "a"})
+	require.Contains(t, stderr.String(), "MONGOSTORE_URI is not set, so the server is that of MONGODB_URI")
+}

@@ -234,3 +234,9 @@ func (c *commandLine) isSet(name string) bool {
 	on, _ := strconv.ParseBool(c.given[name])
 	return on
 }
+
+// isEmpty reports whether the flag with the given name is on the command line, and its value is empty.
+func (c *commandLine) isEmpty(name string) bool {
+	value, given := c.given[name]
+	return given && value == ""
+}

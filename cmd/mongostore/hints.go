@@ -28,6 +28,9 @@ func (a *app) withOutbox(args string) string {
 func (a *app) givenFlags(names ...string) (flags string) {
 	for _, name := range names {
 		if value, given := a.line.given[name]; given {
+			if name == "db" {
+				value = a.dbName // most commands that change data reject an empty -db
+			}
 			flags += " -" + name + " " + shellQuoteID(value)
 		}
 	}
