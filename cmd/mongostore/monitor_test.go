@@ -107,7 +107,7 @@ func TestMonitorAccess(t *testing.T) {
 	require.Contains(t, page, "a secret")
 	plain.requireStatus(http.StatusForbidden, "", requeue)
 	plain.requireStatus(http.StatusNotFound, "favicon.ico", nil)
-	for host, want := range map[string]int{"localhost:9": 200, "[::1]:9": 200, "localhost.example": 421, "127.0.0.1.example:9": 421, "192.0.2.1": 421} {
+	for host, want := range map[string]int{"localhost:9": 200, "LocalHost": 200, "[::1]:9": 200, "localhost.example": 421, "127.0.0.1.example:9": 421, "192.0.2.1": 421} {
 		plain.requireStatus(want, "", nil, "Host", host)
 	}
 	taken := s.run(t, "monitor", "-listen", plain.url)

@@ -83,7 +83,7 @@ func (g guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // It ignores the port, which an SSH tunnel or a container changes.
 func (g guard) allowsHost(header string) bool {
 	host := strings.TrimSuffix((&url.URL{Host: header}).Hostname(), ".")
-	if host == "localhost" || slices.ContainsFunc(g.Hosts, func(allowed string) bool { return strings.EqualFold(strings.TrimSuffix(allowed, "."), host) }) {
+	if strings.EqualFold(host, "localhost") || slices.ContainsFunc(g.Hosts, func(allowed string) bool { return strings.EqualFold(strings.TrimSuffix(allowed, "."), host) }) {
 		return true
 	}
 	ip, err := netip.ParseAddr(host)
