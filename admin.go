@@ -25,7 +25,7 @@ import (
 type adminQueries struct{ *Store }
 
 func init() {
-	type queries = hook.ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, Inspection]
+	type queries = hook.ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, Inspection, Stuck, DeadLetter]
 	hook.Register(hook.Provider[Store, Relay, queries]{
 		OfStore:  func(s *Store) queries { return adminQueries{s} },
 		OfRunner: func(r *Relay) (*Store, queries) { return r.store, adminQueries{r.store} },

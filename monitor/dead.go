@@ -46,11 +46,7 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (_ loadedPage, err error) {
 	data := &deadLettersPage{ID: r.query.Get("id")}
 	listing := causeListing[mongostore.DeadLetter]{
 		read: func(cursor string, limit int) ([]mongostore.DeadLetter, string, error) {
-			page, err := m.executionStore.DeadLetters(r.ctx, mongostore.DeadLetterOptions{ExecutionID: data.ID, Limit: limit, Cursor: cursor})
-			if err != nil {
-				return nil, "", err
-			}
-			return page.Items, page.Next, nil
+			return m.executionStore.DeadLetterRows(r.ctx, data.ID, cursor, limit)
 		},
 		causeOf:     func(l mongostore.DeadLetter) string { return cmp.Or(l.Cause, causeUnknown) },
 		rowsThatFit: func(letters []mongostore.DeadLetter) int { return len(deadLettersFittingInForm(letters)) },
@@ -58,6 +54,9 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (_ loadedPage, err error) {
 	}
 	var letters []mongostore.DeadLetter
 	if letters, data.Causes, data.Pager, err = listing.load(r); err != nil {
+		return loadedPage{}, err
+	}
+	if err := m.executionStore.AddDeadLetterPayloads(r.ctx, letters); err != nil {
 		return loadedPage{}, err
 	}
 	data.Table = m.newDeadLetterTable(r, letters)

@@ -78,15 +78,17 @@ func isOverdue(due timeView) bool {
 // countWithRest returns the number of items on a page, plus 1 if there is a next page.
 func countWithRest[T any](items []T, next string) int { return len(items) + min(len(next), 1) }
 
-func firstOverviewRows[T any](items []T) []T { return items[:min(len(items), rowsPerOverviewTable)] }
-
 func (m *monitor) readStuckSummary(r *pageRequest, data *overviewPage) error {
-	stuck, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: maxDisplayedCount})
+	stuck, next, err := m.executionStore.StuckRows(r.ctx, "", maxDisplayedCount)
 	if err != nil {
 		return err
 	}
-	data.Stuck.Rows = m.newStuckRows(r, firstOverviewRows(stuck.Items))
-	data.addFinding(countWithRest(stuck.Items, stuck.Next), "execution is stuck", "executions are stuck", pageURL("stuck"))
+	shown := stuck[:min(len(stuck), rowsPerOverviewTable)]
+	if err := m.executionStore.AddStuckPayloads(r.ctx, shown); err != nil {
+		return err
+	}
+	data.Stuck.Rows = m.newStuckRows(r, shown)
+	data.addFinding(countWithRest(stuck, next), "execution is stuck", "executions are stuck", pageURL("stuck"))
 	return nil
 }
 
@@ -112,18 +114,25 @@ func (m *monitor) readExecutionCounts(r *pageRequest, data *overviewPage) (err e
 // readExecutionActivity also raises the counts of leased and paused executions, which need not be among those
 // that Stats covers.
 func (m *monitor) readExecutionActivity(r *pageRequest, data *overviewPage) error {
-	leased, _, err := m.executionStore.InProgress(r.ctx, maxDisplayedCount)
+	leasedCount, pausedCount, err := m.executionStore.CountActive(r.ctx)
 	if err != nil {
 		return err
 	}
-	data.InProgress.Executions = m.newLeasedRows(r, firstOverviewRows(leased))
-	data.Stats.Leased = max(data.Stats.Leased, int64(len(leased)))
-	paused, err := m.executionStore.Paused(r.ctx, maxPausedRows)
-	if err != nil {
-		return err
+	data.Stats.Leased, data.Stats.Paused = max(data.Stats.Leased, int64(leasedCount)), max(data.Stats.Paused, int64(pausedCount))
+	if leasedCount > 0 {
+		leased, _, err := m.executionStore.InProgress(r.ctx, rowsPerOverviewTable)
+		if err != nil {
+			return err
+		}
+		data.InProgress.Executions = m.newLeasedRows(r, leased)
 	}
-	data.Stats.Paused = max(data.Stats.Paused, int64(len(paused)))
-	data.Paused = pausedTable{Rows: r.newExecutionRows(firstOverviewRows(paused), executionFilter{}), More: len(paused) == maxPausedRows}
+	if pausedCount > 0 {
+		paused, err := m.executionStore.Paused(r.ctx, rowsPerOverviewTable)
+		if err != nil {
+			return err
+		}
+		data.Paused = pausedTable{Rows: r.newExecutionRows(paused, executionFilter{}), More: pausedCount >= maxPausedRows}
+	}
 	finished, err := m.executionStore.RecentlyFinished(r.ctx, "", rowsPerOverviewTable)
 	if err != nil {
 		return err

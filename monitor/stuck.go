@@ -29,17 +29,19 @@ type stuckEntryRow struct {
 func (m *monitor) loadStuckExecutions(r *pageRequest) (loadedPage, error) {
 	listing := causeListing[mongostore.Stuck]{
 		read: func(cursor string, limit int) ([]mongostore.Stuck, string, error) {
-			page, err := m.executionStore.Stuck(r.ctx, mongostore.StuckOptions{Limit: limit, Cursor: cursor})
-			if err != nil {
-				return nil, "", err
-			}
-			return page.Items, page.Next, nil
+			return m.executionStore.StuckRows(r.ctx, cursor, limit)
 		},
 		causeOf: causeOfStuck, params: []string{"page", "stuck"},
 	}
 	items, summary, pager, err := listing.load(r)
+	if err != nil {
+		return loadedPage{}, err
+	}
+	if err := m.executionStore.AddStuckPayloads(r.ctx, items); err != nil {
+		return loadedPage{}, err
+	}
 	table := stuckTable{m.newStuckRows(r, items), m.bulkButtons(bulkButton{"retry", "Retry", false})}
-	return loadedPage{title: "Stuck", templateData: &stuckPage{summary, table, pager}}, err
+	return loadedPage{title: "Stuck", templateData: &stuckPage{summary, table, pager}}, nil
 }
 
 func causeOfStuck(s mongostore.Stuck) string {

@@ -21,7 +21,7 @@ type (
 	Queries = hook.Queries[mongostore.Clock]
 
 	executionQueries = hook.ExecutionQueries[mongostore.Store, mongostore.Clock, mongostore.Stats, mongostore.PurgeOptions,
-		mongostore.Summary, mongostore.Entry, mongostore.Page, mongostore.Inspection]
+		mongostore.Summary, mongostore.Entry, mongostore.Page, mongostore.Inspection, mongostore.Stuck, mongostore.DeadLetter]
 	deliveryQueries = hook.DeliveryQueries[mongostore.Clock, outbox.Delivery, outbox.Page, outbox.ListOptions, outbox.StuckOptions]
 )
 

@@ -18,9 +18,10 @@ type Queries[Clock any] interface {
 }
 
 // ExecutionQueries are the admin queries of a mongostore.Store.
-type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, Inspection any] interface {
+type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, Inspection, Stuck, DeadLetter any] interface {
 	Queries[Clock]
 	ActivityQueries[Summary, Entry, Page, Inspection]
+	RowQueries[Stuck, DeadLetter]
 	Origin() (*Store, string)
 	FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error)
 	Statuses(ctx context.Context, maxNames, maxCount int) ([]NameCount, error)
