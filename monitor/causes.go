@@ -16,6 +16,8 @@ type causeListing[T any] struct {
 	// rowsThatFit returns how many leading rows the page can show. If it is nil, the page can show all.
 	rowsThatFit func(rows []T) int
 	params      []string // the page and its other filters, as alternating names and values
+
+	groups map[string]string // caches groupOf
 }
 
 // causeSummary is the template data for the causes in a window, and for the form that filters by cause.
@@ -37,23 +39,23 @@ type causeGroup struct {
 	Current   bool
 }
 
-// load returns one page of the items that match the query parameter "cause".
+// causeFilter selects failures by cause. The zero value selects all.
+type causeFilter struct {
+	text    string
+	isGroup bool // text is a whole group, as in the summary's links; otherwise it is any part of an error
+}
+
+// load returns one page of the items that match the query parameter "group" or "cause".
 func (l causeListing[T]) load(r *pageRequest) (rows []T, summary *causeSummary, pager paginationLinks, err error) {
 	after := r.query.Get("after")
 	window, next, err := l.read(after, maxDisplayedCount)
 	if err != nil {
 		return nil, nil, pager, err
 	}
-	var positions []int
-	pattern, _, _ := firstMatching(readingsOf(r.query.Get("cause")), func(pattern string) (bool, error) {
-		rows, positions = l.filter(window, pattern)
-		return len(rows) > 0, nil
-	})
-	if strings.TrimFunc(pattern, isSpaceOrInvisible) == "" {
-		pattern = ""
-		rows, positions = l.filter(window, "")
-	}
-	summary = l.summarize(window, pattern, after, next)
+	l.groups = map[string]string{}
+	filter := l.interpretFilter(r, window)
+	rows, positions := l.filter(window, filter)
+	summary = l.summarize(window, filter, after, next)
 	summary.Matching = len(rows)
 	shown := min(len(rows), rowsPerPage)
 	if l.rowsThatFit != nil {
@@ -65,47 +67,69 @@ func (l causeListing[T]) load(r *pageRequest) (rows []T, summary *causeSummary, 
 		if window, next, err = l.read(after, positions[shown-1]+1); err != nil {
 			return nil, nil, pager, err
 		}
-		rows, _ = l.filter(window, pattern)
+		rows, _ = l.filter(window, filter)
 	}
-	return rows, summary, newPaginationLinks(r, next, func(after string) string { return l.url(pattern, after) }), nil
+	return rows, summary, newPaginationLinks(r, next, func(after string) string { return l.url(filter, after) }), nil
 }
 
-func (l causeListing[T]) filter(items []T, pattern string) (matching []T, positions []int) {
+func (l causeListing[T]) interpretFilter(r *pageRequest, window []T) causeFilter {
+	if group := r.query.Get("group"); group != "" {
+		return causeFilter{unescapeFilterValue(group), true}
+	}
+	text, _, _ := firstMatching(readingsOf(r.query.Get("cause")), func(text string) (bool, error) {
+		return slices.ContainsFunc(window, func(item T) bool { return causes.Matches(l.causeOf(item), text) }), nil
+	})
+	if strings.TrimFunc(text, isSpaceOrInvisible) == "" {
+		return causeFilter{}
+	}
+	return causeFilter{text: text}
+}
+
+func (l causeListing[T]) filter(items []T, f causeFilter) (matching []T, positions []int) {
 	for i, item := range items {
-		if pattern == "" || causes.Matches(l.causeOf(item), pattern) {
+		if f.isGroup && l.groupOf(item) == f.text || !f.isGroup && causes.Matches(l.causeOf(item), f.text) {
 			matching, positions = append(matching, item), append(positions, i)
 		}
 	}
 	return matching, positions
 }
 
-func (l causeListing[T]) url(pattern, after string) string {
-	return pageURL("", slices.Concat(l.params, []string{"cause", escapeFilterValue(pattern), "after", after})...)
+func (l causeListing[T]) url(f causeFilter, after string) string {
+	param := "cause"
+	if f.isGroup {
+		param = "group"
+	}
+	return pageURL("", slices.Concat(l.params, []string{param, escapeFilterValue(f.text), "after", after})...)
 }
 
 // maxCausePatternBytes keeps the link of a long cause within the URL limits of proxies.
 const maxCausePatternBytes = 1000
 
-func (l causeListing[T]) summarize(window []T, pattern, after, next string) *causeSummary {
-	s := &causeSummary{Filter: pattern, Examined: len(window), IsLater: after != "", Unfiltered: l.url("", "")}
+func (l causeListing[T]) groupOf(item T) string {
+	cause := l.causeOf(item)
+	if _, known := l.groups[cause]; !known {
+		l.groups[cause] = truncateBytes(causes.Group(shownLinesOf(cause)), maxCausePatternBytes)
+	}
+	return l.groups[cause]
+}
+
+func (l causeListing[T]) summarize(window []T, filter causeFilter, after, next string) *causeSummary {
+	s := &causeSummary{Filter: filter.text, Examined: len(window), IsLater: after != "", Unfiltered: l.url(causeFilter{}, "")}
 	if next != "" {
-		s.NextWindow = l.url(pattern, next)
+		s.NextWindow = l.url(filter, next)
 	}
 	for i := 0; i < len(l.params); i += 2 {
 		if l.params[i+1] != "" {
 			s.Hidden = append(s.Hidden, namedValue{l.params[i], l.params[i+1]})
 		}
 	}
-	counts, groupOf := map[string]int{}, map[string]string{}
+	counts := map[string]int{}
 	for _, item := range window {
-		cause := l.causeOf(item)
-		if _, known := groupOf[cause]; !known {
-			groupOf[cause] = truncateBytes(causes.Group(shownLinesOf(cause)), maxCausePatternBytes)
-		}
-		counts[groupOf[cause]]++
+		counts[l.groupOf(item)]++
 	}
 	for text, count := range counts {
-		s.Groups = append(s.Groups, causeGroup{text, l.url(text, after), count, text == pattern})
+		group := causeFilter{text, true}
+		s.Groups = append(s.Groups, causeGroup{text, l.url(group, after), count, group == filter})
 	}
 	slices.SortFunc(s.Groups, func(a, b causeGroup) int { return cmp.Or(b.Count-a.Count, strings.Compare(a.Text, b.Text)) })
 	shown := min(len(s.Groups), rowsPerPreviewTable)

@@ -84,3 +84,22 @@ func TestCauseFilterContinuesAfterOneThousand(t *testing.T) {
 		require.Equal(t, eventFormKey(id, 1)[:36], rows[i][:36], id) // the start of a key holds the execution ID
 	}
 }
+
+func TestACauseLinkListsOnlyThatCause(t *testing.T) {
+	t.Parallel()
+	s := monitortest.NewShop(t)
+	for i := range 55 {
+		s.Emit(t, fmt.Sprintf("o-%02d", i), "")
+	}
+	s.Deliver(t, func(id string) error {
+		if id == "o-00" || id == "o-54" {
+			return errors.New("unexpected EOF")
+		}
+		return errors.New("EOF")
+	})
+	pages := monitor.New(s.Store, monitor.Options{Actions: true})
+	link := linkURL(monitortest.Get(t, pages, "/?page=stuck").Body, "EOF")
+	require.Contains(t, visibleText(t, pages, link), "53 of 55 have this cause")
+	require.Len(t, listAllPages(t, pages, link), 53)
+	require.Len(t, listAllPages(t, pages, "/?page=stuck&cause=EOF"), 55, "typed text matches any part of an error")
+}
