@@ -96,6 +96,9 @@ func causeOfDelivery(d outbox.Delivery) string {
 
 // interpretDeliveryFilter sets the filter that the operator means.
 func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) (err error) {
+	if len(sortedSet(splitList(strings.Join(r.query["status"], ",")))) > 1 {
+		return invalidRequestError("The list of deliveries takes one status.")
+	}
 	f := &data.Filter
 	f.Status = cmp.Or(findIgnoringCase(deliveryStatuses, r.query.Get("status")), strings.TrimFunc(r.query.Get("status"), isSpaceOrInvisible))
 	for _, field := range []struct {

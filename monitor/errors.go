@@ -20,6 +20,10 @@ type pageError struct {
 // Error returns the title and text of the error page.
 func (p *pageError) Error() string { return p.Title + ": " + p.Text }
 
+func invalidRequestError(reason string) *pageError {
+	return &pageError{Code: http.StatusBadRequest, Title: "Invalid request", Text: reason}
+}
+
 // toPageError converts err to an error page. It keeps err's text, which names the ID, field or server.
 func toPageError(err error) *pageError {
 	var p *pageError
@@ -35,7 +39,7 @@ func classifyStoreErrorAsPageError(err error) *pageError {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return &pageError{Code: http.StatusNotFound, Title: "Execution not found", Text: "No execution has this ID. It may have been deleted, may not exist yet, or may be an event target that is not an execution."}
 	case errors.Is(err, mongostore.ErrInvalid):
-		return &pageError{Code: http.StatusBadRequest, Title: "Invalid request", Text: "A parameter is invalid, or the cursor belongs to a different listing."}
+		return invalidRequestError("A parameter is invalid, or the cursor belongs to a different listing.")
 	case errors.Is(err, mongostore.ErrDamaged):
 		return &pageError{Code: http.StatusInternalServerError, Title: "Damaged document", Text: "Repair the execution first, on its page or with “mongostore repair”."}
 	case errors.Is(err, mongostore.ErrLeaseLost):

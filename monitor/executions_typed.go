@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -21,6 +22,9 @@ type filterInterpreter struct {
 }
 
 func (m *monitor) interpretExecutionFilter(r *pageRequest) (executionFilter, []filterHint, error) {
+	if countFilterValues(r.query) > maxFilterValues {
+		return executionFilter{}, nil, invalidRequestError(fmt.Sprintf("A filter takes at most %d statuses and labels.", maxFilterValues))
+	}
 	in := &filterInterpreter{m: m, r: r}
 	in.filter.Definition = unescapeFilterValue(r.query.Get("definition")) // for the links in hints about statuses
 	for _, interpret := range []func() error{in.interpretIDs, in.interpretLabels, in.interpretStatuses, in.interpretDefinition} {
@@ -29,6 +33,17 @@ func (m *monitor) interpretExecutionFilter(r *pageRequest) (executionFilter, []f
 		}
 	}
 	return in.filter, in.hints, nil
+}
+
+// maxFilterValues limits the statuses and labels of a filter, because each costs queries.
+const maxFilterValues = 100
+
+func countFilterValues(query url.Values) int {
+	count := len(query["label"])
+	for _, list := range query["status"] {
+		count += max(len(splitList(list)), 1)
+	}
+	return count
 }
 
 func (in *filterInterpreter) matches(f executionFilter) (bool, error) {
@@ -123,7 +138,7 @@ const maxListItems = 20
 
 // splitList splits a list at its commas, or at its spaces if it has no comma.
 func splitList(list string) []string {
-	list = unquote(strings.TrimFunc(list, isSpaceOrInvisible))
+	list = tidy(list)
 	if !strings.Contains(list, ",") {
 		list = strings.Join(strings.Fields(list), ",")
 	}
@@ -149,6 +164,8 @@ func (in *filterInterpreter) interpretLabels() error {
 		case found:
 		case name == "" || !hasValue:
 			in.hint("“%s” is not a label. A label has the form name=value.", typed)
+		case repeatsLabelName(typed):
+			in.hint("“%s” names a label twice. The filter takes one value for each label.", typed)
 		default:
 			in.hint("No execution has the label “%s”. Labels are case-sensitive.", unescapeFilterValue(typed))
 		}
@@ -170,13 +187,27 @@ func readingsOfLabels(typed string) (readings []map[string]string) {
 			readings = append(readings, reading)
 		}
 	}
-	tidy := func(s string) string { return unquote(strings.TrimFunc(s, isSpaceOrInvisible)) }
 	add(unescapeFilterValue, typed)
 	add(func(s string) string { return s }, typed)
 	add(tidy, typed)
 	add(tidy, tidy(typed))
-	add(tidy, splitList(typed)...)
+	if !repeatsLabelName(typed) {
+		add(tidy, splitList(typed)...)
+	}
 	return readings
+}
+
+// repeatsLabelName reports whether a typed list of labels has two values for one name.
+func repeatsLabelName(typed string) bool {
+	values := map[string]string{}
+	for _, label := range splitList(typed) {
+		name, value, _ := strings.Cut(label, "=")
+		if earlier, seen := values[tidy(name)]; seen && earlier != tidy(value) {
+			return true
+		}
+		values[tidy(name)] = tidy(value)
+	}
+	return false
 }
 
 // findPageOfPastedID returns the URL of the page for an entry ID or a delivery ID in the search box, or "".

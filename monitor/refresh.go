@@ -3,7 +3,6 @@ package monitor
 import (
 	"fmt"
 	"maps"
-	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
@@ -42,7 +41,7 @@ func parseAutoRefresh(query url.Values) (autoRefresh, error) {
 	}
 	if err != nil || seconds < minRefreshSeconds || seconds > maxRefreshSeconds {
 		text := fmt.Sprintf(`The parameter "refresh" must be a whole number of seconds from %d to %d, or "off".`, minRefreshSeconds, maxRefreshSeconds)
-		return autoRefresh{}, &pageError{Code: http.StatusBadRequest, Title: "Invalid request", Text: text}
+		return autoRefresh{}, invalidRequestError(text)
 	}
 	return autoRefresh{seconds, urlWith(seconds), "?" + rest.Encode()}, nil
 }

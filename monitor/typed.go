@@ -34,6 +34,9 @@ func removeRunes(s string, unwanted func(rune) bool) string {
 	return strings.Join(strings.FieldsFunc(s, unwanted), "")
 }
 
+// tidy removes the spaces and quotes around typed text.
+func tidy(s string) string { return unquote(strings.TrimFunc(s, isSpaceOrInvisible)) }
+
 // unquote removes the quotes that a shell command, a log line or a chat program puts around a name.
 func unquote(s string) string {
 	if strings.HasPrefix(s, `"`) {

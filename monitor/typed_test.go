@@ -95,3 +95,24 @@ func TestSearchFindsEntryAndDeliveryIDs(t *testing.T) {
 		require.Empty(t, listedIDs(t, pages, filterURL("executions", "prefix", malformed)))
 	}
 }
+
+func TestFiltersDropNoValueSilently(t *testing.T) {
+	t.Parallel()
+	_, pages := fillTypedNames(t)
+	twice := filterURL("executions", "label", "customer=order-1, customer=order-2")
+	require.Empty(t, listedIDs(t, pages, twice))
+	require.Contains(t, visibleText(t, pages, twice), "The filter takes one value for each label.")
+	require.Equal(t, "order-2", listedIDs(t, pages, "/?page=executions&label=customer%3Dorder-1&label=customer%3Dorder-2"), "the form replaces a label")
+	for _, query := range []string{"status=dead&status=pending", "status=dead,+pending"} {
+		requireErrorPage(t, monitortest.Get(t, pages, "/?page=deliveries&"+query), http.StatusBadRequest, "one status")
+	}
+}
+
+// Each value costs several queries.
+func TestTheNumberOfFilterValuesIsLimited(t *testing.T) {
+	t.Parallel()
+	_, pages := fillTypedNames(t)
+	for _, query := range []string{strings.Repeat("&status=NEW", 101), strings.Repeat("&label=a%3Db", 101), strings.Repeat("&status=a,b,c,d,e,f,g,h,i,j", 11)} {
+		requireErrorPage(t, monitortest.Get(t, pages, "/?page=executions"+query), http.StatusBadRequest, "at most 100")
+	}
+}
