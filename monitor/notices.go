@@ -16,6 +16,7 @@ var runNotices = map[string]notice{
 	"signalled":      {"The signal was sent.", true},
 	"cancelled":      {"The run was asked to cancel. It may still run steps to undo its effects.", true},
 	"resumed":        {"The run is due again.", true},
+	"still paused":   {"The run is paused. It retries its failed work when the pause ends.", true},
 	"terminated":     {"The run was terminated.", true},
 	"already asked":  {"Nothing was changed. The run had already been asked to cancel.", false},
 	"nothing failed": {"Nothing was changed. The run has no failed or dead-lettered work.", false},

@@ -47,7 +47,7 @@ func resolveSignalName(typed string, awaited []string) (string, error) {
 	if name := findIgnoringCase(awaited, typed); name != "" {
 		return "", invalidFormError(fmt.Sprintf("Signal names are case-sensitive, and the run waits for “%s”.", escapeAndTruncateLine(name)))
 	}
-	return unquote(strings.TrimFunc(typed, isSpaceOrInvisible)), nil
+	return tidy(typed), nil
 }
 
 // signalFieldValue returns a signal's name as the form offers it. A text field cannot hold line breaks.
@@ -80,7 +80,11 @@ func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 		if !hasFailedWork(run) && !isFinished(run) { // for a finished run, Resume explains why it cannot be reopened
 			return "nothing failed", nil
 		}
-		return "resumed", m.runs.engine.Resume(r.ctx, run.Summary.ID)
+		err := m.runs.engine.Resume(r.ctx, run.Summary.ID)
+		if !run.Summary.PausedAt.IsZero() {
+			return "still paused", err
+		}
+		return "resumed", err
 	})
 }
 

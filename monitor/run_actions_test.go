@@ -173,3 +173,17 @@ func TestRunIsResumableAfterItsEntryIsDeadLettered(t *testing.T) {
 		require.Equal(t, "DONE", runs.Describe(t, id).Summary.Status, id)
 	}
 }
+
+// The button is not offered for a paused run, but the run may have been paused since the page was loaded.
+func TestRetryingAPausedRunDoesNotMakeItDue(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) {
+		return nil, runs.Step(c, "charge", 0, nil, errors.New("declined"))
+	})
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	form := formOfButton(t, monitortest.Get(t, pages, runURL("r")).Body, "Retry now")
+	_, err := runs.Engine.Store().Pause(t.Context(), "r")
+	require.NoError(t, err)
+	require.Contains(t, submit(t, pages, runURL("r"), form), "The run is paused. It retries its failed work when the pause ends.")
+}
