@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -77,4 +78,24 @@ func TestPagesReadOnlyThePayloadsThatTheyShow(t *testing.T) {
 		require.Regexp(t, c.want, visibleText(t, pages, c.address), c.address)
 		require.Less(t, received.Load(), (c.payloads+2)*size, c.address)
 	}
+}
+
+func TestDeadLettersOfOneExecutionSpanPages(t *testing.T) {
+	t.Parallel()
+	s := monitortest.NewShop(t)
+	letters := bson.A{bson.M{"kind": "spawn", "entry": bson.M{"seq": 99, "child_id": "c", "context": "damaged"}, "at": 2.0}}
+	for seq := range int64(60) {
+		letters = append(letters, bson.M{"kind": "outbox", "seq": seq + 1, "entry": bson.M{"seq": seq + 1, "event": fmt.Sprintf(`"number %d"`, seq+1)}, "at": 1.0})
+	}
+	_, err := s.Client.Database(s.Database).Collection("executions").InsertOne(t.Context(), bson.M{"_id": "o", "version": 1, "data": "{}", "dead": letters, "dead_at": 1.0})
+	require.NoError(t, err)
+	pages := monitor.New(s.Store, monitor.Options{Actions: true})
+	rows := listAllPages(t, pages, "/?page=dead")
+	require.Len(t, rows, len(letters))
+	for i, row := range rows {
+		require.NotContains(t, rows[:i], row)
+	}
+	require.Contains(t, visibleText(t, pages, "/?page=dead"), `"number 17" outbox:o:17`)
+	last := visibleText(t, pages, linkURL(monitortest.Get(t, pages, "/?page=dead").Body, "Next page"))
+	require.Contains(t, last, "child c spawn:o:99", "a damaged input has no preview")
 }

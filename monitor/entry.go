@@ -26,7 +26,10 @@ func (m *monitor) newEntryView(r *pageRequest, e mongostore.Entry) entryView {
 	case mongostore.OutboxEntry:
 		row.Kind, row.Target, row.Preview = "event", e.TargetID, m.previewPayload(r, Emitted, e.ExecutionID, e.Event)
 	case mongostore.SpawnEntry:
-		row.Kind, row.Target, row.Path, row.Preview = "child", e.ChildID, e.RootPath, m.previewPayload(r, Input, e.ParentID, toExtendedJSON(e.Input))
+		row.Kind, row.Target, row.Path = "child", e.ChildID, e.RootPath
+		if e.Input != nil { // the stored input may be damaged
+			row.Preview = m.previewPayload(r, Input, e.ParentID, toExtendedJSON(e.Input))
+		}
 	case mongostore.Timer:
 		row.Kind, row.Path, row.FireAt = "timer", e.Path, r.newTimeView(e.FireAt)
 	}
