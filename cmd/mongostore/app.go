@@ -179,10 +179,10 @@ var isOutboxOnlyFlag = map[string]bool{
 
 // extraArgsHints holds, by subcommand name, the hint to print if the user passes unexpected arguments.
 var extraArgsHints = map[string]string{
-	"list":  "to filter by label, use `mongostore list -label customer=bob`",
+	"list":  "to filter, use `mongostore list -begins order-10` or `mongostore list -label customer=bob`",
 	"stuck": "to inspect one execution, use `mongostore show ID`",
 	"dead":  "to inspect one execution, use `mongostore show ID`",
-	"purge": "write the age as one word, such as -older 90d",
+	"purge": "quote the age or write it as one word, such as -older 90d",
 }
 
 // validateArgs rejects flags that do not apply to the selected store, and a wrong number of arguments.

@@ -110,7 +110,11 @@ func (s *deadLetterSelection) find(ctx context.Context, a *app, ids []string) (b
 		found.add(e)
 	}
 	if len(found.letters) == 0 {
-		return nil, nil, &exitError{exitNotFound, "no dead letter matches", "run `mongostore " + a.withStore("dead") + "` to list them"}
+		hint := "run `mongostore " + a.withStore("dead") + "` to list them"
+		if id := s.filter.executionID; id != "" {
+			hint += ", or " + a.suggest("show", id) + " for those of its children"
+		}
+		return nil, nil, &exitError{exitNotFound, "no dead letter matches", hint}
 	}
 	return store, found, nil
 }

@@ -100,7 +100,7 @@ func TestUnsetDatabaseSuggestsDatabase(t *testing.T) {
 	for _, command := range []string{"doctor", "stats"} {
 		r := s.run(t, command)
 		output := strings.Join(strings.Fields(r.out+r.err), " ")
-		require.Contains(t, output, "MONGOSTORE_DB is not set, and the default database harel has no collection executions")
+		require.Contains(t, output, "no database is selected by MONGOSTORE_DB or -db, and the default database harel has no collection executions")
 		require.Contains(t, output, "try -db shop")
 	}
 }

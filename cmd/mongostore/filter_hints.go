@@ -125,7 +125,7 @@ func (a *app) explainCause(ctx context.Context, store backend) {
 		}
 	}
 	if near != "" {
-		a.logf("-cause must match exactly%s", didYouMean(near))
+		a.logf("-cause is case-sensitive, and must be a part of the error%s", didYouMean(near))
 	}
 }
 

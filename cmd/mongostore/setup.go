@@ -154,7 +154,7 @@ func (a *app) previewSetup(ctx context.Context, plan setupPlan, shard bool) erro
 	case len(state.Mismatches) > 0:
 		return &exitError{exitProblemFound, "the index " + state.Mismatches[0].Error(), dropIndexAdvice(plan.collection, state.Mismatches[0]) + ", then run the command again"}
 	case !state.Exists && a.usesDefaultDB:
-		a.logf("%s does not exist yet; MONGOSTORE_DB is not set, so this is the default database", name)
+		a.logf("%s does not exist yet; this is the default database, because MONGOSTORE_DB and -db select none", name)
 	case !state.Exists:
 		a.logf("%s does not exist yet", name)
 	case len(state.Missing) > 0:

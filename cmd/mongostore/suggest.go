@@ -25,7 +25,7 @@ func (a *app) missingCollectionError(ctx context.Context, name string) error {
 	}
 	problem := "collection " + a.dbName + "." + name + " does not exist"
 	if a.usesDefaultDB {
-		problem = "MONGOSTORE_DB is not set, and the default database " + a.dbName + " has no collection " + name
+		problem = "no database is selected by MONGOSTORE_DB or -db, and the default database " + a.dbName + " has no collection " + name
 	}
 	return &exitError{exitNotFound, problem, fix}
 }
