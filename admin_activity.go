@@ -47,7 +47,7 @@ func (q adminQueries) scanActivity(ctx context.Context, now float64) (docs []bso
 }
 
 // findActive reads the first limit executions for which since reports true, ordered by the time that it returns.
-func (q adminQueries) findActive(ctx context.Context, now float64, limit int, since func(bson.Raw) (float64, bool)) ([]bson.Raw, bool, error) {
+func (q adminQueries) findActive(ctx context.Context, now float64, limit int, fields bson.D, since func(bson.Raw) (float64, bool)) ([]bson.Raw, bool, error) {
 	oldestFirst := func(docs []bson.Raw) []bson.Raw {
 		docs = slices.DeleteFunc(docs, func(doc bson.Raw) bool { _, ok := since(doc); return !ok })
 		slices.SortFunc(docs, func(a, b bson.Raw) int {
@@ -66,7 +66,7 @@ func (q adminQueries) findActive(ctx context.Context, now float64, limit int, si
 		ids = append(ids, lookupString(doc, "_id"))
 	}
 	ids = mongox.SplitBatches(ids, estimateIDBytes)[0]
-	found, err := q.findExecutionDocs(ctx, document.Query{Filter: document.AnyID(ids), Fields: document.SummaryAndFirstEntryFields})
+	found, err := q.findExecutionDocs(ctx, document.Query{Filter: document.AnyID(ids), Fields: fields})
 	return oldestFirst(found), complete && len(ids) == len(docs), err
 }
 
@@ -74,7 +74,7 @@ func (q adminQueries) findActive(ctx context.Context, now float64, limit int, si
 // may be: the search ends after 500 due executions and 500 that are due next.
 func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []hook.Leased[Summary, Entry], complete bool, err error) {
 	now := q.now()
-	docs, complete, err := q.findActive(withoutSession(ctx), now, limit, func(doc bson.Raw) (float64, bool) {
+	docs, complete, err := q.findActive(withoutSession(ctx), now, limit, document.SummaryAndFirstEntryFields, func(doc bson.Raw) (float64, bool) {
 		lease := document.LeaseOf(doc)
 		running, _ := document.RunningSince(doc, now)
 		return cmp.Or(running, lease.ClaimedAt, now), lease.IsHeld(now)
@@ -97,7 +97,7 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []hook.
 // Paused returns up to limit paused executions, longest paused first. Unlike List it reads at most 500 of them,
 // and can miss one that has had a commit since a relay last ran.
 func (q adminQueries) Paused(ctx context.Context, limit int) (paused []Summary, err error) {
-	docs, _, err := q.findActive(withoutSession(ctx), q.now(), limit, document.PausedSince)
+	docs, _, err := q.findActive(withoutSession(ctx), q.now(), limit, document.RowFields, document.PausedSince)
 	for _, doc := range docs {
 		paused = append(paused, decodeSummary(document.ReadFound(doc)))
 	}

@@ -14,40 +14,7 @@ import (
 // This file has the admin queries that examine many more entries than a page shows. A payload can have
 // megabytes, so they leave the payloads out, and the page adds those of its rows.
 
-// blankPayloadExpr returns an expression for an event or spawn whose payload is replaced by the smallest valid one.
-func blankPayloadExpr(entry string) bson.D {
-	blank := func(field string, value any) bson.D {
-		return rawbson.Cond(hasTypeExpr(entry+"."+field, "missing"), bson.D{}, rawbson.Op(field, rawbson.Op("$literal", value)))
-	}
-	merged := rawbson.Op("$mergeObjects", bson.A{entry, blank("event", "0"), blank("context", bson.D{})})
-	return rawbson.Cond(hasTypeExpr(entry, "object"), merged, entry)
-}
-
-func hasTypeExpr(path, name string) bson.D {
-	return rawbson.Op("$eq", bson.A{rawbson.Op("$type", path), name})
-}
-
-// mapArrayExpr applies in to each element of input if the field at path is an array, and otherwise keeps the field.
-func mapArrayExpr(path string, input, in any) bson.D {
-	return rawbson.Cond(rawbson.Op("$isArray", path), rawbson.Op("$map", bson.D{{Key: "input", Value: input}, {Key: "in", Value: in}}), path)
-}
-
-func firstBlankEntryExpr(path string) bson.D {
-	return mapArrayExpr(path, rawbson.Op("$slice", bson.A{path, 1}), blankPayloadExpr("$$this"))
-}
-
-var (
-	stuckRowFields = bson.D{
-		{Key: "stuck_at", Value: 1}, {Key: "paused_at", Value: 1}, {Key: "lease", Value: 1}, {Key: "timers", Value: 1},
-		{Key: "outbox", Value: firstBlankEntryExpr("$outbox")}, {Key: "spawns", Value: firstBlankEntryExpr("$spawns")},
-	}
-	deadLetterRowFields = rawbson.Op("dead", mapArrayExpr("$dead", "$dead", rawbson.Cond(hasTypeExpr("$$this", "object"),
-		rawbson.Op("$mergeObjects", bson.A{"$$this", bson.D{
-			{Key: "entry", Value: blankPayloadExpr("$$this.entry")}, {Key: "value", Value: blankPayloadExpr("$$this.value")},
-		}}), "$$this")))
-)
-
-// withoutPayload removes the payload that blankPayloadExpr has left.
+// withoutPayload removes the payload that a projection has left in place of the real one.
 func withoutPayload(e Entry) Entry {
 	switch e := e.(type) {
 	case OutboxEntry:
@@ -75,71 +42,28 @@ func (q adminQueries) CountActive(ctx context.Context) (leased, paused int, err 
 	return leased, paused, wrapDriverError("count leased and paused executions", "", err)
 }
 
-// StuckRows is like Stuck, without payloads. limit must be positive.
+// StuckRows is like Stuck, without payloads.
 func (q adminQueries) StuckRows(ctx context.Context, after string, limit int) (rows []Stuck, next string, err error) {
-	last, reason := decodeTimeCursor(after, stuckCursorFilterHash, "Stuck")
-	if reason != "" {
-		return nil, "", invalidFieldError("StuckOptions.Cursor", reason)
-	}
-	for want := limit + 1; ; want = max(limit+1-len(rows), defaultPageSize) {
-		query := document.StuckQuery(last.seconds, last.executionID, want)
-		query.Fields = stuckRowFields
-		docs, err := q.findExecutionDocs(withoutSession(ctx), query)
-		if err != nil {
-			return nil, "", wrapDriverError("list stuck executions", "", err)
-		}
-		for _, doc := range docs {
-			r := document.ReadFound(doc)
-			if found := q.describeStuckEntry(r.ID, doc); found != nil {
-				if len(rows) == limit {
-					return rows, last.encode(stuckCursorFilterHash), nil
-				}
-				found.Entry = withoutPayload(found.Entry)
-				rows = append(rows, *found)
-			}
-			last.executionID = r.ID
-			last.seconds, _ = r.Seconds("stuck_at")
-		}
-		if len(docs) < want {
-			return rows, "", nil
-		}
-	}
-}
-
-// DeadLetterRows is like DeadLetters, without payloads. limit must be positive.
-func (q adminQueries) DeadLetterRows(ctx context.Context, executionID, cursor string, limit int) (rows []DeadLetter, next string, err error) {
-	if err := validateOptionalText("DeadLetterOptions.ExecutionID", executionID); err != nil {
-		return nil, "", err
-	}
-	opts := DeadLetterOptions{ExecutionID: executionID, Cursor: cursor}
-	after, err := decodeDeadLetterCursor(opts)
+	page, err := q.readStuckPage(ctx, StuckOptions{Cursor: after, Limit: limit}, document.StuckFieldsWithoutPayloads)
 	if err != nil {
 		return nil, "", err
 	}
-	for last, batch := after, min(limit+1, defaultPageSize); ; {
-		query := document.DeadLettersQuery(last.ID, last.Done, executionID, batch)
-		query.Fields = deadLetterRowFields
-		docs, err := q.findExecutionDocs(withoutSession(ctx), query)
-		if err != nil {
-			return nil, "", wrapDriverError("list dead letters", "", err)
-		}
-		for _, doc := range docs {
-			for _, l := range q.readDeadLetters(doc) {
-				if l.cursor.ID == after.ID && !l.cursor.isAfter(after) {
-					continue
-				}
-				if len(rows) == limit {
-					return rows, last.encode(opts), nil
-				}
-				l.letter.Entry = withoutPayload(l.letter.Entry)
-				rows, last = append(rows, l.letter), l.cursor
-			}
-			last.ID, last.Done = lookupString(doc, "_id"), true
-		}
-		if len(docs) < batch {
-			return rows, "", nil
-		}
+	for i := range page.Items {
+		page.Items[i].Entry = withoutPayload(page.Items[i].Entry)
 	}
+	return page.Items, page.Next, nil
+}
+
+// DeadLetterRows is like DeadLetters, without payloads.
+func (q adminQueries) DeadLetterRows(ctx context.Context, executionID, cursor string, limit int) (rows []DeadLetter, next string, err error) {
+	page, err := q.readDeadLetterPage(ctx, DeadLetterOptions{ExecutionID: executionID, Cursor: cursor, Limit: limit}, document.DeadLettersWithoutPayloads)
+	if err != nil {
+		return nil, "", err
+	}
+	for i := range page.Items {
+		page.Items[i].Entry = withoutPayload(page.Items[i].Entry)
+	}
+	return page.Items, page.Next, nil
 }
 
 // AddStuckPayloads adds the payloads to results of StuckRows, except to entries that are no longer stuck.

@@ -178,6 +178,11 @@ type DeadLetterPage struct {
 //
 // Returns ErrInvalid if opts is invalid or the cursor did not come from DeadLetters.
 func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadLetterPage, error) {
+	return s.readDeadLetterPage(ctx, opts, nil)
+}
+
+// readDeadLetterPage implements DeadLetters. fields, if not nil, replaces the projection.
+func (s *Store) readDeadLetterPage(ctx context.Context, opts DeadLetterOptions, fields any) (*DeadLetterPage, error) {
 	limit, err := validateAndDefaultLimit("DeadLetterOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
@@ -192,7 +197,7 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 	page := &DeadLetterPage{}
 	last := after
 	for batch := min(limit+1, 100); ; {
-		docs, err := s.findExecutionDocs(withoutSession(ctx), document.DeadLettersQuery(last.ID, last.Done, opts.ExecutionID, batch))
+		docs, err := s.findExecutionDocs(withoutSession(ctx), document.DeadLettersQuery(last.ID, last.Done, opts.ExecutionID, batch).WithFields(fields))
 		if err != nil {
 			return nil, wrapDriverError("list dead letters", "", err)
 		}

@@ -217,6 +217,11 @@ type StuckPage struct {
 //
 // Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {
+	return s.readStuckPage(ctx, opts, nil)
+}
+
+// readStuckPage implements Stuck. fields, if not nil, replaces the projection.
+func (s *Store) readStuckPage(ctx context.Context, opts StuckOptions, fields any) (*StuckPage, error) {
 	limit, err := validateAndDefaultLimit("StuckOptions.Limit", opts.Limit)
 	if err != nil {
 		return nil, err
@@ -229,7 +234,7 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	// The query can also return executions that are not stuck, so repeat it until the page is full. Repeats
 	// read at least defaultPageSize documents, to avoid many small queries.
 	for want := limit + 1; ; want = max(limit+1-len(page.Items), defaultPageSize) {
-		docs, err := s.findExecutionDocs(withoutSession(ctx), document.StuckQuery(last.seconds, last.executionID, want))
+		docs, err := s.findExecutionDocs(withoutSession(ctx), document.StuckQuery(last.seconds, last.executionID, want).WithFields(fields))
 		if err != nil {
 			return nil, wrapDriverError("list stuck executions", "", err)
 		}

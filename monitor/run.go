@@ -15,9 +15,8 @@ import (
 // runQueue is the queue of package flow whose runs the execution store holds.
 type runQueue struct {
 	name           string
-	origin         *mongostore.Store // from which the stores of all queues are derived
-	engine         *flow.Engine      // only describes and controls runs
-	err            error             // of flow.New
+	engine         *flow.Engine // only describes and controls runs
+	err            error        // of flow.New
 	hasCustomCodec bool
 }
 
@@ -33,7 +32,7 @@ func openRunQueue(store *admin.Executions) *runQueue {
 		return nil
 	}
 	defaultCodec := flowSupportOf(store.Store).Config().Codec // a store of runs has no other
-	q := &runQueue{name: name, origin: origin, hasCustomCodec: flowSupportOf(origin).Config().Codec != defaultCodec}
+	q := &runQueue{name: name, hasCustomCodec: flowSupportOf(origin).Config().Codec != defaultCodec}
 	q.engine, q.err = flow.New(origin, flow.Options{Queue: name})
 	return q
 }

@@ -118,28 +118,13 @@ func (m *monitor) terminateRun(r *pageRequest, selected []string) (string, error
 	})
 }
 
-// checkNoRunIsStranded returns an error if a run would wait forever without the dead letters of run. An
-// unfinished run has no other entry that wakes it, and the entry of a finished run notifies its parent.
+// checkNoRunIsStranded returns an error if a run would wait forever without the dead letters of run.
 func (m *monitor) checkNoRunIsStranded(ctx context.Context, run *mongostore.Inspection) error {
-	waiting := run
-	if isFinished(run) && run.Summary.ParentID != "" {
-		engine, err := flow.New(m.runs.origin, flow.Options{Queue: parseRunSnapshot(run.Data).Parent.Queue})
-		if err != nil {
-			return err
-		}
-		parent, err := engine.Store().Inspect(ctx, run.Summary.ParentID)
-		if errors.Is(err, mongostore.ErrNotFound) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		waiting = parent
+	waiting, _, err := m.executionStore.RunThatNeedsEntriesOf(ctx, run)
+	if waiting == "" {
+		return err
 	}
-	if isFinished(waiting) {
-		return nil
-	}
-	text := fmt.Sprintf("Nothing was changed. Without the dead letter, the run “%s” would wait forever. Requeue the dead letter, or terminate that run.", escapeAndTruncateLine(waiting.Summary.ID))
+	text := fmt.Sprintf("Nothing was changed. Without the dead letter, the run “%s” would wait forever. Requeue the dead letter, or terminate that run.", escapeAndTruncateLine(waiting))
 	return &pageError{Code: http.StatusConflict, Title: "A run needs this dead letter", Text: text}
 }
 

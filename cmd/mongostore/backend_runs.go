@@ -27,9 +27,6 @@ type runSnapshot struct {
 		Signal  string `json:"signal"`
 		Pending bool   `json:"pending"`
 	} `json:"calls"`
-	Parent struct {
-		Queue string `json:"queue"`
-	} `json:"parent"`
 }
 
 // parseRunSnapshot leaves out the fields that it cannot decode. The engine's methods report them.

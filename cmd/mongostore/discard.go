@@ -2,12 +2,11 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 func discardCommand(flags *flag.FlagSet) commandFunc {
@@ -49,8 +48,7 @@ func (d *outboxBackend) discard(ctx context.Context, batch []pendingOrDeadEntry)
 	return d.Discard(ctx, ids...)
 }
 
-// rejectNeededDeadLetters fails if a run would wait forever without one of the dead letters. Only its event or
-// timer wakes an unfinished run, and only a child's event gives the parent its result.
+// rejectNeededDeadLetters fails if a run would wait forever without one of the dead letters.
 func (r runBackend) rejectNeededDeadLetters(ctx context.Context, letters []pendingOrDeadEntry) error {
 	a := r.app
 	for _, e := range letters {
@@ -59,30 +57,14 @@ func (r runBackend) rejectNeededDeadLetters(ctx context.Context, letters []pendi
 			return err
 		}
 		problem, resume := "cannot discard "+shellQuoteID(e.ID)+", because ", "use "+a.suggest("resume", e.Execution)
-		if run.Summary.FinishedAt.IsZero() {
-			return &exitError{exitProblemFound, problem + a.nameItem(e.Execution) + " would never continue", resume + " to retry it, or " + a.suggest("terminate", e.Execution) + " to end it"}
-		}
-		if !e.notifiesParent() {
-			continue
-		}
-		switch waits, err := r.hasUnfinishedParent(ctx, run); {
+		switch waiting, isParent, err := admin.ForStore(r.Store).RunThatNeedsEntriesOf(ctx, run); {
 		case err != nil:
 			return err
-		case waits:
-			return &exitError{exitProblemFound, problem + "the parent " + shellQuoteID(e.Target) + " would never get the result", resume + " to deliver it, or terminate the parent first"}
+		case isParent:
+			return &exitError{exitProblemFound, problem + "the parent " + shellQuoteID(waiting) + " would never get the result", resume + " to deliver it, or terminate the parent first"}
+		case waiting != "":
+			return &exitError{exitProblemFound, problem + a.nameItem(waiting) + " would never continue", resume + " to retry it, or " + a.suggest("terminate", waiting) + " to end it"}
 		}
 	}
 	return nil
-}
-
-func (r runBackend) hasUnfinishedParent(ctx context.Context, child *mongostore.Inspection) (bool, error) {
-	engine, err := flow.New(r.app.executionStore, flow.Options{Queue: parseRunSnapshot(child.Data).Parent.Queue})
-	if err != nil {
-		return false, err
-	}
-	parent, err := engine.Store().Inspect(ctx, child.Summary.ParentID)
-	if errors.Is(err, mongostore.ErrNotFound) {
-		return false, nil
-	}
-	return err == nil && parent.Summary.FinishedAt.IsZero(), err
 }

@@ -61,7 +61,7 @@ func TestInvalidCommandLinesAreRejected(t *testing.T) {
 		{"list -label a=b -label a=c", "each label key may be given only once"},
 		{"list -handler h", "-handler requires -outbox"},
 		{"list -outbox -parent p", "-parent cannot be used with -outbox"},
-		{"list customer=bob", "use `mongostore list -label customer=bob`"},
+		{"list customer=bob", "`mongostore list -label customer=bob`"},
 		{"stuck o-1", "use `mongostore show ID`"},
 		{"dead o-1", "use `mongostore show ID`"},
 		{"show", "show requires ID"},

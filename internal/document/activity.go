@@ -48,9 +48,5 @@ func ChildrenQuery(parents []string, limit int) Query {
 // TroubleQueries returns queries for executions that have dead letters, are stuck or are paused, with troubleFields.
 func TroubleQueries(limit int) []Query {
 	_, _, paused := ActivityQueries(0, limit)
-	all := []Query{DeadLettersQuery("", false, "", limit), StuckQuery(0, "", limit), paused}
-	for i := range all {
-		all[i].Fields = troubleFields
-	}
-	return all
+	return []Query{DeadLettersQuery("", false, "", limit).WithFields(troubleFields), StuckQuery(0, "", limit).WithFields(troubleFields), paused.WithFields(troubleFields)}
 }

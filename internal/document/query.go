@@ -12,6 +12,14 @@ type Query struct {
 	Limit  int // 0 means no limit
 }
 
+// WithFields returns q with another projection, or unchanged if fields is nil.
+func (q Query) WithFields(fields any) Query {
+	if fields != nil {
+		q.Fields = fields
+	}
+	return q
+}
+
 // OnlyID projects only _id, for existence checks.
 var OnlyID = bson.D{e("_id", 1)}
 

@@ -1,0 +1,39 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin/hook"
+)
+
+var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
+
+// RunThatNeedsEntriesOf returns the ID of the workflow run that would wait forever if the entries of run were
+// discarded, or "" if there is none. Only its own entry wakes an unfinished run, and the entry of a finished
+// child gives the parent its result. e must be the store of a queue. isParent tells the two cases apart.
+func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.Inspection) (id string, isParent bool, err error) {
+	switch {
+	case run.Summary.FinishedAt.IsZero():
+		return run.Summary.ID, false, nil
+	case run.Summary.ParentID == "":
+		return "", false, nil
+	}
+	var snapshot struct{ Parent struct{ Queue string } }
+	_ = json.Unmarshal(run.Data, &snapshot) // if the snapshot is damaged, look in the default queue
+	origin, _ := e.Origin()
+	queue, err := flowSupportOf(origin).Queue(snapshot.Parent.Queue)
+	if err != nil {
+		return "", false, err
+	}
+	parent, err := queue.Inspect(ctx, run.Summary.ParentID)
+	switch {
+	case errors.Is(err, mongostore.ErrNotFound):
+		return "", false, nil
+	case err != nil || !parent.Summary.FinishedAt.IsZero():
+		return "", false, err
+	}
+	return parent.Summary.ID, true, nil
+}
