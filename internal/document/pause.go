@@ -1,6 +1,10 @@
 package document
 
-import "go.mongodb.org/mongo-driver/v2/bson"
+import (
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
 
 // An execution is paused while it has the field paused_at. Claims skip it, and its due_at is PausedDueAt even if
 // nothing is pending, so the due_at index finds every paused execution. A commit may lower due_at, and the next
@@ -44,36 +48,53 @@ func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
 }
 
 // Resume returns the conditions and update that end a pause and any backoff. The pause does not count as time
-// for which the first entry has been failing.
+// for which an entry has been failing.
 func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 	pausedFor := op("$subtract", bson.A{now, ifNull(timeOrNullExpr("$paused_at"), now)})
-	since := op("$min", bson.A{now, op("$add", bson.A{"$lease.since", pausedFor})})
-	stages := bson.A{
-		setLeaseStage(cond(isTimeExpr("$lease.since"), mergeObjects("$lease", op("since", since)), ifNull("$lease", removeField))),
-		op("$unset", "paused_at"), endBackoffStage(now),
+	skipPause := func(state string) bson.D {
+		since := op("$min", bson.A{now, op("$add", bson.A{state + ".since", pausedFor})})
+		return cond(isTimeExpr(state+".since"), op("since", since), nil)
 	}
-	return bson.D{pausedFilter}, append(stages, r.rescheduleStages(now)...)
+	stages := bson.A{updateRetryStatesStage(skipPause("$lease"), skipPause), op("$unset", "paused_at")}
+	return bson.D{pausedFilter}, slices.Concat(stages, endBackoffStages(now), r.rescheduleStages(now))
+}
+
+// updateRetryStatesStage returns a stage that merges fields into the lease, and into the retry state that a split
+// lease has set aside for an event or a timer. setAside receives the path of that state.
+func updateRetryStatesStage(fields bson.D, setAside func(path string) bson.D) bson.D {
+	nested := func(field, path string) bson.D {
+		return cond(isSubdocumentExpr(path), op(field, mergeObjects(path, setAside(path))), nil)
+	}
+	lease := mergeObjects("$lease", fields, nested("passed", failedEventRetryStatePath), nested("timer", timerRetryStatePath))
+	return setLeaseStage(cond(isSubdocumentExpr("$lease"), lease, ifNull("$lease", removeField)))
 }
 
 // RetryNow returns the conditions and update that end a backoff. They also correct a due_at that is far too
 // late, as it is after a backoff was removed from the document by hand.
 func (r *Rules) RetryNow(now float64) (conditions bson.D, update bson.A) {
-	backoffEnd := op("$max", bson.A{timeOrNullExpr("$lease.until"), timeOrNullExpr(eventRetryAtPath), timeOrNullExpr(timerRetryStatePath + ".until")})
+	backoffEnd := op("$max", bson.A{
+		timeOrNullExpr("$lease.until"), timeOrNullExpr(eventRetryAtPath),
+		timeOrNullExpr(failedEventRetryStatePath + ".retry_at"), timeOrNullExpr(timerRetryStatePath + ".until"),
+	})
 	isLate := compare("$due_at", "$gt", op("$add", bson.A{op("$max", bson.A{"$$next", now}), longLeaseThresholdSeconds}))
 	isDelayed := letExpr("next", r.nextDeliveryTimeExpr(now), and(compare("$$next", "$ne", nil), or(compare(backoffEnd, "$gt", now), isLate)))
-	return bson.D{notPausedFilter, e("$expr", and(not(leaseIsHeldExpr(now)), isDelayed))}, append(bson.A{endBackoffStage(now)}, r.rescheduleStages(now)...)
+	return bson.D{notPausedFilter, e("$expr", and(not(leaseIsHeldExpr(now)), isDelayed))}, append(endBackoffStages(now), r.rescheduleStages(now)...)
 }
 
-// endBackoffStage returns a stage that ends the backoffs of events and timers, and keeps their attempt counts.
-// It leaves a live lease unchanged.
-func endBackoffStage(now float64) bson.D {
-	ended := func(field, path string) bson.D {
-		return cond(isTimeExpr(path), op(field, op("$min", bson.A{path, now})), nil)
+// endBackoffStages returns the stages that end the backoffs of events and timers, and keep their attempt counts.
+// They do not shorten a live lease.
+func endBackoffStages(now float64) bson.A {
+	end := func(state string) bson.D {
+		ended := func(field string) bson.D {
+			return cond(isTimeExpr(state+"."+field), op(field, op("$min", bson.A{state + "." + field, now})), nil)
+		}
+		return mergeObjects(ended("until"), ended("retry_at"))
 	}
-	timer := cond(isSubdocumentExpr(timerRetryStatePath), op("timer", mergeObjects(timerRetryStatePath, ended("until", timerRetryStatePath+".until"))), nil)
-	lease := mergeObjects("$lease", ended("until", "$lease.until"), ended("retry_at", eventRetryAtPath), timer)
-	lease = cond(compare(withoutField("until", "$lease"), "$eq", literal(bson.D{})), removeField, lease)
-	return setLeaseStage(cond(and(isSubdocumentExpr("$lease"), not(leaseIsHeldExpr(now))), lease, ifNull("$lease", removeField)))
+	isEmpty := and(isSubdocumentExpr("$lease"), compare(withoutField("until", subdocumentIfPresentExpr("$lease")), "$eq", literal(bson.D{})))
+	return bson.A{
+		updateRetryStatesStage(cond(leaseIsHeldExpr(now), nil, end("$lease")), end),
+		setLeaseStage(cond(isEmpty, removeField, ifNull("$lease", removeField))),
+	}
 }
 
 func leaseIsHeldExpr(now float64) bson.D {

@@ -124,6 +124,37 @@ var pauseTests = tests{
 		c.runUntil(3*day, "late#1@72h0m0s", "charge#2@72h0m0s")
 		require.Empty(t, b.inspect(t, "o-1").Dead)
 	},
+
+	"DoesNotCountTowardsGiveUpAfterOfATimerThatPassed": func(t *testing.T, b *bundle) {
+		c := b.checkout(t, mongostore.RelayConfig{GiveUpAfter: 2 * day})
+		c.onTimer = func(context.Context, mongostore.Timer) error { return mongostore.RetryAfter(day, errReceiverDown) }
+		c.runUntil(time.Hour, "charge#1@0s", "late#1@15m0s")
+		requireChanges(t, true, b.store.Pause, "o-1")
+		c.runUntil(3 * day)
+		requireChanges(t, true, b.store.Resume, "o-1")
+		c.runUntil(3*day, "charge#2@72h0m0s", "late#2@72h0m0s")
+		require.Empty(t, b.inspect(t, "o-1").Dead)
+	},
+
+	"ResumeReachesAnEventBehindAnInterruptedTimer": func(t *testing.T, b *bundle) {
+		c := b.checkout(t, mongostore.RelayConfig{GiveUpAfter: 2 * time.Hour})
+		c.interruptFirstTimerAttempt()
+		c.runUntil(15*time.Minute, "charge#1@0s", "late#1@15m0s")
+		requireChanges(t, true, b.store.Pause, "o-1")
+		c.runUntil(3 * time.Hour)
+		requireChanges(t, true, b.store.Resume, "o-1")
+		c.runUntil(3*time.Hour, "charge#2@3h0m0s", "late#2@3h0m0s")
+		require.Empty(t, b.inspect(t, "o-1").Dead)
+	},
+}
+
+func (c *checkout) interruptFirstTimerAttempt() {
+	c.onTimer = func(ctx context.Context, timer mongostore.Timer) (err error) {
+		if timer.Attempt == 1 {
+			_, err = c.store.Interrupt(ctx, "o-1")
+		}
+		return err
+	}
 }
 
 var retryNowTests = tests{
@@ -146,6 +177,17 @@ var retryNowTests = tests{
 		c.runUntil(time.Hour, "charge#2@0s", "late#1@15m0s")
 		requireChanges(t, true, b.store.RetryNow, "o-1")
 		c.runUntil(time.Hour, "charge#3@1h0m0s", "late#2@1h0m0s")
+	},
+
+	"ReachesAnEventBehindACrashedTimer": func(t *testing.T, b *bundle) {
+		c := b.checkout(t, mongostore.RelayConfig{})
+		c.runUntil(0, "charge#1@0s")
+		b.clock.Advance(15 * time.Minute)
+		c.crashOnTimer(nil)
+		b.clock.Advance(time.Minute)
+		c.calls = nil
+		requireChanges(t, true, b.store.RetryNow, "o-1")
+		c.runUntil(16*time.Minute, "charge#2@16m0s", "late#2@16m0s")
 	},
 
 	"IgnoresAFutureTimer": func(t *testing.T, b *bundle) {
@@ -203,12 +245,7 @@ var interruptTests = tests{
 
 	"KeepsTheBackoffOfAnEventThatATimerHasPassed": func(t *testing.T, b *bundle) {
 		c := b.checkout(t, mongostore.RelayConfig{})
-		c.onTimer = func(ctx context.Context, timer mongostore.Timer) (err error) {
-			if timer.Attempt == 1 {
-				_, err = b.store.Interrupt(ctx, "o-1")
-			}
-			return err
-		}
+		c.interruptFirstTimerAttempt()
 		c.runUntil(day, "charge#1@0s", "late#1@15m0s", "late#2@15m30s", "charge#2@24h0m0s")
 	},
 }
