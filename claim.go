@@ -296,9 +296,15 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 
 func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) error {
 	for _, batch := range mongox.SplitBatches(ids, estimateIDBytes) {
-		if _, err := s.updateUnlessLocked(ctx, len(batch), func(from, to int) (bson.D, any) {
-			return document.AnyID(batch[from:to]), s.documentRules.RecomputeDueAt(now)
-		}); err != nil {
+		send := func(update bson.A) error {
+			_, err := s.updateUnlessLocked(ctx, len(batch), func(from, to int) (bson.D, any) { return document.AnyID(batch[from:to]), update })
+			return err
+		}
+		err := send(s.documentRules.RecomputeDueAt(now))
+		if isDocumentFull(err) { // the document would otherwise stay at the head of the queue, and fail every claim
+			err = send(s.documentRules.RecomputeOnlyDueAt(now))
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package mongostore
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -49,14 +50,19 @@ func (s *Store) RetryNow(ctx context.Context, id string) (bool, error) {
 // entries that it has not acked are delivered again.
 //
 // A relay cancels the handler's ctx when it next renews the lease. The retry waits until the lease would have
-// expired, so it overlaps only with a handler that ignores its ctx, or if RetryNow, Resume or Bury ends the wait.
+// expired, so it overlaps only with a handler that ignores its ctx, or if RetryNow, Resume, Bury or Requeue
+// ends the wait. In a full document, Interrupt does not record the error.
 //
 // Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
 // transaction.
 func (s *Store) Interrupt(ctx context.Context, id string) (bool, error) {
-	return s.changeSchedule(ctx, "interrupt", id, func(now float64) (bson.D, bson.A) {
+	revoked, err := s.changeSchedule(ctx, "interrupt", id, func(now float64) (bson.D, bson.A) {
 		return s.documentRules.Interrupt(now, texts.Interrupted)
 	})
+	if errors.Is(err, ErrTooLarge) {
+		return s.changeSchedule(ctx, "interrupt", id, document.CompactInterrupt)
+	}
+	return revoked, err
 }
 
 // changeSchedule updates an execution if it meets the conditions from build, and reports whether it did. After a

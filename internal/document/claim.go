@@ -231,6 +231,11 @@ func (r *Rules) RecomputeDueAt(now float64) bson.A {
 	return append(bson.A{r.WithSplitLeases().stageToResetRetryIfEntryChanged(now, hasNoHolderExpr)}, r.rescheduleStages(now)...)
 }
 
+// RecomputeOnlyDueAt is like RecomputeDueAt, but adds no field to a document that has a due_at.
+func (r *Rules) RecomputeOnlyDueAt(now float64) bson.A {
+	return bson.A{op("$set", bson.D{r.WithSplitLeases().dueAtField(now, afterLeaseExpr(now))})}
+}
+
 // Every claim counts one attempt. If the previous lease expired, the claim also counts one crash, unless that
 // lease was marked as waiting for a free worker (lease.queued).
 //

@@ -49,8 +49,11 @@ func activeLeaseEndExpr(now float64) bson.D {
 }
 
 func (r *Rules) recomputeDueTimesStage(now float64) bson.D {
-	return op("$set", r.dueAtAndTimerAtFields(now, op("$max", bson.A{"$$next", activeLeaseEndExpr(now)})))
+	return op("$set", r.dueAtAndTimerAtFields(now, afterLeaseExpr(now)))
 }
+
+// afterLeaseExpr returns an expression for the later of $$next and the end of the current lease or backoff.
+func afterLeaseExpr(now float64) bson.D { return op("$max", bson.A{"$$next", activeLeaseEndExpr(now)}) }
 
 // dueAtKeepingQueuePositionExpr returns an expression for the new due_at. Executions are claimed in due_at
 // order, so an execution that is already due keeps its earlier value. The caller must set the variable $$next
@@ -65,10 +68,11 @@ func dueAtKeepingQueuePositionExpr(now float64) bson.D {
 // In dueAtExpr, $$next is the earliest time at which any event, spawn or timer can be delivered. A paused
 // execution gets PausedDueAt instead.
 func (r *Rules) dueAtAndTimerAtFields(now float64, dueAtExpr bson.D) bson.D {
-	return bson.D{
-		e("timer_at", recomputedTimerAtExpr),
-		e("due_at", cond(isPausedExpr, PausedDueAt, letExpr("next", r.nextDeliveryTimeExpr(now), cond(compare("$$next", "$eq", nil), removeField, dueAtExpr)))),
-	}
+	return bson.D{e("timer_at", recomputedTimerAtExpr), r.dueAtField(now, dueAtExpr)}
+}
+
+func (r *Rules) dueAtField(now float64, dueAtExpr bson.D) bson.E {
+	return e("due_at", cond(isPausedExpr, PausedDueAt, letExpr("next", r.nextDeliveryTimeExpr(now), cond(compare("$$next", "$eq", nil), removeField, dueAtExpr))))
 }
 
 func timeOrNullExpr(path string) bson.D { return cond(isTimeExpr(path), path, nil) }

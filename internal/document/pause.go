@@ -108,7 +108,14 @@ func (r *Rules) Interrupt(now float64, cause string) (conditions bson.D, update 
 	stages := bson.A{
 		r.stageToStoreNextEntryIDInLease(),
 		op("$set", bson.D{e("lease.cause", literal(cause)), e("lease.since", orNow("$lease.since")), e("lease.stuck", orNow("$lease.stuck"))}),
-		op("$unset", bson.A{"lease.token", "lease.claimed_at", "lease.queued", "lease.due", "lease.deaths", handlerRunningSinceField, ackedTimersField}),
+		removeHolderStage,
 	}
 	return bson.D{e("$expr", leaseIsHeldExpr(now))}, append(stages, r.rescheduleStages(now)...)
 }
+
+// CompactInterrupt is like Interrupt, but for a full document. It records neither the cause nor the time of the failure.
+func CompactInterrupt(now float64) (conditions bson.D, update bson.A) {
+	return bson.D{e("$expr", leaseIsHeldExpr(now))}, bson.A{removeHolderStage}
+}
+
+var removeHolderStage = op("$unset", bson.A{"lease.token", "lease.claimed_at", "lease.queued", "lease.due", "lease.deaths", handlerRunningSinceField, ackedTimersField})

@@ -38,6 +38,32 @@ var fullDocumentTests = tests{
 		b.requireDrained(t, "full")
 	},
 
+	"PausedDoesNotFailClaims": func(t *testing.T, b *bundle) {
+		o := b.create(t, "full", emit("x"))
+		l := b.claimOnly(t)
+		requireChanges(t, true, b.store.Pause, "full")
+		require.NoError(t, b.store.Complete(t.Context(), l))
+		b.commit(t, o, emit("y"))
+		b.padDocument(t, "full", 0)
+		b.clock.Advance(time.Second)
+		b.create(t, "other", emit("z"))
+		require.Equal(t, []string{"other"}, leasedIDs(b.claim(t, 1)))
+		requireChanges(t, true, b.store.Resume, "full")
+		require.Equal(t, "full", b.claimOnly(t).ExecutionID)
+	},
+
+	"CanBeInterrupted": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes 16 MiB many times")
+		b.create(t, "full", emit("x"))
+		b.padDocument(t, "full", 0)
+		l := b.claimOnly(t)
+		requireChanges(t, true, b.store.Interrupt, "full")
+		requireLeaseLost(t, b.store.Complete(t.Context(), l), "full")
+		require.Empty(t, b.claim(t, 0))
+		b.clock.Advance(l.Until.Sub(b.clock.Now()))
+		b.claimOnly(t)
+	},
+
 	"DrainAfterRelayOutage": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "writes 16 MiB many times")
 		o := newOrder("full")
