@@ -133,6 +133,9 @@ func (r *Rules) scheduleFix(doc bson.Raw, now float64) Fix {
 	for name, tolerance := range map[string]float64{"due_at": longLeaseThresholdSeconds, "timer_at": 0, "stuck_at": 0} { // the writer's clock may be ahead
 		stored, isValid := ReadSeconds(doc.Lookup(name))
 		latest, isNeeded := ReadSeconds(rawbson.LookupNested(doc, "recomputed", name))
+		if name == "due_at" { // any past time lets relays find an overdue timer
+			latest = max(latest, now)
+		}
 		if !isValid && (isNeeded || doc.Lookup(name).Type != 0) || isNeeded && stored > latest+tolerance {
 			fix.Fields = append(fix.Fields, name)
 		}

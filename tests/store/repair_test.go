@@ -146,6 +146,13 @@ func (b *bundle) deadValues(t *testing.T, id string) (values []string) {
 }
 
 var repairTests = tests{
+	"LeavesAnOverdueTimerAloneAfterACrash": func(t *testing.T, b *bundle) {
+		b.create(t, "o", timerChanges(mongostore.TimerOp{Path: "t", FireAt: b.clock.Now().Add(-time.Hour)}))
+		require.NoError(t, b.store.Extend(t.Context(), b.claimOnly(t), time.Minute))
+		b.clock.Advance(time.Hour)
+		b.requireHealthy(t, "o")
+	},
+
 	"LeavesHealthyDocumentsAlone": func(t *testing.T, b *bundle) {
 		b.appendTrace(t, "only a trace", d())
 		b.requireHealthy(t, "only a trace")
