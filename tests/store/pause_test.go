@@ -17,6 +17,7 @@ func exercisePause(t *testing.T, h *harness) {
 	run(t, h.withIndexes, retryNowTests)
 	run(t, h.withIndexes, interruptTests)
 	run(t, h.withIndexes, scheduleErrorTests)
+	run(t, h.withIndexes, pauseModelTests)
 }
 
 type scheduleChange func(context.Context, string) (bool, error)
@@ -184,7 +185,6 @@ var retryNowTests = tests{
 		c.runUntil(0, "charge#1@0s")
 		b.clock.Advance(15 * time.Minute)
 		c.crashOnTimer(nil)
-		b.clock.Advance(time.Minute)
 		c.calls = nil
 		requireChanges(t, true, b.store.RetryNow, "o-1")
 		c.runUntil(16*time.Minute, "charge#2@16m0s", "late#2@16m0s")
