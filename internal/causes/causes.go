@@ -12,6 +12,7 @@ import (
 var variableParts = []*regexp.Regexp{
 	// Dates, and times of day.
 	regexp.MustCompile(`\b(?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun),? )?\d{1,2} (?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec) \d{4}\b`),
+	regexp.MustCompile(`\b(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun) (?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec) +\d{1,2}\b`),
 	regexp.MustCompile(`\b\d{4}[-/]\d\d[-/]\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?(?:Z| ?[-+]\d\d:?\d\d)?)?`),
 	// IPv6 addresses, UUIDs, IPv4 addresses and email addresses.
 	regexp.MustCompile(`\[[0-9a-fA-F]*:[0-9a-fA-F:.]*(?:%\w+)?\]`),
@@ -21,48 +22,88 @@ var variableParts = []*regexp.Regexp{
 	regexp.MustCompile(`\b\d\d:\d\d:\d\d(?:\.\d+)?\b`),
 	// Ports, which follow an address, a host name with a dot, or the host of a URL.
 	regexp.MustCompile(`(\*:|://[\w.-]+:|\blocalhost:|\btcp [\w.-]+:|\bport )\d{1,5}\b`),
-	// Durations.
-	regexp.MustCompile(`\b(?:\d+(?:\.\d+)?(?:ns|µs|us|ms|s|m|h))+\b`),
-	// Numbers in IDs such as order-17, user_4, /orders/17, #17, id=17 and "order 17".
-	regexp.MustCompile(`([A-Za-z*][-_]|[a-z]/|#|\b(?i:\w*id|order|user|customer|account|invoice|payment|job|task|run|execution|item|record|row|goroutine|attempt|seq|offset)"?[=: ] ?"?)\d+\b`),
+	// Durations, and the monotonic clock reading that time.Time prints.
+	regexp.MustCompile(`\b(?:\d+(?:\.\d+)?(?:ns|µs|us|ms|s|m|h))+\b|\b\d+(?:\.\d+)? (?:millisecond|second|minute|hour)s?\b|\bm=[-+]\d+\.\d+`),
+	// Request IDs, which may be in base64 or lack digits.
+	regexp.MustCompile(`(?i)((?:request|host|trace|correlation)[-_ ]?id"?[=:] ?"?)[\w+/=-]{8,}`),
 }
+
+// numberInID matches the numbers in order-17, user_4, /orders/17, #17, id=17, "order 17" and ?page=17, in the
+// duplicate keys of SQL servers, and in the connection IDs of the MongoDB driver. Its submatch is kept.
+var numberInID = regexp.MustCompile(`([A-Za-z*][-_]|[a-z]/|#|\[-|[?&]\w+=|\)=\(|\bentry '|` +
+	`(?:(?:\b|_)(?i:(?:[gpu]|tx|` + idNouns + `)?id)|[a-z]I[Dd])"?[=: ] ?"?|\b(?i:` + idNouns + `)(?:[= ]|": ?)"?)\d+\b`)
+
+const idNouns = `order|user|customer|account|invoice|payment|job|task|run|execution|item|record|row|goroutine|attempt|seq|offset`
 
 // word matches what may be a generated ID; see looksGenerated.
 var word = regexp.MustCompile(`[0-9A-Za-z]+`)
 
-// errorCode matches a word that is kept although it has many digits, with the name that precedes it.
-var errorCode = regexp.MustCompile(`(?i)\b(?:code|status|error|errno|sqlstate)"?[=: ] ?"?\(?$`)
+// errorCodeLabel matches the text before an error code, which is kept although it has many digits.
+var errorCodeLabel = regexp.MustCompile(`(?:Code|Status|Error|(?:\b|_)(?i:code|status|err|error|errno|sqlstate|close|http|ora|tns))"? ?[-_=:\[ ] ?"?\(?-?$`)
+
+// wellKnownCode matches the error codes of Microsoft Entra ID, MongoDB and Windows, which look like IDs.
+var wellKnownCode = regexp.MustCompile(`^(?:(?:AADSTS|Location)\d+|0x8[0-9A-Fa-f]{7})$`)
+
+// nameWithNumber matches names such as EC2ThrottledException and uploadToS3Bucket.
+var nameWithNumber = regexp.MustCompile(`^(?:(?:[a-z]{5}|[A-Za-z]*[A-Z][a-z]{4})[A-Za-z]*\d{1,3}[A-Za-z]*|[A-Za-z]+\d{1,3}[A-Za-z]*[A-Z][a-z]{4}[A-Za-z]*)$`)
 
 // Group returns text with each address, port, ID, timestamp and duration replaced by "*". Failures with the same
 // cause have the same group.
 func Group(text string) string {
-	if !strings.ContainsAny(text, "0123456789@") {
+	if !strings.ContainsAny(text, "0123456789@_") {
 		return text
 	}
 	for _, part := range variableParts {
 		text = part.ReplaceAllString(text, "${1}*")
 	}
-	var grouped strings.Builder
-	end := 0
+	var numbers, words [][2]int
+	for _, at := range numberInID.FindAllStringSubmatchIndex(text, -1) {
+		numbers = append(numbers, [2]int{at[3], at[1]})
+	}
+	text = maskUnlessErrorCode(text, numbers)
 	for _, at := range word.FindAllStringIndex(text, -1) {
-		if w := text[at[0]:at[1]]; looksGenerated(w) && !(len(w) <= 6 && errorCode.MatchString(text[max(0, at[0]-16):at[0]])) {
-			grouped.WriteString(text[end:at[0]] + "*")
+		if looksGenerated(text[at[0]:at[1]], strings.HasSuffix(text[:at[0]], "_")) {
+			words = append(words, [2]int(at))
+		}
+	}
+	return maskUnlessErrorCode(text, words)
+}
+
+// maskUnlessErrorCode replaces each of the given ranges of text by "*", unless it is labelled as an error code.
+func maskUnlessErrorCode(text string, ranges [][2]int) string {
+	const maxCodeBytes, maxLabelBytes = 6, 16
+	var masked strings.Builder
+	end := 0
+	for _, at := range ranges {
+		if at[1]-at[0] > maxCodeBytes || !errorCodeLabel.MatchString(text[max(0, at[0]-maxLabelBytes):at[0]]) {
+			masked.WriteString(text[end:at[0]] + "*")
 			end = at[1]
 		}
 	}
-	return grouped.String() + text[end:]
+	return masked.String() + text[end:]
 }
 
 // looksGenerated reports whether a word is a number of four or more digits, or a long word with several digits.
-func looksGenerated(word string) bool {
-	digits := 0
+// After a prefix such as "cus_", many capitals also suffice.
+func looksGenerated(word string, hasPrefix bool) bool {
+	digits, capitals := 0, 0
 	for _, c := range word {
-		if '0' <= c && c <= '9' {
+		switch {
+		case '0' <= c && c <= '9':
 			digits++
+		case 'A' <= c && c <= 'Z':
+			capitals++
 		}
 	}
+	switch {
+	case len(word) < 8:
+		return digits == len(word) && digits >= 4
+	case hasPrefix && len(word) >= 14 && (digits > 0 || 4*capitals >= len(word) && capitals < len(word)):
+		return true
+	}
 	isHex := strings.Trim(word, "0123456789abcdef") == ""
-	return digits == len(word) && digits >= 4 || len(word) >= 8 && (digits >= 3 || isHex && digits > 0) || len(word) >= 14 && digits > 0
+	hasDigits := digits >= 3 || digits > 0 && (isHex || len(word) >= 14)
+	return hasDigits && !wellKnownCode.MatchString(word) && (isHex || !nameWithNumber.MatchString(word))
 }
 
 // Matches reports whether pattern is a part of text or of its group, so that a printed group works as a filter.

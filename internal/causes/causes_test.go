@@ -24,6 +24,19 @@ func TestGroupJoinsTextsWithOneCause(t *testing.T) {
 		"locked until * * GMT":                 {"locked until Sat, 31 Jan 2026 10:00:00 GMT", "locked until Sun, 1 Feb 2026 11:30:59 GMT"},
 		"550 no mailbox *":                     {"550 no mailbox bob@example.com", "550 no mailbox a.b+c@mail.example.org"},
 		`{"user_id": *}`:                       {`{"user_id": 3}`, `{"user_id": 31}`},
+		"StatusCode: 403, RequestID: *, HostID: *, api error": {
+			"StatusCode: 403, RequestID: 4442587FB7D0A2F9, HostID: eftixk72aD6Ap51TnqcoF8eFidJG9Z/2mkiDFu8yU9+abc/XY=, api error",
+			"StatusCode: 403, RequestID: TXKQWPZNBRHGDMVC, HostID: Uuag1LuByRx9e6j5Onimru9pO4ZVKnJ2Qz7/C1NPcfTWAtRPfTaOFg==, api error",
+		},
+		"No such customer: 'cus_*'":   {"No such customer: 'cus_NffrFeUfNVbHib'", "No such customer: 'cus_9s6XKzkNRiz8i3'"},
+		"connection(db:*[-*]) EOF":    {"connection(db:27017[-12]) EOF", "connection(db:27018[-345]) EOF"},
+		"Key (id)=(*) already exists": {"Key (id)=(17) already exists", "Key (id)=(12345) already exists"},
+		"Duplicate entry '*'":         {"Duplicate entry '17'", "Duplicate entry '12345'"},
+		"GOAWAY; LastStreamID=*":      {"GOAWAY; LastStreamID=19", "GOAWAY; LastStreamID=1999"},
+		`Get "/items?page=*": EOF`:    {`Get "/items?page=3": EOF`, `Get "/items?page=14": EOF`},
+		"retry after *":               {"retry after 1 second", "retry after 20 seconds"},
+		"at * UTC *":                  {"at 2026-01-31 10:00:00.123 +0000 UTC m=+12.000123456", "at 2026-01-31 10:00:05.1 +0000 UTC m=+345.100123456"},
+		"at * * UTC *":                {"at Sat Jan 31 10:00:00 UTC 2026", "at Sun Feb  1 10:00:01 UTC 2026"},
 	} {
 		for _, text := range texts {
 			require.Equal(t, group, causes.Group(text), text)
@@ -39,6 +52,9 @@ func TestGroupKeepsWhatTellsCausesApart(t *testing.T) {
 		"", "503 Service Unavailable", "unexpected status 404", "HTTP/1.1 502 Bad Gateway", "error code 11000", "E11000 duplicate key",
 		"ERROR: deadlock (SQLSTATE 40001)", "Error 1062: duplicate entry", "x509: certificate signed by unknown authority",
 		"cannot unmarshal string into int64", "exit status 137", "panic at charge.go:42", "\xff is byte 1",
+		"ORA-00001", "HTTP-503", "websocket: close 1006", "AADSTS700016", "(Location40573)", "HRESULT 0x80070005", "SQLSTATE[23505]",
+		"create invoice: 401", "invalid 404", "ApiError 21211", `{"errorCode":40001}`, `{"error_code": 40001}`, "code = 1001", "error -32601",
+		"api error EC2ThrottledException", "InvalidS3ObjectException", "panic in main.uploadToS3Bucket", "FAILED_PRECONDITION", "ERR_UNAUTHENTICATED",
 	} {
 		require.Equal(t, text, causes.Group(text))
 	}
