@@ -123,7 +123,8 @@ func deadEntries(stored *mongostore.Inspection) (entries []mongostore.Entry) {
 }
 
 // Resume retries a run now. It ends the backoff of a failing step or a blocked run, and continues a run that was
-// dead-lettered because it kept crashing its process. For any other unfinished run it does nothing.
+// dead-lettered because it kept crashing its process. For any other unfinished run it does nothing. It does
+// not end a pause; use the Resume method of Engine.Store for that.
 //
 // Resume also reopens a FAILED run and retries its failed steps, with the same idempotency keys. The run must have no
 // parent, and its function must have returned the *StepError of those steps, wrapped or not, without making another

@@ -45,7 +45,8 @@ func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 
 // RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. Some workflows never become idle,
 // for example if a timer re-arms itself each time it fires, or an engine has a schedule. RunUntilIdle therefore
-// stops the test after 200 clock advances per pending execution. A run that waits without a timeout is not pending.
+// stops the test after 200 clock advances per pending execution. A run that waits without a timeout is not pending,
+// nor is a paused execution.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, time.Time{}, relays)
