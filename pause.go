@@ -27,8 +27,8 @@ func (s *Store) Pause(ctx context.Context, id string) (bool, error) {
 }
 
 // Resume ends the pause of an execution, and reports false if it is not paused. Its pending events and spawns,
-// and the timers that fired meanwhile, are due at once, even if one was waiting for a retry. The pause does not
-// count towards RelayConfig.GiveUpAfter.
+// and the timers that fired meanwhile, are due at once, even if one was waiting for a retry, except after
+// Interrupt. The pause does not count towards RelayConfig.GiveUpAfter.
 //
 // Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
 // transaction.
@@ -37,7 +37,8 @@ func (s *Store) Resume(ctx context.Context, id string) (bool, error) {
 }
 
 // RetryNow ends the backoff of an execution's failed entry, which keeps its attempt count. It never fires a timer
-// early. It reports false if no entry is waiting for a retry, or if the execution is leased or paused.
+// early. It reports false if no entry is waiting for a retry, or if the execution is leased or paused. After
+// Interrupt, it can start the retry before the interrupted handler has returned.
 //
 // Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
 // transaction.
@@ -50,8 +51,8 @@ func (s *Store) RetryNow(ctx context.Context, id string) (bool, error) {
 // entries that it has not acked are delivered again.
 //
 // A relay cancels the handler's ctx when it next renews the lease. The retry waits until the lease would have
-// expired, so it overlaps only with a handler that ignores its ctx, or if RetryNow, Resume, Bury or Requeue
-// ends the wait. In a full document, Interrupt does not record the error.
+// expired, so it overlaps only with a handler that ignores its ctx, or if RetryNow ends the wait. In a full
+// document, Interrupt does not record the error, and Resume, Bury and Requeue can end the wait too.
 //
 // Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
 // transaction.

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -34,6 +35,11 @@ type deliveryRow struct {
 	Since   timeView // when the delivery started failing
 	Running timeView // when the current attempt started; set only if it is long-running
 	Claimed timeView // when the current attempt started, if known
+}
+
+// IsInterrupted reports whether the retry waits for an interrupted handler to stop.
+func (row deliveryRow) IsInterrupted() bool {
+	return row.Status == "pending" && row.LastError == texts.Interrupted && row.Due.InFuture()
 }
 
 func (r *pageRequest) newDeliveryRow(d *outbox.Delivery) *deliveryRow {

@@ -53,10 +53,10 @@ func deliveryURL(id string) string { return "/?page=delivery&id=" + url.QueryEsc
 
 // Each case uses the state that the earlier ones have left. confirm is the button on the confirmation page.
 var remedyCases = []struct{ address, button, confirm, want string }{
-	{runURL("stuck"), "Retry now", "", "1 retry is due now.*The next attempt is due"},
+	{"/?page=stuck", "Retry all on this page", "", "1 retry is due now.*due now"},
 	{runURL("stuck"), "Move to dead letters", "", `1 entry was dead-lettered.*given up by an operator: read tcp \S+ connection reset by peer1just now`},
 	{runURL("hung"), "Interrupt", "", "1 handler was interrupted.*The next attempt is in 30 s. interrupted by an operator"},
-	{"/?page=stuck", "Retry all on this page", "", "1 retry is due now.*due now"},
+	{runURL("hung"), "Retry now", "", "1 retry is due now.*The next attempt is due"},
 	{runURL("paused"), "Resume", "", "1 execution was resumed.*Ready for delivery"},
 	{runURL("hung"), "Pause", "", "1 execution was paused.*Paused An operator paused.*It is retried when the execution is resumed"},
 	{"/?page=paused", "Resume all on this page", "", "1 execution was resumed.*No execution is paused"},
@@ -190,4 +190,21 @@ func TestSignalNamesAsTyped(t *testing.T) {
 	text := strings.ReplaceAll(visibleText(t, pages, runURL("r")), "payload 1", "")
 	require.Contains(t, text, "Unread signals: 3 100%25 later go ")
 	require.NotContains(t, monitortest.Get(t, pages, runURL("r")).Body, " later <")
+}
+
+func TestRetryingAllRowsLeavesInterruptedWorkWaiting(t *testing.T) {
+	t.Parallel()
+	s := monitortest.NewShop(t)
+	s.FillIncident(t)
+	_, err := s.Store.Interrupt(t.Context(), "hung")
+	require.NoError(t, err)
+	_, err = s.Outbox.Interrupt(t.Context(), "h:hung")
+	require.NoError(t, err)
+	h := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
+	for list, id := range map[string]string{"/?page=stuck": "stuck", "/?page=failing": "h:stuck"} {
+		require.Equal(t, []string{id}, formOfButton(t, monitortest.Get(t, h, list).Body, "Retry all on this page")["shown"])
+	}
+	for _, page := range []string{"/?page=execution&id=hung", "/?page=delivery&id=h:hung"} {
+		require.Contains(t, monitortest.Get(t, h, page).Body, "may overlap")
+	}
 }

@@ -1,6 +1,9 @@
 package monitor
 
-import "github.com/execstore/mongostore"
+import (
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/texts"
+)
 
 type stuckPage struct {
 	Causes *causeSummary
@@ -24,6 +27,11 @@ type stuckEntryRow struct {
 	IsPaused    bool
 	Running     timeView // when the current attempt started; set only if it is long-running
 	EntryGone   bool     // the event, spawn or timer was deleted while its handler runs, so only the execution ID is known
+}
+
+// IsInterrupted reports whether the retry waits for an interrupted handler to stop.
+func (row stuckEntryRow) IsInterrupted() bool {
+	return row.Error == texts.Interrupted && row.Next.InFuture()
 }
 
 func (m *monitor) loadStuckExecutions(r *pageRequest) (loadedPage, error) {

@@ -228,7 +228,7 @@ func attemptsBelongToEntryExpr(entryName any) bson.D {
 
 // RecomputeDueAt returns the update that corrects due_at, timer_at and stuck_at.
 func (r *Rules) RecomputeDueAt(now float64) bson.A {
-	return append(bson.A{r.WithSplitLeases().stageToResetRetryIfEntryChanged(now, hasNoHolderExpr)}, r.rescheduleStages(now)...)
+	return append(bson.A{saveRevokedLeaseStage, r.WithSplitLeases().stageToResetRetryIfEntryChanged(now, hasNoHolderExpr)}, r.rescheduleStages(now)...)
 }
 
 // RecomputeOnlyDueAt is like RecomputeDueAt, but adds no field to a document that has a due_at.

@@ -55,7 +55,7 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 // updateBackoffAndDueAtStages returns the stages that correct the retry delay and due_at after an entry was
 // dead-lettered or requeued by a caller that does not hold the lease.
 func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
-	return append(bson.A{r.stageToResetRetryIfEntryChanged(now, hasNoHolderExpr), r.endBackoffOfRemovedEntryStage()}, r.rescheduleStages(now)...)
+	return append(bson.A{saveRevokedLeaseStage, r.stageToResetRetryIfEntryChanged(now, hasNoHolderExpr), r.endBackoffOfRemovedEntryStage()}, r.rescheduleStages(now)...)
 }
 
 // stageToStoreNextEntryIDInLease returns a stage that records which entry the lease's attempt count belongs

@@ -33,14 +33,22 @@ func PausedSince(doc bson.Raw) (since float64, isPaused bool) {
 func Committed(id string) bson.D { return append(ByID(id), excludeUncommittedFilter) }
 
 // rescheduleStages returns the stages that recompute due_at and stuck_at outside a lease. They give a paused
-// execution an endless backoff, which is all that relays of earlier releases understand.
+// execution an endless backoff, which is all that relays of earlier releases understand. They also restore a wait
+// that saveRevokedLeaseStage has saved.
 func (r *Rules) rescheduleStages(now float64) bson.A {
+	const revokedUntil = "$revoked_until"
+	waiting := mergeObjects(subdocumentIfPresentExpr("$lease"), bson.D{e("until", op("$max", bson.A{timeOrNullExpr("$lease.until"), revokedUntil})), e("revoked_until", revokedUntil)})
 	endless := mergeObjects(subdocumentIfPresentExpr("$lease"), op("until", PausedDueAt))
 	return bson.A{
+		op("$set", bson.D{e("lease", cond(and(isTimeExpr(revokedUntil), compare(revokedUntil, "$gt", now)), waiting, ifNull("$lease", removeField))), e("revoked_until", removeField)}),
 		setLeaseStage(cond(and(isPausedExpr, hasNoHolderExpr), endless, ifNull("$lease", removeField))),
 		r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage,
 	}
 }
+
+// saveRevokedLeaseStage copies the end of an interrupted lease out of the lease, which the next stages may shorten or
+// remove. Until then the interrupted handler may be running. rescheduleStages must follow.
+var saveRevokedLeaseStage = op("$set", op("revoked_until", "$lease.revoked_until"))
 
 // Pause returns the conditions and update that pause an execution.
 func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
@@ -55,7 +63,7 @@ func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 		since := op("$min", bson.A{now, op("$add", bson.A{state + ".since", pausedFor})})
 		return cond(isTimeExpr(state+".since"), op("since", since), nil)
 	}
-	stages := bson.A{updateRetryStatesStage(skipPause("$lease"), skipPause), op("$unset", "paused_at")}
+	stages := bson.A{saveRevokedLeaseStage, updateRetryStatesStage(skipPause("$lease"), skipPause), op("$unset", "paused_at")}
 	return bson.D{pausedFilter}, slices.Concat(stages, endBackoffStages(now), r.rescheduleStages(now))
 }
 
@@ -78,7 +86,7 @@ func (r *Rules) RetryNow(now float64) (conditions bson.D, update bson.A) {
 	})
 	isLate := compare("$due_at", "$gt", op("$add", bson.A{op("$max", bson.A{"$$next", now}), longLeaseThresholdSeconds}))
 	isDelayed := letExpr("next", r.nextDeliveryTimeExpr(now), and(compare("$$next", "$ne", nil), or(compare(backoffEnd, "$gt", now), isLate)))
-	return bson.D{notPausedFilter, e("$expr", and(not(leaseIsHeldExpr(now)), isDelayed))}, append(endBackoffStages(now), r.rescheduleStages(now)...)
+	return bson.D{notPausedFilter, e("$expr", and(not(leaseIsHeldExpr(now)), isDelayed))}, slices.Concat(bson.A{op("$unset", "lease.revoked_until")}, endBackoffStages(now), r.rescheduleStages(now))
 }
 
 // endBackoffStages returns the stages that end the backoffs of events and timers, and keep their attempt counts.
@@ -107,7 +115,7 @@ func (r *Rules) Interrupt(now float64, cause string) (conditions bson.D, update 
 	orNow := func(path string) bson.D { return op("$min", bson.A{timeOrNullExpr(path), now}) }
 	stages := bson.A{
 		r.stageToStoreNextEntryIDInLease(),
-		op("$set", bson.D{e("lease.cause", literal(cause)), e("lease.since", orNow("$lease.since")), e("lease.stuck", orNow("$lease.stuck"))}),
+		op("$set", bson.D{e("lease.cause", literal(cause)), e("lease.since", orNow("$lease.since")), e("lease.stuck", orNow("$lease.stuck")), e("lease.revoked_until", "$lease.until")}),
 		removeHolderStage,
 	}
 	return bson.D{e("$expr", leaseIsHeldExpr(now))}, append(stages, r.rescheduleStages(now)...)

@@ -224,6 +224,19 @@ var interruptTests = tests{
 		require.Equal(t, 2, b.claimOnly(t).Attempt)
 	},
 
+	"WaitOutlastsResumeAndBury": func(t *testing.T, b *bundle) {
+		b.create(t, "o", emit("x", "y"))
+		l := b.claimOnly(t)
+		for _, change := range []scheduleChange{b.store.Pause, b.store.Interrupt, b.store.Resume} {
+			requireChanges(t, true, change, "o")
+		}
+		require.Empty(t, b.claim(t, 0))
+		require.NoError(t, b.store.Bury(t.Context(), b.inspect(t, "o").Outbox[0], nil))
+		require.Empty(t, b.claim(t, 0))
+		b.clock.Advance(l.Until.Sub(b.clock.Now()))
+		require.Equal(t, 1, b.claimOnly(t).Attempt)
+	},
+
 	"CancelsAHungHandler": func(t *testing.T, b *bundle) {
 		b.create(t, "o", emit("x"))
 		attempts, cancelled := make(chan int, 100), make(chan struct{})

@@ -164,7 +164,7 @@ func (m *remedyModel) pause() {
 
 func (m *remedyModel) resume() {
 	if assert.Equal(m.t, m.isPaused, m.change(m.store.Resume)); m.isPaused {
-		m.isPaused, m.interruptedUntil = false, time.Time{}
+		m.isPaused = false
 		m.assertNoBackoff()
 	}
 }
@@ -178,7 +178,7 @@ func (m *remedyModel) retryNow() {
 
 func (m *remedyModel) assertNoBackoff() {
 	if stuck := m.inspect(m.t, "o").Stuck; stuck != nil && stuck.LeasedUntil.IsZero() {
-		assert.Zero(m.t, stuck.RetryAt)
+		assert.False(m.t, stuck.RetryAt.After(m.interruptedUntil), "a backoff remains")
 	}
 }
 
@@ -193,7 +193,6 @@ func (m *remedyModel) bury() {
 	in := m.inspect(m.t, "o")
 	if pending := modelEntries(in.Outbox, in.Timers); len(pending) > 0 {
 		require.NoError(m.t, m.store.Bury(m.t.Context(), pending[0], nil))
-		m.interruptedUntil = time.Time{}
 	}
 }
 
@@ -201,7 +200,6 @@ func (m *remedyModel) requeue() {
 	for _, letter := range m.inspect(m.t, "o").Dead {
 		_, err := m.store.Requeue(m.t.Context(), letter.Entry)
 		require.NoError(m.t, err)
-		m.interruptedUntil = time.Time{}
 	}
 }
 
