@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"net"
 
 	"github.com/execstore/mongostore"
@@ -26,8 +27,7 @@ func runWithMonitor(ctx context.Context, store *mongostore.Store, out *harness.S
 	out.Line("orders: watch the orders at %s?refresh=5", webserver.URL(listener))
 	if err := run(); err != nil {
 		stop()
-		<-served
-		return err
+		return errors.Join(err, <-served)
 	}
 	out.Line("\norders: the monitor stays open at %s; press Ctrl-C to stop", webserver.URL(listener))
 	return <-served
