@@ -9,7 +9,7 @@
 //     other calls, driver retries and lossy networks
 //   - damaged documents: damagedfields_test.go for calls on one document, damaged_test.go for
 //     calls that scan many
-//   - the caller's transactions and sessions: transactions_test.go
+//   - the caller's transactions: transactions_test.go, or sessions_test.go for rejected sessions
 //   - the 16 MiB limit: size_test.go; fulldocuments_test.go for delivery, largebatches_test.go for commands
 //   - numeric types written by other languages: foreign_test.go
 //   - version conflicts: conflict_test.go
