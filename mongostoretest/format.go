@@ -159,18 +159,6 @@ func pendingEntries(inspection *mongostore.Inspection) (all []mongostore.Entry) 
 	return all
 }
 
-func executionIDOf(e mongostore.Entry) string {
-	switch e := e.(type) {
-	case mongostore.OutboxEntry:
-		return e.ExecutionID
-	case mongostore.SpawnEntry:
-		return e.ParentID
-	case mongostore.Timer:
-		return e.ExecutionID
-	}
-	return ""
-}
-
 func formatAttemptCount(n int) string {
 	if n == 1 {
 		return "once"

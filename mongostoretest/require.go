@@ -127,7 +127,7 @@ func describeDeadLetters(tb testing.TB, store adminStore) (lines []string) {
 		var page *mongostore.DeadLetterPage
 		if page, err = store.DeadLetters(tb.Context(), mongostore.DeadLetterOptions{}); err == nil {
 			for _, dead := range page.Items {
-				lines = append(lines, "dead letter of "+executionIDOf(dead.Entry)+": "+formatDeadLetter(dead))
+				lines = append(lines, "dead letter of "+admin.ExecutionIDOf(dead.Entry)+": "+formatDeadLetter(dead))
 			}
 		}
 	case *admin.Deliveries:

@@ -69,7 +69,7 @@ func wrapToDeliverTwice[E mongostore.Entry](checker *idempotencyChecker, store *
 
 // isEntryPending reports whether the execution still stores the event, spawn or timer e as undelivered.
 func isEntryPending(ctx context.Context, store *mongostore.Store, e mongostore.Entry) (bool, error) {
-	inspection, err := store.Inspect(ctx, executionIDOf(e))
+	inspection, err := store.Inspect(ctx, admin.ExecutionIDOf(e))
 	if errors.Is(err, mongostore.ErrNotFound) { // the handler deleted the execution
 		return false, nil
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // entryView is the template data for an entry: an execution's event, child spawn or timer.
@@ -21,7 +22,7 @@ type entryView struct {
 }
 
 func (m *monitor) newEntryView(r *pageRequest, e mongostore.Entry) entryView {
-	row := entryView{Execution: executionIDOf(e), EntryID: e.EntryID(), Key: encodeEntryIdentityForForm(e)}
+	row := entryView{Execution: admin.ExecutionIDOf(e), EntryID: e.EntryID(), Key: encodeEntryIdentityForForm(e)}
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
 		row.Kind, row.Target, row.Preview = "event", e.TargetID, m.previewPayload(r, Emitted, e.ExecutionID, e.Event)
@@ -34,18 +35,6 @@ func (m *monitor) newEntryView(r *pageRequest, e mongostore.Entry) entryView {
 		row.Kind, row.Path, row.FireAt = "timer", e.Path, r.newTimeView(e.FireAt)
 	}
 	return row
-}
-
-func executionIDOf(e mongostore.Entry) string {
-	switch e := e.(type) {
-	case mongostore.OutboxEntry:
-		return e.ExecutionID
-	case mongostore.SpawnEntry:
-		return e.ParentID
-	case mongostore.Timer:
-		return e.ExecutionID
-	}
-	return ""
 }
 
 // entryIdentityInForm identifies an event, child spawn or timer in an HTML form. It is sent as base64 JSON, because

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, error) {
@@ -41,7 +42,7 @@ func (m *monitor) deadLetterEntries(r *pageRequest, selected []string) (string, 
 // deadLetterEntry reads the execution first, because Bury neither keeps the handler's last error nor reports
 // whether the entry was pending.
 func (m *monitor) deadLetterEntry(ctx context.Context, e mongostore.Entry) (wasPending bool, err error) {
-	stored, err := m.executionStore.Inspect(ctx, executionIDOf(e))
+	stored, err := m.executionStore.Inspect(ctx, admin.ExecutionIDOf(e))
 	if errors.Is(err, mongostore.ErrNotFound) {
 		return false, nil
 	}
@@ -136,7 +137,7 @@ func (m *monitor) readLettersToDiscard(r *pageRequest, selected []string) (lette
 	}
 	var executions []string
 	for _, e := range entries {
-		executions = append(executions, executionIDOf(e))
+		executions = append(executions, admin.ExecutionIDOf(e))
 	}
 	slices.Sort(executions)
 	for _, id := range slices.Compact(executions) {
