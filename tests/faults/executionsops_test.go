@@ -202,7 +202,7 @@ var executionMaintenance = []operation{
 		in, store := s.createAndInspect(), s.executions(s.proxied)
 		return func(ctx context.Context) error { return store.DeleteTimer(ctx, in.Timers[0]) }
 	}},
-	{name: "Claim", ignored: []string{"attempts", "deaths", "stuck", "until", "due_at", "stuck_at"}, prepare: func(s *fixture) call {
+	{name: "Claim", ignored: []string{"attempts", "deaths", "stuck", "until", "claimed_at", "due_at", "stuck_at"}, prepare: func(s *fixture) call {
 		s.createExecution()
 		store, first := s.executions(s.proxied), true
 		return func(ctx context.Context) error {
