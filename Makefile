@@ -36,7 +36,7 @@ GOFILES   = $(shell git ls-files '*.go')
 RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm64 ppc64le s390x,$(shell $(GO) env GOARCH))),-race)
 
 # Tests spend about half their time waiting for servers, so run more of them than there are cores.
-PARALLEL = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
+PARALLEL = $$(( 4 + $$(getconf _NPROCESSORS_ONLN) ))
 
 # The slowest packages start first, so that none is left running alone at the end.
 ALL_PKGS = $$($(GO) list -e ./tests/store ./outbox ./flow ./... | grep -v /tests/sharded)
