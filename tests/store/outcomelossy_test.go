@@ -63,11 +63,13 @@ var lossyTests = serverTests{
 		}
 		var mu sync.Mutex
 		first := map[string][]int64{}
+		delivered := make(chan struct{}, executions*each)
 		handlers := (&deliveries{}).handlers()
 		handlers.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
 			mu.Lock()
 			if seqs := first[e.ExecutionID]; len(seqs) == 0 || seqs[len(seqs)-1] < e.Seq {
 				first[e.ExecutionID] = append(seqs, e.Seq)
+				delivered <- struct{}{}
 			}
 			mu.Unlock()
 			return applyOnce(ctx, b.store, e)
@@ -79,10 +81,13 @@ var lossyTests = serverTests{
 		require.NoError(t, err)
 		b.proxy.OnReply(mongotest.EveryNth(5, mongotest.Cut))
 		stop := runInBackground(t, relay)
+		for range executions * each { // reconnecting is slow on a busy machine, so only a lack of progress fails
+			receive(t, delivered, "the first delivery of another entry")
+		}
 		require.Eventually(t, func() bool {
 			st, err := b.direct.Stats(t.Context())
 			return err == nil && st.Pending == 0
-		}, 2*time.Minute, 20*time.Millisecond)
+		}, mongotest.Timeout, 20*time.Millisecond)
 		b.proxy.OnReply(nil)
 		stop()
 		t.Logf("%d replies lost", b.proxy.Replies().Cut)
