@@ -43,10 +43,10 @@ func Source(ctx context.Context, commit, dir string, packages ...string) error {
 	return os.Remove(archive)
 }
 
-// Build compiles a main package of the module in dir, using only the module cache. -trimpath lets the build
-// cache be reused for the same source in another directory.
+// Build compiles a main package of the module in dir, using only the module cache. It passes no build flags,
+// because those would compile the standard library and the driver again.
 func Build(ctx context.Context, dir, pkg, program string) error {
-	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", program, "./"+pkg)
+	cmd := exec.CommandContext(ctx, "go", "build", "-o", program, "./"+pkg)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "GOPROXY=off", "GOWORK=off")
 	if out, err := cmd.CombinedOutput(); err != nil {
