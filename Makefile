@@ -35,8 +35,10 @@ GOFILES   = $(shell git ls-files '*.go')
 # The race detector needs cgo (a C compiler) and one of these architectures.
 RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm64 ppc64le s390x,$(shell $(GO) env GOARCH))),-race)
 
-# Tests spend about half their time waiting for servers, so run more of them than there are cores.
-PARALLEL = $$(( 4 + $$(getconf _NPROCESSORS_ONLN) ))
+# Tests spend about half their time waiting for servers, so run more of them than there are cores. Under the race
+# detector they wait less.
+PARALLEL      = $$(( 4 + $$(getconf _NPROCESSORS_ONLN) ))
+PARALLEL_RACE = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
 
 # The slowest packages start first, so that none is left running alone at the end.
 ALL_PKGS = $$($(GO) list -e ./tests/store ./outbox ./flow ./... | grep -v /tests/sharded)
@@ -102,7 +104,7 @@ test: ## run the quick suite: every package, and each contract topic once
 test/all: ## run the full suite under the race detector; needs Python, and Chromium for the browser tests
 	@echo "mongostore: building the full suite (the first build takes minutes), $(if $(RACE),with,without) -race"
 	@$(TOOLS)
-	@$(WITHMONGO) -memory -- $(TEST) all -timeout 40m -parallel $(PARALLEL) $(RACE) $(TESTFLAGS) $(or $(PKGS),$$(printf '%s\n' $(ALL_PKGS) | grep -v /tests/faults))
+	@$(WITHMONGO) -memory -- $(TEST) all -timeout 40m -parallel $(PARALLEL_RACE) $(RACE) $(TESTFLAGS) $(or $(PKGS),$$(printf '%s\n' $(ALL_PKGS) | grep -v /tests/faults))
 	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser)
 
 .PHONY: test/sharded test/sharded/quick
