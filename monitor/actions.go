@@ -43,17 +43,26 @@ var formActions = map[string]formAction{
 	"terminate run": {(*monitor).requireRunsReady, (*monitor).terminateRun, (*monitor).describeTerminate},
 }
 
+// controlActions are the keys of formActions that need Options.ControlActions.
+var controlActions = map[string]bool{
+	"retry": true, "interrupt": true, "pause": true, "resume": true, "retry deliveries": true, "interrupt deliveries": true,
+}
+
 // permissions says which buttons the pages offer.
-type permissions struct{ Actions, Permanent bool }
+type permissions struct{ Actions, Control, Permanent bool }
 
 func (m *monitor) permissions() permissions {
-	return permissions{m.opts.Actions, m.opts.Actions && m.opts.PermanentActions}
+	return permissions{m.opts.Actions, m.opts.Actions && m.opts.ControlActions, m.opts.Actions && m.opts.PermanentActions}
 }
 
 var (
 	errReadOnly = &pageError{
 		Code: http.StatusForbidden, Title: "Read-only",
 		Text: "Nothing was changed. To allow actions, start “mongostore monitor” with -actions, or set Options.Actions where your application mounts the monitor.",
+	}
+	errControlActionsDisabled = &pageError{
+		Code: http.StatusForbidden, Title: "Control actions are disabled",
+		Text: "Nothing was changed. Use the mongostore command, or set Options.ControlActions where your application mounts the monitor.",
 	}
 	errPermanentActionsDisabled = &pageError{
 		Code: http.StatusForbidden, Title: "Permanent actions are disabled",
@@ -94,6 +103,8 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 	switch {
 	case !known || len(selected) == 0:
 		return &pageError{Code: http.StatusBadRequest, Title: "Nothing selected", Text: "Go back and select at least one row."}
+	case controlActions[name] && !m.opts.ControlActions:
+		return errControlActionsDisabled
 	case action.describe != nil && !m.opts.PermanentActions:
 		return errPermanentActionsDisabled
 	}

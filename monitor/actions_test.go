@@ -53,7 +53,7 @@ func TestActions(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
 	s.FillOddNames(t)
-	pages := http.StripPrefix("/ops", monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true}))
+	pages := http.StripPrefix("/ops", monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true}))
 	before := s.CountDeadLetters(t)
 	letters := formValues(monitortest.Get(t, pages, "/ops/?page=dead").Body, "entry")
 	require.Len(t, letters, len(monitortest.OddNames))
@@ -105,7 +105,7 @@ func TestInvalidActionsAreRejected(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
 	s.Fill(t)
-	writable, readOnly := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true}), monitor.New(s.Store, monitor.Options{Outbox: s.Outbox})
+	writable, readOnly := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true}), monitor.New(s.Store, monitor.Options{Outbox: s.Outbox})
 	form := url.Values{"do": {"requeue"}, "entry": formValues(monitortest.Get(t, writable, "/?page=dead").Body, "entry")}
 	require.Len(t, form["entry"], 4)
 

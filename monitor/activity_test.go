@@ -85,7 +85,7 @@ func TestRetryingRunsAreNotHidden(t *testing.T) {
 
 func TestAutoRefresh(t *testing.T) {
 	t.Parallel()
-	pages := monitor.New(monitortest.NewShop(t).Store, monitor.Options{Actions: true, PermanentActions: true})
+	pages := monitor.New(monitortest.NewShop(t).Store, monitor.Options{Actions: true, ControlActions: true, PermanentActions: true})
 	const meta = `<meta http-equiv="refresh" content="`
 	body := monitortest.Get(t, pages, "/?page=stuck&cause=a+b&done=retried+1").Body
 	require.NotContains(t, body, meta)

@@ -89,7 +89,7 @@ func TestDeadLettersOfOneExecutionSpanPages(t *testing.T) {
 	}
 	_, err := s.Client.Database(s.Database).Collection("executions").InsertOne(t.Context(), bson.M{"_id": "o", "version": 1, "data": "{}", "dead": letters, "dead_at": 1.0})
 	require.NoError(t, err)
-	pages := monitor.New(s.Store, monitor.Options{Actions: true})
+	pages := monitor.New(s.Store, monitor.Options{Actions: true, ControlActions: true})
 	rows := listAllPages(t, pages, "/?page=dead")
 	require.Len(t, rows, len(letters))
 	for i, row := range rows {

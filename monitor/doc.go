@@ -16,9 +16,9 @@
 // The handler performs no authentication, and anyone who can reach it sees all stored data. Wrap it in your
 // own middleware, like operatorsOnly above. See the example of [New].
 //
-// The pages are read-only unless Options.Actions is set, which adds buttons such as requeue, retry and pause.
-// Options.PermanentActions adds discard, terminate and repair. The buttons send POST requests, and
-// [http.CrossOriginProtection] rejects requests from other sites.
+// The pages are read-only unless Options.Actions is set, which adds buttons such as requeue. Options.ControlActions
+// adds retry, interrupt, pause and resume, and Options.PermanentActions adds discard, terminate and repair.
+// The buttons send POST requests, and [http.CrossOriginProtection] rejects requests from other sites.
 //
 // # Mounting
 //

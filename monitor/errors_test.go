@@ -164,7 +164,7 @@ func TestMissingPrivileges(t *testing.T) {
 	run(connectAs("root"), "createUser", "nobody", "pwd", "pw", "roles", bson.A{})
 
 	store, events := newStores(t, connectAs("reader"), "shop")
-	pages := monitor.New(store, monitor.Options{Outbox: events, Actions: true})
+	pages := monitor.New(store, monitor.Options{Outbox: events, Actions: true, ControlActions: true})
 	for _, address := range []string{"/?page=executions", "/?page=execution&id=order-1", "/?page=stuck", "/?page=dead"} {
 		require.Equal(t, http.StatusOK, monitortest.Get(t, pages, address).Code, address)
 	}
@@ -195,7 +195,7 @@ func TestDamagedDocuments(t *testing.T) {
 	require.NoError(t, err)
 	_, err = s.Client.Database(s.Database).Collection("outbox_deliveries").UpdateMany(t.Context(), bson.D{}, bson.D{{Key: "$set", Value: bson.D{{Key: "attempts", Value: "many"}, {Key: "event_id", Value: 5}}}})
 	require.NoError(t, err)
-	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
+	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true})
 	for address, a := range monitortest.Crawl(t, pages, "http://shop.example/") {
 		if !strings.Contains(address, "%FF") && !strings.Contains(address, "page=delivery") && !strings.Contains(address, "text=event") {
 			require.Equal(t, http.StatusOK, a.Code, "%s: %.2000s", address, a.Body)

@@ -19,7 +19,7 @@ func TestEveryLinkLeadsToAPage(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
 	s.FillOddNames(t)
-	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
+	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true})
 	mux := http.NewServeMux()
 	mux.Handle("/ops/", pages)
 	mux.Handle("/deep/down/", http.StripPrefix("/deep/down/", pages))

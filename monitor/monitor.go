@@ -17,9 +17,12 @@ import (
 type Options struct {
 	// Outbox, if not nil, adds the pages for this outbox store.
 	Outbox *outbox.Store
-	// Actions lets anyone who can reach the pages requeue dead letters, dead-letter, retry and interrupt stuck
-	// entries, pause and resume executions, and signal, cancel and resume runs.
+	// Actions lets anyone who can reach the pages requeue dead letters, dead-letter stuck entries, and signal,
+	// cancel and resume runs.
 	Actions bool
+	// ControlActions also lets them retry entries at once, interrupt handlers, and pause and resume executions.
+	// It has no effect without Actions.
+	ControlActions bool
 	// PermanentActions also lets them discard dead letters, terminate runs and repair damaged executions.
 	// These cannot be undone, so each asks for confirmation. It has no effect without Actions.
 	PermanentActions bool

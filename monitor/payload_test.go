@@ -50,7 +50,7 @@ func TestPayloadsCanBeHidden(t *testing.T) {
 		kinds[p.Kind] = p.ID + " " + p.Type
 		return "<hidden>"
 	}
-	for address, a := range monitortest.Crawl(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Payload: hide, Actions: true}), "http://shop.example/") {
+	for address, a := range monitortest.Crawl(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Payload: hide, Actions: true, ControlActions: true}), "http://shop.example/") {
 		require.NotContains(t, a.Body, secret, address)
 	}
 	require.Equal(t, map[monitor.Kind]string{

@@ -71,12 +71,17 @@ func TestRemedies(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
 	s.FillIncident(t)
-	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, PermanentActions: true})
-	reversible := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
-	readOnly := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, PermanentActions: true})
+	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true, PermanentActions: true})
+	reversible := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true})
+	basic := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
+	readOnly := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, ControlActions: true, PermanentActions: true})
 	for _, c := range remedyCases {
 		before := monitortest.Get(t, pages, c.address).Body
 		form := formOfButton(t, before, c.button)
+		if c.button != "Move to dead letters" { // every other remedy needs a further option
+			require.NotContains(t, monitortest.Get(t, basic, c.address).Body, c.button+"</button>")
+			requireErrorPage(t, post(t, basic, c.address, form), http.StatusForbidden, "actions are disabled")
+		}
 		if c.confirm != "" {
 			require.NotContains(t, monitortest.Get(t, reversible, c.address).Body, c.button)
 			requireErrorPage(t, post(t, reversible, c.address, form), http.StatusForbidden, "Options.PermanentActions")
@@ -141,7 +146,7 @@ func TestRunRemedies(t *testing.T) {
 	runs := monitortest.NewRuns(t, nil)
 	startFamily(t, runs, waitForGo)
 	store := runs.Engine.Store()
-	pages := monitor.New(store, monitor.Options{Actions: true, PermanentActions: true})
+	pages := monitor.New(store, monitor.Options{Actions: true, ControlActions: true, PermanentActions: true})
 	press := func(id, label string) string {
 		return submit(t, pages, runURL(id), formOfButton(t, monitortest.Get(t, pages, runURL(id)).Body, label))
 	}
@@ -156,7 +161,7 @@ func TestRunRemedies(t *testing.T) {
 	for _, id := range []string{"child", "parent"} {
 		form := formOfButton(t, monitortest.Get(t, pages, runURL(id)).Body, "Terminate…")
 		confirmed := formOfButton(t, post(t, pages, runURL(id), form).Body, "Terminate")
-		requireErrorPage(t, post(t, monitor.New(store, monitor.Options{Actions: true}), "/", confirmed), http.StatusForbidden, "Permanent actions are disabled")
+		requireErrorPage(t, post(t, monitor.New(store, monitor.Options{Actions: true, ControlActions: true}), "/", confirmed), http.StatusForbidden, "Permanent actions are disabled")
 		requireErrorPage(t, post(t, monitor.New(store, monitor.Options{}), "/", confirmed), http.StatusForbidden, "Read-only")
 		requireErrorPage(t, postFromSite(t, pages, "/", confirmed, "cross-site"), http.StatusForbidden, "another site")
 		require.NotEqual(t, "FAILED", runs.Describe(t, id).Summary.Status)
@@ -176,7 +181,7 @@ func TestSignalNamesAsTyped(t *testing.T) {
 	t.Parallel()
 	runs := monitortest.NewRuns(t, nil)
 	runs.Start(t, "r", nil, waitForGo)
-	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
 	valid := signalForm(t, pages, "r", "\ufeff1\r\n")
 	named := func(name string) url.Values {
 		form := maps.Clone(valid)
@@ -200,7 +205,7 @@ func TestRetryingAllRowsLeavesInterruptedWorkWaiting(t *testing.T) {
 	require.NoError(t, err)
 	_, err = s.Outbox.Interrupt(t.Context(), "h:hung")
 	require.NoError(t, err)
-	h := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true})
+	h := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true})
 	for list, id := range map[string]string{"/?page=stuck": "stuck", "/?page=failing": "h:stuck"} {
 		require.Equal(t, []string{id}, formOfButton(t, monitortest.Get(t, h, list).Body, "Retry all on this page")["shown"])
 	}

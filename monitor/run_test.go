@@ -66,7 +66,7 @@ func TestRunPagesKeepTextAsText(t *testing.T) {
 	t.Parallel()
 	runs := monitortest.NewRuns(t, nil)
 	ids := runs.FillOddNames(t)
-	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
 	for _, id := range ids {
 		for _, address := range []string{runURL(id), runURL(id + "-child")} {
 			page := monitortest.Get(t, pages, address)
@@ -127,7 +127,7 @@ func TestRunValuesOfACustomCodecStayEncoded(t *testing.T) {
 		_ = runs.Step(c, "charge", 0, "secret", nil)
 		return waitForGo(c, nil)
 	})
-	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
 	post(t, pages, runURL("r"), signalForm(t, pages, "r", `"secret"`))
 	runs.Drain(t)
 	text := visibleText(t, pages, runURL("r"))
@@ -153,7 +153,7 @@ func TestRelativesInAnotherQueue(t *testing.T) {
 	require.Contains(t, visibleText(t, children, "/"), database+", queue gpu")
 
 	require.NoError(t, gpu.Terminate(t.Context(), "frame", ""))
-	children = monitor.New(gpu.Store(), monitor.Options{Actions: true, PermanentActions: true})
+	children = monitor.New(gpu.Store(), monitor.Options{Actions: true, ControlActions: true, PermanentActions: true})
 	requireErrorPage(t, discardAllDeadLetters(t, gpu.Store(), children), http.StatusConflict, "the run “film” would wait forever")
 }
 

@@ -34,7 +34,7 @@ func monitorCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		opts := monitor.Options{Actions: *actions, PermanentActions: *actions}
+		opts := monitor.Options{Actions: *actions, ControlActions: *actions, PermanentActions: *actions}
 		if *hidePayloads {
 			opts.Payload = func(p monitor.Payload) string { return fmt.Sprintf("(%d bytes hidden)", len(p.Data)) }
 		}

@@ -22,7 +22,7 @@ func runWithMonitor(ctx context.Context, store *mongostore.Store, out *harness.S
 	defer stop()
 	served := make(chan error)
 	go func() {
-		served <- webserver.Serve(ctx, listener, webserver.Access{}, monitor.New(store, monitor.Options{Actions: true}))
+		served <- webserver.Serve(ctx, listener, webserver.Access{}, monitor.New(store, monitor.Options{Actions: true, ControlActions: true}))
 	}()
 	out.Line("orders: watch the orders at %s?refresh=5", webserver.URL(listener))
 	if err := run(); err != nil {

@@ -21,7 +21,7 @@ func TestRemediesInABrowser(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
 	s.FillIncident(t)
-	server := httptest.NewServer(monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, PermanentActions: true}))
+	server := httptest.NewServer(monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true, PermanentActions: true}))
 	defer server.Close()
 	b := startBrowser(t)
 	b.SetViewport(390, 800, false)

@@ -18,7 +18,7 @@ func TestRunInABrowser(t *testing.T) {
 	runs := monitortest.NewRuns(t, nil)
 	runs.FillOrder(t)
 	odd := runs.FillOddNames(t)
-	server := httptest.NewServer(monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, PermanentActions: true}))
+	server := httptest.NewServer(monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true, PermanentActions: true}))
 	defer server.Close()
 	b := startBrowser(t)
 	for _, id := range []string{odd[0], slices.MaxFunc(odd, func(a, b string) int { return len(a) - len(b) }), "order-1042"} {
