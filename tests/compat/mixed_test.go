@@ -22,11 +22,13 @@ import (
 )
 
 // Commits of the releases that are run against the current code.
-const oldestRelease, latestRelease = "374b649", "e20efd9"
+const oldestRelease, secondRelease, latestRelease = "374b649", "e20efd9", "7e1e28b"
 
 // TestMixedVersionsOldestRelease runs the oldest release and the current code on one database: first
 // alternately, each delivering the other's entries, and then concurrently.
 func TestMixedVersionsOldestRelease(t *testing.T) { testMixedVersions(t, oldestRelease) }
+
+func TestMixedVersionsSecondRelease(t *testing.T) { testMixedVersions(t, secondRelease) }
 
 func TestMixedVersionsLatestRelease(t *testing.T) { testMixedVersions(t, latestRelease) }
 
@@ -37,7 +39,7 @@ func testMixedVersions(t *testing.T, commit string) {
 	require.NoError(t, release.Build(t.Context(), source, "tests/compat/peer", programs["old"]))
 	require.NoError(t, release.Build(t.Context(), moduleRoot, "tests/compat/peer", programs["new"]))
 
-	if commit == latestRelease {
+	if commit != oldestRelease {
 		t.Run("SlowHandlers", func(t *testing.T) {
 			t.Parallel()
 			testMixedSlowHandlers(t, programs)

@@ -20,13 +20,18 @@ func TestCommand(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "mongostore")
 	runInDir(t, moduleRoot, "go", "build", "-o", program, "./cmd/mongostore")
 	requireEveryFlagIsUsed(t, program)
-	forEachRelease(t, "command.txt", func(t *testing.T, dir string) {
-		server := mongotest.ReplicaSet(t)
-		db, _ := restoreDatabase(t, server, filepath.Join(dir, "incident"))
-		facts, err := surface.Command(t.Context(), program, server.URI(), db)
-		require.NoError(t, err)
-		checkFacts(t, filepath.Join(dir, "command.txt"), facts)
-	})
+	for _, suite := range surface.Suites {
+		t.Run(suite.Database, func(t *testing.T) {
+			t.Parallel()
+			forEachRelease(t, suite.CommandFile, func(t *testing.T, dir string) {
+				server := mongotest.ReplicaSet(t)
+				db, _ := restoreDatabase(t, server, filepath.Join(dir, suite.Database))
+				facts, err := suite.Command(t.Context(), program, server.URI(), db)
+				require.NoError(t, err)
+				checkFacts(t, filepath.Join(dir, suite.CommandFile), facts)
+			})
+		})
+	}
 }
 
 // requireEveryFlagIsUsed checks that surface.CommandLines covers every flag, for recording releases.
@@ -47,12 +52,17 @@ func requireEveryFlagIsUsed(t *testing.T, program string) {
 // TestMonitor checks the routes and actions of each release's monitor.
 func TestMonitor(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, "monitor.txt", func(t *testing.T, dir string) {
-		db, _ := restoreDatabase(t, mongotest.ReplicaSet(t), filepath.Join(dir, "incident"))
-		facts, err := surface.Monitor(t.Context(), db)
-		require.NoError(t, err)
-		checkFacts(t, filepath.Join(dir, "monitor.txt"), facts)
-	})
+	for _, suite := range surface.Suites {
+		t.Run(suite.Database, func(t *testing.T) {
+			t.Parallel()
+			forEachRelease(t, suite.MonitorFile, func(t *testing.T, dir string) {
+				db, _ := restoreDatabase(t, mongotest.ReplicaSet(t), filepath.Join(dir, suite.Database))
+				facts, err := suite.Monitor(t.Context(), db)
+				require.NoError(t, err)
+				checkFacts(t, filepath.Join(dir, suite.MonitorFile), facts)
+			})
+		})
+	}
 }
 
 // checkFacts fails the test for each line of the golden file that is missing from facts.

@@ -10,14 +10,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/tests/compat/stored"
-	"github.com/execstore/mongostore/tests/compat/surface"
 )
 
 func main() {
@@ -52,41 +50,12 @@ func main() {
 			}
 			return writeFixtures(ctx, client.Database(database), filepath.Join(dir, "outbox"), map[string]any{"held": held, "outbox": results})
 		}),
-		recordIncident(ctx, dir, os.Args[2]),
+		recordSuites(ctx, dir, os.Args[2]),
 	)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "dump:", err)
 		os.Exit(1)
 	}
-}
-
-// recordIncident dumps the incident database, and records the command and the monitor on fresh copies.
-func recordIncident(ctx context.Context, dir, command string) error {
-	withIncident := func(work func(db *mongo.Database) error) error {
-		return withDatabase(ctx, mongostoretest.EnvRSURI, func(client *mongo.Client, database string) error {
-			if err := stored.WriteIncident(ctx, client.Database(database)); err != nil {
-				return err
-			}
-			return work(client.Database(database))
-		})
-	}
-	writeFacts := func(name string, facts []string) error {
-		return os.WriteFile(filepath.Join(dir, name), []byte(strings.Join(facts, "\n")+"\n"), 0o644)
-	}
-	return errors.Join(
-		withIncident(func(db *mongo.Database) error {
-			results, err := stored.ReadIncident(ctx, db)
-			return errors.Join(err, writeFixtures(ctx, db, filepath.Join(dir, "incident"), map[string]any{"incident": results}))
-		}),
-		withIncident(func(db *mongo.Database) error {
-			facts, err := surface.Command(ctx, command, os.Getenv(mongostoretest.EnvRSURI), db)
-			return errors.Join(err, writeFacts("command.txt", facts))
-		}),
-		withIncident(func(db *mongo.Database) error {
-			facts, err := surface.Monitor(ctx, db)
-			return errors.Join(err, writeFacts("monitor.txt", facts))
-		}),
-	)
 }
 
 // withDatabase calls work with a temporary database on the server whose URI is in $envVar.

@@ -34,7 +34,7 @@ func freeze(ctx context.Context, commit string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := release.Source(ctx, commit, dir, compatDir+"/stored", compatDir+"/surface", compatDir+"/dump"); err != nil {
+	if err := release.Source(ctx, commit, dir, compatDir+"/stored", compatDir+"/surface", compatDir+"/workflows", compatDir+"/dump"); err != nil {
 		return err
 	}
 	data, dump, command := filepath.Join(compatDir, "testdata", commit), filepath.Join(dir, "dump"), filepath.Join(dir, "command")

@@ -1,4 +1,4 @@
-// Package surface records the observable behavior of the command and the monitor on the incident database of
+// Package surface records the observable behavior of the command and the monitor on the databases of
 // package stored. The result is a list of one-line facts that scripts and bookmarks may rely on. A later
 // release may add facts but must not remove any. Message wording is not recorded.
 package surface
@@ -72,21 +72,27 @@ func Command(ctx context.Context, program, uri string, db *mongo.Database) ([]st
 	if err := writeRun(ctx, db); err != nil {
 		return nil, err
 	}
-	for _, line := range CommandLines {
-		if err := r.run(ctx, line); err != nil {
-			return nil, fmt.Errorf("%s: %w", line, err)
-		}
+	if err := r.runAll(ctx, CommandLines); err != nil {
+		return nil, err
 	}
 	if _, err := db.Collection("executions").InsertOne(ctx, bson.M{"_id": "malformed", "version": "one", "data": 5}); err != nil {
 		return nil, err
 	}
 	err = r.run(ctx, "list -json -begins malformed")
-	slices.Sort(r.facts)
-	return slices.Compact(r.facts), err
+	return r.sortedFacts(), err
 }
 
-// writeRun stores a workflow run that is retrying its second step. It does not use package flow, because this
-// package must also compile against the releases that lack it.
+// commandWith returns a function like Command that runs only the given lines.
+func commandWith(lines []string) func(context.Context, string, string, *mongo.Database) ([]string, error) {
+	return func(ctx context.Context, program, uri string, db *mongo.Database) ([]string, error) {
+		r := &commandRecorder{program: program, variables: map[string]string{"URI": uri, "DB": db.Name()}}
+		err := r.runAll(ctx, lines)
+		return r.sortedFacts(), err
+	}
+}
+
+// writeRun stores a workflow run that is retrying its second step. The incident database has none, because its
+// first release lacks package flow.
 func writeRun(ctx context.Context, db *mongo.Database) error {
 	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Prefix: "flow_"})
 	if err != nil {
@@ -117,6 +123,19 @@ type commandRecorder struct {
 
 func (r *commandRecorder) addFact(format string, args ...any) {
 	r.facts = append(r.facts, fmt.Sprintf(format, args...))
+}
+
+func (r *commandRecorder) sortedFacts() []string {
+	return slices.Compact(slices.Sorted(slices.Values(r.facts)))
+}
+
+func (r *commandRecorder) runAll(ctx context.Context, lines []string) error {
+	for _, line := range lines {
+		if err := r.run(ctx, line); err != nil {
+			return fmt.Errorf("%s: %w", line, err)
+		}
+	}
+	return nil
 }
 
 func (r *commandRecorder) interruptWhileConnecting(ctx context.Context, silent net.Listener) error {

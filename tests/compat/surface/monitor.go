@@ -44,19 +44,23 @@ var requests = []string{
 }
 
 var (
-	listingRequest = regexp.MustCompile(`^GET .*page=(executions|stuck|dead|outbox|failing|deliveries)`)
+	listingRequest = regexp.MustCompile(`^GET .*page=(executions|stuck|dead|outbox|failing|deliveries|running|paused|finished)`)
 	rowLink        = regexp.MustCompile(`href="\?(?:id=([^&"]*)|(handler=[^"]*)&amp;page=deliveries")`)
 )
 
 // Monitor sends requests to a monitor of db, and returns the status code, content type, redirect
 // and linked rows of each response.
-func Monitor(ctx context.Context, db *mongo.Database) (facts []string, err error) {
+func Monitor(ctx context.Context, db *mongo.Database) ([]string, error) {
 	store, events, err := stored.OpenIncident(db, mongostoretest.NewClock(stored.Now))
 	if err != nil {
 		return nil, err
 	}
 	handler := monitor.New(store, monitor.Options{Outbox: events, Actions: true})
-	for _, line := range requests {
+	return sendRequests(ctx, handler, requests), store.Close(ctx)
+}
+
+func sendRequests(ctx context.Context, handler http.Handler, lines []string) (facts []string) {
+	for _, line := range lines {
 		parts := append(strings.Fields(line), "")
 		request := httptest.NewRequestWithContext(ctx, parts[0], parts[1], strings.NewReader(parts[2]))
 		request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
@@ -67,7 +71,7 @@ func Monitor(ctx context.Context, db *mongo.Database) (facts []string, err error
 			facts = append(facts, fmt.Sprintf("%s: links to %v", line, linkedIDs(response.Body.String())))
 		}
 	}
-	return facts, store.Close(ctx)
+	return facts
 }
 
 func linkedIDs(page string) (ids []string) {
