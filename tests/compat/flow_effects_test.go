@@ -36,6 +36,18 @@ func endOf(run wf.Run) string {
 	return run.Summary.Status + " " + run.Result
 }
 
+func requireOnlyScheduleIsPending(t *testing.T, app *wf.App) {
+	t.Helper()
+	for queue, e := range app.Engines {
+		stats, err := e.Store().Stats(t.Context())
+		require.NoError(t, err)
+		if queue == "" {
+			stats.Pending-- // the schedule
+		}
+		require.Equal(t, mongostore.Stats{}, stats)
+	}
+}
+
 // requireEffectsOnce checks every step that any process has attempted, and returns their logs. Only a crashed process
 // may have performed a step without storing it.
 func requireEffectsOnce(t *testing.T, app *wf.App, crashed ...string) map[string]wf.StepLog {

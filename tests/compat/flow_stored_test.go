@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
@@ -102,13 +101,5 @@ func continueStoredRuns(t *testing.T, app *wf.App, clock *mongostoretest.Clock) 
 	_, err := engine.Store().Resume(ctx, "paused")
 	require.NoError(t, err)
 	requireStatuses(12*time.Hour, map[string]string{"schedule tick": "WAITING"}) // past midnight
-
-	for queue, e := range app.Engines {
-		stats, err := e.Store().Stats(ctx)
-		require.NoError(t, err)
-		if queue == "" {
-			stats.Pending-- // the schedule
-		}
-		require.Equal(t, mongostore.Stats{}, stats)
-	}
+	requireOnlyScheduleIsPending(t, app)
 }
