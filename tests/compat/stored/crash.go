@@ -18,17 +18,21 @@ func crashWhen(ctx context.Context, uri string, isReady func() (bool, error), wo
 	}
 	running, crash := context.WithCancel(ctx)
 	defer crash()
-	ended := make(chan error, 1)
-	go func() { ended <- work(running, client, running.Done()) }()
+	var workErr error
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		workErr = work(running, client, running.Done())
+	}()
 	for ready := false; !ready && err == nil; ready, err = isReady() {
 		select {
-		case err := <-ended:
-			return errors.Join(errors.New("the process ended before its crash"), err, client.Disconnect(ctx))
+		case <-ended:
+			return errors.Join(errors.New("the process ended before its crash"), workErr, client.Disconnect(ctx))
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
 	err = errors.Join(err, client.Disconnect(ctx))
 	crash()
-	<-ended // with an error of the disconnected client
+	<-ended // workErr now only reports the disconnected client
 	return err
 }
