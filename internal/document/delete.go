@@ -30,13 +30,14 @@ func SameIncarnation(doc bson.Raw, version int64) bson.E {
 }
 
 // FinishedQuery returns a query for executions that finished before the given time, in the order of the
-// (finished_at, _id) index. after is the last document of the previous page, or nil for the first page.
+// (finished_at, _id) index. after is the last document of the previous page, or nil for the first page. The
+// server skips paused executions, which may be kept in any number and for any time.
 func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 	isExecution := e("_id", bson.D{stringTypeCondition})
-	filter := bson.D{e("finished_at", op("$lt", before)), isExecution}
+	filter := bson.D{e("finished_at", op("$lt", before)), isExecution, notPausedFilter}
 	if after != nil {
 		at, id := after.Lookup("finished_at"), after.Lookup("_id")
-		filter = bson.D{isExecution, e("$or", bson.A{
+		filter = bson.D{isExecution, notPausedFilter, e("$or", bson.A{
 			bson.D{e("finished_at", at), e("_id", op("$gt", id))},
 			bson.D{e("finished_at", bson.D{e("$gt", at), e("$lt", before)})},
 		})}
