@@ -174,11 +174,14 @@ const (
 // Purge deletes executions that finished before opts.FinishedBefore, with any trace counters that the Python
 // library harel created for them, and returns the number deleted.
 //
-// It keeps executions that have pending entries, timers, dead letters or a held lease. It also keeps a child
-// whose parent still has a spawn entry or dead letter for it, because a relay would recreate it. Other
+// It keeps executions that are paused or have pending entries, timers, dead letters or a held lease. It also keeps
+// a child whose parent still has a spawn entry or dead letter for it, because a relay would recreate it. Other
 // children are deleted even if their parent is running, unless opts.KeepWhileParentRuns is set. Steps that
 // AppendTrace stored without a later commit are deleted and counted too, if the newest is older than the
 // cutoff.
+//
+// On the store of a flow.Engine, Purge also deletes the checkpoints of the runs that it has deleted. That adds two
+// round trips to a batch, and one for every 100 runs.
 //
 // Purge works in batches of four round trips, is safe while workers run, and may be called again after an
 // error.
@@ -186,8 +189,26 @@ const (
 // an open transaction.
 func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	return s.forEachPurgeableBatch(ctx, opts, func(ctx context.Context, docs []bson.Raw) (int64, error) {
-		return s.deletePurgeableExecutions(ctx, docs, document.Seconds(opts.FinishedBefore))
+		afterDelete, err := s.callPurgeHook(ctx, docs)
+		if err != nil {
+			return 0, err
+		}
+		deleted, err := s.deletePurgeableExecutions(ctx, docs, document.Seconds(opts.FinishedBefore))
+		return deleted, cmp.Or(err, afterDelete(ctx)) // even a failed delete may have removed executions
 	})
+}
+
+// callPurgeHook reports a batch to the store's hook, if any, and returns the function to call after the delete.
+func (s *Store) callPurgeHook(ctx context.Context, docs []bson.Raw) (afterDelete func(context.Context) error, err error) {
+	h := s.purgeHook.Load()
+	if h == nil {
+		return func(context.Context) error { return nil }, nil
+	}
+	ids := make([]string, len(docs))
+	for i, doc := range docs {
+		ids[i] = lookupString(doc, "_id")
+	}
+	return (*h).BeforePurge(ctx, ids)
 }
 
 // CountPurgeable returns how many executions Purge would delete now.

@@ -8,9 +8,13 @@ import (
 	"sync"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Package flow keeps each queue of runs in a store of its own, which is derived from the user's store. In a
@@ -99,6 +103,38 @@ func (f flowSupport) HasCustomClock() bool {
 // Checkpoints returns the collection of a queue's checkpoints.
 func (f flowSupport) Checkpoints() *mongox.DurableCollection {
 	return f.executions.Sibling(f.cfg.Prefix + "checkpoints")
+}
+
+// Counters returns the store's counters collection.
+func (f flowSupport) Counters() *mongox.DurableCollection { return f.counters }
+
+// InstallPurgeHook makes Purge call h, unless the store has a hook already. It returns the store's hook.
+func (f flowSupport) InstallPurgeHook(h hook.PurgeHook) hook.PurgeHook {
+	f.purgeHook.CompareAndSwap(nil, &h)
+	return *f.purgeHook.Load()
+}
+
+// ReadSnapshotStrings returns, for each of the executions that exists, the first string member of its snapshot with the
+// given name, or "" unless that has size bytes. It reads as Load does, but transfers no snapshots. The IDs must fit in
+// one command.
+func (f flowSupport) ReadSnapshotStrings(ctx context.Context, ids []string, name string, size int) (map[string]string, error) {
+	ctx, cancel := f.withOpTimeout(ctx)
+	defer cancel()
+	reader, err := f.readerByID(ctx)
+	if err != nil {
+		return nil, err
+	}
+	q := document.SnapshotStringQuery(ids, name, size)
+	cursor, err := reader.Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
+	if err != nil {
+		return nil, err
+	}
+	docs, err := rawbson.ReadAll(ctx, cursor)
+	byID := make(map[string]string, len(docs))
+	for _, doc := range docs {
+		byID[lookupString(doc, "_id")] = document.SnapshotString(doc)
+	}
+	return byID, err
 }
 
 // WithOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.

@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
@@ -52,6 +53,8 @@ type Store struct {
 	rateLimitedLog      *slog.Logger             // for warnings that could occur on every commit
 	queues              queueStores              // the stores that package flow has derived from this one
 	origin              queueOrigin
+
+	purgeHook atomic.Pointer[hook.PurgeHook] // set only for a queue
 
 	writeLatencyNanos      atomic.Int64              // duration of the latest write by a claim
 	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout

@@ -1,6 +1,8 @@
 package document
 
 import (
+	"strings"
+
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -54,6 +56,26 @@ func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 		version.Value = v
 	}
 	return bson.D{e("_id", doc.Lookup("_id")), version, e("finished_at", op("$lt", before)), e("$expr", not(mustNotPurgeExpr(now)))}
+}
+
+// SnapshotStringQuery returns a query for the executions with the given IDs. It finds the first string member with the
+// given name in each JSON snapshot, at any depth, and keeps it if it has exactly size bytes; see SnapshotString.
+func SnapshotStringQuery(ids []string, name string, size int) Query {
+	// One damaged snapshot must not fail the query. $regexFind rejects invalid UTF-8, and $substrBytes rejects a range
+	// that splits a character, so the range runs from one quotation mark to another.
+	prefix, text := `"`+name+`":"`, cond(hasType("$data", "string"), "$data", "")
+	plus := func(n int) bson.D { return op("$add", bson.A{"$$at", n}) }
+	hasSize := compare(op("$indexOfBytes", bson.A{text, `"`, plus(len(prefix))}), "$eq", plus(len(prefix)+size))
+	member := cond(and(compare("$$at", "$gte", 0), hasSize), op("$substrBytes", bson.A{text, "$$at", len(prefix) + size}), "")
+	found := op("$let", bson.D{e("vars", op("at", op("$indexOfBytes", bson.A{text, prefix}))), e("in", member)})
+	return Query{Filter: AnyID(ids), Fields: op("member", found), Hint: OnlyID}
+}
+
+// SnapshotString returns the string that SnapshotStringQuery found in doc, or "".
+func SnapshotString(doc bson.Raw) string {
+	member, _ := rawbson.OptionalString(doc.Lookup("member"))
+	_, value, _ := strings.Cut(member, `":"`)
+	return value
 }
 
 // mustNotPurgeExpr tests whether a document must be kept although it has a finished_at.

@@ -14,6 +14,9 @@ type FlowSupport[Store, Config any] interface {
 	Config() Config
 	HasCustomClock() bool
 	Checkpoints() *mongox.DurableCollection
+	Counters() *mongox.DurableCollection
+	InstallPurgeHook(h PurgeHook) PurgeHook
+	ReadSnapshotStrings(ctx context.Context, ids []string, name string, size int) (map[string]string, error)
 	WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc)
 	Encode(id, field string, v any) (data []byte, isJSON bool, err error)
 	Decode(data []byte, isJSON bool, v any) error
@@ -21,6 +24,17 @@ type FlowSupport[Store, Config any] interface {
 	ValidateLabels(field string, labels map[string]string) error
 	WrapSetupError(err error) error
 }
+
+// PurgeHook lets package flow delete the checkpoints of the runs that Store.Purge deletes.
+type PurgeHook interface {
+	// BeforePurge is called before each batch is deleted; an error ends the purge. Purge calls after once it has
+	// tried to delete the batch, so any of the executions may still exist then.
+	BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error)
+}
+
+// CheckpointScanID is the _id of the document in a queue's counters collection that records the progress of the
+// scan for orphaned checkpoints.
+const CheckpointScanID = "checkpoint_scan"
 
 // QueuePrefix returns the part of the collection names of a queue that follows Config.Prefix.
 func QueuePrefix(queue string) string {
