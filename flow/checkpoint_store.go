@@ -176,31 +176,3 @@ func (s *checkpointStore) delete(ctx context.Context, generations ...generationI
 	}
 	return nil
 }
-
-const generationScanPageSize = 1000
-
-// generationsBetween returns the first generations that have checkpoints, in ascending order. They are greater than
-// after, and began before the given time. The result is empty at the end.
-func (s *checkpointStore) generationsBetween(ctx context.Context, after generationID, before time.Time) ([]generationID, error) {
-	ctx, cancel := s.withOpTimeout(ctx)
-	defer cancel()
-	end := generationID{generation: bson.NewObjectIDFromTimestamp(before)}
-	clear(end.generation[4:]) // keep only the time
-	filter := rawbson.Op("_id", bson.D{{Key: "$gt", Value: after.key(bson.MaxKey{})}, {Key: "$lt", Value: end.key("")}})
-	opts := options.Find().SetProjection(document.OnlyID).SetSort(document.OnlyID).SetLimit(generationScanPageSize).SetBatchSize(rawbson.MaxBatchSize)
-	cursor, err := s.coll.Find(ctx, filter, opts)
-	var docs []bson.Raw
-	if err == nil {
-		docs, err = rawbson.ReadAll(ctx, cursor)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("flow: list old checkpoints: %w", err)
-	}
-	var found []generationID
-	for _, doc := range docs {
-		if g, ok := generationOf(doc); ok {
-			found = append(found, g)
-		}
-	}
-	return slices.Compact(found), nil
-}

@@ -174,7 +174,7 @@ func (r *run) reopen(ch *mongostore.Changes) error {
 }
 
 // Delete removes a finished run and its checkpoints, which frees the ID. If deleting the checkpoints fails, Delete
-// returns the error, and an engine deletes them after Options.Retention.
+// returns the error, and an engine deletes them at most about a week after Options.Retention has passed.
 //
 // Returns ErrNotFound, or ErrConflict if the run is unfinished or has yet to notify its parent.
 // Returns ErrInvalid if id is invalid or ctx has an open transaction.
@@ -195,7 +195,7 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 	if err := e.runs.Delete(ctx, id, r.Version); err != nil {
 		return err
 	}
-	return e.checkpoints.delete(ctx, r.generationID())
+	return e.orphans.delete(ctx, r.generationID())
 }
 
 func isNotifyEvent(entry mongostore.Entry) bool {

@@ -68,6 +68,7 @@ type Engine struct {
 	isSetUp          atomic.Bool
 	startedSchedules int // the number of schedules that maintain has started
 	nextHourlyWork   time.Time
+	scanned          scanProgress
 }
 
 type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
@@ -119,7 +120,8 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 }
 
 // Store returns the store that holds the runs of the engine's queue, for List, Stats and monitor.New. A run is an
-// execution whose DefinitionID is its workflow. Do not commit to this store or run a relay on it.
+// execution whose DefinitionID is its workflow. Its Purge also deletes the checkpoints of the runs. Do not commit
+// to this store or run a relay on it.
 func (e *Engine) Store() *mongostore.Store { return e.runs }
 
 func (e *Engine) now() time.Time { return e.cfg.Clock.Now().UTC() }

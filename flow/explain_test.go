@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
@@ -52,6 +53,8 @@ func TestCheckpointQueryCostIsProportionalToResult(t *testing.T) {
 		q.explainDelete()
 		q.explainDuplicateRead()
 		q.explainGenerationScan()
+		q.explainFullScan()
+		q.explainPurge()
 	})
 }
 
@@ -158,5 +161,44 @@ func (q checkpointQueries) explainGenerationScan() {
 		cost := q.requireCost(page, 1, pageSize)
 		require.EqualValues(q.t, pageSize, cost.Returned)
 		require.False(q.t, cost.Stages["SORT"] || cost.Stages["sort"])
+	}
+}
+
+// explainFullScan uses a fresh engine that keeps the runs. Its first scan starts at the shared mark.
+func (q checkpointQueries) explainFullScan() {
+	e, rec := engineWithRecorder(q.fixture, flow.Options{Retention: -1})
+	require.NoError(q.t, e.Setup(q.ctx()))
+	rec.Reset()
+	q.drain(e)
+	q.rec = rec
+	q.requireCost(q.onlyCommand("find flow_counters"), 1, 1)
+	q.requireCost(q.onlyCommand("find flow_checkpoints"), 1, 0) // although there are checkpoints behind the mark
+
+	q.clock.Advance(fullScanInterval)
+	rec.Reset()
+	q.drain(e)
+	q.requireCost(q.onlyCommand("update flow_counters"), 1, 1)
+	q.requireGenerationReads(1)
+}
+
+func (q checkpointQueries) explainPurge() {
+	q.rec.Reset()
+	_, err := q.e.Store().Purge(q.ctx(), mongostore.PurgeOptions{FinishedBefore: q.clock.Now(), Batch: 2})
+	require.NoError(q.t, err)
+	w := registerShortJob(q.e)
+	for i := range explainedRuns { // so that the explained commands have work to do
+		start(q.fixture, w, fmt.Sprint(i), 0)
+	}
+	q.requireGenerationReads(explainedRuns) // two for each batch
+}
+
+func (q checkpointQueries) requireGenerationReads(want int) {
+	q.t.Helper()
+	reads := slices.DeleteFunc(commandsTo(q.rec, "find flow_executions"), func(find bson.Raw) bool { return find.Lookup("projection", "member").Type == 0 })
+	require.Len(q.t, reads, want)
+	for _, find := range reads {
+		ids, err := find.Lookup("filter", "_id", "$in").Array().Values()
+		require.NoError(q.t, err)
+		q.requireCost(find, len(ids), len(ids))
 	}
 }

@@ -177,7 +177,7 @@ func (a *activation) afterCommit(r *run) {
 	if r.Generation == a.id.generation {
 		return
 	}
-	if err := a.checkpoints.delete(a.ctx, a.id); err != nil {
+	if err := a.orphans.delete(a.ctx, a.id); err != nil {
 		a.log.Warn("flow: failed to delete checkpoints after ContinueAsNew; they are kept until the retention ends", "run", r.ID, "error", err)
 	}
 }

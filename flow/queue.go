@@ -14,6 +14,7 @@ type queue struct {
 	name        string
 	runs        *mongostore.Store
 	checkpoints *checkpointStore
+	orphans     *orphanCleaner
 }
 
 func openQueue(root support, name string) (*queue, error) {
@@ -21,7 +22,9 @@ func openQueue(root support, name string) (*queue, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &queue{name: name, runs: runs, checkpoints: newCheckpointStore(supportOf(runs))}, nil
+	q := &queue{name: name, runs: runs, checkpoints: newCheckpointStore(supportOf(runs))}
+	q.orphans = installOrphanCleaner(q)
+	return q, nil
 }
 
 func (e *Engine) queueNamed(name string) (*queue, error) {

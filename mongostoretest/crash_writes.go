@@ -7,20 +7,21 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
 // This file classifies and describes the write commands that CrashAfterEachWrite sees.
 
-// isCrashPoint reports whether m commits data that is worth a crash. The library's settings and sequence numbers are
-// not, and the proxy already hides notifications.
+// isCrashPoint reports whether m commits data that is worth a crash. The library's settings, sequence numbers and
+// scan progress are not, and the proxy already hides notifications.
 func isCrashPoint(m *proxy.Message) bool {
 	if !isCommittingWrite(m) || !isAcknowledged(m) {
 		return false
 	}
 	isLibraryCounter := func(id string) bool {
-		return id == "settings" || id == document.Outbox.Name() || id == document.Spawns.Name()
+		return id == "settings" || id == hook.CheckpointScanID || id == document.Outbox.Name() || id == document.Spawns.Name()
 	}
 	return !strings.HasSuffix(collectionOf(m), "counters") || !slices.ContainsFunc(writtenIDs(m), isLibraryCounter)
 }

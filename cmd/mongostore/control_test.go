@@ -74,6 +74,9 @@ func TestCancelAndTerminate(t *testing.T) {
 	s.clock.Advance(2 * time.Hour)
 	s.requireRun(t, "purge -flow -older 1h -yes", exitOK, "purge: 2 of 2 finished runs")
 	s.requireRun(t, "list -flow", exitOK, "no run matches")
+	checkpoints, err := s.coll("flow_checkpoints").CountDocuments(t.Context(), bson.M{})
+	require.NoError(t, err)
+	require.Zero(t, checkpoints)
 }
 
 func TestResume(t *testing.T) {

@@ -40,7 +40,7 @@ func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, er
 	switch {
 	case x.engine == nil:
 	case s.Err != nil || !json.Valid(in.Data): // the engine can neither end nor delete it
-		a.logf("%s is damaged, so no parent is notified, and its checkpoints stay until flow.Options.Retention has passed", name)
+		a.logf("%s is damaged, so no parent is notified, and its checkpoints stay for up to a week after flow.Options.Retention has passed", name)
 	case s.FinishedAt.IsZero():
 		return nil, cannotChange(name+" is "+s.Status, "first use "+a.suggest("cancel", s.ID)+" or "+a.suggest("terminate", s.ID))
 	case slices.ContainsFunc(slices.Concat(pending, dead), pendingOrDeadEntry.notifiesParent):

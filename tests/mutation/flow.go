@@ -45,12 +45,12 @@ var flowEdits = []Edit{
 	{
 		Rule: "flow: retention removes the checkpoints before their run", File: "flow/retention.go",
 		Old: "if _, err := e.runs.Purge(",
-		New: "_ = e.deleteOrphanedCheckpoints(ctx, cutoff); if _, err := e.runs.Purge(",
+		New: "_ = e.deleteOrphanedCheckpoints(ctx, now, cutoff); if _, err := e.runs.Purge(",
 	},
 	{
-		Rule: "flow: retention removes the checkpoints before their run", File: "flow/retention.go",
-		Old: "r.Generation != page[i].generation",
-		New: "(r.Generation != page[i].generation || isFinished(r.Status))",
+		Rule: "flow: retention removes the checkpoints before their run", File: "internal/document/delete.go",
+		Old: `Filter: AnyID(ids), Fields: op("member"`,
+		New: `Filter: append(AnyID(ids), e("finished_at", nil)), Fields: op("member"`,
 	},
 	{
 		Rule: "flow: the loser of a duplicate insert keeps its own result", File: "flow/checkpoint_store.go",

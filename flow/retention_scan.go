@@ -1,0 +1,147 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+const (
+	// fullScanInterval is how long an orphan can stay behind the mark, for example after a crash in Delete.
+	fullScanInterval = 7 * 24 * time.Hour
+	// maxScanClockSkew is how far the clock of the engine that recorded a full scan may be ahead.
+	maxScanClockSkew       = time.Hour
+	generationScanPageSize = 1000
+)
+
+// scanProgress says how far the checkpoints of a queue have been scanned for orphans. Engines share it through a
+// document, so that a restart does not repeat a scan. It never decides that a checkpoint is an orphan.
+type scanProgress struct {
+	mark   time.Time // the low-water mark: the generations that began earlier have been scanned
+	fullAt time.Time // when the latest scan from the oldest generation began
+}
+
+func (p scanProgress) isValid(now time.Time) bool {
+	return p.mark.Unix() >= 0 && !p.mark.After(now) && !p.fullAt.After(now.Add(maxScanClockSkew))
+}
+
+func (p scanProgress) needsFullScan(now time.Time) bool { return now.Sub(p.fullAt) >= fullScanInterval }
+
+// deleteOrphanedCheckpoints scans the generations that began between the mark and cutoff, and once a week also
+// those behind the mark.
+func (e *Engine) deleteOrphanedCheckpoints(ctx context.Context, now, cutoff time.Time) error {
+	if e.scanned.needsFullScan(now) { // another engine may have done it
+		shared, err := e.readScanProgress(ctx, now)
+		if err != nil {
+			return err
+		}
+		e.scanned = shared
+	}
+	next, isFull := e.scanned, e.scanned.needsFullScan(now)
+	if cutoff.After(next.mark) { // an engine with a shorter retention may be ahead, and relies on this one's full scan
+		next.mark = cutoff
+	}
+	e.scanned.mark = e.orphans.lowerMark(e.scanned.mark)
+	from := e.scanned.mark
+	if isFull {
+		from, next.fullAt = time.Unix(0, 0), now
+	}
+	foundAny, err := e.scanGenerations(ctx, from, next.mark)
+	if err != nil {
+		return err
+	}
+	e.scanned = next
+	if !foundAny { // repeating an empty scan costs less than recording it
+		return nil
+	}
+	return e.writeScanProgress(ctx, next, isFull)
+}
+
+// scanGenerations deletes the orphans among the generations that began in the given period, and reports whether
+// the period had any checkpoints.
+func (e *Engine) scanGenerations(ctx context.Context, from, before time.Time) (foundAny bool, err error) {
+	for after := lowestGenerationAt(from); ; foundAny = true {
+		page, more, err := e.checkpoints.generationsBetween(ctx, after, lowestGenerationAt(before))
+		if err != nil || len(page) == 0 {
+			return foundAny, err
+		}
+		if err := e.orphans.deleteIfOrphaned(ctx, page); err != nil || !more {
+			return true, err
+		}
+		after = page[len(page)-1]
+	}
+}
+
+// lowestGenerationAt returns a bound below all generations that began in the second of t.
+func lowestGenerationAt(t time.Time) generationID {
+	g := generationID{generation: bson.NewObjectIDFromTimestamp(t)}
+	clear(g.generation[4:]) // keep only the time
+	return g
+}
+
+// generationsBetween returns the first generations that have checkpoints and lie strictly between the bounds, in
+// ascending order.
+func (s *checkpointStore) generationsBetween(ctx context.Context, after, before generationID) (found []generationID, more bool, err error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	filter := rawbson.Op("_id", bson.D{{Key: "$gt", Value: after.key(bson.MaxKey{})}, {Key: "$lt", Value: before.key("")}})
+	opts := options.Find().SetProjection(document.OnlyID).SetSort(document.OnlyID).SetLimit(generationScanPageSize).SetBatchSize(rawbson.MaxBatchSize)
+	cursor, err := s.coll.Find(ctx, filter, opts)
+	var docs []bson.Raw
+	if err == nil {
+		docs, err = rawbson.ReadAll(ctx, cursor)
+	}
+	if err != nil {
+		return nil, false, fmt.Errorf("flow: list old checkpoints: %w", err)
+	}
+	for _, doc := range docs {
+		if g, ok := generationOf(doc); ok {
+			found = append(found, g)
+		}
+	}
+	return slices.Compact(found), len(docs) == generationScanPageSize, nil
+}
+
+// readScanProgress returns zero, which causes a full scan, if the document is missing, damaged or from the future.
+func (e *Engine) readScanProgress(ctx context.Context, now time.Time) (scanProgress, error) {
+	ctx, cancel := e.root.WithOpTimeout(ctx)
+	defer cancel()
+	doc, err := supportOf(e.runs).Counters().FindOne(ctx, document.ByID(hook.CheckpointScanID)).Raw()
+	if errors.Is(err, mongo.ErrNoDocuments) {
+		return scanProgress{}, nil
+	}
+	if err != nil {
+		return scanProgress{}, fmt.Errorf("flow: read the progress of the checkpoint scan: %w", err)
+	}
+	mark, hasMark := doc.Lookup("before").TimeOK()
+	fullAt, hasFullAt := doc.Lookup("full_at").TimeOK()
+	if p := (scanProgress{mark, fullAt}); hasMark && hasFullAt && p.isValid(now) {
+		return p, nil
+	}
+	return scanProgress{}, nil
+}
+
+// writeScanProgress lets only a full scan lower the stored times, which repairs an invalid document.
+func (e *Engine) writeScanProgress(ctx context.Context, p scanProgress, isFull bool) error {
+	ctx, cancel := e.root.WithOpTimeout(ctx)
+	defer cancel()
+	operator := "$max"
+	if isFull {
+		operator = "$set"
+	}
+	update := rawbson.Op(operator, bson.D{{Key: "before", Value: p.mark}, {Key: "full_at", Value: p.fullAt}})
+	if _, err := supportOf(e.runs).Counters().UpdateOne(ctx, document.ByID(hook.CheckpointScanID), update, options.UpdateOne().SetUpsert(true)); err != nil {
+		return fmt.Errorf("flow: record the progress of the checkpoint scan: %w", err)
+	}
+	return nil
+}
