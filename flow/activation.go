@@ -43,6 +43,8 @@ type activation struct {
 	mustYield       bool  // a branch stopped although it could have continued
 	failure         error // the first bug or other reason that stops all branches
 	workingBranches int   // branches that have not ended, and wait neither for branches nor for a long backoff
+
+	nextGenerationCalls map[string]callState // stored by ContinueAsNew; only a schedule has any
 }
 
 // bugError blocks a run until a deploy fixes the cause.

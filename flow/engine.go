@@ -62,7 +62,7 @@ type Engine struct {
 	mu          sync.Mutex
 	isActive    bool                   // Run or Drain is in progress
 	definitions map[string]*definition // constant while isActive
-	schedules   []string               // run IDs
+	schedules   []*schedule            // constant while isActive
 
 	timeSlice        time.Duration
 	isSetUp          atomic.Bool
@@ -147,6 +147,7 @@ func (e *Engine) Run(ctx context.Context) error {
 	maintenanceCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	background.Go(func() { e.maintainUntilDone(maintenanceCtx) })
+	background.Go(func() { e.startOverdueRunsUntilDone(maintenanceCtx) })
 	return e.relay.Run(ctx)
 }
 
@@ -180,6 +181,7 @@ func (e *Engine) begin(ctx context.Context) (_ context.Context, end func(), err 
 		return nil, nil, invalid("Engine", "is already running")
 	}
 	e.isActive = true
+	e.beginSchedules()
 	return context.WithValue(ctx, stoppingKey{}, ctx.Done()), func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()

@@ -138,6 +138,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	switch hasSignal := func(s signal) bool { return r.waitsForSignal(s.Name) }; {
 	case bug == nil && o.returned && o.status == "":
 		r.generationState = a.newGeneration(o.value)
+		r.Calls = a.nextGenerationCalls
 		r.Cancel = r.Cancel && !o.sawCancel
 		r.InheritedCancel = r.Cancel
 		r.activate(ch)

@@ -2,19 +2,27 @@ package flow
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"runtime/debug"
+	"sync"
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/texts"
 )
 
 // Schedule starts a run of w at each time that next returns, with the ID "<name>@<time in RFC 3339, UTC>" and the
 // input that in returns for that time. next gets the last scheduled time in UTC, at first the time when an engine
-// started the schedule, and must return a later one; any cron library has such a function. Of the times missed
-// while no engine ran or had a free worker, only the latest gets a run. Runs may overlap. A changed next applies when an
-// engine starts, or within an hour after the last engine with the old one has stopped.
+// started the schedule, and must return a later one; any cron library has such a function. Both functions may be
+// called concurrently, and more than once for a time. Runs may overlap.
+//
+// Each time that passes while an engine runs gets a run, even if all workers are busy. Of the times missed while no
+// engine ran or the schedule was paused, only the latest does. If a run cannot be started, because its ID is taken
+// or its input is invalid, the schedule is blocked until its next time, and then logs the error and skips that run.
+//
+// A changed next applies from when an engine with it starts, or within an hour after the last engine with the old one
+// has stopped. Its earlier times get no run. The time for which the old one was waiting does, if it had passed by then.
 //
 // The schedule is itself a run, with the ID "schedule <name>", so every engine may call Schedule. To remove a
 // schedule, take it out of the code, and then Terminate and Delete that run.
@@ -26,62 +34,126 @@ func (w *Workflow[In, Out]) Schedule(name string, next func(time.Time) time.Time
 	if name == "" || len(name) > maxBytes || next == nil || in == nil {
 		panic(fmt.Sprintf("flow: Schedule: name must have 1 to %d bytes, and next and in must not be nil", maxBytes))
 	}
-	e, id := w.engine, "schedule "+name
+	e := w.engine
+	s := &schedule{engine: e, id: "schedule " + name, name: name, workflow: w.name, next: next}
+	s.input = func(runID string, at time.Time) (payload, error) { return encodeInput[In](e, runID, in(at)) }
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.define("Schedule", id, &definition{execute: func(c *Context, input payload) (payload, error) {
-		due, err := sleepUntilNext(c, mustDecode[time.Time](c, "the input", input), next)
-		if err != nil {
-			return payload{}, err
-		}
-		// Starting a run is idempotent, so it needs no checkpoint.
-		runID := name + "@" + due.Format(time.RFC3339Nano)
-		runInput, err := encodeInput[In](e, runID, in(due))
-		c.blockIfInvalid("Schedule", err)
-		if _, err = e.create(c.activation.ctx, e.newRun(w.name, runID, runInput)); errors.Is(err, mongostore.ErrExists) {
-			c.blockIfInvalid("Schedule", err)
-		}
-		c.stopIf(err)
-		return scheduleInput(due), &continueAsNewError{}
-	}})
-	e.schedules = append(e.schedules, id)
+	e.define("Schedule", s.id, &definition{execute: s.execute})
+	e.schedules = append(e.schedules, s)
 }
 
-// sleepUntilNext returns the latest scheduled time that has passed, after waiting for the first one after last.
-func sleepUntilNext(c *Context, last time.Time, next func(time.Time) time.Time) (time.Time, error) {
-	due := next(last).UTC()
-	if !due.After(last) {
-		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, due)))
-	}
-	if err := SleepUntil(c, due.Format(time.RFC3339Nano), due); err != nil { // a changed next gets a new deadline
-		return due, err
-	}
-	for now := c.activation.now(); ; {
-		later := next(due).UTC()
-		if later.After(now) || !later.After(due) {
-			return due, nil
+// schedule is one engine's definition of a schedule. Other engines may have another next.
+type schedule struct {
+	engine             *Engine
+	id, name, workflow string // id is the ID and the workflow of the schedule's own run
+	next               func(time.Time) time.Time
+	input              func(runID string, at time.Time) (payload, error)
+
+	// When the first and the current call of Run or Drain began. They are constant during a call.
+	firstActiveAt, activeSince time.Time
+
+	mu           sync.Mutex
+	checkAt      time.Time // the next time that could become overdue; zero if none is known
+	seenPausedAt time.Time // when the schedule's run was last found paused; Store.Resume leaves no trace
+}
+
+// beginSchedules notes that a call of Run or Drain begins.
+func (e *Engine) beginSchedules() {
+	for _, s := range e.schedules {
+		if s.activeSince = e.now(); s.firstActiveAt.IsZero() {
+			s.firstActiveAt = s.activeSince
 		}
-		due = later
 	}
 }
 
-// scheduleInput does not use Config.Codec, which need not support times.
-func scheduleInput(last time.Time) payload {
-	text, _ := json.Marshal(last) // fails only after the year 9999, and the schedule then blocks
-	return payload{JSON: string(text)}
+// execute is the function of the schedule's run. Its input is the last scheduled time.
+func (s *schedule) execute(c *Context, input payload) (payload, error) {
+	a, last := c.activation, mustDecode[time.Time](c, "the input", input)
+	first := s.next(last).UTC()
+	if !first.After(last) {
+		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
+	}
+	first, kind := s.reconcile(last, first, plannedTime(last, a.initial.Calls, a.replayed))
+	if kind == timeBeforeChange { // a sleep would store it as the plan, and hide the change from the next activation
+		return continueSchedule(a, s.skipTimesBeforeChange(first))
+	}
+	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil {
+		return payload{}, err
+	}
+	// All effects are in this call. Starting a run is idempotent, so it needs no checkpoint.
+	reached, err := s.startDueRuns(a.ctx, first, kind)
+	c.stopIf(err)
+	return continueSchedule(a, reached)
+}
+
+// continueSchedule continues as new. The same commit stores the plan, so that a deploy right after it is detected.
+func continueSchedule(a *activation, p schedulePosition) (payload, error) {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	a.nextGenerationCalls = p.calls(a.now())
+	return scheduleInput(p.last), &continueAsNewError{}
+}
+
+// startDueRuns starts the runs for first, which has passed, and for the later times that have. It returns a
+// *bugError only if it made no progress, so that the retries of a blocked schedule start no other run again.
+func (s *schedule) startDueRuns(ctx context.Context, first time.Time, kind timeKind) (schedulePosition, error) {
+	now := s.engine.now()
+	due, reached := s.dueTimes(first, kind, now)
+	for i, at := range due {
+		var bug *bugError
+		switch err := s.startRun(ctx, at); {
+		case err == nil:
+		case !errors.As(err, &bug):
+			return schedulePosition{}, err
+		case i < len(due)-1 || reached.isDue(now):
+			s.engine.cfg.Logger.Error("flow: a scheduled time is skipped because its run cannot be started", "run", s.id, "time", at, "error", err)
+		case i == 0:
+			return schedulePosition{}, err
+		default:
+			reached = schedulePosition{last: due[i-1], next: at}
+		}
+	}
+	s.setCheckAt(reached.next)
+	return reached, nil
+}
+
+// startRun returns a *bugError if trying again would not help.
+func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
+	e, id := s.engine, s.name+"@"+at.Format(time.RFC3339Nano)
+	defer func() {
+		if p := recover(); p != nil {
+			e.log.Error("flow: a workflow panicked", "run", s.id, "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
+			err = bugf("panic: %v", p)
+		}
+	}()
+	input, err := s.input(id, at)
+	if err == nil {
+		if _, err = e.create(ctx, e.newRun(s.workflow, id, input)); !errors.Is(err, mongostore.ErrExists) {
+			return err
+		}
+	}
+	return bugf("Schedule: %v", err)
 }
 
 // startSchedules creates or wakes the run of each schedule once.
 func (e *Engine) startSchedules(ctx context.Context) error {
 	for ; e.startedSchedules < len(e.schedules); e.startedSchedules++ {
-		id := e.schedules[e.startedSchedules]
-		existing, err := e.create(ctx, e.newRun(id, id, scheduleInput(e.now().Truncate(time.Second))))
+		s := e.schedules[e.startedSchedules]
+		p := s.positionAt(e.now().Truncate(time.Second))
+		r := e.newRun(s.id, s.id, scheduleInput(p.last))
+		r.Calls = p.calls(e.now())
+		existing, err := e.create(ctx, r)
+		if existing != nil {
+			p, _ = s.storedPosition(existing)
+		}
+		s.setCheckAt(p.next)
 		switch {
 		case errors.Is(err, mongostore.ErrExists), existing != nil && isFinished(existing.Status):
-			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; delete that run and restart", "run", id)
+			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; delete that run and restart", "run", s.id)
 			continue
 		case existing != nil:
-			err = e.wakeSchedules(ctx, id)
+			err = e.wakeSchedules(ctx, s)
 		}
 		if err != nil {
 			return err
@@ -91,10 +163,10 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 }
 
 // wakeSchedules makes schedules compute their next time again, which an engine with older code may have set.
-func (e *Engine) wakeSchedules(ctx context.Context, ids ...string) (failures error) {
-	for _, id := range ids {
-		err := e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
-			if isFinished(r.Status) || r.DefinitionID != id {
+func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (failures error) {
+	for _, s := range schedules {
+		err := e.update(ctx, s.id, "", func(r *run, ch *mongostore.Changes) error {
+			if isFinished(r.Status) || r.DefinitionID != s.id {
 				return errRunEnded
 			}
 			r.interrupt(ch)

@@ -1,7 +1,6 @@
 package flow_test
 
 import (
-	"context"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -16,11 +15,17 @@ import (
 
 // engineWithSchedule returns an engine with the schedule "report", whose runs record their IDs.
 func engineWithSchedule(f *fixture, runs *stepJournal, next func(time.Time) time.Time) *flow.Engine {
-	e := f.engine(flow.Options{})
+	return addSchedule(f, f.engine(flow.Options{}), runs, next, scheduledTime)
+}
+
+func scheduledTime(at time.Time) time.Time { return at }
+
+// addSchedule adds the schedule of engineWithSchedule to e.
+func addSchedule(f *fixture, e *flow.Engine, runs *stepJournal, next, in func(time.Time) time.Time) *flow.Engine {
 	flow.Register(e, "report", func(c *flow.Context, at time.Time) (int, error) {
 		assert.Equal(f.t, "report@"+at.Format(time.RFC3339), c.RunID())
 		return 0, runs.do(c, c.RunID())
-	}).Schedule("report", next, func(at time.Time) time.Time { return at })
+	}).Schedule("report", next, in)
 	return e
 }
 
@@ -193,22 +198,5 @@ func TestChangedScheduleAppliesAlthoughAnOldEngineExecutedItLast(t *testing.T) {
 		f.drain(old) // takes the new timer, and then stops for good
 		f.clock.RunFor(t, 24*time.Hour, current)
 		require.GreaterOrEqual(t, runs.Load(), int64(23), "%+v", f.describe(current, "schedule s").Pending)
-	})
-}
-
-func TestScheduleRunsOnlyTheLatestTimeThatPassedWhileWorkersWereBusy(t *testing.T) {
-	withTransactions(t, func(t *testing.T, f *fixture) {
-		e := f.engine(flow.Options{Workers: 1, LeaseFor: time.Hour})
-		var runs atomic.Int64
-		flow.Register(e, "report", func(*flow.Context, int) (int, error) { runs.Add(1); return 0, nil }).
-			Schedule("s", func(last time.Time) time.Time { return last.Add(time.Minute) }, func(time.Time) int { return 0 })
-		slow := flow.Register(e, "slow", func(c *flow.Context, _ int) (int, error) {
-			return 0, flow.Do(c, "work", func(context.Context) error { f.clock.Advance(5 * time.Minute); return nil })
-		})
-		f.drain(e)
-		start(f, slow, "r", 0)
-		f.drain(e)
-		f.drain(e)
-		require.EqualValues(t, 1, runs.Load())
 	})
 }

@@ -1,0 +1,122 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// A schedule's run needs a worker. If all are busy and their engine then stops, the next engine could not know that
+// the overdue times passed while an engine ran. So Run also starts them outside its workers.
+
+// startOverdueRunsUntilDone sends no command while no time has passed.
+func (e *Engine) startOverdueRunsUntilDone(ctx context.Context) {
+	interval := min(cmp.Or(e.opts.PollEvery, time.Second), time.Second)
+	for len(e.schedules) > 0 {
+		overdueAt := e.now() // a free worker gets one interval to go first
+		if !wait.For(ctx, interval) {
+			return
+		}
+		for _, s := range e.schedules {
+			if err := s.startOverdueRuns(ctx, overdueAt); err != nil && ctx.Err() == nil {
+				e.log.Warn("flow: failed to start the overdue runs of a schedule; will retry", "run", s.id, "error", err)
+			}
+		}
+	}
+}
+
+func (s *schedule) setCheckAt(at time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.checkAt = at
+}
+
+// startOverdueRuns does the work of the schedule's run, if that still waits for a time up to overdueAt.
+func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) error {
+	s.mu.Lock()
+	expected := schedulePosition{next: s.checkAt}
+	s.mu.Unlock()
+	if !expected.isDue(overdueAt) {
+		return nil
+	}
+	r, err := s.loadIfActive(ctx)
+	if err != nil {
+		return err
+	}
+	if r != nil {
+		switch p, agrees := s.storedPosition(r); {
+		case agrees && p.isDue(overdueAt):
+			var bug *bugError
+			if err := s.advance(ctx, r, p.next); !errors.As(err, &bug) { // the schedule's run reports a bug
+				return err
+			}
+		case agrees:
+			expected = p
+		}
+	}
+	for expected.isDue(overdueAt) {
+		expected = s.positionAt(expected.next)
+	}
+	s.setCheckAt(expected.next)
+	return nil
+}
+
+// loadIfActive returns the schedule's run, or nil if a free worker would start no runs for it either.
+func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
+	now := s.engine.now()
+	r, stored, err := s.engine.inspect(ctx, s.id)
+	switch {
+	case errors.Is(err, mongostore.ErrNotFound), errors.Is(err, mongostore.ErrDamaged):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case !stored.Summary.PausedAt.IsZero():
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.seenPausedAt = now
+		return nil, nil
+	case r.DefinitionID != s.id, isFinished(r.Status), r.Cancel, len(stored.Dead) > 0:
+		return nil, nil
+	}
+	return r, nil
+}
+
+// storedPosition returns the position of the schedule's run by this engine's next, and whether the plan agrees.
+func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
+	last, err := decodeAs[time.Time](s.engine, r.Input)
+	if err != nil {
+		return p, false
+	}
+	p = s.positionAt(last)
+	planned := plannedTime(last, r.Calls, nil)
+	if planned.IsZero() {
+		return p, !r.Blocked.Pending // the plan of a blocked run may be in a checkpoint
+	}
+	return p, planned.Equal(p.next)
+}
+
+// advance starts the runs from first on, and stores the new position, so that no engine starts them again after
+// they were deleted. It leaves the generation, the event and the timer alone, because an activation may be in
+// progress. The run is due anyway, and then sleeps until the new plan.
+func (s *schedule) advance(ctx context.Context, read *run, first time.Time) error {
+	reached, err := s.startDueRuns(ctx, first, timeOnSchedule)
+	if err != nil {
+		return err
+	}
+	err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
+		if !r.isAt(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
+			return errRunEnded
+		}
+		r.Input, r.Calls = scheduleInput(reached.last), reached.calls(s.engine.now())
+		return nil
+	})
+	if unlessRunEnded(err) == nil || errors.Is(err, mongostore.ErrNotFound) {
+		return nil
+	}
+	s.setCheckAt(first)
+	return err
+}

@@ -1,0 +1,129 @@
+package flow
+
+import (
+	"encoding/json"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore/internal/document"
+)
+
+// This file decides which times of a schedule get a run. It sends no commands.
+
+// schedulePosition is how far a schedule has come. Its run stores last as its input, and next as its sleep: the plan.
+type schedulePosition struct {
+	last time.Time
+	next time.Time // zero if the user's function has returned no later time
+}
+
+func (p schedulePosition) isDue(now time.Time) bool { return !p.next.IsZero() && !p.next.After(now) }
+
+const scheduleSleepPrefix = "sleep "
+
+// calls returns the calls of a run that sleeps until p.next.
+func (p schedulePosition) calls(now time.Time) map[string]callState {
+	until := roundUp(p.next)
+	if p.next.IsZero() || !document.FitsTime(until) {
+		return nil
+	}
+	return map[string]callState{scheduleSleepPrefix + p.next.Format(time.RFC3339Nano): {Since: now, Until: until, Pending: true}}
+}
+
+// scheduleInput does not use Config.Codec, which need not support times.
+func scheduleInput(last time.Time) payload {
+	text, _ := json.Marshal(last) // fails only after the year 9999, and the schedule then blocks
+	return payload{JSON: string(text)}
+}
+
+// plannedTime returns the time after last for which a schedule's run was waiting, or zero if it has stored none.
+// A blocked run has no pending sleep: the sleep has a checkpoint, or was not reached.
+func plannedTime(last time.Time, calls map[string]callState, checkpoints map[string]*checkpoint) (planned time.Time) {
+	var newest time.Time
+	consider := func(name string, since time.Time) (time.Time, bool) {
+		at, err := time.Parse(time.RFC3339Nano, strings.TrimPrefix(name, scheduleSleepPrefix))
+		isPlan := err == nil && at.After(last)
+		if isPlan && (since.After(newest) || since.Equal(newest) && at.After(planned)) {
+			planned, newest = at, since
+		}
+		return at, isPlan
+	}
+	for name, call := range calls {
+		if at, isPlan := consider(name, call.Since); isPlan && call.Pending {
+			return at
+		}
+	}
+	for name, cp := range checkpoints {
+		consider(name, cp.at)
+	}
+	return planned
+}
+
+// positionAt does not report a panic or an invalid result of next. The schedule's run does, once it gets there.
+func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
+	defer func() { _ = recover() }()
+	p.last = last
+	if next := s.next(last).UTC(); next.After(last) {
+		p.next = next
+	}
+	return p
+}
+
+// timeKind says how a schedule's first time relates to a change of next.
+type timeKind int
+
+const (
+	timeOnSchedule   timeKind = iota
+	timeBeforeChange          // a time of the changed next from before it applied
+	timeMissedByOld           // the time of the old next, which had passed when the changed one applied
+)
+
+// reconcile returns the first time to handle, given this engine's time after last and the stored plan.
+func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind) {
+	isEarly := own.Before(s.firstActiveAt)
+	switch {
+	case planned.IsZero(), planned.Equal(own):
+		return own, timeOnSchedule
+	case isEarly && !s.positionAt(last).next.Equal(own): // next has jitter, so the difference proves no change
+		return planned, timeOnSchedule
+	case !planned.After(s.firstActiveAt):
+		return planned, timeMissedByOld
+	case isEarly:
+		return own, timeBeforeChange
+	}
+	return own, timeOnSchedule
+}
+
+// skipTimesBeforeChange returns the position from which a changed next applies, but at least that after first.
+func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
+	p := s.positionAt(first)
+	for !p.next.IsZero() && p.next.Before(s.firstActiveAt) {
+		p = s.positionAt(p.next)
+	}
+	return p
+}
+
+// maxScheduledStarts makes a schedule with a long backlog store its progress.
+const maxScheduledStarts = 100
+
+// dueTimes returns the times from first until now that get a run, and the position after them.
+func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time) (due []time.Time, p schedulePosition) {
+	s.mu.Lock()
+	seenPausedAt := s.seenPausedAt
+	s.mu.Unlock()
+	advance := func(at time.Time) {
+		p = s.positionAt(at)
+		// Of the times before activeSince, only the last one has a successor after it.
+		if isLatest := !p.isDue(now); isLatest || at.After(seenPausedAt) && p.next.After(s.activeSince) {
+			due = append(due, at)
+		}
+	}
+	if kind == timeMissedByOld {
+		due, p = append(due, first), s.skipTimesBeforeChange(first)
+	} else {
+		advance(first)
+	}
+	for p.isDue(now) && len(due) < maxScheduledStarts {
+		advance(p.next)
+	}
+	return due, p
+}
