@@ -97,12 +97,15 @@ func parseUnicodeEscape(text []byte) (unit uint64, ok bool) {
 
 // containsInvalidUTF8 reports whether any string that JSON encodes from v is not valid UTF-8.
 func containsInvalidUTF8(v any) bool {
-	w := utf8Checker{}
+	w := utf8Checker{visitedRefs{}}
 	return w.hasInvalidUTF8(reflect.ValueOf(v))
 }
 
-// utf8Checker searches a value for invalid UTF-8. It remembers visited pointers to avoid looping on a cycle.
-type utf8Checker map[visitedRef]bool
+// utf8Checker searches a value for invalid UTF-8.
+type utf8Checker struct{ visitedRefs }
+
+// visitedRefs keeps a search from looping on a cycle.
+type visitedRefs map[visitedRef]bool
 
 type visitedRef struct {
 	addr uintptr
@@ -137,7 +140,7 @@ func (w utf8Checker) hasInvalidUTF8(v reflect.Value) bool {
 }
 
 // tryMarkVisited records the pointer, slice or map v. It returns false if v is nil or was already visited.
-func (w utf8Checker) tryMarkVisited(v reflect.Value, length int) bool {
+func (w visitedRefs) tryMarkVisited(v reflect.Value, length int) bool {
 	p := visitedRef{addr: v.Pointer(), len: length, typ: v.Type()}
 	if v.IsNil() || w[p] {
 		return false
@@ -172,13 +175,15 @@ func (w utf8Checker) hasInvalidUTF8InMap(m reflect.Value) bool {
 func (w utf8Checker) hasInvalidUTF8InFields(v reflect.Value) bool {
 	writesOwn := reflect.PointerTo(v.Type()).Implements(jsonMarshalerType)
 	for i := range v.NumField() {
-		f := v.Type().Field(i)
-		hidden := !f.IsExported() && !f.Anonymous || f.Tag.Get("json") == "-"
-		if (writesOwn || !hidden) && w.hasInvalidUTF8(v.Field(i)) {
+		if (writesOwn || !isHiddenFromJSON(v.Type().Field(i))) && w.hasInvalidUTF8(v.Field(i)) {
 			return true
 		}
 	}
 	return false
+}
+
+func isHiddenFromJSON(f reflect.StructField) bool {
+	return !f.IsExported() && !f.Anonymous || f.Tag.Get("json") == "-"
 }
 
 // hasLosslessJSONMarshaler reports whether v has a MarshalJSON method whose output has no invalid UTF-8

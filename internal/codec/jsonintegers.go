@@ -1,0 +1,145 @@
+package codec
+
+import (
+	"bytes"
+	"encoding/json"
+	"reflect"
+	"strconv"
+)
+
+// encoding/json writes int64(1234567890123456800) and float64(1234567890123456768) as the same literal. Only the
+// encoder knows which one it had. It records that in whitespace before the text, which other decoders ignore: one
+// mark for each distinct ambiguous literal, in order. A literal without a mark is a float64, as in earlier releases.
+const (
+	integerMark = ' '
+	floatMark   = '\t'
+)
+
+// MarkIntegers returns text, the JSON encoding of v, with the marks that UnmarshalJSON needs. Most texts need none.
+func MarkIntegers(text []byte, v any) []byte {
+	text = bytes.TrimLeft(text, jsonSpace) // a json.RawMessage may begin with whitespace
+	literals := ambiguousLiterals(text)
+	if len(literals) == 0 {
+		return text
+	}
+	floats := bigNumbersOf(v).floats
+	marks := bytes.Repeat([]byte{integerMark}, len(literals))
+	for i, literal := range literals {
+		if floats[literal] {
+			marks[i] = floatMark
+		}
+	}
+	return append(bytes.TrimRight(marks, string(floatMark)), text...)
+}
+
+const jsonSpace = " \t\r\n"
+
+func ambiguousLiterals(text []byte) (distinct []string) {
+	if !hasLongDigitRun(text) {
+		return nil
+	}
+	seen := map[string]bool{}
+	for number := range numberLiterals(text) {
+		if literal := string(number); isAmbiguous(literal) && !seen[literal] {
+			seen[literal], distinct = true, append(distinct, literal)
+		}
+	}
+	return distinct
+}
+
+// UnmarshalJSON is like json.Unmarshal, but stores an integer beyond 2^53 in an interface as an int64, else as a
+// uint64, else as a json.Number. See MarkIntegers for the literals that a float64 may have produced.
+func UnmarshalJSON(text []byte, v any) error {
+	if v == nil || !HoldsInterface(reflect.TypeOf(v)) || !hasLongDigitRun(text) || !json.Valid(text) {
+		return json.Unmarshal(text, v)
+	}
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	err := decoder.Decode(v)
+	c := numberConverter{floats: map[string]bool{}, visited: visitedRefs{}}
+	marks := text[:len(text)-len(bytes.TrimLeft(text, jsonSpace))]
+	for i, literal := range ambiguousLiterals(text) {
+		c.floats[literal] = i >= len(marks) || marks[i] != integerMark
+	}
+	c.convert(reflect.ValueOf(v))
+	if err != nil {
+		return err
+	}
+	return c.err
+}
+
+// numberConverter replaces the json.Number values that a json.Decoder has stored in interfaces.
+type numberConverter struct {
+	floats  map[string]bool // the ambiguous literals that stand for a float64
+	visited visitedRefs
+	err     error
+}
+
+func (c *numberConverter) convert(v reflect.Value) {
+	// An UnmarshalJSON method may have chosen json.Number itself.
+	if !v.IsValid() || !HoldsInterface(v.Type()) || reflect.PointerTo(v.Type()).Implements(reflect.TypeFor[json.Unmarshaler]()) {
+		return
+	}
+	switch v.Kind() {
+	case reflect.Interface:
+		if held := v.Elem(); !held.IsValid() || held.Type() != reflect.TypeFor[json.Number]() {
+			c.convert(held)
+		} else if v.CanSet() && v.NumMethod() == 0 {
+			v.Set(reflect.ValueOf(c.parseNumber(held.String())))
+		}
+	case reflect.Pointer:
+		if c.visited.tryMarkVisited(v, 1) {
+			c.convert(v.Elem())
+		}
+	case reflect.Struct:
+		c.convertFields(v)
+	case reflect.Slice, reflect.Array:
+		if v.Kind() == reflect.Array || c.visited.tryMarkVisited(v, v.Len()) {
+			for i := range v.Len() {
+				c.convert(v.Index(i))
+			}
+		}
+	case reflect.Map:
+		if v.CanInterface() && c.visited.tryMarkVisited(v, v.Len()) {
+			c.convertMapValues(v)
+		}
+	}
+}
+
+func (c *numberConverter) convertFields(v reflect.Value) {
+	for i := range v.NumField() {
+		switch f, value := v.Type().Field(i), v.Field(i); {
+		case isHiddenFromJSON(f):
+		case f.Anonymous && f.Type.Kind() == reflect.Struct && f.Tag.Get("json") == "":
+			c.convertFields(value) // an UnmarshalJSON that is not promoted to v is never called
+		default:
+			c.convert(value)
+		}
+	}
+}
+
+func (c *numberConverter) convertMapValues(m reflect.Value) {
+	value := reflect.New(m.Type().Elem()).Elem() // a map's own values cannot be changed in place
+	for _, key := range m.MapKeys() {
+		value.Set(m.MapIndex(key))
+		c.convert(value)
+		m.SetMapIndex(key, value)
+	}
+}
+
+func (c *numberConverter) parseNumber(literal string) any {
+	if !isBigInteger(literal) || c.floats[literal] {
+		f, err := strconv.ParseFloat(literal, 64)
+		if err != nil {
+			c.err = &json.UnmarshalTypeError{Value: "number " + literal, Type: reflect.TypeFor[float64]()}
+		}
+		return f
+	}
+	if n, err := strconv.ParseInt(literal, 10, 64); err == nil {
+		return n
+	}
+	if n, err := strconv.ParseUint(literal, 10, 64); err == nil {
+		return n
+	}
+	return json.Number(literal)
+}

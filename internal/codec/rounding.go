@@ -1,0 +1,116 @@
+package codec
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"reflect"
+	"slices"
+	"strconv"
+	"sync"
+)
+
+var holdsInterfaceCache sync.Map // keyed by reflect.Type
+
+// HoldsInterface reports whether a value of type t can hold an interface, even in an unexported field. In any other
+// value, the type of each number is declared, so a decoder need not guess it.
+func HoldsInterface(t reflect.Type) bool {
+	holds, ok := holdsInterfaceCache.Load(t)
+	if !ok {
+		holds, _ = holdsInterfaceCache.LoadOrStore(t, reachesInterface(t, map[reflect.Type]bool{}))
+	}
+	return holds.(bool)
+}
+
+func reachesInterface(t reflect.Type, visited map[reflect.Type]bool) bool {
+	if visited[t] {
+		return false
+	}
+	visited[t] = true
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		return reachesInterface(t.Elem(), visited)
+	case reflect.Struct:
+		for i := range t.NumField() {
+			if reachesInterface(t.Field(i).Type, visited) {
+				return true
+			}
+		}
+	}
+	return t.Kind() == reflect.Interface
+}
+
+// FindRoundedInteger returns the path, such as .ids[1], of an integer that a round trip through any codec has rounded
+// to a float64. text is the JSON of v, or nil if the caller does not have it. decode returns the decoded v, or nil;
+// it is called only if v has a big integer. An integer that the codec omits or converts otherwise is not reported.
+func FindRoundedInteger(v any, text []byte, decode func() any) (path string, found bool) {
+	if text == nil {
+		text = marshalOrNil(v)
+	}
+	if !hasLongDigitRun(text) {
+		return "", false
+	}
+	decoded := decode()
+	countBefore, countAfter := countLiterals(text), countLiterals(marshalOrNil(decoded))
+	before := sync.OnceValue(func() bigNumbers { return bigNumbersOf(v) })
+	after := sync.OnceValue(func() bigNumbers { return bigNumbersOf(decoded) })
+	for number := range numberLiterals(text) {
+		literal := string(number)
+		if !isBigInteger(literal) || fitsFloat64(literal) {
+			continue
+		}
+		if rounded := roundedLiteral(literal); rounded != literal {
+			found = countAfter[literal] < countBefore[literal] && countAfter[rounded] > countBefore[rounded]
+		} else { // only the types show the change
+			found = before().integers[literal] && !after().integers[literal] && after().floats[literal]
+		}
+		if found {
+			return pathOfLiteral(text, literal), true
+		}
+	}
+	return "", false
+}
+
+// marshalOrNil tolerates a value that only another codec can encode.
+func marshalOrNil(v any) (text []byte) {
+	defer func() { _ = recover() }()
+	text, _ = json.Marshal(v)
+	return text
+}
+
+func countLiterals(text []byte) map[string]int {
+	counts := map[string]int{}
+	for literal := range numberLiterals(text) {
+		counts[string(literal)]++
+	}
+	return counts
+}
+
+func pathOfLiteral(text []byte, literal string) string {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	var tree any
+	_ = decoder.Decode(&tree) // the text is valid
+	path, _ := findNumber(tree, json.Number(literal))
+	return path
+}
+
+func findNumber(tree any, number json.Number) (path string, found bool) {
+	switch tree := tree.(type) {
+	case json.Number:
+		return "", tree == number
+	case []any:
+		for i, item := range tree {
+			if path, found := findNumber(item, number); found {
+				return "[" + strconv.Itoa(i) + "]" + path, true
+			}
+		}
+	case map[string]any:
+		for _, key := range slices.Sorted(maps.Keys(tree)) {
+			if path, found := findNumber(tree[key], number); found {
+				return "." + key + path, true
+			}
+		}
+	}
+	return "", false
+}
