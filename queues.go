@@ -2,7 +2,6 @@ package mongostore
 
 import (
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 	"sync"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -151,10 +151,10 @@ func (f flowSupport) Encode(id, field string, v any) (data []byte, isJSON bool, 
 	return e.Event, e.IsJSON, err
 }
 
-// Decode reverses Encode.
+// Decode reverses Encode. Unlike the default Codec, it keeps big integers in interfaces.
 func (f flowSupport) Decode(data []byte, isJSON bool, v any) error {
-	if isJSON {
-		return json.Unmarshal(data, v)
+	if isJSON || f.usesJSON {
+		return codec.UnmarshalJSON(data, v)
 	}
 	return f.cfg.Codec.Unmarshal(data, v)
 }

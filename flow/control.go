@@ -22,7 +22,7 @@ func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key s
 	if err := cmp.Or(validateName("id", id), validateName("name", name), validateName("key", cmp.Or(key, "none"))); err != nil {
 		return err
 	}
-	encoded, err := e.encode(id, "payload", payload, maxUnreadSignalBytes)
+	encoded, err := e.encodeSignal(id, payload)
 	if err != nil {
 		return err
 	}

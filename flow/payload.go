@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"strings"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/codec"
 )
 
 // Limits on encoded values. A run's document holds its input, its result and its unread signals.
@@ -24,7 +26,8 @@ type payload struct {
 	Binary []byte `json:"binary,omitzero"` // the output of a custom Config.Codec; not nil even if empty
 }
 
-func (p payload) size() int { return len(p.JSON) + len(p.Binary) }
+// size omits the marks of codec.MarkIntegers, which do not count against a limit.
+func (p payload) size() int { return len(strings.TrimLeft(p.JSON, " \t")) + len(p.Binary) }
 
 // encode encodes a value of run id with Config.Codec. Its errors match ErrInvalid and name field.
 func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err error) {
@@ -44,22 +47,67 @@ func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err e
 		reason := fmt.Sprintf("has %d bytes when encoded; the limit is %d", len(data), maxBytes)
 		return payload{}, fmt.Errorf("%w (%w)", invalid(field, reason), mongostore.ErrTooLarge)
 	case isJSON:
-		return payload{JSON: string(data)}, nil
+		return payload{JSON: string(codec.MarkIntegers(data, v))}, nil
 	case data == nil:
 		data = []byte{}
 	}
 	return payload{Binary: data}, nil
 }
 
-// encodeInput encodes the input of a run. It rejects a value that would block the run because it does not decode.
-func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
-	p, err := e.encode(id, "in", in, maxRunValueBytes)
-	if err == nil {
-		if _, err := decodeAs[In](e, p); err != nil {
-			return p, invalid("in", err.Error())
+// encodeAs is like encode, but also rejects a value that would not come back as a T.
+func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payload, err error) {
+	p, err := e.encode(id, field, v, maxBytes)
+	if err != nil {
+		return payload{}, err
+	}
+	defer func() {
+		if cause := recover(); cause != nil { // see encode
+			err = invalid(field, fmt.Sprintf("cannot be decoded: panic: %v", cause))
+		}
+	}()
+	decoded, err := decodeAs[T](e, p)
+	if err != nil {
+		return payload{}, invalid(field, err.Error())
+	}
+	if codec.HoldsInterface(reflect.TypeFor[T]()) {
+		if err := checkIntegers(field, v, p, func() any { return decoded }); err != nil {
+			return payload{}, err
 		}
 	}
-	return p, err
+	return p, nil
+}
+
+func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
+	return encodeAs[In](e, id, "in", in, maxRunValueBytes)
+}
+
+// encodeSignal cannot know the receiver's type. It checks the integers with the type of v, if v decodes into that.
+func (e *Engine) encodeSignal(id string, v any) (payload, error) {
+	p, err := e.encode(id, "payload", v, maxUnreadSignalBytes)
+	if err != nil || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {
+		return p, err
+	}
+	return p, checkIntegers("payload", v, p, func() any {
+		defer func() { _ = recover() }() // a type that is only sent need not be decodable
+		decoded := reflect.New(reflect.TypeOf(v)).Interface()
+		if e.decode(p, decoded) != nil {
+			return nil
+		}
+		return decoded
+	})
+}
+
+// checkIntegers rejects v if decoding p rounds an integer. The error omits the integer, because errors are stored
+// without Config.Codec, which may encrypt.
+func checkIntegers(field string, v any, p payload, decode func() any) error {
+	var text []byte
+	if p.JSON != "" {
+		text = []byte(p.JSON)
+	}
+	if path, found := codec.FindRoundedInteger(v, text, decode); found {
+		return invalid(field, fmt.Sprintf("the integer at %s%s would be rounded to a float64 when decoded; use a string or a field of an integer type", field, path))
+	}
+	return nil
 }
 
 func (e *Engine) decode(p payload, v any) error {

@@ -50,7 +50,7 @@ type StepInfo struct {
 //
 // A failed attempt is retried after a backoff, or after the delay of mongostore.RetryAfter. The step fails with a
 // *StepError after StepOptions.MaxAttempts, after an error wrapped by mongostore.Permanent, or if its result cannot
-// be encoded in 15 MiB. The only other error is ErrCancelled.
+// be encoded in 15 MiB and decoded again. The only other error is ErrCancelled.
 func Step[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name}, fn, opts)
 }
@@ -85,7 +85,7 @@ func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, err
 			if err != nil {
 				return payload{}, err
 			}
-			result, err := c.activation.encode(c.RunID(), "result", v, maxStepResultBytes)
+			result, err := encodeAs[T](c.activation.Engine, c.RunID(), "result", v, maxStepResultBytes)
 			s.hasUnusableResult = err != nil
 			return result, err
 		}

@@ -40,7 +40,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 			if err != nil {
 				return payload{}, err
 			}
-			return e.encode(c.RunID(), "result", out, maxRunValueBytes)
+			return encodeAs[Out](e, c.RunID(), "result", out, maxRunValueBytes)
 		}
 	}
 	e.mu.Lock()
