@@ -89,7 +89,7 @@ func (a *activation) commit(o outcome) error {
 	for r, droppedCalls := &latest, false; ; {
 		ch := mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 		a.applyOutcome(r, &ch, o, bug)
-		_, err := a.runs.Commit(a.ctx, r, ch)
+		err := a.commitShrinking(r, ch)
 		switch {
 		case err == nil:
 			a.afterCommit(r)

@@ -23,7 +23,8 @@ const (
 // around it unreadable. The zero payload means that there is no value.
 type payload struct {
 	JSON   string `json:"json,omitempty"`
-	Binary []byte `json:"binary,omitzero"` // the output of a custom Config.Codec; not nil even if empty
+	Binary []byte `json:"binary,omitzero"`   // the output of a custom Config.Codec; not nil even if empty
+	IsJSON bool   `json:"is_json,omitempty"` // Binary is packed JSON text instead; see packing.go
 }
 
 // size omits the marks of codec.MarkIntegers, which do not count against a limit.
@@ -115,7 +116,7 @@ func (e *Engine) decode(p payload, v any) error {
 	case p.JSON != "":
 		return e.root.Decode([]byte(p.JSON), true, v)
 	case p.Binary != nil:
-		return e.root.Decode(append([]byte{}, p.Binary...), false, v) // a Codec may keep or modify the bytes
+		return e.root.Decode(append([]byte{}, p.Binary...), p.IsJSON, v) // a Codec may keep or modify the bytes
 	}
 	return errors.New("no value is stored")
 }

@@ -44,7 +44,10 @@ func (e *Engine) queueNamed(name string) (*queue, error) {
 // update changes a run as mongostore.Store.Update does. key, if not empty, deduplicates the change.
 func (q *queue) update(ctx context.Context, id, key string, change func(*run, *mongostore.Changes) error) error {
 	var r run
-	_, err := q.runs.Update(ctx, id, &r, mongostore.UpdateOptions{EventID: key}, func(ch *mongostore.Changes) error { return change(&r, ch) })
+	_, err := q.runs.Update(ctx, id, &r, mongostore.UpdateOptions{EventID: key}, func(ch *mongostore.Changes) error {
+		defer r.packIfNearlyFull()
+		return change(&r, ch)
+	})
 	return err
 }
 

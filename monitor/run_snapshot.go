@@ -44,16 +44,25 @@ func parseRunSnapshot(data []byte) (s runSnapshot) {
 	return s
 }
 
-// runValue is an application's value in a run's snapshot: JSON text in a string, or the output of a custom codec.
+// runValue is an application's value in a run's snapshot: JSON text in a string or in base64, or the output of a custom codec.
 type runValue struct {
 	JSON   string `json:"json"`
 	Binary []byte `json:"binary"`
+	IsJSON bool   `json:"is_json"` // Binary is JSON text
+}
+
+// jsonText is empty if the value is not JSON. It omits the leading whitespace with which flow marks integers.
+func (v runValue) jsonText() []byte {
+	if v.JSON == "" && v.IsJSON {
+		return bytes.TrimSpace(v.Binary)
+	}
+	return bytes.TrimSpace([]byte(v.JSON))
 }
 
 // bytes returns nil if there is no value.
 func (v runValue) bytes() []byte {
-	if v.JSON != "" {
-		return []byte(v.JSON)
+	if text := v.jsonText(); len(text) > 0 {
+		return text
 	}
 	return v.Binary
 }
@@ -81,8 +90,8 @@ func expandRunValue(fields map[string]json.RawMessage, name string) {
 	var v runValue
 	switch {
 	case json.Unmarshal(fields[name], &v) != nil:
-	case json.Valid([]byte(v.JSON)):
-		fields[name] = json.RawMessage(v.JSON)
+	case json.Valid(v.jsonText()):
+		fields[name] = v.jsonText()
 	case v.Binary != nil: // in base64, it would slip past Options.Payload
 		fields[name] = fmt.Appendf(nil, `"%d bytes, encoded by Config.Codec"`, len(v.Binary))
 	}

@@ -1,0 +1,83 @@
+package flow
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"strings"
+
+	"github.com/execstore/mongostore"
+)
+
+// A snapshot holds JSON text in a JSON string, where escapes can double its size. A packed payload holds the text in
+// base64, which adds only a third. Earlier releases decode that with Config.Codec, so only a full run is packed.
+
+// packingSaves reports whether p is smaller in a snapshot when packed.
+func (p payload) packingSaves() bool {
+	escaped := len(p.JSON)
+	for _, char := range []string{`"`, `\`, "\t", "\r", "\n"} {
+		escaped += strings.Count(p.JSON, char)
+	}
+	escaped += 3 * (strings.Count(p.JSON, "\u2028") + strings.Count(p.JSON, "\u2029"))
+	return escaped > base64.StdEncoding.EncodedLen(len(p.JSON))+len(`,"is_json":true`)
+}
+
+func (p payload) unpacked() payload {
+	if p.IsJSON && p.JSON == "" {
+		return payload{JSON: string(p.Binary)}
+	}
+	return p
+}
+
+// pack packs the input and the result, where that saves space.
+func (r *run) pack() (changed bool) {
+	for _, p := range []*payload{&r.Input, &r.Result} {
+		if p.packingSaves() {
+			*p, changed = payload{Binary: []byte(p.JSON), IsJSON: true}, true
+		}
+	}
+	return changed
+}
+
+// commitShrinking commits r. If r is too large, it packs r, and then drops the unread signals of a DONE run, which
+// nothing can read any more. The largest input and result always fit after that.
+func (a *activation) commitShrinking(r *run, ch mongostore.Changes) error {
+	_, err := a.runs.Commit(a.ctx, r, ch)
+	if errors.Is(err, mongostore.ErrTooLarge) && r.pack() {
+		_, err = a.runs.Commit(a.ctx, r, ch)
+	}
+	if unread := len(r.Signals); errors.Is(err, mongostore.ErrTooLarge) && r.Status == statusDone && unread > 0 {
+		r.Signals = nil
+		if _, err = a.runs.Commit(a.ctx, r, ch); err == nil {
+			a.log.Warn("flow: dropped the unread signals of a finished run to store its result", "run", r.ID, "signals", unread)
+		}
+	}
+	return err
+}
+
+const (
+	// maxUnpackedSnapshotBytes leaves space in the document for the signal keys, the labels and a lease.
+	maxUnpackedSnapshotBytes = 14 << 20
+	// minPackedInputBytes spares ordinary runs the cost of measuring them.
+	minPackedInputBytes = 1 << 20
+)
+
+// packIfNearlyFull is for commits that cannot be repeated after ErrTooLarge, which aborts a caller's transaction.
+func (r *run) packIfNearlyFull() {
+	if len(r.Input.JSON) < minPackedInputBytes || !r.Input.packingSaves() {
+		return
+	}
+	var size byteCounter
+	encoder := json.NewEncoder(&size)
+	encoder.SetEscapeHTML(false)
+	if encoder.Encode(r) == nil && size > maxUnpackedSnapshotBytes {
+		r.pack()
+	}
+}
+
+type byteCounter int
+
+func (c *byteCounter) Write(p []byte) (int, error) {
+	*c += byteCounter(len(p))
+	return len(p), nil
+}
