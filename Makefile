@@ -121,6 +121,11 @@ test/sharded/quick: ## run the part of test/sharded that CI runs
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX)|$(SHARDED_FLOW))$$' ./tests/store ./outbox ./flow
 	@$(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
 
+.PHONY: test/large
+test/large: ## run the tests of flow with the largest values and long histories, which are too slow for the race detector
+	@$(TOOLS)
+	@$(WITHMONGO) -only replicaset -memory -- $(TEST) large -timeout 20m -parallel 2 -run 'Largest|TestTraffic|TestOpTimeoutApplies' $(TESTFLAGS) ./flow
+
 .PHONY: test/otel
 test/otel: ## test the otelmongostore module
 	@echo "mongostore: testing the module otelmongostore"
@@ -236,5 +241,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint build cover test/all test/install test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
+verify: fmt/check vet lint build cover test/all test/large test/install test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench

@@ -76,6 +76,7 @@ func (f flowSupport) Queue(name string) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	queue.documentRules.CountsEveryAttempt = true // only a step that no engine has begun may be cancelled
 	queue.initBatchers(batch.Config{PrefersLargeBatches: true})
 	if f.queues.byName == nil {
 		f.queues.byName = map[string]*Store{}

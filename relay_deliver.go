@@ -117,7 +117,7 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 		r.deliveredCount.Add(1)
 		r.observeDelivery("delivered", d, took, nil)
 		return index == l.numEntries()-1 || r.tryAckBeforeNextEntry(sc, d, p)
-	case ctx.Err() != nil:
+	case ctx.Err() != nil && !(r.store.documentRules.CountsEveryAttempt && runner.HasRetryAfter(err)): // a release would not count the attempt
 		r.releaseInterruptedLease(sc, p.deliveredUnackedKeys)
 	case isPermanentFailure(e, err) || r.retryPolicy.ShouldDeadLetter(attempts, r.entryFailingDuration(l, index)):
 		return r.deadLetterEntry(sc, failedAttempt{d, err, took}, p)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -21,28 +22,33 @@ type activation struct {
 	event    mongostore.OutboxEntry
 	id       generationID
 	initial  *run // as first loaded; never changed
+	history  *history
 	began    time.Time
-	// windingDown is closed by windDown, after which no branch begins an attempt or waits for a backoff.
+	// beganClean means that no earlier activation has left an attempt without a stored outcome.
+	beganClean bool
+	// windingDown is closed by windDown, after which no branch begins an attempt or waits in memory.
 	windingDown chan struct{}
 	windDown    func()
+	dry         *dryRun // nil unless this activation is a dry run
 
-	readMu           sync.Mutex // held during a reload, which the branches share
-	latest           *run       // the latest read; replaced, never changed
-	readAt           time.Time  // when that read began, by Config.Clock
-	readAtSystemTime time.Time
+	view               runView
+	hasResetCrashCount bool // guarded by view.mu
 
-	stateMu         sync.Mutex
-	replayed        map[string]*checkpoint // by name; constant
+	stateMu sync.Mutex
+	branchCounts
+	signalState
+	lookahead       *lookahead // nil unless the run was cancelled before the activation began
 	usedNames       map[string]bool
+	reachedCount    int // the number of checkpoints whose calls the function has reached
 	calls           map[string]callState
-	awaitedChildren []Pending
-	consumedSignals map[int64]bool
+	awaitedChildren map[string]int64 // by checkpoint name: the value of run.Wakeups up to which there is no result
 	labels          map[string]string
 	lastSeq         int
+	openAttempts    int   // attempts that have begun and have no recorded outcome
+	isInDoubt       bool  // a branch stopped before a step that another process may have begun
 	madeProgress    bool  // a call has a new checkpoint
 	mustYield       bool  // a branch stopped although it could have continued
 	failure         error // the first bug or other reason that stops all branches
-	workingBranches int   // branches that have not ended, and wait neither for branches nor for a long backoff
 
 	nextGenerationCalls map[string]callState // stored by ContinueAsNew; only a schedule has any
 }
@@ -66,44 +72,64 @@ func bugf(format string, args ...any) error {
 
 var errRunEnded = errors.New("the run was terminated or deleted")
 
-// activate handles a wake event. An error makes the relay deliver the event again.
-func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) error {
-	a := &activation{Engine: e, ctx: ctx, event: event, began: time.Now(), workingBranches: 1, windingDown: make(chan struct{})}
-	e.executing.Store(event.ExecutionID, a)
-	defer e.executing.CompareAndDelete(event.ExecutionID, a)
+func (e *Engine) newActivation(ctx context.Context) *activation {
+	a := &activation{Engine: e, ctx: ctx, began: time.Now(), windingDown: make(chan struct{}), branchCounts: branchCounts{working: 1}}
 	a.stopping, _ = ctx.Value(stoppingKey{}).(<-chan struct{})
 	a.windDown = sync.OnceFunc(func() { close(a.windingDown) })
-	a.initial, a.readAt, a.readAtSystemTime = new(run), e.now(), time.Now()
+	return a
+}
+
+// activate handles a wake event. An error makes the relay deliver the event again.
+func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) error {
+	a := e.newActivation(ctx)
+	e.executing.Store(event.ExecutionID, a)
+	defer e.executing.CompareAndDelete(event.ExecutionID, a)
+	a.event, a.initial, a.view.readAt, a.view.readAtSystemTime = event, new(run), e.now(), time.Now()
 	if err := e.runs.Load(ctx, event.ExecutionID, a.initial); err != nil { // Update could use a cached, outdated snapshot
 		return err
 	}
-	if a.initial.Status != statusRunning { // a commit drops the event, because it fails if the read was outdated
-		_, err := e.runs.Commit(ctx, a.initial, mongostore.Changes{Acks: []mongostore.Entry{event}})
-		return err
+	if a.initial.Status != statusRunning {
+		return e.dropEvent(ctx, a.initial, event)
 	}
-	a.id, a.latest = a.initial.generationID(), a.initial
+	a.id, a.view.latest, a.beganClean = a.initial.generationID(), a.initial, a.initial.isClean() && event.Attempt == 1
 	if err := a.loadState(); err != nil {
-		return err
+		return unlessRunEnded(err)
 	}
-	return a.commit(a.execute())
+	if a.initial.Cancel && a.history.count() > 0 {
+		a.lookahead = a.lookAhead()
+	}
+	stopWatching := a.watch()
+	o := a.execute()
+	stopWatching()
+	err := a.commit(o)
+	if err != nil && ctx.Err() != nil { // the next activation must not take itself for the first attempt
+		return mongostore.RetryAfter(0, err)
+	}
+	return err
 }
 
-// loadState reads the checkpoints even on a first attempt, because a shutdown resets the event's attempt count.
-func (a *activation) loadState() error {
-	checkpoints, err := a.checkpoints.read(a.ctx, a.id)
-	if err != nil {
+// dropEvent acks an event that r has no use for. It commits r, which fails if r was read from a stale server.
+func (q *queue) dropEvent(ctx context.Context, r *run, event mongostore.OutboxEntry) error {
+	r.keepCleanMark(r.isClean())
+	_, err := q.runs.Commit(ctx, r, mongostore.Changes{Acks: []mongostore.Entry{event}})
+	return err
+}
+
+// loadState reads the checkpoints even on a first attempt, because earlier releases reset the attempt count in a shutdown.
+func (a *activation) loadState() (err error) {
+	if a.history, err = a.checkpoints.readHistory(a.ctx, a.id, a.histories.take(a.id)); err != nil {
 		return err
 	}
-	if err := a.checkpoints.awaitJournaled(a.ctx, a.id, checkpoints); err != nil {
-		return err
+	// Checkpoints are deleted after their run. So if the run is still there, the read has missed none.
+	if isNew := a.initial.Version == 1 && a.beganClean && a.history.count() == 0; !isNew {
+		if _, err := a.refresh(); err != nil {
+			return err
+		}
 	}
-	a.replayed, a.usedNames = make(map[string]*checkpoint, len(checkpoints)), make(map[string]bool, len(checkpoints))
-	a.calls, a.consumedSignals, a.labels = map[string]callState{}, map[int64]bool{}, maps.Clone(a.initial.Labels)
-	for _, cp := range checkpoints {
-		a.replayed[cp.name], a.consumedSignals[cp.signal], a.lastSeq = cp, true, max(a.lastSeq, cp.seq)
-	}
+	a.usedNames, a.lastSeq = make(map[string]bool, a.history.count()), a.history.lastSeq
+	a.calls, a.labels = map[string]callState{}, maps.Clone(a.initial.Labels)
 	for name, call := range a.initial.Calls {
-		if call.Pending = false; a.replayed[name] == nil {
+		if call.Pending = false; a.history.get(name) == nil {
 			a.calls[name] = call
 		}
 	}
@@ -117,7 +143,7 @@ func (a *activation) execute() (o outcome) {
 		a.fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), maxUnknownWorkflowBackoff})
 		return o
 	}
-	root := &Context{activation: a, branchState: branchState{mayCancelStep: a.initial.InheritedCancel}}
+	root := &Context{activation: a, branchState: branchState{mayCancelStep: a.beganClean || a.initial.InheritedCancel}}
 	var wg sync.WaitGroup
 	var returned bool
 	wg.Go(func() {
@@ -129,6 +155,13 @@ func (a *activation) execute() (o outcome) {
 	wg.Wait()
 	o.returned = returned
 	return o
+}
+
+// locked calls fn with stateMu held.
+func (a *activation) locked(fn func()) {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	fn()
 }
 
 // fail makes every branch stop before its next call. Only the first cause is kept.
@@ -153,6 +186,11 @@ func (a *activation) hasFailed() bool {
 
 func (a *activation) isStopping() bool { return isClosed(a.stopping) }
 
+// isPastStopTimeout reports whether a shutdown has ended a.ctx. The activation then still holds its lease.
+func (a *activation) isPastStopTimeout() bool {
+	return errors.Is(context.Cause(a.ctx), runner.ErrStopped)
+}
+
 func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
@@ -160,62 +198,6 @@ func isClosed(c <-chan struct{}) bool {
 	default:
 		return false
 	}
-}
-
-// defaultTimeSlice ends an activation of many steps or attempts, so that it stores its labels and attempt counts, and is
-// not reported as stuck.
-const defaultTimeSlice = time.Minute
-
-func (a *activation) isPastTimeSlice() bool { return time.Since(a.began) > a.timeSlice }
-
-// shouldYield reports whether the activation should end now and leave the next step to a new one.
-func (a *activation) shouldYield(isOnlyBranch bool) bool {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	// The relay dead-letters an event after ten crashes, and cannot see checkpoints. A new event resets the count.
-	followsCrash := a.event.Attempt > 1
-	return a.isStopping() || a.madeProgress && (followsCrash || isOnlyBranch && a.isPastTimeSlice())
-}
-
-func (a *activation) addWorkingBranches(n int) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if a.workingBranches += n; a.workingBranches == 0 {
-		a.windDown()
-	}
-}
-
-// maxSnapshotAge limits how long an activation can overlook Cancel, Terminate or a signal between its calls.
-const maxSnapshotAge = time.Second
-
-// snapshot returns the run, which the caller must not change. It reads the run again if the last read is old, or
-// began before notBefore.
-func (a *activation) snapshot(notBefore time.Time) (*run, error) {
-	a.readMu.Lock()
-	defer a.readMu.Unlock()
-	now := a.now()
-	if !a.readAt.Before(notBefore) && now.Sub(a.readAt) <= maxSnapshotAge && time.Since(a.readAtSystemTime) <= maxSnapshotAge {
-		return a.latest, nil
-	}
-	began := time.Now()
-	r, err := a.reload()
-	if err != nil {
-		return nil, err
-	}
-	a.latest, a.readAt, a.readAtSystemTime = r, now, began
-	return r, nil
-}
-
-func (a *activation) reload() (*run, error) {
-	r := new(run)
-	err := a.runs.Load(a.ctx, a.id.run, r)
-	if errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.id.generation) {
-		return nil, errRunEnded
-	}
-	if err == nil && r.isSuspended() { // another activation has committed
-		a.windDown()
-	}
-	return r, err
 }
 
 // callStateOrNew returns the state of a call that has no checkpoint, and whether the call was never reached before.
@@ -256,23 +238,24 @@ func (a *activation) stamp(cp *checkpoint, since time.Time) *checkpoint {
 func (a *activation) recordStored(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	a.madeProgress, a.consumedSignals[cp.signal] = true, true
+	a.history.add(cp)
+	a.madeProgress = true
+	a.reachedCount++
 	delete(a.calls, cp.name)
+	delete(a.awaitedChildren, cp.name)
 }
 
 const (
-	insertTimeout             = 30 * time.Second // outlasts a failover
-	insertTimeoutWhenStopping = time.Second
+	writeTimeout             = 30 * time.Second // outlasts a failover
+	writeTimeoutWhenStopping = time.Second
 )
 
-// insertContext returns the ctx for storing a checkpoint. It outlasts the lease, because a result that is stored
-// late still keeps the next activation from repeating the step.
-func (a *activation) insertContext() (context.Context, context.CancelFunc) {
-	if a.ctx.Err() != nil && a.isStopping() {
-		return context.WithTimeout(context.WithoutCancel(a.ctx), insertTimeoutWhenStopping)
-	}
-	detached, release := wait.Detach(a.ctx)
-	ctx, cancel := context.WithCancel(detached)
-	timer := time.AfterFunc(insertTimeout, cancel) // a deadline would replace Config.OpTimeout for each command
-	return ctx, func() { timer.Stop(); cancel(); release() }
+// writeContext returns the ctx for storing an outcome. It outlasts the lease and StopTimeout, because an outcome
+// that is stored late still keeps the next activation from repeating the step.
+func (a *activation) writeContext() (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(a.ctx))
+	timer := time.AfterFunc(writeTimeout, cancel) // a deadline would replace Config.OpTimeout for each command
+	untilStopped, release := wait.Detach(a.ctx)
+	stop := context.AfterFunc(untilStopped, func() { timer.Reset(writeTimeoutWhenStopping) })
+	return ctx, func() { stop(); release(); timer.Stop(); cancel() }
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"strings"
 
 	"github.com/execstore/mongostore/internal/runner"
 )
@@ -20,15 +21,26 @@ type attempt struct {
 	err         error // of the function, or of its transaction
 	result      *checkpoint
 	isCommitted bool  // the transaction has stored result
-	isDuplicate bool  // the transaction was aborted because the step already has a checkpoint
+	isObsolete  bool  // the transaction was aborted because the step has a checkpoint, or the run has moved on
 	failure     error // a bug or a database error, which ends the activation and does not count as an attempt
+
+	returnedBeforeShutdown bool
 }
 
 // attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
 func (c *Context) attempt(s *step) *checkpoint {
 	a := c.activation
+	a.addOpenAttempts(1)
 	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1}
-	err := runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept)
+	cp := c.recordOutcome(try, runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept))
+	a.addOpenAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
+	return cp
+}
+
+func (a *activation) addOpenAttempts(n int) { a.locked(func() { a.openAttempts += n }) }
+
+func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
+	a := c.activation
 	switch {
 	case c.stopped.Load(): // the function used the Context, so its result lacks the work of that call
 		c.stop()
@@ -36,18 +48,28 @@ func (c *Context) attempt(s *step) *checkpoint {
 		a.recordStored(try.result)
 		c.mayCancelStep = true
 		return try.result
-	case try.isDuplicate: // the next activation replays that checkpoint
+	case try.isObsolete: // the next activation, if there is one, replays the checkpoint
+		a.windDown()
 		c.yield()
 	case try.result != nil:
 		return c.store(try.result)
 	case try.failure != nil:
 		c.stopIf(try.failure)
-	case a.ctx.Err() != nil:
+	case try.hasUnusableResult:
+	case a.ctx.Err() != nil && !a.isPastStopTimeout(): // the next lease holder may be succeeding right now
 		c.stopIf(context.Cause(a.ctx))
-	case a.isStopping() && !s.hasUnusableResult: // the shutdown may have caused the error
+	case a.isStopping() && !try.returnedBeforeShutdown && mayStemFromShutdown(err):
 		c.yield()
 	}
 	return c.recordFailedAttempt(try, err)
+}
+
+// mayStemFromShutdown is false for an error that the step has classified, unless that only reports an ended ctx. It
+// compares texts, because many clients do not wrap that error.
+func mayStemFromShutdown(err error) bool {
+	isClassified := runner.IsPermanent(err) || runner.HasRetryAfter(err)
+	return !isClassified || errors.Is(err, context.Canceled) ||
+		strings.Contains(err.Error(), context.Canceled.Error()) || strings.Contains(err.Error(), runner.ErrStopped.Error())
 }
 
 // recordFailedAttempt stores the step's error if it is final. Otherwise it sets the backoff and returns nil.
@@ -62,9 +84,6 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a.log.Info("flow: step failed and will be retried", "run", a.id.run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
 	s.state.Until, c.mayCancelStep = roundUp(a.now().Add(delay)), true
 	a.setPending(s.checkpointName, s.state)
-	if a.root.HasCustomClock() && (s.IgnoreCancel || !c.isCancelPending()) {
-		c.stop()
-	}
 	return nil
 }
 
@@ -106,6 +125,7 @@ func (t *attempt) call(ctx context.Context) error {
 		t.result, t.err = t.callFunction(ctx)
 	}
 	t.openCalls--
+	t.returnedBeforeShutdown = !t.branch.activation.isStopping()
 	return t.err
 }
 

@@ -189,9 +189,9 @@ func TestBadDeployKeepsDeadlinesAndAttempts(t *testing.T) {
 func TestBlockedRunIsNotWokenByExpiredDeadline(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) { return flow.WaitForSignal[int](c, "approval", time.Millisecond) })
-		require.NoError(t, e.Signal(t.Context(), "run", "approval", "not a number", ""))
-		f.clock.RunFor(t, 2*time.Second, e)
+		f.drain(e)
+		f.clock.RunFor(t, 2*time.Second, deployFunc(f, func(*flow.Context) (int, error) { panic("bad deploy") }))
 
-		require.Equal(t, 2, requireBlockedBy(f, e, "run", "cannot be decoded").Attempts)
+		require.Equal(t, 2, requireBlockedBy(f, e, "run", "bad deploy").Attempts)
 	})
 }

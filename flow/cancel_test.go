@@ -193,21 +193,6 @@ func TestCancelThatAnActivationMissesStillEndsItsWait(t *testing.T) {
 	})
 }
 
-func TestCancelBeforeTheRunBeginsStillRunsItsFirstStep(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		e := f.engine(flow.Options{})
-		start(f, registerProcedure(e, "order", func(c *flow.Context) error {
-			return errors.Join(steps.do(c, "charge"), steps.do(c, "ship"))
-		}), "r", 0)
-		require.NoError(t, e.Cancel(t.Context(), "r"))
-		f.drain(e)
-
-		require.Equal(t, []string{"step charge: result", "step ship: cancelled"}, f.checkpoints(e, "r"))
-		require.Equal(t, []string{"charge"}, steps.all())
-	})
-}
-
 func TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		inBranch := func(c *flow.Context, fn func(*flow.Context) error) error { return flow.Parallel(c, fn) }
@@ -257,14 +242,13 @@ func TestCancelEndsTheRetriesOfAFirstStep(t *testing.T) {
 		require.NoError(t, e.Cancel(t.Context(), "in a backoff"))
 		f.drain(e)
 
-		// The backoff is over, so a crashed process may have begun another attempt.
 		start(f, order, "after a backoff", 0)
 		f.drain(e)
 		f.clock.Advance(time.Minute)
 		require.NoError(t, e.Cancel(t.Context(), "after a backoff"))
 		f.drain(e)
 
-		require.Equal(t, []string{"in an attempt", "in a backoff", "after a backoff", "after a backoff"}, attempts.all())
+		require.Equal(t, []string{"in an attempt", "in a backoff", "after a backoff"}, attempts.all())
 		for _, id := range attempts.all() {
 			f.requireStatus(e, id, "CANCELLED")
 			require.Equal(t, []string{"step charge: cancelled"}, f.checkpoints(e, id))

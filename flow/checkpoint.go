@@ -18,6 +18,7 @@ const (
 	kindSignal    = "signal"
 	kindTimeout   = "timeout"
 	kindCancelled = "cancelled"
+	kindSkipped   = "skipped" // only in a dry run; never stored
 )
 
 // generationID identifies a generation of a run, and so a set of checkpoints.
@@ -67,11 +68,11 @@ func (cp *checkpoint) marshal(g generationID) bson.Raw {
 		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.run), "name", cp.name)
 	})
 	doc = bsoncore.AppendStringElement(doc, "kind", cp.kind)
-	switch data := cp.data.unpacked(); { // a child's result may be packed
-	case data.JSON != "":
-		doc = bsoncore.AppendStringElement(doc, "data", data.JSON)
-	case data.Binary != nil:
-		doc = bsoncore.AppendBinaryElement(doc, "data", bson.TypeBinaryGeneric, data.Binary)
+	switch {
+	case cp.data.JSON != "":
+		doc = bsoncore.AppendStringElement(doc, "data", cp.data.JSON)
+	case cp.data.Binary != nil:
+		doc = bsoncore.AppendBinaryElement(doc, "data", bson.TypeBinaryGeneric, cp.data.Binary)
 	}
 	if cp.message != "" {
 		doc = bsoncore.AppendStringElement(doc, "error", cp.message)

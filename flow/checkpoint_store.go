@@ -2,10 +2,8 @@ package flow
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -74,91 +72,6 @@ func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name st
 }
 
 var noChange = rawbson.Op("$unset", rawbson.Op("no_such_field", ""))
-
-// awaitJournaled waits until the checkpoints that read returned are durable. A standalone server shows another
-// process's insert before journaling it, and a replay must not act on a result that a server crash can still lose.
-func (s *checkpointStore) awaitJournaled(ctx context.Context, g generationID, read []*checkpoint) error {
-	if len(read) == 0 {
-		return nil
-	}
-	ctx, cancel := s.withOpTimeout(ctx)
-	defer cancel()
-	if needed, err := s.coll.MayReadUnjournaled(ctx); !needed {
-		return err
-	}
-	res, err := s.coll.UpdateOne(ctx, g.filterByName(read[len(read)-1].name), noChange)
-	if err == nil && res.MatchedCount == 0 {
-		err = fmt.Errorf("flow: a checkpoint of run %q has disappeared", g.run)
-	}
-	return err
-}
-
-// read returns the checkpoints of a generation, oldest first.
-func (s *checkpointStore) read(ctx context.Context, g generationID) ([]*checkpoint, error) {
-	ctx, cancel := s.withOpTimeout(ctx)
-	defer cancel()
-	docs, err := s.reads.Do(ctx, g)
-	if err != nil {
-		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.run, err)
-	}
-	all := make([]*checkpoint, len(docs))
-	for i, doc := range docs {
-		if all[i], err = parseCheckpoint(g, doc); err != nil {
-			return nil, err
-		}
-	}
-	slices.SortStableFunc(all, func(a, b *checkpoint) int { return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.seq, b.seq)) })
-	return all, nil
-}
-
-// find reads as Store.Load does. Behind a router, a weaker read could miss a checkpoint on a shard that has just
-// failed over, and a parent would wait forever for a child that has already notified it.
-func (s *checkpointStore) find(ctx context.Context, filter bson.D) (*mongo.Cursor, error) {
-	routing, err := s.coll.Routing(ctx)
-	if err != nil {
-		return nil, err
-	}
-	coll := s.coll.Collection
-	if s.usesMajority {
-		coll = routing.WholeTransactionReader(coll)
-	}
-	return coll.Find(ctx, filter, options.Find().SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize))
-}
-
-// checkpointReader implements batch.Sender for reads of whole generations.
-type checkpointReader struct{ store *checkpointStore }
-
-func (r checkpointReader) SendOne(ctx context.Context, g generationID) ([]bson.Raw, error) {
-	cursor, err := r.store.find(ctx, g.filter())
-	if err != nil {
-		return nil, err
-	}
-	return rawbson.ReadAll(ctx, cursor)
-}
-
-// SendBatch reads only the server's first reply. If that is incomplete, or after an error, each request goes alone.
-func (r checkpointReader) SendBatch(ctx context.Context, requests []generationID, _ time.Duration) []batch.Result[[]bson.Raw] {
-	filters := make(bson.A, len(requests))
-	for i, g := range requests {
-		filters[i] = g.filter()
-	}
-	var docs []bson.Raw
-	var truncated bool
-	cursor, err := r.store.find(ctx, rawbson.Op("$or", filters))
-	if err == nil {
-		docs, truncated, err = rawbson.FirstBatch(ctx, cursor)
-	}
-	byGeneration := map[generationID][]bson.Raw{}
-	for _, doc := range docs {
-		g, _ := generationOf(doc)
-		byGeneration[g] = append(byGeneration[g], doc)
-	}
-	results := make([]batch.Result[[]bson.Raw], len(requests))
-	for i, g := range requests {
-		results[i] = batch.Result[[]bson.Raw]{Value: byGeneration[g], SendAlone: err != nil || truncated}
-	}
-	return results
-}
 
 // delete removes the checkpoints of generations that no run has any more.
 func (s *checkpointStore) delete(ctx context.Context, generations ...generationID) error {

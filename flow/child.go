@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -18,13 +17,17 @@ import (
 // only other error is ErrCancelled.
 func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (Out, error) {
 	c.beginCall()
-	defer c.release()
+	defer c.endCall()
 	a := c.activation
 	c.blockIfInvalid("RunChild", validateName("id", id))
 	if w == nil || w.engine.cfg.Database != a.cfg.Database || w.engine.cfg.Prefix != a.cfg.Prefix {
 		c.blockIfInvalid("RunChild", invalid("w", "must be a workflow whose engine uses the same store"))
 	}
-	started, cp := c.replay(startPrefix+id), c.replay(childCheckpointName(id))
+	call, started := failedCall{Child: id, Queue: w.engine.name}, c.replay(startPrefix+id)
+	if started != nil && started.kind != kindResult && started.kind != kindSkipped {
+		return valueOf[Out](c, started, c.errorOf(started, id))
+	}
+	name, cp := c.replayLatest(childCheckpointName, id, a.initial.ResumedChildren[id])
 	switch {
 	case started != nil:
 	case cp != nil: // the child notified before its start had a checkpoint, and may have been deleted since
@@ -32,113 +35,132 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	default:
 		input, err := encodeInput[In](w.engine, id, in)
 		c.blockIfInvalid("RunChild", err)
-		started = c.startChild(w.engine.queue, a.newRun(w.name, id, input))
+		if started = c.startChild(w.engine.queue, a.newRun(w.name, id, input)); started.kind != kindResult {
+			return valueOf[Out](c, started, c.errorOf(started, id))
+		}
 	}
-	switch {
-	case started.kind != kindResult:
-		cp = started
-	case cp == nil:
-		cp = c.awaitChild(childCheckpointName(id), started.at)
+	if cp == nil {
+		cp = c.awaitChild(name, call, started.at)
 	}
-	return valueOf[Out](c, cp, c.errorOf(cp, id))
+	return valueOf[Out](c, cp, c.noteFailure(c.errorOf(cp, id), call))
 }
 
 const startPrefix = "start "
 
-func childCheckpointName(id string) string { return "child " + id }
-
-// awaitChild suspends the branch, unless the run is cancelled. The child's notification inserts the checkpoint.
-func (c *Context) awaitChild(name string, since time.Time) *checkpoint {
-	a := c.activation
-	if !c.isCancelPending() {
-		a.stateMu.Lock()
-		a.awaitedChildren = append(a.awaitedChildren, Pending{Name: name})
-		a.stateMu.Unlock()
-		c.stop()
+// childCheckpointName returns the name for a child's result after Resume has retried it that many times.
+func childCheckpointName(id string, resumes int) string {
+	if resumes > 0 {
+		return fmt.Sprintf("retry-child %d %s", resumes, id)
 	}
-	return c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled}, since))
-}
-
-// unfinishedChildren returns the children that were started and have not notified their parent.
-func unfinishedChildren(checkpoints []*checkpoint) (children []Pending) {
-	stored := make(map[string]bool, len(checkpoints))
-	for _, cp := range checkpoints {
-		stored[cp.name] = true
-	}
-	for _, cp := range checkpoints {
-		if id, ok := strings.CutPrefix(cp.name, startPrefix); ok && cp.kind == kindResult && !stored[childCheckpointName(id)] {
-			children = append(children, Pending{Name: childCheckpointName(id), Since: cp.at})
-		}
-	}
-	return children
+	return "child " + id
 }
 
 // startChild is a step that cannot fail for a reason that a retry would fix: a database error ends the activation.
 func (c *Context) startChild(q *queue, child *run) *checkpoint {
 	a := c.activation
-	cp, since := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}, a.now()
-	if state, _ := a.callStateOrNew(cp.name); c.isCancelPending() && c.mayCancelStep || state.Cancelled {
-		return c.cancelStep(cp.name, state)
+	cp := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}
+	for mayBegin := false; !mayBegin; {
+		changed := a.nextChange()
+		r := c.snapshot(time.Time{})
+		if state, _ := a.callStateOrNew(cp.name); state.Cancelled || c.mayCancelStep && c.mustCancel(r, cp.name) {
+			return c.cancelStep(cp.name, state)
+		}
+		mayBegin = c.mayBeginEffect(changed)
 	}
-	c.beforeEffect()
-	seq := a.reserveSeqs(2)
+	since, seq := a.now(), a.reserveSeqs(2)
 	child.ParentID, child.Carried = a.id.run, a.initial.Carried
-	child.Parent = parentLink{Queue: a.name, Generation: a.id.generation, Seq: seq, StartedAt: since}
+	child.Parent = parentLink{Queue: a.name, Generation: a.id.generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID]}
+	a.addOpenAttempts(1)
 	existing, err := q.create(a.ctx, child)
 	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.id {
 		cp.kind, cp.message, err = kindError, "the ID belongs to a run that this call did not start", nil
 	}
 	c.stopIf(err)
 	cp.at, cp.seq = since, seq-1 // before the child's result, however fast that comes
-	return c.store(cp)
+	cp = c.store(cp)
+	a.addOpenAttempts(-1)
+	return cp
 }
 
-func (r *run) parentGeneration() generationID { return generationID{r.Parent.Generation, r.ParentID} }
-
-var errParentEnded = errors.New("the parent no longer waits for this child")
-
-// notifyParent handles the notify event of a finished child. It inserts the parent's checkpoint, and then commits
-// the parent, which wakes it or makes its current activation replay.
-func (e *Engine) notifyParent(ctx context.Context, id string) error {
-	var child, parent run
-	if err := e.runs.Load(ctx, id, &child); err != nil {
-		return err
+// awaitChild returns the checkpoint that the child's notification inserts, unless the run is cancelled first.
+func (c *Context) awaitChild(name string, call failedCall, since time.Time) *checkpoint {
+	a := c.activation
+	if a.initial.wasResumed() {
+		if cp := c.checkChildAfterResume(name, call, since); cp != nil {
+			return c.store(cp)
+		}
 	}
-	if !isFinished(child.Status) {
-		return fmt.Errorf("flow: read an outdated version of run %q", id)
+	a.locked(func() { a.awaitedChildren = withKey(a.awaitedChildren, name, a.initial.Wakeups) })
+	for {
+		changed := a.nextChange()
+		r := c.snapshot(time.Time{})
+		if cp := a.history.get(name); cp != nil {
+			a.recordStored(cp)
+			c.mayCancelStep = true
+			return cp
+		}
+		if c.mustCancel(r, name) {
+			return c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled}, since))
+		}
+		if !c.park(changed, time.Time{}) {
+			c.stop()
+		}
 	}
-	q, err := e.queueNamed(child.Parent.Queue)
+}
+
+// checkChildAfterResume reopens the child if Resume has asked for that. It returns a checkpoint if the child has
+// finished or is gone, because an earlier release drops the results that arrive while the parent is FAILED.
+func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
+	a := c.activation
+	child, err := a.resumeChild(a.ctx, a.id, call, a.initial.ResumedChildren[call.Child])
+	c.stopIf(err)
+	switch {
+	case child == nil:
+		return a.stamp(&checkpoint{name: name, kind: kindError, message: "the child was deleted before its result was stored", attempts: 1}, since)
+	case isFinished(child.Status):
+		return child.resultForParent(name, a.now())
+	}
+	return nil
+}
+
+// readChildResults reads the results that have arrived for parked branches. Each result increments run.Wakeups.
+func (a *activation) readChildResults(wakeups int64) error {
+	var names []string
+	a.locked(func() {
+		for name, checkedAt := range a.awaitedChildren {
+			if checkedAt != wakeups {
+				names = append(names, name)
+			}
+		}
+	})
+	foundAny, err := a.checkpoints.readNamed(a.ctx, a.history, names)
+	if foundAny {
+		a.wakeParked()
+	}
 	if err != nil {
 		return err
 	}
-	g := child.parentGeneration()
-	if err = q.runs.Load(ctx, g.run, &parent); err == nil && parent.needsResultOf(&child) {
-		err = q.deliverResult(ctx, &child, e.now())
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	for _, name := range names {
+		if _, isAwaited := a.awaitedChildren[name]; isAwaited {
+			a.awaitedChildren[name] = wakeups
+		}
 	}
-	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, errParentEnded) {
-		return nil
-	}
-	return err
+	return nil
 }
 
-func (r *run) needsResultOf(child *run) bool { return r.isAt(child.Parent.Generation) }
-
-func (q *queue) deliverResult(ctx context.Context, child *run, now time.Time) error {
-	cp := &checkpoint{
-		name: childCheckpointName(child.ID), kind: kindResult, data: child.Result, attempts: 1,
-		at: now, seq: child.Parent.Seq, duration: max(now.Sub(child.Parent.StartedAt), 0),
+// unfinishedChildren returns the children that were started and have not notified r.
+func (r *run) unfinishedChildren(checkpoints []*checkpoint) (children []Pending) {
+	stored := make(map[string]bool, len(checkpoints))
+	for _, cp := range checkpoints {
+		stored[cp.name] = true
 	}
-	if child.Status != statusDone {
-		cp.kind, cp.message = kindError, child.Outcome
-	}
-	if _, err := q.checkpoints.insert(ctx, child.parentGeneration(), cp); err != nil {
-		return err
-	}
-	return q.update(ctx, child.ParentID, "", func(parent *run, ch *mongostore.Changes) error {
-		if !parent.needsResultOf(child) {
-			return errParentEnded
+	for _, cp := range checkpoints {
+		id, isStart := strings.CutPrefix(cp.name, startPrefix)
+		if name := childCheckpointName(id, r.ResumedChildren[id]); isStart && cp.kind == kindResult && !stored[name] {
+			children = append(children, Pending{Name: name, Since: cp.at})
 		}
-		parent.interrupt(ch)
-		return nil
-	})
+	}
+	return children
 }

@@ -121,19 +121,18 @@ func TestChildThatFinishesWhileItsParentRunsIsNotMissed(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e, other := f.engine(flow.Options{Workers: 1}), f.engine(flow.Options{})
-		suspended := make(chan struct{})
-		noteSuspension := sync.OnceFunc(func() { close(suspended) })
 		child := flow.Register(e, "child", func(_ *flow.Context, n int) (int, error) { return 2 * n, nil })
 		flow.Register(other, "child", func(_ *flow.Context, n int) (int, error) { return 2 * n, nil })
 		finishChild := func() {
-			awaitClosed(f, suspended)
-			_, err := other.Drain(f.ctx())
-			assert.NoError(t, err)
+			for delivered := 0; delivered == 0 && t.Context().Err() == nil; {
+				var err error
+				delivered, err = other.Drain(f.ctx())
+				assert.NoError(t, err)
+			}
 		}
 		run := start(f, flow.Register(e, "parent", func(c *flow.Context, _ int) (n int, _ error) {
 			err := flow.Parallel(c,
 				func(c *flow.Context) (err error) {
-					defer noteSuspension()
 					n, err = flow.RunChild(c, child, "c", 21)
 					return err
 				},

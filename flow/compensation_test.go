@@ -181,7 +181,7 @@ func TestCancelledBranchCompensatesWhileASiblingRetries(t *testing.T) {
 		e.SetTimeSlice(time.Hour)
 		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			return 0, flow.Parallel(c, func(c *flow.Context) error {
-				_ = flow.Do(c, "reserve", log.step("reserve"))
+				_ = flow.Do(c, "reserve", log.step("reserve"), flow.StepOptions{IgnoreCancel: true})
 				err := flow.Do(c, "ship", log.step("ship"))
 				return errors.Join(err, flow.Do(c, "release", log.step("release")))
 			}, func(c *flow.Context) error {
@@ -195,27 +195,31 @@ func TestCancelledBranchCompensatesWhileASiblingRetries(t *testing.T) {
 	})
 }
 
-func TestStepWhoseCancellationIsCommittedIsNotAttemptedAfterADeploy(t *testing.T) {
+func TestStepWhoseCancellationIsCommittedIsNotAttemptedAfterACrash(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var log effectLog
-		var activations atomic.Int32
-		var isDeployed atomic.Bool
+		crashing, proxy := engineBehindProxy(f, flow.Options{StopTimeout: time.Millisecond})
+		ctx, crash := context.WithCancel(f.ctx())
+		defer crash()
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if commandTarget(m.Request) != "insert flow_checkpoints" {
+				return mongotest.Pass
+			}
+			crash()
+			return mongotest.Cut
+		})
+		start(f, registerProcedure(crashing, "w", func(c *flow.Context) error { return flow.Do(c, "charge", log.step("charge")) }), "r", 0)
+		require.NoError(t, crashing.Cancel(f.ctx(), "r"))
+		require.NoError(t, crashing.Run(ctx))
+		require.Empty(t, f.checkpoints(crashing, "r"))
+
 		e := f.engine(flow.Options{})
-		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
-			if activations.Add(1) > 1 && !isDeployed.Load() {
-				panic("holds the run between the two phases")
-			}
-			_ = flow.Do(c, "reserve", log.step("reserve"))
-			if isDeployed.Load() {
-				_ = flow.Do(c, "audit", log.step("audit"))
-				_ = flow.Do(c, "metrics", log.step("metrics")) // best effort
-			}
-			return 0, flow.Do(c, "charge", log.step("charge"))
-		}), "r", 0)
-		require.NoError(t, e.Cancel(f.ctx(), "r"))
-		f.drain(e)
-		isDeployed.Store(true)
-		f.clock.RunFor(t, time.Minute, e)
-		require.NotContains(t, log.all(), "charge", "%v", f.checkpoints(e, "r"))
+		registerProcedure(e, "w", func(c *flow.Context) error {
+			return flow.Do(c, "charge", log.step("charge"), flow.StepOptions{IgnoreCancel: true})
+		})
+		f.clock.RunUntilIdle(t, e)
+
+		require.Empty(t, log.all())
+		f.requireStatus(e, "r", "CANCELLED")
 	})
 }

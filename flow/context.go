@@ -16,7 +16,9 @@ import (
 type Context struct {
 	activation *activation
 	branchState
-	isChildBranch bool
+	path          branchPath
+	parallelCalls int
+	isRetrying    bool // the branch counts in branchCounts.retrying
 	inCall        atomic.Bool
 	stopped       atomic.Bool
 }
@@ -24,18 +26,18 @@ type Context struct {
 // branchState is what a new branch inherits from the branch that calls Parallel, and hands back when it returns.
 type branchState struct {
 	sawCancel bool // a call has returned ErrCancelled
-	// mayCancelStep means that no other process can have begun the branch's next step, because this activation wrote
+	// mayCancelStep means that no process can have begun the branch's next step: the activation began clean, or wrote
 	// the checkpoint before it. Otherwise a cancellation could hide an effect that the function must undo.
 	mayCancelStep bool
-	signalWaits   map[string]int        // the number of waits so far, by signal name
-	lastFailures  map[*StepError]string // the failed steps that no call has followed, with their names
+	signalWaits   map[string]int            // the number of waits so far, by signal name
+	lastFailures  map[*StepError]failedCall // the failures that no call has followed
 }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
 func (c *Context) RunID() string { return c.activation.id.run }
 
 // SetLabel sets a label by which mongostore.Store.List finds the run. The label is stored when the run next
-// suspends or finishes. A label beyond the limits of mongostore.Labeled blocks the run.
+// suspends or finishes, or after about 10 s. A label beyond the limits of mongostore.Labeled blocks the run.
 func (c *Context) SetLabel(key, value string) {
 	c.acquire()
 	defer c.release()
@@ -64,7 +66,9 @@ func (c *Context) runBranch(fn func()) (returned bool) {
 		case wasStopped: // whatever the function returns or panics with afterwards is ignored
 			returned = false
 		case p != nil:
-			c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
+			if c.activation.dry == nil {
+				c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
+			}
 			c.activation.fail(bugf("panic: %v", p))
 		case !returned:
 			c.activation.fail(bugf(goexitMessage))
@@ -108,31 +112,6 @@ func (c *Context) snapshot(notBefore time.Time) *run {
 	return r
 }
 
-// isCancelPending reports whether the branch has yet to see a cancellation. It may stop the branch as snapshot does.
-func (c *Context) isCancelPending() bool { return c.snapshot(time.Time{}).Cancel && !c.sawCancel }
-
-func (c *Context) yieldIfDue() {
-	if c.activation.shouldYield(!c.isChildBranch) {
-		c.yield()
-	}
-}
-
-// beforeEffect ends the branch unless it may start a step or a child.
-func (c *Context) beforeEffect() {
-	if isClosed(c.activation.windingDown) {
-		c.yield()
-	}
-	c.yieldIfDue()
-}
-
-// yield ends the branch, and asks for another activation at once.
-func (c *Context) yield() {
-	c.activation.stateMu.Lock()
-	c.activation.mustYield = true
-	c.activation.stateMu.Unlock()
-	c.stop()
-}
-
 func (c *Context) acquire() {
 	if c.stopped.Load() { // for example a deferred call during a suspension
 		runtime.Goexit()
@@ -144,35 +123,61 @@ func (c *Context) acquire() {
 
 func (c *Context) release() { c.inCall.Store(false) }
 
-// beginCall must be followed by a deferred release.
+// beginCall must be followed by a deferred endCall.
 func (c *Context) beginCall() {
 	c.acquire()
 	c.lastFailures = nil
 	if cause := unwindingCause(); cause != "" { // a deferred refund would be stored, and the fixed function would then ship
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
+	c.activation.countCalls(1)
+}
+
+func (c *Context) endCall() {
+	c.activation.countCalls(-1)
+	c.release()
 }
 
 // replay reserves a checkpoint's name for the current call, and returns the checkpoint if the call has one.
 func (c *Context) replay(name string) *checkpoint {
 	a := c.activation
-	a.stateMu.Lock()
-	isDuplicate := a.usedNames[name]
-	a.usedNames[name] = true
-	a.stateMu.Unlock()
-	if isDuplicate {
+	cp := a.history.get(name)
+	if isDuplicate := a.reach(name, cp); isDuplicate {
 		c.stopIf(bugf("the name %q is used twice; in a loop, put the item into the name, and wait for a signal in only one branch at a time", name))
 	}
-	cp := a.replayed[name]
+	if a.dry != nil {
+		return c.replayDry(name, cp)
+	}
 	if cp != nil {
-		c.mayCancelStep = false
+		c.mayCancelStep = a.beganClean
 	}
 	return cp
 }
 
+// reach notes that the function has reached a call. cp is its checkpoint or nil.
+func (a *activation) reach(name string, cp *checkpoint) (isDuplicate bool) {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	isDuplicate, a.usedNames[name] = a.usedNames[name], true
+	if cp != nil && !isDuplicate {
+		a.reachedCount++
+	}
+	return isDuplicate
+}
+
+// replayLatest is replay for a step or child that Resume has retried that many times, each under another name.
+func (c *Context) replayLatest(checkpointName func(string, int) string, call string, resumes int) (name string, cp *checkpoint) {
+	for earlier := range resumes {
+		name = checkpointName(call, earlier)
+		c.activation.reach(name, c.activation.history.get(name))
+	}
+	name = checkpointName(call, resumes)
+	return name, c.replay(name)
+}
+
 // store inserts the checkpoint of the current call, and returns the one that has won.
 func (c *Context) store(cp *checkpoint) *checkpoint {
-	ctx, cancel := c.activation.insertContext()
+	ctx, cancel := c.activation.writeContext()
 	defer cancel()
 	stored, err := c.activation.checkpoints.insert(ctx, c.activation.id, cp)
 	c.stopIf(err)
@@ -197,11 +202,23 @@ func (c *Context) errorOf(cp *checkpoint, step string) error {
 	return nil
 }
 
+// noteFailure returns err. If that is the *StepError of call, Resume may retry the call unless another one follows.
+func (c *Context) noteFailure(err error, call failedCall) error {
+	if failure, ok := err.(*StepError); ok {
+		c.lastFailures = map[*StepError]failedCall{failure: call}
+	}
+	return err
+}
+
 // valueOf returns the value of a call from its checkpoint, even if the call has just made it, so that a replay
 // returns the same.
 func valueOf[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
 	if err != nil {
 		return v, err
+	}
+	if cp.kind == kindSkipped {
+		c.noteZeroValue(cp.name)
+		return v, nil
 	}
 	return mustDecode[T](c, "the checkpoint "+cp.name, cp.data), nil
 }

@@ -21,15 +21,28 @@ type Description struct {
 	Pending []Pending
 	// UnreadSignals is the number of signals that no WaitForSignal has taken.
 	UnreadSignals int
+	// RejectedSignals are the signals that a WaitForSignal has passed over because they do not decode, oldest first.
+	RejectedSignals []RejectedSignal
 	// DeadLetter is the cause, if the run is no longer retried because it kept crashing its process. See Resume.
 	DeadLetter string
+}
+
+// RejectedSignal is a signal that does not decode into the type of its wait. It stays unread, and for a week the
+// wait tries it again at least hourly, in case a deploy has fixed the type. It is dropped once a new signal needs its space.
+type RejectedSignal struct {
+	// Name is the signal's name, and Error is the reason, cut at about 300 bytes.
+	Name, Error string
+	// At is when the signal was sent, by the sender's Config.Clock. It is zero if an earlier release sent it.
+	At time.Time
+	// Dropped means that the payload is gone. A run lists its latest 20 dropped signals.
+	Dropped bool
 }
 
 // Checkpoint is the stored outcome of one call.
 type Checkpoint struct {
 	// Name is "step <name>", "retry <n> <name>" for a step after Resume, "sleep <name>", "signal <name>#<k>" for
-	// the k-th wait, "start <id>" or "child <id>". Kind is "result", "error", "signal", "timeout" or "cancelled".
-	// Error is the text of the last error, if Kind is "error".
+	// the k-th wait, "start <id>", "child <id>", or "retry-child <n> <id>" for a child after Resume. Kind is "result",
+	// "error", "signal", "timeout" or "cancelled". Error is the text of the last error, if Kind is "error".
 	Name, Kind, Error string
 	// Attempts is the number of attempts of a step, and 0 for a wait.
 	Attempts int
@@ -89,13 +102,28 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 		delete(r.Calls, cp.name)
 	}
 	if !isFinished(r.Status) {
-		d.Pending = r.pendingCalls(unfinishedChildren(checkpoints))
+		d.Pending = r.pendingCalls(r.unfinishedChildren(checkpoints))
 	}
-	d.UnreadSignals = len(slices.DeleteFunc(r.Signals, func(s signal) bool { return consumed[s.Number] }))
+	d.describeSignals(r, consumed)
 	if len(stored.Dead) > 0 {
 		d.DeadLetter = stored.Dead[0].Cause
 	}
 	return d, nil
+}
+
+func (d *Description) describeSignals(r *run, consumed map[int64]bool) {
+	for i, s := range slices.Concat(r.DroppedSignals, r.Signals) {
+		isDropped := i < len(r.DroppedSignals)
+		if consumed[s.Number] {
+			continue
+		}
+		if !isDropped {
+			d.UnreadSignals++
+		}
+		if s.Error != "" {
+			d.RejectedSignals = append(d.RejectedSignals, RejectedSignal{Name: s.Name, Error: s.Error, At: s.At, Dropped: isDropped})
+		}
+	}
 }
 
 // inspect reads a run together with its pending events and dead letters. The run cannot be committed.

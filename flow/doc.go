@@ -22,10 +22,13 @@
 // as a checkpoint under the call's name. To continue a run, an engine replays the function from the top, and
 // each call that has a checkpoint returns it. So I/O, clock reads and random numbers belong in steps.
 //
-// A call that has to wait suspends the run: it ends the function with runtime.Goexit, and the run holds no
+// Once all its branches have to wait, a run is suspended: runtime.Goexit ends the function, and the run holds no
 // goroutine until it is woken. A shutdown, a lost lease and a database error end the function in the same way, and
 // are never returned by a call. Deferred functions run each time, and also after a panic, but their calls of this
 // package then do nothing.
+//
+// If a run is cancelled after a deploy has added or removed calls, the engine may also call the function in a dry
+// run. Calls without a checkpoint then return zero values and do nothing, and the function's result is discarded.
 //
 // A bug blocks a run instead of failing it. The run is retried until a deploy fixes the bug, and
 // [Engine.Describe] shows the cause. These are bugs: a panic in the function, a name that is used twice, an

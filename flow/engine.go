@@ -56,6 +56,7 @@ type Engine struct {
 	relay        *mongostore.Relay
 	transactions *outbox.Store // only runs transactions; it stores nothing
 	waiters      resultWaiters
+	histories    historyCache
 	executing    sync.Map // the activations in progress, by run ID
 	otherQueues  sync.Map // by name; the queues of parents
 
@@ -106,6 +107,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 		return nil, err
 	}
 	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}, timeSlice: defaultTimeSlice}
+	e.histories.maxBytes = defaultHistoryCacheBytes
 	if e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database}); err != nil {
 		return nil, err
 	}
@@ -130,7 +132,8 @@ func (e *Engine) now() time.Time { return e.cfg.Clock.Now().UTC() }
 // an hour it deletes the runs that are past Options.Retention. Server errors do not stop Run.
 //
 // Once ctx is done, each run stops before its next call, and another engine continues it. A running step gets
-// Options.StopTimeout to finish; then its ctx is cancelled and Run waits for it.
+// Options.StopTimeout to finish; then its ctx is cancelled and Run waits for it. Its result is stored, and so is an error
+// wrapped by mongostore.Permanent or mongostore.RetryAfter. Any other error may stem from the shutdown, and is no attempt.
 //
 // Returns ErrInvalid if Run or Drain is in progress, ctx has an open transaction, or Setup returns it.
 func (e *Engine) Run(ctx context.Context) error {
@@ -229,7 +232,7 @@ func (e *Engine) maintainUntilDone(ctx context.Context) {
 
 func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) error {
 	if string(event.Event) == notifyEvent {
-		return e.notifyParent(ctx, event.ExecutionID)
+		return e.notifyParent(ctx, event)
 	}
 	return e.activate(ctx, event)
 }

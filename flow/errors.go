@@ -17,8 +17,7 @@ var (
 	ErrCancelled = errors.New("flow: cancelled")
 	// ErrFinished is returned when a run cannot be changed because it has finished.
 	ErrFinished = errors.New("flow: run has finished")
-	// ErrTooManySignals is returned by Engine.Signal when a run has 1,000 unread signals, or 1 MiB of them. A signal
-	// that a wait has taken counts until the run next suspends.
+	// ErrTooManySignals is returned by Engine.Signal when a run has 1,000 unread signals, or 1 MiB of them.
 	ErrTooManySignals = errors.New("flow: too many unread signals")
 )
 

@@ -52,6 +52,35 @@ func Example() {
 	// a book for 1200 cents is in parcel-7
 }
 
+// A wait passes over a signal of the wrong type, and Describe says why.
+func ExampleRejectedSignal() {
+	ctx := context.Background()
+	store, done := exampleStore()
+	defer done()
+	e, err := flow.New(store, flow.Options{})
+	exampleCheck(err)
+	survey := flow.Register(e, "survey", func(c *flow.Context, _ string) (int, error) {
+		return flow.WaitForSignal[int](c, "stars", time.Hour)
+	})
+	run, err := survey.Start(ctx, "survey-1", "order-1")
+	exampleCheck(err)
+
+	exampleCheck(e.Signal(ctx, "survey-1", "stars", "4", ""))
+	exampleCheck(e.Signal(ctx, "survey-1", "stars", 4, ""))
+	_, err = e.Drain(ctx)
+	exampleCheck(err)
+
+	stars, err := run.Result(ctx)
+	exampleCheck(err)
+	d, err := e.Describe(ctx, "survey-1")
+	exampleCheck(err)
+	fmt.Println(stars, "stars")
+	fmt.Println(d.RejectedSignals[0].Name, d.RejectedSignals[0].Error)
+	// Output:
+	// 4 stars
+	// stars cannot be decoded into int: json: cannot unmarshal string into Go value of type int
+}
+
 // exampleStore returns a Store on a fresh database.
 func exampleStore() (store *mongostore.Store, done func()) {
 	tb := &exampleTB{}

@@ -125,9 +125,8 @@ func TestLostReplyOfACheckpointDoesNotRepeatItsStep(t *testing.T) {
 			return mongotest.Pass
 		})
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
-			return errors.Join(steps.do(c, "charge"), steps.do(c, "ship"))
+			return errors.Join(steps.do(c, "charge", cancelAndAge(f, e, "r")), steps.do(c, "ship"))
 		}), "r", 0)
-		require.NoError(t, e.Cancel(t.Context(), "r"))
 		f.drain(e)
 
 		require.Equal(t, 2, proxy.Replies().Cut)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -16,7 +15,7 @@ type outcome struct {
 	returned        bool    // false if the function was stopped; the other fields are then meaningless
 	status, message string  // status is empty for ContinueAsNew
 	value           payload // the result, or the input of the next generation
-	failedSteps     []string
+	failedCalls     []failedCall
 	sawCancel       bool
 }
 
@@ -28,30 +27,30 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 	case err == nil:
 		o.status = statusDone
 	case errors.Is(err, ErrCancelled):
-		o.status, o.message = statusCancelled, storable(err.Error())
+		o.status, o.message = statusCancelled, storable(withoutRepeatedCancel(err.Error()))
 	default:
 		o.status, o.message = statusFailed, storable(err.Error())
-		o.failedSteps = c.resumableSteps(err)
+		o.failedCalls = c.resumableCalls(err)
 	}
 	return o
 }
 
-// resumableSteps returns the steps that Resume may retry after the function returned err: none, unless each
+// resumableCalls returns the calls that Resume may retry after the function returned err: none, unless each
 // *StepError in err is a failure that no call has followed.
-func (c *Context) resumableSteps(err error) (names []string) {
+func (c *Context) resumableCalls(err error) (calls []failedCall) {
 	for _, cause := range rootCauses(err) {
 		failure, ok := cause.(*StepError)
 		if !ok {
 			continue
 		}
-		name, isLast := c.lastFailures[failure]
-		if !isLast || c.activation.initial.ParentID != "" {
+		call, isLast := c.lastFailures[failure]
+		if !isLast {
 			return nil
 		}
-		names = append(names, name)
+		calls = append(calls, call)
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	slices.SortFunc(calls, func(a, b failedCall) int { return cmp.Or(cmp.Compare(a.Step, b.Step), cmp.Compare(a.Child, b.Child)) })
+	return slices.Compact(calls)
 }
 
 // rootCauses returns the errors in err's tree that wrap no other.
@@ -73,69 +72,68 @@ func rootCauses(err error) (all []error) {
 
 // commit ends the activation. After a conflict it applies the same outcome to the newer run.
 func (a *activation) commit(o outcome) error {
-	a.stateMu.Lock() // a goroutine that the function has leaked may still use its Context
-	failure := a.failure
-	a.stateMu.Unlock()
+	var failure error
+	a.locked(func() { failure = a.failure }) // a goroutine that the function has leaked may still use its Context
 	bug, isBug := failure.(*bugError)
-	if failure != nil && !isBug {
+	switch {
+	case isBug:
+		a.log.Error("flow: a bug blocks the run", "run", a.id.run, "workflow", a.initial.DefinitionID, "error", bug)
+	case errors.Is(failure, errRunEnded), failure != nil && !o.returned && !a.isPastStopTimeout():
 		return unlessRunEnded(failure)
 	}
-	if isBug {
-		a.log.Error("flow: a bug blocks the run", "run", a.id.run, "workflow", a.initial.DefinitionID, "error", bug)
-	}
-	a.readMu.Lock()
-	latest := *a.latest
-	a.readMu.Unlock()
-	for r, droppedCalls := &latest, false; ; {
-		ch := mongostore.Changes{Acks: []mongostore.Entry{a.event}}
-		a.applyOutcome(r, &ch, o, bug)
-		err := a.commitShrinking(r, ch)
+	ctx, cancel := a.writeContext()
+	defer cancel()
+	a.view.mu.Lock()
+	defer a.view.mu.Unlock()
+	for droppedCalls := false; ; {
+		r, ch := *a.view.latest, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
+		a.applyOutcome(&r, &ch, o, bug)
+		err := a.commitShrinking(ctx, &r, ch)
 		switch {
 		case err == nil:
-			a.afterCommit(r)
+			a.afterCommit(&r)
 			return nil
 		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == statusDone:
 			o = outcome{returned: true, status: statusFailed, message: storable(err.Error())}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{"the state of the pending calls does not fit the run: " + err.Error(), maxBugBackoff}
-			a.stateMu.Lock()
-			a.calls = maps.Clone(a.initial.Calls)
-			a.stateMu.Unlock()
+			a.locked(func() { a.calls = maps.Clone(a.initial.Calls) })
 		case !errors.Is(err, mongostore.ErrConflict):
 			return err
 		}
-		if r, err = a.reload(); err != nil {
+		if err = a.reloadLocked(ctx); err != nil {
 			return unlessRunEnded(err)
 		}
 	}
 }
 
-// unlessRunEnded returns nil if the run has ended. An activation need not commit then: Terminate has removed its event.
-func unlessRunEnded(err error) error {
-	if errors.Is(err, errRunEnded) {
-		return nil
+// applyProgress gives r the activation's signals and pending calls. r may be newer than the run that the function saw.
+// It replaces r's maps and slices instead of changing them. stateMu must be held.
+func (a *activation) applyProgress(r *run) {
+	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return a.history.hasConsumed(s.Number) })
+	for i, s := range r.Signals {
+		r.Signals[i].Error = cmp.Or(a.decodeErrors[s.Number], s.Error)
 	}
-	return err
-}
-
-// applyOutcome changes r, which may be newer than the run that the function saw. It replaces r's maps and slices
-// instead of changing them.
-func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug *bugError) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return a.consumedSignals[s.Number] })
-	r.Calls = withShortErrors(a.calls)
+	r.Calls, r.CleanVersion = withShortErrors(a.calls), 0
 	if r.RetryRequests != a.initial.RetryRequests {
 		r.endBackoffs()
 	}
+}
+
+// applyOutcome changes r as applyProgress does, and gives it its next status.
+func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug *bugError) {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	a.applyProgress(r)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups
+	isClean := a.openAttempts == 0 && !a.isInDoubt && (a.beganClean || a.failure == nil)
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
-	} else {
-		r.Blocked, r.Labels = callState{}, maps.Clone(a.labels)
+	} else if r.Blocked = (callState{}); a.failure == nil || a.madeProgress || o.returned { // a partial replay would set labels back
+		r.Labels = maps.Clone(a.labels)
 	}
-	switch hasSignal := func(s signal) bool { return r.waitsForSignal(s.Name) }; {
+	switch isNews := func(s signal) bool { return s.Number > a.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) }; {
 	case bug == nil && o.returned && o.status == "":
 		r.generationState = a.newGeneration(o.value)
 		r.Calls = a.nextGenerationCalls
@@ -143,22 +141,26 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		r.InheritedCancel = r.Cancel
 		r.activate(ch)
 	case bug == nil && o.returned:
-		r.Result, r.FailedSteps = o.value, o.failedSteps
+		r.Result = o.value
 		r.finish(ch, o.status, o.message)
-	case wasInterrupted, bug == nil && (a.mustYield || slices.ContainsFunc(r.Signals, hasSignal)):
+		r.setFailedCalls(o.failedCalls)
+	case wasInterrupted, bug == nil && (a.mustYield || a.failure != nil || slices.ContainsFunc(r.Signals, isNews)):
 		r.activate(ch)
 	default:
-		r.suspend(ch, a.awaitedChildren)
+		var children []Pending
+		for name := range a.awaitedChildren {
+			children = append(children, Pending{Name: name})
+		}
+		r.suspend(ch, children, a.now())
 	}
+	r.keepCleanMark(isClean)
 }
 
 // withShortErrors returns a copy of calls whose error texts have at most about 1 MiB in total.
 func withShortErrors(calls map[string]callState) map[string]callState {
 	short := make(map[string]callState, len(calls))
 	for name, call := range calls {
-		if limit := (1 << 20) / len(calls); len(call.Error) > limit {
-			call.Error = strings.ToValidUTF8(call.Error[:limit], "") + "..."
-		}
+		call.Error = shorten(call.Error, (1<<20)/len(calls))
 		short[name] = call
 	}
 	return short
@@ -172,13 +174,19 @@ func (a *activation) blockedState(bug *bugError) callState {
 }
 
 func (a *activation) afterCommit(r *run) {
-	if isFinished(r.Status) {
+	switch {
+	case isFinished(r.Status):
+		a.warnOfUnreadSignals(r, r.Signals)
+		if unreached := a.unreachedCount(); unreached > 0 && r.Cancel && r.Status != statusDone {
+			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
+				"run", r.ID, "unreached", unreached)
+		}
 		a.waiters.notify(r)
-	}
-	if r.Generation == a.id.generation {
-		return
-	}
-	if err := a.orphans.delete(a.ctx, a.id); err != nil {
-		a.log.Warn("flow: failed to delete checkpoints after ContinueAsNew; they are kept until the retention ends", "run", r.ID, "error", err)
+	case r.Generation == a.id.generation:
+		a.histories.put(a.history)
+	default:
+		if err := a.orphans.delete(a.ctx, a.id); err != nil {
+			a.log.Warn("flow: failed to delete checkpoints after ContinueAsNew; they are kept until the retention ends", "run", r.ID, "error", err)
+		}
 	}
 }

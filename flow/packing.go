@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"context"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -41,14 +42,14 @@ func (r *run) pack() (changed bool) {
 
 // commitShrinking commits r. If r is too large, it packs r, and then drops the unread signals of a DONE run, which
 // nothing can read any more. The largest input and result always fit after that.
-func (a *activation) commitShrinking(r *run, ch mongostore.Changes) error {
-	_, err := a.runs.Commit(a.ctx, r, ch)
+func (a *activation) commitShrinking(ctx context.Context, r *run, ch mongostore.Changes) error {
+	_, err := a.runs.Commit(ctx, r, ch)
 	if errors.Is(err, mongostore.ErrTooLarge) && r.pack() {
-		_, err = a.runs.Commit(a.ctx, r, ch)
+		_, err = a.runs.Commit(ctx, r, ch)
 	}
 	if unread := len(r.Signals); errors.Is(err, mongostore.ErrTooLarge) && r.Status == statusDone && unread > 0 {
 		r.Signals = nil
-		if _, err = a.runs.Commit(a.ctx, r, ch); err == nil {
+		if _, err = a.runs.Commit(ctx, r, ch); err == nil {
 			a.log.Warn("flow: dropped the unread signals of a finished run to store its result", "run", r.ID, "signals", unread)
 		}
 	}

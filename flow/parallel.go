@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 )
@@ -12,11 +13,11 @@ import (
 // must use the Context that it is given. Names are unique across all branches. Branches run on every replay, so they
 // may set variables of the function, but must not depend on each other's timing.
 //
-// A branch that suspends continues only after all others have returned or suspended. If that is too late, use
-// children.
+// A branch that waits stays in memory while another one works, and continues within about a second of its deadline,
+// signal or child's result. The run is suspended once all branches wait.
 func Parallel(c *Context, branches ...func(*Context) error) error {
 	c.beginCall()
-	defer c.release()
+	defer c.endCall()
 	for i, branch := range branches {
 		if branch == nil {
 			c.blockIfInvalid("Parallel", invalid(fmt.Sprintf("branches[%d]", i), "must not be nil"))
@@ -29,7 +30,7 @@ func Parallel(c *Context, branches ...func(*Context) error) error {
 // on, until its first error. limit must be positive. fn must put i or the item into the names of its calls.
 func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int, item T) error) error {
 	c.beginCall()
-	defer c.release()
+	defer c.endCall()
 	if limit < 1 {
 		c.blockIfInvalid("ForEach", invalid("limit", fmt.Sprintf("must be positive, got %d", limit)))
 	}
@@ -55,9 +56,11 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	var wg sync.WaitGroup
 	var ended atomic.Int64
 	c.activation.addWorkingBranches(n - 1) // the last branch to end leaves its place to the caller
+	c.activation.countCalls(-1)
+	defer c.activation.countCalls(1)
 	for i := range branches {
 		inherited := branchState{sawCancel: c.sawCancel, mayCancelStep: c.mayCancelStep, signalWaits: maps.Clone(c.signalWaits)}
-		branches[i] = &Context{activation: c.activation, branchState: inherited, isChildBranch: true}
+		branches[i] = &Context{activation: c.activation, branchState: inherited, path: slices.Concat(c.path, branchPath{{c.parallelCalls, i}})}
 		wg.Go(func() {
 			defer func() {
 				if ended.Add(1) < int64(n) {
@@ -68,6 +71,7 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 		})
 	}
 	wg.Wait()
+	c.parallelCalls++
 	c.mayCancelStep = false
 	for i, branch := range branches {
 		if !returned[i] || c.stopped.Load() {
@@ -82,14 +86,10 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 // the same checkpoint name, so the highest count belongs to the only one that did.
 func (s *branchState) join(branch branchState) {
 	s.sawCancel, s.mayCancelStep = s.sawCancel || branch.sawCancel, s.mayCancelStep || branch.mayCancelStep
-	if s.signalWaits == nil {
-		s.signalWaits = map[string]int{}
-	}
 	for name, waits := range branch.signalWaits {
-		s.signalWaits[name] = max(s.signalWaits[name], waits)
+		s.signalWaits = withKey(s.signalWaits, name, max(s.signalWaits[name], waits))
 	}
-	if s.lastFailures == nil {
-		s.lastFailures = map[*StepError]string{}
+	for failure, call := range branch.lastFailures {
+		s.lastFailures = withKey(s.lastFailures, failure, call)
 	}
-	maps.Copy(s.lastFailures, branch.lastFailures)
 }

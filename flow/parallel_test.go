@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
@@ -63,33 +62,6 @@ func TestParallelWaitsForAllBranchesAndJoinsTheirErrorsInOrder(t *testing.T) {
 		f.requireStatus(e, "r", "FAILED")
 		require.Equal(t, "first\nsecond", f.describe(e, "r").Summary.Outcome)
 		require.Len(t, steps.all(), 3)
-	})
-}
-
-func TestSuspendedBranchContinuesAfterTheOthersHaveStopped(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		suspended := make(chan struct{})
-		noteSuspension := sync.OnceFunc(func() { close(suspended) })
-		e := f.engine(flow.Options{})
-		approve := func() {
-			awaitClosed(f, suspended)
-			assert.NoError(t, e.Signal(f.ctx(), "r", "approved", nil, "")) //nolint:testifylint // not in the test's goroutine
-			f.clock.Advance(2 * time.Second)
-		}
-		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
-			return flow.Parallel(c,
-				func(c *flow.Context) error {
-					defer noteSuspension()
-					return errors.Join(awaitBareSignal(c, "approved"), steps.do(c, "publish"))
-				},
-				func(c *flow.Context) error { return errors.Join(steps.do(c, "render", approve), steps.do(c, "upload")) },
-			)
-		}), "r", 0)
-		f.drain(e)
-
-		f.requireStatus(e, "r", "DONE")
-		require.Equal(t, []string{"render", "upload", "publish"}, steps.all())
 	})
 }
 

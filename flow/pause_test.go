@@ -11,23 +11,26 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-func TestPauseHoldsARunFromItsNextWait(t *testing.T) {
+func TestPauseHoldsARunBeforeItsNextStep(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
-			_, _ = flow.Step(c, "hold", func(ctx context.Context) (bool, error) { return e.Store().Pause(ctx, c.RunID()) })
+			_, _ = flow.Step(c, "hold", func(ctx context.Context) (bool, error) {
+				defer f.clock.Advance(2 * time.Second)
+				return e.Store().Pause(ctx, c.RunID())
+			})
 			_ = flow.Do(c, "next", func(context.Context) error { return nil })
 			return 7, flow.Sleep(c, "nap", time.Hour)
 		}), "run", 0)
 		f.clock.RunFor(t, 2*time.Hour, e)
 		require.NoError(t, e.Resume(t.Context(), "run"))
 		f.clock.RunUntilIdle(t, e)
-		require.Len(t, f.checkpoints(e, "run"), 2)
-		f.requireStatus(e, "run", "WAITING")
+		require.Len(t, f.checkpoints(e, "run"), 1)
+		f.requireStatus(e, "run", "RUNNING")
 
 		_, err := e.Store().Resume(t.Context(), "run")
 		require.NoError(t, err)
-		f.drain(e)
+		f.clock.RunUntilIdle(t, e)
 		require.Equal(t, 7, result(f, run))
 	})
 }

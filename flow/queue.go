@@ -2,8 +2,10 @@ package flow
 
 import (
 	"context"
+	"errors"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/shardkey"
@@ -13,6 +15,7 @@ import (
 type queue struct {
 	name        string
 	runs        *mongostore.Store
+	leases      hook.RunLeases
 	checkpoints *checkpointStore
 	orphans     *orphanCleaner
 }
@@ -22,7 +25,7 @@ func openQueue(root support, name string) (*queue, error) {
 	if err != nil {
 		return nil, err
 	}
-	q := &queue{name: name, runs: runs, checkpoints: newCheckpointStore(supportOf(runs))}
+	q := &queue{name: name, runs: runs, leases: supportOf(runs), checkpoints: newCheckpointStore(supportOf(runs))}
 	q.orphans = installOrphanCleaner(q)
 	return q, nil
 }
@@ -45,9 +48,22 @@ func (e *Engine) queueNamed(name string) (*queue, error) {
 func (q *queue) update(ctx context.Context, id, key string, change func(*run, *mongostore.Changes) error) error {
 	var r run
 	_, err := q.runs.Update(ctx, id, &r, mongostore.UpdateOptions{EventID: key}, func(ch *mongostore.Changes) error {
-		defer r.packIfNearlyFull()
-		return change(&r, ch)
+		wasClean := r.isClean()
+		err := change(&r, ch)
+		r.keepCleanMark(wasClean)
+		r.packIfNearlyFull()
+		return err
 	})
+	return err
+}
+
+// errUnchanged ends an update without a commit.
+var errUnchanged = errors.New("the run needs no change")
+
+func unlessUnchanged(err error) error {
+	if errors.Is(err, errUnchanged) {
+		return nil
+	}
 	return err
 }
 

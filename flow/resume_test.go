@@ -171,7 +171,7 @@ func unresumableFuncs(child *flow.Workflow[int, int]) map[string]func(*flow.Cont
 		"refunded in a Parallel":  func(c *flow.Context) error { return errors.Join(charge(c), flow.Parallel(c, refund)) },
 		"refund failed":           func(c *flow.Context) error { return errors.Join(charge(c), declineStep(c, "refund")) },
 		"slept":                   func(c *flow.Context) error { return errors.Join(charge(c), flow.Sleep(c, "pause", 0)) },
-		"parent":                  runChild,
+		"child refunded":          runChild,
 		"step and child failed":   func(c *flow.Context) error { return flow.Parallel(c, charge, runChild) },
 	}
 }
@@ -179,7 +179,9 @@ func unresumableFuncs(child *flow.Workflow[int, int]) map[string]func(*flow.Cont
 func TestResumeRefusesRunThatDidNotEndWithFailedStep(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
-		funcs := unresumableFuncs(flow.Register(e, "child", func(c *flow.Context, _ int) (int, error) { return 0, declineStep(c, "charge") }))
+		funcs := unresumableFuncs(flow.Register(e, "child", func(c *flow.Context, _ int) (int, error) {
+			return 0, errors.Join(declineStep(c, "charge"), flow.Do(c, "refund", failTimes(0)))
+		}))
 		w := registerFunc(e, func(c *flow.Context) (int, error) { return 0, funcs[c.RunID()](c) })
 		start(f, w, "terminated", 0)
 		require.NoError(t, e.Terminate(t.Context(), "terminated", ""))
@@ -188,7 +190,7 @@ func TestResumeRefusesRunThatDidNotEndWithFailedStep(t *testing.T) {
 		}
 		f.drain(e)
 
-		for _, id := range append(slices.Collect(maps.Keys(funcs)), "parent/child", "terminated") {
+		for _, id := range append(slices.Collect(maps.Keys(funcs)), "child refunded/child", "terminated") {
 			require.ErrorIs(t, e.Resume(t.Context(), id), flow.ErrFinished, id)
 		}
 		mongostoretest.RequireNothingPending(t, e)

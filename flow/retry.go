@@ -6,72 +6,61 @@ import "time"
 func (c *Context) retryUntilStored(s *step) *checkpoint {
 	a := c.activation
 	s.state, _ = a.callStateOrNew(s.checkpointName)
-	defer s.setIdle(a, false)
-	for {
-		isBackingOff := a.now().Before(s.state.Until) // no process begins an attempt then
-		if isPending := c.isCancelPending(); s.state.Cancelled || isPending && !s.IgnoreCancel && (c.mayCancelStep || isBackingOff) {
+	defer c.setRetrying(false)
+	defer c.noteIfStopped(s)
+	for seenRetryRequests := a.initial.RetryRequests; ; {
+		changed := a.nextChange()
+		r := c.snapshot(time.Time{})
+		if r.RetryRequests != seenRetryRequests { // Resume ends the backoff
+			s.state.Until, seenRetryRequests = time.Time{}, r.RetryRequests
+		}
+		isBackingOff := a.now().Before(s.state.Until)
+		c.mayCancelStep = c.mayCancelStep || isBackingOff // no process begins an attempt then
+		switch {
+		case s.state.Cancelled, !s.IgnoreCancel && c.mayCancelStep && c.mustCancel(r, s.checkpointName):
 			return c.cancelStep(s.checkpointName, s.state)
-		}
-		if isBackingOff {
-			c.awaitBackoff(s)
-			continue
-		}
-		c.beforeEffect()
-		if cp := c.attempt(s); cp != nil {
-			return cp
-		}
-		if a.isPastTimeSlice() { // branches that only retry must not hold a worker throughout an outage
-			s.setIdle(a, true)
+		case isBackingOff:
+			c.awaitBackoff(s, changed, s.state.Until)
+		case c.isRetrying && a.allBranchesOnlyRetry(): // they must not hold a worker throughout an outage
+			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
+		case c.mayBeginEffect(changed):
+			if cp := c.attempt(s); cp != nil {
+				return cp
+			}
+			c.setRetrying(a.isPastTimeSlice())
+			if a.root.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.snapshot(time.Time{}), s.checkpointName)) {
+				c.awaitBackoff(s, a.nextChange(), time.Time{}) // even a backoff of zero, which would spin
+			}
 		}
 	}
 }
 
-// cancelStep takes two activations. The first only commits the decision, which the lease fences and a checkpoint's
-// insert does not. Otherwise a former lease holder could cancel a step that the new holder has begun.
-func (c *Context) cancelStep(name string, state callState) *checkpoint {
-	if !state.Cancelled {
-		state.Cancelled = true
-		c.activation.setPending(name, state)
-		c.activation.windDown()
-		c.yield()
+// noteIfStopped records a step before which the branch has stopped. After a deploy, a dry run must get that far.
+func (c *Context) noteIfStopped(s *step) {
+	if !c.stopped.Load() {
+		return
 	}
-	return c.store(c.activation.stamp(&checkpoint{name: name, kind: kindCancelled, attempts: state.Attempts}, state.Since))
+	a := c.activation
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	if _, isKnown := a.calls[s.checkpointName]; !isKnown {
+		a.calls[s.checkpointName] = callState{Since: s.state.Since}
+	}
 }
 
 const maxBackoffInMemory = time.Second
 
-// awaitBackoff waits in memory if the backoff is short, or while another branch works. Otherwise it suspends the
-// branch. A custom clock need not advance while the engine waits, so it always suspends.
-func (c *Context) awaitBackoff(s *step) {
+// awaitBackoff waits for a change or until the given time. A short backoff keeps the activation going, and any other
+// parks the branch. A custom clock need not advance while the engine waits, so none of its backoffs is short.
+func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time) {
 	a := c.activation
 	a.setPending(s.checkpointName, s.state)
-	if a.root.HasCustomClock() {
-		c.stop()
-	}
-	remaining := s.state.Until.Sub(a.now())
-	timer := time.NewTimer(remaining)
-	defer timer.Stop()
-	if remaining > maxBackoffInMemory && !s.isIdle {
-		s.setIdle(a, true)
-		defer s.setIdle(a, false)
-	}
-	select {
-	case <-timer.C:
+	isShort := !c.isRetrying && !a.root.HasCustomClock() && until.Sub(a.now()) <= maxBackoffInMemory
+	if isShort && a.awaitChange(changed, nil, until) || !isShort && c.park(changed, until) {
 		return
-	case <-a.windingDown:
-	case <-a.stopping:
-	case <-a.ctx.Done():
+	}
+	if s.state.Until.IsZero() { // no timer would wake the run
+		c.yield()
 	}
 	c.stop()
-}
-
-// setIdle says whether the step's branch counts as working.
-func (s *step) setIdle(a *activation, idle bool) {
-	switch {
-	case idle && !s.isIdle:
-		a.addWorkingBranches(-1)
-	case !idle && s.isIdle:
-		a.addWorkingBranches(1)
-	}
-	s.isIdle = idle
 }

@@ -33,15 +33,17 @@ const (
 type run struct {
 	mongostore.Header
 	generationState
-	Result        payload           `json:"result,omitzero"`
-	Signals       []signal          `json:"signals,omitempty"` // unread, oldest first
-	LastSignal    int64             `json:"last_signal,omitempty"`
-	Cancel        bool              `json:"cancel,omitempty"`
-	Wakeups       int64             `json:"wakeups,omitempty"`        // counts the calls of interrupt
-	RetryRequests int64             `json:"retry_requests,omitempty"` // counts the calls of Resume, for an activation in progress
-	Labels        map[string]string `json:"labels,omitempty"`
-	Carried       map[string]string `json:"carried,omitempty"`
-	Parent        parentLink        `json:"parent,omitzero"`
+	Result         payload           `json:"result,omitzero"`
+	Signals        []signal          `json:"signals,omitempty"`         // unread, oldest first
+	DroppedSignals []signal          `json:"dropped_signals,omitempty"` // the latest that did not decode and had to make space
+	LastSignal     int64             `json:"last_signal,omitempty"`
+	Cancel         bool              `json:"cancel,omitempty"`
+	Wakeups        int64             `json:"wakeups,omitempty"`        // counts the calls of interrupt
+	RetryRequests  int64             `json:"retry_requests,omitempty"` // counts the calls of Resume, for an activation in progress
+	Labels         map[string]string `json:"labels,omitempty"`
+	Carried        map[string]string `json:"carried,omitempty"`
+	Parent         parentLink        `json:"parent,omitzero"`
+	CleanVersion   int64             `json:"clean_version,omitempty"` // see isClean
 }
 
 // generationState is the part of a run that ContinueAsNew replaces.
@@ -53,6 +55,8 @@ type generationState struct {
 	Blocked         callState            `json:"blocked,omitzero"`
 	FailedSteps     []string             `json:"failed_steps,omitempty"` // the steps that Resume would retry
 	Resumes         map[string]int       `json:"resumes,omitempty"`      // by step name
+	Failure         failureRecord        `json:"failure,omitzero"`
+	ResumedChildren map[string]int       `json:"resumed_children,omitempty"` // by run ID
 }
 
 // callState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
@@ -66,18 +70,13 @@ type callState struct {
 	Pending   bool      `json:"pending,omitempty"`   // the latest activation stopped at this call
 }
 
-type signal struct {
-	Number  int64   `json:"number"`
-	Name    string  `json:"name"`
-	Payload payload `json:"payload"`
-}
-
 // parentLink says, together with Header.ParentID, where a child's result goes.
 type parentLink struct {
 	Queue      string        `json:"queue,omitempty"`
 	Generation bson.ObjectID `json:"generation"`
 	Seq        int           `json:"seq"` // for the parent's checkpoint, as is StartedAt
 	StartedAt  time.Time     `json:"started_at"`
+	Resumes    int           `json:"resumes,omitempty"` // how often the parent has resumed this child
 }
 
 // ExecutionLabels implements mongostore.Labeled.
@@ -96,6 +95,19 @@ func (r *run) isSuspended() bool { return r.Status == statusWaiting || r.Status 
 // isAt reports whether the run is unfinished and in the given generation.
 func (r *run) isAt(generation bson.ObjectID) bool {
 	return r.Generation == generation && !isFinished(r.Status)
+}
+
+// isClean reports whether, as of the run's last commit, every attempt that has begun has a stored outcome. The mark is
+// a version, because a commit by an earlier release keeps it without knowing.
+func (r *run) isClean() bool {
+	return r.CleanVersion == r.Version || r.Status != statusRunning && !r.Blocked.Pending
+}
+
+// keepCleanMark sets the mark for the run's next commit, if the status does not imply it.
+func (r *run) keepCleanMark(isClean bool) {
+	if r.CleanVersion = 0; isClean && (r.Status == statusRunning || r.Blocked.Pending) {
+		r.CleanVersion = r.Version + 1
+	}
 }
 
 func (r *run) waitsForSignal(name string) bool {
@@ -143,14 +155,14 @@ func (r *run) cancelTimer(ch *mongostore.Changes) {
 }
 
 // suspend sets the status and the timer for the pending calls. A blocked run waits only for its next retry.
-func (r *run) suspend(ch *mongostore.Changes, children []Pending) {
+func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time) {
 	pending := r.pendingCalls(children)
 	if r.Blocked.Pending {
 		pending = pending[:1]
 	}
 	r.Status, r.Outcome = statusWaiting, ""
 	var names []string
-	var earliest time.Time
+	earliest := r.nextDecodeAt(now)
 	for _, call := range pending {
 		names = append(names, call.Name)
 		if call.Attempts > 0 {
@@ -189,7 +201,7 @@ func (r *run) pendingCalls(children []Pending) []Pending {
 func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	r.cancelTimer(ch)
 	r.Status, r.Outcome, r.ActivePath = status, message, ""
-	r.Calls, r.Blocked = nil, callState{}
+	r.Calls, r.Blocked, r.FailedSteps, r.Failure = nil, callState{}, nil, failureRecord{}
 	if r.ParentID != "" {
 		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: r.ParentID, Event: json.RawMessage(notifyEvent)})
 	}
@@ -200,6 +212,14 @@ func storable(message string) string {
 	return strings.ReplaceAll(texts.Truncate(message), "\x00", "\uFFFD")
 }
 
+// shorten cuts a text after about maxBytes.
+func shorten(text string, maxBytes int) string {
+	if len(text) <= maxBytes {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxBytes], "") + "..."
+}
+
 // roundUp rounds a deadline up to a time that a timer stores exactly. Otherwise the timer would fire too early,
 // again and again.
 func roundUp(t time.Time) time.Time {
@@ -208,4 +228,13 @@ func roundUp(t time.Time) time.Time {
 		unit = time.Second
 	}
 	return t.Add(unit - 1).Truncate(unit).UTC()
+}
+
+// withKey sets a key of m, which may be nil.
+func withKey[K comparable, V any](m map[K]V, key K, value V) map[K]V {
+	if m == nil {
+		m = map[K]V{}
+	}
+	m[key] = value
+	return m
 }

@@ -74,11 +74,11 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	if !first.After(last) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
-	first, kind := s.reconcile(last, first, plannedTime(last, a.initial.Calls, a.replayed))
+	first, kind := s.reconcile(last, first, plannedTime(last, a.initial.Calls, a.history.clone().byName))
 	if kind == timeBeforeChange { // a sleep would store it as the plan, and hide the change from the next activation
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
 	}
-	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil {
+	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dry != nil {
 		return payload{}, err
 	}
 	// All effects are in this call. Starting a run is idempotent, so it needs no checkpoint.
@@ -167,12 +167,12 @@ func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (fai
 	for _, s := range schedules {
 		err := e.update(ctx, s.id, "", func(r *run, ch *mongostore.Changes) error {
 			if isFinished(r.Status) || r.DefinitionID != s.id {
-				return errRunEnded
+				return errUnchanged
 			}
 			r.interrupt(ch)
 			return nil
 		})
-		if unlessRunEnded(err) != nil && !errors.Is(err, mongostore.ErrNotFound) {
+		if unlessUnchanged(err) != nil && !errors.Is(err, mongostore.ErrNotFound) {
 			failures = errors.Join(failures, err)
 		}
 	}

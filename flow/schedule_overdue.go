@@ -109,12 +109,12 @@ func (s *schedule) advance(ctx context.Context, read *run, first time.Time) erro
 	}
 	err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
 		if !r.isAt(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
-			return errRunEnded
+			return errUnchanged
 		}
 		r.Input, r.Calls = scheduleInput(reached.last), reached.calls(s.engine.now())
 		return nil
 	})
-	if unlessRunEnded(err) == nil || errors.Is(err, mongostore.ErrNotFound) {
+	if unlessUnchanged(err) == nil || errors.Is(err, mongostore.ErrNotFound) {
 		return nil
 	}
 	s.setCheckAt(first)

@@ -18,15 +18,13 @@ type schedulePosition struct {
 
 func (p schedulePosition) isDue(now time.Time) bool { return !p.next.IsZero() && !p.next.After(now) }
 
-const scheduleSleepPrefix = "sleep "
-
 // calls returns the calls of a run that sleeps until p.next.
 func (p schedulePosition) calls(now time.Time) map[string]callState {
 	until := roundUp(p.next)
 	if p.next.IsZero() || !document.FitsTime(until) {
 		return nil
 	}
-	return map[string]callState{scheduleSleepPrefix + p.next.Format(time.RFC3339Nano): {Since: now, Until: until, Pending: true}}
+	return map[string]callState{sleepPrefix + p.next.Format(time.RFC3339Nano): {Since: now, Until: until, Pending: true}}
 }
 
 // scheduleInput does not use Config.Codec, which need not support times.
@@ -40,7 +38,7 @@ func scheduleInput(last time.Time) payload {
 func plannedTime(last time.Time, calls map[string]callState, checkpoints map[string]*checkpoint) (planned time.Time) {
 	var newest time.Time
 	consider := func(name string, since time.Time) (time.Time, bool) {
-		at, err := time.Parse(time.RFC3339Nano, strings.TrimPrefix(name, scheduleSleepPrefix))
+		at, err := time.Parse(time.RFC3339Nano, strings.TrimPrefix(name, sleepPrefix))
 		isPlan := err == nil && at.After(last)
 		if isPlan && (since.After(newest) || since.Equal(newest) && at.After(planned)) {
 			planned, newest = at, since

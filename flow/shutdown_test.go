@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
@@ -107,5 +108,67 @@ func TestStepErrorDuringAShutdownIsNotAnAttempt(t *testing.T) {
 		f.drain(e)
 
 		f.requireStatus(e, "r", "DONE")
+	})
+}
+
+func TestShutdownKeepsAnOutcomeThatAStepHasReturned(t *testing.T) {
+	declined := errors.New("declined")
+	for name, test := range map[string]struct {
+		outlastsStopTimeout bool
+		value               any
+		err                 error
+		want                string // the status, once a new engine has had the run
+	}{
+		"permanent error":         {false, nil, mongostore.Permanent(declined), "FAILED"},
+		"late permanent error":    {true, nil, mongostore.Permanent(declined), "FAILED"},
+		"late unusable result":    {true, func() {}, nil, "FAILED"},
+		"delay":                   {false, nil, mongostore.RetryAfter(time.Hour, declined), "RETRYING"},
+		"late delay":              {true, nil, mongostore.RetryAfter(time.Hour, declined), "RETRYING"},
+		"permanent ended context": {true, nil, mongostore.Permanent(errors.New("rpc error: context canceled")), "DONE"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				stopping, shutDown := context.WithCancel(f.ctx())
+				defer shutDown()
+				old := f.engine(flow.Options{StopTimeout: map[bool]time.Duration{true: time.Millisecond, false: mongotest.Timeout}[test.outlastsStopTimeout]})
+				start(f, registerFunc(old, func(c *flow.Context) (any, error) {
+					return flow.Step(c, "charge", func(ctx context.Context) (any, error) {
+						if shutDown(); test.outlastsStopTimeout {
+							<-ctx.Done()
+						}
+						return test.value, test.err
+					})
+				}), "run", 0)
+				require.NoError(t, old.Run(stopping))
+
+				e := deployFunc(f, func(c *flow.Context) (any, error) {
+					return flow.Step(c, "charge", func(context.Context) (any, error) { return "charged", nil })
+				})
+				f.clock.RunFor(t, time.Minute, e)
+
+				f.requireStatus(e, "run", test.want)
+			})
+		})
+	}
+}
+
+func TestShutdownKeepsTheDeadlinesAndAttemptsOfOtherBranches(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		stopping, shutDown := context.WithCancel(f.ctx())
+		defer shutDown()
+		failed := make(chan struct{})
+		e := f.engine(flow.Options{StopTimeout: time.Millisecond, Step: flow.StepOptions{Backoff: func(int) time.Duration { close(failed); return time.Hour }}})
+		start(f, registerProcedure(e, "w", inParallel(
+			func(c *flow.Context) error { return flow.Do(c, "flaky", failTimes(1)) },
+			func(c *flow.Context) error {
+				return flow.Do(c, "slow", func(ctx context.Context) error { awaitClosed(f, failed); shutDown(); <-ctx.Done(); return ctx.Err() })
+			},
+		)), "r", 0)
+
+		require.NoError(t, e.Run(stopping))
+
+		pending := f.describe(e, "r").Pending
+		require.Len(t, pending, 1)
+		require.Equal(t, []any{"step flaky", 1, f.clock.Now().Add(time.Hour)}, []any{pending[0].Name, pending[0].Attempts, pending[0].Until})
 	})
 }

@@ -225,31 +225,6 @@ func TestWaitsForOneNameContinueIntoBranchAndAfterIt(t *testing.T) {
 	})
 }
 
-func TestSignalThatDoesNotDecodeStaysUnreadForCancelOrDeploy(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
-		e := f.engine(flow.Options{})
-		w := registerFunc(e, func(c *flow.Context) (int, error) { return flow.WaitForSignal[int](c, "item", 0) })
-		for _, id := range []string{"cancelled", "fixed"} {
-			start(f, w, id, 0)
-			require.NoError(t, e.Signal(t.Context(), id, "item", "seven", ""))
-			f.drain(e)
-			requireBlockedBy(f, e, id, `signal "item" cannot be decoded into int`)
-			require.Empty(t, f.checkpoints(e, id))
-			require.Equal(t, 1, f.describe(e, id).UnreadSignals)
-		}
-
-		require.NoError(t, e.Cancel(t.Context(), "cancelled"))
-		f.drain(e)
-		f.requireStatus(e, "cancelled", "CANCELLED")
-
-		f.clock.RunUntilIdle(t, deployFunc(f, func(c *flow.Context) (int, error) {
-			item, err := flow.WaitForSignal[string](c, "item", 0)
-			return len(item), err
-		}))
-		require.Equal(t, len("seven"), result(f, w.Handle("fixed")))
-	})
-}
-
 func TestSignalKeyDeduplicatesEvenAfterRunHasFinished(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, ProcessedMax: 1}, flow.Options{}) // does not apply to runs

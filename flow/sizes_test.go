@@ -1,3 +1,7 @@
+//go:build !race
+
+// The race detector makes these tests take minutes. make test/large runs them without it.
+
 package flow_test
 
 import (

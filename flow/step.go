@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -58,7 +59,7 @@ func Step[T any](c *Context, name string, fn func(context.Context) (T, error), o
 // Do is a Step without a result.
 func Do(c *Context, name string, fn func(context.Context) error, opts ...StepOptions) error {
 	c.beginCall()
-	defer c.release()
+	defer c.endCall()
 	s := &step{name: name}
 	if fn != nil {
 		s.fn = func(ctx context.Context) (payload, error) { return payload{}, fn(ctx) }
@@ -78,7 +79,7 @@ func Transaction[T any](c *Context, name string, fn func(context.Context) (T, er
 
 func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, error), opts []StepOptions) (T, error) {
 	c.beginCall()
-	defer c.release()
+	defer c.endCall()
 	if fn != nil {
 		s.fn = func(ctx context.Context) (payload, error) {
 			v, err := fn(ctx)
@@ -120,7 +121,6 @@ type step struct {
 	fn                   func(context.Context) (payload, error)
 	isTransaction        bool
 	state                callState
-	isIdle               bool
 	hasUnusableResult    bool // fn succeeded, but its result cannot be stored
 }
 
@@ -132,17 +132,21 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	}
 	c.blockIfInvalid("step", cmp.Or(validateName("name", s.name), err))
 	s.StepOptions = own.withDefaults(a.opts.Step)
-	s.checkpointName = "step " + s.name
-	if n := a.initial.Resumes[s.name]; n > 0 {
-		s.checkpointName = fmt.Sprintf("retry %d %s", n, s.name)
-	}
-	cp := c.replay(s.checkpointName)
-	if cp == nil {
+	var cp *checkpoint
+	if s.checkpointName, cp = c.replayLatest(stepCheckpointName, s.name, a.initial.Resumes[s.name]); cp == nil {
 		cp = c.retryUntilStored(s)
 	}
-	err = c.errorOf(cp, s.name)
-	if failure, ok := err.(*StepError); ok {
-		c.lastFailures = map[*StepError]string{failure: s.name}
+	return cp, c.noteFailure(c.errorOf(cp, s.name), failedCall{Step: s.name})
+}
+
+// stepCheckpointName returns the name for a step's outcome after Resume has retried it that many times.
+func stepCheckpointName(name string, resumes int) string {
+	if resumes > 0 {
+		return fmt.Sprintf("retry %d %s", resumes, name)
 	}
-	return cp, err
+	return "step " + name
+}
+
+func isStepName(checkpointName string) bool {
+	return strings.HasPrefix(checkpointName, "step ") || strings.HasPrefix(checkpointName, "retry ")
 }

@@ -7,6 +7,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -21,7 +22,7 @@ func (t *attempt) callInTransaction(ctx context.Context) error {
 	a := t.branch.activation
 	var cp *checkpoint
 	var fnErr, insertErr error
-	aborts := 0
+	aborts, known := 0, a.latest() // not inside the transaction, for which a save may be waiting
 	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
 		// The abort shows in the insert, or behind a router only in the commit.
 		if cp != nil && (insertErr == nil || mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction)) {
@@ -37,16 +38,14 @@ func (t *attempt) callInTransaction(ctx context.Context) error {
 			fnErr = errors.New("a transactional step must neither use its flow.Context nor end its transaction")
 			return fnErr
 		}
-		ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
-		defer cancel()
-		_, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))
+		insertErr = a.insertInTransaction(ctx, known, cp)
 		return insertErr
 	})
 	switch timedOut := ctx.Err() != nil && a.ctx.Err() == nil; {
 	case err == nil:
 		t.result, t.isCommitted = cp, true
-	case mongo.IsDuplicateKeyError(insertErr):
-		t.isDuplicate = true
+	case mongo.IsDuplicateKeyError(insertErr), errors.Is(insertErr, errRunEnded):
+		t.isObsolete = true
 		return nil
 	case timedOut, fnErr != nil && !isTransient(fnErr): // a failed attempt
 	case errors.Is(err, outbox.ErrNoTransactions):
@@ -55,6 +54,25 @@ func (t *attempt) callInTransaction(ctx context.Context) error {
 		t.failure = bugf("step %q: the transaction was aborted, by a server error that the step did not return or by the server's time limit", t.name)
 	default:
 		t.failure = fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
+	}
+	return err
+}
+
+// insertInTransaction returns errRunEnded if the run has finished or left its generation in the transaction's snapshot.
+// Its checkpoints may then be deleted, so the insert would prove nothing. A checkpoint that is inserted and deleted
+// after that snapshot causes a write conflict.
+func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *checkpoint) error {
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
+	defer cancel()
+	state, err := a.leases.CheckRun(ctx, known)
+	if err == nil && state.HasChanged {
+		var r run
+		if err = a.runs.Load(ctx, a.id.run, &r); errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.id.generation) {
+			return errRunEnded
+		}
+	}
+	if err == nil {
+		_, err = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))
 	}
 	return err
 }

@@ -11,18 +11,16 @@ import (
 // there is one. It may be called repeatedly with one name, but not in two branches at once.
 //
 // The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative
-// timeout has already expired. An unread signal goes before a cancellation and a timeout. A signal that does not
-// decode into T stays unread and blocks the run, which can still be cancelled.
+// timeout has already expired. A signal that was sent before the deadline, by the sender's clock, goes before a
+// cancellation and a timeout. A later one stays unread. So does a signal that does not decode into T; see
+// Description.RejectedSignals.
 //
 // The only errors are ErrTimeout and ErrCancelled.
 func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, error) {
 	c.beginCall()
-	defer c.release()
+	defer c.endCall()
 	c.blockIfInvalid("WaitForSignal", validateName("name", name))
-	if c.signalWaits == nil {
-		c.signalWaits = map[string]int{}
-	}
-	c.signalWaits[name]++
+	c.signalWaits = withKey(c.signalWaits, name, c.signalWaits[name]+1)
 	w := waitCall{name: fmt.Sprintf("signal %s#%d", name, c.signalWaits[name]), signal: name, kindAtDeadline: kindTimeout}
 	w.checkPayload = func(p payload) error {
 		_, err := decodeAs[T](c.activation.Engine, p)
@@ -45,7 +43,7 @@ func Sleep(c *Context, name string, d time.Duration) error {
 // when the call is first reached.
 func SleepUntil(c *Context, name string, t time.Time) error {
 	c.beginCall()
-	defer c.release()
+	defer c.endCall()
 	c.blockIfInvalid("Sleep", validateName("name", name))
 	if epoch := time.Unix(0, 0); t.Before(epoch) { // a zero deadline would mean none
 		t = epoch
@@ -53,8 +51,10 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	if !document.FitsTime(roundUp(t)) {
 		c.blockIfInvalid("SleepUntil", invalid("t", "must be before the year 10000"))
 	}
-	return c.errorOf(c.await(waitCall{name: "sleep " + name, deadline: t, kindAtDeadline: kindResult}), name)
+	return c.errorOf(c.await(waitCall{name: sleepPrefix + name, deadline: t, kindAtDeadline: kindResult}), name)
 }
+
+const sleepPrefix = "sleep "
 
 // waitCall is a call that waits for a signal or a deadline.
 type waitCall struct {
@@ -78,6 +78,21 @@ func (c *Context) await(w waitCall) *checkpoint {
 		}
 	}
 	a.setPending(w.name, state)
+	for ; ; isNew = false {
+		changed := a.nextChange()
+		if cp := c.checkWait(w, state, isNew); cp != nil {
+			c.yieldIfDue()
+			return c.store(a.stamp(cp, state.Since))
+		}
+		if !c.park(changed, state.Until) {
+			c.stop()
+		}
+	}
+}
+
+// checkWait returns the outcome of a wait, or nil if it has none yet.
+func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint {
+	a := c.activation
 	// Only a snapshot that was read at or after the deadline proves that no signal came in time.
 	var notBefore time.Time
 	isOver := !state.Until.IsZero() && !a.now().Before(state.Until)
@@ -87,35 +102,57 @@ func (c *Context) await(w waitCall) *checkpoint {
 		}
 	}
 	r := c.snapshot(notBefore)
-	cp := &checkpoint{name: w.name}
-	oldest, hasSignal := a.oldestUnread(r, w.signal)
-	var undecodable error
-	if hasSignal {
-		undecodable = w.checkPayload(oldest.Payload)
+	isLate := func(s signal) bool {
+		return !isNew && !state.Until.IsZero() && !s.At.Before(state.Until) && s.At.After(state.Since)
 	}
-	switch {
-	case hasSignal && undecodable == nil:
-		cp.kind, cp.data, cp.signal = kindSignal, oldest.Payload, oldest.Number
-	case r.Cancel && !c.sawCancel:
-		cp.kind = kindCancelled
+	switch s, hasSignal := a.nextSignal(r, w, isLate); {
 	case hasSignal:
-		c.stopIf(bugf("signal %q %v", w.signal, undecodable))
-	case isOver:
-		cp.kind = w.kindAtDeadline
-	default:
-		c.stop()
+		return &checkpoint{name: w.name, kind: kindSignal, data: s.Payload, signal: s.Number}
+	case c.mustCancel(r, w.name):
+		return &checkpoint{name: w.name, kind: kindCancelled}
+	case isOver, w.signal == "" && r.Cancel && !c.sawCancel: // a sleep that a deploy has added must not delay the compensation
+		return &checkpoint{name: w.name, kind: w.kindAtDeadline}
+	case r.Cancel && !c.sawCancel: // nobody may send the signal to a cancelled run, so make the wait visible
+		c.stopIf(bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; send the signal or remove the wait", w.signal))
 	}
-	c.yieldIfDue()
-	return c.store(a.stamp(cp, state.Since))
+	return nil
 }
 
-func (a *activation) oldestUnread(r *run, name string) (signal, bool) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
+// signalState is what an activation has learned about unread signals. It is guarded by activation.stateMu.
+type signalState struct {
+	decodeErrors  map[int64]string // by signal number
+	lastPassedFor map[string]int64 // by signal name: the last number that the pending wait has passed over
+}
+
+// maxDecodeErrorBytes keeps the errors of 1,000 signals from filling the run.
+const maxDecodeErrorBytes = 300
+
+// nextSignal returns the oldest unread signal that the wait can take.
+func (a *activation) nextSignal(r *run, w waitCall, isLate func(signal) bool) (signal, bool) {
 	for _, s := range r.Signals {
-		if s.Name == name && !a.consumedSignals[s.Number] {
+		if s.Name != w.signal || a.history.hasConsumed(s.Number) {
+			continue
+		}
+		if isLate(s) {
+			break
+		}
+		err := w.checkPayload(s.Payload)
+		if err == nil {
 			return s, true
 		}
+		a.rejectSignal(s, err)
 	}
+	a.locked(func() { a.lastPassedFor = withKey(a.lastPassedFor, w.signal, r.LastSignal) })
 	return signal{}, false
+}
+
+func (a *activation) rejectSignal(s signal, cause error) {
+	reason, isNew := shorten(storable(cause.Error()), maxDecodeErrorBytes), false
+	a.locked(func() {
+		isNew = s.Error == "" && a.decodeErrors[s.Number] == ""
+		a.decodeErrors = withKey(a.decodeErrors, s.Number, reason)
+	})
+	if isNew {
+		a.log.Warn("flow: a wait has passed over a signal that does not decode", "run", a.id.run, "signal", s.Name, "error", reason)
+	}
 }

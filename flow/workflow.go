@@ -64,7 +64,7 @@ func (e *Engine) define(caller, name string, def *definition) {
 
 // ContinueAsNew returns an error that makes a run start over with a new input and without checkpoints, when its
 // function returns that error and no other with it. Use it before a run has about 10,000 checkpoints, because
-// each replay reads them all. The run keeps its ID, its labels, its unread signals and a cancellation that no call has
+// each replay passes them all. The run keeps its ID, its labels, its unread signals and a cancellation that no call has
 // returned yet.
 func ContinueAsNew(in any) error { return &continueAsNewError{in} }
 
@@ -132,6 +132,7 @@ func (e *Engine) newRun(workflow, id string, input payload) *run {
 func (q *queue) create(ctx context.Context, r *run) (existing *run, err error) {
 	var ch mongostore.Changes
 	r.activate(&ch)
+	r.keepCleanMark(true)
 	for {
 		_, conflict := q.runs.Commit(ctx, r, ch)
 		if !errors.Is(conflict, mongostore.ErrExists) {

@@ -43,19 +43,20 @@ const statusRetrying = "RETRYING"
 // runPage is the page of an execution that is a run.
 type runPage struct {
 	*executionPage
-	Snapshot      runSnapshot
-	ParentIsHere  bool // the parent is in this queue, so the page can link to it
-	Blocked       *pendingCallRow
-	Calls         []pendingCallRow // the first pending calls, failing ones first
-	MoreCalls     int
-	Chart         stepChart
-	Input, Result payloadView
-	Signals       []unreadSignalRow // the oldest unread signals
-	UnreadSignals int
-	HidesValues   bool // the values of steps are encoded by a custom codec
-	CanResume     bool
-	SignalNames   []string // of the signals that the run waits for
-	SignalKey     string   // makes a form that is submitted twice send one signal
+	Snapshot        runSnapshot
+	ParentIsHere    bool // the parent is in this queue, so the page can link to it
+	Blocked         *pendingCallRow
+	Calls           []pendingCallRow // the first pending calls, failing ones first
+	MoreCalls       int
+	Chart           stepChart
+	Input, Result   payloadView
+	Signals         []unreadSignalRow // the oldest unread signals
+	UnreadSignals   int
+	RejectedSignals []flow.RejectedSignal // the latest
+	HidesValues     bool                  // the values of steps are encoded by a custom codec
+	CanResume       bool
+	SignalNames     []string // of the signals that the run waits for
+	SignalKey       string   // makes a form that is submitted twice send one signal
 }
 
 type pendingCallRow struct {
@@ -91,6 +92,7 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 		CanResume: hasFailedWork(execution.Inspection), SignalKey: rand.Text(),
 	}
 	data.setPendingCalls(r, d.Pending)
+	data.RejectedSignals = d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]
 	if data.Chart, err = m.newStepChart(r, execution, d); err != nil {
 		return page, err
 	}
@@ -150,10 +152,11 @@ type callName struct {
 
 func (p *executionPage) parseCallName(name string) (c callName) {
 	c.Type, c.Name, _ = strings.Cut(name, " ")
+	if retried, isRetry := map[string]string{"retry": "step", "retry-child": "child"}[c.Type]; isRetry {
+		count, name, _ := strings.Cut(c.Name, " ")
+		c.Type, c.Name, c.Note = retried, name, "resume "+count
+	}
 	switch c.Type {
-	case "retry":
-		count, step, _ := strings.Cut(c.Name, " ")
-		c.Type, c.Name, c.Note = "step", step, "resume "+count
 	case "signal":
 		if i := strings.LastIndexByte(c.Name, '#'); i >= 0 {
 			c.Name, c.Note = c.Name[:i], c.Name[i:]

@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
@@ -90,7 +91,7 @@ func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 
 // hasFailedWork reports whether Engine.Resume has anything to retry.
 func hasFailedWork(run *mongostore.Inspection) bool {
-	return len(run.Dead) > 0 || run.Summary.Status == statusRetrying || len(parseRunSnapshot(run.Data).FailedSteps) > 0
+	return len(run.Dead) > 0 || run.Summary.Status == statusRetrying || admin.EndedWithFailedCall(run.Data)
 }
 
 func isFinished(e *mongostore.Inspection) bool { return !e.Summary.FinishedAt.IsZero() }

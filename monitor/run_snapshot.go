@@ -14,10 +14,9 @@ type runSnapshot struct {
 		Name    string   `json:"name"`
 		Payload runValue `json:"payload"`
 	} `json:"signals"`
-	Calls       map[string]runCallState `json:"calls"`
-	Cancel      bool                    `json:"cancel"`
-	FailedSteps []string                `json:"failed_steps"` // the steps that Resume would retry
-	Parent      struct {
+	Calls  map[string]runCallState `json:"calls"`
+	Cancel bool                    `json:"cancel"`
+	Parent struct {
 		Queue string `json:"queue"`
 	} `json:"parent"`
 }

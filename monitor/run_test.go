@@ -18,6 +18,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/monitortest"
@@ -60,6 +61,30 @@ func TestRunPage(t *testing.T) {
 	body := monitortest.Get(t, pages, runURL("order-1042")).Body
 	require.Contains(t, body, `child</span> <a class="id" href="?id=fraud-1042&amp;page=execution">`)
 	require.NotContains(t, body, `method="post"`)
+}
+
+func TestRunPageShowsRejectedSignalsAndResumedChildren(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	child := flow.Register(runs.Engine, "child", func(c *flow.Context, _ any) (any, error) {
+		return nil, runs.Step(c, "pay", 0, nil, mongostore.Permanent(errors.New("declined")))
+	})
+	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) {
+		_, _ = flow.WaitForSignal[int](c, "<stars>", 0)
+		return flow.RunChild(c, child, "c", nil)
+	})
+	for _, stars := range []any{"4", 4} {
+		require.NoError(t, runs.Engine.Signal(t.Context(), "r", "<stars>", stars, ""))
+	}
+	runs.Drain(t)
+	require.NoError(t, runs.Engine.Resume(t.Context(), "r"))
+	runs.Drain(t)
+
+	text := visibleText(t, monitor.New(runs.Engine.Store(), monitor.Options{Actions: true}), runURL("r"))
+
+	for _, want := range []string{"<stars> still unread cannot be decoded into int", "child c resume 1 failed", "Retries the failed steps and children"} {
+		require.Contains(t, text, want)
+	}
 }
 
 func TestRunPagesKeepTextAsText(t *testing.T) {

@@ -22,8 +22,7 @@ const blockedCallName = "blocked"
 
 // runSnapshot holds the stored fields of a run that flow.Description lacks.
 type runSnapshot struct {
-	FailedSteps []string `json:"failed_steps"` // the steps that Resume would retry
-	Calls       map[string]struct {
+	Calls map[string]struct {
 		Signal  string `json:"signal"`
 		Pending bool   `json:"pending"`
 	} `json:"calls"`

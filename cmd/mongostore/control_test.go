@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 )
 
 func TestChangesOfRunsNeedConfirmation(t *testing.T) {
@@ -99,6 +100,38 @@ func TestResume(t *testing.T) {
 		s.drain(t)
 		require.Equal(t, "signal approval#1", s.describe(t, id).Summary.ActivePath, id)
 	}
+}
+
+func TestResumeRetriesAFailedChild(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	batch := flow.Register(s.engine, "batch", func(c *flow.Context, _ int) (any, error) { return flow.RunChild(c, s.order, "child", "fail") })
+	_, err := batch.Start(t.Context(), "parent", 0)
+	require.NoError(t, err)
+	s.drain(t)
+	s.requireRun(t, "show -flow child", exitOK, "if the parent ended with that error")
+
+	s.requireRun(t, "resume -yes child", exitOK, "resume: 1 of 1 run\n")
+	s.drain(t)
+	s.isFixed.Store(true)
+	s.requireRun(t, "resume -yes parent", exitOK, "resume: 1 of 1 run\n")
+	s.drain(t)
+
+	require.Equal(t, "retry-child 2 child", s.describe(t, "parent").Summary.ActivePath)
+	require.Equal(t, "signal approval#1", s.describe(t, "child").Summary.ActivePath)
+}
+
+func TestShowListsSignalsThatDoNotDecode(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	survey := flow.Register(s.engine, "survey", func(c *flow.Context, _ int) (int, error) { return flow.WaitForSignal[int](c, "stars", 0) })
+	_, err := survey.Start(t.Context(), "r", 0)
+	require.NoError(t, err)
+	s.requireRun(t, "signal r stars true -yes", exitOK)
+	s.drain(t)
+
+	s.requireRun(t, "show -flow r", exitOK, "stars  unread\n    cannot be decoded into int")
+	s.requireRun(t, "show -flow -json r", exitOK, `"rejected_signals"`, `"dropped"`)
 }
 
 func TestDamagedRunIsReported(t *testing.T) {

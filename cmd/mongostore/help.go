@@ -75,7 +75,7 @@ var subcommandHelpDetails = map[string]string{
     mongostore completion fish | source
 `,
 	"signal": `  JSON is the payload, by default null. Put -- before a negative number.
-  A payload that does not fit the workflow's type blocks the run.
+  A wait passes over a payload that does not fit its type; see show.
   Example: mongostore signal order-42 approval '{"approved":true}' -yes
 `,
 	"watch": `
@@ -102,7 +102,7 @@ var subcommandHelpDetails = map[string]string{
 `,
 	"pause": executionOrEntryHelp + "  Commits still succeed, and a running handler finishes.\n",
 	"resume": `  With -flow, it also retries a run that is failing, blocked or dead-lettered,
-  or that ended with a failed step. IDs that only runs have imply -flow.
+  or ended with a failed step or child. IDs that only runs have imply -flow.
 `,
 	"repair": "  With -all, it reads every execution, and is safe while the application runs.\n",
 	"delete": "  Children are not deleted. A workflow run must have finished.\n",

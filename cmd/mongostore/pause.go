@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -107,10 +108,10 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	switch {
 	case s.Err != nil:
 		return nil, s.Err
-	case len(in.Dead) > 0 || s.Status == statusRetrying || len(parseRunSnapshot(in.Data).FailedSteps) > 0:
+	case len(in.Dead) > 0 || s.Status == statusRetrying || admin.EndedWithFailedCall(in.Data):
 		return x.resumeRun(s.ID), nil
 	case s.Status == statusFailed:
-		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")
+		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step or child can be resumed")
 	case !s.FinishedAt.IsZero():
 		return nil, cannotChange(name+" has finished as "+s.Status, "")
 	}

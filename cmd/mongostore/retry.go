@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -105,7 +106,7 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 		return nil, cannotChange(a.nameItem(id)+" has dead letters, which are not retried", "use "+a.suggestForDeadLetters("requeue", id))
 	case x.engine != nil && in.Summary.Status == statusRetrying:
 		return x.resumeRun(id), nil
-	case x.engine != nil && len(parseRunSnapshot(in.Data).FailedSteps) > 0:
+	case x.engine != nil && admin.EndedWithFailedCall(in.Data):
 		return nil, cannotChange(a.nameItem(id)+" has finished as FAILED", "to reopen it, use "+a.suggest("resume", id))
 	}
 	return nil, a.notBackingOff(id)

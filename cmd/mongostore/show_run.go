@@ -7,13 +7,22 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // runDetails is what the show subcommand adds for a workflow run. Scripts depend on the JSON field names.
 type runDetails struct {
-	Checkpoints   []checkpointRow `json:"checkpoints"`
-	PendingCalls  []pendingCall   `json:"pending_calls"`
-	UnreadSignals int             `json:"unread_signals"`
+	Checkpoints     []checkpointRow  `json:"checkpoints"`
+	PendingCalls    []pendingCall    `json:"pending_calls"`
+	UnreadSignals   int              `json:"unread_signals"`
+	RejectedSignals []rejectedSignal `json:"rejected_signals,omitempty"`
+}
+
+type rejectedSignal struct {
+	Name    string    `json:"name"`
+	Error   string    `json:"error"`
+	At      time.Time `json:"at,omitzero"`
+	Dropped bool      `json:"dropped"`
 }
 
 type checkpointRow struct {
@@ -49,6 +58,9 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	for _, call := range run.Pending {
 		d.PendingCalls = append(d.PendingCalls, pendingCall(call))
 	}
+	for _, signal := range run.RejectedSignals {
+		d.RejectedSignals = append(d.RejectedSignals, rejectedSignal(signal))
+	}
 	d.Why = d.runWaitReason(a)
 	return nil
 }
@@ -58,7 +70,9 @@ func (d executionDetails) runWaitReason(a *app) string {
 	switch now := a.now(); {
 	case len(d.Dead) > 0:
 		return "dead-lettered; fix the cause, then resume the run"
-	case len(parseRunSnapshot(d.State).FailedSteps) > 0:
+	case admin.EndedWithFailedCall(d.State) && d.Parent != "":
+		return "a step failed; if the parent ended with that error, fix the cause, then use `mongostore " + a.withQueue("resume") + "`"
+	case admin.EndedWithFailedCall(d.State):
 		return "a step failed; fix the cause, then use `mongostore " + a.withQueue("resume") + "`"
 	case !d.RunningSince.IsZero():
 		return "a step is still running after " + formatDuration(now.Sub(d.RunningSince)) + " and may be hung"
@@ -72,19 +86,21 @@ func (d executionDetails) runWaitReason(a *app) string {
 		return "blocked by a bug until a deploy fixes it"
 	case d.Status == statusRetrying:
 		return "a step is failing and will be retried"
+	case d.Status == statusWaiting && len(d.RejectedSignals) > 0:
+		return "waiting for " + d.ActivePath + "; a signal does not decode"
 	case d.Status == statusWaiting:
 		return "waiting for " + d.ActivePath
 	}
 	return d.Why
 }
 
-// print writes the latest checkpoints, and then the pending calls.
+// print writes the latest checkpoints, the pending calls and the signals.
 func (d *runDetails) print(a *app) {
-	const maxCheckpoints = 20
+	const maxRows = 20
 	if len(d.Checkpoints) > 0 {
 		a.printf("\ncheckpoints, oldest first\n")
 	}
-	omitted := max(len(d.Checkpoints)-maxCheckpoints, 0)
+	omitted := max(len(d.Checkpoints)-maxRows, 0)
 	if omitted > 0 {
 		a.printf("... %d earlier; use -json to show all\n", omitted)
 	}
@@ -103,6 +119,16 @@ func (d *runDetails) print(a *app) {
 	}
 	if d.UnreadSignals > 0 {
 		a.printf("\n%s\n", pluralize(d.UnreadSignals, "unread signal", "unread signals"))
+	}
+	if len(d.RejectedSignals) > 0 {
+		a.printf("\nlatest signals that do not decode\n")
+	}
+	for _, signal := range d.RejectedSignals[max(len(d.RejectedSignals)-maxRows, 0):] {
+		state := "unread"
+		if signal.Dropped {
+			state = "dropped"
+		}
+		a.printCall(signal.Name+"  "+state, signal.Error)
 	}
 }
 

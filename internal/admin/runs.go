@@ -11,6 +11,21 @@ import (
 
 var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
 
+// EndedWithFailedCall reports whether a run is FAILED with the error of a step or child that flow.Engine.Resume can
+// retry. Resume also checks the run's relatives.
+func EndedWithFailedCall(snapshot []byte) bool {
+	var s struct {
+		Status, Outcome string
+		FailedSteps     []string `json:"failed_steps"`
+		Failure         struct {
+			Calls   []json.RawMessage
+			Outcome string
+		}
+	}
+	_ = json.Unmarshal(snapshot, &s) // Resume reports a damaged snapshot
+	return len(s.FailedSteps) > 0 || s.Status == "FAILED" && len(s.Failure.Calls) > 0 && s.Failure.Outcome == s.Outcome
+}
+
 // RunThatNeedsEntriesOf returns the ID of the workflow run that would wait forever if the entries of run were
 // discarded, or "" if there is none. Only its own entry wakes an unfinished run, and the entry of a finished
 // child gives the parent its result. e must be the store of a queue. isParent tells the two cases apart.

@@ -161,7 +161,12 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	none := compare(rest, "$eq", bson.A{})
 	set := append(k.fieldsToRequeueDeadLetter(filterExpr("$dead", matches)), e("dead", cond(none, removeField, rest)), e("dead_at", cond(none, removeField, "$dead_at")), resetAttemptCount(k.entryIDSpellingExprs()[0]))
 	conditions = bson.D{e("dead", op("$elemMatch", match)), e("$expr", isUnsetOrType("$"+k.Kind.Field(), fieldType))}
-	return conditions, append(bson.A{r.stageToStoreNextEntryIDInLease(), op("$set", set), stageToResetSavedEntryAttempts(k)}, r.updateBackoffAndDueAtStages(now)...)
+	stages = bson.A{r.stageToStoreNextEntryIDInLease(), op("$set", set), stageToResetSavedEntryAttempts(k)}
+	if r.CountsEveryAttempt && k.Kind == Outbox {
+		attempted := mergeObjects(subdocumentIfPresentExpr("$lease"), op("attempts", 1))
+		stages = append(stages, setLeaseStage(attempted), op("$unset", attemptHistoryFields))
+	}
+	return conditions, append(stages, r.updateBackoffAndDueAtStages(now)...)
 }
 
 func resetAttemptCount(entryName any) bson.E {

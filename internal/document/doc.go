@@ -39,6 +39,9 @@ type Rules struct {
 	FinalStatuses map[string]bool // statuses that mark an execution as finished
 	ProcessedMax  int             // number of processed event IDs to keep; negative keeps all
 	TraceMax      int             // number of trace steps to keep; negative keeps all
+	// CountsEveryAttempt makes attempt 1 of an entry prove that no handler was called for it before. The count then
+	// includes an attempt under the lease of an earlier entry, and is not zero after Requeue.
+	CountsEveryAttempt bool
 
 	timersBackOffApartFromEvents bool // a failed event and a failed timer each have their own retry delay; see lease_split.go
 }

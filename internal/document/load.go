@@ -125,3 +125,14 @@ func MayHaveSeqs(doc bson.Raw, kind Kind) bool {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	return version > 0 && (rawbson.IsMissing(doc.Lookup("seq_hi")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "seq_hi", kind.Name())))
 }
+
+// ChangeFields projects the pause, the lease token, and what Describes needs for a state at the given version.
+func ChangeFields(version int64) bson.D {
+	return bson.D{e("version", 1), e("commits."+SlotKey(version), 1), e("paused_at", 1), e("lease.token", 1)}
+}
+
+// Describes reports whether doc has had no commit since k was read. The commit ID tells a recreated execution apart.
+func (k KnownState) Describes(doc bson.Raw) bool {
+	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
+	return version == k.Version && SlotOf(doc, version) == k.CommitID
+}

@@ -52,8 +52,12 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 		}
 	}
 	dst = c.appendRuns(dst, "seq_hi.")
-	if c.Acks.Token != "" && !c.Acks.Unrecorded { // the commit acks the entry being delivered, so reset the attempt count
-		dst = bsoncore.AppendStringElement(dst, "lease.head", idMatchingNoEntry)
+	if c.restartsAttemptCount() {
+		if r.CountsEveryAttempt { // the holder may go on to the next entry without another write
+			dst = rawbson.AppendInt(dst, "lease.attempts", 1)
+		} else {
+			dst = bsoncore.AppendStringElement(dst, "lease.head", idMatchingNoEntry)
+		}
 		for _, name := range leasedTimerNames(c.Acks.Keys) {
 			dst = bsoncore.AppendBooleanElement(dst, ackedTimersField+"."+name, true)
 		}
@@ -224,8 +228,19 @@ func (r *Rules) appendUnsetFields(dst []byte, c *Commit) []byte {
 	if c.DropsTraceTimes {
 		dst = bsoncore.AppendStringElement(dst, traceTimesField, "")
 	}
+	if r.CountsEveryAttempt && c.restartsAttemptCount() {
+		for _, field := range attemptHistoryFields {
+			dst = bsoncore.AppendStringElement(dst, field, "")
+		}
+	}
 	return c.appendUnsetLabels(dst)
 }
+
+// restartsAttemptCount reports whether the commit acks the entry being delivered, or records progress on it.
+func (c *Commit) restartsAttemptCount() bool { return c.Acks.Token != "" && !c.Acks.Unrecorded }
+
+// attemptHistoryFields tie a lease to an entry, and describe the earlier attempts of that entry.
+var attemptHistoryFields = []string{"lease.head", "lease.deaths", "lease.excused", "lease.since", "lease.stuck", "lease.cause"}
 
 func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 	for _, t := range c.Timers {

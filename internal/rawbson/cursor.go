@@ -26,6 +26,24 @@ func ReadAll(ctx context.Context, cur *mongo.Cursor) ([]bson.Raw, error) {
 	return docs, cur.Err()
 }
 
+// ReadAllWithTimeouts is like ReadAll, but gives each getMore command its own timeout.
+func ReadAllWithTimeouts(ctx context.Context, cur *mongo.Cursor, withTimeout func(context.Context) (context.Context, context.CancelFunc)) ([]bson.Raw, error) {
+	defer closeCursor(ctx, cur)
+	docs := make([]bson.Raw, 0, cur.RemainingBatchLength())
+	next := func() bool {
+		if cur.RemainingBatchLength() > 0 || cur.ID() == 0 { // no command is needed
+			return cur.Next(ctx)
+		}
+		ctx, cancel := withTimeout(ctx)
+		defer cancel()
+		return cur.Next(ctx)
+	}
+	for next() {
+		docs = append(docs, slices.Clone(cur.Current))
+	}
+	return docs, cur.Err()
+}
+
 // FirstBatch returns the first non-empty batch of a cursor, and closes the cursor. truncated is true if the
 // server may have had more documents.
 func FirstBatch(ctx context.Context, cur *mongo.Cursor) (docs []bson.Raw, truncated bool, err error) {

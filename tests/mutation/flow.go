@@ -9,8 +9,8 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a suspension is returned as an error", File: "flow/wait.go",
-		Old: "default:\n\t\tc.stop()",
-		New: "default:\n\t\treturn &checkpoint{kind: kindError, message: \"suspended\"}",
+		Old: "if !c.park(changed, state.Until) {\n\t\t\tc.stop()",
+		New: `if _ = changed; true { return &checkpoint{kind: kindError, message: "suspended"}`,
 	},
 	{
 		Rule: "flow: a database error is returned to the function", File: "flow/context.go",
@@ -19,7 +19,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/transaction.go",
-		Old: "_, insertErr = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))",
+		Old: "_, err = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))",
 		New: "_ = ctx",
 	},
 	{
@@ -29,7 +29,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a step that a crashed process may have begun is cancelled", File: "flow/context.go",
-		Old: "c.mayCancelStep = false",
+		Old: "c.mayCancelStep = a.beganClean",
 		New: "c.mayCancelStep = true",
 	},
 	{
@@ -56,5 +56,57 @@ var flowEdits = []Edit{
 		Rule: "flow: the loser of a duplicate insert keeps its own result", File: "flow/checkpoint_store.go",
 		Old: "return parseCheckpoint(g, stored)",
 		New: "return cp, nil",
+	},
+
+	// Each of these reverts the fix of a fault that an earlier release had.
+	{
+		Rule: "flow: Transaction does not check its run", File: "flow/transaction.go",
+		Old: "if err == nil && state.HasChanged {",
+		New: "if false && state.HasChanged {",
+	},
+	{
+		Rule: "flow: an activation does not recheck its run after reading the checkpoints", File: "flow/activation.go",
+		Old: "; !isNew {",
+		New: "; false && !isNew {",
+	},
+	{
+		Rule: "flow: a cancelled run executes its first step", File: "flow/activation.go",
+		Old: "mayCancelStep: a.beganClean || ",
+		New: "mayCancelStep: ",
+	},
+	{
+		Rule: "flow: a call that a deploy has added is cancelled before a stored result", File: "flow/cancel.go",
+		Old: " && !c.precedesCheckpoint(name)",
+		New: "",
+	},
+	{
+		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child_notify.go",
+		Old: " || len(r.failedCalls()) > 0",
+		New: "",
+	},
+	{
+		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child.go",
+		Old: "if a.initial.wasResumed() {",
+		New: "if false {",
+	},
+	{
+		Rule: "flow: Resume refuses a parent whose child has failed", File: "flow/resume.go",
+		Old: "r.Failure = failureRecord{calls, r.Outcome}",
+		New: "",
+	},
+	{
+		Rule: "flow: a shutdown discards a permanent error", File: "flow/attempt.go",
+		Old: " && mayStemFromShutdown(err):",
+		New: ":",
+	},
+	{
+		Rule: "flow: a signal that does not decode blocks its run", File: "flow/wait.go",
+		Old: "err := w.checkPayload(s.Payload)",
+		New: "var err error",
+	},
+	{
+		Rule: "flow: a late signal wins", File: "flow/wait.go",
+		Old: "if isLate(s) {",
+		New: "if false {",
 	},
 }

@@ -9,6 +9,7 @@ import (
 // FlowSupport is the part of a mongostore.Store that only package flow uses. The methods are documented on
 // their implementations, in queues.go of package mongostore.
 type FlowSupport[Store, Config any] interface {
+	RunLeases
 	Queue(name string) (*Store, error)
 	Origin() (*Store, string)
 	Config() Config

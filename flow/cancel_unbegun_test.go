@@ -1,0 +1,188 @@
+package flow_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+func TestRunsCancelledBeforeAnyEngineStartsHaveNoEffect(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		var effects effectLog
+		e := f.engine(flow.Options{})
+		w := registerProcedure(e, "mail", func(c *flow.Context) error {
+			return flow.Do(c, "send", effects.step(c.RunID()), flow.StepOptions{IgnoreCancel: c.RunID() == "0"})
+		})
+		runs := mongotest.Scale(50, 5)
+		for i := range runs {
+			start(f, w, fmt.Sprint(i), 0)
+			require.NoError(t, e.Cancel(t.Context(), fmt.Sprint(i)))
+		}
+		f.drain(e)
+
+		require.Equal(t, []string{"0"}, effects.all())
+		for i := 1; i < runs; i++ {
+			f.requireStatus(e, fmt.Sprint(i), "CANCELLED")
+		}
+	})
+}
+
+func TestCancelReachesAStepThatNoEngineCanHaveBegun(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		stopping, shutDown := context.WithCancel(f.ctx())
+		defer shutDown()
+		deploy := func() (*flow.Engine, *flow.Workflow[int, int]) {
+			e := f.engine(flow.Options{})
+			child := registerProcedure(e, "child", func(c *flow.Context) error { return steps.do(c, "child") })
+			return e, registerProcedure(e, "w", func(c *flow.Context) error {
+				send := func(c *flow.Context) error { return steps.do(c, "send") }
+				switch c.RunID() {
+				case "shutdown":
+					_ = steps.do(c, "prepare", shutDown)
+				case "branches":
+					return flow.Parallel(c, send, func(c *flow.Context) error { _, err := flow.RunChild(c, child, "c", 0); return err })
+				}
+				return send(c)
+			})
+		}
+		old, w := deploy()
+		start(f, w, "shutdown", 0)
+		require.NoError(t, old.Run(stopping))
+		for _, id := range []string{"unknown workflow", "branches"} {
+			start(f, w, id, 0)
+		}
+		f.drain(f.engine(flow.Options{}))
+		start(f, w, "signalled", 0)
+		require.NoError(t, old.Signal(t.Context(), "signalled", "note", nil, ""))
+
+		ids := []string{"shutdown", "unknown workflow", "branches", "signalled"}
+		for _, id := range ids {
+			require.NoError(t, old.Cancel(t.Context(), id))
+		}
+		e, _ := deploy()
+		f.drain(e)
+
+		require.Equal(t, []string{"prepare"}, steps.all())
+		for _, id := range ids {
+			f.requireStatus(e, id, "CANCELLED")
+		}
+	})
+}
+
+// In each case the attempt count of an ordinary execution would start at 1 again.
+func TestCancelDoesNotHideAStepThatAnEngineHasBegun(t *testing.T) {
+	loseEngine := map[string]func(f *fixture, operator *flow.Engine){
+		"crash":     func(f *fixture, _ *flow.Engine) { f.clock.Advance(2 * time.Hour) },
+		"interrupt": func(f *fixture, operator *flow.Engine) { interrupt(f, operator, "r") },
+		"bad deploy after a crash": func(f *fixture, operator *flow.Engine) {
+			f.clock.Advance(2 * time.Hour)
+			f.drain(operator)
+		},
+		"bury and requeue": func(f *fixture, operator *flow.Engine) {
+			f.clock.Advance(2 * time.Hour)
+			stored, err := operator.Store().Inspect(f.ctx(), "r")
+			require.NoError(f.t, err)
+			require.NoError(f.t, operator.Store().Bury(f.ctx(), stored.Outbox[0], errors.New("crashes")))
+			_, err = operator.Store().Requeue(f.ctx(), stored.Outbox[0])
+			require.NoError(f.t, err)
+		},
+	}
+	for name, lose := range loseEngine {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				var steps stepJournal
+				hang, isHanging, _ := newGate(f)
+				order := func(c *flow.Context) error {
+					if err := errors.Join(flow.Sleep(c, "cool off", time.Minute), steps.do(c, "charge", hang)); err != nil {
+						return err
+					}
+					return errors.Join(awaitBareSignal(c, "shipped"), steps.do(c, "refund"))
+				}
+				lost := f.engine(flow.Options{LeaseFor: time.Hour, Workers: 1, PollEvery: 10 * time.Millisecond, StopTimeout: time.Millisecond})
+				start(f, registerProcedure(lost, "w", order), "r", 0)
+				f.drain(lost)
+				f.clock.Advance(time.Minute)
+				f.run(lost) // it executes the run under the lease of its timer
+				f.awaitClosed(isHanging)
+
+				lose(f, f.engine(flow.Options{}))
+				e := f.engine(flow.Options{})
+				registerProcedure(e, "w", order)
+				require.NoError(t, e.Cancel(f.ctx(), "r"))
+				f.clock.RunUntilIdle(t, e)
+
+				require.Equal(t, []string{"charge", "charge", "refund"}, steps.all())
+			})
+		})
+	}
+}
+
+func TestCancelDoesNotHideAStepThatAShutdownCutOff(t *testing.T) {
+	for _, cutsCommit := range []bool{false, true} {
+		t.Run(fmt.Sprint("commit fails: ", cutsCommit), func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				old, proxy := engineBehindProxy(f, flow.Options{StopTimeout: time.Millisecond})
+				stopping, shutDown := context.WithCancel(f.ctx())
+				defer shutDown()
+				start(f, registerFunc(old, funcOfOneStep(func(ctx context.Context) error {
+					proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+						if cutsCommit && strings.Contains(string(m.Request), `"generation"`) {
+							return mongotest.Cut
+						}
+						return mongotest.Pass
+					})
+					shutDown()
+					<-ctx.Done()
+					return ctx.Err()
+				})), "run", 0)
+				require.NoError(t, old.Run(stopping))
+
+				e := deployFunc(f, funcOfOneStep(failTimes(0)))
+				require.NoError(t, e.Cancel(f.ctx(), "run"))
+				f.clock.RunUntilIdle(t, e)
+
+				requireOnlyCheckpoint(f, e, "result", 1)
+			})
+		})
+	}
+}
+
+func TestCancelledRunStoresItsErrorOnce(t *testing.T) {
+	onEachServer(t, func(t *testing.T, f *fixture) {
+		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
+			err := flow.ForEach(c, make([]int, 21), 21, func(c *flow.Context, i, _ int) error {
+				if i == 20 {
+					return mongostore.Permanent(errors.New("out of stock"))
+				}
+				return flow.Sleep(c, fmt.Sprint(i), time.Hour)
+			})
+			return 0, fmt.Errorf("import: %w", err)
+		})
+		f.drain(e)
+		require.NoError(t, e.Cancel(t.Context(), "run"))
+		f.drain(e)
+
+		require.Equal(t, "import: flow: cancelled\nout of stock", f.describe(e, "run").Summary.Outcome)
+	})
+}
+
+func TestCancelDoesNotHideAStepThatAnEarlierReleaseMayHaveBegun(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e, _ := startFunc(f, funcOfOneStep(failTimes(0)))
+		patchSnapshot(f, e, "run", func(fields map[string]any) { delete(fields, "clean_version") })
+		require.NoError(t, e.Cancel(f.ctx(), "run"))
+		f.drain(e)
+
+		requireOnlyCheckpoint(f, e, "result", 1)
+	})
+}

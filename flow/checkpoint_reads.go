@@ -1,0 +1,226 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// read returns the checkpoints of a generation, oldest first.
+func (s *checkpointStore) read(ctx context.Context, g generationID) ([]*checkpoint, error) {
+	docs, err := s.reads.Do(ctx, g)
+	all, err := parseCheckpoints(g, docs, err)
+	slices.SortStableFunc(all, func(a, b *checkpoint) int { return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.seq, b.seq)) })
+	return all, err
+}
+
+// parseCheckpoints converts the result of a query.
+func parseCheckpoints(g generationID, docs []bson.Raw, err error) ([]*checkpoint, error) {
+	if err != nil {
+		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.run, err)
+	}
+	all := make([]*checkpoint, len(docs))
+	for i, doc := range docs {
+		if all[i], err = parseCheckpoint(g, doc); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// readHistory returns all checkpoints of a generation. It transfers only those that cached lacks, unless cached is nil
+// or disagrees with the server.
+func (s *checkpointStore) readHistory(ctx context.Context, g generationID, cached *history) (h *history, err error) {
+	var missing []*checkpoint
+	var agrees bool
+	if cached != nil {
+		missing, agrees, err = s.readBeyond(ctx, g, cached.summary())
+	}
+	if h = cached; !agrees && err == nil {
+		h = &history{id: g}
+		missing, err = s.read(ctx, g)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return h, s.addWhenDurable(ctx, h, missing)
+}
+
+// readBeyond returns the checkpoints that a summary does not cover, and whether the others agree with it. They may
+// not, because a former lease holder can insert a checkpoint with any seq.
+func (s *checkpointStore) readBeyond(ctx context.Context, g generationID, known historySummary) (beyond []*checkpoint, agrees bool, err error) {
+	op := rawbson.Op
+	gaps := slices.AppendSeq([]int{}, maps.Keys(known.gaps))
+	isBeyond := op("$or", bson.A{op("$gt", bson.A{"$seq", known.lastSeq}), op("$gte", bson.A{op("$indexOfArray", bson.A{gaps, "$seq"}), 0})})
+	group := bson.D{
+		{Key: "_id", Value: op("$cond", bson.A{isBeyond, "$$ROOT", nil})},
+		{Key: "count", Value: op("$sum", 1)}, {Key: "at", Value: op("$sum", op("$toLong", "$at"))},
+	}
+	groups, err := s.query(ctx, func(ctx context.Context, coll *mongo.Collection) (*mongo.Cursor, error) {
+		opts := options.Aggregate().SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize)
+		return coll.Aggregate(ctx, bson.A{op("$match", g.filter()), op("$group", group)}, opts)
+	})
+	var docs []bson.Raw
+	var count, sumOfAt int64
+	for _, group := range groups {
+		if doc, ok := group.Lookup("_id").DocumentOK(); ok {
+			docs = append(docs, doc)
+			continue
+		}
+		count, _ = rawbson.WholeNumber(group.Lookup("count"))
+		sumOfAt, _ = rawbson.WholeNumber(group.Lookup("at"))
+	}
+	beyond, err = parseCheckpoints(g, docs, err)
+	return beyond, count == known.count && sumOfAt == known.sumOfAt, err
+}
+
+const maxNamesPerQuery = 1000
+
+// readNamed adds those of the named checkpoints that exist to h, and reports whether there were any.
+func (s *checkpointStore) readNamed(ctx context.Context, h *history, names []string) (foundAny bool, err error) {
+	for names := range slices.Chunk(names, maxNamesPerQuery) {
+		keys := make(bson.A, len(names))
+		for i, name := range names {
+			keys[i] = h.id.key(name)
+		}
+		docs, err := s.findAll(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$in", keys)}, {Key: "_id.run", Value: h.id.run}}, nil)
+		found, err := parseCheckpoints(h.id, docs, err)
+		if err == nil {
+			err = s.addWhenDurable(ctx, h, found)
+		}
+		if err != nil {
+			return foundAny, err
+		}
+		foundAny = foundAny || len(found) > 0
+	}
+	return foundAny, nil
+}
+
+// readConsumedSignals returns the numbers, from first on, of the signals that waits have taken.
+func (s *checkpointStore) readConsumedSignals(ctx context.Context, g generationID, first int64) (map[int64]bool, error) {
+	waits := bson.D{{Key: "$gte", Value: g.key("signal ")}, {Key: "$lt", Value: g.key("signal!")}}
+	filter := bson.D{{Key: "_id", Value: waits}, {Key: "_id.run", Value: g.run}, {Key: "signal", Value: rawbson.Op("$gte", first)}}
+	docs, err := s.findAll(ctx, filter, rawbson.Op("signal", 1))
+	if err != nil {
+		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.run, err)
+	}
+	consumed := map[int64]bool{}
+	for _, doc := range docs {
+		number, _ := rawbson.WholeNumber(doc.Lookup("signal"))
+		consumed[number] = true
+	}
+	return consumed, nil
+}
+
+// addWhenDurable adds checkpoints that a query has returned to h. A standalone server shows another process's insert
+// before journaling it, and a replay must not act on a result that a server crash can still lose.
+func (s *checkpointStore) addWhenDurable(ctx context.Context, h *history, read []*checkpoint) error {
+	if len(read) == 0 {
+		return nil
+	}
+	if err := s.awaitJournaled(ctx, h.id, read[len(read)-1].name); err != nil {
+		return err
+	}
+	for _, cp := range read {
+		h.add(cp)
+	}
+	return nil
+}
+
+func (s *checkpointStore) awaitJournaled(ctx context.Context, g generationID, name string) error {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	if needed, err := s.coll.MayReadUnjournaled(ctx); !needed {
+		return err
+	}
+	res, err := s.coll.UpdateOne(ctx, g.filterByName(name), noChange)
+	if err == nil && res.MatchedCount == 0 {
+		err = fmt.Errorf("flow: a checkpoint of run %q has disappeared", g.run)
+	}
+	return err
+}
+
+// openFunc sends the first command of a query.
+type openFunc func(context.Context, *mongo.Collection) (*mongo.Cursor, error)
+
+// open reads as Store.Load does. Behind a router, a weaker read could miss a checkpoint on a shard that has just
+// failed over, and a parent would wait forever for a child that has already notified it.
+func (s *checkpointStore) open(ctx context.Context, send openFunc) (*mongo.Cursor, error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	routing, err := s.coll.Routing(ctx)
+	if err != nil {
+		return nil, err
+	}
+	coll := s.coll.Collection
+	if s.usesMajority {
+		coll = routing.WholeTransactionReader(coll)
+	}
+	return send(ctx, coll)
+}
+
+// query applies Config.OpTimeout to each command, because a history may take any number of them.
+func (s *checkpointStore) query(ctx context.Context, send openFunc) ([]bson.Raw, error) {
+	cursor, err := s.open(ctx, send)
+	if err != nil {
+		return nil, err
+	}
+	return rawbson.ReadAllWithTimeouts(ctx, cursor, s.withOpTimeout)
+}
+
+// findAll reads whole documents if projection is nil.
+func (s *checkpointStore) findAll(ctx context.Context, filter, projection bson.D) ([]bson.Raw, error) {
+	return s.query(ctx, findByID(filter, projection))
+}
+
+func findByID(filter, projection bson.D) openFunc {
+	opts := options.Find().SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize)
+	if projection != nil {
+		opts.SetProjection(projection)
+	}
+	return func(ctx context.Context, coll *mongo.Collection) (*mongo.Cursor, error) {
+		return coll.Find(ctx, filter, opts)
+	}
+}
+
+// checkpointReader implements batch.Sender for reads of whole generations.
+type checkpointReader struct{ store *checkpointStore }
+
+func (r checkpointReader) SendOne(ctx context.Context, g generationID) ([]bson.Raw, error) {
+	return r.store.findAll(ctx, g.filter(), nil)
+}
+
+// SendBatch reads only the server's first reply. If that is incomplete, or after an error, each request goes alone.
+func (r checkpointReader) SendBatch(ctx context.Context, requests []generationID, _ time.Duration) []batch.Result[[]bson.Raw] {
+	filters := make(bson.A, len(requests))
+	for i, g := range requests {
+		filters[i] = g.filter()
+	}
+	var docs []bson.Raw
+	var truncated bool
+	cursor, err := r.store.open(ctx, findByID(rawbson.Op("$or", filters), nil))
+	if err == nil {
+		docs, truncated, err = rawbson.FirstBatch(ctx, cursor)
+	}
+	byGeneration := map[generationID][]bson.Raw{}
+	for _, doc := range docs {
+		g, _ := generationOf(doc)
+		byGeneration[g] = append(byGeneration[g], doc)
+	}
+	results := make([]batch.Result[[]bson.Raw], len(requests))
+	for i, g := range requests {
+		results[i] = batch.Result[[]bson.Raw]{Value: byGeneration[g], SendAlone: err != nil || truncated}
+	}
+	return results
+}

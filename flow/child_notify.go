@@ -1,0 +1,62 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/execstore/mongostore"
+)
+
+func (r *run) parentGeneration() generationID { return generationID{r.Parent.Generation, r.ParentID} }
+
+// notifyParent handles the notify event of a finished child. It inserts the parent's checkpoint, and then commits
+// the parent, which wakes it or tells its current activation.
+func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry) error {
+	var child, parent run
+	if err := e.runs.Load(ctx, event.ExecutionID, &child); err != nil {
+		return err
+	}
+	if !isFinished(child.Status) { // Resume has reopened it
+		return e.dropEvent(ctx, &child, event)
+	}
+	q, err := e.queueNamed(child.Parent.Queue)
+	if err != nil {
+		return err
+	}
+	if err = q.runs.Load(ctx, child.ParentID, &parent); err == nil && parent.mayNeedResultOf(&child) {
+		err = q.deliverResult(ctx, &child, e.now())
+	}
+	if errors.Is(err, mongostore.ErrNotFound) {
+		return nil
+	}
+	return unlessUnchanged(err)
+}
+
+// mayNeedResultOf includes a parent that Resume can reopen.
+func (r *run) mayNeedResultOf(child *run) bool {
+	return r.Generation == child.Parent.Generation && (!isFinished(r.Status) || len(r.failedCalls()) > 0)
+}
+
+func (q *queue) deliverResult(ctx context.Context, child *run, now time.Time) error {
+	cp := child.resultForParent(childCheckpointName(child.ID, child.Parent.Resumes), now)
+	if _, err := q.checkpoints.insert(ctx, child.parentGeneration(), cp); err != nil {
+		return err
+	}
+	return q.update(ctx, child.ParentID, "", func(parent *run, ch *mongostore.Changes) error {
+		if !parent.isAt(child.Parent.Generation) {
+			return errUnchanged
+		}
+		parent.interrupt(ch)
+		return nil
+	})
+}
+
+// resultForParent returns the outcome of a finished child as a checkpoint.
+func (r *run) resultForParent(name string, now time.Time) *checkpoint {
+	cp := &checkpoint{name: name, kind: kindResult, data: r.Result.unpacked(), attempts: 1, at: now, seq: r.Parent.Seq, duration: max(now.Sub(r.Parent.StartedAt), 0)}
+	if r.Status != statusDone {
+		cp.kind, cp.message = kindError, r.Outcome
+	}
+	return cp
+}

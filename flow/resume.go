@@ -1,0 +1,227 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/execstore/mongostore"
+)
+
+// failedCall is a step or a child that has failed for good.
+type failedCall struct {
+	Step  string `json:"step,omitempty"`
+	Child string `json:"child,omitempty"`
+	Queue string `json:"queue,omitempty"` // of the child
+}
+
+// failureRecord lists the calls that Resume would retry, for a run that has a parent or a failed child. It is separate
+// from run.FailedSteps, because an earlier release would reopen such a run alone.
+type failureRecord struct {
+	Calls []failedCall `json:"calls"`
+	// Outcome is the run's error. An earlier release keeps this record even if it gives the run another outcome.
+	Outcome string `json:"outcome"`
+}
+
+// setFailedCalls records what Resume would retry, after run.finish.
+func (r *run) setFailedCalls(calls []failedCall) {
+	if len(calls) > 0 && (r.ParentID != "" || slices.ContainsFunc(calls, func(call failedCall) bool { return call.Child != "" })) {
+		r.Failure = failureRecord{calls, r.Outcome}
+		return
+	}
+	for _, call := range calls {
+		r.FailedSteps = append(r.FailedSteps, call.Step)
+	}
+}
+
+// failedCalls returns the calls that Resume would retry.
+func (r *run) failedCalls() (calls []failedCall) {
+	if r.Status != statusFailed {
+		return nil
+	}
+	if len(r.FailedSteps) == 0 && r.Failure.Outcome == r.Outcome {
+		return r.Failure.Calls
+	}
+	for _, name := range r.FailedSteps {
+		calls = append(calls, failedCall{Step: name})
+	}
+	return calls
+}
+
+func (r *run) wasResumed() bool { return len(r.Resumes) > 0 || len(r.ResumedChildren) > 0 }
+
+// Resume retries a run now. It ends the backoff of a failing step or a blocked run, and continues a run that was
+// dead-lettered because it kept crashing its process. A wait decodes its rejected signals again. For any other
+// unfinished run it does nothing. It does not end a pause; use the Resume method of Engine.Store for that.
+//
+// Resume also reopens a FAILED run and retries its failed steps and children, with the same idempotency keys. All other
+// results are kept. The function must have returned the *StepError of those calls, wrapped or not, without making
+// another call, and the same must hold for each failed child. Otherwise the run could repeat work that it has already
+// undone, and Resume returns ErrFinished. For a FAILED child, Resume resumes the parent, which must have failed with it.
+//
+// Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
+func (e *Engine) Resume(ctx context.Context, id string) error {
+	ctx, err := checkIDAndContext(ctx, id)
+	if err != nil {
+		return err
+	}
+	r, stored, err := e.inspect(ctx, id)
+	if err != nil {
+		return err
+	}
+	requeued, err := e.runs.Requeue(ctx, deadEntries(stored)...)
+	switch {
+	case err != nil || requeued > 0:
+		return err
+	case isFinished(r.Status):
+		return e.resumeFinished(ctx, e.queue, r)
+	}
+	return e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
+		if isFinished(r.Status) {
+			return r.finishedError()
+		}
+		r.endBackoffs()
+		if r.Status != statusWaiting {
+			r.RetryRequests++
+		}
+		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
+		if r.Status != statusWaiting || hasRejectedSignal || r.wasResumed() { // an earlier release may have dropped a child's result
+			r.interrupt(ch)
+		}
+		return nil
+	})
+}
+
+// resumeFinished reopens r or, if r is a child, its oldest ancestor.
+func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
+	if r.ParentID != "" {
+		return e.resumeParentOf(ctx, r)
+	}
+	var reopened *run
+	var calls []failedCall
+	err := q.update(ctx, r.ID, "", func(r *run, ch *mongostore.Changes) error {
+		if reopened, calls = r, r.failedCalls(); !isFinished(r.Status) { // a concurrent call was faster
+			return errUnchanged
+		}
+		if err := e.checkResumable(ctx, r); err != nil {
+			return err
+		}
+		r.reopen(ch)
+		return nil
+	})
+	if err == nil {
+		e.resumeChildren(ctx, reopened, calls)
+	}
+	return unlessUnchanged(err)
+}
+
+func (e *Engine) resumeParentOf(ctx context.Context, child *run) error {
+	q, err := e.queueNamed(child.Parent.Queue)
+	if err != nil {
+		return err
+	}
+	parent := new(run)
+	if err = q.runs.Load(ctx, child.ParentID, parent); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+		return err
+	}
+	isChild := func(call failedCall) bool { return call.Child == child.ID }
+	switch {
+	case len(child.failedCalls()) == 0:
+		return child.notResumableError()
+	case parent.isAt(child.Parent.Generation) && parent.ResumedChildren[child.ID] > child.Parent.Resumes:
+		return nil // the parent was resumed, and will reopen the child
+	case parent.Generation == child.Parent.Generation && slices.ContainsFunc(parent.failedCalls(), isChild):
+		return e.resumeFinished(ctx, q, parent)
+	}
+	return fmt.Errorf("%w, and can be resumed only once its parent %q has ended with its error", child.finishedError(), child.ParentID)
+}
+
+func (r *run) notResumableError() error {
+	return fmt.Errorf("%w, and only a run that ended with a failed step or child can be resumed", r.finishedError())
+}
+
+// checkResumable returns ErrFinished unless the finished run and all its failed descendants can be reopened.
+func (e *Engine) checkResumable(ctx context.Context, r *run) error {
+	calls := r.failedCalls()
+	if len(calls) == 0 {
+		return r.notResumableError()
+	}
+	for _, call := range calls {
+		if call.Child == "" {
+			continue
+		}
+		child, err := e.loadChild(ctx, r.generationID(), call)
+		switch {
+		case err != nil:
+			return err
+		case child == nil:
+			return fmt.Errorf("%w, and its child %q no longer exists", r.finishedError(), call.Child)
+		case child.Status == statusFailed || child.Status == statusCancelled:
+			if err := e.checkResumable(ctx, child); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// reopen gives each failed call a new checkpoint name, so that one commit suffices and nothing is deleted. It keeps
+// r.Failure, which applies again if an earlier release replays the old names.
+func (r *run) reopen(ch *mongostore.Changes) {
+	for _, call := range r.failedCalls() {
+		if call.Child != "" {
+			r.ResumedChildren = withKey(r.ResumedChildren, call.Child, r.ResumedChildren[call.Child]+1)
+		} else {
+			r.Resumes = withKey(r.Resumes, call.Step, r.Resumes[call.Step]+1)
+		}
+	}
+	r.FailedSteps = nil
+	r.activate(ch)
+}
+
+// resumeChildren reopens the failed children of a reopened run, so that Result waits for them at once. It may fail,
+// because the parent's activation does the same.
+func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []failedCall) {
+	for _, call := range calls {
+		if call.Child == "" {
+			continue
+		}
+		if _, err := e.resumeChild(ctx, parent.generationID(), call, parent.ResumedChildren[call.Child]); err != nil {
+			return
+		}
+	}
+}
+
+// resumeChild reopens a failed child once for each time that its parent has resumed it, and returns the child. The
+// result is nil if the child no longer exists.
+func (e *Engine) resumeChild(ctx context.Context, parent generationID, call failedCall, resumes int) (child *run, _ error) {
+	q, err := e.queueNamed(call.Queue)
+	if err != nil {
+		return nil, err
+	}
+	var calls []failedCall
+	err = q.update(ctx, call.Child, "", func(r *run, ch *mongostore.Changes) error {
+		if child, calls = r, nil; r.parentGeneration() != parent || r.Parent.Resumes >= resumes {
+			return errUnchanged
+		}
+		if r.Parent.Resumes, calls = resumes, r.failedCalls(); len(calls) == 0 {
+			return nil
+		}
+		r.reopen(ch)
+		return q.ackAllEntries(ctx, r.ID, ch) // the notification of the failure may still be pending
+	})
+	switch err = unlessUnchanged(err); {
+	case errors.Is(err, mongostore.ErrNotFound), err == nil && child.parentGeneration() != parent:
+		return nil, nil
+	case err != nil:
+		return nil, err
+	}
+	e.resumeChildren(ctx, child, calls)
+	return child, nil
+}
+
+// loadChild returns nil if the child no longer exists.
+func (e *Engine) loadChild(ctx context.Context, parent generationID, call failedCall) (*run, error) {
+	return e.resumeChild(ctx, parent, call, 0)
+}

@@ -1,0 +1,146 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// signal is a signal in a run's snapshot.
+type signal struct {
+	Number  int64     `json:"number"`
+	Name    string    `json:"name"`
+	Payload payload   `json:"payload"`
+	At      time.Time `json:"at,omitzero"`     // when it was sent; zero if an earlier release sent it
+	Error   string    `json:"error,omitempty"` // why a wait could not decode it
+}
+
+// haveSameState reports whether b, which derives from a, has the same signals with the same errors.
+func haveSameState(a, b []signal) bool {
+	return slices.EqualFunc(a, b, func(a, b signal) bool { return a.Number == b.Number && a.Error == b.Error })
+}
+
+// Signal sends a payload to a run, for a WaitForSignal with the same name. The run need not be waiting yet.
+// Signal joins an open transaction in ctx.
+//
+// A key that is not empty deduplicates the signal: if it is among the run's latest 1,000 keys, under any name,
+// Signal does nothing and returns nil, even if the run has finished since. After ErrUnknownOutcome, repeat the
+// call with the same key.
+//
+// Returns ErrNotFound, ErrFinished or ErrTooManySignals.
+// Returns ErrInvalid if an argument is invalid, together with ErrTooLarge if payload exceeds 1 MiB when encoded.
+func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key string) error {
+	if err := cmp.Or(validateName("id", id), validateName("name", name), validateName("key", cmp.Or(key, "none"))); err != nil {
+		return err
+	}
+	encoded, err := e.encodeSignal(id, payload)
+	if err != nil {
+		return err
+	}
+	var dropped []signal
+	sentAt := e.now()
+	err = e.update(ctx, id, key, func(r *run, ch *mongostore.Changes) (err error) {
+		if isFinished(r.Status) {
+			return r.finishedError()
+		}
+		r.LastSignal++
+		r.Signals = append(r.Signals, signal{Number: r.LastSignal, Name: name, Payload: encoded, At: sentAt})
+		if r.waitsForSignal(name) {
+			r.wake(ch)
+		}
+		dropped, err = e.enforceSignalLimits(ctx, r, ch)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for _, s := range dropped {
+		e.cfg.Logger.Warn("flow: dropped a signal that does not decode, to make space for a new one", "run", id, "signal", s.Name, "error", s.Error)
+	}
+	return nil
+}
+
+const maxDroppedSignals = 20
+
+// enforceSignalLimits removes the signals that an activation in progress has read, and then as many as necessary of
+// those that do not decode. It returns the latter.
+func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.Changes) (dropped []signal, err error) {
+	if fitSignalLimits(r.Signals) {
+		return nil, nil
+	}
+	unread, err := q.unreadSignals(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	if len(unread) < len(r.Signals) {
+		r.interrupt(ch) // the activation may not know of a checkpoint that a former lease holder has stored
+	}
+	for r.Signals = unread; !fitSignalLimits(r.Signals); {
+		i := slices.IndexFunc(r.Signals, func(s signal) bool { return s.Error != "" })
+		if i < 0 {
+			return nil, fmt.Errorf("%w: run %q", ErrTooManySignals, r.ID)
+		}
+		r.Signals[i].Payload = payload{}
+		dropped = append(dropped, r.Signals[i])
+		r.Signals = slices.Delete(r.Signals, i, i+1)
+	}
+	r.DroppedSignals = append(r.DroppedSignals, dropped...)
+	r.DroppedSignals = r.DroppedSignals[max(len(r.DroppedSignals)-maxDroppedSignals, 0):]
+	return dropped, nil
+}
+
+func fitSignalLimits(signals []signal) bool {
+	size := 0
+	for _, s := range signals {
+		size += s.Payload.size()
+	}
+	return len(signals) <= maxUnreadSignals && size <= maxUnreadSignalBytes
+}
+
+// unreadSignals returns r.Signals without those that a wait has taken since the run's last commit.
+func (q *queue) unreadSignals(ctx context.Context, r *run) ([]signal, error) {
+	if len(r.Signals) == 0 {
+		return nil, nil
+	}
+	consumed, err := q.checkpoints.readConsumedSignals(mongox.WithoutSession(ctx), r.generationID(), r.Signals[0].Number)
+	return slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return consumed[s.Number] }), err
+}
+
+const (
+	maxDecodeInterval = time.Hour
+	maxDecodePeriod   = 7 * 24 * time.Hour
+)
+
+// nextDecodeAt returns when a wait should try again to decode a signal, because a deploy may have fixed its type. The
+// interval doubles. The result is zero if there is no such signal, or the run is blocked and has its own retries.
+func (r *run) nextDecodeAt(now time.Time) time.Time {
+	sentAt := map[string]time.Time{} // of the latest such signal, by name
+	for _, s := range r.Signals {
+		if s.Error != "" {
+			sentAt[s.Name] = s.At
+		}
+	}
+	age := maxDecodePeriod
+	for _, call := range r.Calls {
+		if at, isRejected := sentAt[call.Signal]; isRejected && call.Pending {
+			age = min(age, now.Sub(at), now.Sub(call.Since))
+		}
+	}
+	if age == maxDecodePeriod || r.Blocked.Pending {
+		return time.Time{}
+	}
+	return roundUp(now.Add(min(max(age, 10*time.Second), maxDecodeInterval)))
+}
+
+// warnOfUnreadSignals is not rate-limited, because each warning names a run that has missed data.
+func (e *Engine) warnOfUnreadSignals(r *run, unread []signal) {
+	if len(unread) > 0 {
+		e.cfg.Logger.Warn("flow: a run has finished with unread signals",
+			"run", r.ID, "workflow", r.DefinitionID, "status", r.Status, "unread", len(unread), "oldest", unread[0].Name)
+	}
+}

@@ -1,0 +1,95 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/execstore/mongostore"
+)
+
+// runView is an activation's latest read of its run, which others may change at any time.
+type runView struct {
+	mu               sync.Mutex // held during a read or a save, which the branches share
+	latest           *run       // replaced, never changed
+	readAt           time.Time  // when the read began, by Config.Clock
+	readAtSystemTime time.Time
+	isPaused         atomic.Bool
+}
+
+// maxSnapshotAge limits how long an activation can overlook Cancel, Terminate, Pause or a signal between its calls.
+const maxSnapshotAge = time.Second
+
+// snapshot returns the run, which the caller must not change. It reads the run again if the last read is old, or
+// began before notBefore.
+func (a *activation) snapshot(notBefore time.Time) (*run, error) {
+	v := &a.view
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if !v.readAt.Before(notBefore) && a.now().Sub(v.readAt) <= maxSnapshotAge && time.Since(v.readAtSystemTime) <= maxSnapshotAge {
+		return v.latest, nil
+	}
+	return a.refreshLocked()
+}
+
+// refresh is like snapshot, but always reads.
+func (a *activation) refresh() (*run, error) {
+	a.view.mu.Lock()
+	defer a.view.mu.Unlock()
+	return a.refreshLocked()
+}
+
+// refreshLocked transfers the snapshot only if it has changed, because it holds the input and the unread signals.
+func (a *activation) refreshLocked() (*run, error) {
+	v, now, began := &a.view, a.now(), time.Now()
+	state, err := a.leases.CheckRun(a.ctx, v.latest)
+	if err == nil && state.HasChanged {
+		err = a.reloadLocked(a.ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	v.readAt, v.readAtSystemTime = now, began
+	if state.LeaseToken != a.event.Token || v.latest.isSuspended() { // another activation has taken over
+		a.windDown()
+	}
+	if v.isPaused.Swap(state.IsPaused) != state.IsPaused {
+		a.wakeParked()
+	}
+	return v.latest, nil
+}
+
+func (a *activation) reloadLocked(ctx context.Context) error {
+	r := new(run)
+	switch err := a.runs.Load(ctx, a.id.run, r); {
+	case errors.Is(err, mongostore.ErrNotFound):
+		return errRunEnded
+	case err != nil:
+		return err
+	case r.Version < a.view.latest.Version: // errRunEnded would ack the event, which a stale read must not cause
+		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.id.run)
+	case !r.isAt(a.id.generation):
+		return errRunEnded
+	}
+	a.view.latest = r
+	a.wakeParked()
+	return nil
+}
+
+// latest returns the run as last read, however long ago.
+func (a *activation) latest() *run {
+	a.view.mu.Lock()
+	defer a.view.mu.Unlock()
+	return a.view.latest
+}
+
+// unlessRunEnded returns nil if the run has ended. An activation need not commit then: Terminate has removed its event.
+func unlessRunEnded(err error) error {
+	if errors.Is(err, errRunEnded) {
+		return nil
+	}
+	return err
+}
