@@ -42,9 +42,18 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"flow: Delete removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
 	{"flow: retention removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
 	{"flow: the loser of a duplicate insert keeps its own result", "flow", "TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit"},
+	{"flow: Transaction does not check its run", "tests/flowmodel", modelTest},
+	{"flow: an activation does not recheck its run after reading the checkpoints", "tests/flowmodel", modelTest},
+	{"flow: a cancelled run executes its first step", "tests/flowmodel", modelTest},
+	{"flow: a call that a deploy has added is cancelled before a stored result", "tests/flowmodel", modelTest},
+	{"flow: a resumed parent misses the result of a child", "tests/flowmodel", modelTest},
+	{"flow: Resume refuses a parent whose child has failed", "tests/flowmodel", modelTest},
+	{"flow: a shutdown discards a permanent error", "tests/flowmodel", modelTest},
+	{"flow: a signal that does not decode blocks its run", "tests/flowmodel", modelTest},
+	{"flow: a late signal wins", "tests/flowmodel", modelTest},
 }
 
-const propertyTest = "TestPropertyOrderAndNothingLost"
+const propertyTest, modelTest = "TestPropertyOrderAndNothingLost", "TestModel"
 
 // mutantTimeout is how long a test has to catch a mutant.
 const mutantTimeout = time.Minute
@@ -109,8 +118,12 @@ func runMutant(t *testing.T, pkg, test, rule, length string) (out string, took t
 	tests.Short = pkg == "flow" // one server is enough
 	ctx, cancel := context.WithTimeout(t.Context(), mutantTimeout+30*time.Second)
 	defer cancel()
+	env := []string{mongotest.EnvReport + "=", "MONGOSTORE_TEST_DURATION=" + length}
+	if test == modelTest && rule != "" { // the default scenarios and spare ones, because the order of branches varies
+		env = append(env, "MONGOSTORE_TEST_SEED=1", "MONGOSTORE_TEST_SCENARIOS=200")
+	}
 	began := time.Now()
-	out, err = tests.Run(ctx, test, mongotest.EnvReport+"=", "MONGOSTORE_TEST_DURATION="+length)
+	out, err = tests.Run(ctx, test, env...)
 	if took = time.Since(began); took > mutantTimeout {
 		return "", took, errors.New("test took longer than a minute") // not caught in time
 	}

@@ -1,0 +1,10 @@
+// Package flowmodel is a seeded model test of package flow, through its public API.
+//
+// A scenario generates random workflows, and applies random operations to their runs, to three engines and to a fake
+// clock. Only one engine is active at a time. An engine can stall, which stops all its steps and commands until a
+// later operation releases it, so that no verdict depends on the machine's speed.
+//
+// MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.
+// MONGOSTORE_TEST_SEED repeats the random choices, but not the order in which branches and workers run. Add
+// -run 'TestModel/^7$' to repeat only scenario 7.
+package flowmodel

@@ -1,0 +1,204 @@
+package flowmodel
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+// input is the input of every run.
+type input struct {
+	Workflow, Round int
+	// Name identifies the run in the journal. It is the ID of a child. The ID of a root is used again after its
+	// deletion, so its Name also has a number.
+	Name string
+}
+
+// receipt is the result of a step. Token identifies the attempt, and is zero only in a dry run.
+type receipt struct {
+	Token   int
+	Padding string
+}
+
+const (
+	roundLabel = "round"
+	// The error of a function that has kept its charges for Resume begins with this, and the IDs of its failed children.
+	resumablePrefix = "resumable"
+	retryDelay      = 10 * time.Second
+)
+
+var errDryRun = errors.New("a call returned the zero value of a dry run")
+
+// execution is one call of a workflow function.
+type execution struct {
+	input
+	scenario *scenario
+	process  *process
+	session  *session
+	record   *runRecord
+	isDryRun atomic.Bool
+
+	mu      sync.Mutex
+	charges []string
+}
+
+// interpret is the function of every workflow.
+func (p *process) interpret(c *flow.Context, in input) (string, error) {
+	defer p.gate.enterFunction()()
+	x := &execution{input: in, scenario: p.scenario, process: p, session: p.session}
+	x.record = x.scenario.journal.beginExecution(x)
+	c.SetLabel(roundLabel, fmt.Sprint(in.Round))
+	w := x.scenario.program.workflows[in.Workflow]
+	err := x.runCalls(c, w.calls)
+	switch children, onlyStepErrors := failedChildren(err); {
+	case x.isDryRun.Load() && err == nil && w.index%2 == 0: // half of the workflows fail on a zero value
+		return "", errDryRun
+	case err == nil && in.Round+1 < w.rounds:
+		in.Round++
+		return "", flow.ContinueAsNew(in)
+	case err == nil:
+		return in.Name, nil
+	case w.isResumable && onlyStepErrors:
+		return "", fmt.Errorf("%s %s: %w", resumablePrefix, strings.Join(children, " "), err)
+	case len(x.charges) == 0 && !errors.Is(err, flow.ErrCancelled): // no refund would keep Resume from accepting the run
+		return "", errors.New(err.Error())
+	}
+	slices.Sort(x.charges)
+	for _, charge := range x.charges {
+		err = errors.Join(err, x.runStep(c, &call{kind: kindStep, name: refundPrefix + charge, ignoresCancel: true}))
+	}
+	return "", err
+}
+
+func isChildID(name string) bool { return strings.Contains(name, "/") }
+
+// failedChildren returns the IDs of the children in err, and whether err holds only errors of steps and children.
+func failedChildren(err error) (ids []string, onlyStepErrors bool) {
+	switch err := err.(type) {
+	case *flow.StepError:
+		if isChildID(err.Step) {
+			ids = []string{err.Step}
+		}
+		return ids, true
+	case interface{ Unwrap() []error }:
+		for _, cause := range err.Unwrap() {
+			more, ok := failedChildren(cause)
+			if !ok {
+				return nil, false
+			}
+			ids = append(ids, more...)
+		}
+		return ids, true
+	}
+	return nil, false
+}
+
+func (x *execution) runCalls(c *flow.Context, calls []*call) error {
+	for _, call := range calls {
+		if call.absentIn[x.process.version] {
+			continue
+		}
+		err := x.runCall(c, call)
+		if call.isOptional() {
+			x.scenario.journal.update(x.Name, func(r *runRecord) { r.completedOptional[callID{x.Round, call.name}] = true })
+		}
+		if err != nil && (!call.ignoresFailure || errors.Is(err, flow.ErrCancelled)) {
+			return err
+		}
+	}
+	return nil
+}
+
+func (x *execution) runCall(c *flow.Context, st *call) error {
+	switch st.kind {
+	case kindSleep:
+		return flow.Sleep(c, st.name, st.duration)
+	case kindWait:
+		token, err := flow.WaitForSignal[int](c, st.signal, st.duration)
+		x.noteDryRun(token == 0, err)
+		x.scenario.journal.endWait(x, st, token, err)
+		return err
+	case kindChild:
+		id := fmt.Sprintf("%s.%d/%s", x.Name, x.Round, st.name)
+		x.scenario.journal.reachChild(x, id)
+		name, err := flow.RunChild(c, x.process.workflow, id, input{Workflow: st.child.index, Name: id})
+		if x.noteDryRun(name == "", err); name != "" && name != id {
+			x.scenario.journal.reportViolation("child %s returned the result of %s", id, name)
+		}
+		return err
+	case kindParallel:
+		return flow.ForEach(c, st.branches, len(st.branches), func(c *flow.Context, _ int, branch []*call) error { return x.runCalls(c, branch) })
+	case kindLoop:
+		return flow.ForEach(c, make([]struct{}, loopItems), 13, func(c *flow.Context, i int, _ struct{}) error {
+			return x.runStep(c, &call{kind: kindStep, name: fmt.Sprintf("%s-%d", st.name, i), resultBytes: 100})
+		})
+	}
+	return x.runStep(c, st)
+}
+
+func (x *execution) noteDryRun(isZero bool, err error) {
+	if isZero && err == nil {
+		x.isDryRun.Store(true)
+	}
+}
+
+func (x *execution) runStep(c *flow.Context, st *call) error {
+	run := flow.Step[receipt]
+	if st.kind == kindTransaction {
+		run = flow.Transaction[receipt]
+	}
+	reachedAt := x.scenario.clock.Now()
+	opts := flow.StepOptions{IgnoreCancel: st.ignoresCancel, Backoff: func(int) time.Duration { return retryDelay }}
+	r, err := run(c, st.name, func(ctx context.Context) (receipt, error) { return x.attemptStep(ctx, st, reachedAt) }, opts)
+	x.noteDryRun(r.Token == 0, err)
+	x.scenario.journal.endStep(x, st, r.Token, err)
+	if err == nil && st.kind == kindCharge {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		x.charges = append(x.charges, st.name)
+	}
+	return err
+}
+
+// attemptStep is the function of every step.
+func (x *execution) attemptStep(ctx context.Context, st *call, reachedAt time.Time) (receipt, error) {
+	j, key := x.scenario.journal, flow.IdempotencyKey(ctx)
+	a := j.beginAttempt(x, st, key, reachedAt)
+	point := inStep
+	if st.kind == kindTransaction {
+		point = inTransaction
+	}
+	if x.process.gate.pass(point) && x.session.isCutOff.Load() {
+		if <-ctx.Done(); a.token%2 == 0 { // other steps ignore their ctx
+			return receipt{}, ctx.Err()
+		}
+	}
+	switch err := errors.New("out of order"); {
+	case a.number <= st.transientFailures:
+		j.endAttempt(a, failedTransiently)
+		if a.number > 1 {
+			err = mongostore.RetryAfter(2*retryDelay, err)
+		}
+		return receipt{}, err
+	case a.number <= st.transientFailures+st.permanentFailures:
+		j.endAttempt(a, failedPermanently)
+		return receipt{}, mongostore.Permanent(err)
+	}
+	j.endAttempt(a, succeeded)
+	r := receipt{Token: a.token, Padding: strings.Repeat("x", st.resultBytes)}
+	if st.kind != kindTransaction {
+		return r, nil
+	}
+	_, err := x.process.client.Database(x.scenario.db).Collection(ledgerCollection).InsertOne(ctx, bson.M{"_id": a.token})
+	return r, err
+}
