@@ -66,11 +66,11 @@ func registerRounds(e *flow.Engine) *flow.Workflow[int, int] {
 }
 
 func TestTrafficOfARunGrowsOnlyWithItsRounds(t *testing.T) {
+	mongotest.SkipIfShort(t, "executes 1,100 rounds")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		rounds := mongotest.Scale(1000, 150)
-		few, many := measureTraffic(f, rounds/10, registerRounds), measureTraffic(f, rounds, registerRounds)
+		few, many := measureTraffic(f, 100, registerRounds), measureTraffic(f, 1000, registerRounds)
 
-		require.LessOrEqual(t, many, int64(rounds*40_000))
+		require.LessOrEqual(t, many, int64(40e6))
 		require.LessOrEqual(t, many, 12*few)
 	})
 }

@@ -111,7 +111,7 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	case len(in.Dead) > 0 || s.Status == statusRetrying || admin.EndedWithFailedCall(in.Data):
 		return x.resumeRun(s.ID), nil
 	case s.Status == statusFailed:
-		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step or child can be resumed")
+		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")
 	case !s.FinishedAt.IsZero():
 		return nil, cannotChange(name+" has finished as "+s.Status, "")
 	}
