@@ -245,17 +245,13 @@ func (a *activation) recordStored(cp *checkpoint) {
 	delete(a.awaitedChildren, cp.name)
 }
 
-const (
-	writeTimeout             = 30 * time.Second // outlasts a failover
-	writeTimeoutWhenStopping = time.Second
-)
+const writeTimeoutWhenStopping = time.Second
 
 // writeContext returns the ctx for storing an outcome. It outlasts the lease and StopTimeout, because an outcome
-// that is stored late still keeps the next activation from repeating the step.
+// that is stored late still keeps the next activation from repeating the step. Config.OpTimeout limits each command.
 func (a *activation) writeContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(a.ctx))
-	timer := time.AfterFunc(writeTimeout, cancel) // a deadline would replace Config.OpTimeout for each command
 	untilStopped, release := wait.Detach(a.ctx)
-	stop := context.AfterFunc(untilStopped, func() { timer.Reset(writeTimeoutWhenStopping) })
-	return ctx, func() { stop(); release(); timer.Stop(); cancel() }
+	stop := context.AfterFunc(untilStopped, func() { time.AfterFunc(writeTimeoutWhenStopping, cancel) })
+	return ctx, func() { stop(); release(); cancel() }
 }

@@ -39,10 +39,13 @@ func newCheckpointStore(runs support) *checkpointStore {
 // maxBatchedCheckpointBytes keeps a large insert from delaying a batch.
 const maxBatchedCheckpointBytes = 64 << 10
 
+// insertRetryPeriod outlasts a failover.
+const insertRetryPeriod = 30 * time.Second
+
 // insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won,
-// and the stored checkpoint otherwise. It retries until ctx ends, unless the server rejects the write.
+// and the stored checkpoint otherwise. It retries for insertRetryPeriod, unless the server rejects the write.
 func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkpoint) (*checkpoint, error) {
-	doc := cp.marshal(g)
+	doc, began := cp.marshal(g), time.Now()
 	for try := 0; ; try++ {
 		stored, err := s.tryInsert(ctx, g, cp.name, doc, try == 0 && len(doc) <= maxBatchedCheckpointBytes)
 		switch {
@@ -50,7 +53,8 @@ func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkp
 			return cp, nil
 		case err == nil:
 			return parseCheckpoint(g, stored)
-		case !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err), !wait.For(ctx, time.Duration(min(try, 10))*50*time.Millisecond):
+		case !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err), time.Since(began) > insertRetryPeriod,
+			!wait.For(ctx, time.Duration(min(try, 10))*50*time.Millisecond):
 			return nil, fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.name, g.run, err)
 		}
 	}
