@@ -37,18 +37,19 @@ type activation struct {
 	stateMu sync.Mutex
 	branchCounts
 	signalState
-	lookahead       *lookahead // nil unless the run was cancelled before the activation began
-	usedNames       map[string]bool
-	reachedCount    int // the number of checkpoints whose calls the function has reached
-	calls           map[string]callState
-	awaitedChildren map[string]int64 // by checkpoint name: the value of run.Wakeups up to which there is no result
-	labels          map[string]string
-	lastSeq         int
-	openAttempts    int   // attempts that have begun and have no recorded outcome
-	isInDoubt       bool  // a branch stopped before a step that another process may have begun
-	madeProgress    bool  // a call has a new checkpoint
-	mustYield       bool  // a branch stopped although it could have continued
-	failure         error // the first bug or other reason that stops all branches
+	lookahead         *lookahead // nil unless the run was cancelled before the activation began
+	usedNames         map[string]bool
+	reachedCount      int // the number of checkpoints whose calls the function has reached
+	calls             map[string]callState
+	awaitedChildren   map[string]int64 // by checkpoint name: the value of run.Wakeups up to which there is no result
+	seenRetryRequests map[string]int64 // by checkpoint name: the value of run.RetryRequests that last ended a backoff
+	labels            map[string]string
+	lastSeq           int
+	openAttempts      int   // attempts that have begun and have no recorded outcome
+	isInDoubt         bool  // a branch stopped before a step that another process may have begun
+	madeProgress      bool  // a call has a new checkpoint
+	mustYield         bool  // a branch stopped although it could have continued
+	failure           error // the first bug or other reason that stops all branches
 
 	nextGenerationCalls map[string]callState // stored by ContinueAsNew; only a schedule has any
 }

@@ -116,9 +116,9 @@ func (a *activation) applyProgress(r *run) {
 		r.Signals[i].Error = cmp.Or(a.decodeErrors[s.Number], s.Error)
 	}
 	r.Calls, r.CleanVersion = withShortErrors(a.calls), 0
-	if r.RetryRequests != a.initial.RetryRequests {
-		r.endBackoffs()
-	}
+	r.endBackoffs(func(name string) bool {
+		return r.RetryRequests > max(a.initial.RetryRequests, a.seenRetryRequests[name])
+	})
 }
 
 // applyOutcome changes r as applyProgress does, and gives it its next status.

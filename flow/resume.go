@@ -81,7 +81,7 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 		if isFinished(r.Status) {
 			return r.finishedError()
 		}
-		r.endBackoffs()
+		r.endBackoffs(func(string) bool { return true })
 		if r.Status != statusWaiting {
 			r.RetryRequests++
 		}

@@ -207,3 +207,20 @@ func TestResumeRefusesRunThatWasTerminatedAfterResume(t *testing.T) {
 		require.ErrorIs(t, e.Resume(t.Context(), "run"), flow.ErrFinished)
 	})
 }
+
+func TestResumeDuringAnAttemptEndsOnlyOneBackoff(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e, attempts := f.engineOn(f.client, mongostore.Config{}, flow.Options{}), 0
+		start(f, registerFunc(e, funcOfOneStep(func(ctx context.Context) (err error) {
+			if attempts++; attempts == 1 {
+				err = e.Resume(ctx, "run")
+				time.Sleep(1100 * time.Millisecond) // the engine reads a run again after a second
+			}
+			return mongostore.RetryAfter(time.Hour, errors.Join(err, errors.New("429")))
+		})), "run", 0)
+
+		f.drain(e)
+
+		require.Equal(t, 2, attempts)
+	})
+}

@@ -13,6 +13,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		r := c.snapshot(time.Time{})
 		if r.RetryRequests != seenRetryRequests { // Resume ends the backoff
 			s.state.Until, seenRetryRequests = time.Time{}, r.RetryRequests
+			a.locked(func() { a.seenRetryRequests = withKey(a.seenRetryRequests, s.checkpointName, r.RetryRequests) })
 		}
 		isBackingOff := a.now().Before(s.state.Until)
 		c.mayCancelStep = c.mayCancelStep || isBackingOff // no process begins an attempt then

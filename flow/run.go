@@ -119,9 +119,9 @@ func (r *run) waitsForSignal(name string) bool {
 	return false
 }
 
-func (r *run) endBackoffs() {
+func (r *run) endBackoffs(isAffected func(name string) bool) {
 	for name, call := range r.Calls {
-		if call.Attempts > 0 {
+		if call.Attempts > 0 && isAffected(name) {
 			call.Until = time.Time{}
 			r.Calls[name] = call
 		}
