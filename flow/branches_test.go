@@ -229,3 +229,50 @@ func TestTransactionThatSignalsItsOwnRunDoesNotDeadlockWithASave(t *testing.T) {
 		f.requireStatus(e, "r", "DONE")
 	})
 }
+
+// The first branch shows when the engine has stopped the waiting branches, because of the stuck step.
+func TestBranchesContinueAfterASiblingWasStuck(t *testing.T) {
+	for name, test := range map[string]struct {
+		wait       call
+		staysStuck bool
+	}{
+		"backoff": {func() call {
+			flaky := failTimes(1)
+			return func(c *flow.Context) error { return flow.Do(c, "flaky", flaky) }
+		}(), true},
+		"sleep":  {sleepFor("short", time.Second), false},
+		"signal": {waitFor("go"), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				e := f.engine(flow.Options{StuckAfter: 100 * time.Millisecond, Step: flow.StepOptions{Backoff: constantBackoff(time.Second)}})
+				e.SetTimeSlice(100 * time.Millisecond)
+				released, continued := make(chan struct{}), make(chan struct{})
+				release := sync.OnceFunc(func() { close(released) })
+				work := func(context.Context) error {
+					if awaitClosed(f, released); test.staysStuck {
+						awaitClosed(f, continued)
+					}
+					return nil
+				}
+				start(f, registerProcedure(e, "w", inParallel(
+					func(c *flow.Context) error { defer release(); return awaitBareSignal(c, "never") },
+					inOrder(test.wait, func(c *flow.Context) error { return new(stepJournal).do(c, "next", func() { close(continued) }) }),
+					func(c *flow.Context) error {
+						return flow.ForEach(c, make([]struct{}, 1<<30), 2, func(c *flow.Context, i int, _ struct{}) error { return flow.Do(c, fmt.Sprint(i), work) })
+					},
+				)), "r", 0)
+				stop := f.run(e)
+				defer stop()
+				awaitClosed(f, released)
+				pollUntil(f, "both branches wait", func() bool { return len(f.describe(e, "r").Pending) == 2 })
+
+				if f.clock.Advance(time.Second); name == "signal" {
+					require.NoError(t, e.Signal(f.ctx(), "r", "go", nil, ""))
+				}
+
+				awaitClosed(f, continued)
+			})
+		})
+	}
+}

@@ -14,6 +14,8 @@ type branchCounts struct {
 	callCount int           // grows with each call, and so shows whether the function moves
 	changed   chan struct{} // closed by wakeParked; nil until a branch asks for it
 	released  chan struct{} // closed by releaseParked; nil until a branch parks
+	// releasedUntil is the earliest deadline of the branches that were released, or zero.
+	releasedUntil time.Time
 }
 
 func (a *activation) addWorkingBranches(n int) {
@@ -49,7 +51,8 @@ func (a *activation) wakeParked() {
 	}
 }
 
-// releaseParked stops the parked branches and any that park later, which runs their deferred functions.
+// releaseParked stops the parked branches and any that park later, which runs their deferred functions. It spares those
+// in a backoff.
 func (a *activation) releaseParked() {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -69,9 +72,22 @@ func channelAt(c *chan struct{}) chan struct{} {
 func (c *Context) park(changed <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
 	var released <-chan struct{}
+	a.locked(func() { released = channelAt(&a.released) })
+	if continues = c.parkUnless(released, changed, until); !continues && !until.IsZero() {
+		a.locked(func() {
+			if a.releasedUntil.IsZero() || until.Before(a.releasedUntil) {
+				a.releasedUntil = until
+			}
+		})
+	}
+	return continues
+}
+
+// parkUnless is park with the channel that releases the branch, which may be nil.
+func (c *Context) parkUnless(released, changed <-chan struct{}, until time.Time) (continues bool) {
+	a := c.activation
 	a.locked(func() {
-		c.countAsParked(1)
-		if released = channelAt(&a.released); a.working == 0 {
+		if c.countAsParked(1); a.working == 0 {
 			a.windDown()
 		}
 	})

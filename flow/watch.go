@@ -41,6 +41,8 @@ type watcher struct {
 	*activation
 	savedAt, movedAt time.Time
 	seenCallCount    int
+	wokenAt          time.Time // by Config.Clock
+	atRelease        *run      // nil until the parked branches are released
 }
 
 const (
@@ -51,33 +53,45 @@ const (
 func (w *watcher) tick() (err error) {
 	var counts branchCounts
 	w.locked(func() { counts = w.branchCounts })
-	if counts.callCount != w.seenCallCount {
+	hasMoved := counts.callCount != w.seenCallCount
+	if hasMoved {
 		w.movedAt, w.seenCallCount = time.Now(), counts.callCount
 	}
 	// A branch may be waiting for a lock that a parked one releases in a deferred function.
 	stillFor, stuckAfter := time.Since(w.movedAt), cmp.Or(w.opts.StuckAfter, runner.DefaultStuckAfter)
 	if counts.parked > 0 && (counts.inCalls == 0 && stillFor > maxTimeOutsideCalls || stuckAfter > 0 && stillFor > stuckAfter) {
+		w.atRelease = cmp.Or(w.atRelease, w.latest())
 		w.releaseParked()
+	}
+	// Only a new activation restores the released branches. Winding down during the stuck step would only stop more.
+	if w.atRelease != nil && hasMoved && w.hasNewsForReleased(counts.releasedUntil) {
+		w.windDown()
 	}
 	if counts.parked > 0 {
 		err = w.readForParked()
 	}
 	if time.Since(w.savedAt) >= w.timeSlice/savesPerTimeSlice {
-		w.savedAt = time.Now()
 		err = errors.Join(err, w.saveUnless(w.hasProgressOf))
+		w.savedAt = time.Now() // from the end, or slow saves would hold up the branches without a break
 	}
 	return err
 }
 
-func (a *activation) readForParked() error {
-	r, err := a.refresh()
+func (w *watcher) hasNewsForReleased(until time.Time) bool {
+	r := w.latest()
+	return r.Wakeups != w.atRelease.Wakeups || r.LastSignal != w.atRelease.LastSignal || !until.IsZero() && !w.now().Before(until)
+}
+
+func (w *watcher) readForParked() error {
+	r, err := w.refresh()
 	if err != nil {
 		return err
 	}
-	if a.root.HasCustomClock() { // the timers of parked branches run in real time
-		a.wakeParked()
+	if now := w.now(); w.root.HasCustomClock() && !now.Equal(w.wokenAt) { // the timers of parked branches run in real time
+		w.wokenAt = now
+		w.wakeParked()
 	}
-	return a.readChildResults(r.Wakeups)
+	return w.readChildResults(r.Wakeups)
 }
 
 // saveUnless commits the progress without ending the activation, unless isStored reports that the run already has what
