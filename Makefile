@@ -122,9 +122,9 @@ test/sharded/quick: ## run the part of test/sharded that CI runs
 	@$(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
 
 .PHONY: test/large
-test/large: ## run the tests of flow with the largest values and long histories, which are too slow for the race detector
+test/large: ## run the tests of workflows with the largest values and long histories, which are too slow for the race detector
 	@$(TOOLS)
-	@$(WITHMONGO) -only replicaset -memory -- $(TEST) large -timeout 20m -parallel 2 -run 'Largest|TestTraffic|TestOpTimeoutApplies' $(TESTFLAGS) ./flow
+	@$(WITHMONGO) -only replicaset -memory -- $(TEST) large -timeout 20m -parallel 2 -run 'Largest|TestTraffic|TestOpTimeoutApplies|TestPackedRun' $(TESTFLAGS) ./flow ./monitor
 
 .PHONY: test/otel
 test/otel: ## test the otelmongostore module

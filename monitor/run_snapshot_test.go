@@ -1,3 +1,7 @@
+//go:build !race
+
+// The race detector makes this test take minutes. make test/large runs it without it.
+
 package monitor_test
 
 import (
