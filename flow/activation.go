@@ -37,9 +37,8 @@ type activation struct {
 	stateMu sync.Mutex
 	branchCounts
 	signalState
+	position
 	lookahead         *lookahead // nil unless the run was cancelled before the activation began
-	usedNames         map[string]bool
-	reachedCount      int // the number of checkpoints whose calls the function has reached
 	calls             map[string]callState
 	awaitedChildren   map[string]int64 // by checkpoint name: the value of run.Wakeups up to which there is no result
 	seenRetryRequests map[string]int64 // by checkpoint name: the value of run.RetryRequests that last ended a backoff
@@ -96,7 +95,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if err := a.loadState(); err != nil {
 		return unlessRunEnded(err)
 	}
-	if a.initial.Cancel && a.history.count() > 0 {
+	if a.initial.Cancel && a.unreachedCount() > 0 {
 		a.lookahead = a.lookAhead()
 	}
 	stopWatching := a.watch()
@@ -127,13 +126,13 @@ func (a *activation) loadState() (err error) {
 			return err
 		}
 	}
-	a.usedNames, a.lastSeq = make(map[string]bool, a.history.count()), a.history.lastSeq
 	a.calls, a.labels = map[string]callState{}, maps.Clone(a.initial.Labels)
 	for name, call := range a.initial.Calls {
 		if call.Pending = false; a.history.get(name) == nil {
 			a.calls[name] = call
 		}
 	}
+	a.position, a.lastSeq = newPosition(a.calls, a.history.count()), a.history.lastSeq
 	return nil
 }
 

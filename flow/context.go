@@ -19,6 +19,7 @@ type Context struct {
 	path          branchPath
 	parallelCalls int
 	isRetrying    bool // the branch counts in branchCounts.retrying
+	ignoresCancel bool // the current call is a step with IgnoreCancel
 	inCall        atomic.Bool
 	stopped       atomic.Bool
 }
@@ -127,6 +128,7 @@ func (c *Context) release() { c.inCall.Store(false) }
 func (c *Context) beginCall() {
 	c.acquire()
 	c.lastFailures = nil
+	c.ignoresCancel = false
 	if cause := unwindingCause(); cause != "" { // a deferred refund would be stored, and the fixed function would then ship
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
@@ -142,11 +144,11 @@ func (c *Context) endCall() {
 func (c *Context) replay(name string) *checkpoint {
 	a := c.activation
 	cp := a.history.get(name)
-	if isDuplicate := a.reach(name, cp); isDuplicate {
+	if isDuplicate := c.reach(name, cp); isDuplicate {
 		c.stopIf(bugf("the name %q is used twice; in a loop, put the item into the name, and wait for a signal in only one branch at a time", name))
 	}
-	if a.dry != nil {
-		return c.replayDry(name, cp)
+	if a.dry != nil && cp == nil {
+		return c.skip(name)
 	}
 	if cp != nil {
 		c.mayCancelStep = a.beganClean
@@ -154,22 +156,11 @@ func (c *Context) replay(name string) *checkpoint {
 	return cp
 }
 
-// reach notes that the function has reached a call. cp is its checkpoint or nil.
-func (a *activation) reach(name string, cp *checkpoint) (isDuplicate bool) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	isDuplicate, a.usedNames[name] = a.usedNames[name], true
-	if cp != nil && !isDuplicate {
-		a.reachedCount++
-	}
-	return isDuplicate
-}
-
 // replayLatest is replay for a step or child that Resume has retried that many times, each under another name.
 func (c *Context) replayLatest(checkpointName func(string, int) string, call string, resumes int) (name string, cp *checkpoint) {
 	for earlier := range resumes {
 		name = checkpointName(call, earlier)
-		c.activation.reach(name, c.activation.history.get(name))
+		c.reach(name, c.activation.history.get(name))
 	}
 	name = checkpointName(call, resumes)
 	return name, c.replay(name)
@@ -217,8 +208,7 @@ func valueOf[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
 		return v, err
 	}
 	if cp.kind == kindSkipped {
-		c.noteZeroValue(cp.name)
-		return v, nil
+		return guess[T](c, cp.name), nil
 	}
 	return mustDecode[T](c, "the checkpoint "+cp.name, cp.data), nil
 }

@@ -65,6 +65,24 @@ func (h *history) clone() *history {
 	return &history{id: h.id, byName: maps.Clone(h.byName)}
 }
 
+// countNewerThanUnreached counts the checkpoints after the last one that is not among reached, and reports whether there is one.
+func (h *history) countNewerThanUnreached(reached callPaths) (newer int, hasUnreached bool) {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	lastUnreached := -1
+	for name, cp := range h.byName {
+		if !reached.has(name) {
+			lastUnreached = max(lastUnreached, cp.seq)
+		}
+	}
+	for _, cp := range h.byName {
+		if cp.seq > lastUnreached {
+			newer++
+		}
+	}
+	return newer, lastUnreached >= 0
+}
+
 // historySummary describes the checkpoints that need not be read again: those up to lastSeq, apart from gaps.
 type historySummary struct {
 	lastSeq int

@@ -116,6 +116,7 @@ func (a *activation) applyProgress(r *run) {
 		r.Signals[i].Error = cmp.Or(a.decodeErrors[s.Number], s.Error)
 	}
 	r.Calls, r.CleanVersion = withShortErrors(a.calls), 0
+	a.markAddedCalls(r.Calls)
 	r.endBackoffs(func(name string) bool {
 		return r.RetryRequests > max(a.initial.RetryRequests, a.seenRetryRequests[name])
 	})

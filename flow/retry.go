@@ -16,7 +16,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			a.locked(func() { a.seenRetryRequests = withKey(a.seenRetryRequests, s.checkpointName, r.RetryRequests) })
 		}
 		isBackingOff := a.now().Before(s.state.Until)
-		c.mayCancelStep = c.mayCancelStep || isBackingOff // no process begins an attempt then
+		c.mayCancelStep = c.mayCancelStep && !s.state.Interrupted || isBackingOff // no process begins an attempt then
 		switch {
 		case s.state.Cancelled, !s.IgnoreCancel && c.mayCancelStep && c.mustCancel(r, s.checkpointName):
 			return c.cancelStep(s.checkpointName, s.state)
@@ -36,7 +36,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	}
 }
 
-// noteIfStopped records a step before which the branch has stopped. After a deploy, a dry run must get that far.
+// noteIfStopped records a step at which the branch has stopped. After a deploy, a dry run must get that far.
 func (c *Context) noteIfStopped(s *step) {
 	if !c.stopped.Load() {
 		return
@@ -44,9 +44,9 @@ func (c *Context) noteIfStopped(s *step) {
 	a := c.activation
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	if _, isKnown := a.calls[s.checkpointName]; !isKnown {
-		a.calls[s.checkpointName] = callState{Since: s.state.Since}
-	}
+	call := a.calls[s.checkpointName]
+	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
+	a.calls[s.checkpointName] = call
 }
 
 const maxBackoffInMemory = time.Second

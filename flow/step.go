@@ -132,6 +132,7 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	}
 	c.blockIfInvalid("step", cmp.Or(validateName("name", s.name), err))
 	s.StepOptions = own.withDefaults(a.opts.Step)
+	c.ignoresCancel = s.IgnoreCancel
 	var cp *checkpoint
 	if s.checkpointName, cp = c.replayLatest(stepCheckpointName, s.name, a.initial.Resumes[s.name]); cp == nil {
 		cp = c.retryUntilStored(s)

@@ -1,0 +1,241 @@
+package flow_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+// cancelAfterAddedCheck cancels a charged order after a deploy has put a call before the charge. Unless that call
+// returns good, the function returns decline.
+func cancelAfterAddedCheck[T comparable](t *testing.T, good T, decline error) {
+	type child = *flow.Workflow[int, T]
+	step := func(c *flow.Context, try func(context.Context) error) (T, error) {
+		return flow.Step(c, "check", func(ctx context.Context) (T, error) { return good, try(ctx) })
+	}
+	failsAfterCancel, failsBeforeCancel := failTimes(3), failTimes(3)
+	for name, check := range map[string]func(*flow.Context, child) (T, error){
+		"failing step":  func(c *flow.Context, _ child) (T, error) { return step(c, failsAfterCancel) },
+		"retrying step": func(c *flow.Context, _ child) (T, error) { return step(c, failsBeforeCancel) },
+		"child":         func(c *flow.Context, w child) (T, error) { return flow.RunChild(c, w, "child", 0) },
+		"signal":        func(c *flow.Context, _ child) (T, error) { return flow.WaitForSignal[T](c, "approved", 0) },
+		"sleep and step": func(c *flow.Context, _ child) (T, error) {
+			if err := flow.Sleep(c, "nap", time.Hour); err != nil {
+				return good, err
+			}
+			return step(c, failTimes(0))
+		},
+	} {
+		t.Run(fmt.Sprint(name, " ", good, " ", decline), func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				var steps stepJournal
+				order := steps.order(sleepFor("pack", time.Second), waitFor("shipped"))
+				old, e := f.engine(flow.Options{}), f.engine(flow.Options{Step: flow.StepOptions{Backoff: constantBackoff(time.Second)}})
+				start(f, registerProcedure(old, "w", order), "run", 0)
+				f.drain(old)
+				w := flow.Register(e, "child", func(*flow.Context, int) (T, error) { return good, nil })
+				registerProcedure(e, "w", func(c *flow.Context) error {
+					switch got, err := check(c, w); {
+					case err != nil:
+						return err
+					case got != good:
+						return decline
+					}
+					return order(c)
+				})
+				if name == "retrying step" {
+					f.clock.RunFor(t, time.Second, e)
+					f.requireStatus(e, "run", "RETRYING")
+				}
+
+				require.NoError(t, e.Cancel(t.Context(), "run"))
+				f.clock.RunFor(t, 5*time.Second, e)
+				if name == "signal" {
+					require.NoError(t, e.Signal(t.Context(), "run", "approved", good, ""))
+					f.drain(e)
+				}
+
+				require.Equal(t, []string{"charge", "refund"}, steps.all())
+			})
+		})
+	}
+}
+
+func TestCancelGetsPastAnAddedCallWhoseResultIsChecked(t *testing.T) {
+	t.Parallel()
+	cancelAfterAddedCheck(t, true, nil)
+	cancelAfterAddedCheck(t, "approved", errors.New("fraud"))
+}
+
+func TestCancelAfterADeployThatMovesOrGuardsAStoredStep(t *testing.T) {
+	shipped, trial := waitFor("shipped"), sleepFor("trial", 24*time.Hour)
+	for name, deploy := range map[string]func(j *stepJournal) (before, after call, want []string){
+		"moved behind a sleep and a charge": func(j *stepJournal) (call, call, []string) {
+			return inOrder(j.step("crm"), trial, j.step("charge")), inOrder(trial, j.step("charge"), j.step("crm")), []string{"crm"}
+		},
+		"moved behind two sleeps": func(j *stepJournal) (call, call, []string) {
+			rest := inOrder(sleepFor("first", time.Minute), trial, j.step("charge"))
+			return inOrder(j.step("crm"), rest), inOrder(rest, j.step("crm")), []string{"crm"}
+		},
+		"moved behind a wait": func(j *stepJournal) (call, call, []string) {
+			return j.order(j.step("invoice"), shipped), j.order(shipped, j.step("invoice"), j.step("mail")), []string{"charge", "invoice", "refund"}
+		},
+		"charge moved behind a sleep": func(j *stepJournal) (call, call, []string) {
+			return j.order(trial, shipped), inOrder(trial, j.order(shipped)), []string{"charge", "refund"}
+		},
+		"charge depends on an added result": func(j *stepJournal) (call, call, []string) {
+			return j.order(shipped), func(c *flow.Context) error {
+				switch price, err := flow.Step(c, "price", func(context.Context) (int, error) { return 5, nil }); {
+				case err != nil:
+					return err
+				case price == 0:
+					return shipped(c)
+				}
+				return j.order(shipped)(c)
+			}, []string{"charge", "refund"}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				var steps stepJournal
+				before, after, want := deploy(&steps)
+				f.drain(startCall(f, before))
+				e := deployCall(f, after)
+				f.clock.RunFor(t, time.Hour, e)
+
+				require.NoError(t, e.Cancel(t.Context(), "run"))
+				f.drain(e)
+
+				require.Equal(t, want, steps.all())
+				f.requireStatus(e, "run", "CANCELLED")
+			})
+		})
+	}
+}
+
+func TestCancelOfAParentAfterADeploy(t *testing.T) {
+	for name, addsSleep := range map[string]bool{"moved step": false, "added sleep": true} {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				var steps stepJournal
+				deploy := func(calls ...string) *flow.Engine {
+					e := f.engine(flow.Options{})
+					child := registerProcedure(e, "child", sleepFor("work", time.Minute))
+					start(f, registerProcedure(e, "w", func(c *flow.Context) (err error) {
+						for i, name := range calls {
+							switch name {
+							case "child":
+								_, err = flow.RunChild(c, child, "child", 0)
+							case "sleep":
+								err = flow.Sleep(c, name, 24*time.Hour)
+							default:
+								err = steps.do(c, name)
+							}
+							if err != nil { // one step undoes everything, so its name does not show what the function has learned
+								return errors.Join(err, flow.Do(c, "undo", func(context.Context) error { steps.add(fmt.Sprint(calls[:i])); return nil }))
+							}
+						}
+						return nil
+					}), "run", 0)
+					return e
+				}
+				f.drain(deploy("charge", "child", "ship"))
+				e, want := deploy("child", "charge", "ship"), "[child charge]"
+				if addsSleep {
+					e, want = deploy("sleep", "charge", "child", "ship"), "[sleep charge child]"
+					f.clock.RunFor(t, time.Hour, e)
+				}
+
+				require.NoError(t, e.Cancel(t.Context(), "run"))
+				f.clock.RunFor(t, time.Hour, e)
+
+				require.Equal(t, []string{"charge", want}, steps.all())
+			})
+		})
+	}
+}
+
+func TestRemovedCallsDoNotDisableCancel(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		f.drain(startCall(f, inOrder(steps.step("preview"), sleepFor("review", time.Hour))))
+		cancel, sent := cancelAndAge(f, f.engine(flow.Options{}), "run"), 0
+		e := deployCall(f, func(c *flow.Context) (err error) {
+			for i := 0; i < 50 && err == nil; i++ {
+				_, err = flow.Step(c, fmt.Sprint("mail ", i), func(context.Context) (string, error) {
+					if sent++; sent == 10 {
+						cancel()
+					}
+					return "id", nil
+				})
+			}
+			return err
+		})
+
+		f.clock.RunFor(t, 2*time.Hour, e)
+
+		require.Equal(t, 10, sent)
+		f.requireStatus(e, "run", "CANCELLED")
+	})
+}
+
+func TestCancelEndsTheRetriesOfAStepAfterARemovedOne(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		failing := func(c *flow.Context) error {
+			id, err := flow.Step(c, "book", func(context.Context) (string, error) { return "", errors.New("503") })
+			if err == nil && id == "" {
+				err = errors.New("not booked")
+			}
+			return err
+		}
+		f.drain(startCall(f, inOrder(new(stepJournal).step("removed"), failing)))
+		e := deployCall(f, failing)
+
+		require.NoError(t, e.Cancel(t.Context(), "run"))
+		f.drain(e)
+
+		f.requireStatus(e, "run", "CANCELLED")
+	})
+}
+
+func TestCancelGetsPastAddedCallsToAChargeThatHasBegun(t *testing.T) {
+	for name, isShutDown := range map[string]bool{"in its backoff": false, "ended by a shutdown": true} {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				var steps stepJournal
+				stopping, shutDown := context.WithCancel(f.ctx())
+				defer shutDown()
+				charge := func(context.Context) error {
+					switch steps.add("charge"); {
+					case len(steps.all()) > 1:
+						return nil
+					case isShutDown:
+						shutDown()
+						return context.Canceled
+					}
+					return mongostore.RetryAfter(time.Minute, errors.New("the reply was lost"))
+				}
+				order := func(c *flow.Context) error {
+					if err := flow.Do(c, "charge", charge, flow.StepOptions{IgnoreCancel: !isShutDown}); err != nil {
+						return err
+					}
+					return errors.Join(awaitBareSignal(c, "shipped"), steps.do(c, "refund"))
+				}
+				_, _ = startCall(f, order).Drain(stopping)
+				e := deployCall(f, inOrder(sleepFor("nap", 24*time.Hour), steps.check, order))
+
+				require.NoError(t, e.Cancel(t.Context(), "run"))
+				f.clock.RunFor(t, time.Hour, e)
+
+				require.Equal(t, []string{"charge", "check", "charge", "refund"}, steps.all())
+			})
+		})
+	}
+}

@@ -1,0 +1,149 @@
+package flow
+
+import "maps"
+
+// lookahead says which calls a cancellation must pass. It is the result of an activation's dry runs, and is guarded by
+// the activation's stateMu.
+type lookahead struct {
+	ahead   callPaths // the calls that the function must reach first, and may not have yet
+	guessed callPaths // as in dryRun
+	// A guessed value may have kept the dry run from a checkpoint. The second field is for a doubt that also justifies
+	// starting a child, ending a sleep early or waiting for a signal.
+	holdsSteps, holdsOtherCalls bool
+	missesStop                  bool
+}
+
+// If a dry run proves nothing, calls are made in spite of the cancellation until this many checkpoints are newer than
+// the unreached ones. The limit depends on whether the dry run failed, missed a stop, or did both.
+const maxCallsAfterFailure, maxStepsAfterMissedStop, maxStepsAfterBoth = 5, 20, 1000
+
+func (a *activation) lookAhead() *lookahead {
+	// Unless the code has changed, the first pass reaches every checkpoint without a guess.
+	d := a.runDry(dryRunOptions{})
+	if d.unreachedCount == 0 {
+		return &lookahead{ahead: d.reached}
+	}
+	if d = a.runDry(dryRunOptions{skipsLeft: maxSkippedCalls}); d.unreachedCount > 0 && len(d.guessed) > 0 {
+		other := a.runDry(dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: true})
+		if other.unreachedCount < d.unreachedCount || other.unreachedCount == d.unreachedCount && d.hasFailed {
+			d = other
+		}
+	}
+	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
+	if d.unreachedCount > 0 && len(d.guessed) > 0 {
+		a.addDoubt(l, d)
+	}
+	return l
+}
+
+// addDoubt is for a dry run that has missed calls, either because of its guesses or because they were removed.
+func (a *activation) addDoubt(l *lookahead, d dryRun) {
+	for name := range a.stops {
+		if path, isReached := d.skipped[name]; !isReached {
+			l.missesStop = true
+		} else if d.guessedBefore[name] { // the calls before a stop were added
+			l.ahead = withKey(l.ahead, name, path)
+		}
+	}
+	newer, missesCheckpoint := a.history.countNewerThanUnreached(d.reached)
+	switch {
+	case d.hasFailed && l.missesStop:
+		l.holdsSteps, l.holdsOtherCalls = newer < maxStepsAfterBoth, newer < maxCallsAfterFailure
+	case d.hasFailed:
+		l.holdsSteps = newer < maxCallsAfterFailure
+	case l.missesStop && missesCheckpoint:
+		l.holdsSteps = newer+len(d.guessed) <= maxStepsAfterMissedStop
+	}
+}
+
+// withoutMovedSteps returns the calls that d has reached. It omits the steps that a deploy has moved behind the waits
+// at which the run stopped, unless the function compensates for more once it has reached them.
+func (a *activation) withoutMovedSteps(d dryRun) callPaths {
+	passesWait := false
+	for name := range a.stops {
+		if isStepName(name) {
+			return d.reached
+		}
+		passesWait = passesWait || d.skipped.has(name)
+	}
+	if !passesWait {
+		return d.reached
+	}
+	early := a.runDry(dryRunOptions{maxSkippedCalls, d.guessesTrue, func(_ *Context, name string) bool { return a.stops[name] }})
+	ahead := maps.Clone(d.reached)
+	late := a.runDry(dryRunOptions{maxSkippedCalls, d.guessesTrue, func(c *Context, _ string) bool { return !c.precedesAny(ahead) }})
+	if allKeys(a.stops, early.skipped.has) && allKeys(late.compensation, early.compensation.has) &&
+		allKeys(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) }) {
+		return early.reached
+	}
+	return d.reached
+}
+
+func allKeys[V any](m map[string]V, isTrue func(string) bool) bool {
+	for key := range m {
+		if !isTrue(key) {
+			return false
+		}
+	}
+	return true
+}
+
+// precedesCheckpoint reports whether the function reaches a stored checkpoint, or a step that has begun, only after
+// the named call. It ends the activation if that takes another dry run.
+func (c *Context) precedesCheckpoint(name string) (precedes bool) {
+	a := c.activation
+	if a.unreachedCount() == 0 {
+		return false
+	}
+	var isKnown bool
+	a.locked(func() {
+		if l := a.lookahead; l != nil && !l.isOutdated(a.history) {
+			isKnown, precedes = true, c.precedesAny(l.ahead) || c.mayHaveCheckpointAhead(name)
+		}
+	})
+	if !isKnown {
+		a.windDown()
+		c.yield()
+	}
+	if precedes {
+		a.log.Warn("flow: a cancellation waits until the changed workflow has reached its stored results", "run", a.id.run, "call", name)
+	}
+	return precedes
+}
+
+// isOutdated reports whether a call has returned whose result the dry run guessed.
+func (l *lookahead) isOutdated(h *history) bool {
+	return !allKeys(l.guessed, func(name string) bool { return h.get(name) == nil })
+}
+
+// precedesAny reports whether the branch has yet to reach one of the calls, and removes those that were reached. It
+// ignores the order of the dry run, which differs in a loop over a map. stateMu must be held.
+func (c *Context) precedesAny(calls callPaths) bool {
+	for name, path := range calls {
+		if c.activation.usedNames[name] {
+			delete(calls, name)
+		} else if !path.isConcurrentWith(c.path) {
+			return true
+		}
+	}
+	return false
+}
+
+// mayHaveCheckpointAhead reports whether the named call leads to a real result that can remove the doubt. stateMu must
+// be held.
+func (c *Context) mayHaveCheckpointAhead(name string) bool {
+	a, l := c.activation, c.activation.lookahead
+	if !l.holds(name) || a.stops[name] && !l.missesStop {
+		return false
+	}
+	for call, path := range l.guessed {
+		if l.holds(call) && !path.isConcurrentWith(c.path) {
+			return true
+		}
+	}
+	return false
+}
+
+func (l *lookahead) holds(name string) bool {
+	return l.holdsOtherCalls || l.holdsSteps && isStepName(name)
+}

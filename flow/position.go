@@ -1,0 +1,62 @@
+package flow
+
+// position is how far a replay has come, compared with earlier activations. After a deploy, it may make new calls
+// before it has caught up. It is guarded by activation.stateMu.
+type position struct {
+	usedNames      map[string]bool
+	reachedCount   int             // the number of checkpoints whose calls the function has reached
+	unreachedSteps map[string]bool // the steps without a checkpoint that have begun, and so may have had an effect
+	stops          map[string]bool // the calls at which the run stopped when it had last caught up; never changed
+}
+
+// newPosition takes the stored calls that have no checkpoint.
+func newPosition(calls map[string]callState, checkpointCount int) position {
+	p := position{usedNames: make(map[string]bool, checkpointCount)}
+	for name, call := range calls {
+		if call.Attempts > 0 || call.Interrupted {
+			p.unreachedSteps = withKey(p.unreachedSteps, name, true)
+		}
+		if !call.Added {
+			p.stops = withKey(p.stops, name, true)
+		}
+	}
+	return p
+}
+
+// reach notes that the branch has reached a call. cp is its checkpoint or nil.
+func (c *Context) reach(name string, cp *checkpoint) (isDuplicate bool) {
+	a := c.activation
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	isDuplicate, a.usedNames[name] = a.usedNames[name], true
+	if cp != nil && !isDuplicate {
+		a.reachedCount++
+	}
+	if a.dry != nil && (cp != nil || a.unreachedSteps[name]) {
+		a.dry.reached = withKey(a.dry.reached, name, c.path)
+	}
+	delete(a.unreachedSteps, name)
+	return isDuplicate
+}
+
+// unreachedCount counts the checkpoints and the begun steps that the function has not reached.
+func (a *activation) unreachedCount() int {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	return a.unreachedCountLocked()
+}
+
+func (a *activation) unreachedCountLocked() int {
+	return a.history.count() - a.reachedCount + len(a.unreachedSteps)
+}
+
+// markAddedCalls marks the new calls, unless the replay has caught up. stateMu must be held.
+func (a *activation) markAddedCalls(calls map[string]callState) {
+	if a.unreachedCountLocked() == 0 || len(a.stops) > 0 && allKeys(a.stops, func(name string) bool { return a.usedNames[name] }) {
+		return
+	}
+	for name, call := range calls {
+		call.Added = !a.stops[name]
+		calls[name] = call
+	}
+}
