@@ -48,10 +48,15 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 		return err
 	}
 	if r != nil {
-		switch p, agrees := s.storedPosition(r); {
+		p, agrees := s.storedPosition(r)
+		kind := timeOnSchedule
+		if !agrees {
+			p.next, kind, agrees = s.replaceOlderPlan(r, p)
+		}
+		switch {
 		case agrees && p.isDue(overdueAt):
 			var bug *bugError
-			if err := s.advance(ctx, r, p.next); !errors.As(err, &bug) { // the schedule's run reports a bug
+			if err := s.advance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's run reports a bug
 				return err
 			}
 		case agrees:
@@ -99,11 +104,25 @@ func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
 	return p, planned.Equal(p.next)
 }
 
+// replaceOlderPlan returns the first time of a changed next, if the plan was stored before this engine started. A
+// newer plan may stem from newer code. If next has jitter, a worker would start the same time under another ID.
+func (s *schedule) replaceOlderPlan(r *run, own schedulePosition) (first time.Time, kind timeKind, ok bool) {
+	planned := plannedTime(own.last, r.Calls, nil)
+	plan := r.Calls[sleepPrefix+planned.Format(time.RFC3339Nano)]
+	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || !s.positionAt(own.last).next.Equal(own.next) {
+		return first, kind, false
+	}
+	if first, kind = s.reconcile(own.last, own.next, planned); kind == timeBeforeChange {
+		return s.skipTimesBeforeChange(first).next, timeOnSchedule, true
+	}
+	return first, kind, true
+}
+
 // advance starts the runs from first on, and stores the new position, so that no engine starts them again after
 // they were deleted. It leaves the generation, the event and the timer alone, because an activation may be in
 // progress. The run is due anyway, and then sleeps until the new plan.
-func (s *schedule) advance(ctx context.Context, read *run, first time.Time) error {
-	reached, err := s.startDueRuns(ctx, first, timeOnSchedule)
+func (s *schedule) advance(ctx context.Context, read *run, first time.Time, kind timeKind) error {
+	reached, err := s.startDueRuns(ctx, first, kind)
 	if err != nil {
 		return err
 	}

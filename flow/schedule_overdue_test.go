@@ -220,3 +220,23 @@ func TestBusyEngineSurvivesPanicsOfASchedule(t *testing.T) {
 		awaitPlan(f, e, "witness", 4)
 	})
 }
+
+func TestChangedScheduleSkipsNoTimeOnAnEngineThatIsBusyFromItsStart(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		var runs, begun stepJournal
+		old := engineWithSchedule(f, &runs, monthlyOn(5))
+		f.drain(old)
+		opts := oneWorker
+		opts.StopTimeout = time.Millisecond
+		e := addSchedule(f, f.engine(opts), &runs, scheduleEvery(time.Hour), scheduledTime)
+		start(f, registerFunc(e, funcOfOneStep(func(ctx context.Context) error { begun.add("work"); <-ctx.Done(); return nil })), "long", 0)
+		f.clock.Advance(90 * time.Minute)
+		f.run(e)
+		pollUntil(f, "the worker is busy", func() bool { return len(begun.all()) > 0 })
+
+		f.clock.Advance(3 * time.Hour)
+		awaitPlan(f, e, "report", 5)
+
+		require.Equal(t, hourlyReports(2, 3, 4), storedRunIDs(f, e, "report"))
+	})
+}
