@@ -30,6 +30,7 @@ type attempt struct {
 // attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
 func (c *Context) attempt(s *step) *checkpoint {
 	a := c.activation
+	defer a.countAttempt()()
 	a.addOpenAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
 	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1}

@@ -139,15 +139,18 @@ func TestWaitingBranchReleasesALockThatItsSiblingNeeds(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		e := startCall(f, func(c *flow.Context) error {
 			var mu sync.Mutex
-			return flow.ForEach(c, []string{"a", "b"}, 2, func(c *flow.Context, _ int, name string) error {
+			return flow.ForEach(c, []string{"a", "b", "c", "d"}, 4, func(c *flow.Context, _ int, name string) error {
 				mu.Lock()
 				defer mu.Unlock()
+				if name > "b" {
+					return flow.Do(c, name, failTimes(1), flow.StepOptions{Backoff: constantBackoff(time.Hour)})
+				}
 				return flow.Sleep(c, name, time.Hour)
 			})
 		})
 		f.drain(e)
 
-		require.Equal(t, "sleep a, sleep b", f.describe(e, "run").Summary.ActivePath)
+		require.Equal(t, "sleep a, sleep b, step c, step d", f.describe(e, "run").Summary.ActivePath)
 	})
 }
 

@@ -10,12 +10,32 @@ type branchCounts struct {
 	working   int // branches that have not ended, and are neither parked nor waiting for branches
 	retrying  int // those of them that only retry a failing step, after the time slice
 	parked    int
-	inCalls   int           // working branches that are inside a call
-	callCount int           // grows with each call, and so shows whether the function moves
-	changed   chan struct{} // closed by wakeParked; nil until a branch asks for it
-	released  chan struct{} // closed by releaseParked; nil until a branch parks
+	inCalls   int              // working branches that are inside a call
+	callCount int              // grows with each call, and so shows whether the function moves
+	changed   chan struct{}    // closed by wakeParked; nil until a branch asks for it
+	released  [2]chan struct{} // by parkReason; closed by releaseParked; nil until a branch parks
 	// releasedUntil is the earliest deadline of the branches that were released, or zero.
 	releasedUntil time.Time
+	// attemptsBeforeRelease counts the running attempts that began before any branch was released.
+	attemptsBeforeRelease int
+}
+
+type parkReason int
+
+const (
+	parkedInWait parkReason = iota
+	parkedInBackoff
+)
+
+// countAttempt notes that an attempt runs until end is called.
+func (a *activation) countAttempt() (end func()) {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	if isClosed(a.released[parkedInWait]) {
+		return func() {}
+	}
+	a.attemptsBeforeRelease++
+	return func() { a.locked(func() { a.attemptsBeforeRelease-- }) }
 }
 
 func (a *activation) addWorkingBranches(n int) {
@@ -51,13 +71,12 @@ func (a *activation) wakeParked() {
 	}
 }
 
-// releaseParked stops the parked branches and any that park later, which runs their deferred functions. It spares those
-// in a backoff.
-func (a *activation) releaseParked() {
+// releaseParked stops the branches that are parked for a reason, now or later. That runs their deferred functions.
+func (a *activation) releaseParked(reason parkReason) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	if !isClosed(channelAt(&a.released)) {
-		close(a.released)
+	if !isClosed(channelAt(&a.released[reason])) {
+		close(a.released[reason])
 	}
 }
 
@@ -70,30 +89,24 @@ func channelAt(c *chan struct{}) chan struct{} {
 
 // park waits for a change or until the given time, which may be zero. It reports false if the branch must stop instead.
 func (c *Context) park(changed <-chan struct{}, until time.Time) (continues bool) {
-	a := c.activation
-	var released <-chan struct{}
-	a.locked(func() { released = channelAt(&a.released) })
-	if continues = c.parkUnless(released, changed, until); !continues && !until.IsZero() {
-		a.locked(func() {
-			if a.releasedUntil.IsZero() || until.Before(a.releasedUntil) {
-				a.releasedUntil = until
-			}
-		})
-	}
-	return continues
+	return c.parkFor(parkedInWait, changed, until)
 }
 
-// parkUnless is park with the channel that releases the branch, which may be nil.
-func (c *Context) parkUnless(released, changed <-chan struct{}, until time.Time) (continues bool) {
+func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
+	var released <-chan struct{}
 	a.locked(func() {
-		if c.countAsParked(1); a.working == 0 {
+		c.countAsParked(1)
+		if released = channelAt(&a.released[reason]); a.working == 0 {
 			a.windDown()
 		}
 	})
 	defer a.locked(func() {
 		c.countAsParked(-1)
 		continues = continues && !isClosed(a.windingDown)
+		if !continues && !until.IsZero() && (a.releasedUntil.IsZero() || until.Before(a.releasedUntil)) {
+			a.releasedUntil = until
+		}
 	})
 	return a.awaitChange(changed, released, until)
 }

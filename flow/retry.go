@@ -57,7 +57,7 @@ func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time
 	a := c.activation
 	a.setPending(s.checkpointName, s.state)
 	isShort := !c.isRetrying && !a.root.HasCustomClock() && until.Sub(a.now()) <= maxBackoffInMemory
-	if isShort && a.awaitChange(changed, nil, until) || !isShort && c.parkUnless(nil, changed, until) {
+	if isShort && a.awaitChange(changed, nil, until) || !isShort && c.parkFor(parkedInBackoff, changed, until) {
 		return
 	}
 	if s.state.Until.IsZero() { // no timer would wake the run

@@ -53,18 +53,21 @@ const (
 func (w *watcher) tick() (err error) {
 	var counts branchCounts
 	w.locked(func() { counts = w.branchCounts })
-	hasMoved := counts.callCount != w.seenCallCount
-	if hasMoved {
+	if counts.callCount != w.seenCallCount {
 		w.movedAt, w.seenCallCount = time.Now(), counts.callCount
 	}
 	// A branch may be waiting for a lock that a parked one releases in a deferred function.
 	stillFor, stuckAfter := time.Since(w.movedAt), cmp.Or(w.opts.StuckAfter, runner.DefaultStuckAfter)
-	if counts.parked > 0 && (counts.inCalls == 0 && stillFor > maxTimeOutsideCalls || stuckAfter > 0 && stillFor > stuckAfter) {
+	isOutsideCalls := counts.inCalls == 0 && stillFor > maxTimeOutsideCalls
+	if counts.parked > 0 && (isOutsideCalls || stuckAfter > 0 && stillFor > stuckAfter) {
 		w.atRelease = cmp.Or(w.atRelease, w.latest())
-		w.releaseParked()
+		w.releaseParked(parkedInWait)
+		if isOutsideCalls {
+			w.releaseParked(parkedInBackoff)
+		}
 	}
 	// Only a new activation restores the released branches. Winding down during the stuck step would only stop more.
-	if w.atRelease != nil && hasMoved && w.hasNewsForReleased(counts.releasedUntil) {
+	if w.atRelease != nil && counts.attemptsBeforeRelease == 0 && w.hasNewsForReleased(counts.releasedUntil) {
 		w.windDown()
 	}
 	if counts.parked > 0 {
