@@ -90,6 +90,18 @@ func TestCancelAfterADeployThatMovesOrGuardsAStoredStep(t *testing.T) {
 		"charge moved behind a sleep": func(j *stepJournal) (call, call, []string) {
 			return j.order(trial, shipped), inOrder(trial, j.order(shipped)), []string{"charge", "refund"}
 		},
+		"charge with IgnoreCancel moved behind a sleep": func(j *stepJournal) (call, call, []string) {
+			charge := func(c *flow.Context) error {
+				return flow.Do(c, "charge", func(context.Context) error { return nil }, flow.StepOptions{IgnoreCancel: true})
+			}
+			return inOrder(charge, trial), func(c *flow.Context) error {
+				undone, err := "nothing", trial(c)
+				if err == nil {
+					undone, err = "charge", inOrder(charge, shipped)(c)
+				}
+				return errors.Join(err, flow.Do(c, "undo", func(context.Context) error { j.add("undo " + undone); return nil }))
+			}, []string{"undo charge"}
+		},
 		"charge depends on an added result": func(j *stepJournal) (call, call, []string) {
 			return j.order(shipped), func(c *flow.Context) error {
 				switch price, err := flow.Step(c, "price", func(context.Context) (int, error) { return 5, nil }); {
@@ -186,23 +198,43 @@ func TestRemovedCallsDoNotDisableCancel(t *testing.T) {
 	})
 }
 
-func TestCancelEndsTheRetriesOfAStepAfterARemovedOne(t *testing.T) {
-	withTransactions(t, func(t *testing.T, f *fixture) {
-		failing := func(c *flow.Context) error {
-			id, err := flow.Step(c, "book", func(context.Context) (string, error) { return "", errors.New("503") })
+func TestCancelEndsTheRetriesOfAStepAfterADeploy(t *testing.T) {
+	failing := func(name string) call {
+		return func(c *flow.Context) error {
+			id, err := flow.Step(c, name, func(context.Context) (string, error) {
+				return "", mongostore.RetryAfter(time.Minute, errors.New("503"))
+			})
 			if err == nil && id == "" {
 				err = errors.New("not booked")
 			}
 			return err
 		}
-		f.drain(startCall(f, inOrder(new(stepJournal).step("removed"), failing)))
-		e := deployCall(f, failing)
+	}
+	for name, test := range map[string]struct {
+		before, after call
+		within        time.Duration
+	}{
+		"removed step": {inOrder(new(stepJournal).step("removed"), failing("a")), failing("a"), 0},
+		"renamed step": {failing("a"), failing("b"), 0},
+		"replaced step": {inOrder(new(stepJournal).step("removed"), waitFor("go")), func(c *flow.Context) error {
+			if err := failing("added")(c); errors.Is(err, flow.ErrCancelled) {
+				return err
+			}
+			return awaitBareSignal(c, "go")
+		}, 20 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				f.drain(startCall(f, test.before))
+				e := deployCall(f, test.after)
 
-		require.NoError(t, e.Cancel(t.Context(), "run"))
-		f.drain(e)
+				require.NoError(t, e.Cancel(t.Context(), "run"))
+				f.clock.RunFor(t, test.within, e)
 
-		f.requireStatus(e, "run", "CANCELLED")
-	})
+				f.requireStatus(e, "run", "CANCELLED")
+			})
+		})
+	}
 }
 
 func TestCancelGetsPastAddedCallsToAChargeThatHasBegun(t *testing.T) {

@@ -27,8 +27,8 @@
 // are never returned by a call. Deferred functions run each time, and also after a panic, but their calls of this
 // package then do nothing.
 //
-// If a run is cancelled after a deploy has added or removed calls, the engine may also call the function in a dry
-// run. Calls without a checkpoint then return zero values and do nothing, and the function's result is discarded.
+// If a run is cancelled after a deploy has changed its calls, the engine may also call the function in dry runs,
+// whose results it discards. Calls without a checkpoint then do nothing, and return a zero value, true or ErrCancelled.
 //
 // A bug blocks a run instead of failing it. The run is retried until a deploy fixes the bug, and
 // [Engine.Describe] shows the cause. These are bugs: a panic in the function, a name that is used twice, an

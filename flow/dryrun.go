@@ -34,11 +34,13 @@ type dryRunOptions struct {
 // dryRun is the state of an activation that is a dry run. It is guarded by the activation's stateMu.
 type dryRun struct {
 	dryRunOptions
-	reached       callPaths       // the calls that have a checkpoint, and the steps that have begun
+	reached       callPaths       // the calls that have a checkpoint, and the begun steps that must finish
 	skipped       callPaths       // the calls without a checkpoint
 	guessed       callPaths       // those of them whose real result might have led the function elsewhere
 	compensation  callPaths       // those of them that follow ErrCancelled
 	guessedBefore map[string]bool // by skipped call: whether a guess came before it
+	ignoresCancel map[string]bool // by reached call
+	lastSkipped   string
 	// These fields are set at the end.
 	hasFailed      bool
 	unreachedCount int
@@ -87,7 +89,7 @@ func (c *Context) skip(name string) (cp *checkpoint) {
 		if d.skipsLeft == 0 || a.failure != nil || d.cancels == nil && a.unreachedCountLocked() == 0 {
 			return
 		}
-		d.skipsLeft--
+		d.skipsLeft, d.lastSkipped = d.skipsLeft-1, name
 		cp, d.skipped = &checkpoint{name: name, kind: kindSkipped}, withKey(d.skipped, name, c.path)
 		d.guessedBefore = withKey(d.guessedBefore, name, len(d.guessed) > 0)
 		if c.sawCancel {

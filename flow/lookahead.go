@@ -1,17 +1,30 @@
 package flow
 
-import "maps"
+import (
+	"maps"
+	"strings"
+)
 
 // lookahead says which calls a cancellation must pass. It is the result of an activation's dry runs, and is guarded by
 // the activation's stateMu.
 type lookahead struct {
 	ahead   callPaths // the calls that the function must reach first, and may not have yet
 	guessed callPaths // as in dryRun
-	// A guessed value may have kept the dry run from a checkpoint. The second field is for a doubt that also justifies
-	// starting a child, ending a sleep early or waiting for a signal.
-	holdsSteps, holdsOtherCalls bool
-	missesStop                  bool
+	doubt
 }
+
+// doubt says which calls are made only because a guessed value may have kept the dry run from a checkpoint.
+type doubt struct {
+	stopsAhead      callPaths // the stops that follow a guess; the calls before a stop were added
+	missesStop      bool
+	holdsSteps      bool
+	holdsOtherCalls bool   // children, sleeps, and lastCall if it waits for a signal
+	lastCall        string // the dry run ended after it
+	retriesForever  bool
+}
+
+// maxAttemptsInDoubt takes about five minutes with the default backoff.
+const maxAttemptsInDoubt = 20
 
 // If a dry run proves nothing, calls are made in spite of the cancellation until this many checkpoints are newer than
 // the unreached ones. The limit depends on whether the dry run failed, missed a stop, or did both.
@@ -30,34 +43,35 @@ func (a *activation) lookAhead() *lookahead {
 		}
 	}
 	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
-	if d.unreachedCount > 0 && len(d.guessed) > 0 {
-		a.addDoubt(l, d)
+	if newer, hasUnreached := a.history.countNewerThanUnreached(d.reached); hasUnreached && len(d.guessed) > 0 {
+		l.doubt = a.doubtAbout(d, newer)
 	}
 	return l
 }
 
-// addDoubt is for a dry run that has missed calls, either because of its guesses or because they were removed.
-func (a *activation) addDoubt(l *lookahead, d dryRun) {
+// doubtAbout is for a dry run that has missed checkpoints, because of its guesses or because their calls were removed.
+func (a *activation) doubtAbout(d dryRun, newer int) (l doubt) {
 	for name := range a.stops {
 		if path, isReached := d.skipped[name]; !isReached {
 			l.missesStop = true
-		} else if d.guessedBefore[name] { // the calls before a stop were added
-			l.ahead = withKey(l.ahead, name, path)
+		} else if d.guessedBefore[name] {
+			l.stopsAhead = withKey(l.stopsAhead, name, path)
 		}
 	}
-	newer, missesCheckpoint := a.history.countNewerThanUnreached(d.reached)
 	switch {
 	case d.hasFailed && l.missesStop:
 		l.holdsSteps, l.holdsOtherCalls = newer < maxStepsAfterBoth, newer < maxCallsAfterFailure
+		l.lastCall, l.retriesForever = d.lastSkipped, true
 	case d.hasFailed:
 		l.holdsSteps = newer < maxCallsAfterFailure
-	case l.missesStop && missesCheckpoint:
+	case l.missesStop:
 		l.holdsSteps = newer+len(d.guessed) <= maxStepsAfterMissedStop
 	}
+	return l
 }
 
 // withoutMovedSteps returns the calls that d has reached. It omits the steps that a deploy has moved behind the waits
-// at which the run stopped, unless the function compensates for more once it has reached them.
+// at which the run stopped, unless one has IgnoreCancel or the function compensates for more once it has reached them.
 func (a *activation) withoutMovedSteps(d dryRun) callPaths {
 	passesWait := false
 	for name := range a.stops {
@@ -73,7 +87,7 @@ func (a *activation) withoutMovedSteps(d dryRun) callPaths {
 	ahead := maps.Clone(d.reached)
 	late := a.runDry(dryRunOptions{maxSkippedCalls, d.guessesTrue, func(c *Context, _ string) bool { return !c.precedesAny(ahead) }})
 	if allKeys(a.stops, early.skipped.has) && allKeys(late.compensation, early.compensation.has) &&
-		allKeys(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) }) {
+		allKeys(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) && !d.ignoresCancel[name] }) {
 		return early.reached
 	}
 	return d.reached
@@ -133,7 +147,12 @@ func (c *Context) precedesAny(calls callPaths) bool {
 // be held.
 func (c *Context) mayHaveCheckpointAhead(name string) bool {
 	a, l := c.activation, c.activation.lookahead
-	if !l.holds(name) || a.stops[name] && !l.missesStop {
+	switch {
+	case a.calls[name].Attempts >= maxAttemptsInDoubt && !l.retriesForever:
+		return false
+	case c.precedesAny(l.stopsAhead):
+		return true
+	case !l.holds(name), a.stops[name] && !l.missesStop:
 		return false
 	}
 	for call, path := range l.guessed {
@@ -145,5 +164,8 @@ func (c *Context) mayHaveCheckpointAhead(name string) bool {
 }
 
 func (l *lookahead) holds(name string) bool {
-	return l.holdsOtherCalls || l.holdsSteps && isStepName(name)
+	if isStepName(name) {
+		return l.holdsSteps
+	}
+	return l.holdsOtherCalls && (!strings.HasPrefix(name, "signal ") || name == l.lastCall)
 }

@@ -32,8 +32,10 @@ func (c *Context) reach(name string, cp *checkpoint) (isDuplicate bool) {
 	if cp != nil && !isDuplicate {
 		a.reachedCount++
 	}
-	if a.dry != nil && (cp != nil || a.unreachedSteps[name]) {
+	// A cancellation may end the retries of any other step, so it need not wait for that step either.
+	if a.dry != nil && (cp != nil || a.unreachedSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
 		a.dry.reached = withKey(a.dry.reached, name, c.path)
+		a.dry.ignoresCancel = withKey(a.dry.ignoresCancel, name, c.ignoresCancel)
 	}
 	delete(a.unreachedSteps, name)
 	return isDuplicate
