@@ -137,7 +137,7 @@ func TestBugBlocksARunWhosePendingCallsDoNotFit(t *testing.T) {
 	mongotest.SkipIfShort(t, "runs 17,000 branches")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		const n = 17000
-		e := f.engine(flow.Options{})
+		e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, OpTimeout: mongotest.Timeout}, flow.Options{})
 		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			var asleep sync.WaitGroup
 			asleep.Add(n)
@@ -150,7 +150,8 @@ func TestBugBlocksARunWhosePendingCallsDoNotFit(t *testing.T) {
 				return flow.Sleep(c, fmt.Sprint(i, strings.Repeat("x", 1000)), time.Hour)
 			})
 		}), "r", 0)
-		f.drain(e)
+		_, err := e.Drain(t.Context()) // under -race, this can outlast mongotest.Timeout
+		require.NoError(t, err)
 		f.requireStatus(e, "r", "RETRYING")
 	})
 }
