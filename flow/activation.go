@@ -147,6 +147,7 @@ func (a *activation) execute() (o outcome) {
 	var wg sync.WaitGroup
 	var returned bool
 	wg.Go(func() {
+		growStack()
 		returned = root.runBranch(func() {
 			result, err := def.execute(root, a.initial.Input)
 			o = root.newOutcome(result, err)

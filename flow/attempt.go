@@ -93,6 +93,7 @@ var errNoResult = errors.New("the step did not return: it panicked, or Options.I
 
 // intercept calls the step through Options.Interceptor. Its error matters only if the attempt has no result.
 func (t *attempt) intercept() error {
+	growStack()
 	a := t.branch.activation
 	ctx := t.withStepID(a.ctx)
 	if a.opts.Interceptor == nil {

@@ -115,7 +115,7 @@ func (a *activation) applyProgress(r *run) {
 	for i, s := range r.Signals {
 		r.Signals[i].Error = cmp.Or(a.decodeErrors[s.Number], s.Error)
 	}
-	r.Calls, r.CleanVersion = withShortErrors(a.calls), 0
+	r.Calls = withShortErrors(a.calls)
 	a.markAddedCalls(r.Calls)
 	r.endBackoffs(func(name string) bool {
 		return r.RetryRequests > max(a.initial.RetryRequests, a.seenRetryRequests[name])

@@ -105,9 +105,10 @@ func (r *run) isClean() bool {
 	return r.CleanVersion == r.Version || r.Status != statusRunning && !r.Blocked.Pending
 }
 
-// keepCleanMark sets the mark for the run's next commit, if the status does not imply it.
+// keepCleanMark sets the mark for the run's next commit, if the status does not imply it. An outdated mark stays,
+// because removing a field makes the commit decode it again.
 func (r *run) keepCleanMark(isClean bool) {
-	if r.CleanVersion = 0; isClean && (r.Status == statusRunning || r.Blocked.Pending) {
+	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == statusRunning || r.Blocked.Pending) {
 		r.CleanVersion = r.Version + 1
 	}
 }
