@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -365,6 +366,35 @@ func TestUnsentCommitIsNotAnUnknownOutcome(t *testing.T) {
 	})
 	require.Error(t, err)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+}
+
+func TestCommitWaitsAgainForAConnection(t *testing.T) {
+	t.Parallel()
+	u := newTxnFixture(t)
+	isTaken := make(chan struct{})
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	client := u.server.Client(t, u.through(t, u.proxy), options.Client().SetMaxPoolSize(1).
+		SetMonitor(&event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+			if e.DatabaseName == "busy" {
+				close(isTaken)
+				<-held.Done()
+			}
+		}}).
+		SetPoolMonitor(&event.PoolMonitor{Event: func(e *event.PoolEvent) {
+			if e.Type == event.ConnectionCheckOutFailed {
+				release()
+			}
+		}}))
+	u.store, u.coll = u.newStore(t, client), client.Database(u.db.Name()).Collection("business")
+	takeConnection := sync.OnceFunc(func() {
+		go client.Database("busy").RunCommand(t.Context(), kv("ping", 1))
+		<-isTaken
+	})
+
+	require.NoError(t, u.write(t.Context(), func(context.Context) error { takeConnection(); return nil }))
+
+	require.True(t, u.isCommitted(t))
 }
 
 // A network error in one call closes the connections of all calls, in the middle of their transactions.

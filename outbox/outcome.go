@@ -111,6 +111,9 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 	for try := 0; ; try++ {
 		last := interruptCtx.Err() != nil
 		interrupted, err := txn.sendCommit(detachedCtx, interruptCtx)
+		for try == 0 && txn.mayWaitAgainForConnection(ctx, err) {
+			interrupted, err = txn.sendCommit(detachedCtx, interruptCtx)
+		}
 		switch {
 		case err == nil:
 			return nil
@@ -125,6 +128,13 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 			return txn.failWithUnknownOutcome(ctx, err)
 		}
 	}
+}
+
+// mayWaitAgainForConnection reports whether a commit timed out in the connection pool, and should wait there again.
+// Its first timeout is too short for a pool that is busy or reconnecting. Each timeout doubles txn.commitTimeout.
+func (txn *txnAttempt) mayWaitAgainForConnection(ctx context.Context, err error) bool {
+	return errors.As(err, new(topology.WaitQueueTimeoutError)) && mongo.IsTimeout(err) &&
+		ctx.Err() == nil && !txn.retriesDisabled && txn.commitTimeout <= 2*maxFirstCommitTimeout
 }
 
 // sendCommit makes one commit attempt, and reports whether canceling interruptCtx cut it short. The server
