@@ -44,6 +44,7 @@ type run struct {
 	Carried        map[string]string `json:"carried,omitempty"`
 	Parent         parentLink        `json:"parent,omitzero"`
 	CleanVersion   int64             `json:"clean_version,omitempty"` // see isClean
+	BusyPeriods    []period          `json:"busy_periods,omitempty"`  // of a schedule; see storeBusyPeriod
 }
 
 // generationState is the part of a run that ContinueAsNew replaces.

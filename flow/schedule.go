@@ -82,7 +82,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		return payload{}, err
 	}
 	// All effects are in this call. Starting a run is idempotent, so it needs no checkpoint.
-	reached, err := s.startDueRuns(a.ctx, first, kind)
+	reached, err := s.startDueRuns(a.ctx, first, kind, a.initial.BusyPeriods)
 	c.stopIf(err)
 	return continueSchedule(a, reached)
 }
@@ -97,9 +97,9 @@ func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 
 // startDueRuns starts the runs for first, which has passed, and for the later times that have. It returns a
 // *bugError only if it made no progress, so that the retries of a blocked schedule start no other run again.
-func (s *schedule) startDueRuns(ctx context.Context, first time.Time, kind timeKind) (schedulePosition, error) {
+func (s *schedule) startDueRuns(ctx context.Context, first time.Time, kind timeKind, busy []period) (schedulePosition, error) {
 	now := s.engine.now()
-	due, reached := s.dueTimes(first, kind, now)
+	due, reached := s.dueTimes(first, kind, now, busy)
 	for i, at := range due {
 		var bug *bugError
 		switch err := s.startRun(ctx, at); {

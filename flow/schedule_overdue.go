@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -53,7 +54,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 		if !agrees {
 			p.next, kind, agrees = s.replaceOlderPlan(r, p)
 		}
-		switch {
+		switch planned := plannedTime(p.last, r.Calls, nil); {
 		case agrees && p.isDue(overdueAt):
 			var bug *bugError
 			if err := s.advance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's run reports a bug
@@ -61,6 +62,11 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 			}
 		case agrees:
 			expected = p
+		case planned.IsZero(), r.Blocked.Pending:
+		case !planned.After(overdueAt):
+			return s.storeBusyPeriod(ctx, p.last)
+		case planned.Before(s.positionAt(overdueAt).next):
+			expected.next = planned
 		}
 	}
 	for expected.isDue(overdueAt) {
@@ -69,6 +75,26 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	s.setCheckAt(expected.next)
 	return nil
 }
+
+// storeBusyPeriod tells later engines that this one has run until now. It is for a plan that next does not reproduce,
+// as with jitter. Starting the runs here could repeat a time that a worker is starting under another ID.
+func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
+	s.mu.Lock()
+	own := period{From: slices.MaxFunc([]time.Time{s.activeSince, s.seenPausedAt}, time.Time.Compare), Until: s.engine.now()}
+	s.mu.Unlock()
+	err := s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
+		r.BusyPeriods = append(slices.DeleteFunc(r.BusyPeriods, func(b period) bool {
+			return b.Until.Before(last) || !b.From.Before(own.From) && !b.Until.After(own.Until)
+		}), own)
+		return nil
+	})
+	if err == nil {
+		s.setCheckAt(own.Until.Add(busyPeriodInterval))
+	}
+	return err
+}
+
+const busyPeriodInterval = 10 * time.Second
 
 // loadIfActive returns the schedule's run, or nil if a free worker would start no runs for it either.
 func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
@@ -109,7 +135,7 @@ func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
 func (s *schedule) replaceOlderPlan(r *run, own schedulePosition) (first time.Time, kind timeKind, ok bool) {
 	planned := plannedTime(own.last, r.Calls, nil)
 	plan := r.Calls[sleepPrefix+planned.Format(time.RFC3339Nano)]
-	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || !s.positionAt(own.last).next.Equal(own.next) {
+	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
 		return first, kind, false
 	}
 	if first, kind = s.reconcile(own.last, own.next, planned); kind == timeBeforeChange {
@@ -122,7 +148,7 @@ func (s *schedule) replaceOlderPlan(r *run, own schedulePosition) (first time.Ti
 // they were deleted. It leaves the generation, the event and the timer alone, because an activation may be in
 // progress. The run is due anyway, and then sleeps until the new plan.
 func (s *schedule) advance(ctx context.Context, read *run, first time.Time, kind timeKind) error {
-	reached, err := s.startDueRuns(ctx, first, kind)
+	reached, err := s.startDueRuns(ctx, first, kind, read.BusyPeriods)
 	if err != nil {
 		return err
 	}

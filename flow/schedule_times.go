@@ -2,6 +2,7 @@ package flow
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"time"
 
@@ -81,7 +82,7 @@ func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind)
 	switch {
 	case planned.IsZero(), planned.Equal(own):
 		return own, timeOnSchedule
-	case isEarly && !s.positionAt(last).next.Equal(own): // next has jitter, so the difference proves no change
+	case isEarly && s.hasJitter(last, own) && planned.Before(s.positionAt(own).next): // the difference proves no change
 		return planned, timeOnSchedule
 	case !planned.After(s.firstActiveAt):
 		return planned, timeMissedByOld
@@ -90,6 +91,9 @@ func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind)
 	}
 	return own, timeOnSchedule
 }
+
+// hasJitter reports whether a second call of next returns another time than own.
+func (s *schedule) hasJitter(last, own time.Time) bool { return !s.positionAt(last).next.Equal(own) }
 
 // skipTimesBeforeChange returns the position from which a changed next applies, but at least that after first.
 func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
@@ -103,15 +107,23 @@ func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
 // maxScheduledStarts makes a schedule with a long backlog store its progress.
 const maxScheduledStarts = 100
 
+// period is a time during which an engine ran.
+type period struct {
+	From  time.Time `json:"from"`
+	Until time.Time `json:"until"`
+}
+
 // dueTimes returns the times from first until now that get a run, and the position after them.
-func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time) (due []time.Time, p schedulePosition) {
+func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time, busy []period) (due []time.Time, p schedulePosition) {
 	s.mu.Lock()
 	seenPausedAt := s.seenPausedAt
 	s.mu.Unlock()
 	advance := func(at time.Time) {
 		p = s.positionAt(at)
-		// Of the times before activeSince, only the last one has a successor after it.
-		if isLatest := !p.isDue(now); isLatest || at.After(seenPausedAt) && p.next.After(s.activeSince) {
+		// Of the times before an engine's start, only the last one has a successor after it.
+		hadEngine := p.next.After(s.activeSince) ||
+			slices.ContainsFunc(busy, func(b period) bool { return p.next.After(b.From) && !at.After(b.Until) })
+		if isLatest := !p.isDue(now); isLatest || at.After(seenPausedAt) && hadEngine {
 			due = append(due, at)
 		}
 	}
