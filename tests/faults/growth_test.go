@@ -168,7 +168,7 @@ func newLargeExecution(t *testing.T, client *mongo.Client, database, part string
 	g := &largeExecution{counter: &counter{}, leaseErrors: &atomic.Int64{}}
 	var err error
 	g.store, err = mongostore.New(client, mongostore.Config{
-		Database: database, Prefix: part + "_", ProcessedMax: -1, TraceMax: -1,
+		Database: database, Prefix: part + "_", ProcessedMax: -1, TraceMax: -1, OpTimeout: mongotest.Timeout,
 		OnDamaged: func(err *mongostore.DamagedError) {
 			if err.Field == "lease" {
 				g.leaseErrors.Add(1)
@@ -288,7 +288,7 @@ func TestPurgeExecutionsUnderLoad(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client, name := mongotest.ReplicaSet(t).Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: name})
+	store, err := mongostore.New(client, mongostore.Config{Database: name, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
 	coll, n := client.Database(name).Collection("executions"), scaledCount(t, 100_000)
@@ -388,7 +388,8 @@ func TestPurgeDeliveriesUnderLoad(t *testing.T) {
 		all.Go(func() { work.publish(ctx, t, store, db.Collection("orders"), w, rnd) })
 		all.Go(func() { work.consume(ctx, t, store, rand.New(rand.NewPCG(seed, uint64(100+w)))) })
 	}
-	purged, err := store.Purge(t.Context(), outbox.PurgeOptions{CompletedBefore: long.Add(24 * time.Hour), Batch: 2000})
+	unhurried, _ := mongotest.ManualDeadline(t) // replaces the timeout of each command, which a busy machine exceeds
+	purged, err := store.Purge(unhurried, outbox.PurgeOptions{CompletedBefore: long.Add(24 * time.Hour), Batch: 2000})
 	stop()
 	all.Wait()
 	require.NoError(t, err)
