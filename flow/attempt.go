@@ -78,6 +78,7 @@ func mayStemFromShutdown(err error) bool {
 func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a, s := c.activation, try.step
 	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, storable(err.Error()), false
+	s.state.IgnoresCancel = s.IgnoreCancel
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
 	if panicked := try.openCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
 		return c.store(a.stamp(&checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number}, s.state.Since))

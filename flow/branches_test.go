@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // awaitPending waits until a run that is being executed has stored a pending call.
@@ -278,4 +279,25 @@ func TestBranchesContinueAfterASiblingWasStuck(t *testing.T) {
 			})
 		})
 	}
+}
+
+// If the activation ended for the sibling's timer, a sibling that polls would keep the branch from its step forever.
+func TestBranchThatComputesForLongReachesItsStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "waits five seconds for the engine to stop the sibling")
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		released := make(chan struct{})
+		release := sync.OnceFunc(func() { close(released) })
+		compute := sync.OnceFunc(func() {
+			awaitClosed(f, released)
+			f.clock.Advance(time.Second)
+			time.Sleep(1500 * time.Millisecond) // lets the engine notice the timer
+		})
+		f.drain(startCall(f, inParallel(
+			func(c *flow.Context) error { defer release(); return flow.Sleep(c, "nap", time.Second) },
+			func(c *flow.Context) error { steps.add("compute"); compute(); return steps.do(c, "upload") },
+		)))
+
+		require.Equal(t, []string{"compute", "upload"}, steps.all()[:2])
+	})
 }

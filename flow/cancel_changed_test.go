@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,6 +27,13 @@ func cancelAfterAddedCheck[T comparable](t *testing.T, good T, decline error) {
 		"retrying step": func(c *flow.Context, _ child) (T, error) { return step(c, failsBeforeCancel) },
 		"child":         func(c *flow.Context, w child) (T, error) { return flow.RunChild(c, w, "child", 0) },
 		"signal":        func(c *flow.Context, _ child) (T, error) { return flow.WaitForSignal[T](c, "approved", 0) },
+		"signal and mail": func(c *flow.Context, _ child) (T, error) {
+			got, err := flow.WaitForSignal[T](c, "approved", 0)
+			if err == nil && got != good {
+				err = new(stepJournal).do(c, "mail")
+			}
+			return got, err
+		},
 		"sleep and step": func(c *flow.Context, _ child) (T, error) {
 			if err := flow.Sleep(c, "nap", time.Hour); err != nil {
 				return good, err
@@ -57,7 +65,7 @@ func cancelAfterAddedCheck[T comparable](t *testing.T, good T, decline error) {
 
 				require.NoError(t, e.Cancel(t.Context(), "run"))
 				f.clock.RunFor(t, 5*time.Second, e)
-				if name == "signal" {
+				if strings.HasPrefix(name, "signal") {
 					require.NoError(t, e.Signal(t.Context(), "run", "approved", good, ""))
 					f.drain(e)
 				}
@@ -238,8 +246,14 @@ func TestCancelEndsTheRetriesOfAStepAfterADeploy(t *testing.T) {
 }
 
 func TestCancelGetsPastAddedCallsToAChargeThatHasBegun(t *testing.T) {
+	t.Parallel()
+	cancelBegunChargeAfterAddedCheck(t, true)
+	cancelBegunChargeAfterAddedCheck(t, "approved")
+}
+
+func cancelBegunChargeAfterAddedCheck[T comparable](t *testing.T, good T) {
 	for name, isShutDown := range map[string]bool{"in its backoff": false, "ended by a shutdown": true} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(fmt.Sprint(name, " ", good), func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
 				var steps stepJournal
 				stopping, shutDown := context.WithCancel(f.ctx())
@@ -260,8 +274,19 @@ func TestCancelGetsPastAddedCallsToAChargeThatHasBegun(t *testing.T) {
 					}
 					return errors.Join(awaitBareSignal(c, "shipped"), steps.do(c, "refund"))
 				}
-				_, _ = startCall(f, order).Drain(stopping)
-				e := deployCall(f, inOrder(sleepFor("nap", 24*time.Hour), steps.check, order))
+				check := func(c *flow.Context) error {
+					got, err := flow.Step(c, "check", func(context.Context) (T, error) { steps.add("check"); return good, nil })
+					if err == nil && got != good {
+						err = errors.New("fraud")
+					}
+					return err
+				}
+				var earlier []call // they must not count against the limits of a doubt
+				for i := range 6 {
+					earlier = append(earlier, new(stepJournal).step(fmt.Sprint(i)))
+				}
+				_, _ = startCall(f, inOrder(inOrder(earlier...), order)).Drain(stopping)
+				e := deployCall(f, inOrder(inOrder(earlier...), sleepFor("nap", 24*time.Hour), check, order))
 
 				require.NoError(t, e.Cancel(t.Context(), "run"))
 				f.clock.RunFor(t, time.Hour, e)

@@ -40,7 +40,7 @@ type dryRun struct {
 	compensation  callPaths       // those of them that follow ErrCancelled
 	guessedBefore map[string]bool // by skipped call: whether a guess came before it
 	ignoresCancel map[string]bool // by reached call
-	lastSkipped   string
+	lastGuessed   string
 	// These fields are set at the end.
 	hasFailed      bool
 	unreachedCount int
@@ -89,7 +89,7 @@ func (c *Context) skip(name string) (cp *checkpoint) {
 		if d.skipsLeft == 0 || a.failure != nil || d.cancels == nil && a.unreachedCountLocked() == 0 {
 			return
 		}
-		d.skipsLeft, d.lastSkipped = d.skipsLeft-1, name
+		d.skipsLeft--
 		cp, d.skipped = &checkpoint{name: name, kind: kindSkipped}, withKey(d.skipped, name, c.path)
 		d.guessedBefore = withKey(d.guessedBefore, name, len(d.guessed) > 0)
 		if c.sawCancel {
@@ -108,7 +108,7 @@ func (c *Context) skip(name string) (cp *checkpoint) {
 func guess[T any](c *Context, name string) (v T) {
 	a, d := c.activation, c.activation.dry
 	a.locked(func() {
-		d.guessed = withKey(d.guessed, name, c.path)
+		d.guessed, d.lastGuessed = withKey(d.guessed, name, c.path), name
 		if b, isBool := any(&v).(*bool); isBool {
 			*b = d.guessesTrue
 		}

@@ -18,8 +18,8 @@ type doubt struct {
 	stopsAhead      callPaths // the stops that follow a guess; the calls before a stop were added
 	missesStop      bool
 	holdsSteps      bool
-	holdsOtherCalls bool   // children, sleeps, and lastCall if it waits for a signal
-	lastCall        string // the dry run ended after it
+	holdsOtherCalls bool   // children, sleeps, and lastGuessed if it waits for a signal
+	lastGuessed     string // the most likely cause of the dry run's failure
 	retriesForever  bool
 }
 
@@ -43,10 +43,22 @@ func (a *activation) lookAhead() *lookahead {
 		}
 	}
 	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
-	if newer, hasUnreached := a.history.countNewerThanUnreached(d.reached); hasUnreached && len(d.guessed) > 0 {
+	if newer, hasUnreached := a.countNewerThanMissed(d); hasUnreached && len(d.guessed) > 0 {
 		l.doubt = a.doubtAbout(d, newer)
 	}
 	return l
+}
+
+// countNewerThanMissed counts the checkpoints after the last effect that d has missed, and reports whether there is
+// one. A begun step that must finish counts as an effect.
+func (a *activation) countNewerThanMissed(d dryRun) (newer int, hasMissed bool) {
+	newer, hasMissed = a.history.countNewerThanUnreached(d.reached)
+	for name := range a.unreachedSteps {
+		if call := a.initial.Calls[name]; (call.Interrupted || call.IgnoresCancel) && !d.skipped.has(name) && !d.reached.has(name) {
+			newer, hasMissed = min(newer, a.history.countAfter(call.Since)), true
+		}
+	}
+	return newer, hasMissed
 }
 
 // doubtAbout is for a dry run that has missed checkpoints, because of its guesses or because their calls were removed.
@@ -61,7 +73,7 @@ func (a *activation) doubtAbout(d dryRun, newer int) (l doubt) {
 	switch {
 	case d.hasFailed && l.missesStop:
 		l.holdsSteps, l.holdsOtherCalls = newer < maxStepsAfterBoth, newer < maxCallsAfterFailure
-		l.lastCall, l.retriesForever = d.lastSkipped, true
+		l.lastGuessed, l.retriesForever = d.lastGuessed, true
 	case d.hasFailed:
 		l.holdsSteps = newer < maxCallsAfterFailure
 	case l.missesStop:
@@ -167,5 +179,5 @@ func (l *lookahead) holds(name string) bool {
 	if isStepName(name) {
 		return l.holdsSteps
 	}
-	return l.holdsOtherCalls && (!strings.HasPrefix(name, "signal ") || name == l.lastCall)
+	return l.holdsOtherCalls && (!strings.HasPrefix(name, "signal ") || name == l.lastGuessed)
 }

@@ -17,7 +17,8 @@ type branchCounts struct {
 	// releasedUntil is the earliest deadline of the branches that were released, or zero.
 	releasedUntil time.Time
 	// attemptsBeforeRelease counts the running attempts that began before any branch was released.
-	attemptsBeforeRelease int
+	attemptsBeforeRelease  int
+	hasAttemptSinceRelease bool // an attempt has begun or ended since then
 }
 
 type parkReason int
@@ -32,10 +33,16 @@ func (a *activation) countAttempt() (end func()) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	if isClosed(a.released[parkedInWait]) {
+		a.hasAttemptSinceRelease = true
 		return func() {}
 	}
 	a.attemptsBeforeRelease++
-	return func() { a.locked(func() { a.attemptsBeforeRelease-- }) }
+	return func() {
+		a.locked(func() {
+			a.attemptsBeforeRelease--
+			a.hasAttemptSinceRelease = isClosed(a.released[parkedInWait])
+		})
+	}
 }
 
 func (a *activation) addWorkingBranches(n int) {

@@ -66,8 +66,9 @@ func (w *watcher) tick() (err error) {
 			w.releaseParked(parkedInBackoff)
 		}
 	}
-	// Only a new activation restores the released branches. Winding down during the stuck step would only stop more.
-	if w.atRelease != nil && counts.attemptsBeforeRelease == 0 && w.hasNewsForReleased(counts.releasedUntil) {
+	// Only a new activation restores the released branches. Winding down during the stuck step would only stop more,
+	// and doing so before any attempt would keep a branch that computes for long from ever reaching its step.
+	if counts.hasAttemptSinceRelease && counts.attemptsBeforeRelease == 0 && w.hasNewsForReleased(counts.releasedUntil) {
 		w.windDown()
 	}
 	if counts.parked > 0 {
