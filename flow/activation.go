@@ -253,6 +253,6 @@ const writeTimeoutWhenStopping = time.Second
 func (a *activation) writeContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(a.ctx))
 	untilStopped, release := wait.Detach(a.ctx)
-	stop := context.AfterFunc(untilStopped, func() { time.AfterFunc(writeTimeoutWhenStopping, cancel) })
+	stop := context.AfterFunc(untilStopped, func() { time.AfterFunc(writeTimeoutWhenStopping+a.extraWriteTime, cancel) })
 	return ctx, func() { stop(); release(); cancel() }
 }

@@ -18,7 +18,7 @@ func TestOnlyAShutdownEndsTheWriteOfAnOutcome(t *testing.T) {
 		untilStopped, stop := context.WithCancel(t.Context())
 		lease, endLease := context.WithCancel(wait.WithLimit(t.Context(), untilStopped))
 		defer stop()
-		ctx, cancel := (&activation{ctx: lease}).writeContext()
+		ctx, cancel := (&activation{Engine: new(Engine), ctx: lease}).writeContext()
 		defer cancel()
 
 		endLease()

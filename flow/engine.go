@@ -66,6 +66,7 @@ type Engine struct {
 	schedules   []*schedule            // constant while isActive
 
 	timeSlice        time.Duration
+	extraWriteTime   time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp          atomic.Bool
 	startedSchedules int // the number of schedules that maintain has started
 	nextHourlyWork   time.Time

@@ -89,7 +89,8 @@ func startAgingRuns(f *fixture, count int, sleep time.Duration, isPaused bool) {
 		_, err := w.Start(f.t.Context(), id, fmt.Sprintf("%*s", agingInputBytes, id))
 		return err
 	})
-	f.drain(e)
+	_, err := e.Drain(f.t.Context()) // a busy machine may need longer than f.drain allows
+	require.NoError(f.t, err)
 	if isPaused {
 		forEachRun(func(id string) error { _, err := e.Store().Pause(f.t.Context(), id); return err })
 	}

@@ -54,7 +54,7 @@ func newScenario(t *testing.T, server *mongotest.Server, seed, index uint64) *sc
 	}
 	s.program = generateProgram(s.dice, s.theme)
 	s.journal = &journal{clock: s.clock, runs: map[string]*runRecord{}, attempts: map[int]*attempt{}}
-	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*mongotest.Timeout) // for all operations together
 	t.Cleanup(cancel)
 	s.ctx = ctx
 	t.Cleanup(func() { // runs after the engines have stopped

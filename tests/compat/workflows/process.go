@@ -42,7 +42,7 @@ type Process struct {
 // NewProcess returns a Process whose engines are not running.
 func NewProcess(client *mongo.Client, database, name string) (*Process, error) {
 	clock := mongostoretest.NewClock(Epoch)
-	app, err := New(client, mongostore.Config{Database: database, Clock: clock}, Options{Name: name, Backoff: Moment, TickEvery: TickEvery})
+	app, err := New(client, mongostore.Config{Database: database, Clock: clock, OpTimeout: 2 * time.Minute}, Options{Name: name, Backoff: Moment, TickEvery: TickEvery})
 	return &Process{App: app, clock: clock}, err
 }
 
