@@ -15,7 +15,8 @@ import (
 // Schedule starts a run of w at each time that next returns, with the ID "<name>@<time in RFC 3339, UTC>" and the
 // input that in returns for that time. next gets the last scheduled time in UTC, at first the time when an engine
 // started the schedule, and must return a later one; any cron library has such a function. Both functions may be
-// called concurrently, and more than once for a time. Runs may overlap.
+// called concurrently, and more than once for a time. Runs may overlap. For jitter, derive the offset from the time,
+// so that next is deterministic: the ID is what keeps a retry from starting a second run.
 //
 // Each time that passes while an engine runs gets a run, even if all workers are busy. Of the times missed while no
 // engine ran or the schedule was paused, only the latest does. If a run cannot be started, because its ID is taken

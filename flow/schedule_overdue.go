@@ -76,25 +76,27 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	return nil
 }
 
-// storeBusyPeriod tells later engines that this one has run until now. It is for a plan that next does not reproduce,
+// storeBusyPeriod tells later engines that this one is running. It is for a plan that next does not reproduce,
 // as with jitter. Starting the runs here could repeat a time that a worker is starting under another ID.
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
+	now := s.engine.now()
 	s.mu.Lock()
-	own := period{From: slices.MaxFunc([]time.Time{s.activeSince, s.seenPausedAt}, time.Time.Compare), Until: s.engine.now()}
+	own := period{From: s.activeSince, Until: now.Add(busyPeriodLead), PausedAt: s.seenPausedAt}
 	s.mu.Unlock()
 	err := s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
 		r.BusyPeriods = append(slices.DeleteFunc(r.BusyPeriods, func(b period) bool {
-			return b.Until.Before(last) || !b.From.Before(own.From) && !b.Until.After(own.Until)
+			return b.Until.Before(last) || !b.From.Before(own.From) && !b.Until.After(own.Until) && !b.PausedAt.Before(own.PausedAt)
 		}), own)
 		return nil
 	})
 	if err == nil {
-		s.setCheckAt(own.Until.Add(busyPeriodInterval))
+		s.setCheckAt(now.Add(busyPeriodInterval))
 	}
 	return err
 }
 
-const busyPeriodInterval = 10 * time.Second
+// Like a lease, a period reaches beyond its next renewal, because the engine may stop at any time before that.
+const busyPeriodInterval, busyPeriodLead = 10 * time.Second, 15 * time.Second
 
 // loadIfActive returns the schedule's run, or nil if a free worker would start no runs for it either.
 func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {

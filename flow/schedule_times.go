@@ -78,13 +78,13 @@ const (
 
 // reconcile returns the first time to handle, given this engine's time after last and the stored plan.
 func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind) {
-	isEarly := own.Before(s.firstActiveAt)
+	isEarly, wasDue := own.Before(s.firstActiveAt), !planned.After(s.firstActiveAt)
 	switch {
 	case planned.IsZero(), planned.Equal(own):
 		return own, timeOnSchedule
-	case isEarly && s.hasJitter(last, own) && planned.Before(s.positionAt(own).next): // the difference proves no change
+	case isEarly && s.hasJitter(last, own) && (wasDue || planned.Before(s.positionAt(own).next)): // the difference proves no change
 		return planned, timeOnSchedule
-	case !planned.After(s.firstActiveAt):
+	case wasDue:
 		return planned, timeMissedByOld
 	case isEarly:
 		return own, timeBeforeChange
@@ -109,8 +109,9 @@ const maxScheduledStarts = 100
 
 // period is a time during which an engine ran.
 type period struct {
-	From  time.Time `json:"from"`
-	Until time.Time `json:"until"`
+	From     time.Time `json:"from"`
+	Until    time.Time `json:"until"`
+	PausedAt time.Time `json:"paused_at,omitzero"` // the engine's seenPausedAt
 }
 
 // dueTimes returns the times from first until now that get a run, and the position after them.
@@ -122,7 +123,7 @@ func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time, busy 
 		p = s.positionAt(at)
 		// Of the times before an engine's start, only the last one has a successor after it.
 		hadEngine := p.next.After(s.activeSince) ||
-			slices.ContainsFunc(busy, func(b period) bool { return p.next.After(b.From) && !at.After(b.Until) })
+			slices.ContainsFunc(busy, func(b period) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
 		if isLatest := !p.isDue(now); isLatest || at.After(seenPausedAt) && hadEngine {
 			due = append(due, at)
 		}
