@@ -247,11 +247,11 @@ func TestCancelEndsTheRetriesOfAStepAfterADeploy(t *testing.T) {
 
 func TestCancelGetsPastAddedCallsToAChargeThatHasBegun(t *testing.T) {
 	t.Parallel()
-	cancelBegunChargeAfterAddedCheck(t, true)
-	cancelBegunChargeAfterAddedCheck(t, "approved")
+	cancelBegunChargeAfterAddedCheck(t, sleepFor("nap", 24*time.Hour), true)
+	cancelBegunChargeAfterAddedCheck(t, new(stepJournal).step("log"), "approved")
 }
 
-func cancelBegunChargeAfterAddedCheck[T comparable](t *testing.T, good T) {
+func cancelBegunChargeAfterAddedCheck[T comparable](t *testing.T, added call, good T) {
 	for name, isShutDown := range map[string]bool{"in its backoff": false, "ended by a shutdown": true} {
 		t.Run(fmt.Sprint(name, " ", good), func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
@@ -286,12 +286,43 @@ func cancelBegunChargeAfterAddedCheck[T comparable](t *testing.T, good T) {
 					earlier = append(earlier, new(stepJournal).step(fmt.Sprint(i)))
 				}
 				_, _ = startCall(f, inOrder(inOrder(earlier...), order)).Drain(stopping)
-				e := deployCall(f, inOrder(inOrder(earlier...), sleepFor("nap", 24*time.Hour), check, order))
+				e := deployCall(f, inOrder(inOrder(earlier...), added, check, order))
 
 				require.NoError(t, e.Cancel(t.Context(), "run"))
 				f.clock.RunFor(t, time.Hour, e)
 
 				require.Equal(t, []string{"charge", "check", "charge", "refund"}, steps.all())
+			})
+		})
+	}
+}
+
+func TestRemovedStepThatHadBegunDoesNotDisableCancel(t *testing.T) {
+	for name, test := range map[string]struct {
+		first   call
+		charges int
+	}{"sleep": {sleepFor("cooling off", 24*time.Hour), 0}, "signal": {waitFor("go"), 0}, "steps": {inOrder(), 5}} {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				f.drain(startCall(f, func(c *flow.Context) error {
+					return flow.Do(c, "stuck", failTimes(1), flow.StepOptions{IgnoreCancel: true, Backoff: constantBackoff(time.Hour)})
+				}))
+				var steps stepJournal
+				e := deployCall(f, inOrder(test.first, func(c *flow.Context) error {
+					for i := range 10 {
+						id, err := flow.Step(c, fmt.Sprint(i), func(context.Context) (string, error) { steps.add("charge"); return "id", nil })
+						if id == "" {
+							return errors.Join(err, errors.New("not charged"))
+						}
+					}
+					return nil
+				}))
+
+				require.NoError(t, e.Cancel(t.Context(), "run"))
+				f.drain(e)
+
+				require.Len(t, steps.all(), test.charges)
+				f.requireStatus(e, "run", "CANCELLED")
 			})
 		})
 	}

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"strings"
 	"sync"
-	"time"
 )
 
 // history holds checkpoints of one generation that are known to be durable. It is safe for concurrent use.
@@ -82,17 +81,6 @@ func (h *history) countNewerThanUnreached(reached callPaths) (newer int, hasUnre
 		}
 	}
 	return newer, lastUnreached >= 0
-}
-
-func (h *history) countAfter(at time.Time) (n int) {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	for _, cp := range h.byName {
-		if cp.at.After(at) {
-			n++
-		}
-	}
-	return n
 }
 
 // historySummary describes the checkpoints that need not be read again: those up to lastSeq, apart from gaps.

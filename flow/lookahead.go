@@ -43,22 +43,20 @@ func (a *activation) lookAhead() *lookahead {
 		}
 	}
 	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
-	if newer, hasUnreached := a.countNewerThanMissed(d); hasUnreached && len(d.guessed) > 0 {
+	if newer, hasUnreached := a.history.countNewerThanUnreached(d.reached); hasUnreached && len(d.guessed) > 0 {
 		l.doubt = a.doubtAbout(d, newer)
 	}
+	l.holdsSteps = l.holdsSteps || d.hasFailed && a.missesOpenStep(d)
 	return l
 }
 
-// countNewerThanMissed counts the checkpoints after the last effect that d has missed, and reports whether there is
-// one. A begun step that must finish counts as an effect.
-func (a *activation) countNewerThanMissed(d dryRun) (newer int, hasMissed bool) {
-	newer, hasMissed = a.history.countNewerThanUnreached(d.reached)
-	for name := range a.unreachedSteps {
-		if call := a.initial.Calls[name]; (call.Interrupted || call.IgnoresCancel) && !d.skipped.has(name) && !d.reached.has(name) {
-			newer, hasMissed = min(newer, a.history.countAfter(call.Since)), true
-		}
-	}
-	return newer, hasMissed
+// missesOpenStep reports whether d has missed a step that began recently and must finish. Deploys often remove a step
+// that is stuck, so this justifies only a few steps, and no other calls.
+func (a *activation) missesOpenStep(d dryRun) bool {
+	return !allKeys(a.unreachedSteps, func(name string) bool {
+		at := a.initial.Calls[name].OpenAt
+		return at == 0 || d.skipped.has(name) || d.reached.has(name) || a.history.count()+1-at >= maxCallsAfterFailure
+	})
 }
 
 // doubtAbout is for a dry run that has missed checkpoints, because of its guesses or because their calls were removed.

@@ -62,16 +62,16 @@ type generationState struct {
 
 // callState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
 type callState struct {
-	Since         time.Time `json:"since,omitzero"`
-	Until         time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
-	Attempts      int       `json:"attempts,omitempty"`
-	Error         string    `json:"error,omitempty"`
-	Signal        string    `json:"signal,omitempty"`
-	Cancelled     bool      `json:"cancelled,omitempty"`     // no process may attempt the step
-	Pending       bool      `json:"pending,omitempty"`       // the latest activation stopped at this call
-	Interrupted   bool      `json:"interrupted,omitempty"`   // the step's latest attempt has no outcome
-	IgnoresCancel bool      `json:"ignore_cancel,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
-	Added         bool      `json:"added,omitempty"`         // a replay reached the call before it had caught up; see position
+	Since       time.Time `json:"since,omitzero"`
+	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
+	Attempts    int       `json:"attempts,omitempty"`
+	Error       string    `json:"error,omitempty"`
+	Signal      string    `json:"signal,omitempty"`
+	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
+	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
+	Interrupted bool      `json:"interrupted,omitempty"` // the step's latest attempt has no outcome
+	OpenAt      int       `json:"open_at,omitempty"`     // for a step that must finish: 1 + the checkpoints before its latest attempt
+	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see position
 }
 
 // parentLink says, together with Header.ParentID, where a child's result goes.
