@@ -166,7 +166,7 @@ func TestAppendOf20000EventsSendsFewCommands(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "appends 20,000 events")
 	var sent mongotest.Commands
-	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 1}).Client(options.Client().SetMonitor(sent.Monitor()))
+	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 1, Args: longTransactions}).Client(options.Client().SetMonitor(sent.Monitor()))
 	s, err := outbox.New(client, outbox.Config{})
 	require.NoError(t, err)
 	require.NoError(t, s.Setup(t.Context()))
@@ -179,7 +179,9 @@ func TestAppendOf20000EventsSendsFewCommands(t *testing.T) {
 		many = append(many, msg(fmt.Sprintf("e-%d", i), key))
 	}
 	sent.Reset()
-	require.NoError(t, appendInTxn(t.Context(), s, many...))
+	ctx, cancel := context.WithTimeout(t.Context(), largeCallTimeout)
+	defer cancel()
+	require.NoError(t, appendInTxn(ctx, s, many...))
 	inside, outside := sentNames(&sent)
 	require.LessOrEqual(t, len(inside)+len(outside), 10, "in the transaction: %v, outside: %v", inside, outside)
 	st, err := s.Stats(t.Context())

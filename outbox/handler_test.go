@@ -360,12 +360,27 @@ var busFaultTests = tests{
 		require.ElementsMatch(t, []string{"plain a", "transactional a"}, []string{receive(t, got), receive(t, got)})
 		proxy.OnReply(mongotest.EveryNth(7, mongotest.Cut))
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, orders(30)...)
-		eventually(t, func() bool {
-			st, err := b.store.Stats(t.Context())
-			b.clock.Advance(500 * time.Millisecond) // expires leases left by lost replies, and backoffs
-			return err == nil && st.Completed == 62
-		}, "all deliveries are completed")
+		b.awaitCompleted(t, 62)
 	},
+}
+
+// awaitCompleted advances the clock past backoffs and the leases of lost replies, but ever more rarely while nothing
+// completes. A clock of constant speed would expire every lease of a slow machine.
+func (b *bundle) awaitCompleted(t *testing.T, want int64) {
+	t.Helper()
+	const firstPause = 200 * time.Millisecond
+	for completed, pause := int64(0), firstPause; completed != want; {
+		time.Sleep(pause)
+		st, err := b.store.Stats(t.Context())
+		require.NoError(t, err)
+		if st.Completed > completed {
+			completed, pause = st.Completed, firstPause
+			continue
+		}
+		pause *= 2
+		require.Less(t, pause, mongotest.Timeout, "no delivery completes: %+v", st)
+		b.clock.Advance(time.Minute)
+	}
 }
 
 // typedNil is an error whose Error method panics on a nil pointer.

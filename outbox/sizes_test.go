@@ -35,12 +35,17 @@ func shortNames(n int) []string {
 	return names
 }
 
+// Under the race detector on a busy machine, a large call outlasts the default limits of a test and of a transaction.
+const largeCallTimeout = 10 * time.Minute
+
+var longTransactions = []string{"--setParameter", fmt.Sprint("transactionLifetimeLimitSeconds=", largeCallTimeout.Seconds())}
+
 // TestCallsLargerThan16MiB passes more than 16 MiB of valid names to each method. The cases run sequentially
 // on one server with a large cache.
 func TestCallsLargerThan16MiB(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "stores about 150 MB")
-	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 2}).Client()
+	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 2, Args: longTransactions}).Client()
 	for name, test := range sizeTests {
 		t.Run(name, func(t *testing.T) { //nolint:paralleltest // the cases share the server's cache
 			b := bundleIn(t, client, name)
@@ -48,7 +53,7 @@ func TestCallsLargerThan16MiB(t *testing.T) {
 			for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} { // no Setup, because indexing long names is slow
 				require.NoError(t, b.db.CreateCollection(t.Context(), coll.Name()))
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
+			ctx, cancel := context.WithTimeout(t.Context(), largeCallTimeout)
 			defer cancel()
 			test(ctx, t, b)
 		})
