@@ -21,7 +21,7 @@ func TestClaimCostIsIndependentOfBacklog(t *testing.T) {
 	const due, limit = 3_000, 200
 	client, database := mongotest.Standalone(t).Database(t)
 	db := client.Database(database)
-	store := newStore(t, client, database, mongostore.Config{})
+	store := newRecordedStore(t, mongotest.Standalone(t), database, mongostore.Config{}, &mongotest.Commands{})
 	insertDue(t, db.Collection("executions"), due, outboxWithOneEvent)
 	for range 3 { // repeat, because later claims use the cached query plan
 		commands := profileCommands(t, db, func() {
@@ -50,7 +50,7 @@ func TestLargeClaimNeedsNoGetMore(t *testing.T) {
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
 	var sent mongotest.Commands
-	store := newStore(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database, mongostore.Config{})
+	store := newRecordedStore(t, server, database, mongostore.Config{}, &sent)
 	insertDue(t, client.Database(database).Collection("executions"), many, outboxWithOneEvent)
 	sent.Reset()
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{Limit: many, LeaseFor: 24 * time.Hour})
@@ -104,7 +104,7 @@ func TestStaleDueAtDoesNotHideDueExecutions(t *testing.T) {
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
 	var sent mongotest.Commands
-	store := newStore(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database, mongostore.Config{})
+	store := newRecordedStore(t, server, database, mongostore.Config{}, &sent)
 	executions := client.Database(database).Collection("executions")
 	insertDue(t, executions, stale, func(int) bson.A { return bson.A{} })
 	_, err := store.Commit(t.Context(), newOrder("fresh"), mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}}})
@@ -137,7 +137,7 @@ func TestClaimAfterPageOfSingleEventsCarriesAllEntries(t *testing.T) {
 	t.Parallel()
 	const page, events = 100, 5
 	client, database := mongotest.Standalone(t).Database(t)
-	store := newStore(t, client, database, mongostore.Config{})
+	store := newRecordedStore(t, mongotest.Standalone(t), database, mongostore.Config{}, &mongotest.Commands{})
 	insertDue(t, client.Database(database).Collection("executions"), 2*page, func(i int) (outbox bson.A) {
 		for k := range 1 + i/page*(events-1) {
 			outbox = append(outbox, outboxWithOneEvent(i*events+k)...)

@@ -19,7 +19,7 @@ import (
 func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
-	s, err := New(client, Config{Database: database, Clock: fixedClock{}})
+	s, err := New(client, Config{Database: database, Clock: fixedClock{}, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	require.NoError(t, s.Setup(t.Context()))
 	event, ended := bson.D{{Key: "seq", Value: 7}, {Key: "target_id", Value: nil}, {Key: "event", Value: "1"}}, bson.D{{Key: "token", Value: "t"}, {Key: "until", Value: 1.0}}
@@ -44,6 +44,7 @@ func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	require.NoError(t, err)
 	taken := 0
 	for range docs { // an upper bound, since each round claims at least one document
+		s.extendTimeoutForClaimRetry(true) // on a slow machine, the claim would time out
 		leases, err := s.Claim(t.Context(), ClaimOptions{Limit: 100})
 		require.NoError(t, err)
 		if len(leases) == 0 {

@@ -33,7 +33,7 @@ func checkCommandsSent(t *testing.T, server *mongotest.Server, sweep []string, a
 	_, database := server.Database(t)
 	var sent mongotest.Commands
 	client := server.Client(t, options.Client().SetMonitor(sent.Monitor()))
-	store := newStore(t, client, database, mongostore.Config{})
+	store := newRecordedStore(t, server, database, mongostore.Config{}, &sent)
 	blocks := newStore(t, client, database, mongostore.Config{SeqBlock: 100})
 	ctx := t.Context()
 

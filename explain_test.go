@@ -42,7 +42,7 @@ func checkQueryCosts(t *testing.T, opts *options.ClientOptions) {
 	db := server.Client(t, opts).Database(database)
 	var sent mongotest.Commands
 	monitored := server.Client(t, opts, options.Client().SetMonitor(sent.Monitor()))
-	store := newStore(t, monitored, database, mongostore.Config{})
+	store := newRecordedStore(t, server, database, mongostore.Config{}, &sent, opts)
 	insertMixedExecutions(t, db.Collection("executions"))
 
 	ctx := t.Context()
@@ -278,7 +278,7 @@ func TestDueTimersExaminesCancelledTimersOnce(t *testing.T) {
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)
 	db := client.Database(database)
-	store := newStore(t, client, database, mongostore.Config{})
+	store := newRecordedStore(t, mongotest.Standalone(t), database, mongostore.Config{}, &mongotest.Commands{})
 	docs := make([]any, 0, cancelled+1)
 	for i := range cancelled {
 		id := fmt.Sprintf("x-%05d", i*7919%cancelled) // shuffled IDs tempt the planner to use the index on timer_at

@@ -1,14 +1,18 @@
 package mongostore_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // order is the execution that these tests commit.
@@ -40,6 +44,20 @@ func newStore(t testing.TB, client *mongo.Client, database string, cfg mongostor
 	t.Helper()
 	cfg.Database = database
 	s, err := mongostore.New(client, cfg)
+	require.NoError(t, err)
+	require.NoError(t, s.Setup(t.Context()))
+	return s
+}
+
+// newRecordedStore is like newStore, but records the store's commands in sent. Its claims wait for a slow
+// server, because a claim that times out sends other commands and may return fewer leases.
+func newRecordedStore(t testing.TB, server *mongotest.Server, database string, cfg mongostore.Config, sent *mongotest.Commands, opts ...*options.ClientOptions) *mongostore.Store {
+	t.Helper()
+	cfg.Database, cfg.OpTimeout = database, mongotest.Timeout
+	var s *mongostore.Store
+	monitor := sent.Monitor()
+	monitor.Succeeded = func(context.Context, *event.CommandSucceededEvent) { mongostore.ExtendClaimTimeout(s) }
+	s, err := mongostore.New(server.Client(t, append(opts, options.Client().SetMonitor(monitor))...), cfg)
 	require.NoError(t, err)
 	require.NoError(t, s.Setup(t.Context()))
 	return s

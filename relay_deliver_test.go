@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -23,8 +22,8 @@ func runSteps(t *testing.T, stepTime time.Duration, workflows ...int) (delivered
 	_, database := server.Database(t)
 	var clock mongostoretest.Clock
 	var sent mongotest.Commands
-	store := newStore(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database,
-		mongostore.Config{Clock: &clock, SeqBlock: 1000, RelayKinds: mongostore.KindOutbox})
+	store := newRecordedStore(t, server, database,
+		mongostore.Config{Clock: &clock, SeqBlock: 1000, RelayKinds: mongostore.KindOutbox}, &sent)
 	all := 0
 	for i, n := range workflows {
 		all += n

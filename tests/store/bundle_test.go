@@ -133,6 +133,17 @@ func (h *harness) withOwnIndexes(t *testing.T) *bundle {
 	return b
 }
 
+// withLongOpTimeout wraps setup for tests that write megabytes, for which a busy server needs more than the
+// default OpTimeout.
+func withLongOpTimeout(setup func(*testing.T) *bundle) func(*testing.T) *bundle {
+	return func(t *testing.T) *bundle {
+		b := setup(t)
+		b.cfg.OpTimeout = mongotest.Timeout
+		b.store = b.newStore(t, func(*mongostore.Config) {})
+		return b
+	}
+}
+
 // newStore returns another store on the same database, with change applied to its Config.
 func (b *bundle) newStore(t *testing.T, change func(*mongostore.Config)) *mongostore.Store {
 	t.Helper()

@@ -270,7 +270,7 @@ var carriedTests = tests{
 
 	"RetriedCommitIsRecognizedDespiteNewMetadata": func(t *testing.T, b *bundle) {
 		tries := 0
-		proxied := b.withProxy(t, shortTimeouts, func(cfg *mongostore.Config) {
+		proxied := b.withProxy(t, shortOutcomeTimeout, func(cfg *mongostore.Config) {
 			cfg.Carry = func(context.Context) map[string]string {
 				tries++
 				return map[string]string{"request": fmt.Sprint(tries)}

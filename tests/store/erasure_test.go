@@ -50,7 +50,7 @@ var erasureTests = tests{
 	},
 
 	"ReplaceSnapshotIsComparedWhenResolvingUnknownOutcome": func(t *testing.T, b *bundle) {
-		lossy := b.withProxy(t, shortTimeouts)
+		lossy := b.withProxy(t, shortOutcomeTimeout)
 		for id, first := range map[string]mongostore.Changes{"same": replaceSnapshot, "other": {}} {
 			b.storeSnapshot(t, id, `"card":"4111"`)
 			var o cardless

@@ -42,11 +42,15 @@ func (b *bundle) withProxyOptions(t *testing.T, opts *options.ClientOptions, cha
 	return &proxiedBundle{bundle: b, proxy: proxy, store: store, direct: b.store}
 }
 
+// shortOutcomeTimeout makes a commit stop resolving its outcome soon after its context ends.
+func shortOutcomeTimeout(c *mongostore.Config) { c.OutcomeTimeout = 300 * time.Millisecond }
+
+// shortTimeouts is for tests in which OpTimeout must end a call whose context has no deadline.
 func shortTimeouts(c *mongostore.Config) {
 	c.OutcomeTimeout, c.OpTimeout = 300*time.Millisecond, 2*time.Second
 }
 
-// outageDuration is longer than the OutcomeTimeout of shortTimeouts and shorter than longDeadline.
+// outageDuration is longer than shortOutcomeTimeout and shorter than longDeadline.
 const outageDuration = 500 * time.Millisecond
 
 func longDeadline(t *testing.T) context.Context {
@@ -81,12 +85,14 @@ func (b *proxiedBundle) awaitVersion(t *testing.T, id string, version int64) {
 }
 
 // commitWithUnknownOutcome makes a commit that fails with ErrUnknownOutcome. The proxy applies onRequest to
-// the write and onReply to its reply, then cuts all later reads and writes until the commit returns.
+// the write and onReply to its reply, then cuts all later reads and writes until the commit returns. The
+// commit's deadline expires at the first of those.
 func (b *proxiedBundle) commitWithUnknownOutcome(t *testing.T, exe mongostore.Execution, ch mongostore.Changes, onRequest, onReply mongotest.Action) {
 	t.Helper()
 	before := exe.ExecutionHeader().Version
 	var mu sync.Mutex
 	var written bool
+	ctx, expire := mongotest.ManualDeadline(t)
 	hook := func(action mongotest.Action) mongotest.Hook {
 		return func(m *mongotest.Message) mongotest.Action {
 			mu.Lock()
@@ -98,6 +104,7 @@ func (b *proxiedBundle) commitWithUnknownOutcome(t *testing.T, exe mongostore.Ex
 				written = m.Reply != nil || action != mongotest.Pass
 				return action
 			case m.Reply == nil && written:
+				expire()
 				return mongotest.Cut
 			}
 			return mongotest.Pass
@@ -105,7 +112,7 @@ func (b *proxiedBundle) commitWithUnknownOutcome(t *testing.T, exe mongostore.Ex
 	}
 	b.proxy.OnRequest(hook(onRequest))
 	b.proxy.OnReply(hook(onReply))
-	_, err := b.store.Commit(t.Context(), exe, ch)
+	_, err := b.store.Commit(ctx, exe, ch)
 	require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 	require.NotErrorIs(t, err, mongostore.ErrConflict)
 	require.Equal(t, before, exe.ExecutionHeader().Version, "the in-memory version is unchanged")

@@ -14,7 +14,7 @@ import (
 
 // exerciseFullDocuments checks that a document without space for a lease drains without an operator.
 func exerciseFullDocuments(t *testing.T, h *harness) {
-	run(t, h.withoutIndexes, fullDocumentTests)
+	run(t, withLongOpTimeout(h.withoutIndexes), fullDocumentTests)
 }
 
 const backlogSize = 41

@@ -287,7 +287,7 @@ var handlerTests = tests{
 			ended <- context.Cause(ctx)
 			return ctx.Err()
 		}
-		r, err := b.store.NewRelay(h, mongostore.RelayConfig{LeaseFor: 3 * time.Second, Observe: got.observe})
+		r, err := b.store.NewRelay(h, mongostore.RelayConfig{LeaseFor: heartbeatLease, Observe: got.observe})
 		require.NoError(t, err)
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan error, 1)

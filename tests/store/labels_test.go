@@ -341,7 +341,7 @@ var labelTests = tests{
 	},
 
 	"AreComparedWhenResolvingAnUnknownOutcome": func(t *testing.T, b *bundle) {
-		lossy := b.withProxy(t, shortTimeouts)
+		lossy := b.withProxy(t, shortOutcomeTimeout)
 		o := &embeddedLabeled{mongostore.Header{ID: "o-1"}, &Tags{labels{"a": "1"}}}
 		lossy.commitWithUnknownOutcome(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
 		again := *o

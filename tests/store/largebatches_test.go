@@ -17,12 +17,7 @@ import (
 
 // exerciseLargeBatches tests batches whose members are valid but together exceed the command size limit.
 func exerciseLargeBatches(t *testing.T, h *harness) {
-	run(t, func(t *testing.T) *bundle {
-		b := h.withIndexes(t)
-		b.cfg.OpTimeout = mongotest.Timeout // a busy server needs more than the default for index keys of a megabyte
-		b.store = b.newStore(t, func(*mongostore.Config) {})
-		return b
-	}, largeBatchTests)
+	run(t, withLongOpTimeout(h.withIndexes), largeBatchTests)
 }
 
 // longIDs returns IDs that together exceed the command size limit.

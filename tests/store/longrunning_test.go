@@ -36,7 +36,7 @@ func startHungRelay(t *testing.T, b *bundle, stuckAfter time.Duration) *hungRela
 			<-blocked
 		}
 		return nil
-	}), mongostore.RelayConfig{Workers: 1, LeaseFor: time.Second, PollEvery: time.Hour, StuckAfter: stuckAfter})
+	}), mongostore.RelayConfig{Workers: 1, LeaseFor: heartbeatLease, PollEvery: time.Hour, StuckAfter: stuckAfter})
 	require.NoError(t, err)
 	t.Cleanup(runInBackground(t, r))
 	t.Cleanup(h.unblock)
@@ -51,8 +51,8 @@ func startHungRelay(t *testing.T, b *bundle, stuckAfter time.Duration) *hungRela
 // advance moves the clock, and waits for the next renewal of the lease.
 func (h *hungRelay) advance(t *testing.T, by time.Duration) {
 	t.Helper()
-	now := h.clock.Advance(by)
-	require.Eventually(t, func() bool { return h.inspect(t, "o").LeasedUntil.After(now) }, mongotest.Timeout, 20*time.Millisecond)
+	until := h.clock.Advance(by).Add(heartbeatLease)
+	require.Eventually(t, func() bool { return h.inspect(t, "o").LeasedUntil.Equal(until) }, mongotest.Timeout, 20*time.Millisecond)
 }
 
 func (h *hungRelay) awaitStats(t *testing.T, want mongostore.Stats) {

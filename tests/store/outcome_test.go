@@ -62,7 +62,7 @@ var outcomeTests = serverTests{
 		})
 		t.Run("and no reply arrives in time", func(t *testing.T) {
 			t.Parallel()
-			b := h.bundle(t).withProxy(t, shortTimeouts)
+			b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 			ctx := b.cancelOnInsertReply(t, mongotest.Drop)
 			o := newOrder("ord-1002")
 			_, err := b.store.Commit(ctx, o, mongostore.Changes{})
@@ -119,7 +119,7 @@ var outcomeTests = serverTests{
 			opts := options.Client().SetRetryWrites(false).SetMaxPoolSize(1).SetPoolMonitor(pool).SetMonitor(&driver.CommandMonitor{Succeeded: refused})
 			proxy := mongotest.NewProxy(t, bundle.server.Addr(t))
 			client = bundle.server.Client(t, bundle.through(t, proxy), opts)
-			store := bundle.newStoreOn(t, client, func(*mongostore.Config) {})
+			store := bundle.newStoreOn(t, client, func(c *mongostore.Config) { c.OutcomeTimeout = mongotest.Timeout })
 			proxy.OnRequest(mongotest.Always(mongotest.Twice, command))
 			proxy.OnReply(mongotest.Always(mongotest.Delay(200*time.Millisecond), "ping"))
 			_, err := store.Commit(ctx, o, mongostore.Changes{})
@@ -337,7 +337,7 @@ var outcomeTests = serverTests{
 
 	// The reply is lost and all connections are cut. The server returns before the caller's deadline.
 	"CommitIsResolvedIfServerReturnsInTime": func(t *testing.T, h *harness) {
-		b := h.bundle(t).withProxy(t, shortTimeouts)
+		b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 		o := newOrder("o")
 		for version, write := range []string{"insert", "update"} {
 			b.disconnectAfter(write, outageDuration)
@@ -349,7 +349,7 @@ var outcomeTests = serverTests{
 	},
 
 	"UpdateIsAppliedOnceIfServerReturnsInTime": func(t *testing.T, h *harness) {
-		b := h.bundle(t).withProxy(t, shortTimeouts)
+		b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 		b.create(t, "o")
 		b.disconnectAfter("update", outageDuration)
 		runs := 0

@@ -40,7 +40,7 @@ var outcomeUnknownTests = serverTests{
 			for _, start := range []int64{0, 1} {
 				t.Run(name, func(t *testing.T) {
 					t.Parallel()
-					b := h.bundle(t).withProxy(t, shortTimeouts)
+					b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 					o := newOrder("o")
 					if start == 1 {
 						b.commit(t, o, mongostore.Changes{})
@@ -71,7 +71,7 @@ var outcomeUnknownTests = serverTests{
 	// A different commit follows an unknown outcome. If the first was applied, the caller gets a conflict
 	// with Own set.
 	"DifferentCommitConflictsOnlyIfTheFirstWasApplied": func(t *testing.T, h *harness) {
-		b := h.bundle(t).withProxy(t, shortTimeouts)
+		b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 		o := newOrder("landed")
 		o.Total = 10
 		b.commitWithUnknownOutcome(t, o, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
@@ -144,7 +144,7 @@ var outcomeUnknownTests = serverTests{
 
 	// Update must not run fn again after an unknown outcome, because that could apply the event twice.
 	"UpdateReturnsErrUnknownOutcomeWhileServerIsUnavailable": func(t *testing.T, h *harness) {
-		b := h.bundle(t).withProxy(t, shortTimeouts)
+		b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 		b.create(t, "o")
 		b.disconnectAfter("update", 0)
 		ctx, expire := context.WithCancel(t.Context())
@@ -172,7 +172,7 @@ var outcomeUnknownTests = serverTests{
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				blocks := func(c *mongostore.Config) { c.SeqBlock = block }
-				b := h.bundle(t).withProxy(t, shortTimeouts, blocks)
+				b := h.bundle(t).withProxy(t, shortOutcomeTimeout, blocks)
 				emits := func(event string) mongostore.Changes {
 					return mongostore.Changes{Processed: "e", Emits: emit(event).Emits}
 				}
@@ -183,17 +183,19 @@ var outcomeUnknownTests = serverTests{
 				cached := newOrder("o")
 				cached.Version = 1
 				var updates atomic.Int64
+				ctx, expire := mongotest.ManualDeadline(t)
 				b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 					if m.Command == "update" {
 						updates.Add(1)
 						return mongotest.Cut
 					}
 					if m.Command == "find" && updates.Load() >= 2 {
+						expire()
 						return mongotest.Cut
 					}
 					return mongotest.Pass
 				})
-				_, err = b.store.Commit(t.Context(), cached, emits("b"))
+				_, err = b.store.Commit(ctx, cached, emits("b"))
 				require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 				b.proxy.OnReply(nil)
 				res, err := b.store.Commit(longDeadline(t), cached, emits("b"))
@@ -208,7 +210,7 @@ var outcomeUnknownTests = serverTests{
 	},
 
 	"CreateChildWithDifferentContentsIsDeduplicated": func(t *testing.T, h *harness) {
-		b := h.bundle(t).withProxy(t, shortTimeouts)
+		b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 		child := newOrder("c")
 		child.ParentID = "p"
 		b.commitWithUnknownOutcome(t, child, mongostore.Changes{}, mongotest.Pass, mongotest.Cut)
@@ -221,7 +223,7 @@ var outcomeUnknownTests = serverTests{
 
 	// An engine that fills timers and acks from maps repeats them in a different order.
 	"OrderOfTimersAndAcksIsIgnored": func(t *testing.T, h *harness) {
-		b := h.bundle(t).withProxy(t, shortTimeouts)
+		b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 		o := b.create(t, "o", timerChanges(arm("a", 5), arm("b", 5)))
 		contents := func() mongostore.Changes {
 			ch := timerChanges(arm("x", 5), arm("y", 5), mongostore.TimerOp{Path: "z", Cancel: true})
@@ -245,7 +247,7 @@ var outcomeUnknownTests = serverTests{
 	},
 
 	"DifferentTimersMakeADifferentCommit": func(t *testing.T, h *harness) {
-		b := h.bundle(t).withProxy(t, shortTimeouts)
+		b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 		o := newOrder("o")
 		b.commitWithUnknownOutcome(t, o, timerChanges(arm("x", 5)), mongotest.Pass, mongotest.Cut)
 		_, err := b.store.Commit(longDeadline(t), o, timerChanges(arm("y", 5)))
@@ -261,7 +263,7 @@ var outcomeUnknownTests = serverTests{
 			for _, from := range []string{"loaded", "elsewhere"} {
 				t.Run(name+" "+from, func(t *testing.T) {
 					t.Parallel()
-					b := h.bundle(t).withProxy(t, shortTimeouts)
+					b := h.bundle(t).withProxy(t, shortOutcomeTimeout)
 					newer := &newerOrder{order: *newOrder("o"), Limit: 7}
 					b.commit(t, newer, mongostore.Changes{})
 					o := b.load(t, "o")

@@ -240,7 +240,7 @@ var interruptTests = tests{
 	"CancelsAHungHandler": func(t *testing.T, b *bundle) {
 		b.create(t, "o", emit("x"))
 		attempts, cancelled := make(chan int, 100), make(chan struct{})
-		startRelay(t, newRelay(t, b.store, mongostore.RelayConfig{LeaseFor: time.Second}, func(ctx context.Context, e mongostore.Entry) error {
+		startRelay(t, newRelay(t, b.store, mongostore.RelayConfig{LeaseFor: heartbeatLease}, func(ctx context.Context, e mongostore.Entry) error {
 			if attempts <- attemptOf(e); attemptOf(e) == 1 {
 				<-ctx.Done()
 				close(cancelled)

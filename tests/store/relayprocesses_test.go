@@ -216,7 +216,7 @@ var relayProcessTests = tests{
 			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, 1)})
 			require.NoError(t, err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
 		for died := true; died; {
 			cmd := exec.CommandContext(ctx, os.Args[0])

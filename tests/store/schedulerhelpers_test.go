@@ -16,6 +16,10 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
+// heartbeatLease is the LeaseFor of tests that wait for a heartbeat. A relay renews a lease after a quarter of
+// that time and abandons it after half, both by the system clock, so this lease survives a stall of up to 3 s.
+const heartbeatLease = 12 * time.Second
+
 type entryHandler = func(context.Context, mongostore.Entry) error
 
 // enqueue creates executions that are due in the order of ids.

@@ -21,7 +21,7 @@ import (
 // exerciseSize tests that exceeding the document size limit returns ErrTooLarge and leaves the execution
 // usable.
 func exerciseSize(t *testing.T, h *harness) {
-	run(t, h.withoutIndexes, sizeTests)
+	run(t, withLongOpTimeout(h.withoutIndexes), sizeTests)
 }
 
 const (

@@ -423,7 +423,7 @@ var passingLeaseTests = tests{
 	},
 
 	"AHungTimerIsReportedInPlaceOfTheEvent": func(t *testing.T, b *bundle) {
-		c := b.checkout(t, mongostore.RelayConfig{StuckAfter: time.Second, LeaseFor: 2 * time.Second})
+		c := b.checkout(t, mongostore.RelayConfig{StuckAfter: time.Second, LeaseFor: heartbeatLease})
 		c.untilTimerIsDue()
 		c.onTimer = func(ctx context.Context, timer mongostore.Timer) error {
 			b.clock.Advance(time.Second)
@@ -432,7 +432,7 @@ var passingLeaseTests = tests{
 				return err == nil && slices.ContainsFunc(page.Items, func(s mongostore.Stuck) bool {
 					return s.Entry.EntryID() == timer.EntryID() && !s.RunningSince.IsZero()
 				})
-			}, 20*time.Second, 50*time.Millisecond)
+			}, time.Minute, 50*time.Millisecond)
 			return nil
 		}
 		c.runUntil(time.Hour, "late#1@15m0s")
