@@ -16,6 +16,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/imitate"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -62,6 +63,13 @@ func commitAndClaim(t *testing.T, store *mongostore.Store, handle func(*mongosto
 	require.NoError(t, handle(leases[0]))
 }
 
+// freezeClocksApart freezes the command's clock, ahead of the time that the standalone server reports.
+func (s *fixture) freezeClocksApart(t *testing.T, ahead time.Duration) {
+	t.Helper()
+	s.freezeClock()
+	s.uri = imitate.FrozenClock(t, mongotest.Standalone(t).Addr(t), s.now().Add(-ahead))
+}
+
 func TestDoctorReportsProblems(t *testing.T) {
 	t.Parallel()
 	drop := func(t *testing.T, coll *mongo.Collection, index string) {
@@ -96,15 +104,16 @@ func TestDoctorReportsProblems(t *testing.T) {
 			require.NoError(t, s.coll("bell").Drop(t.Context()))
 			require.NoError(t, s.db.CreateCollection(t.Context(), "bell"))
 		}, "setup", severityNote, "bell is not capped", "`mongostore setup -yes`", false},
-		"the clock of this machine is behind": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
-			s.now = func() time.Time { return time.Now().Add(-20 * time.Second) }
+		"the clock of this machine is behind": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
+			s.freezeClocksApart(t, -20*time.Second)
 		}, "clocks", severityBad, "clock is 20s behind the server's", "NTP", false},
-		"the clock of this machine is ahead": {func(_ *testing.T, s *fixture, _ *mongostore.Store) {
-			s.now = func() time.Time { return time.Now().Add(20 * time.Second) }
+		"the clock of this machine is ahead": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
+			s.freezeClocksApart(t, 20*time.Second)
 		}, "clocks", severityBad, "20s ahead of the server's", "NTP", false},
 		"the clocks of processes are apart": {func(t *testing.T, s *fixture, _ *mongostore.Store) {
+			now := time.Now()
 			for _, ahead := range []time.Duration{0, 30 * time.Second, 0} {
-				_, err := s.coll("bell").InsertOne(t.Context(), bson.D{{Key: "_id", Value: bson.NewObjectIDFromTimestamp(time.Now().Add(ahead))}})
+				_, err := s.coll("bell").InsertOne(t.Context(), bson.D{{Key: "_id", Value: bson.NewObjectIDFromTimestamp(now.Add(ahead))}})
 				require.NoError(t, err)
 			}
 		}, "process-clocks", severityBad, "the clocks of two processes were 30s apart", "NTP", false},
@@ -126,7 +135,8 @@ func TestDoctorReportsProblems(t *testing.T) {
 		}, "forgotten", severityBad, "no relay will deliver the timers of o-1", "`mongostore repair -all -yes`", false},
 		"no relay is running": {func(t *testing.T, s *fixture, store *mongostore.Store) {
 			commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, changesEmittingTo("mailer"))
-			_, err := s.coll("executions").UpdateOne(t.Context(), bson.D{{Key: "_id", Value: "o-1"}}, bson.D{{Key: "$inc", Value: bson.D{{Key: "due_at", Value: -600}}}})
+			s.freezeClocksApart(t, 0)
+			_, err := s.coll("executions").UpdateByID(t.Context(), "o-1", bson.M{"$set": bson.M{"due_at": float64(s.now().Unix() - 600)}})
 			require.NoError(t, err)
 		}, "work", severityBad, "work has been due for 10m and is not being processed", "Relay.Run", false},
 		"an entry was dead-lettered": {func(t *testing.T, _ *fixture, store *mongostore.Store) {
@@ -179,7 +189,7 @@ func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 	s := &fixture{uri: cluster.URI(), client: client, db: client.Database("shop")}
 	s.setUpStore(t, mongostore.Config{})
 	primary := cluster.Primary()
-	unblock := mongotest.FailCommand(t, primary.Client(), mongotest.FailPoint{Commands: []string{"update"}, Block: 6 * time.Second, AppName: driverAppName})
+	unblock := mongotest.FailCommand(t, primary.Client(), mongotest.FailPoint{Commands: []string{"update"}, Block: 2 * probeTimeout, AppName: driverAppName})
 	s.requireFinding(t, "majority", severityBad, "a majority of the replica set did not acknowledge a write", "start the unreachable members")
 	unblock()
 	for _, n := range cluster.Nodes() {
@@ -193,7 +203,7 @@ func TestDoctorOnAReplicaSetWithoutMajority(t *testing.T) {
 		writable, answered := reply.Lookup("isWritablePrimary").BooleanOK()
 		return answered && !writable
 	}, mongotest.Timeout, 100*time.Millisecond)
-	s.uri += "&serverSelectionTimeoutMS=1000"
+	s.uri += "&serverSelectionTimeoutMS=4000"
 	s.requireFinding(t, "server", severityBad, "has no primary", "a majority must be running")
 }
 

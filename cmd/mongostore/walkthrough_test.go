@@ -45,7 +45,9 @@ func TestDiagnoseRequeueAndWatch(t *testing.T) {
 	require.Eventually(t, func() bool { return strings.Contains(s.run(t, "doctor").out, "20 dead letters need attention") }, mongotest.Timeout, 50*time.Millisecond)
 
 	require.Regexp(t, ` 20 +\d+s  550 mailbox unavailable\n`, s.run(t, "dead", "-causes").out)
-	require.Contains(t, s.run(t, "show", "slow").out, "connection refused")
+	require.Eventually(t, func() bool {
+		return strings.Contains(s.run(t, "show", "slow").out, "connection refused")
+	}, mongotest.Timeout, 50*time.Millisecond)
 	fixed.Store(true)
 	require.Contains(t, s.run(t, "requeue", "-cause", "mailbox", "-yes").out, "requeue: 20 of 20 dead letters")
 	watching, stopWatching := context.WithTimeout(t.Context(), mongotest.Timeout)

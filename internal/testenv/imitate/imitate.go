@@ -75,6 +75,20 @@ func ensureField(doc *bson.D, key string) *any {
 	return &(*doc)[i].Value
 }
 
+// FrozenClock imitates a server that always reports the given time in its reply to hello.
+func FrozenClock(tb testing.TB, addr string, now time.Time) string {
+	tb.Helper()
+	return intercept(tb, addr, func(command string, forward func() bson.Raw) any {
+		raw := forward()
+		var reply bson.D
+		if command != "hello" || bson.Unmarshal(raw, &reply) != nil {
+			return raw
+		}
+		*ensureField(&reply, "localTime") = now
+		return reply
+	})
+}
+
 // Distant imitates a server with a 300 ms round trip that needs another 2 s for each write. A new connection
 // takes six more round trips, for the TCP, TLS and authentication handshakes.
 func Distant(tb testing.TB, addr string) string {
