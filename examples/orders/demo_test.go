@@ -64,6 +64,7 @@ func TestChecksDetectCorruption(t *testing.T) {
 	require.NoError(t, store.Setup(t.Context()))
 	cfg := smallConfig(server, database)
 	cfg.Kills = 0
+	placeOrderThatShips(t, store, cfg)
 	_, err = runOrders(t.Context(), cfg, store, harness.NewPlainScreen(new(bytes.Buffer)))
 	require.NoError(t, err)
 
@@ -106,6 +107,17 @@ func TestChecksDetectCorruption(t *testing.T) {
 		requireCheckResult(t, store, ledger, cfg, func(*FinalState) {}, plan.Account+" has pending entries: {Outbox:2 Spawns:0 Timers:0}")
 		requireCheckResult(t, store, ledger, cfg, func(*FinalState) {}, "queries return pending entries: {Outbox:2 Spawns:0 Timers:0}")
 	})
+}
+
+// placeOrderThatShips places the first order with its payment timer an hour late. On a slow machine, all other
+// orders may be cancelled before their payments arrive.
+func placeOrderThatShips(t *testing.T, store *mongostore.Store, cfg config) {
+	t.Helper()
+	engine := newEngine(store, "test")
+	engine.Now = func() time.Time { return time.Now().Add(time.Hour) }
+	id, plan := orderID(0), planOrder(cfg.Seed, 0, cfg.Orders, cfg.payWait)
+	_, err := engine.Start(t.Context(), id, "start:"+id, Event{Name: "start", Order: id, Plan: &plan})
+	require.NoError(t, err)
 }
 
 // findShippedOrder returns the ID and plan of any shipped order.

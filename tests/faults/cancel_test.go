@@ -32,7 +32,7 @@ func (m cancelPoint) String() string {
 }
 
 // maxReturnDelay is how long a call may run after cancellation: two seconds to resolve the outcome of a
-// write, plus slack for a busy machine.
+// write, plus slack for a busy machine. Time in which the process gets no CPU does not count.
 const maxReturnDelay = 3500 * time.Millisecond
 
 // TestCancelledAtEachCommand cancels ctx at every cancelPoint of every command of every operation.
@@ -119,11 +119,20 @@ func (c *cancelCase) cancelCommand(i int64, m cancelPoint) {
 	before := c.state(c.op)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	var at atomic.Int64 // when ctx was cancelled
-	cancelNow := func() { at.CompareAndSwap(0, time.Now().UnixNano()); cancel() }
+	var at atomic.Int64      // when ctx was cancelled
+	var overdue atomic.Value // a channel that is closed maxReturnDelay after the cancellation
+	timing, stopTiming := context.WithCancel(context.Background())
+	defer stopTiming()
+	cancelNow := func() {
+		at.CompareAndSwap(0, time.Now().UnixNano())
+		cancel()
+		overdue.Store(afterScheduled(timing, maxReturnDelay))
+	}
 	removeHooks := c.installHooks(i, m, cancelNow)
 	err := do(ctx)
 	took := time.Since(time.Unix(0, at.Load()))
+	limit, _ := overdue.Load().(<-chan struct{})
+	returnedLate := isClosed(limit)
 	removeHooks()
 	switch {
 	case at.Load() == 0 && i > 0 && err == nil:
@@ -133,7 +142,7 @@ func (c *cancelCase) cancelCommand(i int64, m cancelPoint) {
 		return
 	}
 	atomic.AddInt64(&c.record.Injected, 1)
-	if took > maxReturnDelay {
+	if returnedLate {
 		c.errorf(i, m, "returned %s after the cancellation: %v", took.Round(time.Millisecond), err)
 	}
 	if !c.eventually(cleanupTimeout, func() bool { return c.proxied.NumberSessionsInProgress() == 0 }) {
@@ -209,7 +218,7 @@ func (c *cancelCase) checkOutcome(i int64, m cancelPoint, err error, before stri
 		}
 		return
 	}
-	retryCtx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	retryCtx, cancel := context.WithTimeout(context.Background(), mongotest.Timeout)
 	defer cancel()
 	if err := do(retryCtx); err != nil {
 		c.errorf(i, m, "retry failed: %v", err)
@@ -284,7 +293,8 @@ func (c *cancelCase) installHooks(i int64, m cancelPoint, cancel func()) (remove
 		if m == whileHeld && late.Load() != nil {
 			select {
 			case <-arrived:
-			case <-time.After(time.Second):
+			case <-time.After(mongotest.Timeout):
+				c.errorf(i, m, "the server did not answer the held command")
 			}
 		}
 		c.proxy.OnRequest(nil)

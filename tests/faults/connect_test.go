@@ -73,7 +73,7 @@ func TestConnectWithRequiredTLS(t *testing.T) {
 	plain := cluster.Node(0).URI()
 	require.NoError(t, cluster.Client().Database("admin").RunCommand(t.Context(), bson.D{{Key: "setParameter", Value: 1}, {Key: "tlsMode", Value: "requireTLS"}}).Err())
 
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
 	trusting := plain + "&tls=true&tlsCAFile=" + url.QueryEscape(caFile)
 	store, err := mongostore.Connect(ctx, trusting, mongostore.Config{Database: "tls"})

@@ -81,16 +81,18 @@ func TestStalePrimary(t *testing.T) {
 		checkClient: m.client(t, longSelectionTimeout), client: roundRobin(m.client(t, shortSelectionTimeout, batches.monitor()), p.client(t, shortSelectionTimeout, batches.monitor())),
 		batches: batches,
 	}.start(t)
-	for n := range faultCount(t, 2) {
+	deadline := time.Now().Add(retryTimeout) // a slow election injects no fault, so the rounds continue until one does
+	for n := 0; n < faultCount(t, 2) || w.records[0].Injected == 0 && time.Now().Before(deadline); n++ {
 		randomPause(rnd)
 		old := m.Primary()
 		p.pinTo(old)
 		randomPause(rnd)
-		heal := m.partition(m.index(old))
 		began := time.Now()
+		heal := m.partition(m.index(old))
 		next := m.elect(t, old)
+		hello, err := mongod.RunHello(t.Context(), old.URI())
 		stale := time.Since(began)
-		require.True(t, mongod.IsWritable(t.Context(), old.URI()) || stale > electionTimeout, "the old primary stepped down before the election timeout")
+		require.True(t, err == nil && hello.Writable || stale > electionTimeout, "the old primary stepped down before the election timeout (hello error: %v)", err)
 		if stale < electionTimeout {
 			w.addFaults(1)
 		}

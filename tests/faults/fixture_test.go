@@ -56,7 +56,7 @@ func newFixture(t *testing.T, cluster *mongotest.Cluster, name string, opts ...*
 	}
 	s.proxied = cluster.Client(append([]*options.ClientOptions{
 		mongotest.Through(s.proxy),
-		options.Client().SetMonitor(monitor).SetAppName(name).SetServerSelectionTimeout(5 * time.Second),
+		options.Client().SetMonitor(monitor).SetAppName(name),
 	}, opts...)...)
 	return s
 }
@@ -85,7 +85,11 @@ func (s *fixture) db() *mongo.Database { return s.direct.Database(s.name) }
 
 // executions returns a new store, so that no cached state survives from the previous case.
 func (s *fixture) executions(client *mongo.Client) *mongostore.Store {
-	store, err := mongostore.New(client, mongostore.Config{Database: s.name, Clock: s.clock})
+	cfg := mongostore.Config{Database: s.name, Clock: s.clock}
+	if client == s.direct {
+		cfg.OpTimeout = mongotest.Timeout
+	}
+	store, err := mongostore.New(client, cfg)
 	s.must(err)
 	return store
 }

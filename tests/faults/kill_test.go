@@ -27,7 +27,7 @@ func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	client := cluster.Client(shortSelectionTimeout, batches.monitor())
 	store, err := mongostore.New(client, mongostore.Config{Database: "faults"})
 	require.NoError(t, err)
-	require.NoError(t, store.Setup(t.Context()))
+	require.NoError(t, newExecutionStore(t, cluster.Client(), "faults").Setup(t.Context()))
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	seed := testSeed(t)
@@ -51,7 +51,7 @@ func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	time.Sleep(300 * time.Millisecond)
 	stop()
 	workers.Wait()
-	work.check(t, client.Database("faults"))
+	work.check(t, cluster.Client().Database("faults"))
 	batches.check(t)
 	reportAndCheck(t, r)
 }

@@ -173,8 +173,13 @@ func (l *leaseHistory) drain(ctx context.Context, store *mongostore.Store, clust
 		if err != nil || left == 0 || late {
 			return left, err
 		}
-		late = time.Since(quiet) > 10*shortLease // every lease has ended before this claim begins
-		for _, h := range l.claim(ctx, store, 100) {
+		claimed := time.Now()
+		leases, claimErr := store.Claim(ctx, mongostore.ClaimOptions{Limit: 100, LeaseFor: shortLease})
+		if claimErr != nil { // a failed claim proves nothing, and may have taken leases
+			quiet = time.Now()
+		}
+		late = claimed.Sub(quiet) > 10*shortLease // every lease had ended before this claim began
+		for _, h := range l.recordClaims(claimed, leases) {
 			quiet, late = time.Now(), false
 			l.finish(ctx, store, h, 3)
 		}

@@ -43,7 +43,7 @@ func TestAllOperationsOnLossyNetwork(t *testing.T) {
 				rnd := rand.New(rand.NewPCG(seed, uint64(len(rows)*100+i)))
 				workers.Go(func() {
 					successes := map[string]string{}
-					for first := true; first || ctx.Err() == nil && !t.Failed(); first = false {
+					for !t.Failed() && (ctx.Err() == nil || countFaults(s.proxy) == 0) {
 						(&lossyCase{fixture: s, op: ops[rnd.IntN(len(ops))], record: r, rnd: rnd, expectedStates: successes}).run()
 					}
 				})
@@ -72,6 +72,8 @@ type lossyCase struct {
 
 	expectedStates map[string]string // database state after one successful call, by operation name
 
+	faultsStopped atomic.Bool // the proxy forwards all messages, and still tracks the replies to delayed commands
+
 	mu       sync.Mutex
 	rnd      *rand.Rand
 	inFlight map[string]bool // delayed commands that the server has not answered yet
@@ -95,6 +97,7 @@ func (s *lossyCase) startFaults() {
 	}
 	s.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		switch n := s.randIntN(1000); {
+		case s.faultsStopped.Load():
 		case n < 40:
 			return mongotest.Cut
 		case n < 80:
@@ -115,6 +118,7 @@ func (s *lossyCase) startFaults() {
 		delete(s.inFlight, name(m))
 		s.mu.Unlock()
 		switch n := s.randIntN(1000); {
+		case s.faultsStopped.Load():
 		case n < 80:
 			return mongotest.Cut
 		case n < 90:
@@ -126,9 +130,9 @@ func (s *lossyCase) startFaults() {
 	})
 }
 
-// awaitInFlight waits up to a second for the server to answer all delayed commands.
+// awaitInFlight waits for the server to answer all delayed commands.
 func (s *lossyCase) awaitInFlight() {
-	s.eventually(time.Second, func() bool {
+	s.eventually(retryTimeout, func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return len(s.inFlight) == 0
@@ -144,7 +148,9 @@ func (s *lossyCase) expectedState() string {
 	if state, there := s.expectedStates[s.op.name]; there {
 		return state
 	}
-	s.must(s.reset(s.op)(context.Background()))
+	ctx, cancel := context.WithTimeout(context.Background(), retryTimeout)
+	defer cancel()
+	s.must(s.reset(s.op)(ctx))
 	s.op.runRepairs(s.fixture)
 	s.expectedStates[s.op.name] = s.state(s.op)
 	return s.expectedStates[s.op.name]
@@ -161,8 +167,7 @@ func (s *lossyCase) run() {
 	unknown := false
 	for try := 0; ; try++ {
 		if try == 8 {
-			s.proxy.OnRequest(nil)
-			s.proxy.OnReply(nil)
+			s.faultsStopped.Store(true)
 			s.awaitInFlight()
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)

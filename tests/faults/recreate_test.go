@@ -44,6 +44,7 @@ func TestStaleCommitMissesRecreatedExecution(t *testing.T) {
 			}
 		})
 	}
+	require.Eventually(t, func() bool { return atomic.LoadInt64(&r.Acknowledged) > 0 }, retryTimeout, 10*time.Millisecond, "no commit succeeded")
 	for range faultCount(t, 3) {
 		time.Sleep(time.Second) // let the clients run before the next fault
 		cluster.Node(0).Kill()

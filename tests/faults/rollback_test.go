@@ -27,7 +27,7 @@ func TestUnreplicatedWritesAreRolledBack(t *testing.T) {
 	client := cluster.Client(options.Client().SetServerSelectionTimeout(2 * time.Second))
 	store, err := mongostore.New(client, mongostore.Config{Database: "rollback"})
 	require.NoError(t, err)
-	require.NoError(t, store.Setup(t.Context()))
+	require.NoError(t, newExecutionStore(t, cluster.Client(), "rollback").Setup(t.Context()))
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var workers sync.WaitGroup

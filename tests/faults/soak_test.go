@@ -63,7 +63,7 @@ func TestResourceUsageStaysFlat(t *testing.T) {
 	pause := faultDuration(t) / samples
 	taken := make([]usage, 0, samples)
 	for range samples {
-		time.Sleep(pause)
+		s.awaitProgress(t, pause)
 		taken = append(taken, measureUsage())
 	}
 	stop()
@@ -149,6 +149,26 @@ func (s *soak) run(ctx context.Context, t *testing.T, all *sync.WaitGroup) {
 	}
 }
 
+// awaitProgress lets the workload run for d, and longer until it has committed again and the bus has started to
+// deliver. Samples of a workload that stalled while it warmed up would make the later ones look like a leak.
+func (s *soak) awaitProgress(t *testing.T, d time.Duration) {
+	counts := func() (commits, handled int) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.commits, s.handled
+	}
+	before, _ := counts()
+	time.Sleep(d)
+	for began := time.Now(); !t.Failed(); time.Sleep(10 * time.Millisecond) {
+		if commits, handled := counts(); commits > before && handled > 0 {
+			return
+		}
+		if time.Since(began) > retryTimeout {
+			t.Error("the workload makes no progress")
+		}
+	}
+}
+
 // step commits once. Every 20th step also runs the listings and deletes an old execution, so that the
 // database does not grow.
 func (s *soak) step(ctx context.Context, w, n int) error {
@@ -210,7 +230,11 @@ func (e *openError) Error() string { return "the server still has open " + e.res
 // waitUntilIdle waits until the server has no open cursors or transactions and, if disconnected is true, no
 // sessions other than its own.
 func waitUntilIdle(ctx context.Context, uri string, disconnected bool) error {
-	client, err := mongo.Connect(options.Client().ApplyURI(uri).SetServerSelectionTimeout(2 * time.Second))
+	selection := shortSelectionTimeout // at the end of the suite, the server may be down
+	if disconnected {
+		selection = longSelectionTimeout
+	}
+	client, err := mongo.Connect(options.Client().ApplyURI(uri), selection)
 	if err != nil {
 		return err
 	}

@@ -100,7 +100,7 @@ func startHarel(t *testing.T, python, uri, layout, mode string) *harelProcess {
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
 		_ = in.Close() // the process exits when stdin is closed
-		kill := time.AfterFunc(10*time.Second, func() { _ = cmd.Process.Kill() })
+		kill := time.AfterFunc(pythonTimeout, func() { _ = cmd.Process.Kill() })
 		defer kill.Stop()
 		err := cmd.Wait()
 		if t.Failed() || err != nil {

@@ -118,8 +118,9 @@ func TestClaimKeepsTheLeasesOfHealthyShards(t *testing.T) {
 			}
 		},
 	})), mongostore.Config{OpTimeout: 2 * time.Second})
-	c.create(store, lagging, 1)
-	c.create(store, healthy, 1)
+	writer := c.open()
+	c.create(writer, lagging, 1)
+	c.create(writer, healthy, 1)
 	setFailPoint(t, c.Shard(1).Client(), "disableSnapshotting", "alwaysOn")
 
 	leases, err := store.Claim(patientContext(t), mongostore.ClaimOptions{LeaseFor: time.Hour})
@@ -132,11 +133,11 @@ func TestClaimKeepsTheLeasesOfHealthyShards(t *testing.T) {
 func TestRelayDeliversWhileAShardHasNoMajority(t *testing.T) {
 	t.Parallel()
 	c := startExecutionsCluster(t)
-	store := c.openOn(c.Client(), mongostore.Config{OpTimeout: 2 * time.Second})
+	writer, store := c.open(), c.openOn(c.Client(), mongostore.Config{OpTimeout: 2 * time.Second})
 	healthy, lagging := c.idsOn(0, 3), c.idsOn(1, 3)
 	for i := range healthy {
-		c.create(store, lagging[i], 1)
-		c.create(store, healthy[i], 1)
+		c.create(writer, lagging[i], 1)
+		c.create(writer, healthy[i], 1)
 	}
 	shard := c.Shard(1).Client()
 	setFailPoint(t, shard, "disableSnapshotting", "alwaysOn")
@@ -149,6 +150,6 @@ func TestRelayDeliversWhileAShardHasNoMajority(t *testing.T) {
 	require.ElementsMatch(t, healthy, receiveDistinct(t, delivered, healthy))
 
 	setFailPoint(t, shard, "disableSnapshotting", "off")
-	c.create(store, c.idsOn(1, 4)[3], 0)
+	c.create(writer, c.idsOn(1, 4)[3], 0)
 	receiveDistinct(t, delivered, lagging)
 }
