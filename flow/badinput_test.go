@@ -154,7 +154,7 @@ func TestOversizedResultFailsStepAndRunWithoutRetry(t *testing.T) {
 func TestValuesOfMaximumSizeAreStored(t *testing.T) {
 	mongotest.SkipIfShort(t, "stores documents of 15 MiB")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		e, longest := verbatimEngine(f), strings.Repeat("x", 1024)
+		e, longest := f.engineForLargeRuns(verbatimCodec{}), strings.Repeat("x", 1024)
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in []byte) ([]byte, error) {
 			_, err := flow.Step(c, longest, func(context.Context) ([]byte, error) { return make([]byte, 15<<20), nil })
 			return in, err

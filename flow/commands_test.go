@@ -103,7 +103,7 @@ func TestCommandsOfALoneRun(t *testing.T) {
 func TestLateStepsCostAsLittleAsEarlyOnes(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		count, value := mongotest.Scale(1000, 200), strings.Repeat("x", 1000)
-		e, rec := engineWithRecorder(f, flow.Options{})
+		e, rec := engineWithRecorder(f, flow.Options{LeaseFor: time.Hour}) // renewals would count as writes of the run
 		start(f, registerProcedure(e, "long", func(c *flow.Context) error {
 			for i := range count {
 				if _, err := flow.Step(c, fmt.Sprintf("%04d", i), func(context.Context) (string, error) { return value, nil }); err != nil {
@@ -112,7 +112,8 @@ func TestLateStepsCostAsLittleAsEarlyOnes(t *testing.T) {
 			}
 			return awaitBareSignal(c, "end")
 		}), "r", 0)
-		f.drain(e)
+		_, err := e.Drain(t.Context()) // a busy machine may need longer than f.drain allows
+		require.NoError(t, err)
 
 		f.requireStatus(e, "r", "WAITING")
 		inserts := commandsTo(rec, "insert flow_checkpoints")

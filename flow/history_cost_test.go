@@ -118,7 +118,7 @@ func TestOpTimeoutAppliesToEachCommandThatReadsAHistory(t *testing.T) {
 			}
 			return awaitBareSignal(c, "end")
 		}
-		first, e := f.engine(flow.Options{}), f.engineOn(client, mongostore.Config{Clock: f.clock, OpTimeout: mongotest.Timeout}, flow.Options{})
+		first, e := f.engineForLargeRuns(nil), f.engineOn(client, mongostore.Config{Clock: f.clock, OpTimeout: mongotest.Timeout}, flow.Options{})
 		registerProcedure(e, "w", large)
 		start(f, registerProcedure(first, "w", large), "r", 0)
 		f.drain(first)

@@ -3,6 +3,7 @@ package flow_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -69,6 +70,12 @@ func newFixture(t *testing.T, server *mongotest.Server) *fixture {
 func (f *fixture) engine(opts flow.Options) *flow.Engine {
 	f.t.Helper()
 	return f.engineOn(f.client, mongostore.Config{Clock: f.clock}, opts)
+}
+
+// engineForLargeRuns is like engine, but a slow command neither times out nor ends a lease. codec may be nil.
+func (f *fixture) engineForLargeRuns(codec mongostore.Codec) *flow.Engine {
+	f.t.Helper()
+	return f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: codec, OpTimeout: mongotest.Timeout}, flow.Options{LeaseFor: time.Hour})
 }
 
 // engineOn is like engine, with the given client and Config. The Config's Database may be empty.
