@@ -39,6 +39,10 @@ type shipped struct {
 
 func (*shipped) EventType() string { return "shipped" }
 
+// shortLease is for tests that wait for a renewal. A bus renews in real time, whatever its Clock, and cancels
+// the handler if a renewal is late by a quarter of the lease. That quarter must outlast a stall of the machine.
+const shortLease = 16 * time.Second
+
 func (b *bundle) newBus(t testing.TB, cfg outbox.BusConfig) *outbox.Bus {
 	t.Helper()
 	return newBusOn(t, b.store, cfg)

@@ -169,6 +169,7 @@ func TestAppendOf20000EventsSendsFewCommands(t *testing.T) {
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true, CacheGB: 1, Args: longTransactions}).Client(options.Client().SetMonitor(sent.Monitor()))
 	s, err := outbox.New(client, outbox.Config{})
 	require.NoError(t, err)
+	s.SetOpTimeout(largeCallTimeout)
 	require.NoError(t, s.Setup(t.Context()))
 	many := make([]outbox.Message, 0, 20_000)
 	for i := range cap(many) {

@@ -32,6 +32,9 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 // ExpectNoLocks keeps a Store from probing for locks when a claim of expired leases is slow.
 func (s *Store) ExpectNoLocks() { s.leaseTakeoverTimeout = defaultOpTimeout }
 
+// SetOpTimeout sets the timeout of a command whose ctx has no deadline. Call it before the Store is used.
+func (s *Store) SetOpTimeout(d time.Duration) { s.opTimeout = d }
+
 // FlushNotifications waits for the notifications that are sent in the background.
 func (s *Store) FlushNotifications(ctx context.Context) error { return s.notifier.Flush(ctx) }
 

@@ -25,7 +25,7 @@ func startHungBus(t *testing.T, b *bundle, stuckAfter time.Duration) *hungBus {
 	t.Helper()
 	entered, blocked := make(chan string, 10), make(chan struct{})
 	store, log := b.loggingStore(t, b.client)
-	bus := newBusOn(t, store, outbox.BusConfig{LeaseFor: time.Second, PollEvery: time.Hour})
+	bus := newBusOn(t, store, outbox.BusConfig{LeaseFor: shortLease, PollEvery: time.Hour})
 	bus.StopPollingWhenIdle()
 	subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error {
 		entered <- "h:" + e.ID
@@ -43,8 +43,8 @@ func startHungBus(t *testing.T, b *bundle, stuckAfter time.Duration) *hungBus {
 // advance moves the clock, and waits for the next renewal of the lease.
 func (h *hungBus) advance(t *testing.T, by time.Duration) {
 	t.Helper()
-	now := h.clock.Advance(by)
-	eventually(t, func() bool { return h.doc(t, h.id).Lookup("due_at").Time().After(now) }, "the lease is renewed")
+	until := h.clock.Advance(by).Add(shortLease)
+	eventually(t, func() bool { return h.doc(t, h.id).Lookup("due_at").Time().Equal(until) }, "the lease is renewed")
 }
 
 // requireUnreportedAfter advances the clock and checks that the handler is not reported as stuck. It waits

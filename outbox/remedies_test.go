@@ -110,7 +110,7 @@ type interruptedBus struct {
 func (b *bundle) interruptFirstCall(t *testing.T, opts outbox.SubscribeOptions, hang func(context.Context) error) *interruptedBus {
 	t.Helper()
 	h, entered := &interruptedBus{}, make(chan string, 1)
-	bus := b.newBus(t, outbox.BusConfig{LeaseFor: time.Second, PollEvery: 20 * time.Millisecond, Observe: h.observe})
+	bus := b.newBus(t, outbox.BusConfig{LeaseFor: shortLease, PollEvery: 20 * time.Millisecond, Observe: h.observe})
 	subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
 		if h.calls.Add(1) > 1 {
 			return nil
@@ -192,7 +192,7 @@ var interruptTests = tests{
 		h := b.interruptFirstCall(t, outbox.SubscribeOptions{Concurrency: 1}, func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
 		h.await(t, "lease_lost")
 		require.EqualValues(t, 1, h.calls.Load())
-		b.clock.Advance(time.Second)
+		b.clock.Advance(shortLease)
 		require.Equal(t, 2, h.await(t, "delivered").Attempt)
 	},
 
@@ -206,7 +206,7 @@ var interruptTests = tests{
 			return nil
 		})
 		receive(t, canceled)
-		b.clock.Advance(time.Second)
+		b.clock.Advance(shortLease)
 		require.Equal(t, 2, h.await(t, "delivered").Attempt)
 		unblock()
 		h.await(t, "lease_lost")

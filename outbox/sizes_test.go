@@ -49,6 +49,7 @@ func TestCallsLargerThan16MiB(t *testing.T) {
 	for name, test := range sizeTests {
 		t.Run(name, func(t *testing.T) { //nolint:paralleltest // the cases share the server's cache
 			b := bundleIn(t, client, name)
+			b.store.SetOpTimeout(largeCallTimeout)
 			defer func() { require.NoError(t, b.db.Drop(t.Context())) }()
 			for _, coll := range []*mongo.Collection{b.events, b.deliveries, b.keys} { // no Setup, because indexing long names is slow
 				require.NoError(t, b.db.CreateCollection(t.Context(), coll.Name()))

@@ -166,12 +166,9 @@ var slowTests = map[string]func(t *testing.T, b *slowBundle){
 
 	"ResolvesALostReplyToARetry": func(t *testing.T, b *slowBundle) {
 		b.append(t, msg("e", ""))
-		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-			if m.Command == "update" && m.N <= 2 { // the driver retries the write once
-				return mongotest.Cut
-			}
-			return mongotest.Pass
-		})
-		require.NoError(t, b.slow.Retry(t.Context(), b.claimOne(t), 0, nil))
+		// With retryable writes, the driver would resend the write until its timeout.
+		s := b.newStore(t, b.server.Client(t, b.through(t, b.proxy), options.Client().SetRetryWrites(false)))
+		b.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+		require.NoError(t, s.Retry(t.Context(), b.claimOne(t), 0, nil))
 	},
 }

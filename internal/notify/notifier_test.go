@@ -103,6 +103,15 @@ func TestListenerRecreatesCollection(t *testing.T) {
 	s := newFixture(t, mongotest.Standalone(t))
 	l := s.listen(t)
 	require.Equal(t, []string{notify.Collection}, s.collectionNames(t))
+	interrupted := make(chan struct{})
+	t.Cleanup(l.Listen(t.Context(), time.Minute, func(float64) {
+		if !l.IsListening() {
+			select { // keeps the listener from recreating the collection before drop has returned
+			case interrupted <- struct{}{}:
+			case <-t.Context().Done():
+			}
+		}
+	}))
 	for i, drop := range []func() error{
 		func() error { return s.db.Collection(notify.Collection).Drop(t.Context()) },
 		func() error { return s.db.Drop(t.Context()) },
@@ -114,7 +123,11 @@ func TestListenerRecreatesCollection(t *testing.T) {
 		},
 	} {
 		require.NoError(t, drop())
-		l.awaitListening(t, false)
+		select {
+		case <-interrupted:
+		case <-time.After(mongotest.Timeout):
+			require.Fail(t, "the listener did not notice the drop")
+		}
 		l.awaitListening(t, true)
 		due := float64(i) + 1
 		s.sender.Notify(due)
