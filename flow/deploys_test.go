@@ -116,11 +116,7 @@ func TestOldBinaryLeavesUnknownWorkflowToNewBinary(t *testing.T) {
 	onEachServer(t, func(t *testing.T, f *fixture) {
 		updated, run := startFunc(f, func(*flow.Context) (string, error) { return "done", nil })
 
-		old := f.engine(flow.Options{})
-		f.clock.RunFor(t, (1+2+4+8)*time.Second, old)
-		for range 5 { // each call has only 30 s of real time
-			f.clock.RunFor(t, 5*10*time.Second, old)
-		}
+		f.clock.RunFor(t, (1+2+4+8+25*10)*time.Second, f.engine(flow.Options{}))
 
 		blocked := requireBlockedBy(f, updated, "run", `workflow "job" is not registered`)
 		require.Equal(t, 30, blocked.Attempts)

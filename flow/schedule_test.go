@@ -196,10 +196,7 @@ func TestChangedScheduleAppliesAlthoughAnOldEngineExecutedItLast(t *testing.T) {
 		f.drain(current)
 		f.clock.Advance(time.Hour)
 		f.drain(old) // takes the new timer, and then stops for good
-
-		for range 6 { // each call has only 30 s of real time
-			f.clock.RunFor(t, 4*time.Hour, current)
-		}
+		f.clock.RunFor(t, 24*time.Hour, current)
 		require.GreaterOrEqual(t, runs.Load(), int64(23), "%+v", f.describe(current, "schedule s").Pending)
 	})
 }

@@ -65,8 +65,12 @@ func (s *faultScenario) deliverConcurrently(workerA engineWorker, eventA int, wo
 	var wg sync.WaitGroup
 	errs := make([]error, 2)
 	for i, w := range []engineWorker{workerA, workerB} {
-		w.faultProxy.proxy.OnRequest(barrier.newHookBlockingFirstWrite())
-		wg.Go(func() { errs[i] = w.deliverWithRetry(s.t.Context(), []int{eventA, eventB}[i]) })
+		arrive := sync.OnceFunc(barrier.recordWorkerArrival)
+		w.faultProxy.proxy.OnRequest(barrier.newHookBlockingFirstWrite(arrive))
+		wg.Go(func() {
+			defer arrive() // the worker may have nothing to write
+			errs[i] = w.deliverWithRetry(s.t.Context(), []int{eventA, eventB}[i])
+		})
 	}
 	wg.Wait()
 	workerA.faultProxy.proxy.OnRequest(nil)
@@ -76,23 +80,24 @@ func (s *faultScenario) deliverConcurrently(workerA engineWorker, eventA int, wo
 	}
 }
 
-// writeBarrier holds back the first write of each worker until every worker has sent its first write.
+// writeBarrier holds back the first write of each worker until every worker has sent its first write or returned.
 type writeBarrier struct {
 	mu                 sync.Mutex
 	awaitedWorkerCount int
 	released           chan struct{} // closed when all workers have arrived
 }
 
-const writeBarrierTimeout = 200 * time.Millisecond
+// writeBarrierTimeout ends the wait for a worker that cannot arrive, because it needs a lock that the other one holds.
+const writeBarrierTimeout = 3 * time.Second
 
 // newHookBlockingFirstWrite returns a proxy hook that blocks one worker's first write at the barrier.
-func (b *writeBarrier) newHookBlockingFirstWrite() proxy.Hook {
+func (b *writeBarrier) newHookBlockingFirstWrite(arrive func()) proxy.Hook {
 	var arrived atomic.Bool
 	return func(message *proxy.Message) proxy.Action {
 		if !isWrite(message.Command) || arrived.Swap(true) {
 			return proxy.Pass
 		}
-		b.recordWorkerArrival()
+		arrive()
 		select {
 		case <-b.released:
 		case <-time.After(writeBarrierTimeout):

@@ -74,6 +74,11 @@ func (e till) sell(ctx context.Context, item string) error {
 		}
 		_, err = update(tillFilter, markSeen, debit)
 		return err
+	case "lost update by a slow worker":
+		if item == "wine" {
+			time.Sleep(500 * time.Millisecond)
+		}
+		fallthrough
 	case "lost update":
 		state, err := e.read(ctx)
 		if err != nil || slices.Contains(state.Seen, item) {
@@ -145,8 +150,10 @@ func TestEngineDetectsInjectedBugs(t *testing.T) {
 		"check then act":           {"SameAtOnce", "two workers received bread concurrently", "balance: got 80, want 90"},
 		"lost update":              {"OthersAtOnce", "two workers received bread and wine concurrently", ", want 65"},
 		"timer ignores status":     {"CancelledTimers", "paid cancelled the timer Pay.Late while a worker was delivering it", "status: got LATE, want PAID"},
+
+		"lost update by a slow worker": {"OthersAtOnce", "two workers received bread and wine concurrently", ", want 65"},
 	} {
-		t.Run(want.subtest, func(t *testing.T) {
+		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
 			cmd := exec.Command(os.Args[0], "-test.run", "ToleratesFaults$/^"+want.subtest+"$")
 			cmd.Env = append(os.Environ(), envFault+"="+fault)

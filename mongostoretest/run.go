@@ -27,7 +27,7 @@ const (
 	// RunUntilIdle gives up after this many clock advances per pending item. An item is an execution with
 	// undelivered work, or a message that one handler of an outbox.Bus has yet to process.
 	maxClockAdvancesPerPendingItem = 200
-	defaultRunTimeout              = 30 * time.Second // limits one RunFor or RunUntilIdle call, in real time
+	defaultRunTimeout              = 2 * time.Minute // limits one RunFor or RunUntilIdle call, in real time
 )
 
 // RunFor simulates the passing of d. It lets the relays deliver all due entries, advances the clock to the
@@ -37,7 +37,7 @@ const (
 //
 // RunFor stops the test, and prints the pending entries or calls with their errors, if deliveries never end, a due
 // entry is not delivered, or a handler, workflow or step calls t.Fatal. A flow.Engine also deletes the runs that are
-// past its retention, at most once per simulated hour.
+// past its retention, at most once per simulated hour. One call may take up to 2 minutes of real time.
 func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, c.Now().Add(d), relays)

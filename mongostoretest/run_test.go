@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -60,9 +59,6 @@ func updateOrder(ctx context.Context, store *mongostore.Store, id string, change
 	return err
 }
 
-// timeoutFor200Advances lets a busy machine reach the limit on clock advances before the limit on real time.
-const timeoutFor200Advances = 2 * mongotest.Timeout
-
 func TestRunUntilIdleReportsEndlessLoops(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -70,7 +66,6 @@ func TestRunUntilIdleReportsEndlessLoops(t *testing.T) {
 		injectBug             func(*mongostore.Store, *mongostoretest.Clock, *mongostore.Handlers)
 	}{
 		{"Timers", "not idle after 200 clock advances", "pending timer Pay.Late at 2024-", func(store *mongostore.Store, clock *mongostoretest.Clock, h *mongostore.Handlers) {
-			clock.SetRunTimeout(timeoutFor200Advances)
 			h.Timer = func(ctx context.Context, t mongostore.Timer) error {
 				return updateOrder(ctx, store, t.ExecutionID, func(ch *mongostore.Changes) {
 					ch.Timers = []mongostore.TimerOp{{Path: t.Path, FireAt: clock.Now().Add(time.Hour)}}
@@ -102,7 +97,6 @@ func TestRunUntilIdleReportsEndlessLoops(t *testing.T) {
 func TestRunUntilIdleReportsLastError(t *testing.T) {
 	t.Parallel()
 	var clock mongostoretest.Clock
-	clock.SetRunTimeout(timeoutFor200Advances)
 	store := newStore(t, &clock)
 	h := newIdempotentHandlers(store)
 	h.Outbox = func(context.Context, mongostore.OutboxEntry) error {
