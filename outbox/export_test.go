@@ -32,6 +32,9 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 // ExpectNoLocks keeps a Store from probing for locks when a claim of expired leases is slow.
 func (s *Store) ExpectNoLocks() { s.leaseTakeoverTimeout = defaultOpTimeout }
 
+// AllowSlowCleanup gives a cleanup that begins after its ctx is done as much time as any other command.
+func (s *Store) AllowSlowCleanup() { s.lateCleanupTimeout = defaultOpTimeout }
+
 // SetOpTimeout sets the timeout of a command whose ctx has no deadline. Call it before the Store is used.
 func (s *Store) SetOpTimeout(d time.Duration) { s.opTimeout = d }
 

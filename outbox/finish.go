@@ -247,7 +247,7 @@ func (s *Store) unblockDeliveriesAppendedSinceClaim(ctx context.Context, request
 			keyQueues[f.delivery.keyQueueName] = true
 		}
 	}
-	ctx, cancel := withCleanupGracePeriod(ctx) // run even if ctx is canceled, or the next deliveries would be left waiting
+	ctx, cancel := s.withCleanupGracePeriod(ctx) // run even if ctx is canceled, or the next deliveries would be left waiting
 	defer cancel()
 	if err := s.unblockStalledKeyQueues(ctx, mapKeys(keyQueues)); err != nil {
 		s.cfg.Logger.Warn("outbox: failed to schedule the next deliveries after finishing; the periodic repair will retry", "lanes", len(keyQueues), "error", err)

@@ -87,9 +87,9 @@ func withGracePeriod(ctx context.Context, limit, grace time.Duration) (context.C
 
 // withCleanupGracePeriod returns a context for optional cleanup that briefly outlives ctx: by 2 s, or by only
 // 700 ms if ctx is already done.
-func withCleanupGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
+func (s *Store) withCleanupGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
-		return detachWithTimeout(ctx, abortWaitAfterCtxDone)
+		return detachWithTimeout(ctx, s.lateCleanupTimeout)
 	}
 	return withGracePeriod(ctx, defaultOpTimeout, unconfirmedWriteCheckTimeout)
 }

@@ -204,6 +204,7 @@ func TestCanceledPurgeStillDeletesUnusedCounters(t *testing.T) {
 			}
 			return mongotest.Pass
 		})
+		store.AllowSlowCleanup()
 		_, _ = store.Purge(ctx, outbox.PurgeOptions{CompletedBefore: b.clock.Now()})
 		require.Empty(t, allDocs(t, b.deliveries))
 		require.Empty(t, allDocs(t, b.keys))

@@ -177,7 +177,7 @@ func (s *Store) transactWithoutRetry(ctx context.Context, fn func(ctx context.Co
 	}
 	shared := &txnSession{store: s, session: sess, retriesDisabled: true}
 	defer shared.endSession(ctx)
-	ctx, cancel := withCleanupGracePeriod(ctx)
+	ctx, cancel := s.withCleanupGracePeriod(ctx)
 	defer cancel()
 	_, err = newTxnAttempt(shared).runAndCommit(ctx, fn)
 	return err

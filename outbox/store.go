@@ -59,6 +59,7 @@ type Store struct {
 
 	opTimeout              time.Duration                     // limits a single command if ctx has no deadline
 	commitWaitAfterCtxDone time.Duration                     // how long a commit in flight continues after its ctx is done
+	lateCleanupTimeout     time.Duration                     // limits a cleanup that begins after its ctx is done
 	leaseTakeoverTimeout   time.Duration                     // limits the first write that claims expired leases
 	wallClock              func() time.Time                  // schedules periodic work, independently of Config.Clock
 	serverInfo             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
@@ -94,7 +95,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
 	return &Store{
-		cfg: cfg, rateLimitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now,
+		cfg: cfg, rateLimitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now, lateCleanupTimeout: abortWaitAfterCtxDone,
 		opTimeout: limit, commitWaitAfterCtxDone: maxCommitWaitAfterCtxDone - minCommitTimeout, leaseTakeoverTimeout: defaultLeaseTakeoverTimeout,
 		events:                     db.Collection(cfg.Prefix + "events"),
 		deliveries:                 db.Collection(cfg.Prefix + "deliveries"),

@@ -238,7 +238,7 @@ func (s *Store) unblockDeliveriesAndWakeHandlers(ctx context.Context, txn *txnAt
 			appended = append(appended, keyQueue)
 		}
 	}
-	ctx, cancel := withCleanupGracePeriod(withoutSession(ctx))
+	ctx, cancel := s.withCleanupGracePeriod(withoutSession(ctx))
 	defer cancel()
 	if len(appended) > 0 { // skip keys that have a pending or leased delivery, because the worker that finishes it will unblock the next one
 		// The lookup only saves work, so ignore its error: keys missing from busy are checked below.
