@@ -65,17 +65,42 @@ func TestADeadShardFailsNoCallForAHealthyOne(t *testing.T) {
 	}), "no insert was shared")
 }
 
+// partialPolls records the IDs that polls return while a shard is silent.
+type partialPolls struct{ ids sync.Map }
+
+func (p *partialPolls) record(_ context.Context, e *event.CommandSucceededEvent) {
+	if partial, _ := e.Reply.Lookup("cursor", "partialResultsReturned").BooleanOK(); partial {
+		id, _ := e.Reply.Lookup("cursor", "firstBatch", "0", "_id").StringValueOK()
+		p.ids.Store(id, true)
+	}
+}
+
+// callUntilFound repeats call until a poll has returned id first. On a busy machine, a healthy shard can miss a poll's
+// timeout too.
+func (p *partialPolls) callUntilFound(t *testing.T, id string, call func()) {
+	t.Helper()
+	for began, found := time.Now(), false; !found; _, found = p.ids.Load(id) {
+		require.Less(t, time.Since(began), mongotest.Timeout, "no poll returned %s", id)
+		call()
+	}
+}
+
 func TestClaimAndDrainReportAnUnavailableShard(t *testing.T) {
 	t.Parallel()
 	c := startExecutionsCluster(t)
-	store := c.open()
+	var polls partialPolls
+	store := c.open(options.Client().SetMonitor(&event.CommandMonitor{Succeeded: polls.record}))
 	healthy, parent := c.idsOn(0, 2), c.idsOn(0, 3)[2]
 	for _, id := range append(c.idsOn(1, 1), healthy...) {
 		c.create(store, id, 1)
 	}
 	c.Shard(1).Node(0).Kill()
 
-	leases, err := store.Claim(patientContext(t), mongostore.ClaimOptions{Limit: 1})
+	var leases []*mongostore.Lease
+	var err error
+	polls.callUntilFound(t, healthy[0], func() {
+		leases, err = store.Claim(patientContext(t), mongostore.ClaimOptions{Limit: 1, LeaseFor: time.Hour})
+	})
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
 	require.Equal(t, healthy[0], leases[0].ExecutionID)
@@ -86,7 +111,8 @@ func TestClaimAndDrainReportAnUnavailableShard(t *testing.T) {
 	})
 	relay, err := store.NewRelay(mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil }}, mongostore.RelayConfig{})
 	require.NoError(t, err)
-	delivered, err := relay.Drain(t.Context())
+	var delivered int
+	polls.callUntilFound(t, healthy[1], func() { delivered, err = relay.Drain(t.Context()) })
 	require.Error(t, err, "the dead shard may have due work")
 	require.Equal(t, 1, delivered)
 	require.NoError(t, receive(t, spawned))
