@@ -33,7 +33,6 @@ func (c *Context) attempt(s *step) *checkpoint {
 	defer a.countAttempt()()
 	a.addOpenAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
-	s.state.OpenAt = a.history.count() + 1
 	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1}
 	cp := c.recordOutcome(try, runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept))
 	a.addOpenAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
@@ -79,9 +78,7 @@ func mayStemFromShutdown(err error) bool {
 func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a, s := c.activation, try.step
 	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, storable(err.Error()), false
-	if !s.IgnoreCancel {
-		s.state.OpenAt = 0
-	}
+	s.state.MustFinish = s.IgnoreCancel
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
 	if panicked := try.openCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
 		return c.store(a.stamp(&checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number}, s.state.Since))

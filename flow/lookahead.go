@@ -54,8 +54,7 @@ func (a *activation) lookAhead() *lookahead {
 // that is stuck, so this justifies only a few steps, and no other calls.
 func (a *activation) missesOpenStep(d dryRun) bool {
 	return !allKeys(a.unreachedSteps, func(name string) bool {
-		at := a.initial.Calls[name].OpenAt
-		return at == 0 || d.skipped.has(name) || d.reached.has(name) || a.history.count()+1-at >= maxCallsAfterFailure
+		return !a.initial.Calls[name].isOpen() || d.skipped.has(name) || d.reached.has(name) || a.countSinceReached(name) >= maxCallsAfterFailure
 	})
 }
 
@@ -63,7 +62,7 @@ func (a *activation) missesOpenStep(d dryRun) bool {
 func (a *activation) doubtAbout(d dryRun, newer int) (l doubt) {
 	for name := range a.stops {
 		if path, isReached := d.skipped[name]; !isReached {
-			l.missesStop = true
+			l.missesStop, newer = true, min(newer, a.countSinceReached(name))
 		} else if d.guessedBefore[name] {
 			l.stopsAhead = withKey(l.stopsAhead, name, path)
 		}

@@ -117,6 +117,7 @@ func (a *activation) applyProgress(r *run) {
 	}
 	r.Calls = withShortErrors(a.calls)
 	a.markAddedCalls(r.Calls)
+	a.markReachedCalls(r.Calls)
 	r.endBackoffs(func(name string) bool {
 		return r.RetryRequests > max(a.initial.RetryRequests, a.seenRetryRequests[name])
 	})

@@ -7,6 +7,7 @@ type position struct {
 	reachedCount   int             // the number of checkpoints whose calls the function has reached
 	unreachedSteps map[string]bool // the steps without a checkpoint that have begun, and so may have had an effect
 	stops          map[string]bool // the calls at which the run stopped when it had last caught up; never changed
+	hasBranches    bool
 }
 
 // newPosition takes the stored calls that have no checkpoint.
@@ -29,6 +30,7 @@ func (c *Context) reach(name string, cp *checkpoint) (isDuplicate bool) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	isDuplicate, a.usedNames[name] = a.usedNames[name], true
+	a.hasBranches = a.hasBranches || len(c.path) > 0
 	if cp != nil && !isDuplicate {
 		a.reachedCount++
 	}
@@ -50,6 +52,26 @@ func (a *activation) unreachedCount() int {
 
 func (a *activation) unreachedCountLocked() int {
 	return a.history.count() - a.reachedCount + len(a.unreachedSteps)
+}
+
+// isOpen reports whether the call is a step that has begun, and that a cancellation must let finish.
+func (s callState) isOpen() bool { return s.Interrupted || s.MustFinish }
+
+// markReachedCalls records the number of checkpoints, plus one, in the calls that the replay has reached. After a
+// deploy, that tells the checkpoints of added calls from those of sibling branches. stateMu must be held.
+func (a *activation) markReachedCalls(calls map[string]callState) {
+	for name, call := range calls {
+		isFinal := a.initial.Cancel && call.ReachedAt > 0 // so that the limits of a lookahead are reached
+		if a.usedNames[name] && (a.hasBranches || call.isOpen()) && !isFinal {
+			call.ReachedAt = a.history.count() + 1
+			calls[name] = call
+		}
+	}
+}
+
+// countSinceReached counts the checkpoints since a replay last reached the call. If that is unknown, it counts all.
+func (a *activation) countSinceReached(name string) int {
+	return a.history.count() - max(a.initial.Calls[name].ReachedAt-1, 0)
 }
 
 // markAddedCalls marks the new calls, unless the replay has caught up. stateMu must be held.

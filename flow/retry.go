@@ -45,7 +45,7 @@ func (c *Context) noteIfStopped(s *step) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	call := a.calls[s.checkpointName]
-	call.Since, call.Interrupted, call.OpenAt = s.state.Since, s.state.Interrupted, s.state.OpenAt
+	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
 	a.calls[s.checkpointName] = call
 }
 

@@ -70,7 +70,8 @@ type callState struct {
 	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
 	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
 	Interrupted bool      `json:"interrupted,omitempty"` // the step's latest attempt has no outcome
-	OpenAt      int       `json:"open_at,omitempty"`     // for a step that must finish: 1 + the checkpoints before its latest attempt
+	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
+	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCalls
 	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see position
 }
 

@@ -24,6 +24,7 @@ import (
 //
 // A changed next applies from when an engine with it starts, or within an hour after the last engine with the old one
 // has stopped. Its earlier times get no run. The time for which the old one was waiting does, if it had passed by then.
+// If the new next is not deterministic, the engine cannot recognize that case, and runs the latest missed time instead.
 //
 // The schedule is itself a run, with the ID "schedule <name>", so every engine may call Schedule. To remove a
 // schedule, take it out of the code, and then Terminate and Delete that run.
