@@ -65,12 +65,8 @@ func (s *faultScenario) deliverConcurrently(workerA engineWorker, eventA int, wo
 	var wg sync.WaitGroup
 	errs := make([]error, 2)
 	for i, w := range []engineWorker{workerA, workerB} {
-		arrive := sync.OnceFunc(barrier.recordWorkerArrival)
-		w.faultProxy.proxy.OnRequest(barrier.newHookBlockingFirstWrite(arrive))
-		wg.Go(func() {
-			defer arrive() // the worker may have nothing to write
-			errs[i] = w.deliverWithRetry(s.t.Context(), []int{eventA, eventB}[i])
-		})
+		w.faultProxy.proxy.OnRequest(barrier.newHookBlockingFirstWrite())
+		wg.Go(func() { errs[i] = w.deliverWithRetry(s.t.Context(), []int{eventA, eventB}[i]) })
 	}
 	wg.Wait()
 	workerA.faultProxy.proxy.OnRequest(nil)
@@ -80,24 +76,24 @@ func (s *faultScenario) deliverConcurrently(workerA engineWorker, eventA int, wo
 	}
 }
 
-// writeBarrier holds back the first write of each worker until every worker has sent its first write or returned.
+// writeBarrier holds back the first write of each worker until every worker has sent its first write.
 type writeBarrier struct {
 	mu                 sync.Mutex
 	awaitedWorkerCount int
 	released           chan struct{} // closed when all workers have arrived
 }
 
-// writeBarrierTimeout ends the wait for a worker that cannot arrive, because it needs a lock that the other one holds.
-const writeBarrierTimeout = 3 * time.Second
+// writeBarrierTimeout is short, because the awaited worker may need a lock that the waiting one holds.
+var writeBarrierTimeout = 200 * time.Millisecond
 
 // newHookBlockingFirstWrite returns a proxy hook that blocks one worker's first write at the barrier.
-func (b *writeBarrier) newHookBlockingFirstWrite(arrive func()) proxy.Hook {
+func (b *writeBarrier) newHookBlockingFirstWrite() proxy.Hook {
 	var arrived atomic.Bool
 	return func(message *proxy.Message) proxy.Action {
 		if !isWrite(message.Command) || arrived.Swap(true) {
 			return proxy.Pass
 		}
-		arrive()
+		b.recordWorkerArrival()
 		select {
 		case <-b.released:
 		case <-time.After(writeBarrierTimeout):

@@ -95,6 +95,9 @@ func (e till) sell(ctx context.Context, item string) error {
 const envFault = "MONGOSTORETEST_FAULT"
 
 func TestTillToleratesFaults(t *testing.T) {
+	if os.Getenv(envFault) != "" { // this process runs no other test
+		mongostoretest.SetWriteBarrierTimeout(10 * time.Second)
+	}
 	mongostoretest.TestEngine(t, func(_ testing.TB, client *mongo.Client, db string) mongostoretest.Engine {
 		engine := till{os.Getenv(envFault), client.Database(db).Collection("tills")}
 		return mongostoretest.Engine{

@@ -5,6 +5,9 @@ import "time"
 // SetRunTimeout sets the real-time limit of RunFor and RunUntilIdle.
 func (c *Clock) SetRunTimeout(d time.Duration) { c.runTimeout = d }
 
+// SetWriteBarrierTimeout sets how long TestEngine holds a write for the other worker. It affects the whole process.
+func SetWriteBarrierTimeout(d time.Duration) { writeBarrierTimeout = d }
+
 // DelayedReplies returns the number of replies that SlowDown has delayed.
 func (w *Weather) DelayedReplies() int { return w.proxy.Replies().Delayed }
 
