@@ -137,6 +137,9 @@ func (s *lossyCase) awaitInFlight() {
 		defer s.mu.Unlock()
 		return len(s.inFlight) == 0
 	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	clear(s.inFlight) // a command without a reply must not delay every later call
 }
 
 func (s *lossyCase) errorf(format string, args ...any) {
