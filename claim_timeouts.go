@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -82,10 +83,17 @@ func (s *Store) mayRetryWithLongerTimeout() bool {
 	return (last == nil || now.Sub(*last) > time.Minute) && s.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
 }
 
+// runWriteWithLockTimeout repeats a write that timed out before it was sent, for up to Config.OpTimeout in total. Such
+// a write has waited for a server or a connection, and not for a lock.
 func (s *Store) runWriteWithLockTimeout(ctx context.Context, write func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, s.timeoutForLockWaitAndWrite())
-	defer cancel()
-	return s.runWriteAndRecordLatency(ctx, write)
+	for timeout, left := s.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; timeout = min(2*timeout, left) {
+		writeCtx, cancel := context.WithTimeout(ctx, timeout)
+		err := s.runWriteAndRecordLatency(writeCtx, write)
+		cancel()
+		if left -= timeout; left <= 0 || ctx.Err() != nil || !mongox.IsNotSent(err) || !mongo.IsTimeout(err) {
+			return err
+		}
+	}
 }
 
 // awaitClaimDurable waits until a read can see every lease that a failed claim has taken. On a sharded cluster it

@@ -5,13 +5,16 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -128,6 +131,43 @@ func TestClaimTimeoutReturnsError(t *testing.T) {
 	require.True(t, mongo.IsTimeout(err), "Claim: %v", err)
 	_, err = newEventRelay(t, store, acceptEvent).Drain(t.Context())
 	require.True(t, mongo.IsTimeout(err), "Drain: %v", err)
+}
+
+// The application holds the client's only connection from the claim's query until its write has timed out.
+func TestClaimWaitsAgainForAConnection(t *testing.T) {
+	t.Parallel()
+	server := mongotest.Standalone(t)
+	direct, database := server.Database(t)
+	commitEvents(t, newStore(t, direct, database, mongostore.Config{}), 3)
+	var client *mongo.Client
+	var hasQueried atomic.Bool
+	isTaken := make(chan struct{})
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	client = server.Client(t, options.Client().SetMaxPoolSize(1).
+		SetMonitor(&event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+			if hasQueried.Store(e.CommandName == "find" && held.Err() == nil); e.DatabaseName == "busy" {
+				close(isTaken)
+				<-held.Done()
+			}
+		}}).
+		SetPoolMonitor(&event.PoolMonitor{Event: func(e *event.PoolEvent) {
+			switch {
+			case e.Type == event.ConnectionCheckOutStarted && hasQueried.Swap(false):
+				go client.Database("busy").RunCommand(t.Context(), bson.M{"ping": 1})
+				<-isTaken
+			case e.Type == event.ConnectionCheckOutFailed:
+				release()
+			}
+		}}))
+	store, err := mongostore.New(client, mongostore.Config{Database: database})
+	require.NoError(t, err)
+
+	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
+
+	require.NoError(t, err)
+	require.Len(t, leases, 3)
+	require.Error(t, held.Err(), "the claim never waited for the connection")
 }
 
 // Only writes that change a document are slow here, so no cheap command shows how slow the server is.

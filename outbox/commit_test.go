@@ -13,9 +13,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -349,23 +349,51 @@ func TestCancelDuringSlowCommit(t *testing.T) {
 	}
 }
 
+const pastFirstCommitTimeout = 2 * time.Second
+
+// awaitNoKnownServer waits until the driver has noticed that the server is away.
+func awaitNoKnownServer(t *testing.T, client *mongo.Client) {
+	t.Helper()
+	eventually(t, func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		return errors.As(client.Ping(ctx, nil), new(topology.ServerSelectionError))
+	}, "no server is known")
+}
+
+func TestCommitWaitsAgainForTheServer(t *testing.T) {
+	t.Parallel()
+	u := newTxnFixture(t)
+	disconnect := sync.OnceFunc(func() {
+		u.proxy.Refuse(true)
+		u.proxy.CutAll()
+		awaitNoKnownServer(t, u.coll.Database().Client())
+		time.AfterFunc(pastFirstCommitTimeout, func() { u.proxy.Refuse(false) })
+	})
+
+	require.NoError(t, u.write(t.Context(), func(context.Context) error { disconnect(); return nil }))
+
+	require.True(t, u.isCommitted(t))
+}
+
 func TestUnsentCommitIsNotAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	server, client, s := startDedicatedServer(t)
-	err := s.Transaction(t.Context(), func(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	err := s.Transaction(ctx, func(ctx context.Context) error {
 		if err := s.Append(ctx, msg("e-1", "k")); err != nil {
 			return err
 		}
 		server.Node(0).Kill()
-		eventually(t, func() bool { // wait until the driver has noticed
-			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-			defer cancel()
-			return mongox.IsNotSent(client.Ping(ctx, nil))
-		}, "no server is known")
+		awaitNoKnownServer(t, client)
+		time.AfterFunc(pastFirstCommitTimeout, cancel)
 		return nil
 	})
 	require.Error(t, err)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+	server.Node(0).Restart() // ends the abort that waits in the background
+	eventually(t, func() bool { return client.Ping(t.Context(), nil) == nil }, "the server is back")
 }
 
 func TestCommitWaitsAgainForAConnection(t *testing.T) {

@@ -130,10 +130,10 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 	}
 }
 
-// mayWaitAgainForConnection reports whether a commit timed out in the connection pool, and should wait there again.
-// Its first timeout is too short for a pool that is busy or reconnecting. Each timeout doubles txn.commitTimeout.
+// mayWaitAgainForConnection reports whether a commit timed out before it was sent, and should wait again.
+// Its first timeout is too short for a client that is busy or reconnecting. Each timeout doubles txn.commitTimeout.
 func (txn *txnAttempt) mayWaitAgainForConnection(ctx context.Context, err error) bool {
-	return errors.As(err, new(topology.WaitQueueTimeoutError)) && mongo.IsTimeout(err) &&
+	return mongox.IsNotSent(err) && mongo.IsTimeout(err) &&
 		ctx.Err() == nil && !txn.retriesDisabled && txn.commitTimeout <= 2*maxFirstCommitTimeout
 }
 
