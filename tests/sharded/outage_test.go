@@ -79,6 +79,7 @@ func (p *partialPolls) record(_ context.Context, e *event.CommandSucceededEvent)
 // timeout too.
 func (p *partialPolls) callUntilFound(t *testing.T, id string, call func()) {
 	t.Helper()
+	p.ids.Clear()
 	for began, found := time.Now(), false; !found; _, found = p.ids.Load(id) {
 		require.Less(t, time.Since(began), mongotest.Timeout, "no poll returned %s", id)
 		call()

@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/outbox"
 )
@@ -43,15 +45,19 @@ func (f *outboxFixture) testSerializedDuringOutage(t *testing.T) {
 	for range 4 {
 		require.NoError(t, f.append(t.Context(), f.message(0, "serialized", f.keyOn(0))))
 	}
-	s, ctx := f.newStore(t), t.Context()
+	var polls partialPolls
+	s, ctx := f.newStore(t, options.Client().SetMonitor(&event.CommandMonitor{Succeeded: polls.record})), t.Context()
 	ds := outboxClaim(t, s, "serialized", 4)
-	bare := func(i int) *outbox.Delivery { return &outbox.Delivery{ID: ds[i].ID, Token: ds[i].Token} }
+	withBare := func(i int, call func(*outbox.Delivery) error) (err error) {
+		polls.callUntilFound(t, ds[i].ID, func() { err = call(&outbox.Delivery{ID: ds[i].ID, Token: ds[i].Token}) })
+		return err
+	}
 	defer f.pauseShard(1)()
-	require.NoError(t, s.Extend(ctx, bare(0), 2*time.Hour))
-	require.NoError(t, s.Complete(ctx, bare(0)))
-	require.NoError(t, s.Retry(ctx, bare(1), time.Hour, nil))
-	require.NoError(t, s.Release(ctx, bare(2)))
-	require.NoError(t, s.Bury(ctx, bare(3), nil))
+	require.NoError(t, withBare(0, func(d *outbox.Delivery) error { return s.Extend(ctx, d, 2*time.Hour) }))
+	require.NoError(t, withBare(0, func(d *outbox.Delivery) error { return s.Complete(ctx, d) }))
+	require.NoError(t, withBare(1, func(d *outbox.Delivery) error { return s.Retry(ctx, d, time.Hour, nil) }))
+	require.NoError(t, withBare(2, func(d *outbox.Delivery) error { return s.Release(ctx, d) }))
+	require.NoError(t, withBare(3, func(d *outbox.Delivery) error { return s.Bury(ctx, d, nil) }))
 }
 
 // A claim reads a limited number of pages, so deliveries that stayed at the front could hide all others.
