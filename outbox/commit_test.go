@@ -376,6 +376,29 @@ func TestCommitWaitsAgainForTheServer(t *testing.T) {
 	require.True(t, u.isCommitted(t))
 }
 
+// The deadline passes during the commit's third wait for the server, which takes 4 s unless it is interrupted.
+func TestDeadlineOfAnUnsentCommitAbortsTheTransaction(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for two timeouts")
+	u := newTxnFixture(t)
+	ctx, expire := mongotest.ManualDeadline(t)
+	err := u.write(ctx, func(context.Context) error {
+		u.proxy.Refuse(true)
+		u.proxy.CutAll()
+		awaitNoKnownServer(t, u.coll.Database().Client())
+		time.AfterFunc(3500*time.Millisecond, expire)
+		return nil
+	})
+	u.proxy.Refuse(false)
+
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+	if !u.server.IsSharded() { // there, no abort follows a commit attempt
+		u.requireTxnEnds(t, u.session)
+	}
+	require.False(t, u.isCommitted(t))
+}
+
 func TestUnsentCommitIsNotAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	server, client, s := startDedicatedServer(t)

@@ -120,6 +120,9 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 		case isConfirmedAbort(err):
 			return err
 		case try == 0 && mongox.IsNotSent(err):
+			if txn.commitUnsent = true; interrupted && ctx.Err() != nil { // err has interruptCtx's error, even for a deadline
+				err = ctx.Err()
+			}
 			return wrapErr("commit", err)
 		case !isCommitOutcomeUnknown(err):
 			return txn.confirmCommitFailed(ctx, err)

@@ -138,6 +138,7 @@ type txnAttempt struct {
 	*txnSession
 	sessionMu      sync.Mutex // serializes calls that use the session
 	commitSent     bool       // a commit may have been sent
+	commitUnsent   bool       // the commit found no server or connection
 	outcomeUnknown bool       // the outcome of the commit could not be determined
 
 	hasBlockedDeliveryByHandlerKey map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
@@ -191,21 +192,23 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 	case txn.commitSent && txn.store.routing().IsSharded(): // an abort could reach a different mongos and race with the commit
 		txn.abortInDriverOnly(ctx)
 	case txn.session.TransactionRunning():
-		txn.abortRunningTxn(ctx)
+		txn.abortAndWait(ctx, txn.session.AbortTransaction)
+	case txn.commitUnsent: // the driver takes a canceled commit for a finished one
+		txn.abortAndWait(ctx, txn.abortAfterCommitSent)
 	case txn.outcomeUnknown:
 		_ = txn.abortAfterCommitSent(ctx)
 	}
 }
 
-// abortRunningTxn sends an abort and waits for the reply. An abort can be slow if the driver must reconnect,
+// abortAndWait sends an abort and waits for the reply. An abort can be slow if the driver must reconnect,
 // so once ctx is done the method waits only briefly and lets the abort finish in the background.
-func (txn *txnAttempt) abortRunningTxn(ctx context.Context) {
+func (txn *txnAttempt) abortAndWait(ctx context.Context, send func(context.Context) error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		ctx, cancel := detachWithTimeout(ctx, max(txn.store.opTimeout, abortWaitAfterCtxDone, txn.abortTimeout))
 		defer cancel()
-		_ = txn.session.AbortTransaction(ctx)
+		_ = send(ctx)
 	}()
 	select {
 	case <-done:
