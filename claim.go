@@ -3,6 +3,7 @@ package mongostore
 import (
 	"cmp"
 	"context"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -297,7 +298,7 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 func (s *Store) recomputeDueAt(ctx context.Context, ids []string, now float64) error {
 	for _, batch := range mongox.SplitBatches(ids, estimateIDBytes) {
 		send := func(update bson.A) error {
-			_, err := s.updateUnlessLocked(ctx, len(batch), func(from, to int) (bson.D, any) { return document.AnyID(batch[from:to]), update })
+			_, err := s.updateUnlessLocked(ctx, math.Inf(1), len(batch), func(from, to int) (bson.D, any) { return document.AnyID(batch[from:to]), update })
 			return err
 		}
 		err := send(s.documentRules.RecomputeDueAt(now))

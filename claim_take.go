@@ -85,7 +85,7 @@ func executionIDs(leases []*Lease) []string {
 // has read. This usually saves reading the entries again after the write.
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
-	taken, err := s.updateUnlessLocked(ctx, len(read), func(from, to int) (bson.D, any) {
+	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
 		entries := document.EntrySet{MayMatchByCommit: s.claimsMatchByCommit.isAllowed(now)}
 		for _, l := range read[from:to] {
 			entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.observed)
@@ -115,7 +115,7 @@ func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, para
 func (s *Store) leaseExecutionsIfStillDue(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	update := s.documentRules.ClaimUpdate(now, params, token, document.FullLease)
-	taken, err := s.updateUnlessLocked(ctx, len(candidates), func(from, to int) (bson.D, any) {
+	taken, err := s.updateUnlessLocked(ctx, params.Until, len(candidates), func(from, to int) (bson.D, any) {
 		return append(document.AnyID(executionIDs(candidates[from:to])), params.ClaimableFilter(now)...), update
 	})
 	if err == nil && taken == 0 {
@@ -125,8 +125,8 @@ func (s *Store) leaseExecutionsIfStillDue(ctx context.Context, candidates []*Lea
 }
 
 // updateUnlessLocked is like updateExecutions, but gives up soon if a transaction has locked a document.
-func (s *Store) updateUnlessLocked(ctx context.Context, n int, build func(from, to int) (bson.D, any)) (modified int, err error) {
-	err = s.runWriteWithLockTimeout(ctx, func(ctx context.Context) error {
+func (s *Store) updateUnlessLocked(ctx context.Context, leaseEnd float64, n int, build func(from, to int) (bson.D, any)) (modified int, err error) {
+	err = s.runWriteWithLockTimeout(ctx, leaseEnd, func(ctx context.Context) error {
 		res, err := s.updateExecutions(ctx, n, build)
 		if err == nil {
 			modified = int(res.ModifiedCount)
@@ -264,7 +264,7 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize) (*Lease, error) {
 	now := s.now()
 	var doc bson.Raw
-	err := s.runWriteWithLockTimeout(ctx, func(ctx context.Context) (err error) {
+	err := s.runWriteWithLockTimeout(ctx, params.Until, func(ctx context.Context) (err error) {
 		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
 			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields))
 		return err

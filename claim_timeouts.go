@@ -84,13 +84,18 @@ func (s *Store) mayRetryWithLongerTimeout() bool {
 }
 
 // runWriteWithLockTimeout repeats a write that timed out before it was sent, for up to Config.OpTimeout in total. Such
-// a write has waited for a server or a connection, and not for a lock.
-func (s *Store) runWriteWithLockTimeout(ctx context.Context, write func(context.Context) error) error {
-	for timeout, left := s.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; timeout = min(2*timeout, left) {
+// a write has waited for a server or a connection, and not for a lock. A repeat must leave time to use a lease that
+// ends at leaseEnd.
+func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, write func(context.Context) error) error {
+	for timeout, left := s.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; {
 		writeCtx, cancel := context.WithTimeout(ctx, timeout)
 		err := s.runWriteAndRecordLatency(writeCtx, write)
 		cancel()
-		if left -= timeout; left <= 0 || ctx.Err() != nil || !mongox.IsNotSent(err) || !mongo.IsTimeout(err) {
+		if err == nil || ctx.Err() != nil || !mongox.IsNotSent(err) || !mongo.IsTimeout(err) {
+			return err
+		}
+		left -= timeout
+		if timeout = min(2*timeout, left); timeout <= 0 || s.now()+2*timeout.Seconds() > leaseEnd {
 			return err
 		}
 	}

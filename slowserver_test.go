@@ -133,9 +133,23 @@ func TestClaimTimeoutReturnsError(t *testing.T) {
 	require.True(t, mongo.IsTimeout(err), "Drain: %v", err)
 }
 
-// The application holds the client's only connection from the claim's query until its write has timed out.
 func TestClaimWaitsAgainForAConnection(t *testing.T) {
 	t.Parallel()
+	leases, err := claimWithBusyPool(t, mongostore.ClaimOptions{})
+	require.NoError(t, err)
+	require.Len(t, leases, 3)
+}
+
+func TestClaimDoesNotWaitForAConnectionUntilItsLeaseEnds(t *testing.T) {
+	t.Parallel()
+	leases, err := claimWithBusyPool(t, mongostore.ClaimOptions{LeaseFor: time.Second})
+	require.True(t, mongo.IsTimeout(err), "%v", err)
+	require.Empty(t, leases)
+}
+
+// claimWithBusyPool holds the client's only connection from the claim's query until its write has timed out.
+func claimWithBusyPool(t *testing.T, opts mongostore.ClaimOptions) ([]*mongostore.Lease, error) {
+	t.Helper()
 	server := mongotest.Standalone(t)
 	direct, database := server.Database(t)
 	commitEvents(t, newStore(t, direct, database, mongostore.Config{}), 3)
@@ -162,12 +176,9 @@ func TestClaimWaitsAgainForAConnection(t *testing.T) {
 		}}))
 	store, err := mongostore.New(client, mongostore.Config{Database: database})
 	require.NoError(t, err)
-
-	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
-
-	require.NoError(t, err)
-	require.Len(t, leases, 3)
+	leases, err := store.Claim(t.Context(), opts)
 	require.Error(t, held.Err(), "the claim never waited for the connection")
+	return leases, err
 }
 
 // Only writes that change a document are slow here, so no cheap command shows how slow the server is.
