@@ -31,12 +31,12 @@ type txnFixture struct {
 	session bson.RawValue // session ID of the callback's last run
 }
 
-func newTxnFixture(t *testing.T) *txnFixture {
+func newTxnFixture(t *testing.T, opts ...*options.ClientOptions) *txnFixture {
 	b := newBundle(t)
 	b.createBusiness(t)
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	sent := &mongotest.Commands{}
-	client := b.server.Client(t, b.through(t, proxy), options.Client().SetMonitor(sent.Monitor()))
+	client := b.server.Client(t, append(opts, b.through(t, proxy), options.Client().SetMonitor(sent.Monitor()))...)
 	return &txnFixture{sent: sent, bundle: b, store: b.newStore(t, client), proxy: proxy, coll: client.Database(b.db.Name()).Collection("business")}
 }
 

@@ -234,11 +234,11 @@ func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err er
 	abortErr := txn.sendAbort(ctx)
 	if abortErr != nil && !mongox.HasCode(abortErr, codeTransactionNotStarted) {
 		if txn.consecutiveNetworkErrors = 0; mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
-			txn.abortInDriverOnly(ctx)
+			mongox.AbortInDriverOnly(ctx, txn.session)
 		}
 		return true
 	}
-	txn.abortInDriverOnly(ctx)
+	mongox.AbortInDriverOnly(ctx, txn.session)
 	txn.consecutiveNetworkErrors++
 	return !fromServer && txn.consecutiveNetworkErrors < maxNetworkRetries
 }

@@ -118,25 +118,6 @@ var timeoutTests = tests{
 	},
 }
 
-// Without an abort, the server holds a transaction's locks for a minute.
-func TestAbortContinuesAfterCancellation(t *testing.T) {
-	t.Parallel()
-	u := newTxnFixture(t)
-	release := make(chan struct{})
-	u.proxy.ShowHousekeeping(true)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	err := u.write(ctx, func(ctx context.Context) error {
-		u.proxy.OnRequest(mongotest.Always(mongotest.Hold(release)))
-		u.proxy.CutAll() // as after a timeout, the abort needs a new connection and a slow handshake
-		cancel()
-		return ctx.Err()
-	})
-	require.ErrorIs(t, err, context.Canceled)
-	close(release)
-	u.requireTxnEnds(t, u.session)
-}
-
 // A renewal that is applied after the transaction's snapshot conflicts with the completion. On a
 // slow server the second run of the handler would then exceed its timeout.
 func TestATransactionalRunWaitsForARenewalInFlight(t *testing.T) {

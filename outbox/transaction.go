@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
@@ -190,11 +191,11 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 func (txn *txnAttempt) abort(ctx context.Context) {
 	switch {
 	case txn.commitSent && txn.store.routing().IsSharded(): // an abort could reach a different mongos and race with the commit
-		txn.abortInDriverOnly(ctx)
+		mongox.AbortInDriverOnly(ctx, txn.session)
 	case txn.session.TransactionRunning():
-		txn.abortAndWait(ctx, txn.session.AbortTransaction)
+		txn.abortAndWait(ctx, func(ctx context.Context) { mongox.AbortTransaction(ctx, txn.session, writeconcern.WCMajority) })
 	case txn.commitUnsent: // the driver takes a canceled commit for a finished one
-		txn.abortAndWait(ctx, txn.abortAfterCommitSent)
+		txn.abortAndWait(ctx, func(ctx context.Context) { mongox.ResendUntilReply(ctx, txn.abortAfterCommitSent) })
 	case txn.outcomeUnknown:
 		_ = txn.abortAfterCommitSent(ctx)
 	}
@@ -202,13 +203,13 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 
 // abortAndWait sends an abort and waits for the reply. An abort can be slow if the driver must reconnect,
 // so once ctx is done the method waits only briefly and lets the abort finish in the background.
-func (txn *txnAttempt) abortAndWait(ctx context.Context, send func(context.Context) error) {
+func (txn *txnAttempt) abortAndWait(ctx context.Context, send func(context.Context)) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		ctx, cancel := detachWithTimeout(ctx, max(txn.store.opTimeout, abortWaitAfterCtxDone, txn.abortTimeout))
 		defer cancel()
-		_ = send(ctx)
+		send(ctx)
 	}()
 	select {
 	case <-done:
@@ -220,13 +221,6 @@ func (txn *txnAttempt) abortAndWait(ctx context.Context, send func(context.Conte
 	case <-time.After(abortWaitAfterCtxDone):
 		txn.backgroundAbortDone = done
 	}
-}
-
-// abortInDriverOnly aborts the transaction in the driver only: with an expired context, no command is sent.
-func (txn *txnAttempt) abortInDriverOnly(ctx context.Context) {
-	expired, cancel := context.WithDeadline(ctx, time.Now())
-	defer cancel()
-	_ = txn.session.AbortTransaction(expired)
 }
 
 // unblockDeliveriesAndWakeHandlers makes deliveries claimable if the commit left them first in line for their key,

@@ -98,7 +98,8 @@ func (c *DurableCollection) isLocked(ctx context.Context, doc bson.Raw) bool {
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)
 		defer cancel()
-		session.EndSession(ctx) // aborts the transaction
+		AbortTransaction(ctx, session, 1)
+		session.EndSession(ctx)
 	}()
 	opts := options.Transaction().SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary())
 	if err := session.StartTransaction(opts); err != nil {

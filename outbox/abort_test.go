@@ -1,0 +1,87 @@
+package outbox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// Without an abort, the server holds a transaction's locks for a minute.
+func TestAbortContinuesAfterCancellation(t *testing.T) {
+	t.Parallel()
+	u := newTxnFixture(t)
+	release := make(chan struct{})
+	u.proxy.ShowHousekeeping(true)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	err := u.write(ctx, func(ctx context.Context) error {
+		u.proxy.OnRequest(mongotest.Always(mongotest.Hold(release)))
+		u.proxy.CutAll() // as after a timeout, the abort needs a new connection and a slow handshake
+		cancel()
+		return ctx.Err()
+	})
+	require.ErrorIs(t, err, context.Canceled)
+	close(release)
+	u.requireTxnEnds(t, u.session)
+}
+
+// The driver pauses its pool when it notices a lost connection. A command that has already selected the server then
+// fails, and the driver does not retry it.
+func TestAbortIsRetriedIfThePoolIsPaused(t *testing.T) {
+	t.Parallel()
+	var u *txnFixture
+	var isAborting, wasRejected atomic.Bool
+	paused, pause := context.WithCancel(t.Context())
+	defer pause()
+	u = newTxnFixture(t, options.Client().SetPoolMonitor(&event.PoolMonitor{Event: func(e *event.PoolEvent) {
+		switch {
+		case e.Type == event.ConnectionCheckOutStarted && isAborting.Swap(false):
+			u.proxy.Refuse(true)
+			u.proxy.CutAll()
+			<-paused.Done()
+		case e.Type == event.ConnectionPoolCleared:
+			pause()
+		case e.Type == event.ConnectionCheckOutFailed && paused.Err() != nil:
+			wasRejected.Store(true)
+			u.proxy.Refuse(false)
+		}
+	}}))
+
+	err := u.write(t.Context(), func(context.Context) error {
+		isAborting.Store(true)
+		return errCallback
+	})
+
+	require.ErrorIs(t, err, errCallback)
+	require.True(t, wasRejected.Load(), "the abort finds the pool paused")
+	u.requireTxnEnds(t, u.session)
+	require.False(t, u.isCommitted(t))
+}
+
+func TestAbortIsRetriedIfItIsLost(t *testing.T) {
+	t.Parallel()
+	u := newTxnFixture(t)
+	u.proxy.OnRequest(mongotest.Once(mongotest.Cut, "abortTransaction"))
+
+	require.ErrorIs(t, u.write(t.Context(), func(context.Context) error { return errCallback }), errCallback)
+
+	require.Equal(t, 2, u.proxy.Seen("abortTransaction"))
+	if !u.server.IsSharded() { // there, the second abort may reach another router
+		u.requireTxnEnds(t, u.session)
+	}
+}
+
+func TestTransactionWithoutCommandsSendsNoAbort(t *testing.T) {
+	t.Parallel()
+	u := newTxnFixture(t)
+
+	require.ErrorIs(t, u.store.Transaction(t.Context(), func(context.Context) error { return errCallback }), errCallback)
+
+	require.Zero(t, u.proxy.Seen("abortTransaction"))
+}
