@@ -41,6 +41,9 @@ func cancelAfterAddedCheck[T comparable](t *testing.T, good T, decline error) {
 			return step(c, failTimes(0))
 		},
 	} {
+		if strings.HasPrefix(name, "signal") && decline == nil && any(good) != true {
+			continue // a dry run cannot tell this deploy from one that has replaced the charge with the wait
+		}
 		t.Run(fmt.Sprint(name, " ", good, " ", decline), func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
 				var steps stepJournal
@@ -79,6 +82,7 @@ func cancelAfterAddedCheck[T comparable](t *testing.T, good T, decline error) {
 func TestCancelGetsPastAnAddedCallWhoseResultIsChecked(t *testing.T) {
 	t.Parallel()
 	cancelAfterAddedCheck(t, true, nil)
+	cancelAfterAddedCheck(t, 5, nil)
 	cancelAfterAddedCheck(t, "approved", errors.New("fraud"))
 }
 

@@ -75,6 +75,7 @@ func (a *activation) doubtAbout(d dryRun, newer int) (l doubt) {
 		l.holdsSteps = newer < maxCallsAfterFailure
 	case l.missesStop:
 		l.holdsSteps = newer+len(d.guessed) <= maxStepsAfterMissedStop
+		l.holdsOtherCalls = l.holdsSteps && newer < maxCallsAfterFailure
 	}
 	return l
 }
