@@ -347,7 +347,10 @@ var busFaultTests = tests{
 		got := make(chan string, 100)
 		for id, transactional := range map[string]bool{"plain": false, "transactional": true} {
 			subscribe(t, bus, id, func(_ context.Context, e outbox.Event[placed]) error {
-				got <- id + " " + e.Payload.Order
+				select {
+				case got <- id + " " + e.Payload.Order:
+				default: // only the first two are read, and retries can fill the channel
+				}
 				return nil
 			}, outbox.SubscribeOptions{Transactional: transactional})
 		}
