@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/outbox"
 )
 
 // Without an abort, the server holds a transaction's locks for a minute.
@@ -72,9 +73,7 @@ func TestAbortIsRetriedIfItIsLost(t *testing.T) {
 	require.ErrorIs(t, u.write(t.Context(), func(context.Context) error { return errCallback }), errCallback)
 
 	require.Equal(t, 2, u.proxy.Seen("abortTransaction"))
-	if !u.server.IsSharded() { // there, the second abort may reach another router
-		u.requireTxnEnds(t, u.session)
-	}
+	u.requireTxnEnds(t, u.session)
 }
 
 func TestTransactionWithoutCommandsSendsNoAbort(t *testing.T) {
@@ -84,4 +83,45 @@ func TestTransactionWithoutCommandsSendsNoAbort(t *testing.T) {
 	require.ErrorIs(t, u.store.Transaction(t.Context(), func(context.Context) error { return errCallback }), errCallback)
 
 	require.Zero(t, u.proxy.Seen("abortTransaction"))
+}
+
+func TestRetryWithoutCommandsSendsNoAbort(t *testing.T) {
+	t.Parallel()
+	u := newTxnFixture(t)
+	u.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+	abortsBeforeRetry := -1
+
+	err := u.store.Transaction(t.Context(), func(ctx context.Context) error {
+		if u.runs++; u.runs > 1 {
+			abortsBeforeRetry = u.proxy.Seen("abortTransaction")
+			return errCallback
+		}
+		require.NoError(t, insert(ctx, u.coll, "b-1"))
+		_, err := u.coll.UpdateByID(ctx, "b-1", kv("$set", kv("n", 1)))
+		return err
+	})
+
+	require.ErrorIs(t, err, errCallback)
+	require.Equal(t, abortsBeforeRetry, u.proxy.Seen("abortTransaction"))
+}
+
+func TestAbortIsRetriedAfterARetryableError(t *testing.T) {
+	t.Parallel()
+	server, client, _ := startDedicatedServer(t)
+	var sent mongotest.Commands
+	s, err := outbox.New(server.Client(options.Client().SetMonitor(sent.Monitor())), outbox.Config{})
+	require.NoError(t, err)
+	const hostUnreachable = 6
+	mongotest.FailCommand(t, client, mongotest.FailPoint{
+		Commands: []string{"abortTransaction"}, Times: 1, ErrorCode: hostUnreachable, ErrorLabels: []string{"RetryableWriteError"},
+	})
+
+	err = s.Transaction(t.Context(), func(ctx context.Context) error {
+		require.NoError(t, s.Append(ctx, msg("e-1", "k")))
+		return errCallback
+	})
+
+	require.ErrorIs(t, err, errCallback)
+	names := sent.Names()
+	require.Equal(t, []string{"abortTransaction", "abortTransaction"}, names[len(names)-2:])
 }

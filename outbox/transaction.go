@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
@@ -142,6 +143,8 @@ type txnAttempt struct {
 	commitUnsent   bool       // the commit found no server or connection
 	outcomeUnknown bool       // the outcome of the commit could not be determined
 
+	operationTimeAtStart *bson.Timestamp // of the session; nil in the first attempt
+
 	hasBlockedDeliveryByHandlerKey map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
 	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
 	handlersToWakeAfterCommit      map[string]bool
@@ -165,6 +168,7 @@ func txnAttemptFromContext(ctx context.Context, s *Store) *txnAttempt {
 // runAndCommit calls fn and commits the transaction. retry reports whether another attempt may succeed.
 func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Context) error) (retry bool, err error) {
 	began := time.Now()
+	txn.operationTimeAtStart = txn.session.OperationTime()
 	err = txn.session.StartTransaction(options.Transaction().
 		SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).
 		SetWriteConcern(majorityWriteConcern()))
@@ -193,7 +197,9 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 	case txn.commitSent && txn.store.routing().IsSharded(): // an abort could reach a different mongos and race with the commit
 		mongox.AbortInDriverOnly(ctx, txn.session)
 	case txn.session.TransactionRunning():
-		txn.abortAndWait(ctx, func(ctx context.Context) { mongox.AbortTransaction(ctx, txn.session, writeconcern.WCMajority) })
+		txn.abortAndWait(ctx, func(ctx context.Context) {
+			mongox.AbortTransaction(ctx, txn.session, txn.operationTimeAtStart, writeconcern.WCMajority)
+		})
 	case txn.commitUnsent: // the driver takes a canceled commit for a finished one
 		txn.abortAndWait(ctx, func(ctx context.Context) { mongox.ResendUntilReply(ctx, txn.abortAfterCommitSent) })
 	case txn.outcomeUnknown:

@@ -14,12 +14,13 @@ import (
 const resendInterval = 100 * time.Millisecond
 
 // AbortTransaction aborts the session's open transaction, and retries until the server replies or ctx is done.
-// w is the abort's write concern: 1 or "majority".
+// before is the session's operation time at the start of the transaction. w is the write concern: 1 or "majority".
 //
 // Session.AbortTransaction reports no error, and gives up if the pool is paused or a handshake fails. The server then
 // holds the transaction's locks for a minute.
-func AbortTransaction(ctx context.Context, session *mongo.Session, w any) {
-	if session.OperationTime() == nil { // no reply yet, so only the driver knows whether there is anything to abort
+func AbortTransaction(ctx context.Context, session *mongo.Session, before *bson.Timestamp, w any) {
+	if now := session.OperationTime(); now == nil || before != nil && now.Equal(*before) {
+		// Without a sign of a reply, only the driver knows whether there is anything to abort.
 		_ = session.AbortTransaction(ctx)
 		return
 	}
@@ -38,12 +39,14 @@ func AbortInDriverOnly(ctx context.Context, session *mongo.Session) {
 	_ = session.AbortTransaction(expired)
 }
 
-// ResendUntilReply calls send until the server replies, even with an error, or until ctx is done or the client is closed.
+// ResendUntilReply calls send until the server replies without asking for a retry, or until ctx is done or the client is closed.
 func ResendUntilReply(ctx context.Context, send func(context.Context) error) {
 	for {
 		err := send(ctx)
-		hasReply := err == nil || IsCommandError(err) || errors.As(err, new(mongo.WriteException))
-		if hasReply || errors.Is(err, mongo.ErrClientDisconnected) || !wait.For(ctx, resendInterval) {
+		var reply mongo.CommandError
+		isRejected := errors.As(err, &reply) && reply.Code != 0 && !reply.HasErrorLabel("RetryableWriteError")
+		if err == nil || isRejected || errors.As(err, new(mongo.WriteException)) ||
+			errors.Is(err, mongo.ErrClientDisconnected) || !wait.For(ctx, resendInterval) {
 			return
 		}
 	}

@@ -98,7 +98,7 @@ func (c *DurableCollection) isLocked(ctx context.Context, doc bson.Raw) bool {
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)
 		defer cancel()
-		AbortTransaction(ctx, session, 1)
+		AbortTransaction(ctx, session, nil, 1)
 		session.EndSession(ctx)
 	}()
 	opts := options.Transaction().SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary())
