@@ -15,13 +15,14 @@ import (
 )
 
 const (
-	maxGetMoreWait           = 20 * time.Second       // how long one getMore waits for a notification
-	commandTimeout           = 10 * time.Second       // limits each command; a getMore gets maxGetMoreWait in addition
-	minCursorReadInterval    = 10 * time.Millisecond  // pause between batches, so that a burst of notifications is read at once
-	initialReopenBackoff     = 100 * time.Millisecond // pause before reopening the cursor; doubles while cursors keep failing
-	maxReopenBackoff         = time.Minute
-	maxCursorCloseWait       = 10 * time.Second // how long the last listener waits for the cursor to close
-	cursorCloseRetryInterval = 20 * time.Millisecond
+	maxGetMoreWait        = 20 * time.Second       // how long one getMore waits for a notification
+	commandTimeout        = 10 * time.Second       // limits each command; a getMore gets maxGetMoreWait in addition
+	minCursorReadInterval = 10 * time.Millisecond  // pause between batches, so that a burst of notifications is read at once
+	initialReopenBackoff  = 100 * time.Millisecond // pause before reopening the cursor; doubles while cursors keep failing
+	maxReopenBackoff      = time.Minute
+	maxCursorCloseWait    = 10 * time.Second      // how long the last listener waits for the cursor to close
+	initialCloseBackoff   = 20 * time.Millisecond // pause before retrying a command that closes the cursor
+	maxCloseBackoff       = time.Second
 )
 
 // subscriber wraps the callback of one Listen call, because a func cannot be a map key.
@@ -178,7 +179,13 @@ func (n *Notifier) markListeningInterrupted(ctx context.Context) {
 // unblockCursor sends a dummy notification to end the server's wait for new documents (getMore). The server
 // would otherwise keep waiting, even after the client disconnects or the cursor is killed.
 func (n *Notifier) unblockCursor(ctx context.Context) {
-	for n.insertNotification(ctx, neverDue, 0) != nil && wait.For(ctx, cursorCloseRetryInterval) {
+	retryWithBackoff(ctx, func() error { return n.insertNotification(ctx, neverDue, 0) })
+}
+
+// retryWithBackoff calls send until it succeeds or ctx is done.
+func retryWithBackoff(ctx context.Context, send func() error) {
+	for backoff := initialCloseBackoff; send() != nil && wait.For(ctx, backoff); {
+		backoff = min(2*backoff, maxCloseBackoff)
 	}
 }
 
@@ -186,8 +193,10 @@ func (n *Notifier) unblockCursor(ctx context.Context) {
 // be in use. A cursor that stays open expires on the server after some minutes.
 func (n *Notifier) closeCursor(ctx context.Context, cursor *mongo.Cursor) {
 	id := cursor.ID()
-	for err := runWithTimeout(ctx, cursor.Close); err != nil && wait.For(ctx, cursorCloseRetryInterval); {
-		err = runWithTimeout(ctx, func(ctx context.Context) error { return n.killCursor(ctx, id) })
+	if runWithTimeout(ctx, cursor.Close) != nil && ctx.Err() == nil {
+		retryWithBackoff(ctx, func() error {
+			return runWithTimeout(ctx, func(ctx context.Context) error { return n.killCursor(ctx, id) })
+		})
 	}
 }
 
