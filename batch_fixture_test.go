@@ -20,7 +20,7 @@ type batchFixture struct {
 	proxy  *mongotest.Proxy
 	held   chan struct{} // close it to release the first call
 	first  <-chan commitReturn
-	timers chan *time.Timer // timeouts of the calls that wait for a shared command
+	timers chan *time.Timer // timeouts of the shared commands
 }
 
 type commitReturn struct {
@@ -45,8 +45,8 @@ func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg
 	require.NoError(t, err)
 	cfg.MaxInFlight = 1
 	c.timers = make(chan *time.Timer, 1000)
-	cfg.NewTimer = func(time.Duration) *time.Timer {
-		timer := time.NewTimer(time.Hour) // tests expire it by hand
+	cfg.NewTimer = func(_ time.Duration, overdue func()) *time.Timer {
+		timer := time.AfterFunc(time.Hour, overdue) // tests expire it by hand
 		c.timers <- timer
 		return timer
 	}

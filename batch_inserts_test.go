@@ -174,7 +174,12 @@ func TestBlockedInsertsAreInterrupted(t *testing.T) {
 		got[id] = c.startCommit(t.Context(), newNoted(id, ""), oneEvent, i+1)
 	}
 	deleted := make(chan struct{})
-	c.proxy.OnRequest(mongotest.Always(mongotest.Hold(deleted), "killSessions"))
+	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "killSessions" && m.N > 1 { // the first only checks that the server has the command
+			return mongotest.Hold(deleted)
+		}
+		return mongotest.Pass
+	})
 	close(c.held)
 	require.Eventually(t, func() bool { return c.direct.Delete(t.Context(), "deleted", 1) == nil }, mongotest.Timeout, time.Millisecond)
 	close(deleted)
@@ -229,6 +234,8 @@ func (u unsentInserts) SendOne(context.Context, bson.Raw) (bool, error) {
 	}
 	return false, mongox.ErrNotSent
 }
+
+func (u unsentInserts) Probe(context.Context, bson.Raw) error { return mongox.ErrNotSent }
 
 func (u unsentInserts) SendBatch(ctx context.Context, docs []bson.Raw, _ time.Duration) []batch.Result[bool] {
 	_, err := u.SendOne(ctx, nil)

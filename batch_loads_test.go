@@ -120,9 +120,7 @@ func TestBatchedLoadSurvivesOtherCallersAndLostReplies(t *testing.T) {
 		"the reply arrives":    func(_ *batchFixture, release func()) { release() },
 		"the connection drops": func(c *batchFixture, _ func()) { c.proxy.CutAll() },
 		"the reply is overdue": func(c *batchFixture, _ func()) {
-			for range 3 { // one timer for each load
-				(<-c.timers).Reset(0)
-			}
+			(<-c.timers).Reset(0)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

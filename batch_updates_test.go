@@ -19,9 +19,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// timeOutSharedCommand waits until the shared command is in flight, makes its n commits stop waiting for the
-// reply, and returns when the commit of id has read its document.
-func (c *batchFixture) timeOutSharedCommand(n int, id string) {
+// timeOutSharedCommand waits until the shared command is in flight, makes it overdue,
+// and returns when the commit of id has read its document.
+func (c *batchFixture) timeOutSharedCommand(id string) {
 	c.t.Helper()
 	require.NoError(c.t, (<-c.first).err)
 	require.Eventually(c.t, func() bool { return c.store.updateBatcher.QueueLen() == 0 }, mongotest.Timeout, time.Millisecond)
@@ -32,9 +32,7 @@ func (c *batchFixture) timeOutSharedCommand(n int, id string) {
 		}
 		return mongotest.Pass
 	})
-	for range n {
-		(<-c.timers).Reset(0)
-	}
+	(<-c.timers).Reset(0)
 	require.Eventually(c.t, read.Load, mongotest.Timeout, time.Millisecond)
 }
 
@@ -212,7 +210,7 @@ func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 	}
 	damaged := others[3]
 	close(c.held)
-	c.timeOutSharedCommand(5, "o-1")
+	c.timeOutSharedCommand("o-1")
 	for _, one := range others[:3] {
 		require.NoError(t, (<-one).err, "while the lock is held")
 	}
@@ -255,7 +253,7 @@ func TestLateReplyConfirmsCommit(t *testing.T) {
 			waits := c.startCommit(t.Context(), locked, Changes{}, 2)
 			close(c.held)
 			meanwhile(t, c, "ours")
-			c.timeOutSharedCommand(2, "ours")
+			c.timeOutSharedCommand("ours")
 			unlock()
 			got := <-ours
 			require.NoError(t, got.err)
@@ -292,7 +290,7 @@ func TestLateReplyProvesConflict(t *testing.T) {
 			ours := group.startCommit(t.Context(), run, Changes{}, 2)
 			c.meanwhile(t, group, "ours")
 			close(group.held)
-			group.timeOutSharedCommand(2, "ours")
+			group.timeOutSharedCommand("ours")
 			unlock()
 			want := &ConflictError{ExecutionID: "ours", Expected: 1, Actual: c.actual}
 			require.Equal(t, want, (<-ours).err)
@@ -338,9 +336,8 @@ func TestSlowCommandFreesItsSlot(t *testing.T) {
 // A hanging commit must not block commits that are already queued.
 func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
-		c := newBatchFixture(t, server, "update", noTimeouts)
-		queued := c.startCommit(t.Context(), c.create("o"), Changes{}, 1)
-		(<-c.timers).Reset(0)
+		c := newBatchFixture(t, server, "update", batch.Config{SlotTimeout: 200 * time.Millisecond, MinBatchTimeout: time.Hour})
+		queued := c.startCommit(t.Context(), c.create("o"), Changes{}, 0)
 		require.NoError(t, (<-queued).err, "while the first commit is in flight")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)

@@ -168,7 +168,9 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	case len(rest) == 0:
 	case mongo.IsTimeout(cause) && s.timeoutForLockWaitAndWrite() >= 2*timeout: // the server has become slower, which explains the timeout, so retry the whole batch
 		more, err = s.leaseExecutionsIfStillDue(ctx, rest, params)
-	case mongo.IsTimeout(cause) || isDocumentFull(cause):
+	case mongo.IsTimeout(cause):
+		more, err = s.claimIfOneIsLocked(ctx, rest, params)
+	case isDocumentFull(cause):
 		more, err = s.claimIndividually(ctx, rest, params)
 	default:
 		err = claimInterruptedError{cause}
@@ -216,6 +218,9 @@ func (s *Store) readDurableLeasedDocuments(ctx context.Context, leased document.
 			newer = append(newer, i)
 		}
 	}
+	if allDurable, err := s.awaitAllDocumentsDurable(ctx, docs, newer); allDurable || err != nil {
+		return docs, err
+	}
 	errs := make([]error, len(newer))
 	runner.RunConcurrently(len(newer), func(i int) {
 		doc := docs[newer[i]]
@@ -225,6 +230,22 @@ func (s *Store) readDurableLeasedDocuments(ctx context.Context, leased document.
 		}
 	})
 	return slices.DeleteFunc(docs, func(doc bson.Raw) bool { return doc == nil }), cmp.Or(errs...)
+}
+
+// awaitAllDocumentsDurable is like awaitDocumentDurable, with one command for the documents at the given indexes.
+func (s *Store) awaitAllDocumentsDurable(ctx context.Context, docs []bson.Raw, indexes []int) (allFound bool, err error) {
+	if len(indexes) < 2 {
+		return false, nil
+	}
+	updates := make([]mongo.WriteModel, len(indexes))
+	for i, index := range indexes {
+		noChange := bson.D{{Key: "$set", Value: document.ByID(document.ReadFound(docs[index]).ID)}}
+		updates[i] = mongo.NewUpdateOneModel().SetFilter(document.StillCommittedFilter(docs[index])).SetUpdate(noChange)
+	}
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	res, err := s.executions.UpdateUnordered(ctx, updates)
+	return err == nil && res.MatchedCount == int64(len(indexes)), err
 }
 
 // isDocumentFull reports whether the server rejected an update because the document would exceed 16 MiB.

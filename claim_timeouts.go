@@ -3,7 +3,9 @@ package mongostore
 import (
 	"context"
 	"maps"
+	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -56,7 +58,7 @@ func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) 
 
 // A user's open transaction locks the execution's document. A write to that document waits, and so do all
 // other updates in the same command. A relay's batched writes therefore have a short timeout, which grows
-// with the server's write latency. After a timeout, the executions are written one by one.
+// with the server's write latency. After a timeout, claimIfOneIsLocked decides whether to write the executions one by one.
 
 // maxTransactionLockWait is how long a claim's write waits for a transaction's lock, on top of the server's
 // write latency.
@@ -99,6 +101,32 @@ func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, w
 			return err
 		}
 	}
+}
+
+// maxClaimProbes is how many executions of a timed-out claim are tried alone before all are.
+const maxClaimProbes = 8
+
+// claimIfOneIsLocked follows up on a batch that timed out. It claims a few candidates alone, and the others only if
+// those show that a document is locked. Otherwise the server is slow, and the next claim takes them in a batch.
+func (s *Store) claimIfOneIsLocked(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
+	if len(candidates) <= maxClaimProbes {
+		return s.claimIndividually(ctx, candidates, params)
+	}
+	// The server updates in the order of IDs, so the batch has stopped at the lowest one. Any others may be locked too.
+	candidates = slices.SortedFunc(slices.Values(candidates), func(a, b *Lease) int { return strings.Compare(a.ExecutionID, b.ExecutionID) })
+	others := candidates[1:]
+	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
+	timeout := s.timeoutForLockWaitAndWrite()
+	leases, err := s.claimIndividually(ctx, candidates[:maxClaimProbes], params)
+	switch {
+	case err == nil && len(leases) == maxClaimProbes: // the batch was too large for its timeout
+		s.writeLatencyNanos.Store(int64(timeout))
+		return leases, nil
+	case err != nil && (len(leases) == 0 || !isClaimInterrupted(err)):
+		return leases, err
+	}
+	more, moreErr := s.claimIndividually(ctx, candidates[maxClaimProbes:], params)
+	return append(leases, more...), firstFatalError(err, moreErr)
 }
 
 // awaitClaimDurable waits until a read can see every lease that a failed claim has taken. On a sharded cluster it

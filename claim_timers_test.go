@@ -262,7 +262,7 @@ func (c completion) runWithRelay(b *backlog) (forms []string, states []deliveryS
 // drainWithoutFinishing returns the relay's requests to finish its leases instead of sending them. The relay
 // would batch them by timing, and then claim whatever they leave behind.
 func (b *backlog) drainWithoutFinishing(relay *Relay) (leases []*Lease, updates []leaseFinishUpdate) {
-	relay.leaseFinisher.Send = func(batch []leaseFinishRequest) {
+	relay.leaseFinisher.Send = func(batch []*leaseFinishRequest) {
 		for _, request := range batch {
 			leases, updates = append(leases, request.lease), append(updates, request.update)
 			request.onDone(nil)

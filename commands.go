@@ -34,6 +34,7 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 	if err != nil {
 		return nil, err
 	}
+	s.executions.Pool().LearnSize(cursor)
 	return rawbson.ReadAll(ctx, cursor)
 }
 

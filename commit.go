@@ -189,9 +189,9 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0
 		var matched bool
 		matched, sendErr = s.sendCommit(ctx, a)
-		if errors.Is(sendErr, batch.ErrRejected) {
+		for rejections := 1; errors.Is(sendErr, batch.ErrRejected); rejections++ {
 			s.rememberIfDriverMayHaveRetried(ctx, h, a)
-			a.sendUnbatched = true
+			a.sendUnbatched = rejections > 1 // the first rejection may be due to overload
 			matched, sendErr = s.sendCommit(ctx, a)
 		}
 		if matched {
@@ -280,7 +280,7 @@ func (s *Store) insertExecution(ctx context.Context, a *commitAttempt) (inserted
 	if len(doc) > maxDocumentBytes { // the server has no distinct error code for an oversized insert
 		return false, newTooLargeError("commit", a.ID, len(doc))
 	}
-	if !a.mayBatch(ctx, doc) {
+	if !a.mayBatch(ctx, doc) || s.executions.RefusesInterrupts() {
 		return batch.Inserts{Coll: s.executions}.SendOne(ctx, doc)
 	}
 	a.sendUnbatched = true // a batch does not say which unique index a document violates, so a resend goes alone

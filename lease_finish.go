@@ -10,7 +10,6 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runner"
 )
 
 type leaseFinishUpdate struct {
@@ -51,8 +50,13 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	if err != nil {
 		return nil, err
 	}
+	var finishedInBatch bool
+	if !single {
+		if finishedInBatch, docs, err = s.finishRemainingLeases(ctx, leases, finishUpdates, docs, now); err != nil {
+			return nil, err
+		}
+	}
 	var lastErr error
-	finishedInBatch := !single && s.tryFinishRemainingLeases(ctx, leases, finishUpdates, docs, now)
 	for i, l := range leases {
 		done := finishUpdates[i].wasApplied(docs[l.ExecutionID], replyLost)
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
@@ -76,10 +80,10 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	return lost, nil
 }
 
-// tryFinishRemainingLeases sends a second batch for the leases that the first batch did not end, and reports
-// whether all have now ended. The first batch uses a cheap update, which skips an execution that has gained
-// an entry since the claim.
-func (s *Store) tryFinishRemainingLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) bool {
+// finishRemainingLeases sends a second batch for the leases that the first batch did not end. The first batch uses a
+// cheap update, which skips an execution that has gained an entry since the claim. Unless all leases have now ended,
+// current has their documents, so that only those that are still held get a command of their own.
+func (s *Store) finishRemainingLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) (allEnded bool, current map[string]bson.Raw, err error) {
 	var held []*Lease
 	var heldUpdates []leaseFinishUpdate
 	for i, l := range leases {
@@ -90,10 +94,19 @@ func (s *Store) tryFinishRemainingLeases(ctx context.Context, leases []*Lease, f
 		}
 	}
 	if len(held) < 2 {
-		return false
+		return false, docs, nil
 	}
 	matched, err := s.sendFinishUpdates(ctx, held, heldUpdates, now)
-	return err == nil && matched == len(held)
+	switch {
+	case err == nil && matched == len(held):
+		return true, docs, nil
+	case mongo.IsTimeout(err) || mongox.IsNotSent(err):
+		return false, nil, err
+	case err != nil:
+		return false, docs, nil
+	}
+	current, err = s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
+	return false, current, err
 }
 
 // finishSingleLease completes, retries or releases one lease. done is false if the lease was lost.
@@ -239,68 +252,4 @@ func canCompleteWithoutUpdatePipeline(l *Lease, keys []document.Key) bool {
 	coversEntries := len(keys) == l.numEntries() || len(keys) == sequenced && !slices.ContainsFunc(keys, isTimerKey)
 	coversTimers := l.hadNoTimersAtClaim || l.hasAllTimers && !l.hasSeparateTimerBackoff
 	return coversEntries && coversTimers && !l.hasMoreDueEntries && sequenced <= document.MaxFastPathEntries
-}
-
-// leaseFinisher batches a relay's writes that complete, retry or release leases, to save round trips.
-type leaseFinisher struct {
-	runner.Batcher[leaseFinishRequest]
-	store *Store
-}
-
-type leaseFinishRequest struct {
-	ctx    context.Context // cancelled when the relay is stopping and cannot wait any longer
-	lease  *Lease
-	update leaseFinishUpdate
-	onDone func(err error)
-}
-
-const maxLeasesPerFinishBatch = 200
-
-func (f *leaseFinisher) init(s *Store) {
-	f.store, f.Send, f.MaxBatch, f.AwaitsBursts = s, f.sendBatch, maxLeasesPerFinishBatch, s.isQueue()
-}
-
-// enqueueFinish queues the update that finishes l, and later calls done with its error, if any.
-func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, done func(err error)) {
-	f.Add(leaseFinishRequest{ctx, l, finishUpdate, done})
-}
-
-func (f *leaseFinisher) sendBatch(batch []leaseFinishRequest) {
-	leases, finishUpdates := make([]*Lease, 0, len(batch)), make([]leaseFinishUpdate, 0, len(batch))
-	for _, req := range batch {
-		leases, finishUpdates = append(leases, req.lease), append(finishUpdates, req.update)
-	}
-	ctx, cancel := context.WithTimeout(withoutSession(batch[len(batch)-1].ctx), max(f.store.cfg.OpTimeout/4, f.store.timeoutForLockWaitAndWrite()))
-	lost, err := f.store.finishLeases(ctx, leases, finishUpdates, f.store.now())
-	cancel()
-	if mongo.IsTimeout(err) {
-		go f.sendIndividually(batch)
-		return
-	}
-	isLost := make(map[*Lease]bool, len(lost))
-	for _, l := range lost {
-		isLost[l] = true
-	}
-	for _, req := range batch {
-		if isLost[req.lease] {
-			req.onDone(&LeaseLostError{IDs: []string{req.lease.ExecutionID}})
-		} else {
-			req.onDone(err)
-		}
-	}
-}
-
-// sendIndividually resends each update of a timed-out batch separately, so that one execution locked by a
-// user's transaction cannot block the others. Run it in a goroutine, so that the next batch is not delayed.
-func (f *leaseFinisher) sendIndividually(batch []leaseFinishRequest) {
-	ctx, cancel := f.store.withOpTimeout(withoutSession(batch[len(batch)-1].ctx))
-	defer cancel()
-	runner.RunConcurrently(len(batch), func(i int) {
-		req := batch[i]
-		done, err := f.store.finishSingleLease(ctx, req.lease, req.update, f.store.now())
-		if err == nil && !done {
-			err = &LeaseLostError{IDs: []string{req.lease.ExecutionID}}
-		}
-		req.onDone(err)
-	})
 }

@@ -44,11 +44,16 @@ func (l loadSender) SendOne(ctx context.Context, request loadRequest) (bson.Raw,
 	return doc, err
 }
 
+func (l loadSender) Probe(ctx context.Context, request loadRequest) error {
+	_, err := l.SendOne(ctx, request)
+	return err
+}
+
 // SendBatch reads only the server's first reply, which holds up to 16 MiB. A request that this reply does not
-// answer is sent alone, as are all requests after an error.
+// answer is sent alone.
 func (l loadSender) SendBatch(ctx context.Context, requests []loadRequest, _ time.Duration) []batch.Result[bson.Raw] {
-	results := slices.Repeat([]batch.Result[bson.Raw]{{SendAlone: true}}, len(requests))
 	docByID, truncated, err := l.findAll(ctx, requests)
+	results := slices.Repeat([]batch.Result[bson.Raw]{{SendAlone: true, Err: err}}, len(requests))
 	if err != nil {
 		return results
 	}

@@ -43,6 +43,7 @@ type activation struct {
 	awaitedChildren   map[string]int64 // by checkpoint name: the value of run.Wakeups up to which there is no result
 	seenRetryRequests map[string]int64 // by checkpoint name: the value of run.RetryRequests that last ended a backoff
 	labels            map[string]string
+	transactionSlots  chan struct{} // nil until the first transaction
 	lastSeq           int
 	openAttempts      int   // attempts that have begun and have no recorded outcome
 	isInDoubt         bool  // a branch stopped before a step that another process may have begun

@@ -118,6 +118,9 @@ func (t *attempt) call(ctx context.Context) error {
 	t.wasCalled = true
 	t.openCalls++
 	ctx = t.withStepID(ctx) // the interceptor may have replaced ctx
+	if t.isTransaction {
+		defer t.branch.activation.awaitTransactionSlot(ctx)()
+	}
 	if t.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, t.Timeout)

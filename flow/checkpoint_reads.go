@@ -201,7 +201,12 @@ func (r checkpointReader) SendOne(ctx context.Context, g generationID) ([]bson.R
 	return r.store.findAll(ctx, g.filter(), nil)
 }
 
-// SendBatch reads only the server's first reply. If that is incomplete, or after an error, each request goes alone.
+func (r checkpointReader) Probe(ctx context.Context, g generationID) error {
+	_, err := r.store.findAll(ctx, g.filter(), document.OnlyID)
+	return err
+}
+
+// SendBatch reads only the server's first reply. If that is incomplete, each request goes alone.
 func (r checkpointReader) SendBatch(ctx context.Context, requests []generationID, _ time.Duration) []batch.Result[[]bson.Raw] {
 	filters := make(bson.A, len(requests))
 	for i, g := range requests {
@@ -220,7 +225,7 @@ func (r checkpointReader) SendBatch(ctx context.Context, requests []generationID
 	}
 	results := make([]batch.Result[[]bson.Raw], len(requests))
 	for i, g := range requests {
-		results[i] = batch.Result[[]bson.Raw]{Value: byGeneration[g], SendAlone: err != nil || truncated}
+		results[i] = batch.Result[[]bson.Raw]{Value: byGeneration[g], Err: err, SendAlone: err != nil || truncated}
 	}
 	return results
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -24,14 +25,13 @@ type checkpointStore struct {
 	usesMajority  bool
 	inserts       *batch.Group[bson.Raw, bool]
 	reads         *batch.Group[generationID, []bson.Raw]
+	storedCount   atomic.Int64
 }
 
 func newCheckpointStore(runs support) *checkpointStore {
 	s := &checkpointStore{coll: runs.Checkpoints(), withOpTimeout: runs.WithOpTimeout, usesMajority: runs.Config().WriteConcern.W == "majority"}
 	isSharded := func() bool { return s.coll.KnownRouting().IsSharded() }
-	s.inserts = batch.New(batch.Inserts{Coll: s.coll}, batch.Config{
-		PrefersLargeBatches: true, WithTimeout: s.withOpTimeout, IsSharded: isSharded, KeepWaiting: func(context.Context) bool { return !isSharded() },
-	})
+	s.inserts = batch.New(batch.Inserts{Coll: s.coll, MayRepeat: true}, batch.Config{WithTimeout: s.withOpTimeout, IsSharded: isSharded, PrefersLargeBatches: true})
 	s.reads = batch.New(checkpointReader{s}, batch.Config{WithTimeout: s.withOpTimeout, IsSharded: isSharded, ReadOnly: true, PrefersLargeBatches: true})
 	return s
 }
@@ -44,10 +44,20 @@ const insertRetryPeriod = 30 * time.Second
 
 // insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won,
 // and the stored checkpoint otherwise. It retries for insertRetryPeriod, unless the server rejects the write.
+// That period excludes the time that cp has queued behind inserts that succeeded.
 func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkpoint) (*checkpoint, error) {
 	doc, began := cp.marshal(g), time.Now()
+	mayBatch := len(doc) <= maxBatchedCheckpointBytes
 	for try := 0; ; try++ {
-		stored, err := s.tryInsert(ctx, g, cp.name, doc, try == 0 && len(doc) <= maxBatchedCheckpointBytes)
+		storedBefore := s.storedCount.Load()
+		stored, err := s.tryInsert(ctx, g, cp.name, doc, mayBatch)
+		if err == nil {
+			s.storedCount.Add(1)
+		} else if mongox.IsNotSent(err) && s.storedCount.Load() != storedBefore {
+			began = time.Now()
+		}
+		isServerSlow := mongox.IsNotSent(err) || mongo.IsTimeout(err)
+		mayBatch = mayBatch && isServerSlow // any other error may stem from another document of the batch
 		switch {
 		case err == nil && bytes.Equal(stored, doc):
 			return cp, nil

@@ -16,6 +16,22 @@ import (
 // returned no error. A failover causes one such abort, and a function that ignores an error causes them forever.
 const maxUnexplainedAborts = 5
 
+// awaitTransactionSlot keeps the transactions of many branches from taking every connection, which would delay the
+// renewal of their own lease. It returns early if ctx ends, and the transaction then fails.
+func (a *activation) awaitTransactionSlot(ctx context.Context) (release func()) {
+	a.locked(func() {
+		if a.transactionSlots == nil {
+			a.transactionSlots = make(chan struct{}, a.checkpoints.coll.Pool().MaxWrites())
+		}
+	})
+	select {
+	case a.transactionSlots <- struct{}{}:
+		return func() { <-a.transactionSlots }
+	case <-ctx.Done():
+		return func() {}
+	}
+}
+
 // callInTransaction inserts the checkpoint last. If another process has stored one, the duplicate key aborts the
 // transaction.
 func (t *attempt) callInTransaction(ctx context.Context) error {

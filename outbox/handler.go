@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -58,7 +59,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	for _, d := range held {
 		if !sub.deliveriesInTxn[d] {
 			c := &Delivery{ID: d.ID, Token: d.Token, Until: d.Until, ref: d.ref}
-			copies, original[c], sub.leaseRenewalsInFlight[d] = append(copies, c), d, done
+			copies, original[c], sub.leaseRenewalsInFlight[d] = append(copies, c), d, append(sub.leaseRenewalsInFlight[d], done)
 		}
 	}
 	sub.mu.Unlock()
@@ -69,8 +70,13 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
 	for c, d := range original {
-		d.Until = c.Until
-		delete(sub.leaseRenewalsInFlight, d)
+		if c.Until.After(d.Until) {
+			d.Until = c.Until
+		}
+		others := slices.DeleteFunc(sub.leaseRenewalsInFlight[d], func(other chan struct{}) bool { return other == done })
+		if sub.leaseRenewalsInFlight[d] = others; len(others) == 0 {
+			delete(sub.leaseRenewalsInFlight, d)
+		}
 	}
 	return mapSlice(lostCopies, func(c *Delivery) *Delivery { return original[c] }), wrapErr("extend leases", err)
 }
@@ -196,11 +202,11 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 func (sub *subscription) suspendLeaseRenewal(ctx context.Context, d *Delivery) error {
 	sub.mu.Lock()
 	sub.deliveriesInTxn[d] = true
-	inFlight := sub.leaseRenewalsInFlight[d]
+	inFlight := slices.Clone(sub.leaseRenewalsInFlight[d])
 	sub.mu.Unlock()
-	if inFlight != nil {
+	for _, renewal := range inFlight {
 		select {
-		case <-inFlight: // the wait is short: a renewal times out after an eighth of the lease duration
+		case <-renewal: // the wait is short: a renewal times out after a quarter of the lease duration
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -56,6 +56,7 @@ type Store struct {
 	deliveries                 *mongo.Collection // one document per event and handler
 	deliveriesWithMajorityRead *mongo.Collection // the deliveries collection with majority read concern
 	sequenceCounters           *mongo.Collection // one sequence counter per event key
+	pool                       *mongox.Pool
 
 	opTimeout              time.Duration                     // limits a single command if ctx has no deadline
 	commitWaitAfterCtxDone time.Duration                     // how long a commit in flight continues after its ctx is done
@@ -101,6 +102,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		deliveries:                 db.Collection(cfg.Prefix + "deliveries"),
 		deliveriesWithMajorityRead: db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),
 		sequenceCounters:           db.Collection(cfg.Prefix + "keys"),
+		pool:                       mongox.PoolOf(client),
 		notifier:                   notify.New(db, cfg.Prefix, cfg.Logger),
 	}, nil
 }
@@ -166,6 +168,7 @@ func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D,
 	defer cancel()
 	cur, err := coll.Find(ctx, filter, append(opts, options.Find().SetBatchSize(rawbson.MaxBatchSize))...)
 	if err == nil {
+		s.pool.LearnSize(cur) // the execution store's writes must leave a connection for this store's leases
 		docs, err = rawbson.ReadAll(ctx, cur)
 	}
 	return docs, err

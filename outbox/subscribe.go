@@ -91,8 +91,8 @@ type subscription struct {
 	retryPolicy runner.RetryPolicy
 
 	mu                    sync.Mutex
-	deliveriesInTxn       map[*Delivery]bool          // deliveries whose handler transaction is open; their leases must not be renewed
-	leaseRenewalsInFlight map[*Delivery]chan struct{} // deliveries with a lease renewal in flight; the channel is closed when it ends
+	deliveriesInTxn       map[*Delivery]bool            // deliveries whose handler transaction is open; their leases must not be renewed
+	leaseRenewalsInFlight map[*Delivery][]chan struct{} // the renewals in flight for each delivery; a channel is closed when its renewal ends
 }
 
 // Subscribe registers h under the handler ID id for events of T's type. Every such event published from then
@@ -119,7 +119,7 @@ func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) e
 	if err != nil {
 		return err
 	}
-	sub := &subscription{bus: b, handlerID: id, opts: opts, deliveriesInTxn: map[*Delivery]bool{}, leaseRenewalsInFlight: map[*Delivery]chan struct{}{}}
+	sub := &subscription{bus: b, handlerID: id, opts: opts, deliveriesInTxn: map[*Delivery]bool{}, leaseRenewalsInFlight: map[*Delivery][]chan struct{}{}}
 	if h != nil {
 		sub.handlerFunc = func(ctx context.Context, d *Delivery) error {
 			if d.Message.Type != typ { // the handler ID was subscribed to another type when the event was published

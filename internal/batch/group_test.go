@@ -11,7 +11,10 @@ import (
 )
 
 // echoSender answers each request with itself, once the test has released its command.
-type echoSender struct{ commands chan sentCommand }
+type echoSender struct {
+	commands chan sentCommand
+	probes   chan int
+}
 
 type sentCommand struct {
 	requests []int
@@ -21,6 +24,16 @@ type sentCommand struct {
 
 func (s echoSender) SendOne(ctx context.Context, request int) (int, error) {
 	return s.SendBatch(ctx, []int{request}, 0)[0].Value, nil
+}
+
+// Probe is answered only if the test takes it from probes.
+func (s echoSender) Probe(ctx context.Context, request int) error {
+	select {
+	case s.probes <- request:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 func (s echoSender) SendBatch(ctx context.Context, requests []int, _ time.Duration) (results []Result[int]) {
@@ -41,7 +54,7 @@ type groupFixture struct {
 }
 
 func newGroupFixture(t *testing.T, maxInFlight int) *groupFixture {
-	sender := echoSender{make(chan sentCommand, 1000)}
+	sender := echoSender{make(chan sentCommand, 1000), make(chan int)}
 	return &groupFixture{Group: New(sender, Config{WithTimeout: context.WithCancel, MaxInFlight: maxInFlight}), echoSender: sender, t: t}
 }
 
@@ -131,7 +144,7 @@ func TestQueueMovesWhenCommandsStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newGroupFixture(t, 4)
 		stalled := f.call(4 + 2)
-		time.Sleep(f.load.slotTimeout) // advances the fake clock
+		time.Sleep(f.load.minSlotTimeout) // advances the fake clock
 		synctest.Wait()
 		next := f.answer()
 		require.Equal(t, []int{2}, sizes(next))

@@ -14,7 +14,12 @@ import (
 
 // Inserts is a Sender whose value says whether a document was inserted. A duplicate key is reported as the
 // driver's error by SendOne, and as false without an error in a batch.
-type Inserts struct{ Coll *mongox.DurableCollection }
+type Inserts struct {
+	Coll *mongox.DurableCollection
+	// MayRepeat means that a late copy of an insert is harmless. Otherwise callers must not resend while their batch is
+	// in flight, because the copy could recreate a deleted document.
+	MayRepeat bool
+}
 
 // SendOne implements Sender.
 func (s Inserts) SendOne(ctx context.Context, doc bson.Raw) (inserted bool, err error) {
@@ -22,10 +27,26 @@ func (s Inserts) SendOne(ctx context.Context, doc bson.Raw) (inserted bool, err 
 	return err == nil, err
 }
 
-// SendBatch implements Sender. Its callers must not resend while the command is in flight, because a late copy
-// of an insert could recreate a deleted document. So a command that a transaction blocks is interrupted.
+// SendBatch implements Sender. Unless MayRepeat is set, it interrupts a command that a transaction blocks, and sends
+// no batch to a server that does not allow that.
 func (s Inserts) SendBatch(ctx context.Context, docs []bson.Raw, overdueAfter time.Duration) []Result[bool] {
-	return splitInsertReply(len(docs), s.Coll.InsertUnordered(ctx, docs, 4*overdueAfter))
+	switch {
+	case s.MayRepeat:
+		return splitInsertReply(len(docs), s.Coll.InsertUnordered(ctx, docs))
+	case !s.Coll.CanInterrupt(ctx):
+		return slices.Repeat([]Result[bool]{{SendAlone: true}}, len(docs))
+	}
+	return splitInsertReply(len(docs), s.Coll.InsertUnlessLocked(ctx, docs, 4*overdueAfter))
+}
+
+// Probe implements Sender.
+func (s Inserts) Probe(ctx context.Context, doc bson.Raw) (err error) {
+	if !s.MayRepeat {
+		_, err = s.Coll.UpdateOne(ctx, bson.D{{Key: "_id", Value: doc.Lookup("_id")}}, noChange)
+	} else if _, err = s.SendOne(ctx, doc); mongo.IsDuplicateKeyError(err) {
+		return nil
+	}
+	return err
 }
 
 // splitInsertReply turns the error of an unordered insert into one Result per document. A document gets a

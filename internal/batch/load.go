@@ -10,16 +10,23 @@ import (
 // to that many concurrent callers each send their own command.
 const minShareOfLoad = 4
 
+// maxTimeoutGrowth limits how far a slow server extends a Group's timeouts. The latency may also be high because
+// some commands have waited for a lock.
+const maxTimeoutGrowth = 10
+
 // load tracks a Group's commands in flight, and decides whether another may start. The Group's mutex guards it.
 type load struct {
-	maxInFlight int
-	slotTimeout time.Duration
-	oneAtATime  bool // only a full batch may start while a command is in flight
-	burstMemory int  // how many single requests in a row show that the load is low again
+	maxInFlight    int
+	minSlotTimeout time.Duration
+	oneAtATime     bool // only a full batch may start while a command is in flight
+	burstMemory    int  // how many single requests in a row show that the load is low again
 
-	inFlight       []*command    // commands that started less than slotTimeout ago, oldest first
-	expectedBursts int           // positive after a shared command, because the next request is then unlikely to be alone
-	medianLatency  time.Duration // running estimate over recent commands
+	inFlight       []*command       // commands that started less than slotTimeout ago, oldest first
+	unanswered     int              // commands that have not returned, however old they are
+	silentSince    time.Time        // since when the server has answered none of them
+	expectedBursts int              // positive after a shared command, because the next request is then unlikely to be alone
+	latencies      [5]time.Duration // of the latest commands
+	medianLatency  time.Duration
 }
 
 type command struct {
@@ -27,6 +34,7 @@ type command struct {
 	requests  int
 	abandoned int                // requests whose callers no longer wait
 	cancel    context.CancelFunc // set if the command is shared
+	isBlocked bool
 }
 
 // removeWaiter cancels a shared command once no caller waits for it.
@@ -39,7 +47,11 @@ func (c *command) removeWaiter() {
 // mayStart reports whether a command with n requests may be sent now. It must carry a fair share of the load:
 // otherwise a few callers would keep the server busy with tiny commands beside a large batch.
 func (l *load) mayStart(n int) bool {
-	l.inFlight = slices.DeleteFunc(l.inFlight, func(c *command) bool { return time.Since(c.startedAt) >= l.slotTimeout })
+	if len(l.inFlight) == 0 {
+		return true
+	}
+	timeout := l.slotTimeout()
+	l.inFlight = slices.DeleteFunc(l.inFlight, func(c *command) bool { return time.Since(c.startedAt) >= timeout })
 	requests := 0
 	for _, c := range l.inFlight {
 		requests += c.requests
@@ -48,9 +60,19 @@ func (l *load) mayStart(n int) bool {
 	return len(l.inFlight) < l.maxInFlight && (hasFairShare || n >= maxBatchSize)
 }
 
+// slotTimeout returns how long a command counts as in flight. It grows when the server is slow or has stopped
+// answering, so that the server then gets fewer and larger commands.
+func (l *load) slotTimeout() time.Duration {
+	return extendTimeout(l.minSlotTimeout, max(2*l.medianLatency, time.Since(l.silentSince)/2))
+}
+
+func extendTimeout(usual, wanted time.Duration) time.Duration {
+	return min(max(usual, wanted), maxTimeoutGrowth*usual)
+}
+
 // untilOldestStalls returns how much longer the oldest command counts as in flight. There must be one.
 func (l *load) untilOldestStalls() time.Duration {
-	return l.slotTimeout - time.Since(l.inFlight[0].startedAt)
+	return l.slotTimeout() - time.Since(l.inFlight[0].startedAt)
 }
 
 func (l *load) start(requests int) *command {
@@ -59,14 +81,24 @@ func (l *load) start(requests int) *command {
 	if requests > 1 {
 		l.expectedBursts = l.burstMemory
 	}
+	if l.unanswered++; l.unanswered == 1 {
+		l.silentSince = c.startedAt
+	}
 	return c
 }
 
 func (l *load) finish(c *command) {
-	if time.Since(c.startedAt) > l.medianLatency {
-		l.medianLatency += l.medianLatency/8 + time.Millisecond
-	} else {
-		l.medianLatency -= l.medianLatency / 8
+	l.unanswered, l.silentSince = l.unanswered-1, time.Now()
+	if !c.isBlocked {
+		copy(l.latencies[1:], l.latencies[:])
+		l.latencies[0] = l.silentSince.Sub(c.startedAt)
+		sorted := l.latencies
+		slices.Sort(sorted[:])
+		l.medianLatency = sorted[len(sorted)/2]
 	}
+	l.freeSlot(c)
+}
+
+func (l *load) freeSlot(c *command) {
 	l.inFlight = slices.DeleteFunc(l.inFlight, func(other *command) bool { return other == c })
 }

@@ -5,7 +5,7 @@ import (
 	"errors"
 )
 
-var errOverdue = errors.New("timed out waiting for the command that concurrent calls share")
+var errBlocked = errors.New("timed out waiting for the command that concurrent calls share")
 
 // reply receives the result of one request in a batch.
 type reply[Value any] struct {

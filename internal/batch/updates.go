@@ -19,7 +19,7 @@ import (
 // update operators other than $setOnInsert.
 type Update struct{ Filter, Change bson.Raw }
 
-// ErrRejected means that the server rejected a whole batch of updates, so each must be sent alone. An update may
+// ErrRejected means that the server rejected a whole batch of updates, so each must be sent again. An update may
 // have been applied nonetheless, because the rejected command can be the driver's retry of an applied one.
 var ErrRejected = errors.New("the server rejected the command that concurrent calls share")
 
@@ -41,6 +41,14 @@ func (s Updates) SendBatch(ctx context.Context, updates []Update, _ time.Duratio
 	res, err := s.Coll.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(false))
 	return splitUpdateReply(len(updates), res, err)
 }
+
+// Probe implements Sender. An update that changes nothing does not wait for a lock.
+func (s Updates) Probe(ctx context.Context, u Update) error {
+	_, err := s.Coll.UpdateOne(ctx, u.Filter, noChange)
+	return err
+}
+
+var noChange = rawbson.Op("$unset", rawbson.Op("no_such_field", ""))
 
 // toBulkWriteModel converts the update for a bulk write. A bulk write does not say which updates matched a
 // document, but it does say which failed. The update is therefore made to fail if nothing matches: it becomes

@@ -25,6 +25,7 @@ type DurableCollection struct {
 
 	standaloneColl *mongo.Collection // has the write concern for a standalone server; nil if that is the configured one
 	topology       *topologyCache
+	pool           *Pool
 	database       DurableDatabase
 }
 
@@ -42,7 +43,7 @@ func NewDurableDatabase(db *mongo.Database, concern *writeconcern.WriteConcern) 
 
 // Collection returns the named collection.
 func (d DurableDatabase) Collection(name string) *DurableCollection {
-	c := &DurableCollection{Collection: d.db.Collection(name), topology: d.topology, database: d}
+	c := &DurableCollection{Collection: d.db.Collection(name), topology: d.topology, pool: PoolOf(d.db.Client()), database: d}
 	if concern := standaloneWriteConcern(d.concern); concern != d.concern {
 		c.standaloneColl = d.db.Collection(name, options.Collection().SetWriteConcern(concern))
 	}
@@ -63,6 +64,9 @@ func standaloneWriteConcern(concern *writeconcern.WriteConcern) *writeconcern.Wr
 	journal := concern.Journal == nil || *concern.Journal
 	return &writeconcern.WriteConcern{W: 1, Journal: &journal}
 }
+
+// Pool returns the Pool of the collection's client.
+func (c *DurableCollection) Pool() *Pool { return c.pool }
 
 // MayReadUnjournaled reports whether a read may see a write that is not yet journaled, although the
 // collection has majority write concern. This happens on a standalone server.
@@ -96,11 +100,16 @@ func (c *DurableCollection) KnownRouting() sharding.Routing { return c.topology.
 type writeFunc func(ctx context.Context, coll *mongo.Collection) error
 
 // write calls send with the collection whose write concern suits the current topology. It returns
-// [ErrNotSent] if the topology cannot be determined.
+// [ErrNotSent] if the topology cannot be determined, or if ctx ends while the write waits for the Pool.
 func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 	if mongo.SessionFromContext(ctx) != nil { // inside a transaction, only the outcome and write concern of the commit matter
 		return send(ctx, c.Collection)
 	}
+	release, err := c.pool.acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
 	if c.standaloneColl == nil {
 		routing, err := c.Routing(ctx)
 		if err != nil {
@@ -109,7 +118,7 @@ func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 		return routing.WriteError(send(ctx, c.Collection))
 	}
 	if last := c.topology.last.Load(); last.isReplicated() && !last.isFresh() {
-		return c.writeInSession(ctx, send)
+		return c.writeInSession(ctx, func(ctx context.Context, coll *mongo.Collection, _ func()) error { return send(ctx, coll) })
 	}
 	standalone, err := c.topology.isStandalone(ctx)
 	switch {
@@ -122,15 +131,21 @@ func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 }
 
 // writeInSession sends a write to a server that was last seen to be replicated. The session shows whether that
-// is still true, which saves a hello command.
-func (c *DurableCollection) writeInSession(ctx context.Context, send writeFunc) error {
+// is still true, which saves a hello command. If send retires the session, the driver never reuses it, and the server
+// lets it expire.
+func (c *DurableCollection) writeInSession(ctx context.Context, send func(_ context.Context, _ *mongo.Collection, retireSession func()) error) error {
 	session, err := c.topology.client.StartSession(options.Session().SetCausalConsistency(false))
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
-	defer session.EndSession(ctx)
+	isRetired := false
+	defer func() {
+		if !isRetired {
+			session.EndSession(ctx)
+		}
+	}()
 	last, sentAt := c.topology.last.Load(), time.Now()
-	err = c.KnownRouting().WriteError(send(mongo.NewSessionContext(ctx, session), c.Collection))
+	err = c.KnownRouting().WriteError(send(mongo.NewSessionContext(ctx, session), c.Collection, func() { isRetired = true }))
 	switch hasOperationTime := session.OperationTime() != nil; {
 	case hasOperationTime && last.isReplicated():
 		c.topology.last.Store(&observedTopology{last.ServerInfo, sentAt})

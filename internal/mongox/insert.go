@@ -2,6 +2,7 @@ package mongox
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"slices"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
 
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -30,25 +32,39 @@ func (e *BlockedError) Error() string {
 	return fmt.Sprintf("a transaction blocked the shared insert: %v", e.cause)
 }
 
-// InsertUnordered calls [mongo.Collection.InsertMany], unordered and with the durable write concern. ctx must
-// not have a session.
+// InsertUnordered calls [mongo.Collection.InsertMany], unordered and with the durable write concern.
+func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw) error {
+	return c.write(ctx, func(ctx context.Context, coll *mongo.Collection) error { return insertUnordered(ctx, coll, docs) })
+}
+
+func insertUnordered(ctx context.Context, coll *mongo.Collection, docs []bson.Raw) error {
+	_, err := coll.InsertMany(ctx, docs, options.InsertMany().SetOrdered(false))
+	return err
+}
+
+// InsertUnlessLocked is like InsertUnordered. ctx must not have a session.
 //
-// A transaction that has inserted one of the IDs blocks the whole command. InsertUnordered looks for
+// A transaction that has inserted one of the IDs blocks the whole command. InsertUnlessLocked looks for
 // such a lock once per interval. If it finds one, it interrupts the command and returns a *BlockedError. Behind a
 // router it returns the interruption itself, because shards insert in parallel and not in order.
-func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw, interval time.Duration) error {
-	insert := func(ctx context.Context, coll *mongo.Collection) error {
-		_, err := coll.InsertMany(ctx, docs, options.InsertMany().SetOrdered(false))
+func (c *DurableCollection) InsertUnlessLocked(ctx context.Context, docs []bson.Raw, interval time.Duration) error {
+	if !c.hasTransactions(ctx) {
+		return c.InsertUnordered(ctx, docs)
+	}
+	release, err := c.pool.acquire(ctx)
+	if err != nil {
 		return err
 	}
-	if c.IsStandalone(ctx) || !c.topology.last.Load().isReplicated() {
-		return c.write(ctx, insert)
-	}
-	return c.writeInSession(ctx, func(sessionCtx context.Context, coll *mongo.Collection) error {
+	defer release()
+	return c.writeInSession(ctx, func(sessionCtx context.Context, coll *mongo.Collection, retireSession func()) error {
 		stop := c.interruptIfBlocked(ctx, mongo.SessionFromContext(sessionCtx).ID(), docs, interval)
-		err := insert(sessionCtx, coll)
+		err := insertUnordered(sessionCtx, coll, docs)
 		locked := stop()
-		if locked < 0 || !HasCode(err, CodeInterrupted) && !mongo.IsTimeout(err) || IsNotSent(err) || c.KnownRouting().IsSharded() {
+		if locked < 0 {
+			return err
+		}
+		retireSession() // the kill may arrive at any later time, and must not hit the session's next user
+		if !HasCode(err, CodeInterrupted) && !mongo.IsTimeout(err) || IsNotSent(err) || c.KnownRouting().IsSharded() {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)
@@ -58,6 +74,10 @@ func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw
 		}
 		return &BlockedError{locked, err}
 	})
+}
+
+func (c *DurableCollection) hasTransactions(ctx context.Context) bool {
+	return !c.IsStandalone(ctx) && c.topology.last.Load().isReplicated()
 }
 
 // interruptIfBlocked kills a session whenever one of docs is locked. That needs no privilege and, unlike a
@@ -71,7 +91,7 @@ func (c *DurableCollection) interruptIfBlocked(ctx context.Context, sessionID bs
 			i := slices.IndexFunc(docs, func(doc bson.Raw) bool { return running.Err() == nil && c.isLocked(running, doc) })
 			if i >= 0 && running.Err() == nil {
 				locked = i
-				killSession(ctx, c.Database().Client(), sessionID)
+				c.killSession(ctx, sessionID)
 			}
 		}
 		result <- locked
@@ -79,12 +99,34 @@ func (c *DurableCollection) interruptIfBlocked(ctx context.Context, sessionID bs
 	return func() int { endRunning(); return <-result }
 }
 
-// killSession waits for the server's reply, because a late request would interrupt the session's next user. It
-// ignores errors: a strict Stable API client cannot send the command, so its insert runs until it times out.
-func killSession(ctx context.Context, client *mongo.Client, id bson.Raw) {
+// CanInterrupt reports whether InsertUnlessLocked can end a blocked command. It cannot on Atlas's free and Flex tiers,
+// or with a strict Stable API client. To find that out before a batch is blocked, the first call kills a session that
+// does not exist.
+func (c *DurableCollection) CanInterrupt(ctx context.Context) bool {
+	if c.topology.hasTriedKill.Load() || !c.hasTransactions(ctx) {
+		return !c.RefusesInterrupts()
+	}
+	uuid := make([]byte, 16)
+	_, _ = rand.Read(uuid) // never fails
+	c.killSession(ctx, bsoncore.NewDocumentBuilder().AppendBinary("id", bson.TypeBinaryUUID, uuid).Build())
+	return !c.RefusesInterrupts()
+}
+
+// RefusesInterrupts reports whether CanInterrupt is known to be false. It sends no command.
+func (c *DurableCollection) RefusesInterrupts() bool { return c.topology.refusesKill.Load() }
+
+// killSession records whether the server supports the command, and ignores other errors.
+func (c *DurableCollection) killSession(ctx context.Context, id []byte) {
+	const commandNotFound, commandNotSupported, notInStableAPI = 59, 115, 323
 	ctx, cancel := context.WithTimeout(ctx, lockCommandTimeout)
 	defer cancel()
-	_ = client.Database("admin").RunCommand(ctx, bson.D{{Key: "killSessions", Value: bson.A{id}}}).Err()
+	// Encoded here, because the client's registry may alter values.
+	command, _ := bson.Marshal(bson.D{{Key: "killSessions", Value: bson.A{bson.Raw(id)}}})
+	err := c.Database().Client().Database("admin").RunCommand(ctx, bson.Raw(command)).Err()
+	if HasCode(err, CodeUnauthorized, CodeAtlasError, commandNotFound, commandNotSupported, notInStableAPI) {
+		c.topology.refusesKill.Store(true)
+	}
+	c.topology.hasTriedKill.Store(true)
 }
 
 // isLocked reports whether inserting doc would wait for a transaction. It tries the insert in a transaction of

@@ -59,6 +59,8 @@ type topologyCache struct {
 	client *mongo.Client
 	last   atomic.Pointer[observedTopology] // nil if unknown
 	chosen atomic.Pointer[sharding.Routing] // nil until the first hello reply
+
+	hasTriedKill, refusesKill atomic.Bool // see DurableCollection.CanInterrupt
 }
 
 // routing returns the Routing for the server. It is chosen once, because a router never becomes another kind of

@@ -2,11 +2,11 @@ package notify
 
 import (
 	"errors"
-	"math"
-	"reflect"
 	"sync"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // maxListenersPerClient limits how many stores may listen for notifications through one mongo.Client, however
@@ -28,7 +28,8 @@ var listenersByClient = struct {
 // reserveListenerConnection records that a listener occupies one of the client's connections, until release is
 // called. It fails if the client has too many listeners, or would have no connection left for other commands.
 func reserveListenerConnection(client *mongo.Client, cursor *mongo.Cursor) (release func(), err error) {
-	size, known := poolSize(cursor)
+	mongox.PoolOf(client).LearnSize(cursor) // behind a router, claims have no cursor
+	size, known := mongox.PoolSize(cursor)
 	listenersByClient.Lock()
 	defer listenersByClient.Unlock()
 	switch n := listenersByClient.count[client]; {
@@ -47,26 +48,4 @@ func reserveListenerConnection(client *mongo.Client, cursor *mongo.Cursor) (rele
 			delete(listenersByClient.count, client)
 		}
 	}, nil
-}
-
-// poolSize returns the MaxPoolSize of a cursor's client. The driver has no getter, so the size is read by
-// reflection from a private struct. That struct is immutable, so no lock is needed.
-func poolSize(cursor *mongo.Cursor) (size uint64, known bool) {
-	v := reflect.ValueOf(cursor)
-	for _, field := range []string{"bc", "server", "Server", "cfg", "maxConns"} {
-		for v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface {
-			v = v.Elem()
-		}
-		if v.Kind() != reflect.Struct {
-			return 0, false
-		}
-		v = v.FieldByName(field)
-	}
-	switch {
-	case !v.CanUint():
-		return 0, false
-	case v.Uint() == 0: // unlimited
-		return math.MaxUint64, true
-	}
-	return v.Uint(), true
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,6 +41,8 @@ type fakeSource struct {
 	claimDelay time.Duration // extra latency of a claim
 	extendErr  error
 	down       bool // simulates an outage: commands block until their context ends
+
+	renewals atomic.Int64
 
 	mu      sync.Mutex
 	jobs    []*fakeJob
@@ -143,6 +146,7 @@ func (src *fakeSource) ClaimOne(context.Context, string, runner.Demand) ([]*fake
 }
 
 func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob, error) {
+	src.renewals.Add(1)
 	if slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
 		<-ctx.Done()
 		return nil, ctx.Err()

@@ -6,7 +6,15 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/mongox"
 )
+
+// minRenewalTimeout is when a renewal is overdue on a fast server.
+const minRenewalTimeout = 250 * time.Millisecond
 
 // renewLeasesLoop renews all held leases every LeaseFor/4 until ctx ends.
 func (st *runState[T]) renewLeasesLoop(ctx context.Context) {
@@ -38,19 +46,46 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	if len(leases) == 0 {
 		return
 	}
-	timeout := st.cfg.LeaseFor / 8 // leaves as long again for a retry, before the handlers are cancelled
-	if st.extendLeases(ctx, leases, timeout) == nil {
-		return
+	ctx, cancel := context.WithTimeout(mongox.WithPriority(ctx), st.renewInterval()) // the handlers are cancelled after that
+	defer cancel()
+	blocked, err := st.renewTogether(ctx, leases)
+	if !blocked && err != nil && ctx.Err() == nil {
+		blocked, err = st.renewTogether(ctx, leases)
+		// One document, such as one on an unavailable shard, can also fail the command at once.
+		blocked = blocked || len(leases) > 1 && errors.As(err, new(mongo.BulkWriteException))
 	}
-	// The bulk renewal failed, perhaps because of a locked document or an unavailable shard. Renew each lease
-	// separately. A call gives up its slot early, so that all start in the first half of the time even if some hang.
+	if blocked {
+		st.renewSeparately(ctx, leases)
+	} else if err != nil {
+		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(leases), "error", err)
+	}
+}
+
+// renewTogether renews leases in one command, and waits for it as long as the server is only slow.
+func (st *runState[T]) renewTogether(ctx context.Context, leases []T) (blocked bool, err error) {
+	sent := time.Now()
+	blocked, err = batch.Watch{
+		OverdueAfter: min(max(4*st.renewalLatency, minRenewalTimeout), st.renewInterval()/4), Requests: len(leases),
+		Probe: func(ctx context.Context, i int) error { return st.extendLeases(ctx, leases[i:i+1]) },
+	}.Run(ctx, func(ctx context.Context) error { return st.extendLeases(ctx, leases) })
+	if err == nil {
+		st.renewalLatency = time.Since(sent)
+	}
+	return blocked, err
+}
+
+// renewSeparately isolates the documents that block a renewal. A call frees its slot early, so that all start in the
+// first half of the time even if some hang.
+func (st *runState[T]) renewSeparately(ctx context.Context, leases []T) {
+	deadline, _ := ctx.Deadline()
+	timeout := min(time.Until(deadline), st.renewInterval()/2)
 	errs, rounds := make([]error, len(leases)), (len(leases)+maxConcurrentCalls-1)/maxConcurrentCalls
 	var calls sync.WaitGroup
 	RunConcurrently(len(leases), func(i int) {
 		slot, release := context.WithTimeout(ctx, timeout/2/time.Duration(rounds))
 		calls.Go(func() {
 			defer release()
-			errs[i] = st.extendLeases(ctx, leases[i:i+1], timeout)
+			errs[i] = st.extendLeases(ctx, leases[i:i+1])
 		})
 		<-slot.Done()
 	})
@@ -61,9 +96,7 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 }
 
 // extendLeases renews leases on the server, and cancels the job of any lease that turns out to be lost.
-func (st *runState[T]) extendLeases(ctx context.Context, leases []T, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
 	sent := time.Now()
 	lost, err := st.source.Extend(ctx, leases)
 	if err != nil {
@@ -77,7 +110,9 @@ func (st *runState[T]) extendLeases(ctx context.Context, leases []T, timeout tim
 		case !holding:
 		case slices.Contains(lost, l):
 			h.cancel(st.cfg.ErrLost)
+		case sent.Before(h.renewalSentAt): // a probe has overtaken this renewal
 		case h.expiryTimer.Stop(): // Stop returns false if the timer has just cancelled the job
+			h.renewalSentAt = sent
 			h.expiryTimer.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
 		}
 	}

@@ -24,9 +24,7 @@ type Demand struct {
 }
 
 const (
-	defaultMaxClaimSize           = 200 // used if Config.Batch is 0
-	minClaimSizeWhenSlow          = 10  // a slow claim halves the leases per claim, down to this minimum
-	slowClaimThreshold            = 500 * time.Millisecond
+	defaultMaxClaimSize           = 200      // used if Config.Batch is 0
 	maxClaimBytes                 = 16 << 20 // approximate limit on the data that one claim reads
 	maxMultipleOfPlannedQueueWait = 4        // a lease is released after this many times its planned wait for a worker
 
@@ -61,7 +59,7 @@ type schedulingPolicy[T any] struct {
 
 	forecast         throughputForecast
 	prefetchLimit    int // maximum leases to claim in advance; reset to 0 when a lease waits too long for a worker
-	currentClaimSize int // maximum leases per claim; shrinks while claims are slow or large
+	currentClaimSize int // maximum leases per claim; shrinks while documents are large
 
 	countOfLeasesForRetries int
 	// This duration grows while retries of failed work occupy over half of the workers, and shrinks while
@@ -136,19 +134,8 @@ func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d 
 		}
 	}
 	p.queue, p.heldLeaseCount = append(p.queue, tasks...), p.heldLeaseCount+len(tasks)
-	p.adjustClaimSize(took, bytes/len(tasks))
-}
-
-// adjustClaimSize adapts the number of leases per claim. The number shrinks if the last claim was slow or
-// read large documents, so that claims neither time out nor use too much memory.
-func (p *schedulingPolicy[T]) adjustClaimSize(took time.Duration, leaseBytes int) {
-	size := 2 * p.currentClaimSize
-	if took > slowClaimThreshold {
-		size = max(p.currentClaimSize/2, minClaimSizeWhenSlow)
-	} else if took > slowClaimThreshold/2 {
-		size = max(p.currentClaimSize, minClaimSizeWhenSlow)
-	}
-	p.currentClaimSize = min(size, p.maxClaimSize, max(maxClaimBytes/max(leaseBytes, 1), 1))
+	// Only large documents shrink a claim. A slow server would need even longer for many small claims.
+	p.currentClaimSize = min(2*p.currentClaimSize, p.maxClaimSize, max(maxClaimBytes/max(bytes/len(tasks), 1), 1))
 }
 
 // startNextTask assigns the next task to an idle worker. It returns nil if no task may start.

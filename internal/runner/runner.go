@@ -116,6 +116,7 @@ type runState[T comparable] struct {
 	activeLeasesAndWorkers sync.WaitGroup // counts held leases and worker goroutines
 	dispatchTimer          *time.Timer    // calls dispatchLeases at nextDispatchAt
 	nextDispatchAt         time.Time
+	renewalLatency         time.Duration // of the latest renewal; only renewLeasesLoop uses it
 	earlyRenewalSignal     chan struct{} // signaled if claiming was so slow that the new leases need early renewal
 }
 

@@ -257,6 +257,27 @@ func TestRenewalsThatHangDoNotCancelOtherJobs(t *testing.T) {
 	})
 }
 
+func TestSlowRenewalsAreNotSplit(t *testing.T) {
+	t.Parallel()
+	simulate(t, 5*time.Second, func(t *testing.T, src *fakeSource) {
+		src.add(200, fakeJob{duration: time.Minute})
+		require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
+		for _, j := range src.jobs {
+			require.NoError(t, j.cause)
+		}
+		require.Less(t, src.renewals.Load(), int64(100))
+	})
+}
+
+func TestSlowClaimsKeepTheirSize(t *testing.T) {
+	t.Parallel()
+	simulate(t, 600*ms, func(t *testing.T, src *fakeSource) {
+		src.add(1000, fakeJob{duration: time.Microsecond})
+		require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
+		require.LessOrEqual(t, len(src.claims), 10)
+	})
+}
+
 func TestSlowClaimIsRenewedImmediately(t *testing.T) {
 	t.Parallel()
 	simulate(t, 3*time.Second, func(t *testing.T, src *fakeSource) {

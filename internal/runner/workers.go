@@ -11,7 +11,8 @@ type heldLease[T any] struct {
 	sourceLease T
 	// expiryTimer cancels the job unless the lease is renewed in time.
 	expiryTimer          *time.Timer
-	newWorkNotifications int // number of Wake calls while the lease was held
+	renewalSentAt        time.Time // of the latest renewal that succeeded
+	newWorkNotifications int       // number of Wake calls while the lease was held
 }
 
 // newHeldLease starts tracking a lease whose claim was sent at the given time. Unless the lease is renewed,

@@ -68,13 +68,14 @@ var lockedTests = tests{
 		close(ends)
 		acked := func(id string) func() bool { return func() bool { return len(b.inspect(t, id).Outbox) == 0 } }
 		free := assert.Eventually(t, acked("b-free"), mongotest.Timeout, 50*time.Millisecond)
+		waited := sent.TotalTimeouts()
 		b.create(t, "c-later", emit("1"))
 		later := assert.Eventually(t, acked("c-later"), mongotest.Timeout, 50*time.Millisecond)
 		held := !acked("a-locked")()
 		tx.abort(t)
 		require.True(t, free && later)
 		require.True(t, held, "the others were acknowledged while the transaction was open")
-		require.Positive(t, requireShortWrites(t, sent, "a-locked", "b-free"))
+		require.Less(t, waited, 5*time.Second, "the others did not wait for the shared write to time out")
 		require.Eventually(t, acked("a-locked"), mongotest.Timeout, 50*time.Millisecond)
 		require.Len(t, got.list(), 3, "each event is delivered once")
 	},

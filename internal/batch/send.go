@@ -1,0 +1,158 @@
+package batch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// errBatchExpired marks the error of a batch that had no effect because its own time ran out.
+var errBatchExpired = errors.New("the command that concurrent calls share timed out")
+
+func (g *Group[Request, Value]) sendBatch() {
+	// Let callers join that are ready to run, such as those of the batch that has just returned.
+	wait.ForBurst(g.QueueLen, maxBatchSize)
+	ctx, calls, overdueAfter := g.takeBatch()
+	if len(calls) == 0 {
+		return
+	}
+	defer calls[0].command.cancel()
+	requests := make([]Request, len(calls))
+	for i, c := range calls {
+		requests[i] = c.request
+	}
+	stopWatching := g.watch(ctx, calls, overdueAfter)
+	for i, result := range g.sender.SendBatch(ctx, requests, overdueAfter) {
+		if result.SendAlone && result.Err != nil && ctx.Err() != nil {
+			result.Err = fmt.Errorf("%w: %w", errBatchExpired, result.Err)
+		}
+		calls[i].result = result
+		close(calls[i].done)
+	}
+	stopWatching()
+	g.finish(calls[0].command)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.markDone(len(calls))
+}
+
+// watch releases the callers of a batch if it turns out to be blocked.
+func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request, Value], overdueAfter time.Duration) (stop func()) {
+	release := sync.OnceFunc(func() { g.release(calls) })
+	keepWaiting := sync.OnceValue(func() bool { return g.cfg.KeepWaiting(ctx) })
+	stopProbing := Watch{OverdueAfter: overdueAfter, Requests: len(calls), NewTimer: g.cfg.NewTimer, Probe: func(ctx context.Context, i int) error {
+		if keepWaiting() {
+			return errors.ErrUnsupported
+		}
+		return g.probe(ctx, calls[i].request)
+	}}.Start(ctx, release)
+	if !g.cfg.IsSharded() {
+		return func() { stopProbing() }
+	}
+	// All probes may go to an unavailable shard, and that must not fail a request for another shard.
+	timer := time.AfterFunc(halfOfShortestTimeLeft(calls), release)
+	return func() { timer.Stop(); stopProbing() }
+}
+
+// maxProbesInFlight keeps a slow server from getting probes for every batch.
+const maxProbesInFlight = 16
+
+func (g *Group[Request, Value]) probe(ctx context.Context, request Request) error {
+	select {
+	case g.probeSlots <- struct{}{}:
+		defer func() { <-g.probeSlots }()
+		return g.sender.Probe(ctx, request)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func halfOfShortestTimeLeft[Request, Value any](calls []*call[Request, Value]) time.Duration {
+	shortest := time.Hour
+	for _, c := range calls {
+		if deadline, ok := c.ctx.Deadline(); ok {
+			shortest = min(shortest, time.Until(deadline))
+		}
+	}
+	return shortest / 2
+}
+
+// release makes the callers of a blocked batch stop waiting. Behind a router, the next batches would be blocked too,
+// so it also releases the queued calls.
+func (g *Group[Request, Value]) release(calls []*call[Request, Value]) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	calls[0].command.isBlocked = true
+	g.load.freeSlot(calls[0].command)
+	for _, c := range calls {
+		close(c.released)
+	}
+	if g.cfg.IsSharded() {
+		g.pause.start(time.Now())
+		for _, c := range g.queue {
+			close(c.released)
+		}
+		g.queue = nil
+	}
+	g.startBatchIfReady()
+}
+
+// takeBatch dequeues the calls of the next command. If there is only one, it leaves the command to that caller
+// and returns none.
+func (g *Group[Request, Value]) takeBatch() (ctx context.Context, calls []*call[Request, Value], overdueAfter time.Duration) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	defer g.startBatchIfReady()
+	g.collecting = false
+	if calls = g.dequeue(); len(calls) == 0 {
+		return nil, nil, 0
+	}
+	shared := g.load.start(len(calls))
+	for _, c := range calls {
+		c.command = shared
+	}
+	if len(calls) == 1 {
+		close(calls[0].done)
+		g.markDone(1)
+		return nil, nil, 0
+	}
+	ctx, shared.cancel = g.batchContext(calls)
+	return ctx, calls, extendTimeout(g.cfg.MinBatchTimeout, 4*g.load.medianLatency)
+}
+
+// dequeue returns up to maxBatchSize calls. It drops those that have spent nearly all their time in the queue, which
+// then time out unsent. Otherwise a long queue would yield only commands that time out in flight, and each of their
+// callers would send more commands to learn its outcome. g.mu must be held.
+func (g *Group[Request, Value]) dequeue() []*call[Request, Value] {
+	calls, now := make([]*call[Request, Value], 0, min(len(g.queue), maxBatchSize)), time.Now()
+	for len(g.queue) > 0 && len(calls) < maxBatchSize {
+		c := g.queue[0]
+		g.queue[0], g.queue = nil, g.queue[1:]
+		if deadline, ok := c.ctx.Deadline(); !ok || deadline.Sub(now) >= min(now.Sub(c.queuedAt)/4, 4*g.load.medianLatency) {
+			calls = append(calls, c)
+		}
+	}
+	return calls
+}
+
+// batchContext returns the context of a batch. It has the first caller's values, and ends at the latest
+// caller's deadline or after the timeout of one command.
+func (g *Group[Request, Value]) batchContext(calls []*call[Request, Value]) (context.Context, context.CancelFunc) {
+	ctx, cancel := g.cfg.WithTimeout(context.WithoutCancel(calls[0].ctx))
+	var latest time.Time
+	for _, c := range calls {
+		deadline, ok := c.ctx.Deadline()
+		if !ok {
+			return ctx, cancel
+		}
+		if deadline.After(latest) {
+			latest = deadline
+		}
+	}
+	ctx, cancelDeadline := context.WithDeadline(ctx, latest)
+	return ctx, func() { cancelDeadline(); cancel() }
+}

@@ -1,0 +1,117 @@
+package mongostore
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runner"
+)
+
+// leaseFinisher batches a relay's writes that complete, retry or release leases, to save round trips.
+type leaseFinisher struct {
+	runner.Batcher[*leaseFinishRequest]
+	store *Store
+}
+
+type leaseFinishRequest struct {
+	ctx    context.Context // cancelled when the relay is stopping and cannot wait any longer
+	lease  *Lease
+	update leaseFinishUpdate
+	onDone func(err error)
+	isDone atomic.Bool
+}
+
+// report calls onDone, unless the request already has a result.
+func (r *leaseFinishRequest) report(isLost bool, err error) {
+	if isLost {
+		err = &LeaseLostError{IDs: []string{r.lease.ExecutionID}}
+	}
+	if !r.isDone.Swap(true) {
+		r.onDone(err)
+	}
+}
+
+const maxLeasesPerFinishBatch = 200
+
+func (f *leaseFinisher) init(s *Store) {
+	f.store, f.Send, f.MaxBatch, f.AwaitsBursts = s, f.sendBatch, maxLeasesPerFinishBatch, s.isQueue()
+}
+
+// enqueueFinish queues the update that finishes l, and later calls done with its error, if any.
+func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, done func(err error)) {
+	f.Add(&leaseFinishRequest{ctx: ctx, lease: l, update: finishUpdate, onDone: done})
+}
+
+// sendBatch delays the next batch until this one has ended or is overdue.
+func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
+	overdueAfter, ended := f.store.timeoutForLockWaitAndWrite(), make(chan struct{})
+	go func() {
+		defer close(ended)
+		f.finishAll(withoutSession(requests[len(requests)-1].ctx), requests, overdueAfter)
+	}()
+	select {
+	case <-ended:
+	case <-time.After(overdueAfter):
+	}
+}
+
+// finishAll reports a result for each request. It resends a batch that times out or is blocked, because the connection
+// may be dead. It splits only a batch that is blocked again.
+func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
+	blocked, err := f.finishTogether(ctx, requests, overdueAfter)
+	if blocked || mongo.IsTimeout(err) {
+		blocked, err = f.finishTogether(ctx, withoutResult(requests), overdueAfter)
+	}
+	if requests = withoutResult(requests); !blocked {
+		for _, req := range requests {
+			req.report(false, err)
+		}
+		return
+	}
+	ctx, cancel := f.store.withOpTimeout(ctx)
+	defer cancel()
+	runner.RunConcurrently(len(requests), func(i int) {
+		done, err := f.store.finishSingleLease(ctx, requests[i].lease, requests[i].update, f.store.now())
+		requests[i].report(err == nil && !done, err)
+	})
+}
+
+func withoutResult(requests []*leaseFinishRequest) []*leaseFinishRequest {
+	return slices.DeleteFunc(slices.Clone(requests), func(req *leaseFinishRequest) bool { return req.isDone.Load() })
+}
+
+// finishTogether reports a result for each request, unless it returns an error.
+func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) (blocked bool, err error) {
+	if len(requests) == 0 {
+		return false, nil
+	}
+	leases, finishUpdates := make([]*Lease, len(requests)), make([]leaseFinishUpdate, len(requests))
+	for i, req := range requests {
+		leases[i], finishUpdates[i] = req.lease, req.update
+	}
+	ctx, cancel := f.store.withOpTimeout(mongox.WithPriority(ctx))
+	defer cancel()
+	var lost []*Lease
+	blocked, err = batch.Watch{OverdueAfter: overdueAfter, Requests: len(requests), Probe: func(ctx context.Context, i int) error {
+		done, err := f.store.finishSingleLease(ctx, leases[i], finishUpdates[i], f.store.now())
+		if done {
+			requests[i].report(false, nil)
+		}
+		return err
+	}}.Run(ctx, func(ctx context.Context) (err error) {
+		lost, err = f.store.finishLeases(ctx, leases, finishUpdates, f.store.now())
+		return err
+	})
+	if err == nil {
+		for _, req := range requests {
+			req.report(slices.Contains(lost, req.lease), nil)
+		}
+	}
+	return blocked, err
+}
