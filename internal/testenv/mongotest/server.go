@@ -74,7 +74,11 @@ func Shared(topology mongod.Topology) (*Server, error) {
 	s := sharedServers[topology]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.server == nil && s.err == nil {
+	switch {
+	case s.server != nil || s.err != nil:
+	case wantsRole() && topology != mongod.ShardedServer:
+		s.server, s.err = openWithApplicationUser(topology)
+	default:
 		// Do not use a test's context, because the server outlives the test.
 		s.server, s.err = Open(context.Background(), topology, mongod.OpenOptions{CacheGB: 1, Memory: true})
 	}
@@ -138,6 +142,9 @@ func (s *Server) IsSharded() bool { return s.sharded }
 // [NewProxy]. With several routers, connect to the proxy's URI: a client with [Through] also uses the others.
 func (s *Server) Addr(tb testing.TB) string {
 	tb.Helper()
+	if wantsRole() {
+		tb.Skip("a client of a proxy has no login")
+	}
 	addr, err := proxy.AddrOf(tb.Context(), s.uri)
 	require.NoError(tb, err)
 	return addr

@@ -32,19 +32,20 @@ func NewShop(t testing.TB) *Shop {
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "shop", func(client *mongo.Client, database string) {
 		SetUpShop(t, client, database)
 	})
-	return openShop(t, client, database)
+	return OpenShop(t, client, database)
 }
 
 // SetUpShop returns a shop in the given database.
 func SetUpShop(t testing.TB, client *mongo.Client, database string) *Shop {
 	t.Helper()
-	s := openShop(t, client, database)
+	s := OpenShop(t, client, database)
 	require.NoError(t, s.Store.Setup(t.Context()))
 	require.NoError(t, s.Outbox.Setup(t.Context()))
 	return s
 }
 
-func openShop(t testing.TB, client *mongo.Client, database string) *Shop {
+// OpenShop returns a shop in a database that has been set up.
+func OpenShop(t testing.TB, client *mongo.Client, database string) *Shop {
 	t.Helper()
 	s := &Shop{Client: client, Database: database, Clock: mongostoretest.NewClock(time.Date(2026, 3, 12, 9, 30, 0, 0, time.UTC))}
 	var err error
