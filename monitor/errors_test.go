@@ -98,7 +98,7 @@ func TestPagesRequireSetup(t *testing.T) {
 	}
 	require.NoError(t, store.Setup(t.Context()))
 	requireErrorPage(t, monitortest.Get(t, pages, "/"), http.StatusServiceUnavailable, "Store.Setup of package outbox")
-	require.Contains(t, monitortest.Get(t, pages, "/").Body, "Nothing is stuck", "executions must still be shown")
+	require.Contains(t, monitortest.Get(t, pages, "/").Body, "Executions by status", "executions must still be shown")
 	require.NoError(t, events.Setup(t.Context()))
 	require.Equal(t, http.StatusOK, monitortest.Get(t, pages, "/").Code)
 }
@@ -170,7 +170,8 @@ func TestMissingPrivileges(t *testing.T) {
 	}
 	overview := monitortest.Get(t, pages, "/")
 	requireErrorPage(t, overview, http.StatusInternalServerError, "Permission denied")
-	require.Contains(t, overview.Body, "Nothing is stuck")
+	require.Contains(t, overview.Body, "<h1>The outbox cannot be read</h1>")
+	require.Contains(t, overview.Body, "Executions by status")
 	refused := post(t, pages, "/?page=execution&id=order-1", url.Values{"do": {"requeue"}, "entry": {eventFormKey("order-1", 1)}})
 	requireErrorPage(t, refused, http.StatusInternalServerError, "Permission denied")
 

@@ -28,8 +28,11 @@ type overviewPage struct {
 	Finished      []executionRow
 	Statuses      []admin.NameCount
 
-	Handlers    *handlerTable // nil if the outbox is not configured or cannot be read
-	OutboxError *pageError    // set if the outbox cannot be read
+	Handlers          *handlerTable // nil if the outbox is not configured or cannot be read
+	UncheckedHandlers string        // the URL of the handlers that were not checked for overdue deliveries, if any
+	OutboxError       *pageError    // set if the outbox cannot be read
+
+	Unreadable string // the main collection of a store that the command leaves out for lack of privileges
 }
 
 // finding is something that needs an operator's attention.
@@ -50,7 +53,7 @@ func (p *overviewPage) addFinding(count int, one, many, url string) {
 // loadOverview loads the summary of the execution store and the outbox. If only the outbox cannot be read,
 // the executions are still shown.
 func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
-	data := &overviewPage{}
+	data := &overviewPage{Unreadable: admin.UnreadableStore(r.ctx)}
 	v := loadedPage{title: "Overview", templateData: data}
 	if m.executionStore != nil {
 		if err := m.requireExecutionStoreReady(r.ctx); err != nil {
@@ -65,6 +68,7 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 	if m.outboxStore != nil {
 		if err := m.readOutboxSummary(r, data); err != nil {
 			data.OutboxError = toPageError(err)
+			data.Findings = append(data.Findings, finding{Text: "The outbox cannot be read"})
 			v.httpStatus = data.OutboxError.Code
 		}
 	}
@@ -153,9 +157,41 @@ func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err err
 		return err
 	}
 	data.addFinding(countWithRest(failing.Items, failing.Next), "delivery is failing", "deliveries are failing", pageURL("failing"))
-	if slices.ContainsFunc(data.Handlers.Rows, func(h handlerRow) bool { return isOverdue(h.Oldest) }) {
-		data.Findings = append(data.Findings, finding{"Deliveries are overdue", pageURL("outbox")})
+	if err := m.findOverdueDeliveries(r, data); err != nil {
+		return err
 	}
 	data.addFinding(data.Handlers.Dead, "delivery is dead-lettered", "deliveries are dead-lettered", pageURL("deliveries", "status", "dead"))
+	return nil
+}
+
+// findOverdueDeliveries also checks the handlers that the table leaves out, and says so if there are too many.
+func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) error {
+	const maxCheckedHandlers = 50 // each needs two queries
+	overdue := finding{"Deliveries are overdue", pageURL("outbox")}
+	if slices.ContainsFunc(data.Handlers.Rows, func(h handlerRow) bool { return isOverdue(h.Oldest) }) {
+		data.Findings = append(data.Findings, overdue)
+		return nil
+	}
+	if data.Handlers.Next == "" {
+		return nil
+	}
+	limit := maxCheckedHandlers - len(data.Handlers.Rows)
+	names, err := m.outboxStore.Handlers(r.ctx, data.Handlers.Next, limit+1)
+	if err != nil {
+		return err
+	}
+	for _, name := range names[:min(len(names), limit)] {
+		first, err := m.outboxStore.Active(r.ctx, name, 1)
+		if err != nil {
+			return err
+		}
+		if isOverdue(r.newTimeView(first.OldestDue)) {
+			data.Findings = append(data.Findings, overdue)
+			return nil
+		}
+	}
+	if len(names) > limit {
+		data.UncheckedHandlers = pageURL("outbox", "handlers", names[limit-1])
+	}
 	return nil
 }
