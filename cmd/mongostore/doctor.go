@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,11 +14,14 @@ import (
 	"github.com/execstore/mongostore/internal/shardkey"
 )
 
-// doctorChecks lists the doctor subcommand's checks in the order they run. A check passes if it reports no
-// finding and returns no error. Scripts depend on the names.
+// doctorCheck passes if it reports no finding and returns no error. A check that has examined nothing must
+// therefore call skipCheck or return errNotApplicable.
+type doctorCheck func(context.Context, *doctorRun) error
+
+// doctorChecks lists the doctor subcommand's checks in the order they run. Scripts depend on the names.
 var doctorChecks = []struct {
 	name string
-	run  func(ctx context.Context, x *doctorRun) error
+	run  doctorCheck
 }{
 	{"server", checkPrimaryReachable},
 	{"shards", routerOnly(checkShardsAvailable)},
@@ -28,21 +32,23 @@ var doctorChecks = []struct {
 	{"majority", checkMajorityWrites},
 	{"shard-keys", routerOnly(checkShardKeys)},
 	{"distribution", routerOnly(checkDistribution)},
-	{"setup", checkExecutionSetup},
-	{"settings", checkApplicationSettings},
+	{"setup", ofExecutions(checkExecutionSetup)},
+	{"settings", ofExecutions(checkApplicationSettings)},
 	{"process-clocks", checkClockSkewBetweenProcesses},
-	{"work", checkExecutionBacklog},
-	{"forgotten", checkEntriesInvisibleToRelays},
-	{"outbox-setup", withoutQueue(checkOutboxSetup)},
-	{"outbox-work", withoutQueue(checkOutboxBacklog)},
+	{"work", ofExecutions(checkExecutionBacklog)},
+	{"forgotten", ofExecutions(checkEntriesInvisibleToRelays)},
+	{"outbox-setup", ofOutbox(checkOutboxSetup)},
+	{"outbox-work", ofOutbox(checkOutboxBacklog)},
 	{"queues", noteUncheckedQueues},
 }
+
+const readRoleAdvice = "connect as a user with the read role on the database"
 
 // errNotApplicable leaves a check out of the report.
 var errNotApplicable = errors.New("the check does not apply")
 
 // routerOnly restricts a check to sharded clusters.
-func routerOnly(check func(context.Context, *doctorRun) error) func(context.Context, *doctorRun) error {
+func routerOnly(check doctorCheck) doctorCheck {
 	return func(ctx context.Context, x *doctorRun) error {
 		if !x.isRouter {
 			return errNotApplicable
@@ -54,8 +60,11 @@ func routerOnly(check func(context.Context, *doctorRun) error) func(context.Cont
 type doctorRun struct {
 	*app
 	database            *mongo.Database
-	collections         map[string]*mongo.CollectionSpecification // by name; nil if the user may not list collections
+	collections         map[string]*mongo.CollectionSpecification // by name
+	knowsOnlyNames      bool                                      // the user may not list collections, so collections lacks the options and the forbidden ones
+	forbidden           map[string]bool                           // the collections that the user may not read, and that may not exist
 	settings            *storedSettings
+	settingsErr         error // the cause if the settings could not be read
 	isRouter            bool
 	cluster             *shardkey.Cluster // nil unless the server is a router and the user may read its catalog
 	currentCheckName    string
@@ -69,6 +78,7 @@ type finding struct {
 	Level   severity `json:"level"`
 	Problem string   `json:"what,omitempty"`
 	Fix     string   `json:"do,omitempty"`
+	Skipped bool     `json:"skipped,omitempty"` // all or part of the check was not made
 }
 
 type severity string
@@ -80,8 +90,16 @@ const (
 )
 
 func (x *doctorRun) addFinding(level severity, problem, fix string) {
-	x.findings = append(x.findings, finding{x.currentCheckName, level, redactURIs(problem), redactURIs(fix)})
+	x.findings = append(x.findings, finding{Check: x.currentCheckName, Level: level, Problem: redactURIs(problem), Fix: redactURIs(fix)})
 }
+
+// noteUnchecked reports that all or part of the current check was not made.
+func (x *doctorRun) noteUnchecked(problem, fix string) {
+	x.addFinding(severityNote, problem, fix)
+	x.findings[len(x.findings)-1].Skipped = true
+}
+
+func (x *doctorRun) skipCheck(reason, fix string) { x.noteUnchecked("check skipped: "+reason, fix) }
 
 func doctorCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, _ []string) error {
@@ -103,7 +121,7 @@ func doctorCommand(*flag.FlagSet) commandFunc {
 
 // runCheck runs one check. If the check returns an error, runCheck records the error as a finding. runCheck
 // itself returns an error only if ctx is done.
-func (x *doctorRun) runCheck(ctx context.Context, name string, check func(context.Context, *doctorRun) error) error {
+func (x *doctorRun) runCheck(ctx context.Context, name string, check doctorCheck) error {
 	const checkTimeout = 15 * time.Second
 	checkCtx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -114,8 +132,8 @@ func (x *doctorRun) runCheck(ctx context.Context, name string, check func(contex
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case errors.Is(err, errNotApplicable):
-	case mongox.HasCode(err, mongox.CodeUnauthorized):
-		x.addFinding(severityNote, "check skipped: "+toExitError(err).problem, "connect as a user with the read role on the database")
+	case mongox.HasCode(err, mongox.CodeUnauthorized) && !x.skipRemainingChecks: // a note must not end the run with exit code 0
+		x.skipCheck(toExitError(err).problem, readRoleAdvice)
 	case err != nil:
 		f := toExitError(err)
 		x.addFinding(severityBad, f.problem, f.suggestedFix)
@@ -152,7 +170,7 @@ func (x *doctorRun) printReport() error {
 
 func (x *doctorRun) printFindings(level severity, label string) {
 	const indent = "      "
-	for _, f := range x.findings {
+	for _, f := range mergeEqualFindings(x.findings) {
 		if f.Level != level || f.Problem == "" {
 			continue
 		}
@@ -161,6 +179,19 @@ func (x *doctorRun) printFindings(level severity, label string) {
 			x.printf("%s-> %s\n", indent, wrapText(escapeLine(f.Fix)+".", indent+"   "))
 		}
 	}
+}
+
+// mergeEqualFindings lists the checks that were skipped for the same reason in one finding.
+func mergeEqualFindings(findings []finding) (merged []finding) {
+	for _, f := range findings {
+		i := slices.IndexFunc(merged, func(m finding) bool { return f.Skipped && m.Problem == f.Problem && m.Fix == f.Fix })
+		if i < 0 {
+			merged = append(merged, f)
+		} else {
+			merged[i].Check += ", " + f.Check
+		}
+	}
+	return merged
 }
 
 func (x *doctorRun) printPassedChecks() {

@@ -17,16 +17,6 @@ func noteUncheckedQueues(_ context.Context, x *doctorRun) error {
 	for _, queue := range queues {
 		commands = append(commands, "`mongostore doctor "+x.queueFlag(queue)+"`")
 	}
-	x.addFinding(severityNote, "the database also has workflow runs, which were not checked", "run "+strings.Join(commands, " and "))
+	x.noteUnchecked("the database also has workflow runs, which were not checked", "run "+strings.Join(commands, " and "))
 	return nil
-}
-
-// withoutQueue leaves a check out if a queue is selected.
-func withoutQueue(check func(context.Context, *doctorRun) error) func(context.Context, *doctorRun) error {
-	return func(ctx context.Context, x *doctorRun) error {
-		if x.useFlow {
-			return errNotApplicable
-		}
-		return check(ctx, x)
-	}
 }

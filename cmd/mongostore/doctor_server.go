@@ -19,11 +19,12 @@ import (
 
 func checkPrimaryReachable(ctx context.Context, x *doctorRun) error {
 	err := x.client.Ping(ctx, readpref.Primary())
-	x.skipRemainingChecks = err != nil
 	if err == nil {
-		server, _ := mongox.Hello(ctx, x.client) // the clocks check reports a failure of this command
+		var server mongox.ServerInfo
+		server, err = mongox.Hello(ctx, x.client)
 		x.isRouter = server.Router
 	}
+	x.skipRemainingChecks = err != nil
 	return err
 }
 
@@ -33,13 +34,18 @@ func (x *doctorRun) runAdminCommand(ctx context.Context, command string, fields 
 
 func checkServerVersion(ctx context.Context, x *doctorRun) error {
 	info, err := x.runAdminCommand(ctx, "buildInfo")
+	if err != nil {
+		return err
+	}
 	version, _ := info.Lookup("version").StringValueOK()
 	major, _, _ := strings.Cut(version, ".")
 	const minMajorVersion = 6
-	if n, parseErr := strconv.Atoi(major); err == nil && parseErr == nil && n < minMajorVersion {
+	if n, err := strconv.Atoi(major); err != nil {
+		x.skipCheck("the server does not report its version", "make sure that it runs MongoDB 6.0 or newer")
+	} else if n < minMajorVersion {
 		x.addFinding(severityBad, "the server runs MongoDB "+version+", on which claims fail", "upgrade to 6.0 or newer")
 	}
-	return err
+	return nil
 }
 
 // maxClockSkew is the largest clock difference that doctor accepts. Skew makes leases seem to expire early,
@@ -57,7 +63,9 @@ func checkLocalClock(ctx context.Context, x *doctorRun) error {
 	receivedAt := x.now()
 	at, known := reply.Lookup("localTime").DateTimeOK()
 	ahead := sentAt.Add(receivedAt.Sub(sentAt) / 2).Sub(time.UnixMilli(at)).Round(time.Second / 10)
-	if known && ahead.Abs() > maxClockSkew {
+	if !known {
+		x.skipCheck("the server does not report its time", clockSkewAdvice)
+	} else if ahead.Abs() > maxClockSkew {
 		direction := "ahead of"
 		if ahead < 0 {
 			direction = "behind"
@@ -67,25 +75,34 @@ func checkLocalClock(ctx context.Context, x *doctorRun) error {
 	return nil
 }
 
-func checkPrivileges(ctx context.Context, x *doctorRun) error {
-	reply, err := x.runAdminCommand(ctx, "connectionStatus", bson.E{Key: "showPrivileges", Value: true})
-	if err != nil {
-		return err
-	}
+// login is the authInfo of the connectionStatus reply.
+type login struct {
+	Users      []bson.Raw  `bson:"authenticatedUsers"`
+	Privileges []privilege `bson:"authenticatedUserPrivileges"`
+}
+
+func (x *doctorRun) readLogin(ctx context.Context) (login, error) {
 	var status struct {
-		Login struct {
-			Users      []bson.Raw  `bson:"authenticatedUsers"`
-			Privileges []privilege `bson:"authenticatedUserPrivileges"`
-		} `bson:"authInfo"`
+		Login login `bson:"authInfo"`
 	}
-	if err := bson.Unmarshal(reply, &status); err != nil || len(status.Login.Users) == 0 {
-		return err // nobody is logged in, so there are no privileges to check; other checks report a missing login
+	reply, err := x.runAdminCommand(ctx, "connectionStatus", bson.E{Key: "showPrivileges", Value: true})
+	if err == nil {
+		err = bson.Unmarshal(reply, &status)
+	}
+	return status.Login, err
+}
+
+func checkPrivileges(ctx context.Context, x *doctorRun) error {
+	x.skipRemainingChecks = x.seesNoStore()
+	user, err := x.readLogin(ctx)
+	if err != nil || len(user.Users) == 0 {
+		return err // the previous check has seen a store without a login, so the server allows everything
 	}
 	var lacking []string
 	canRead, canWrite := true, false
 	for _, coll := range x.requiredCollections() {
 		for _, action := range []string{"find", "insert", "update", "remove"} {
-			has := slices.ContainsFunc(status.Login.Privileges, func(p privilege) bool { return p.allows(x.dbName, coll, action) })
+			has := slices.ContainsFunc(user.Privileges, func(p privilege) bool { return p.allows(x.dbName, coll, action) })
 			if !has {
 				lacking = append(lacking, action+" on "+coll)
 			}
@@ -97,7 +114,7 @@ func checkPrivileges(ctx context.Context, x *doctorRun) error {
 	case canRead && !canWrite:
 		x.addFinding(severityNote, "this user is read-only, which is enough for inspection", "applications, and commands that change data, need the write privileges in docs/reference.md")
 	default:
-		x.addFinding(severityBad, "this user lacks "+strings.Join(lacking, ", "), "grant the privileges in docs/reference.md")
+		x.addFinding(severityBad, "this user lacks "+strings.Join(lacking, ", "), grantAdvice)
 	}
 	return nil
 }
@@ -122,9 +139,19 @@ const probeTimeout = 5 * time.Second
 
 // checkMajorityWrites sends a no-op update to test whether a majority of the replica set acknowledges writes.
 func checkMajorityWrites(ctx context.Context, x *doctorRun) error {
+	check := checkMajorityOfReplicaSet
 	if x.isRouter {
-		return checkMajorityOfEachShard(ctx, x)
+		check = checkMajorityOfEachShard
 	}
+	err := check(ctx, x)
+	if mongox.HasCode(err, mongox.CodeUnauthorized) {
+		x.skipCheck(toExitError(err).problem, "connect as a user who may write to the stores")
+		return nil
+	}
+	return err
+}
+
+func checkMajorityOfReplicaSet(ctx context.Context, x *doctorRun) error {
 	unreachable := x.unreachableMembers(ctx)
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -150,7 +177,7 @@ func checkMajorityWrites(ctx context.Context, x *doctorRun) error {
 func (x *doctorRun) unreachableMembers(ctx context.Context) (names []string) {
 	status, err := x.runAdminCommand(ctx, "replSetGetStatus")
 	if err != nil {
-		return nil // missing privilege, or not a replica set
+		return nil // a missing privilege, or not a replica set; the write decides the check
 	}
 	members, _ := status.Lookup("members").ArrayOK()
 	values, _ := members.Values()

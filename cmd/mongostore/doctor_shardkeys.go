@@ -43,7 +43,7 @@ func (x *doctorRun) shardableCollections() []shardableCollection {
 // skipWithoutCatalog reports whether the catalog is unavailable, and if so notes that the check was skipped.
 func (x *doctorRun) skipWithoutCatalog() bool {
 	if x.cluster == nil {
-		x.addFinding(severityNote, "check skipped: cannot read the config database", catalogAdvice)
+		x.skipCheck("cannot read the config database", catalogAdvice)
 	}
 	return x.cluster == nil
 }
@@ -73,6 +73,9 @@ func checkShardKeys(_ context.Context, x *doctorRun) error {
 func checkDistribution(ctx context.Context, x *doctorRun) error {
 	if x.skipWithoutCatalog() {
 		return nil
+	}
+	if len(x.cluster.Keys) == 0 {
+		return errNotApplicable
 	}
 	for _, c := range x.shardableCollections() {
 		if x.cluster.Keys[c.name] == nil {

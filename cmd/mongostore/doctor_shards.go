@@ -59,7 +59,7 @@ func (x *doctorRun) readCluster(ctx context.Context) (err error) {
 	x.cluster, err = shardkey.ReadCluster(ctx, x.database, names)
 	switch {
 	case shardkey.IsForbidden(err):
-		x.addFinding(severityNote, "this user may not read the config database, so an unavailable shard cannot be named", catalogAdvice)
+		x.noteUnchecked("this user may not read the config database, so an unavailable shard cannot be named", catalogAdvice)
 	case isShardUnavailable(err):
 		x.skipRemainingChecks = true
 		x.addFinding(severityBad, "the config servers did not answer within 5 s; the remaining checks were skipped",
@@ -133,7 +133,7 @@ func checkMajorityOfEachShard(ctx context.Context, x *doctorRun) error {
 		case err != nil:
 			return err
 		default:
-			x.addFinding(severityNote, "a majority acknowledged a write, but it may not have reached every shard", catalogAdvice)
+			x.noteUnchecked("a majority acknowledged a write, but it may not have reached every shard", catalogAdvice)
 		}
 		return nil
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -15,70 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/notify"
 )
 
-// checkDatabaseHasStore lists the collections, and skips the remaining checks if the database holds no store.
-func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
-	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
-	if err != nil {
-		x.skipRemainingChecks = !mongox.IsRejection(err) // if only listing is forbidden, the other checks can still run
-		return err
-	}
-	x.collections = map[string]*mongo.CollectionSpecification{}
-	for i := range found {
-		x.collections[found[i].Name] = &found[i]
-	}
-	if x.hasExecutionsCollection() && !x.useOutbox || x.hasOutbox() {
-		x.notePrefixWithoutStore()
-		return nil
-	}
-	x.skipRemainingChecks = true
-	name := x.collectionPrefix + "executions"
-	if x.useOutbox {
-		name = x.outboxPrefix + "deliveries"
-	}
-	return x.missingCollectionError(ctx, name)
-}
-
-// notePrefixWithoutStore reports a prefix that selects nothing. The checks of a missing store pass, because an
-// application may use only the other store.
-func (x *doctorRun) notePrefixWithoutStore() {
-	const problem = " does not exist, so that store was not checked"
-	if x.configPrefix != "" && !x.hasExecutionsCollection() {
-		x.addFinding(severityNote, x.collectionPrefix+"executions"+problem, "check -prefix and MONGOSTORE_PREFIX")
-	}
-	if x.outboxPrefix != "outbox_" && !x.useFlow && !x.hasOutbox() {
-		x.addFinding(severityNote, x.outboxPrefix+"deliveries"+problem, "check -outbox-prefix and MONGOSTORE_OUTBOX_PREFIX")
-	}
-}
-
-// hasExecutionsCollection reports whether the executions collection exists, or may exist because the
-// collections could not be listed.
-func (x *doctorRun) hasExecutionsCollection() bool {
-	return x.collections == nil || x.collections[x.collectionPrefix+"executions"] != nil
-}
-
-// hasOutbox reports whether there is an outbox to check. A queue is checked on its own.
-func (x *doctorRun) hasOutbox() bool {
-	return !x.useFlow && x.collections[x.outboxPrefix+"deliveries"] != nil
-}
-
-// requiredCollections returns the collections on which an application needs privileges.
-func (x *doctorRun) requiredCollections() (names []string) {
-	if x.hasExecutionsCollection() {
-		names = append(names, x.collectionPrefix+"executions", x.collectionPrefix+"counters")
-	}
-	if x.useFlow {
-		names = append(names, x.collectionPrefix+"checkpoints")
-	}
-	if x.hasOutbox() {
-		names = append(names, x.outboxPrefix+"deliveries", x.outboxPrefix+"events", x.outboxPrefix+"keys")
-	}
-	return names
-}
-
 func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
-	if x.collections == nil || !x.hasExecutionsCollection() {
-		return nil
-	}
 	others := []string{"counters"}
 	if x.useFlow {
 		others = append(others, "checkpoints")
@@ -87,9 +25,6 @@ func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
 }
 
 func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
-	if !x.hasOutbox() {
-		return nil
-	}
 	standalone, err := mongox.IsStandalone(ctx, x.client)
 	if err != nil {
 		return err
@@ -110,7 +45,7 @@ func (x *doctorRun) checkIndexesAndCollectionOptions(ctx context.Context, prefix
 				"stop the application and copy the documents into a collection without a collation")
 		}
 	}
-	state, err := indexes.Inspect(ctx, x.database.Collection(prefix+indexedCollection), wantIndexes)
+	state, err := x.inspectIndexes(ctx, x.database.Collection(prefix+indexedCollection), wantIndexes)
 	if err != nil {
 		return err
 	}
@@ -125,12 +60,48 @@ func (x *doctorRun) checkIndexesAndCollectionOptions(ctx context.Context, prefix
 	for _, wrong := range state.Mismatches {
 		x.addFinding(severityBad, "the index "+wrong.Error()+", so Setup fails", dropIndexAdvice(prefix+indexedCollection, wrong)+", then run "+setup)
 	}
-	if spec := x.collections[prefix+notify.Collection]; spec == nil {
-		x.addFinding(severityNote, "collection "+x.dbName+"."+prefix+notify.Collection+" does not exist, so processes cannot notify each other and poll every second", callSetup)
-	} else if capped, _ := spec.Options.Lookup("capped").BooleanOK(); !capped {
-		x.addFinding(severityNote, x.dbName+"."+prefix+notify.Collection+" is not capped, so processes cannot notify each other and poll every second", callSetup)
-	}
+	x.checkNotificationCollection(prefix+notify.Collection, callSetup)
 	return nil
+}
+
+// inspectIndexes finds only the missing indexes if the user may not list them. It notes what that leaves unchecked.
+func (x *doctorRun) inspectIndexes(ctx context.Context, coll *mongo.Collection, specs []indexes.Spec) (indexes.State, error) {
+	state, err := indexes.Inspect(ctx, coll, specs)
+	isForbidden := mongox.HasCode(err, mongox.CodeUnauthorized)
+	if isForbidden {
+		state.Missing, err = findMissingIndexKeys(ctx, coll, specs)
+	}
+	if err == nil && (isForbidden || x.knowsOnlyNames) {
+		x.noteUnchecked("checked which indexes exist, but this user may not list the options of collections and indexes", "to check those too, "+readRoleAdvice)
+	}
+	return state, err
+}
+
+func findMissingIndexKeys(ctx context.Context, coll *mongo.Collection, specs []indexes.Spec) (missing []string, err error) {
+	for _, spec := range specs {
+		exists, err := hasIndexWithKeys(ctx, coll, spec)
+		if err != nil {
+			return nil, err
+		}
+		if !exists {
+			missing = append(missing, spec.Name)
+		}
+	}
+	return missing, nil
+}
+
+func (x *doctorRun) checkNotificationCollection(name, callSetup string) {
+	const effect = ", so processes cannot notify each other and poll every second"
+	switch spec := x.collections[name]; {
+	case x.forbidden[name]:
+		x.addFinding(severityNote, "this user may not read "+x.dbName+"."+name+"; if the application has the same role, its processes poll every second", grantAdvice)
+	case spec == nil:
+		x.addFinding(severityNote, "collection "+x.dbName+"."+name+" does not exist"+effect, callSetup)
+	case !x.knowsOnlyNames:
+		if capped, _ := spec.Options.Lookup("capped").BooleanOK(); !capped {
+			x.addFinding(severityNote, x.dbName+"."+name+" is not capped"+effect, callSetup)
+		}
+	}
 }
 
 // setupCommandFor returns the quoted command that sets up the outbox, or else the selected queue or execution store.
@@ -151,13 +122,13 @@ func dropIndexAdvice(collection string, wrong *indexes.MismatchError) string {
 }
 
 // checkApplicationSettings reports conflicting settings between processes, and an unsafe write concern.
-func checkApplicationSettings(ctx context.Context, x *doctorRun) (err error) {
-	if !x.hasExecutionsCollection() {
-		return nil
+func checkApplicationSettings(ctx context.Context, x *doctorRun) error {
+	counters := x.database.Collection(x.collectionPrefix + "counters")
+	if x.settings, x.settingsErr = readSettings(ctx, counters); x.settingsErr != nil {
+		return x.settingsErr
 	}
-	x.settings, err = readSettings(ctx, x.database.Collection(x.collectionPrefix+"counters"))
 	if x.settings == nil {
-		return err
+		return x.explainMissingSettings(ctx, counters)
 	}
 	switch n, difference := x.settings.countChangesSince(x.now().Add(-24 * time.Hour)); {
 	case n == 1: // one change of Config within 24 hours is normal after a deploy
@@ -174,6 +145,18 @@ func checkApplicationSettings(ctx context.Context, x *doctorRun) (err error) {
 	return err
 }
 
+// explainMissingSettings leaves the check out if no application has stored its settings.
+func (x *doctorRun) explainMissingSettings(ctx context.Context, counters *mongo.Collection) error {
+	err := counters.FindOne(ctx, bson.D{{Key: "_id", Value: "settings"}}).Err()
+	if errors.Is(err, mongo.ErrNoDocuments) {
+		return errNotApplicable
+	}
+	if err == nil {
+		x.skipCheck("the stored settings are malformed", "call Setup from the application, which stores them again")
+	}
+	return err
+}
+
 func (s *storedSettings) canLoseCommitsOnFailover() bool {
 	return s.WriteConcern.W != nil && s.WriteConcern.W != "majority"
 }
@@ -182,38 +165,54 @@ func (s *storedSettings) canLoseCommitsOnFailover() bool {
 // inserting notifications into a capped collection, which keeps them in order of arrival. Each notification's
 // ObjectID holds the sender's time. If that time goes backwards between notifications, the clocks differ.
 func checkClockSkewBetweenProcesses(ctx context.Context, x *doctorRun) error {
-	for _, prefix := range []string{x.collectionPrefix, x.outboxPrefix} {
-		if x.collections[prefix+notify.Collection] == nil {
+	outcome := errNotApplicable
+	for _, store := range []struct {
+		prefix string
+		exists bool
+	}{{x.collectionPrefix, x.hasExecutionsCollection()}, {x.outboxPrefix, x.hasOutbox()}} {
+		name := store.prefix + notify.Collection
+		if store.exists && x.forbidden[name] {
+			x.skipForbidden(name)
+		}
+		if x.collections[name] == nil {
 			continue
 		}
-		cursor, err := x.database.Collection(prefix+notify.Collection).Find(ctx, bson.D{}, options.Find().SetProjection(bson.D{{Key: "_id", Value: 1}}))
+		skew, err := x.readClockSkew(ctx, name)
 		if err != nil {
 			return err
 		}
-		var notifications []struct {
-			ID bson.ObjectID `bson:"_id"`
-		}
-		if err := cursor.All(ctx, &notifications); err != nil {
-			return err
-		}
-		var latest time.Time
-		var skew time.Duration
-		for _, r := range notifications {
-			at := r.ID.Timestamp()
-			if x.now().Sub(at) > time.Hour {
-				continue // skip old notifications: the clocks may have been corrected since
-			}
-			if at.After(latest) {
-				latest = at
-			}
-			skew = max(skew, latest.Sub(at))
-		}
-		if skew > maxClockSkew {
+		if outcome = nil; skew > maxClockSkew {
 			reportProcessClockSkew(x, skew)
-			return nil
+			break
 		}
 	}
-	return nil
+	return outcome
+}
+
+// readClockSkew returns how far the time of the notifications in a collection goes backwards.
+func (x *doctorRun) readClockSkew(ctx context.Context, collection string) (skew time.Duration, err error) {
+	cursor, err := x.database.Collection(collection).Find(ctx, bson.D{}, options.Find().SetProjection(bson.D{{Key: "_id", Value: 1}}))
+	if err != nil {
+		return 0, err
+	}
+	var notifications []struct {
+		ID bson.ObjectID `bson:"_id"`
+	}
+	if err := cursor.All(ctx, &notifications); err != nil {
+		return 0, err
+	}
+	var latest time.Time
+	for _, r := range notifications {
+		at := r.ID.Timestamp()
+		if x.now().Sub(at) > time.Hour {
+			continue // skip old notifications: the clocks may have been corrected since
+		}
+		if at.After(latest) {
+			latest = at
+		}
+		skew = max(skew, latest.Sub(at))
+	}
+	return skew, nil
 }
 
 func reportProcessClockSkew(x *doctorRun, skew time.Duration) {

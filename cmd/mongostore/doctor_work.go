@@ -8,53 +8,62 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // overdueThreshold is how late a delivery must be for doctor to report it. A few seconds are normal.
 const overdueThreshold = time.Minute
 
+// backlogHints holds the parts of a fix that depend on the store.
+type backlogHints struct {
+	storeFlag string // such as " -outbox" or ""
+	worker    string // the thing to check if no worker is active
+}
+
 func checkExecutionBacklog(ctx context.Context, x *doctorRun) error {
-	if !x.hasExecutionsCollection() {
-		return nil
-	}
 	store, err := x.app.newExecutionBackend(ctx)
 	if err != nil {
 		return err
 	}
 	if x.useFlow {
-		return x.checkBacklog(ctx, store.backend(), x.withQueue(""), "some process calls Engine.Run for this queue")
+		anyRun := func(context.Context) (workSplit, error) { return workSplit{}, nil }
+		return x.checkBacklog(ctx, store.backend(), anyRun, backlogHints{x.withQueue(""), "some process calls Engine.Run for this queue"})
 	}
-	return x.checkBacklog(ctx, store, x.withQueue(""), "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition")
+	byDefinition := func(ctx context.Context) (workSplit, error) { return x.splitByDefinition(ctx, store) }
+	return x.checkBacklog(ctx, store, byDefinition, backlogHints{x.withQueue(""), "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition"})
 }
 
 func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
-	if !x.hasOutbox() {
-		return nil
-	}
 	store, err := x.newOutboxBackend()
 	if err != nil {
 		return err
 	}
-	return x.checkBacklog(ctx, store, x.withOutbox(""), "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`")
+	byHandler := func(ctx context.Context) (workSplit, error) { return x.splitByHandler(ctx, store) }
+	return x.checkBacklog(ctx, store, byHandler, backlogHints{x.withOutbox(""), "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`"})
 }
 
-// checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix. The
-// fixes quote storeFlag (such as " -outbox" or "") and workerHint (what to check if no worker is active).
-func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, workerHint string) error {
+// checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix.
+func (x *doctorRun) checkBacklog(ctx context.Context, store backend, readSplit workSplitReader, hints backlogHints) error {
 	s, err := store.readStats(ctx)
+	if mongox.HasCode(err, mongox.CodeUnauthorized) { // the store exists, so exit code 0 would vouch for its work
+		x.addFinding(severityBad, "cannot read the work of this store: "+toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	inFlight := s.countByName("leased") + s.countByName("processing")
-	overdue := x.now().Sub(s.oldestDueAt)
-	switch {
-	case s.oldestDueAt.IsZero() || overdue < overdueThreshold:
-	case inFlight == 0:
-		x.addFinding(severityBad, "work has been due for "+formatDuration(overdue)+" and is not being processed", "check that "+workerHint)
-	default:
-		x.addFinding(severityBad, "work has been due for "+formatDuration(overdue)+" although workers are active", "run `mongostore watch"+storeFlag+"`; if the backlog does not shrink, add workers or processes")
+	if overdue := x.now().Sub(s.oldestDueAt); !s.oldestDueAt.IsZero() && overdue >= overdueThreshold {
+		var split workSplit
+		split, err = readSplit(ctx) // after an error, the overdue work is still reported
+		x.reportOverdueWork(overdue, s.countByName("leased")+s.countByName("processing") > 0, split, hints)
 	}
+	x.reportCounts(s, hints.storeFlag)
+	return err
+}
+
+// reportCounts reports the counts that call for an action.
+func (x *doctorRun) reportCounts(s storeStats, storeFlag string) {
 	if n := s.countByName("long_running"); n > 0 && x.useFlow {
 		x.addFinding(severityBad, pluralize(n, "run has", "runs have")+" been executing for longer than flow.Options.StuckAfter and may be hung",
 			"run `mongostore stuck"+storeFlag+"` to find the run, take a goroutine dump of the process, then run `mongostore interrupt"+storeFlag+" ID -yes`, or restart the process if the step ignores its context. "+
@@ -85,7 +94,6 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, storeFlag, 
 		}
 		x.addFinding(severityNote, pluralize(n, singular, plural)+" paused", "run `mongostore list -paused"+storeFlag+"` to find them, and `mongostore resume"+storeFlag+" ID -yes` to end a pause")
 	}
-	return nil
 }
 
 func (s storeStats) countByName(name string) int64 {
@@ -101,7 +109,8 @@ func (s storeStats) countByName(name string) int64 {
 // execution's due_at field. The Python library harel never writes that field, and a process with different
 // Config.RelayKinds may omit it. Only the oldest entries are read, because undelivered ones end up there.
 func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
-	if !x.hasExecutionsCollection() {
+	if x.settingsErr != nil {
+		x.skipCheck("the application's settings could not be read", "see the check settings")
 		return nil
 	}
 	exists := func(want bool) bson.D { return bson.D{{Key: "$exists", Value: want}} }

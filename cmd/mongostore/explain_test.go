@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -17,7 +18,7 @@ import (
 func TestCommandQueriesUseIndexes(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.ReplicaSet(t))
-	s.setUpStore(t, mongostore.Config{})
+	s.setUpStore(t, mongostore.Config{ClaimByDefinition: true})
 	s.setUpOutbox(t)
 	now := float64(time.Now().Unix())
 	var docs, deliveries []any
@@ -50,15 +51,20 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 	require.NoError(t, err)
 	d, err := a.newOutboxBackend()
 	require.NoError(t, err)
+	doctor := &doctorRun{app: a, database: client.Database(a.dbName)}
 	ctx, before := t.Context(), purgeFilter{finishedBefore: time.Now()}
 	for _, q := range []struct {
 		name    string
 		do      func() error
 		maxDocs int64
 	}{
-		{"unscheduled entries", func() error {
-			return checkEntriesInvisibleToRelays(ctx, &doctorRun{app: a, database: client.Database(a.dbName)})
-		}, 1000},
+		{"unscheduled entries", func() error { return checkEntriesInvisibleToRelays(ctx, doctor) }, 1000},
+		{"indexes by their keys", func() error {
+			_, err := findMissingIndexKeys(ctx, doctor.database.Collection("executions"), indexes.Executions)
+			return err
+		}, 1},
+		{"pending work by definition", func() error { _, err := doctor.splitByDefinition(ctx, x); return err }, 3000},
+		{"pending work by handler", func() error { _, err := doctor.splitByHandler(ctx, d); return err }, 1},
 		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
 		{"retrying runs", func() error { _, err := (runBackend{x}).countRetrying(ctx); return err }, 10},
 		{"a run in another queue", func() error { require.True(t, a.queueHasRun(ctx, "", "x-0050")); return nil }, 1},

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -11,7 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/webserver"
 	"github.com/execstore/mongostore/monitor"
 )
@@ -80,41 +81,69 @@ func (a *app) newMonitor(ctx context.Context, opts monitor.Options) (http.Handle
 		opts.Outbox = o.Store
 		return monitor.New(nil, opts), nil
 	}
-	var store *mongostore.Store
 	x, err := a.openExecutions(ctx)
-	if err == nil {
-		store = x.Store
-	} else if a.useFlow || toExitError(err).exitCode != exitNotFound {
+	switch {
+	case err == nil && a.useFlow:
+		return monitor.New(x.Store, opts), nil
+	case err != nil && (a.useFlow || toExitError(err).exitCode != exitNotFound):
 		return nil, err
 	}
-	if !a.useFlow && a.hasOutbox(ctx) {
+	pages, pagesErr := a.newMonitorOfBothStores(ctx, x, opts)
+	if pages == nil {
+		return nil, cmp.Or(pagesErr, err)
+	}
+	a.noteQueuesNotMonitored(ctx)
+	return pages, nil
+}
+
+// newMonitorOfBothStores leaves out a store that is absent, or that is forbidden while the other is not. x is nil
+// if the execution store is absent. The result is nil if there is nothing to show.
+func (a *app) newMonitorOfBothStores(ctx context.Context, x *executionBackend, opts monitor.Options) (http.Handler, error) {
+	executionsName, deliveriesName := a.collectionPrefix+"executions", a.outboxPrefix+"deliveries"
+	executions, executionsErr := a.probeCollection(ctx, executionsName)
+	deliveries, err := a.probeCollection(ctx, deliveriesName)
+	if err = cmp.Or(executionsErr, err); err != nil {
+		return nil, err
+	}
+	var store *mongostore.Store
+	if x != nil {
+		store = x.Store
+	}
+	if deliveries == collectionPresent {
 		o, err := a.newOutboxBackend()
 		if err != nil {
 			return nil, err
 		}
 		opts.Outbox = o.Store
 	}
-	if store == nil && opts.Outbox == nil {
-		return nil, err
+	switch {
+	case store == nil && opts.Outbox == nil:
+		return nil, nil
+	case executions == collectionForbidden && opts.Outbox != nil:
+		return a.noteUnreadableStore(monitor.New(nil, opts), executionsName), nil
+	case deliveries == collectionForbidden:
+		return a.noteUnreadableStore(monitor.New(store, opts), deliveriesName), nil
 	}
-	a.noteQueuesNotMonitored(ctx)
 	return monitor.New(store, opts), nil
 }
 
-func (a *app) hasOutbox(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
-	defer cancel()
-	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(a.outboxPrefix+"deliveries"), indexes.Deliveries)
-	return err == nil && state.Exists
+// noteUnreadableStore reports a store that the pages leave out, in the log and on the overview. That is no error,
+// because the application may not have that store.
+func (a *app) noteUnreadableStore(pages http.Handler, collection string) http.Handler {
+	a.logf("this user may not read %s.%s, so that store is not shown if it exists", a.dbName, collection)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		pages.ServeHTTP(w, r.WithContext(admin.WithUnreadableStore(r.Context(), collection)))
+	})
 }
 
 func (a *app) noteQueuesNotMonitored(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	names, _ := a.client.Database(a.dbName).ListCollectionNames(ctx, bson.D{}) // on error, name no queue
+	names, _, err := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{})
+	if err != nil {
+		a.logf("cannot check whether the database also has workflow runs: %s", toExitError(err).problem)
+	}
 	for _, queue := range a.queuesAmong(names) {
-		if !a.useFlow {
-			a.logf("the database also has workflow runs: see them with `mongostore monitor %s`", a.queueFlag(queue))
-		}
+		a.logf("the database also has workflow runs: see them with `mongostore monitor %s`", a.queueFlag(queue))
 	}
 }

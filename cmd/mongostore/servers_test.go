@@ -47,7 +47,7 @@ func TestAtlasErrorsAreExplained(t *testing.T) {
 	}{
 		{imitate.BadAuth, "saslStart", "server", severityBad, "authSource"},
 		{imitate.OverQuota, "aggregate", "work", severityBad, "docs/servers.md"},
-		{imitate.NotAllowed, "aggregate", "work", severityNote, "read role"},
+		{imitate.NotAllowed, "aggregate", "work", severityBad, "read role"},
 	} {
 		s.uri = imitate.Atlas(t, server.Addr(t), c.message, c.command)
 		isLogin, message := c.message == imitate.BadAuth, strings.TrimSuffix(c.message, ".")

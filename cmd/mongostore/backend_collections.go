@@ -1,0 +1,92 @@
+package main
+
+import (
+	"context"
+	"errors"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// This file finds collections and indexes with the role of docs/reference.md, which has neither listCollections
+// nor listIndexes.
+
+// listCollectionNames lists the collections that match filter. If the user may not list all, it lists those on
+// which the user has a privilege, and isPartial is true.
+func listCollectionNames(ctx context.Context, db *mongo.Database, filter bson.D) (names []string, isPartial bool, err error) {
+	if names, err = db.ListCollectionNames(ctx, filter); !mongox.IsRejection(err) {
+		return names, false, err
+	}
+	names, err = db.ListCollectionNames(ctx, filter, options.ListCollections().SetAuthorizedCollections(true))
+	return names, true, err
+}
+
+type collectionState int
+
+const (
+	collectionAbsent collectionState = iota
+	collectionPresent
+	collectionForbidden // the user may not read it, so it may or may not exist
+)
+
+// probeCollection finds out whether a collection exists. It assumes so if the user may read the collection, but
+// the server rejects every listing.
+func (a *app) probeCollection(ctx context.Context, name string) (collectionState, error) {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	db := a.client.Database(a.dbName)
+	names, isPartial, listErr := listCollectionNames(ctx, db, rawbson.Op("name", name))
+	switch {
+	case listErr != nil && !mongox.IsRejection(listErr):
+		return collectionAbsent, listErr
+	case len(names) > 0:
+		return collectionPresent, nil
+	case !isPartial:
+		return collectionAbsent, nil
+	}
+	switch err := db.Collection(name).FindOne(ctx, rawbson.Op("_id", "")).Err(); {
+	case mongox.HasCode(err, mongox.CodeUnauthorized):
+		return collectionForbidden, nil
+	case err != nil && !errors.Is(err, mongo.ErrNoDocuments):
+		return collectionAbsent, err
+	case listErr != nil:
+		return collectionPresent, nil
+	}
+	return collectionAbsent, nil
+}
+
+// verifyCollectionIsNotAbsent keeps a missing store from passing for an empty one. It accepts a forbidden
+// collection, because the next query reports the missing privilege.
+func (a *app) verifyCollectionIsNotAbsent(ctx context.Context, name string) error {
+	state, err := a.probeCollection(ctx, name)
+	if err == nil && state == collectionAbsent {
+		return a.missingCollectionError(ctx, name)
+	}
+	return err
+}
+
+// hasIndexWithKeys reports whether an existing collection has an index with the keys of spec, whatever its
+// options. The server rejects a hint for a missing index.
+func hasIndexWithKeys(ctx context.Context, coll *mongo.Collection, spec indexes.Spec) (bool, error) {
+	filter := bson.D{}
+	if spec.PartialField != "" {
+		filter = rawbson.Op(spec.PartialField, rawbson.Op("$exists", true))
+	}
+	const codeBadValue = 2
+	var serverErr mongo.ServerError
+	switch err := coll.FindOne(ctx, filter, options.FindOne().SetHint(spec.Keys).SetProjection(rawbson.Op("_id", 1))).Err(); {
+	case err == nil, errors.Is(err, mongo.ErrNoDocuments):
+		return true, nil
+	case mongox.HasCode(err, mongox.CodeIndexNotFound): // several indexes have these keys
+		return true, nil
+	case errors.As(err, &serverErr) && serverErr.HasErrorCodeWithMessage(codeBadValue, "hint"):
+		return false, nil
+	default:
+		return false, err
+	}
+}

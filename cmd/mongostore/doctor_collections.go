@@ -1,0 +1,155 @@
+package main
+
+import (
+	"context"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/notify"
+)
+
+const grantAdvice = "grant the privileges in docs/reference.md"
+
+// checkDatabaseHasStore lists the collections, and skips the remaining checks if the user sees no store.
+func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
+	if err := x.readCollections(ctx); err != nil {
+		x.skipRemainingChecks = true
+		return err
+	}
+	if x.hasExecutionsCollection() && !x.useOutbox || x.hasOutbox() {
+		x.notePrefixWithoutStore()
+		return nil
+	}
+	name := x.selectedCollection()
+	if !x.forbidden[name] {
+		x.skipRemainingChecks = true
+		return x.missingCollectionError(ctx, name)
+	}
+	if login, err := x.readLogin(ctx); err == nil && len(login.Users) == 0 {
+		x.skipRemainingChecks = true
+		x.addFinding(severityBad, "the server requires a login, so no store was checked", "add a user and password to the connection string")
+		return nil
+	}
+	fix := "check -db and the flags that select the store, or " + grantAdvice
+	for _, flags := range x.suggestStoreFlags(ctx) {
+		fix += ", or try " + flags
+	}
+	x.addFinding(severityBad, "this user may not read "+x.dbName+"."+name+", so no store was checked", fix)
+	return nil // the next check names the missing privileges
+}
+
+// selectedCollection returns the main collection of the store that the flags select.
+func (x *doctorRun) selectedCollection() string {
+	if x.useOutbox {
+		return x.outboxPrefix + "deliveries"
+	}
+	return x.collectionPrefix + "executions"
+}
+
+// readCollections sets x.collections, x.forbidden and x.knowsOnlyNames.
+func (x *doctorRun) readCollections(ctx context.Context) error {
+	x.collections, x.forbidden = map[string]*mongo.CollectionSpecification{}, map[string]bool{}
+	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
+	for i := range found {
+		x.collections[found[i].Name] = &found[i]
+	}
+	if !mongox.IsRejection(err) {
+		return err
+	}
+	x.knowsOnlyNames = true
+	names, _, err := listCollectionNames(ctx, x.database, bson.D{})
+	if err != nil && !mongox.IsRejection(err) { // the server rejects a user without any privilege in the database
+		return err
+	}
+	for _, name := range []string{x.collectionPrefix + "executions", x.outboxPrefix + "deliveries", x.collectionPrefix + notify.Collection, x.outboxPrefix + notify.Collection} {
+		if slices.Contains(names, name) {
+			continue
+		}
+		state, err := x.probeCollection(ctx, name)
+		if err != nil {
+			return err
+		}
+		if x.forbidden[name] = state == collectionForbidden; state == collectionPresent {
+			names = append(names, name)
+		}
+	}
+	for _, name := range names {
+		x.collections[name] = &mongo.CollectionSpecification{Name: name}
+	}
+	return nil
+}
+
+// notePrefixWithoutStore reports a prefix that selects nothing. Otherwise a missing store is not worth a note,
+// because an application may use only the other store.
+func (x *doctorRun) notePrefixWithoutStore() {
+	const problem = " does not exist, so that store was not checked"
+	if name := x.collectionPrefix + "executions"; x.configPrefix != "" && !x.hasExecutionsCollection() && !x.forbidden[name] {
+		x.addFinding(severityNote, name+problem, "check -prefix and MONGOSTORE_PREFIX")
+	}
+	if name := x.outboxPrefix + "deliveries"; x.outboxPrefix != "outbox_" && !x.useFlow && !x.hasOutbox() && !x.forbidden[name] {
+		x.addFinding(severityNote, name+problem, "check -outbox-prefix and MONGOSTORE_OUTBOX_PREFIX")
+	}
+}
+
+func (x *doctorRun) hasExecutionsCollection() bool {
+	return x.collections[x.collectionPrefix+"executions"] != nil
+}
+
+// hasOutbox reports whether there is an outbox to check. A queue is checked on its own.
+func (x *doctorRun) hasOutbox() bool {
+	return !x.useFlow && x.collections[x.outboxPrefix+"deliveries"] != nil
+}
+
+// seesNoStore reports whether the user may not read the selected store, and no other store takes its place.
+func (x *doctorRun) seesNoStore() bool {
+	return x.forbidden[x.selectedCollection()] && !x.hasOutbox()
+}
+
+// requiredCollections returns the collections on which an application needs privileges.
+func (x *doctorRun) requiredCollections() (names []string) {
+	if x.hasExecutionsCollection() || x.seesNoStore() && !x.useOutbox {
+		names = append(names, x.collectionPrefix+"executions", x.collectionPrefix+"counters")
+	}
+	if x.useFlow {
+		names = append(names, x.collectionPrefix+"checkpoints")
+	}
+	if x.hasOutbox() || x.seesNoStore() && x.useOutbox {
+		names = append(names, x.outboxPrefix+"deliveries", x.outboxPrefix+"events", x.outboxPrefix+"keys")
+	}
+	return names
+}
+
+// ofExecutions restricts a check to a database with the execution store or the selected queue.
+func ofExecutions(check doctorCheck) doctorCheck {
+	return func(ctx context.Context, x *doctorRun) error {
+		return x.runIfPresent(ctx, x.collectionPrefix+"executions", check)
+	}
+}
+
+// ofOutbox restricts a check to a database with an outbox, and leaves it out if a queue is selected.
+func ofOutbox(check doctorCheck) doctorCheck {
+	return func(ctx context.Context, x *doctorRun) error {
+		if x.useFlow {
+			return errNotApplicable
+		}
+		return x.runIfPresent(ctx, x.outboxPrefix+"deliveries", check)
+	}
+}
+
+func (x *doctorRun) runIfPresent(ctx context.Context, collection string, check doctorCheck) error {
+	switch {
+	case x.forbidden[collection]:
+		x.skipForbidden(collection)
+		return nil
+	case x.collections[collection] == nil:
+		return errNotApplicable
+	}
+	return check(ctx, x)
+}
+
+func (x *doctorRun) skipForbidden(collection string) {
+	x.skipCheck("this user may not read "+x.dbName+"."+collection, "if the application uses that collection, "+grantAdvice)
+}

@@ -1,0 +1,144 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/indexes"
+)
+
+// Workers do not store which definitions or handlers they serve. This file infers it from their leases: more
+// workers do not help overdue work of a kind that no worker holds.
+
+// maxWorkGroups limits the definitions or handlers that doctor compares.
+const maxWorkGroups = 200
+
+// workGroup is the pending work of one definition or outbox handler.
+type workGroup struct {
+	Name    string `bson:"_id"`
+	Leased  int    `bson:"leased"`
+	Overdue int    `bson:"overdue"`
+}
+
+// workSplit divides a store's work by the name with which its workers select it. The zero value stands for
+// workers that take any work.
+type workSplit struct {
+	groups                   []workGroup
+	storedNames              []string // also those without pending work
+	worker, noun, nameSource string
+}
+
+type workSplitReader func(context.Context) (workSplit, error)
+
+func (x *doctorRun) splitByDefinition(ctx context.Context, store *executionBackend) (workSplit, error) {
+	coll := x.database.Collection(x.collectionPrefix + "executions")
+	// Relays cannot select definitions without this index.
+	if has, err := hasIndexWithKeys(ctx, coll, indexes.Spec{Keys: document.DefinitionDueIndex, PartialField: "due_at"}); !has {
+		return workSplit{}, err
+	}
+	split := workSplit{worker: "relay", noun: "definition", nameSource: "RelayConfig.Definitions"}
+	stored, err := admin.ForStore(store.Store).Definitions(ctx, maxWorkGroups)
+	if err != nil {
+		return split, err
+	}
+	for _, definition := range stored {
+		split.storedNames = append(split.storedNames, definition.Name)
+	}
+	now, limit := document.Seconds(x.now()), document.Seconds(x.now().Add(-overdueThreshold))
+	isLeased := allOf(hasType("$lease.token", "string"), bson.M{"$gt": bson.A{"$lease.until", now}})
+	isOverdue := allOf(bson.M{"$lte": bson.A{"$due_at", limit}}, bson.M{"$lte": bson.A{"$lease.until", limit}}, hasType("$paused_at", "missing"))
+	split.groups, err = readWorkGroups(ctx, coll, bson.M{"due_at": bson.M{"$exists": true}}, "$definition_id", isLeased, isOverdue)
+	return split, err
+}
+
+func (x *doctorRun) splitByHandler(ctx context.Context, store *outboxBackend) (split workSplit, err error) {
+	split = workSplit{worker: "bus", noun: "handler", nameSource: "the subscriptions"}
+	if split.storedNames, err = store.Handlers(ctx, "", maxWorkGroups); err != nil {
+		return split, err
+	}
+	active := bson.M{"handler": bson.M{"$gte": bson.MinKey{}}, "due_at": bson.M{"$exists": true}} // the first condition selects the index
+	isLeased := allOf(bson.M{"$eq": bson.A{"$status", "processing"}}, bson.M{"$gt": bson.A{"$due_at", x.now()}})
+	isOverdue := bson.M{"$lte": bson.A{"$due_at", x.now().Add(-overdueThreshold)}}
+	split.groups, err = readWorkGroups(ctx, store.deliveriesColl, active, "$handler", isLeased, isOverdue)
+	return split, err
+}
+
+func allOf(conditions ...any) bson.M { return bson.M{"$and": conditions} }
+
+func hasType(path, name string) bson.M { return bson.M{"$eq": bson.A{bson.M{"$type": path}, name}} }
+
+// readWorkGroups returns the groups with leased or overdue work, by name. Like Stats, it reads all pending work.
+func readWorkGroups(ctx context.Context, coll *mongo.Collection, pending bson.M, namePath string, isLeased, isOverdue bson.M) (groups []workGroup, err error) {
+	count := func(condition bson.M) bson.M { return bson.M{"$sum": bson.M{"$cond": bson.A{condition, 1, 0}}} }
+	name := bson.M{"$cond": bson.A{hasType(namePath, "string"), namePath, ""}}
+	cursor, err := coll.Aggregate(ctx, bson.A{
+		bson.M{"$match": pending},
+		bson.M{"$group": bson.M{"_id": name, "leased": count(isLeased), "overdue": count(isOverdue)}},
+		bson.M{"$match": bson.M{"$or": bson.A{bson.M{"leased": bson.M{"$gt": 0}}, bson.M{"overdue": bson.M{"$gt": 0}}}}},
+		bson.M{"$limit": maxWorkGroups},
+	})
+	if err != nil {
+		return nil, err
+	}
+	err = cursor.All(ctx, &groups)
+	slices.SortFunc(groups, func(a, b workGroup) int { return cmp.Compare(a.Name, b.Name) })
+	return groups, err
+}
+
+// unservedNames returns the groups that have overdue work and no lease.
+func (s workSplit) unservedNames() (names []string) {
+	for _, g := range s.groups {
+		if g.Overdue > 0 && g.Leased == 0 {
+			names = append(names, g.Name)
+		}
+	}
+	return names
+}
+
+// hasServedBacklog reports whether a group has overdue work although workers hold some of its work.
+func (s workSplit) hasServedBacklog() bool {
+	return slices.ContainsFunc(s.groups, func(g workGroup) bool { return g.Overdue > 0 && g.Leased > 0 })
+}
+
+// describe names the unserved groups, and the first similar name that has no such problem.
+func (s workSplit) describe(unserved []string) string {
+	quoted, hint := make([]string, len(unserved)), ""
+	others := slices.DeleteFunc(slices.Clone(s.storedNames), func(name string) bool { return slices.Contains(unserved, name) })
+	for i, name := range unserved {
+		quoted[i] = shellQuoteID(name)
+		if near := nearestName(name, others); near != "" && hint == "" {
+			hint = " (the store also has the similar " + s.noun + " " + shellQuoteID(near) + "; names must match exactly)"
+		}
+	}
+	noun := s.noun
+	if len(unserved) > 1 {
+		noun += "s"
+	}
+	return noun + " " + joinFirst(quoted) + hint
+}
+
+// reportOverdueWork reports work that has been due for too long, with its likely cause.
+func (x *doctorRun) reportOverdueWork(overdue time.Duration, hasLeases bool, split workSplit, hints backlogHints) {
+	problem, unserved := "work has been due for "+formatDuration(overdue), split.unservedNames()
+	if !hasLeases {
+		if problem += " and is not being processed"; len(unserved) > 0 {
+			problem += "; it belongs to " + split.describe(unserved)
+		}
+		x.addFinding(severityBad, problem, "check that "+hints.worker)
+		return
+	}
+	if len(unserved) > 0 {
+		x.addFinding(severityBad, "work is overdue, and no "+split.worker+" is serving "+split.describe(unserved),
+			"check "+split.nameSource+" of each "+split.worker+"; if one covers that work, other "+split.noun+"s occupy all its workers")
+	}
+	if len(unserved) == 0 || split.hasServedBacklog() {
+		x.addFinding(severityBad, problem+" although workers are active", "run `mongostore watch"+hints.storeFlag+"`; if the backlog does not shrink, add workers or processes")
+	}
+}
