@@ -205,6 +205,7 @@ func (a *app) verifyCollectionExists(ctx context.Context, name string, wantIndex
 	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(name), wantIndexes)
 	switch {
 	case mongox.IsRejection(err): // the user lacks the listIndexes privilege
+		return a.verifyCollectionIsNotAbsent(ctx, name)
 	case err != nil:
 		return err
 	case !state.Exists:

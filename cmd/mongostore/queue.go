@@ -86,7 +86,7 @@ func (a *app) executionNotFoundError(ctx context.Context, id string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	names, _ := a.client.Database(a.dbName).ListCollectionNames(ctx, bson.D{}) // on error, suggest no queue
+	names, _, _ := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{}) // on error, suggest no queue
 	for _, queue := range a.queuesAmong(names) {
 		if a.queueHasRun(ctx, queue, id) {
 			return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "use " + a.queueFlag(queue) + " for the workflow run with this ID"}

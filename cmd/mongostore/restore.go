@@ -59,9 +59,12 @@ func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err er
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	collections, err := a.client.Database(a.dbName).ListCollectionNames(ctx, bson.D{})
+	collections, isPartial, err := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{})
 	if err != nil {
 		return nil, err
+	}
+	if isPartial {
+		a.logf("this user may not list all collections; a store or queue on which it has no privileges needs a call by another user")
 	}
 	slices.Sort(collections)
 	for _, name := range collections {

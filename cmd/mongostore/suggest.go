@@ -41,7 +41,7 @@ func (a *app) suggestStoreFlags(ctx context.Context) (flags []string) {
 	others, _ := a.client.ListDatabaseNames(ctx, bson.D{}, options.ListDatabases().SetAuthorizedDatabases(true)) // on error, search only the current database
 	others = slices.DeleteFunc(others, func(db string) bool { return slices.Contains([]string{a.dbName, "admin", "config", "local"}, db) })
 	for _, db := range append([]string{a.dbName}, others[:min(len(others), maxDatabases)]...) {
-		names, _ := a.client.Database(db).ListCollectionNames(ctx, bson.D{{Key: "name", Value: bson.Regex{Pattern: pattern}}})
+		names, _, _ := listCollectionNames(ctx, a.client.Database(db), bson.D{{Key: "name", Value: bson.Regex{Pattern: pattern}}})
 		slices.Sort(names)
 		for _, name := range names {
 			if more, ok := a.flagsForCollection(name, names); ok {
