@@ -1,0 +1,97 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+// testEveryCommand runs each subcommand that needs a server, on each store to which it applies.
+func testEveryCommand(t *testing.T, s *roleFixture) {
+	user, covered := s.application(t), map[string]bool{}
+	requireRun := func(line string, code int, want ...string) {
+		t.Helper()
+		covered[strings.Fields(line)[0]] = true
+		user.requireRun(t, line, code, want...)
+	}
+	for _, store := range []string{"", " -outbox", " -flow"} {
+		requireRun("doctor"+store, exitOK)
+		requireRun("setup -yes"+store, exitServerError, "lacks the privilege")
+	}
+	for _, stage := range []func(*testing.T, *roleFixture) (reads, changes []string){stageExecutions, stageDeliveries, stageRuns} {
+		reads, changes := stage(t, s)
+		for _, line := range reads {
+			requireRun(line, exitOK)
+		}
+		for _, line := range changes {
+			requireRun(line, exitDryRun)
+			requireRun(line+" -yes", exitOK)
+		}
+	}
+	requireRun("show waiting", exitNotFound, "use -flow")
+	requireRun("after-restore -yes", exitOK, ".counters", ".flow_counters", "may not list")
+	for _, store := range []string{"", "-outbox", "-flow"} {
+		ctx, cancel := context.WithCancel(t.Context())
+		r := user.runWithContext(t, ctx, func(string) { cancel() }, strings.Fields("watch "+store)...)
+		cancel()
+		require.Contains(t, r.out, "PENDING", r.err)
+	}
+	covered["watch"], covered["monitor"] = true, true // the monitor has its own subtests
+	for _, name := range subcommandNames(subcommands[:len(subcommands)-len(toolSubcommands)]) {
+		require.True(t, covered[name], "%s was not run with the role", name)
+	}
+}
+
+// The stage functions store the data that their command lines need. Each change has an effect.
+func stageExecutions(t *testing.T, s *roleFixture) (reads, changes []string) {
+	failing, dead, discarded := s.failing(t, "failing", "", "503"), s.dead(t, "dead", "", "no"), s.dead(t, "discarded", "failing", "no")
+	s.leased(t, "hung", "")
+	commit(t, s.store, order{Header: mongostore.Header{ID: "done", Status: "DONE"}}, mongostore.Changes{Trace: map[string]string{"event_kind": "Paid"}})
+	commit(t, s.store, order{Header: mongostore.Header{ID: "damaged"}}, mongostore.Changes{})
+	_, err := s.coll("executions").UpdateByID(t.Context(), "damaged", map[string]any{"$set": map[string]any{"trace": 1}})
+	require.NoError(t, err)
+	reads = []string{"stats", "stats -running", "stuck", "stuck -causes", "show failing", "trace done", "list", "list -status DONE", "list -paused", "dead", "dead -causes"}
+	return reads, []string{
+		"requeue " + dead, "discard " + discarded, "retry failing", "bury " + failing, "interrupt hung", "pause hung", "resume hung",
+		"repair damaged", "repair -all", "delete dead", "purge -older 0s",
+	}
+}
+
+func stageDeliveries(t *testing.T, s *roleFixture) (reads, changes []string) {
+	s.deadDeliveries(t, "dead", "discarded", "purged")
+	require.NoError(t, s.events.Retry(t.Context(), s.claimedDeliveries(t, "failing")[0], time.Hour, errors.New("503")))
+	require.NoError(t, s.events.Complete(t.Context(), s.claimedDeliveries(t, "done")[0]))
+	s.claimedDeliveries(t, "hung")
+	return withFlag("-outbox", "stats", "stats -running", "stuck", "show mailer:failing", "show failing", "list", "dead", "dead -causes"),
+		withFlag("-outbox", "requeue mailer:dead", "discard mailer:discarded", "retry mailer:failing", "bury mailer:failing", "interrupt mailer:hung",
+			"purge -older 0s", "purge -dead -older 0s")
+}
+
+func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
+	engine, err := flow.New(s.store, flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return time.Hour }}})
+	require.NoError(t, err)
+	workflow := flow.Register(engine, "order", new(flowFixture).executeOrder)
+	for _, id := range []string{"retry", "fail", "waiting", "cancelled", "terminated", "deleted"} {
+		_, err := workflow.Start(t.Context(), id, id)
+		require.NoError(t, err)
+	}
+	_, err = engine.Drain(t.Context())
+	require.NoError(t, err)
+	return withFlag("-flow", "stats", "stats -running", "stuck", "show retry", "list", "dead"),
+		withFlag("-flow", "signal waiting approval true", "cancel cancelled", "terminate terminated", "terminate deleted", "delete deleted",
+			"resume fail", "retry retry", "pause waiting", "resume waiting", "purge -older 0s")
+}
+
+func withFlag(flag string, lines ...string) []string {
+	for i, line := range lines {
+		lines[i] = strings.Replace(line+" ", " ", " "+flag+" ", 1)
+	}
+	return lines
+}
