@@ -20,7 +20,7 @@ func archivePath(goos, goarch, osRelease, version string) (string, error) {
 	if goos == "darwin" {
 		return fmt.Sprintf("osx/mongodb-macos-%s-%s.tgz", arch, version), nil
 	}
-	build, err := selectLinuxBuild(parseOSRelease(osRelease), majorVersion(version))
+	build, err := selectLinuxBuild(parseOSRelease(osRelease), arch, version)
 	if err != nil {
 		return "", err
 	}
@@ -29,7 +29,7 @@ func archivePath(goos, goarch, osRelease, version string) (string, error) {
 
 // selectLinuxBuild chooses a MongoDB build that matches the distribution's glibc, OpenSSL and libcurl. It
 // uses only builds that exist for both architectures, so Debian gets the Ubuntu build.
-func selectLinuxBuild(release map[string]string, mongoMajor int) (string, error) {
+func selectLinuxBuild(release map[string]string, arch, version string) (string, error) {
 	id, major := release["ID"], majorVersion(release["VERSION_ID"])
 	family := append(strings.Fields(release["ID_LIKE"]), id)
 	redHat := slices.Contains(family, "rhel") || slices.Contains(family, "fedora")
@@ -39,8 +39,8 @@ func selectLinuxBuild(release map[string]string, mongoMajor int) (string, error)
 	case id == "amzn":
 		return "amazon" + strconv.Itoa(major), nil
 	case redHat && major == 8:
-		return "rhel8", nil
-	case redHat && mongoMajor >= 8:
+		return selectRHEL8Build(arch, version), nil
+	case redHat && majorVersion(version) >= 8:
 		return "rhel93", nil
 	case redHat:
 		return "rhel90", nil
@@ -49,6 +49,19 @@ func selectLinuxBuild(release map[string]string, mongoMajor int) (string, error)
 	default:
 		return "ubuntu2204", nil
 	}
+}
+
+// selectRHEL8Build returns the build's name, which changed in MongoDB 6.0.17 and 7.0.13 (SERVER-92375).
+func selectRHEL8Build(arch, version string) string {
+	firstRenamedPatch := map[int]int{6: 17, 7: 13}[majorVersion(version)]
+	patch, _ := strconv.Atoi(version[strings.LastIndex(version, ".")+1:])
+	switch {
+	case patch >= firstRenamedPatch:
+		return "rhel8"
+	case arch == "aarch64":
+		return "rhel82"
+	}
+	return "rhel80"
 }
 
 func parseOSRelease(text string) map[string]string {
