@@ -87,7 +87,7 @@ func (a *app) runCommandLine(ctx context.Context, words []string) error {
 	a.readEnvironment()
 	a.commands = subcommands
 	a.line = commandLine{flags: a.globalFlagSet("mongostore"), given: map[string]string{}}
-	words, err := a.line.parse(words)
+	words, err := a.line.parse(restoreWords(words))
 	switch {
 	case err != nil:
 		return a.printHelpOrWrapUsageError(err, nil)

@@ -60,7 +60,12 @@ func (a *app) reportError(err error) int {
 // uriPattern matches connection strings, which are redacted because they may contain a password.
 var uriPattern = regexp.MustCompile(`(?i)mongodb(\+srv)?:/*[^\s"]*`)
 
-func redactURIs(text string) string { return uriPattern.ReplaceAllString(text, "mongodb://...") }
+// closingQuotesPattern matches the end of a quoted ID. Without it, the quotes of a suggested command would not pair up.
+var closingQuotesPattern = regexp.MustCompile("'+[)`,.:;]*$")
+
+func redactURIs(text string) string {
+	return uriPattern.ReplaceAllStringFunc(text, func(uri string) string { return "mongodb://..." + closingQuotesPattern.FindString(uri) })
+}
 
 // logf prints one line to stderr, with connection strings redacted and control characters escaped.
 func (a *app) logf(format string, args ...any) {

@@ -62,7 +62,7 @@ func (a *app) hintAmong(problem, value string, stored []string) {
 	if hint == "" && len(stored) > 0 {
 		var listed []string
 		for _, name := range stored[:min(len(stored), maxListed)] {
-			listed = append(listed, truncate(shellQuoteID(name), 60))
+			listed = append(listed, shellQuoteID(truncate(name, 60)))
 		}
 		if len(stored) > maxListed {
 			listed = append(listed, "...")

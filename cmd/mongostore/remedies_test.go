@@ -46,7 +46,7 @@ func TestDiscard(t *testing.T) {
 	s.requireRefusal(t, "discard a", exitNotFound, "not of execution a: its dead letters are "+first)
 	s.requireRefusal(t, "discard -cause ...", exitNotFound, "no dead letter matches")
 	s.requireChange(t, "discard "+first+" "+first, 1, "1 dead letter in database", "would be discarded permanently")
-	s.requireChange(t, "discard -cause refused", 2, `"refused" (1), "refused by policy" (1)`)
+	s.requireChange(t, "discard -cause refused", 2, `refused (1), 'refused by policy' (1)`)
 	s.requireRun(t, "discard -all -yes", exitOK, "discard: 1 of 1 dead letter\n")
 	s.requireRefusal(t, "discard -all", exitNotFound, "no dead letter matches")
 	require.Equal(t, mongostore.Stats{Pending: 1, BackingOff: 1}, s.stats(t))
@@ -298,7 +298,7 @@ func TestRemediesOnOutbox(t *testing.T) {
 	s.requireRefusal(t, "retry -outbox mailer:c", exitProblemFound, "`mongostore requeue -outbox mailer:c`")
 	s.requireChange(t, "retry -outbox -all", 1, "skipping 1 interrupted delivery")
 	s.requireChange(t, "retry -outbox mailer:hung", 1, "may overlap")
-	s.requireChange(t, "discard -outbox -handler mailer", 1, `"buried by hand: refused c" (1)`)
+	s.requireChange(t, "discard -outbox -handler mailer", 1, `'buried by hand: refused c' (1)`)
 	s.requireRun(t, "stats -outbox -json", exitOK, `"backing_off":0,"completed":1,"dead":0,"due":3`)
 }
 

@@ -29,6 +29,16 @@ func (a *app) argsWithStdinIDs(ctx context.Context) ([]string, error) {
 	if len(line.stdinIndex) > 1 {
 		return nil, usageErrorf("- may be given only once, because it reads all of standard input")
 	}
+	ids, err := a.readStdinIDs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	i := line.stdinIndex[0]
+	return slices.Concat(line.args[:i], ids, line.args[i+1:]), nil
+}
+
+// readStdinIDs returns the IDs on standard input, of which there is at least one.
+func (a *app) readStdinIDs(ctx context.Context) ([]string, error) {
 	if a.stdinIsTerminal {
 		a.logf("reading one ID per line from standard input; end with Ctrl-D")
 	}
@@ -43,8 +53,7 @@ func (a *app) argsWithStdinIDs(ctx context.Context) ([]string, error) {
 	if len(ids) == 0 { // without IDs, some subcommands would select by their flags instead
 		return nil, &exitError{exitNotFound, "standard input has no IDs, so nothing was changed", ""}
 	}
-	i := line.stdinIndex[0]
-	return slices.Concat(line.args[:i], ids, line.args[i+1:]), nil
+	return ids, nil
 }
 
 // readAll reads r to its end, unless ctx ends first. Ctrl-C does not interrupt a read.
@@ -118,24 +127,30 @@ func decodeText(data []byte) (string, error) {
 	return string(utf16.Decode(units)), nil
 }
 
-var singleQuotedPattern = regexp.MustCompile(`^'(?:[^']|'\\'')*'$`)
+var (
+	singleQuotedPattern = regexp.MustCompile(`^'(?:[^']|'\\'')*'$`)
+	printfPattern       = regexp.MustCompile(`^"\$\(printf '[^']*'\)"$`)
+)
 
 // parseIDLine reverses shellQuote, and also unquotes a JSON string. A line without quotes is the ID itself.
 func parseIDLine(line string) (id string, ok bool) {
 	switch {
+	case printfPattern.MatchString(line):
+		id, ok = unescapeSingleQuoted(line[len(`"$(printf '`) : len(line)-len(`)"`)])
+		return restoreWord(id), ok
 	case strings.HasPrefix(line, `"`):
 		err := json.Unmarshal([]byte(line), &id)
 		return id, err == nil && id != ""
-	case strings.HasPrefix(line, "$'"):
-		return unescapeDollarQuoted(line[2:])
+	case strings.HasPrefix(line, "$'"): // printed by earlier releases
+		return unescapeSingleQuoted(line[2:])
 	case singleQuotedPattern.MatchString(line):
 		return strings.ReplaceAll(line[1:len(line)-1], `'\''`, "'"), len(line) > 2
 	}
 	return line, line[0] != '\''
 }
 
-// unescapeDollarQuoted decodes the text after the $' of a shell string.
-func unescapeDollarQuoted(rest string) (id string, ok bool) {
+// unescapeSingleQuoted decodes the backslash escapes in the text after an opening quote.
+func unescapeSingleQuoted(rest string) (id string, ok bool) {
 	var text []byte
 	for rest != "'" {
 		r, multibyte, tail, err := strconv.UnquoteChar(rest, '\'')

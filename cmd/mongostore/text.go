@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
@@ -31,43 +30,6 @@ func escapeRune(r rune) string {
 	return quoted[1 : len(quoted)-1]
 }
 
-var shellSafePattern = regexp.MustCompile(`^[\w./:@%+=,-]+$`)
-
-const maxShownIDBytes = 1000
-
-// shellQuoteID quotes an ID for the shell, so that the user can paste it into a command.
-func shellQuoteID(id string) string {
-	if len(id) > maxShownIDBytes {
-		return shellQuote(strings.ToValidUTF8(id[:maxShownIDBytes], "")) + fmt.Sprintf("... (%d bytes)", len(id))
-	}
-	return shellQuote(id)
-}
-
-// shellQuote is shellQuoteID without a limit on the length.
-func shellQuote(id string) string {
-	switch {
-	case shellSafePattern.MatchString(id):
-		return id
-	case escapeLine(id) == id && utf8.ValidString(id):
-		return "'" + strings.ReplaceAll(id, "'", `'\''`) + "'"
-	}
-	escapes := strings.NewReplacer(`\`, `\\`, `'`, `\'`)
-	var b strings.Builder
-	for _, r := range id {
-		switch {
-		case strconv.IsPrint(r):
-			b.WriteString(escapes.Replace(string(r)))
-		case r < utf8.RuneSelf:
-			b.WriteString(escapeRune(r))
-		default: // escape each byte as \xNN, because bash expands \u escapes only in a UTF-8 locale
-			for _, c := range []byte(string(r)) {
-				fmt.Fprintf(&b, `\x%02x`, c)
-			}
-		}
-	}
-	return "$'" + b.String() + "'"
-}
-
 const typographicQuotes = "‘’‚“”„«»"
 
 // trimInvisible removes the white space, byte order marks and zero-width spaces that surround pasted text.
@@ -93,12 +55,15 @@ func (a *app) fitToTerminalWidth(text string, indent int) string {
 	return truncate(escapeLine(text[:min(len(text), maxRuneBytes*a.terminalColumns)]), a.terminalColumns-indent)
 }
 
+// wordPattern matches a word, a command in backquotes or a quoted ID. A pasted line break would end the command.
+var wordPattern = regexp.MustCompile(`(?:'(?:[^']|'\\'')*'\B|"\$\(printf '[^']*'\)"|` + "`[^`]*`" + `|\S)\S*`)
+
 // wrapText wraps text between words at 80 columns, and indents all lines but the first.
 func wrapText(text, indent string) string {
 	const width = 80
 	var b strings.Builder
 	column := len(indent)
-	for i, w := range strings.Fields(text) {
+	for i, w := range wordPattern.FindAllString(text, -1) {
 		length := utf8.RuneCountInString(w)
 		switch {
 		case i == 0:

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -131,24 +130,6 @@ func TestEscapeAndTruncate(t *testing.T) {
 	require.Equal(t, "abcd", truncate("abcd", 4))
 	require.Equal(t, "a...", truncate("abcde", 4))
 	require.Equal(t, "{\"a\":\"\\u009b\\u202e\\udb40\\udc01é\"}\n", string(escapeUnprintableJSON([]byte("{\"a\":\"\u009b\u202e\U000e0001é\"}\n"))))
-}
-
-// bash must read a quoted ID back unchanged, even in the C locale.
-func TestQuotedIDRoundTripsThroughBash(t *testing.T) {
-	t.Parallel()
-	if _, err := exec.LookPath("bash"); err != nil {
-		t.Skip(err)
-	}
-	for id, want := range map[string]string{
-		"outbox:order-1:12": "outbox:order-1:12", "": "''", "a b": "'a b'", "it's": `'it'\''s'`, "$HOME`ls`": "'$HOME`ls`'", "a;rm": "'a;rm'",
-		"a\nb": `$'a\nb'`, "\x1b]0;x\a'\\": `$'\x1b]0;x\a\'\\'`, "日本": "'日本'", "~": "'~'", "a\u202eb": `$'a\xe2\x80\xaeb'`,
-	} {
-		require.Equal(t, want, shellQuoteID(id))
-		out, err := exec.CommandContext(t.Context(), "bash", "-c", "LC_ALL=C\nprintf %s "+shellQuoteID(id)).Output()
-		require.NoError(t, err)
-		require.Equal(t, id, string(out), want)
-	}
-	require.Less(t, len(shellQuoteID(strings.Repeat("\x1b", 1<<20))), 5000)
 }
 
 func TestWidthFormatting(t *testing.T) {
