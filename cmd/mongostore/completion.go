@@ -121,7 +121,12 @@ _mongostore() {
   [[ $PREFIX == --* ]] && args=(-${^args})
   compadd -a args
 }
-if [[ $funcstack[1] == _mongostore ]]; then _mongostore "$@"; else compdef _mongostore mongostore; fi
+if [[ $funcstack[1] == _mongostore ]]; then
+  _mongostore "$@"
+else
+  (( $+functions[compdef] )) || { autoload -Uz compinit && compinit -i; }
+  compdef _mongostore mongostore
+fi
 `
 
 const fishCompletion = `function __mongostore_complete

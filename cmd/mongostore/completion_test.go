@@ -45,3 +45,37 @@ func TestCompletionHasEveryCommandAndFlag(t *testing.T) {
 		}
 	}
 }
+
+// The test types into an interactive zsh, because its completion works only in the line editor.
+func TestZshCompletion(t *testing.T) {
+	t.Parallel()
+	script := (&fixture{}).requireRun(t, "completion zsh", exitOK).out
+	for name, setUp := range map[string]string{
+		"without compinit": `eval "$(<_mongostore)"`,
+		"after compinit":   `autoload -Uz compinit; compinit -u -D; eval "$(<_mongostore)"`,
+		"from fpath":       `fpath=($PWD $fpath); autoload -Uz compinit; compinit -u -D`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			out := runInShell(t, "zsh", "C", "cat >_mongostore <<'END'\n"+script+"END\ncat >rc <<'END'\n"+setUp+`
+mongostore() { print -r -- "$@" >>typed }
+END
+zmodload zsh/zpty
+zpty shell zsh -f -i
+zpty -w shell $'source ./rc 2>>typed; echo READY$?'
+zpty -r shell line '*READY[0-9]*'
+zpty -w shell $'mongostore -db list tra\t\nmongostore list --sta\t\necho DONE$?'
+zpty -r shell line '*DONE[0-9]*'
+zpty -d shell
+cat typed
+`)
+			require.Equal(t, "-db list trace\nlist --status\n", out)
+		})
+	}
+}
+
+func TestFishCompletion(t *testing.T) {
+	t.Parallel()
+	script := (&fixture{}).requireRun(t, "completion fish", exitOK).out
+	require.Equal(t, "trace\n--status\n", runInShell(t, "fish", "C", script+"complete -C 'mongostore -db list trac'\ncomplete -C 'mongostore list --stat'\n"))
+}
