@@ -7,98 +7,114 @@ import (
 	"flag"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"unicode/utf8"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 )
 
-// runChange is a change of one workflow run.
+// runChange is a change of workflow runs.
 type runChange struct {
 	commandName, effectDescription string // as in plannedChange
-	// check reports whether the run needs the change. It lets a dry run fail as the change would.
-	check   func(ctx context.Context, e *flow.Engine, run *mongostore.Inspection) (needed bool, err error)
-	perform func(ctx context.Context, e *flow.Engine) error
+	// check returns a skipError for a run that needs no change or rejects it. It lets a dry run fail as the change would.
+	check   func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error
+	perform func(ctx context.Context, e *flow.Engine, id string) error
 }
 
-func (a *app) changeRun(ctx context.Context, id string, c runChange) error {
+// changeRuns is changeExecutions for runs, except that the ID of an entry does not stand for its run.
+func (a *app) changeRuns(ctx context.Context, ids []string, c runChange) error {
 	x, err := a.openExecutions(ctx)
 	if err != nil {
 		return err
 	}
+	set := &changeSet{app: a}
+	for _, id := range uniqueIDs(ids) {
+		if err := set.add(x.planRunChange(ctx, id, c)); err != nil {
+			return err
+		}
+	}
+	return set.apply(ctx, c.commandName, c.effectDescription)
+}
+
+func (x *executionBackend) planRunChange(ctx context.Context, id string, c runChange) (itemChange, error) {
+	a := x.app
 	run, err := x.Inspect(ctx, id)
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
-		return a.executionNotFoundError(ctx, id)
-	case err != nil:
-		return err
-	case run.Summary.Err != nil:
-		return run.Summary.Err
+		return nil, a.executionNotFoundError(ctx, id)
+	case err == nil && run.Summary.Err != nil:
+		err = run.Summary.Err
+	case err == nil:
+		err = c.check(ctx, x, run)
 	}
-	needed, err := c.check(ctx, x.engine, run)
 	if err != nil {
-		return err
+		return nil, a.skipIfRunRejects(id, err)
 	}
 	if !run.Summary.PausedAt.IsZero() {
-		a.logf("the run is paused, so no engine continues it until %s", a.suggest("resume", id))
+		a.logf("%s is paused, so no engine continues it until %s", a.nameItem(id), a.suggest("resume", id))
 	}
-	change := plannedChange{
-		commandName: c.commandName, singularNoun: "run", pluralNoun: "runs", effectDescription: c.effectDescription, doneCount: new(atomic.Int64),
-		perform: func(ctx context.Context) (int64, error) {
-			if err := c.perform(ctx, x.engine); err != nil {
-				return 0, err
-			}
-			return 1, nil
-		},
-	}
-	if needed {
-		change.affectedCount = 1
-	}
-	return a.applyChange(ctx, change)
+	return func(ctx context.Context) error { return a.skipIfRunRejects(id, c.perform(ctx, x.engine, id)) }, nil
 }
 
-func checkUnfinished(_ context.Context, _ *flow.Engine, run *mongostore.Inspection) (needed bool, err error) {
-	if s := run.Summary; !s.FinishedAt.IsZero() {
-		return false, &exitError{exitProblemFound, "run " + shellQuoteID(s.ID) + " has finished as " + s.Status, ""}
+// skipIfRunRejects turns an error that concerns only one run into a skipError.
+func (a *app) skipIfRunRejects(id string, err error) error {
+	switch {
+	case errors.Is(err, flow.ErrTooManySignals):
+		return cannotChange(a.nameItem(id)+" has too many unread signals", "check the signal's name, and that an engine runs this queue")
+	case errors.Is(err, flow.ErrFinished), errors.Is(err, mongostore.ErrDamaged), errors.Is(err, mongostore.ErrNotFound):
+		return &skipError{*toExitError(err)}
 	}
-	return true, nil
+	return err
+}
+
+func checkUnfinished(_ context.Context, x *executionBackend, run *mongostore.Inspection) error {
+	if s := run.Summary; !s.FinishedAt.IsZero() {
+		return cannotChange(x.app.nameItem(s.ID)+" has finished as "+s.Status, "")
+	}
+	return nil
 }
 
 func signalCommand(flags *flag.FlagSet) commandFunc {
 	key := flags.String("key", "", "ignore the signal if the run has had one with this `KEY`")
 	return func(ctx context.Context, a *app, args []string) error {
-		id, name, payload := args[0], args[1], json.RawMessage("null")
+		ids, name, payload := args[:1], args[1], json.RawMessage("null")
 		if len(args) > 2 {
 			payload = json.RawMessage(args[2])
 		}
-		if err := validateSignal(name, *key, payload); err != nil {
+		err := validateSignal(name, *key, payload)
+		if err == nil && slices.Contains(a.line.stdinIndex, 0) {
+			ids, err = a.readStdinIDs(ctx)
+		}
+		if err != nil {
 			return err
 		}
-		return a.changeRun(ctx, id, runChange{
-			commandName: "signal", effectDescription: "get the signal " + shellQuoteID(name),
-			check: func(ctx context.Context, e *flow.Engine, run *mongostore.Inspection) (bool, error) {
-				if *key != "" {
-					switch isRepeat, err := e.Store().IsProcessed(ctx, id, *key); {
-					case err != nil:
-						return false, err
-					case isRepeat: // succeeds even if the run has finished since
-						a.logf("the run has already had a signal with the key %s", shellQuoteID(*key))
-						return false, nil
-					}
+		return a.changeRuns(ctx, ids, a.signalChange(name, *key, payload))
+	}
+}
+
+func (a *app) signalChange(name, key string, payload json.RawMessage) runChange {
+	return runChange{
+		commandName: "signal", effectDescription: "get the signal " + shellQuoteID(name),
+		check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
+			if id := run.Summary.ID; key != "" {
+				switch isRepeat, err := x.IsProcessed(ctx, id, key); {
+				case err != nil:
+					return err
+				case isRepeat: // succeeds even if the run has finished since
+					return needsNoChange(a.nameItem(id)+" has already had a signal with the key "+shellQuoteID(key), "")
 				}
-				a.noteOtherAwaitedSignals(run, name)
-				return checkUnfinished(ctx, e, run)
-			},
-			perform: func(ctx context.Context, e *flow.Engine) error {
-				err := e.Signal(ctx, id, name, payload, *key)
-				if *key == "" && errors.Is(err, mongostore.ErrUnknownOutcome) {
-					return &exitError{exitServerError, "the server's reply was lost, so the signal may or may not have been sent",
-						"check with `mongostore " + a.withQueue("show") + "` before you send it again; with -key, a repeat is safe"}
-				}
-				return err
-			},
-		})
+			}
+			a.noteOtherAwaitedSignals(run, name)
+			return checkUnfinished(ctx, x, run)
+		},
+		perform: func(ctx context.Context, e *flow.Engine, id string) error {
+			err := e.Signal(ctx, id, name, payload, key)
+			if key == "" && errors.Is(err, mongostore.ErrUnknownOutcome) {
+				return &exitError{exitServerError, "the server's reply was lost, so the signal may or may not have been sent to " + a.nameItem(id),
+					"check with " + a.suggest("show", id) + " before you send it again; with -key, a repeat is safe"}
+			}
+			return err
+		},
 	}
 }
 
@@ -113,7 +129,7 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	isSuspended := run.Summary.Status == statusWaiting || run.Summary.Status == statusRetrying
 	if isSuspended && len(awaited) > 0 && !slices.Contains(awaited, shellQuoteID(name)) {
 		slices.Sort(awaited)
-		a.logf("the run is waiting for the signal %s, not for %s", strings.Join(awaited, " or "), shellQuoteID(name))
+		a.logf("%s is waiting for the signal %s, not for %s", a.nameItem(run.Summary.ID), strings.Join(awaited, " or "), shellQuoteID(name))
 	}
 }
 
@@ -133,9 +149,9 @@ func validateSignal(name, key string, payload []byte) error {
 
 func cancelCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, args []string) error {
-		return a.changeRun(ctx, args[0], runChange{
-			commandName: "cancel", effectDescription: "be asked to stop, and may undo its effects first", check: checkUnfinished,
-			perform: func(ctx context.Context, e *flow.Engine) error { return e.Cancel(ctx, args[0]) },
+		return a.changeRuns(ctx, args, runChange{
+			commandName: "cancel", effectDescription: "be asked to stop, and may undo any effects first", check: checkUnfinished,
+			perform: func(ctx context.Context, e *flow.Engine, id string) error { return e.Cancel(ctx, id) },
 		})
 	}
 }
@@ -143,9 +159,9 @@ func cancelCommand(*flag.FlagSet) commandFunc {
 func terminateCommand(flags *flag.FlagSet) commandFunc {
 	reason := flags.String("reason", "terminated by hand", "record `TEXT` as the run's error")
 	return func(ctx context.Context, a *app, args []string) error {
-		return a.changeRun(ctx, args[0], runChange{
-			commandName: "terminate", effectDescription: "fail at once, without undoing its effects", check: checkUnfinished,
-			perform: func(ctx context.Context, e *flow.Engine) error { return e.Terminate(ctx, args[0], *reason) },
+		return a.changeRuns(ctx, args, runChange{
+			commandName: "terminate", effectDescription: "fail at once, without undoing any effects", check: checkUnfinished,
+			perform: func(ctx context.Context, e *flow.Engine, id string) error { return e.Terminate(ctx, id, *reason) },
 		})
 	}
 }

@@ -35,7 +35,7 @@ func TestSignal(t *testing.T) {
 	s.requireRun(t, `signal a approval {"by":"$ann"} -key k`+flags, exitOK, "signal: 1 of 1 run\n")
 	s.requireRun(t, "signal a approval -key k -json"+flags, exitOK, "already had a signal with the key k", `"found":0,"done":0`)
 	require.Equal(t, 1, s.describe(t, "a").UnreadSignals)
-	s.requireRun(t, "signal b "+unprintable+flags, exitOK, "the run is waiting for the signal approval, not for ")
+	s.requireRun(t, "signal b "+unprintable+flags, exitOK, "run b is waiting for the signal approval, not for ")
 	r := s.requireRun(t, "signal b approval -json"+flags, exitOK, `{"action":"signal","found":1,"done":1}`)
 	require.NotContains(t, r.err, "is waiting for")
 	s.drain(t)
@@ -145,4 +145,55 @@ func TestDamagedRunIsReported(t *testing.T) {
 	require.NoError(t, err)
 	s.requireRun(t, "cancel b -yes", exitProblemFound, "damaged")
 	s.requireChange(t, "delete -flow b", 1, "run b is damaged")
+}
+
+func TestChangesOfRunsTakeManyIDs(t *testing.T) {
+	t.Parallel()
+	for line, status := range map[string]string{"cancel -": "CANCELLED", "terminate -": "FAILED", "signal - approval true": "DONE"} {
+		t.Run(line, func(t *testing.T) {
+			t.Parallel()
+			s := newFlowFixture(t, mongostore.Config{}, "")
+			ids := []string{"a", "it's b", "-"}
+			s.start(t, ids...)
+			s.stdin = "\n"
+			s.requireRefusal(t, line, exitNotFound, "standard input has no IDs")
+			s.stdin = "a\nabsent\n"
+			s.requireRefusal(t, line, exitNotFound, "run absent not found")
+
+			s.stdin = s.run(t, "list", "-flow", "-ids").out + "a\n"
+			s.requireChange(t, line, len(ids), "3 runs in database")
+			s.drain(t)
+			for _, id := range ids {
+				require.Equal(t, status, s.describe(t, id).Summary.Status)
+			}
+
+			s.start(t, "late")
+			s.stdin = "a\nlate\n"
+			s.requireRun(t, line, exitDryRun, "run a has finished as "+status, "1 run in database")
+			s.requireRun(t, line+" -yes -json", exitProblemFound, "run a has finished as "+status, `"found":1,"done":1`)
+			s.drain(t)
+			s.stdin = s.run(t, "list", "-flow", "-ids").out
+			s.requireChange(t, "delete -flow -", len(ids)+1)
+		})
+	}
+}
+
+func TestRunIDsAsArguments(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "a", "b", "-", "full")
+	s.requireRun(t, "signal a - -yes", exitOK, "signal: 1 of 1 run\n")
+	s.requireRun(t, "signal -yes -- - other", exitOK, "signal: 1 of 1 run\n")
+	s.requireRefusal(t, "cancel outbox:a:1", exitNotFound, "not found")
+
+	require.NoError(t, s.engine.Signal(t.Context(), "full", "other", strings.Repeat("x", 1<<20-2), ""))
+	s.stdin = "full\na\n"
+	s.requireRun(t, "signal - other -key k -yes", exitProblemFound, "run full has too many unread signals", "signal: 1 of 2 runs")
+	s.stdin = "a\nb\n"
+	s.requireRun(t, "signal - other -key k -yes", exitOK, "run a has already had a signal", "signal: 1 of 1 run\n")
+
+	s.requireChange(t, "cancel a b a", 2)
+	_, err := s.coll("flow_executions").UpdateByID(t.Context(), "full", bson.M{"$set": bson.M{"data": "{"}})
+	require.NoError(t, err)
+	s.requireRun(t, "terminate full a b -yes", exitProblemFound, "damaged", "terminate: 2 of ")
 }

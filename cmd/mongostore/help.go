@@ -69,12 +69,13 @@ var subcommandHelpDetails = map[string]string{
 	"show":  idWithLeadingDashHelp,
 	"trace": "  The time of a step is when it was committed, if that was recorded.\n" + idWithLeadingDashHelp,
 	"list":  "  Example: mongostore list -label customer=bob\n",
-	"completion": `  Add one of these lines to the shell's startup file (in zsh, after compinit):
+	"completion": `  Add one of these lines to the shell's startup file:
     eval "$(mongostore completion bash)"
     eval "$(mongostore completion zsh)"
     mongostore completion fish | source
 `,
 	"signal": `  JSON is the payload, by default null. Put -- before a negative number.
+  With - as RUN, it signals each run on standard input, one ID per line.
   A wait passes over a payload that does not fit its type; see show.
   Example: mongostore signal order-42 approval '{"approved":true}' -yes
 `,

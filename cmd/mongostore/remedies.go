@@ -17,9 +17,9 @@ var remedySubcommands = []subcommand{
 	{"setup", "", 0, 0, "create the collections and indexes of a store, and optionally shard it", setupCommand},
 	{"after-restore", "", 0, 0, "keep a database restored from a backup from reusing entry IDs", afterRestoreCommand},
 	{"signal", "RUN NAME [JSON]", 2, 3, "send a signal to a workflow run", signalCommand},
-	{"cancel", "RUN", 1, 1, "ask a workflow run to stop, which lets it undo its effects", cancelCommand},
-	{"terminate", "RUN", 1, 1, "make a workflow run fail at once, without undoing its effects", terminateCommand},
+	{"cancel", "RUN...", 1, -1, "ask workflow runs to stop, which lets them undo their effects", cancelCommand},
+	{"terminate", "RUN...", 1, -1, "make workflow runs fail at once, without undoing their effects", terminateCommand},
 }
 
-// changesRun reports whether the subcommand works only on a workflow run, and so implies -flow.
+// changesRun reports whether the subcommand works only on workflow runs, and so implies -flow.
 func (c *subcommand) changesRun() bool { return strings.HasPrefix(c.argsSynopsis, "RUN") }

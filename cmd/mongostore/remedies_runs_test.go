@@ -32,7 +32,7 @@ func TestRetryPauseAndInterruptRuns(t *testing.T) {
 	s.requireChange(t, "pause -flow retry", 1)
 	s.requireRun(t, "stuck -flow", exitOK, "retrying at 'step charge', paused for ")
 	s.requireRun(t, "show -flow retry", exitOK, "`mongostore resume -flow retry`")
-	s.requireRun(t, "cancel retry", exitDryRun, "the run is paused")
+	s.requireRun(t, "cancel retry", exitDryRun, "run retry is paused")
 	s.requireNoChange(t, "retry -flow -all", "skipping 1 paused run")
 	s.requireChange(t, "resume retry", 1, "1 run in database")
 	require.Zero(t, s.describe(t, "retry").Summary.PausedAt)

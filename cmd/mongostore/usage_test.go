@@ -82,7 +82,7 @@ func TestInvalidCommandLinesAreRejected(t *testing.T) {
 		{"trace -queue a r", "mongostore show -queue a"},
 		{"cancel r -outbox", "cancel cannot be used with -outbox"},
 		{"resume", "resume requires ID"},
-		{"terminate a b", "too many arguments for terminate"},
+		{"signal a b go 1", "too many arguments for signal"},
 		{"signal r", "signal requires RUN NAME [JSON]"},
 		{"signal r go " + uri, "JSON must be one JSON value"},
 		{"signal r go {}{}", "JSON must be one JSON value"},
