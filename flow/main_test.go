@@ -63,6 +63,7 @@ func newFixture(t *testing.T, server *mongotest.Server) *fixture {
 			require.NoError(t, e.Shard(t.Context()))
 		}
 	})
+	f.client = mongotest.ApplicationClient(t, f.client)
 	return f
 }
 

@@ -1,0 +1,102 @@
+package flow_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
+)
+
+// The engines have the role of docs/reference.md on a replica set. The root user only calls Setup.
+func TestDocumentedRole(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server with authentication")
+	server, role := mongotest.StartWithAuth(t), mongotest.DocumentedRole(t)
+	for name, test := range map[string]func(*testing.T, *fixture){
+		"Calls": testEveryCallWithRole, "Controls": testEveryControlWithRole, "ScheduleAndRetention": testScheduleAndRetentionWithRole,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := &fixture{t: t, server: server, clock: new(mongostoretest.Clock)}
+			f.client, f.db = server.Database(t)
+			require.NoError(t, f.engine(flow.Options{}).Setup(t.Context()))
+			f.client = mongotest.Connect(t, server.UserURI(t, f.db, role.Flow, role.Actions))
+			test(t, f)
+		})
+	}
+}
+
+func testEveryCallWithRole(t *testing.T, f *fixture) {
+	e := f.engine(flow.Options{})
+	child := flow.Register(e, "child", func(c *flow.Context, n int) (int, error) {
+		return flow.Transaction(c, "book", func(context.Context) (int, error) { return n, nil })
+	})
+	parent := flow.Register(e, "parent", func(c *flow.Context, isContinued bool) (string, error) {
+		if isContinued {
+			return flow.WaitForSignal[string](c, "go", 0)
+		}
+		c.SetLabel("customer", "ada")
+		err := flow.ForEach(c, []string{"a", "b", "c"}, 2, func(c *flow.Context, i int, id string) error {
+			_, err := flow.RunChild(c, child, id, i)
+			return err
+		})
+		if err == nil {
+			err = flow.Sleep(c, "pause", time.Minute)
+		}
+		if err != nil {
+			return "", err
+		}
+		return "", flow.ContinueAsNew(true)
+	})
+	run := start(f, parent, "run", false)
+	f.clock.RunFor(t, time.Hour, e)
+	f.run(e)
+	require.NoError(t, e.Signal(f.ctx(), "run", "go", "done", "key"))
+	require.Equal(t, "done", result(f, run))
+}
+
+func testEveryControlWithRole(t *testing.T, f *fixture) {
+	e, isFixed := f.engine(flow.Options{}), false
+	job := flow.Register(e, "job", func(c *flow.Context, shouldFail bool) (int, error) {
+		if !shouldFail {
+			return flow.WaitForSignal[int](c, "go", 0)
+		}
+		return flow.Step(c, "charge", func(context.Context) (int, error) {
+			if !isFixed {
+				return 0, mongostore.Permanent(errors.New("declined"))
+			}
+			return 1, nil
+		})
+	})
+	resumed := start(f, job, "resumed", true)
+	start(f, job, "cancelled", false)
+	start(f, job, "terminated", false)
+	f.drain(e)
+	isFixed = true
+	require.NoError(t, errors.Join(e.Resume(f.ctx(), "resumed"), e.Cancel(f.ctx(), "cancelled"), e.Terminate(f.ctx(), "terminated", "test")))
+	f.drain(e)
+	require.Equal(t, 1, result(f, resumed))
+	for _, id := range []string{"resumed", "cancelled", "terminated"} {
+		require.NoError(t, e.Delete(f.ctx(), id))
+	}
+}
+
+func testScheduleAndRetentionWithRole(t *testing.T, f *fixture) {
+	e := f.engine(flow.Options{Retention: time.Minute})
+	var ids []string
+	job := flow.Register(e, "job", func(c *flow.Context, _ int) (int, error) {
+		return 0, flow.Do(c, "work", func(context.Context) error { ids = append(ids, c.RunID()); return nil })
+	})
+	job.Schedule("daily", func(after time.Time) time.Time { return after.Truncate(24 * time.Hour).Add(24 * time.Hour) }, func(time.Time) int { return 0 })
+	f.clock.RunFor(t, 49*time.Hour, e)
+	require.GreaterOrEqual(t, len(ids), 2)
+	_, err := e.Describe(f.ctx(), ids[0])
+	require.ErrorIs(t, err, mongostore.ErrNotFound)
+}
