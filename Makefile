@@ -48,6 +48,15 @@ SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|Targ
 SHARDED_FLOW     = TestWorkflowContinuesOnAnotherEngine|TestLostReply.*|TestRetention.*
 SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestTakeover|TestTransactionalHandlers
 
+# The tests that test/role leaves out. They change or list the catalog themselves, or expect the command to list it.
+ROLE_SKIPS_COMMAND = TestSetupReplacesAnUncappedBell|TestSetupOfQueue|TestSetupLeavesTheSettings|TestDoctorOnQueue|TestDoctorOmitsChecks|TestMissingCollectionSuggestsPrefix
+ROLE_SKIPS_DOCTOR  = TestDoctorReportsProblems/(different_keys|collation|not_capped)
+ROLE_SKIPS_FLOW    = TestTransactionKeepsOnlyWrites|TestDatabaseErrorIsNeverReturned|TestEncryptingCodecLeaves|TestChildRunsInItsOwnQueue|TestMissingRunIsNotFound
+
+# The tests of test/driver: those that depend most on the driver's errors, sessions, timeouts and unexported fields.
+DRIVER_CONTRACT = Commit|Conflict|Load|Claims|Transactions|Outcome
+DRIVER_TESTS    = TestAppend|TestTransactionalHandlers|TestWorkflowContinuesOnAnotherEngine|TestLostReply.*
+
 # Non-empty if PKGS or -run selects a subset of the tests; the other modules are then skipped.
 NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
 
@@ -141,6 +150,18 @@ test/browser: ## test the monitor in Chromium
 test/install: ## install the library, the command and otelmongostore from the last commit as a user would, and run them
 	@$(TOOLS)
 	@$(WITHMONGO) -only standalone -memory -- env GO='$(GO)' scripts/with-local-origin HEAD '$(CURDIR)/scripts/check-install'
+
+.PHONY: test/role
+test/role: ## run the quick tests of the command, the monitor and flow as a user with the actions of the role in docs/reference.md
+	@MONGOSTORE_TEST_ROLE=1 $(TEST) role -short -p 1 -timeout 30m -parallel $(PARALLEL) -skip '$(ROLE_SKIPS_COMMAND)|$(ROLE_SKIPS_DOCTOR)|$(ROLE_SKIPS_FLOW)' $(TESTFLAGS) $(or $(PKGS),./cmd/mongostore ./monitor ./flow)
+
+.PHONY: test/driver
+test/driver: ## run core tests with the newest driver, which go mod tidy selects for users; go.mod stays unchanged
+	@$(TOOLS) && cp go.mod .bin/driver.mod && cp go.sum .bin/driver.sum
+	@$(GO) get -modfile .bin/driver.mod go.mongodb.org/mongo-driver/v2/mongo@latest
+	@echo "mongostore: testing with $$($(GO) list -modfile .bin/driver.mod -m go.mongodb.org/mongo-driver/v2)"
+	@$(WITHMONGO) -memory -- sh -c "$(TEST) driver-internals -modfile .bin/driver.mod -short -vet off ./internal/mongox ./internal/codec && \
+		$(TEST) driver -modfile .bin/driver.mod -short -vet off -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./flow"
 
 .PHONY: test/slowest
 test/slowest: ## list the 20 slowest tests of the last quick suite
@@ -241,5 +262,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint build cover test/all test/large test/install test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
+verify: fmt/check vet lint build cover test/all test/large test/install test/driver test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench

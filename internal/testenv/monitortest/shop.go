@@ -32,7 +32,9 @@ func NewShop(t testing.TB) *Shop {
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "shop", func(client *mongo.Client, database string) {
 		SetUpShop(t, client, database)
 	})
-	return OpenShop(t, client, database)
+	s := OpenShop(t, mongotest.ApplicationClient(t, client), database)
+	s.Client = client
+	return s
 }
 
 // SetUpShop returns a shop in the given database.
