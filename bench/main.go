@@ -74,7 +74,7 @@ func runBenchmarks(ctx context.Context, prefix string) error {
 // benchmark is a group of rows that are measured in the same rounds.
 type benchmark struct {
 	rows []row
-	run  func(ctx context.Context, t *testbed, rows []row) (samples, error)
+	run  func(ctx context.Context, t *testbed, rows []row) (samples, error) // nil for an overload row
 }
 
 func selectBenchmarks(prefix string) (selected []benchmark) {
@@ -91,6 +91,10 @@ func selectBenchmarks(prefix string) (selected []benchmark) {
 
 // measure runs the benchmark, and prints and returns a result for each row.
 func (b benchmark) measure(ctx context.Context, t *testbed) (results []result, err error) {
+	if b.run == nil {
+		measured, err := measureOverload(ctx, t, b.rows[0])
+		return []result{measured}, err
+	}
 	start := time.Now()
 	got, err := b.run(ctx, t, b.rows)
 	if err != nil {

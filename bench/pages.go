@@ -25,7 +25,11 @@ func writePages() error {
 		}
 	}
 	for block, rows := range tables {
-		if err := markdown.WriteBlock("../docs/performance.md", block, resultTable(results, rows)); err != nil {
+		format := resultTable
+		if block == overloadBlock {
+			format = overloadTable
+		}
+		if err := markdown.WriteBlock("../docs/performance.md", block, format(results, rows)); err != nil {
 			return err
 		}
 	}

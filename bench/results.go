@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/execstore/mongostore/bench/internal/overload"
 	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
@@ -28,6 +29,9 @@ type result struct {
 	Target      float64     `json:"bar,omitempty"`
 	Rounds      int         `json:"rounds"`
 	Environment environment `json:"environment"`
+
+	Overload       *overload.Figures `json:"overload,omitempty"` // only in the overload rows
+	OverloadBefore *overload.Figures `json:"overload_before,omitempty"`
 }
 
 // environment is stored with each row, because a partial run replaces only some rows.

@@ -5,6 +5,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/bench/internal/overload"
 	"github.com/execstore/mongostore/bench/internal/sample"
 	"github.com/execstore/mongostore/bench/internal/workload"
 )
@@ -17,6 +18,8 @@ type library interface {
 	LoadForEvent(ctx context.Context, id string) error
 	Update(ctx context.Context, id string) error
 	Drain(ctx context.Context) (int, error)
+	OpenRelayService(ctx context.Context, o overload.Observer) (overload.Service, error)
+	OpenBusService(ctx context.Context, o overload.Observer) (overload.Service, error)
 }
 
 // basePrefix starts the name of every series that is measured on the base revision.

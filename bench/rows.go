@@ -13,6 +13,8 @@ type row struct {
 	measured, baseline   string  // names of series
 	target               float64 // limit for the ratio; 0 if none
 	deterministic        bool    // free of noise, so a missed target fails even a smoke run
+
+	services map[string]openService // only in the overload rows; by the prefix of a revision's series
 }
 
 func (r row) higherIsBetter() bool { return strings.HasSuffix(r.unit, "/s") }
@@ -30,7 +32,7 @@ func newRow(name, label, unit, measured, baseline, baselineLabel string, target 
 
 // allBenchmarks returns the benchmarks in the order in which they run and are published.
 func allBenchmarks() []benchmark {
-	return slices.Concat(defaultBenchmarks(), commitBenchmarks(), relayBenchmarks(), scalingBenchmarks())
+	return slices.Concat(defaultBenchmarks(), commitBenchmarks(), relayBenchmarks(), overloadBenchmarks(), scalingBenchmarks())
 }
 
 func defaultBenchmarks() []benchmark {
@@ -115,5 +117,18 @@ func scalingBenchmarks() []benchmark {
 		{run: measureDrainScaling, rows: []row{
 			newRow("flat/timers/time", "draining 1,000,000 due timers: time per timer", "µs", "large"+timeSuffix, "small"+timeSuffix, "100,000 timers", 1.2),
 			newRow("flat/timers/memory", "… peak resident memory", "MiB", "large memory", "small memory", "100,000 timers", 1.2)}},
+	}
+}
+
+func overloadBenchmarks() []benchmark {
+	of := func(name, label string, services map[string]openService) benchmark {
+		r := newRow(overloadBlock+"/"+name, label, "jobs/s", "throughput", "peak", "peak", minOverloadShare)
+		r.services = services
+		return benchmark{rows: []row{r}}
+	}
+	return []benchmark{
+		of("relay", "relay", servicesOf(library.OpenRelayService)),
+		of("flow", "`flow`", flowServices),
+		of("bus", "bus", servicesOf(library.OpenBusService)),
 	}
 }

@@ -77,3 +77,14 @@ var TraceStep = struct {
 	Actions               []string
 	Timestamp             float64
 }{"Paid", "Fulfil.Pay", "Fulfil.Ship", Text(220), []string{"app.reserve", "app.notify"}, 1796053379.0389447}
+
+// Job is the event or workflow input of the overload rows.
+type Job struct {
+	Number int    `json:"number"`
+	Text   string `json:"text"`
+}
+
+var jobText = Text(120)
+
+// NewJob returns a job of about 150 bytes of JSON.
+func NewJob(number int) Job { return Job{number, jobText} }

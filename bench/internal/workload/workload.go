@@ -37,7 +37,10 @@ var (
 )
 
 // Store runs the workloads on one database.
-type Store struct{ Library *mongostore.Store }
+type Store struct {
+	Library *mongostore.Store
+	db      *mongo.Database
+}
 
 // Open returns a Store with the zero Config except for seqBlock, after running Setup.
 func Open(ctx context.Context, db *mongo.Database, seqBlock int) (*Store, error) {
@@ -45,7 +48,7 @@ func Open(ctx context.Context, db *mongo.Database, seqBlock int) (*Store, error)
 	if err != nil {
 		return nil, err
 	}
-	return &Store{store}, store.Setup(ctx)
+	return &Store{store, db}, store.Setup(ctx)
 }
 
 // Create commits a new execution.
