@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"slices"
+	"sync/atomic"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
@@ -37,6 +38,7 @@ type app struct {
 	openedStore    filterExplainer   // nil until a store is opened
 	executionStore *mongostore.Store // nil until the execution store is opened
 	deleteCounter  deleteCounter
+	readsSecondary atomic.Bool // the connection is direct, and its server is a secondary
 }
 
 type subcommand struct {

@@ -6,9 +6,11 @@ import (
 	"slices"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/description"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -35,9 +37,13 @@ func (a *app) connect() error {
 	if _, given := a.line.given["uri"]; given {
 		a.uriSource = "-uri"
 	}
+	const invalid = "%s is not a connection string that the driver accepts: %s"
+	if hasSplitPassword(a.uri) {
+		return usageErrorf(invalid, a.uriSource, escapeAdvice)
+	}
 	client, err := mongo.Connect(a.clientOptions())
 	if err != nil {
-		return usageErrorf("%s %s", a.uriSource, mongox.InvalidURIReason(a.uri, err))
+		return usageErrorf(invalid, a.uriSource, invalidURIReason(a.uri, err))
 	}
 	a.client = client
 	a.dbName = cmp.Or(a.dbName, mongox.URIDatabase(a.uri))
@@ -54,11 +60,18 @@ func (a *app) connect() error {
 	return nil
 }
 
-// clientOptions returns the driver options. The connection string overrides the command's defaults. The
+// clientOptions returns the driver options. The connection string overrides the command's defaults, except
+// that all reads go to the primary, because a preview must count what the change will find. The
 // driver checks the servers every second, so that it notices a recovered server before the command times out.
 func (a *app) clientOptions() *options.ClientOptions {
-	return options.Client().SetServerSelectionTimeout(serverSelectionTimeout).SetHeartbeatInterval(time.Second).
-		ApplyURI(a.uri).SetAppName(driverAppName).SetMonitor(a.deleteCounter.commandMonitor())
+	opts := options.Client().SetServerSelectionTimeout(serverSelectionTimeout).SetHeartbeatInterval(time.Second).
+		ApplyURI(a.uri).SetReadPreference(readpref.Primary()).SetAppName(driverAppName).SetMonitor(a.deleteCounter.commandMonitor())
+	if opts.Direct != nil && *opts.Direct { // the driver then reads from that server, whatever the read preference
+		opts.SetServerMonitor(&event.ServerMonitor{ServerDescriptionChanged: func(e *event.ServerDescriptionChangedEvent) {
+			a.readsSecondary.Store(e.NewDescription.Kind == description.ServerKindRSSecondary.String())
+		}})
+	}
+	return opts.SetDialer(diagnosingDialer{usesTLS: opts.TLSConfig != nil})
 }
 
 // disconnect closes the store and the client, and waits only briefly if the server is unavailable.
@@ -201,6 +214,9 @@ func (a *app) verifyCollectionExists(ctx context.Context, name string, wantIndex
 	defer cancel()
 	if err := a.client.Ping(ctx, readpref.Primary()); err != nil {
 		return err
+	}
+	if a.readsSecondary.Load() {
+		a.logf("the server is a secondary, so the results may be out of date: remove directConnection, or connect to the primary")
 	}
 	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(name), wantIndexes)
 	switch {

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/description"
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 
 	"github.com/execstore/mongostore"
@@ -87,7 +86,11 @@ func toExitError(err error) *exitError {
 	case errors.As(err, &selectionErr):
 		return serverSelectionExitError(selectionErr.Desc)
 	case mongox.IsLoginFailure(err):
-		return &exitError{exitServerError, "login failed (" + serverMessage(err) + ")", "check the user, password and authSource in the connection string"}
+		return &exitError{exitServerError, "login failed (" + serverMessage(err) + ")", "check the user, password and authSource in the connection string; authSource is by default the database in it, or else admin"}
+	case isSASLPrepError(err):
+		return &exitError{exitServerError, saslPrepProblem, "check the password in the connection string"}
+	case mongox.HasCode(err, mongox.CodeUnauthorized) && strings.Contains(err.Error(), "requires authentication"):
+		return &exitError{exitServerError, serverMessage(err), "add a user and password to the connection string"}
 	case mongox.HasCode(err, mongox.CodeUnauthorized):
 		return &exitError{exitServerError, unauthorizedMessage(err), privilegesHint}
 	case mongox.HasCode(err, mongox.CodeAtlasError):
@@ -98,8 +101,6 @@ func toExitError(err error) *exitError {
 		return &exitError{exitProblemFound, err.Error(), "try `mongostore repair ID`, or see damaged documents in docs/runbook.md"}
 	case errors.Is(err, flow.ErrFinished):
 		return &exitError{exitProblemFound, strings.TrimPrefix(err.Error(), "flow: "), ""}
-	case errors.Is(err, flow.ErrTooManySignals):
-		return &exitError{exitProblemFound, "the run has too many unread signals", "check the signal's name, and that an engine runs this queue"}
 	case errors.Is(err, mongostore.ErrNotFound):
 		return &exitError{exitNotFound, err.Error(), ""}
 	case errors.Is(err, mongostore.ErrInvalid):
@@ -110,43 +111,6 @@ func toExitError(err error) *exitError {
 		return &exitError{exitServerError, "timed out waiting for the server", "check its load, and run `mongostore doctor` to find missing indexes"}
 	}
 	return &exitError{exitServerError, err.Error(), ""}
-}
-
-// serverSelectionExitError explains why the driver could not select any server of the topology.
-func serverSelectionExitError(servers description.Topology) *exitError {
-	var states []string
-	for _, s := range servers.Servers {
-		state := "is not responding"
-		switch {
-		case s.LastError != nil:
-			state = rootCauseText(s.LastError)
-		case s.Kind == description.ServerKindRSGhost:
-			state = "is not yet a member of a replica set"
-		case s.Kind != 0:
-			state = "is a " + s.Kind.String()
-		}
-		states = append(states, s.Addr.String()+" "+state)
-	}
-	detail := strings.Join(states, ", ")
-	switch {
-	case servers.CompatibilityErr != nil:
-		return &exitError{exitServerError, rootCauseText(servers.CompatibilityErr), "MongoDB 6.0 or newer is required"}
-	case len(states) == 0:
-		return &exitError{exitServerError, "no server belongs to the requested replica set", "check replicaSet in the connection string"}
-	case servers.Kind == description.TopologyKindReplicaSetNoPrimary:
-		return &exitError{exitServerError, "replica set " + servers.SetName + " has no primary (" + detail + ")", "start its members; a majority must be running"}
-	}
-	return &exitError{exitServerError, "no server is available (" + detail + ")", "start the server, or check the network and the address in the connection string"}
-}
-
-func rootCauseText(err error) string {
-	for {
-		cause := errors.Unwrap(err)
-		if cause == nil {
-			return err.Error()
-		}
-		err = cause
-	}
 }
 
 var unauthorizedPattern = regexp.MustCompile(`not authorized on (\S+) to execute command \{ (\w+)`)
