@@ -46,6 +46,9 @@ func (a *app) connect() error {
 		return usageErrorf(invalid, a.uriSource, invalidURIReason(a.uri, err))
 	}
 	a.client = client
+	if mayHaveSplitPassword(a.uri) && !isReachable(client) {
+		return &exitError{exitServerError, "cannot connect, and the database name in " + a.uriSource + " contains @", "if that is part of the password, " + escapeAdvice}
+	}
 	a.dbName = cmp.Or(a.dbName, mongox.URIDatabase(a.uri))
 	a.usesDefaultDB = a.dbName == ""
 	a.dbName = cmp.Or(a.dbName, "harel")
@@ -58,6 +61,12 @@ func (a *app) connect() error {
 	}
 	a.warnings = nil
 	return nil
+}
+
+func isReachable(client *mongo.Client) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*serverSelectionTimeout)
+	defer cancel()
+	return client.Ping(ctx, readpref.Primary()) == nil
 }
 
 // clientOptions returns the driver options. The connection string overrides the command's defaults, except

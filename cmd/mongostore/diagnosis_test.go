@@ -143,5 +143,5 @@ func TestInvalidConnectionStringIsExplainedWithoutThePassword(t *testing.T) {
 		})
 	}
 	s := &fixture{uri: "mongodb://ann:pw@" + addr + "/my@shop?appName=a@b&serverSelectionTimeoutMS=1"}
-	s.requireRun(t, "stats", exitServerError, addr)
+	require.NotContains(t, s.requireRun(t, "stats", exitServerError, escape).err, addr, "the host may be part of the password")
 }

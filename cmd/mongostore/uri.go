@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"regexp"
 	"strings"
+
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // The driver's errors quote parts of the connection string, and in a malformed one any part may be a password. The
@@ -20,8 +22,8 @@ const (
 var (
 	invalidOptionPattern = regexp.MustCompile(`^invalid (?:value for "(\w+)"|'(\w+)' value)`)
 	userInfoErrorPattern = regexp.MustCompile(`^(unescaped|invalid username|invalid password)`)
-	// plainPathPattern matches an evident host, followed by a valid database name.
-	plainPathPattern = regexp.MustCompile(`^[^/]*(\.|:\d|localhost)[^/]*/[^/.:]*$`)
+	// plainPathPattern matches hosts, followed by a valid database name.
+	plainPathPattern = regexp.MustCompile(`^[^/]*/[^/.:]*$`)
 )
 
 // hasSplitPassword reports whether a password seems to contain @ and then / or ?. The driver would take its parts
@@ -36,6 +38,10 @@ func hasSplitPassword(uri string) bool {
 	}
 	return strings.Contains(hostsAndPath, "@") && !plainPathPattern.MatchString(hostsAndPath)
 }
+
+// mayHaveSplitPassword reports whether the database name contains @. Such a connection string is valid, but if it does
+// not work, then the host is probably part of a password.
+func mayHaveSplitPassword(uri string) bool { return strings.Contains(mongox.URIDatabase(uri), "@") }
 
 // invalidURIReason explains the error with which the driver rejected a connection string.
 func invalidURIReason(uri string, err error) string {
