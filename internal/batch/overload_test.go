@@ -81,7 +81,7 @@ func (s *simulatedServer) callEvery(t *testing.T, cfg Config, n int, interval ti
 func TestSlowerServerGetsFewerCommands(t *testing.T) {
 	t.Parallel()
 	for _, isSharded := range []bool{false, true} {
-		for latency, maxCommands := range map[time.Duration]int64{50 * time.Millisecond: 600, 600 * time.Millisecond: 150, 2 * time.Second: 150} {
+		for latency, maxCommands := range map[time.Duration]int64{50 * time.Millisecond: 600, 600 * time.Millisecond: 150, 2 * time.Second: 120} {
 			synctest.Test(t, func(t *testing.T) {
 				s := &simulatedServer{latency: latency}
 				errs := s.callEvery(t, Config{ReadOnly: true, IsSharded: func() bool { return isSharded }}, 1000, 10*time.Millisecond)

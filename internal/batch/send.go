@@ -48,7 +48,7 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 		if keepWaiting() {
 			return errors.ErrUnsupported
 		}
-		return g.probe(ctx, calls[i].request)
+		return g.probe(ctx, calls[i])
 	}}.Start(ctx, release)
 	if !g.cfg.IsSharded() {
 		return func() { stopProbing() }
@@ -61,14 +61,20 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 // maxProbesInFlight keeps a slow server from getting probes for every batch.
 const maxProbesInFlight = 16
 
-func (g *Group[Request, Value]) probe(ctx context.Context, request Request) error {
+func (g *Group[Request, Value]) probe(ctx context.Context, c *call[Request, Value]) error {
 	select {
 	case g.probeSlots <- struct{}{}:
 		defer func() { <-g.probeSlots }()
-		return g.sender.Probe(ctx, request)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	g.mu.Lock()
+	expected := min(2*g.load.medianLatency, maxTimeoutGrowth*g.cfg.MinBatchTimeout) // other replies may have shown since that the server is slow
+	g.mu.Unlock()
+	if !wait.For(ctx, expected-time.Since(c.command.startedAt)) {
+		return ctx.Err()
+	}
+	return g.sender.Probe(ctx, c.request)
 }
 
 func halfOfShortestTimeLeft[Request, Value any](calls []*call[Request, Value]) time.Duration {
