@@ -186,7 +186,8 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 	if !sub.opts.Transactional {
 		return true, handler(ctx)
 	}
-	err = sub.bus.store.Transaction(ctx, func(ctx context.Context) error {
+	// A handler does not queue behind publishers: Concurrency already limits its transactions.
+	err = sub.bus.store.transactAndWake(ctx, func(ctx context.Context) error {
 		err := handler(ctx)
 		if fromHandler = err != nil; fromHandler {
 			return err

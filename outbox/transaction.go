@@ -45,6 +45,8 @@ const (
 // MongoDB client that fn uses. After network errors, which may also come from such a client, fn runs at most
 // 10 times in a row. On a mongos, every TransientTransactionError is retried.
 //
+// If about as many transactions have just begun as the client has connections, Transaction first waits for its turn.
+//
 // If several goroutines in fn call this package, the calls are serialized. As in any transaction, your own
 // commands must not run concurrently with them.
 //
@@ -70,6 +72,16 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 	}
 	ctx, cancel := withDefaultTimeout(ctx, defaultTxnTimeout)
 	defer cancel()
+	release, err := s.pool.AdmitTransaction(ctx)
+	if err != nil {
+		return wrapErr("transaction", err)
+	}
+	defer release()
+	return s.transactAndWake(ctx, fn)
+}
+
+// transactAndWake is Transaction without its wait for a slot.
+func (s *Store) transactAndWake(ctx context.Context, fn func(ctx context.Context) error) error {
 	txn, err := s.transactWithRetry(ctx, fn)
 	if err == nil {
 		s.unblockDeliveriesAndWakeHandlers(ctx, txn)

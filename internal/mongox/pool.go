@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"time"
 	"weak"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -18,7 +19,8 @@ import (
 // until it has seen a cursor, such as that of a claim. It is safe for concurrent use.
 type Pool struct {
 	learn sync.Once
-	slots atomic.Pointer[chan struct{}] // nil if there is no limit
+	// slots are for writes. Both fields are nil if there is no limit.
+	slots, transactionSlots atomic.Pointer[chan struct{}]
 }
 
 // spareConnections are one for the cursor that waits for notifications, and one for leases.
@@ -42,7 +44,9 @@ func (p *Pool) LearnSize(cursor *mongo.Cursor) {
 		if size, known := PoolSize(cursor); known && size <= math.MaxInt32 {
 			// In a tiny pool, a few writes that wait for a lock would stop all others.
 			slots := make(chan struct{}, size-min(spareConnections, size/4))
+			transactionSlots := make(chan struct{}, cap(slots))
 			p.slots.Store(&slots)
+			p.transactionSlots.Store(&transactionSlots)
 		}
 	})
 }
@@ -64,8 +68,29 @@ func WithPriority(ctx context.Context) context.Context {
 
 // acquire waits until a write may be sent.
 func (p *Pool) acquire(ctx context.Context) (release func(), err error) {
-	slots := p.slots.Load()
-	if slots == nil || ctx.Value(priorityKey{}) != nil {
+	if ctx.Value(priorityKey{}) != nil {
+		return func() {}, nil
+	}
+	return takeSlot(ctx, p.slots.Load())
+}
+
+// maxTransactionSlotTime is how long a transaction counts as in flight. A slower one is probably waiting for its
+// callback or a lock.
+const maxTransactionSlotTime = 500 * time.Millisecond
+
+// AdmitTransaction waits until a transaction may begin. Without a limit, each command of each transaction would queue
+// for a connection behind all others, and under overload none would finish in time.
+func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error) {
+	if release, err = takeSlot(ctx, p.transactionSlots.Load()); err != nil {
+		return nil, ctx.Err()
+	}
+	once := sync.OnceFunc(release)
+	timer := time.AfterFunc(maxTransactionSlotTime, once)
+	return func() { timer.Stop(); once() }, nil
+}
+
+func takeSlot(ctx context.Context, slots *chan struct{}) (release func(), err error) {
+	if slots == nil {
 		return func() {}, nil
 	}
 	select {
