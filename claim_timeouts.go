@@ -119,10 +119,10 @@ func (s *Store) claimIfOneIsLocked(ctx context.Context, candidates []*Lease, par
 	timeout := s.timeoutForLockWaitAndWrite()
 	leases, err := s.claimIndividually(ctx, candidates[:maxClaimProbes], params)
 	switch {
-	case err == nil && len(leases) == maxClaimProbes: // the batch was too large for its timeout
+	case err == nil: // the batch was too large for its timeout
 		s.writeLatencyNanos.Store(int64(timeout))
 		return leases, nil
-	case err != nil && (len(leases) == 0 || !isClaimInterrupted(err)):
+	case len(leases) == 0 || !isClaimInterrupted(err):
 		return leases, err
 	}
 	more, moreErr := s.claimIndividually(ctx, candidates[maxClaimProbes:], params)

@@ -189,9 +189,9 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0
 		var matched bool
 		matched, sendErr = s.sendCommit(ctx, a)
-		for rejections := 1; errors.Is(sendErr, batch.ErrRejected); rejections++ {
+		if errors.Is(sendErr, batch.ErrRejected) {
 			s.rememberIfDriverMayHaveRetried(ctx, h, a)
-			a.sendUnbatched = rejections > 1 // the first rejection may be due to overload
+			a.sendUnbatched = true // a second batch that matches nothing would seem to prove that the commit has failed
 			matched, sendErr = s.sendCommit(ctx, a)
 		}
 		if matched {

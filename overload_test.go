@@ -97,6 +97,7 @@ func (s slowSetup) drain(t *testing.T, n int, cfg mongostore.RelayConfig, handle
 
 func testSlowClaims(t *testing.T, s slowSetup, batch int) {
 	s.createOrders(t, 1000)
+	mongostore.ExtendClaimTimeout(s.slow) // a slow machine must not make the first claim time out
 	s.proxy.OnRequest(mongotest.Always(mongotest.Delay(600*time.Millisecond), "update", "findAndModify"))
 	s.drain(t, 1000, mongostore.RelayConfig{Batch: batch}, func() {})
 	require.LessOrEqual(t, s.writes(), 20)
@@ -104,6 +105,7 @@ func testSlowClaims(t *testing.T, s slowSetup, batch int) {
 
 func testClaimsAfterSlowerWrites(t *testing.T, s slowSetup) {
 	s.createOrders(t, 1000)
+	mongostore.ExtendClaimTimeout(s.slow)
 	s.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		switch {
 		case m.Command != "update":

@@ -2,6 +2,7 @@ package mongostore
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -99,6 +100,9 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 	defer cancel()
 	var lost []*Lease
 	blocked, err = batch.Watch{OverdueAfter: overdueAfter, Requests: len(requests), Probe: func(ctx context.Context, i int) error {
+		if len(requests) == 1 { // the probe would make its twin report a lost lease
+			return errors.ErrUnsupported
+		}
 		done, err := f.store.finishSingleLease(ctx, leases[i], finishUpdates[i], f.store.now())
 		if done {
 			requests[i].report(false, nil)

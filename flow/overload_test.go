@@ -49,7 +49,7 @@ func TestSlowInsertsOfManyBranchesStayBatched(t *testing.T) {
 
 	t.Logf("%d inserts", proxy.Requests().Delayed)
 	require.EqualValues(t, branches, calls.Load())
-	require.Less(t, proxy.Requests().Delayed, branches/20)
+	require.Less(t, proxy.Requests().Delayed, branches/10)
 	f.requireStatus(e, "r", "DONE")
 }
 

@@ -64,7 +64,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	}
 	sub.mu.Unlock()
 	if len(copies) == 0 {
-		return nil, nil
+		return nil, runner.ErrNothingSent
 	}
 	lostCopies, err := sub.bus.store.extendLeases(ctx, copies, sub.bus.cfg.LeaseFor)
 	sub.mu.Lock()

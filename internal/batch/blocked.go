@@ -51,9 +51,6 @@ func (w Watch) Start(ctx context.Context, onBlocked func()) (stop func() (blocke
 
 // Run calls send, and cancels it if its command is blocked.
 func (w Watch) Run(ctx context.Context, send func(context.Context) error) (blocked bool, err error) {
-	if w.Requests < 2 {
-		return false, send(ctx)
-	}
 	sendCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := w.Start(ctx, cancel)

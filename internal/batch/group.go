@@ -14,6 +14,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/mongox"
@@ -47,7 +48,7 @@ type Config struct {
 	// KeepWaiting, if not nil, reports whether callers should go on waiting for an overdue batch, even a blocked one.
 	KeepWaiting func(context.Context) bool
 	// IsSharded, if not nil, reports whether one unavailable shard can hold up a batch. A batch then counts as blocked
-	// once it has used half of a request's time, and requests go alone for a while after a blocked batch.
+	// once it has used half of its time, and requests go alone for a while after a blocked batch.
 	IsSharded func() bool
 	// ReadOnly means that requests have no effect. The requests of a blocked batch are then sent again, and a batch is
 	// cancelled once no caller waits for it.
@@ -89,12 +90,19 @@ type Group[Request, Value any] struct {
 }
 
 type call[Request, Value any] struct {
-	request  Request
-	ctx      context.Context
-	queuedAt time.Time
-	command  *command      // nil until the call is sent
-	released chan struct{} // closed when the caller must stop waiting, because a batch is blocked
+	request    Request
+	ctx        context.Context
+	queuedAt   time.Time
+	command    *command      // nil until the call is sent
+	released   chan struct{} // closed when the caller must stop waiting, because a batch is blocked
+	isReleased atomic.Bool
 	reply[Value]
+}
+
+func (c *call[Request, Value]) release() {
+	if !c.isReleased.Swap(true) {
+		close(c.released)
+	}
 }
 
 // New returns a Group that sends through sender, with defaults applied to cfg.

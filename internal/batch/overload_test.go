@@ -121,6 +121,30 @@ func TestUnavailableShardFailsNoRequestForAnother(t *testing.T) {
 	}
 }
 
+func TestShortDeadlineBehindARouterDoesNotSplitItsBatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &simulatedServer{latency: 300 * time.Millisecond}
+		group := New(s, Config{WithTimeout: context.WithCancel, ReadOnly: true, IsSharded: func() bool { return true }})
+		var calls sync.WaitGroup
+		for i := range 500 {
+			calls.Go(func() {
+				timeout := 10 * time.Second
+				if i%50 == 0 {
+					timeout = 600 * time.Millisecond
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				defer cancel()
+				_, _ = group.Do(ctx, i)
+			})
+			time.Sleep(2 * time.Millisecond)
+		}
+		calls.Wait()
+		require.NoError(t, group.WaitIdle(t.Context()))
+		require.Less(t, s.singles.Load(), int64(50))
+	})
+}
+
 func TestFailedBatchIsResentAsABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -53,9 +53,21 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 	if !g.cfg.IsSharded() {
 		return func() { stopProbing() }
 	}
-	// All probes may go to an unavailable shard, and that must not fail a request for another shard.
-	timer := time.AfterFunc(halfOfShortestTimeLeft(calls), release)
-	return func() { timer.Stop(); stopProbing() }
+	// All probes may go to an unavailable shard, and that must not fail a request for another shard. A caller with
+	// less time than the others leaves alone, because the server may only be slow.
+	half := halfOfTimeLeft(ctx)
+	timers := []*time.Timer{time.AfterFunc(half, release)}
+	for _, c := range calls {
+		if own := halfOfTimeLeft(c.ctx); own < half-half/4 {
+			timers = append(timers, time.AfterFunc(own, c.release))
+		}
+	}
+	return func() {
+		for _, timer := range timers {
+			timer.Stop()
+		}
+		stopProbing()
+	}
 }
 
 // maxProbesInFlight keeps a slow server from getting probes for every batch.
@@ -77,14 +89,11 @@ func (g *Group[Request, Value]) probe(ctx context.Context, c *call[Request, Valu
 	return g.sender.Probe(ctx, c.request)
 }
 
-func halfOfShortestTimeLeft[Request, Value any](calls []*call[Request, Value]) time.Duration {
-	shortest := time.Hour
-	for _, c := range calls {
-		if deadline, ok := c.ctx.Deadline(); ok {
-			shortest = min(shortest, time.Until(deadline))
-		}
+func halfOfTimeLeft(ctx context.Context) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return time.Until(deadline) / 2
 	}
-	return shortest / 2
+	return time.Hour
 }
 
 // release makes the callers of a blocked batch stop waiting. Behind a router, the next batches would be blocked too,
@@ -95,12 +104,12 @@ func (g *Group[Request, Value]) release(calls []*call[Request, Value]) {
 	calls[0].command.isBlocked = true
 	g.load.freeSlot(calls[0].command)
 	for _, c := range calls {
-		close(c.released)
+		c.release()
 	}
 	if g.cfg.IsSharded() {
 		g.pause.start(time.Now())
 		for _, c := range g.queue {
-			close(c.released)
+			c.release()
 		}
 		g.queue = nil
 	}

@@ -19,7 +19,7 @@ import (
 // update operators other than $setOnInsert.
 type Update struct{ Filter, Change bson.Raw }
 
-// ErrRejected means that the server rejected a whole batch of updates, so each must be sent again. An update may
+// ErrRejected means that the server rejected a whole batch of updates, so each must be sent alone. An update may
 // have been applied nonetheless, because the rejected command can be the driver's retry of an applied one.
 var ErrRejected = errors.New("the server rejected the command that concurrent calls share")
 

@@ -126,7 +126,9 @@ func (c *DurableCollection) killSession(ctx context.Context, id []byte) {
 	if HasCode(err, CodeUnauthorized, CodeAtlasError, commandNotFound, commandNotSupported, notInStableAPI) {
 		c.topology.refusesKill.Store(true)
 	}
-	c.topology.hasTriedKill.Store(true)
+	if err == nil || IsRejection(err) || c.KnownRouting().IsSharded() { // a router waits for every shard, so it is asked only once
+		c.topology.hasTriedKill.Store(true)
+	}
 }
 
 // isLocked reports whether inserting doc would wait for a transaction. It tries the insert in a transaction of

@@ -42,7 +42,8 @@ type fakeSource struct {
 	extendErr  error
 	down       bool // simulates an outage: commands block until their context ends
 
-	renewals atomic.Int64
+	renewals       atomic.Int64
+	droppedRenewal int64 // the number of a renewal that gets no reply
 
 	mu      sync.Mutex
 	jobs    []*fakeJob
@@ -146,8 +147,7 @@ func (src *fakeSource) ClaimOne(context.Context, string, runner.Demand) ([]*fake
 }
 
 func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob, error) {
-	src.renewals.Add(1)
-	if slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
+	if src.renewals.Add(1) == src.droppedRenewal || slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}

@@ -52,7 +52,8 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	if !blocked && err != nil && ctx.Err() == nil {
 		blocked, err = st.renewTogether(ctx, leases)
 		// One document, such as one on an unavailable shard, can also fail the command at once.
-		blocked = blocked || len(leases) > 1 && errors.As(err, new(mongo.BulkWriteException))
+		var failed mongo.BulkWriteException
+		blocked = blocked || len(leases) > 1 && errors.As(err, &failed) && len(failed.WriteErrors) > 0
 	}
 	if blocked {
 		st.renewSeparately(ctx, leases)
@@ -64,10 +65,11 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 // renewTogether renews leases in one command, and waits for it as long as the server is only slow.
 func (st *runState[T]) renewTogether(ctx context.Context, leases []T) (blocked bool, err error) {
 	sent := time.Now()
+	// The upper limit leaves time for 16 probes, because many of the leases may be on an unavailable shard.
 	blocked, err = batch.Watch{
-		OverdueAfter: min(max(4*st.renewalLatency, minRenewalTimeout), st.renewInterval()/4), Requests: len(leases),
+		OverdueAfter: min(max(4*st.renewalLatency, minRenewalTimeout), st.renewInterval()/16), Requests: len(leases),
 		Probe: func(ctx context.Context, i int) error { return st.extendLeases(ctx, leases[i:i+1]) },
-	}.Run(ctx, func(ctx context.Context) error { return st.extendLeases(ctx, leases) })
+	}.Run(ctx, func(ctx context.Context) error { return unlessNothingSent(st.extendLeases(ctx, leases)) })
 	if err == nil {
 		st.renewalLatency = time.Since(sent)
 	}
@@ -85,7 +87,7 @@ func (st *runState[T]) renewSeparately(ctx context.Context, leases []T) {
 		slot, release := context.WithTimeout(ctx, timeout/2/time.Duration(rounds))
 		calls.Go(func() {
 			defer release()
-			errs[i] = st.extendLeases(ctx, leases[i:i+1])
+			errs[i] = unlessNothingSent(st.extendLeases(ctx, leases[i:i+1]))
 		})
 		<-slot.Done()
 	})
@@ -99,7 +101,7 @@ func (st *runState[T]) renewSeparately(ctx context.Context, leases []T) {
 func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
 	sent := time.Now()
 	lost, err := st.source.Extend(ctx, leases)
-	if err != nil {
+	if unlessNothingSent(err) != nil {
 		return err
 	}
 	st.mu.Lock()
@@ -116,5 +118,16 @@ func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
 			h.expiryTimer.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
 		}
 	}
-	return nil
+	return err
+}
+
+// ErrNothingSent is returned by Source.Extend if none of the leases needed a command. The leases count as renewed, but
+// the call shows nothing about the server.
+var ErrNothingSent = errors.New("no lease needs a renewal")
+
+func unlessNothingSent(err error) error {
+	if errors.Is(err, ErrNothingSent) {
+		return nil
+	}
+	return err
 }

@@ -265,7 +265,17 @@ func TestSlowRenewalsAreNotSplit(t *testing.T) {
 		for _, j := range src.jobs {
 			require.NoError(t, j.cause)
 		}
-		require.Less(t, src.renewals.Load(), int64(100))
+		require.Less(t, src.renewals.Load(), int64(len(src.jobs)))
+	})
+}
+
+func TestRenewalOnADeadConnectionIsRepeatedInTime(t *testing.T) {
+	t.Parallel()
+	simulate(t, ms, func(t *testing.T, src *fakeSource) {
+		src.droppedRenewal = 2
+		j := src.add(1, fakeJob{duration: time.Minute})[0]
+		require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
+		require.NoError(t, j.cause)
 	})
 }
 
