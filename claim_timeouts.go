@@ -160,6 +160,14 @@ func (s *Store) awaitWritesDurable(ctx context.Context, ids ...string) error {
 	})
 }
 
+// probeServer implements ProbeServer of runner.Source and batch.Watch.
+func (s *Store) probeServer(ctx context.Context) error {
+	if s.isSharded() {
+		return nil
+	}
+	return s.awaitWritesDurable(ctx)
+}
+
 func (s *Store) runWriteAndRecordLatency(ctx context.Context, write func(context.Context) error) error {
 	start := time.Now()
 	err := write(ctx)

@@ -3,6 +3,7 @@ package mongostore_test
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -22,6 +24,8 @@ import (
 type slowSetup struct {
 	fast, slow *mongostore.Store
 	proxy      *mongotest.Proxy
+	slowClient *mongo.Client
+	database   string
 }
 
 func TestSlowServerGetsFewCommands(t *testing.T) {
@@ -37,8 +41,9 @@ func TestSlowServerGetsFewCommands(t *testing.T) {
 		"CompletionsAreSlow": func(t *testing.T, s slowSetup) {
 			testLateCompletions(t, s, mongotest.Always(mongotest.Delay(3*time.Second)))
 		},
-		"CompletionIsLost": func(t *testing.T, s slowSetup) { testLateCompletions(t, s, mongotest.Once(mongotest.Drop)) },
-		"CommitsAndLoads":  testSlowCommitsAndLoads,
+		"CompletionsAreSlowForTheirSize": testCompletionsThatAreSlowForTheirSize,
+		"CompletionIsLost":               func(t *testing.T, s slowSetup) { testLateCompletions(t, s, mongotest.Once(mongotest.Drop)) },
+		"CommitsAndLoads":                testSlowCommitsAndLoads,
 	} {
 		scenarios.Go(func() { t.Run(name, func(t *testing.T) { scenario(t, newSlowSetup(t)) }) })
 	}
@@ -48,8 +53,9 @@ func newSlowSetup(t *testing.T, opts ...*options.ClientOptions) slowSetup {
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)
 	s := slowSetup{fast: newStore(t, client, database, mongostore.Config{}), proxy: mongotest.NewProxy(t, server.Addr(t))}
+	s.slowClient, s.database = server.Client(t, append(opts, mongotest.Through(s.proxy))...), database
 	var err error
-	s.slow, err = mongostore.New(server.Client(t, append(opts, mongotest.Through(s.proxy))...), mongostore.Config{Database: database})
+	s.slow, err = mongostore.New(s.slowClient, mongostore.Config{Database: database})
 	require.NoError(t, err)
 	return s
 }
@@ -157,6 +163,19 @@ func testLateCompletions(t *testing.T, s slowSetup, hook mongotest.Hook) {
 		}
 	})
 	require.LessOrEqual(t, s.writes(), 25)
+}
+
+// Each execution in a write delays it, as on a server that lacks CPU. So the probes overtake the batch.
+func testCompletionsThatAreSlowForTheirSize(t *testing.T, s slowSetup) {
+	var err error
+	s.slow, err = mongostore.New(s.slowClient, mongostore.Config{Database: s.database, OpTimeout: 24 * time.Second})
+	require.NoError(t, err)
+	orderID := regexp.MustCompile(`"o-\d+"`)
+	testLateCompletions(t, s, func(m *mongotest.Message) mongotest.Action {
+		ids := orderID.FindAllString(m.Request.String(), -1)
+		slices.Sort(ids)
+		return mongotest.Delay(time.Duration(len(slices.Compact(ids))) * 35 * time.Millisecond)
+	})
 }
 
 func testSlowCommitsAndLoads(t *testing.T, s slowSetup) {

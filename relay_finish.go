@@ -2,7 +2,6 @@ package mongostore
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -51,7 +50,7 @@ func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdat
 
 // sendBatch delays the next batch until this one has ended or is overdue.
 func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
-	overdueAfter, ended := f.store.timeoutForLockWaitAndWrite(), make(chan struct{})
+	overdueAfter, ended := max(f.store.cfg.OpTimeout/8, f.store.timeoutForLockWaitAndWrite()), make(chan struct{})
 	go func() {
 		defer close(ended)
 		f.finishAll(withoutSession(requests[len(requests)-1].ctx), requests, overdueAfter)
@@ -98,17 +97,19 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 	}
 	ctx, cancel := f.store.withOpTimeout(mongox.WithPriority(ctx))
 	defer cancel()
+	watch := batch.Watch{OverdueAfter: overdueAfter}
+	if len(requests) > 1 { // a probe would repeat a lone update, and the later of the two would report a lost lease
+		watch.Requests, watch.ProbeServer = len(requests), f.store.probeServer
+		watch.Probe = func(ctx context.Context, i int) error {
+			done, err := f.store.finishSingleLease(ctx, leases[i], finishUpdates[i], f.store.now())
+			if done {
+				requests[i].report(false, nil)
+			}
+			return err
+		}
+	}
 	var lost []*Lease
-	blocked, err = batch.Watch{OverdueAfter: overdueAfter, Requests: len(requests), Probe: func(ctx context.Context, i int) error {
-		if len(requests) == 1 { // the probe would make its twin report a lost lease
-			return errors.ErrUnsupported
-		}
-		done, err := f.store.finishSingleLease(ctx, leases[i], finishUpdates[i], f.store.now())
-		if done {
-			requests[i].report(false, nil)
-		}
-		return err
-	}}.Run(ctx, func(ctx context.Context) (err error) {
+	blocked, err = watch.Run(ctx, func(ctx context.Context) (err error) {
 		lost, err = f.store.finishLeases(ctx, leases, finishUpdates, f.store.now())
 		return err
 	})

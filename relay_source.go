@@ -60,6 +60,8 @@ func (r relayLeaseSource) Extend(ctx context.Context, held []*Lease) (lost []*Le
 	return lost, wrapDriverError("extend leases", "", err)
 }
 
+func (r relayLeaseSource) ProbeServer(ctx context.Context) error { return r.store.probeServer(ctx) }
+
 func (r relayLeaseSource) Work(job *runner.Job, l *Lease) {
 	r.deliverLease(&leaseScope{store: r.store, schedulerJob: job, lease: l, startedAt: r.store.now()})
 }

@@ -81,6 +81,13 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	return mapSlice(lostCopies, func(c *Delivery) *Delivery { return original[c] }), wrapErr("extend leases", err)
 }
 
+// ProbeServer implements runner.Source.
+func (sub *subscription) ProbeServer(ctx context.Context) error {
+	store := sub.bus.store
+	_, err := store.updateDeliveries(ctx, store.routing().Barrier(nil)...)
+	return err
+}
+
 // Release makes claimed deliveries whose handler never started pending again, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
 	lost, err := sub.bus.store.returnAllToPending(ctx, ds, fieldsToUndoClaim())

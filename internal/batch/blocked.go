@@ -11,7 +11,8 @@ import (
 
 // Watch finds out why a shared command is overdue. Either the server is slow, and splitting the command would slow
 // it further. Or the command is blocked by one document, for example a locked one, and splitting frees the others.
-// So Watch sends a few probes, each for one document. The command is blocked if a probe overtakes it.
+// So Watch sends a few probes, each for one document. The command is blocked if it takes longer than a probe's latency
+// explains.
 type Watch struct {
 	// OverdueAfter is when the first probes are sent. Their total doubles whenever the command's age does.
 	OverdueAfter time.Duration
@@ -19,6 +20,9 @@ type Watch struct {
 	Requests int
 	// Probe sends a command for request i alone. It is called concurrently, and at most once for each request.
 	Probe func(ctx context.Context, i int) error
+	// ProbeServer, if not nil, is a probe that no document can block. It is called once half of the command's time has
+	// passed, because every other probe may have been for a blocking document.
+	ProbeServer func(ctx context.Context) error
 	// NewTimer starts the timer for OverdueAfter. Defaults to time.AfterFunc.
 	NewTimer func(time.Duration, func()) *time.Timer
 }
@@ -33,10 +37,10 @@ func (w Watch) Start(ctx context.Context, onBlocked func()) (stop func() (blocke
 		w.NewTimer = time.AfterFunc
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	sentAt, result := time.Now(), make(chan bool, 1)
+	sentAt, timeout, result := time.Now(), timeLeft(ctx), make(chan bool, 1)
 	timer := w.NewTimer(w.OverdueAfter, func() {
 		var probes sync.WaitGroup
-		blocked := w.awaitBlocked(ctx, sentAt, &probes)
+		blocked := w.awaitBlocked(ctx, sentAt, timeout, &probes)
 		if blocked {
 			onBlocked()
 		}
@@ -59,23 +63,46 @@ func (w Watch) Run(ctx context.Context, send func(context.Context) error) (block
 }
 
 // awaitBlocked returns false once ctx is done.
-func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, probes *sync.WaitGroup) bool {
-	order, latencies := rand.Perm(w.Requests), make(chan time.Duration, w.Requests)
+func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, timeout time.Duration, probes *sync.WaitGroup) bool {
+	blockedAges := make(chan time.Duration, w.Requests+1)
+	measure := func(probe func(context.Context) error) {
+		if began := time.Now(); probe(ctx) == nil {
+			blockedAges <- w.maxExplainedAge(began.Sub(sentAt), time.Since(began), timeout)
+		}
+	}
+	if w.ProbeServer != nil {
+		probes.Go(func() {
+			if wait.For(ctx, timeout/2-time.Since(sentAt)) {
+				measure(w.ProbeServer)
+			}
+		})
+	}
+	order := rand.Perm(w.Requests)
 	for sent, interval := 0, w.OverdueAfter; ctx.Err() == nil; interval *= 2 {
 		for total := min(max(2*sent, firstProbes), len(order)); sent < total; sent++ {
 			i := order[sent]
-			probes.Go(func() {
-				if began := time.Now(); w.Probe(ctx, i) == nil {
-					latencies <- time.Since(began)
-				}
-			})
+			probes.Go(func() { measure(func(ctx context.Context) error { return w.Probe(ctx, i) }) })
 		}
 		select {
-		case latency := <-latencies: // on a slow server, a command often takes a few times as long as another
-			return wait.For(ctx, 3*latency-time.Since(sentAt)) && ctx.Err() == nil
+		case age := <-blockedAges:
+			return wait.For(ctx, age-time.Since(sentAt)) && ctx.Err() == nil
 		case <-time.After(interval):
 		case <-ctx.Done():
 		}
 	}
 	return false
+}
+
+// maxExplainedAge returns how long the command can take on a server that is only slow, given one probe. Any command
+// can take a few times as long as another. If the server lacks CPU, each request can also take as long as the probe.
+// That allowance is limited, so that the requests of a blocked command keep most of their time.
+func (w Watch) maxExplainedAge(ageAtProbe, latency, timeout time.Duration) time.Duration {
+	return max(3*latency, min(ageAtProbe+time.Duration(w.Requests)*latency, timeout/4))
+}
+
+func timeLeft(ctx context.Context) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return time.Until(deadline)
+	}
+	return 2 * time.Hour
 }

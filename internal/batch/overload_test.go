@@ -18,9 +18,10 @@ import (
 
 // simulatedServer answers each command after its latency, unless the command has an unavailable request.
 type simulatedServer struct {
-	latency       time.Duration
-	isUnavailable func(request int) bool
-	batchErr      func() error
+	latency        time.Duration
+	timePerRequest time.Duration
+	isUnavailable  func(request int) bool
+	batchErr       func() error
 
 	singles, batches, probes atomic.Int64
 }
@@ -31,7 +32,7 @@ func (s *simulatedServer) answer(ctx context.Context, requests ...int) error {
 			<-ctx.Done()
 		}
 	}
-	wait.For(ctx, s.latency)
+	wait.For(ctx, s.latency+time.Duration(len(requests))*s.timePerRequest)
 	return ctx.Err()
 }
 
@@ -90,6 +91,16 @@ func TestSlowerServerGetsFewerCommands(t *testing.T) {
 			})
 		}
 	}
+}
+
+// On a server that lacks CPU, a probe overtakes every large batch.
+func TestBatchThatIsSlowForItsSizeIsNotSplit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &simulatedServer{latency: time.Millisecond, timePerRequest: 10 * time.Millisecond}
+		require.NoError(t, errors.Join(s.callEvery(t, Config{ReadOnly: true}, 1000, time.Microsecond)...))
+		require.Less(t, s.singles.Load(), int64(10))
+	})
 }
 
 // The server takes 800 requests a second. Those that it cannot take must fail unsent, and not with an unknown outcome.

@@ -55,10 +55,10 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 	}
 	// All probes may go to an unavailable shard, and that must not fail a request for another shard. A caller with
 	// less time than the others leaves alone, because the server may only be slow.
-	half := halfOfTimeLeft(ctx)
+	half := timeLeft(ctx) / 2
 	timers := []*time.Timer{time.AfterFunc(half, release)}
 	for _, c := range calls {
-		if own := halfOfTimeLeft(c.ctx); own < half-half/4 {
+		if own := timeLeft(c.ctx) / 2; own < half-half/4 {
 			timers = append(timers, time.AfterFunc(own, c.release))
 		}
 	}
@@ -87,13 +87,6 @@ func (g *Group[Request, Value]) probe(ctx context.Context, c *call[Request, Valu
 		return ctx.Err()
 	}
 	return g.sender.Probe(ctx, c.request)
-}
-
-func halfOfTimeLeft(ctx context.Context) time.Duration {
-	if deadline, ok := ctx.Deadline(); ok {
-		return time.Until(deadline) / 2
-	}
-	return time.Hour
 }
 
 // release makes the callers of a blocked batch stop waiting. Behind a router, the next batches would be blocked too,

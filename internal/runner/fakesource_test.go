@@ -43,7 +43,9 @@ type fakeSource struct {
 	down       bool // simulates an outage: commands block until their context ends
 
 	renewals       atomic.Int64
-	droppedRenewal int64 // the number of a renewal that gets no reply
+	droppedRenewal int64         // the number of a renewal that gets no reply
+	timePerLease   time.Duration // extra latency of a renewal for each of its leases
+	unreachableErr error         // makes the renewal of an unreachable job fail instead of hang
 
 	mu      sync.Mutex
 	jobs    []*fakeJob
@@ -148,11 +150,16 @@ func (src *fakeSource) ClaimOne(context.Context, string, runner.Demand) ([]*fake
 
 func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob, error) {
 	if src.renewals.Add(1) == src.droppedRenewal || slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
-		<-ctx.Done()
-		return nil, ctx.Err()
+		if src.unreachableErr == nil {
+			<-ctx.Done()
+		}
+		return nil, cmp.Or(src.unreachableErr, ctx.Err())
 	}
+	time.Sleep(time.Duration(len(held)) * src.timePerLease)
 	return nil, cmp.Or(src.command(ctx, func() {}), src.extendErr, ctx.Err())
 }
+
+func (src *fakeSource) ProbeServer(ctx context.Context) error { return src.command(ctx, func() {}) }
 
 func (src *fakeSource) Release(ctx context.Context, jobs []*fakeJob, done func(*fakeJob)) {
 	_ = src.command(ctx, func() {

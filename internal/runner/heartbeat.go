@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/mongo"
-
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/mongox"
 )
@@ -52,8 +50,7 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	if !blocked && err != nil && ctx.Err() == nil {
 		blocked, err = st.renewTogether(ctx, leases)
 		// One document, such as one on an unavailable shard, can also fail the command at once.
-		var failed mongo.BulkWriteException
-		blocked = blocked || len(leases) > 1 && errors.As(err, &failed) && len(failed.WriteErrors) > 0
+		blocked = blocked || err != nil && ctx.Err() == nil && len(leases) > 1 && st.source.ProbeServer(ctx) == nil
 	}
 	if blocked {
 		st.renewSeparately(ctx, leases)
@@ -68,7 +65,8 @@ func (st *runState[T]) renewTogether(ctx context.Context, leases []T) (blocked b
 	// The upper limit leaves time for 16 probes, because many of the leases may be on an unavailable shard.
 	blocked, err = batch.Watch{
 		OverdueAfter: min(max(4*st.renewalLatency, minRenewalTimeout), st.renewInterval()/16), Requests: len(leases),
-		Probe: func(ctx context.Context, i int) error { return st.extendLeases(ctx, leases[i:i+1]) },
+		Probe:       func(ctx context.Context, i int) error { return st.extendLeases(ctx, leases[i:i+1]) },
+		ProbeServer: st.source.ProbeServer,
 	}.Run(ctx, func(ctx context.Context) error { return unlessNothingSent(st.extendLeases(ctx, leases)) })
 	if err == nil {
 		st.renewalLatency = time.Since(sent)

@@ -22,6 +22,9 @@ type Source[T comparable] interface {
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
 	// Extend renews leases and returns those that are lost.
 	Extend(ctx context.Context, held []T) (lost []T, err error)
+	// ProbeServer sends a write that no document can block. Behind a router it succeeds at once, because no single
+	// write shows that all shards are slow.
+	ProbeServer(ctx context.Context) error
 	// Work delivers the work that the lease covers. It must call job.Done, either before returning or later
 	// from another goroutine. The worker takes its next lease as soon as Work returns.
 	Work(job *Job, lease T)

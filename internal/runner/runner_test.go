@@ -245,28 +245,36 @@ func TestWorkContinuesWhileLeaseIsExtended(t *testing.T) {
 	}
 }
 
-func TestRenewalsThatHangDoNotCancelOtherJobs(t *testing.T) {
+func TestBlockedRenewalsDoNotCancelOtherJobs(t *testing.T) {
 	t.Parallel()
-	simulate(t, time.Second, func(t *testing.T, src *fakeSource) {
-		src.add(100, fakeJob{duration: time.Minute, unreachable: true})
-		healthy := src.add(100, fakeJob{duration: time.Minute})
-		require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
-		for _, j := range healthy {
-			require.NoError(t, j.cause)
+	for _, unreachableErr := range []error{nil, errors.New("shard is unavailable")} {
+		for _, unreachable := range []int{1, 100, 199} {
+			simulate(t, time.Second, func(t *testing.T, src *fakeSource) {
+				src.unreachableErr = unreachableErr
+				src.add(unreachable, fakeJob{duration: time.Minute, unreachable: true})
+				healthy := src.add(200-unreachable, fakeJob{duration: time.Minute})
+				require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
+				for _, j := range healthy {
+					require.NoError(t, j.cause, "beside %d unreachable jobs (error: %v)", unreachable, unreachableErr)
+				}
+			})
 		}
-	})
+	}
 }
 
 func TestSlowRenewalsAreNotSplit(t *testing.T) {
 	t.Parallel()
-	simulate(t, 5*time.Second, func(t *testing.T, src *fakeSource) {
-		src.add(200, fakeJob{duration: time.Minute})
-		require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
-		for _, j := range src.jobs {
-			require.NoError(t, j.cause)
-		}
-		require.Less(t, src.renewals.Load(), int64(len(src.jobs)))
-	})
+	for latency, timePerLease := range map[time.Duration]time.Duration{5 * time.Second: 0, ms: 5 * ms} {
+		simulate(t, latency, func(t *testing.T, src *fakeSource) {
+			src.timePerLease = timePerLease
+			src.add(200, fakeJob{duration: time.Minute})
+			require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
+			for _, j := range src.jobs {
+				require.NoError(t, j.cause)
+			}
+			require.Less(t, src.renewals.Load(), int64(len(src.jobs)))
+		})
+	}
 }
 
 func TestRenewalOnADeadConnectionIsRepeatedInTime(t *testing.T) {

@@ -54,7 +54,7 @@ var outageTests = tests{
 		client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
 		b.store = b.newStoreOn(t, client, func(c *mongostore.Config) {
 			c.Logger = slog.New(slog.NewTextHandler(&log, nil))
-			c.OpTimeout = time.Hour // a batch that times out on a slow machine is resent as one command per lease
+			c.OpTimeout = time.Hour // no batch may be overdue on a slow machine
 		})
 		executions := numberedIDs("o-", b.rounds(1000))
 		for _, id := range executions {
