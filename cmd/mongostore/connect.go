@@ -26,8 +26,9 @@ const (
 	driverAppName          = "mongostore command" // identifies this client in the server log
 )
 
-// connect creates the client and sets the default database and outbox prefix. It does not wait for a server.
-func (a *app) connect() error {
+// connect creates the client and sets the default database and outbox prefix. It waits for a server only
+// in verifyAmbiguousHost.
+func (a *app) connect(ctx context.Context) error {
 	if a.client != nil {
 		return nil
 	}
@@ -37,17 +38,16 @@ func (a *app) connect() error {
 	if _, given := a.line.given["uri"]; given {
 		a.uriSource = "-uri"
 	}
-	const invalid = "%s is not a connection string that the driver accepts: %s"
 	if hasSplitPassword(a.uri) {
-		return usageErrorf(invalid, a.uriSource, escapeAdvice)
+		return usageErrorf("%s is not a connection string that the driver accepts: %s", a.uriSource, escapeAdvice)
 	}
 	client, err := mongo.Connect(a.clientOptions())
 	if err != nil {
-		return usageErrorf(invalid, a.uriSource, invalidURIReason(a.uri, err))
+		return usageErrorf("%s %s", a.uriSource, mongox.InvalidURIReason(a.uri, err))
 	}
 	a.client = client
-	if mayHaveSplitPassword(a.uri) && !isReachable(client) {
-		return &exitError{exitServerError, "cannot connect, and the database name in " + a.uriSource + " contains @", "if that is part of the password, " + escapeAdvice}
+	if err := a.verifyAmbiguousHost(ctx); err != nil {
+		return err
 	}
 	a.dbName = cmp.Or(a.dbName, mongox.URIDatabase(a.uri))
 	a.usesDefaultDB = a.dbName == ""
@@ -61,12 +61,6 @@ func (a *app) connect() error {
 	}
 	a.warnings = nil
 	return nil
-}
-
-func isReachable(client *mongo.Client) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*serverSelectionTimeout)
-	defer cancel()
-	return client.Ping(ctx, readpref.Primary()) == nil
 }
 
 // clientOptions returns the driver options. The connection string overrides the command's defaults, except
@@ -148,8 +142,8 @@ func (a *app) warnOfIgnoredPrefix() {
 }
 
 // connectAndValidateNames connects, and rejects an invalid database name or prefix.
-func (a *app) connectAndValidateNames() error {
-	if err := a.connect(); err != nil {
+func (a *app) connectAndValidateNames(ctx context.Context) error {
+	if err := a.connect(ctx); err != nil {
 		return err
 	}
 	_, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix})
@@ -157,7 +151,7 @@ func (a *app) connectAndValidateNames() error {
 }
 
 func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
-	if err := a.connectAndValidateNames(); err != nil {
+	if err := a.connectAndValidateNames(ctx); err != nil {
 		return nil, err
 	}
 	if err := a.verifyCollectionExists(ctx, a.collectionPrefix+"executions", indexes.Executions); err != nil {
@@ -171,7 +165,7 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 }
 
 func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
-	if err := a.connect(); err != nil {
+	if err := a.connect(ctx); err != nil {
 		return nil, err
 	}
 	store, err := a.newOutboxBackend()

@@ -34,7 +34,7 @@ func TestConnectionStringSources(t *testing.T) {
 	pasted := " mongodb://" + startClosingServer(t) + "/shop\r\n"
 	a := &app{processEnvironment: processEnvironment{getenv: func(name string) string { return map[string]string{"MONGODB_URI": pasted}[name] }}}
 	a.readEnvironment()
-	require.NoError(t, a.connect())
+	require.NoError(t, a.connect(t.Context()))
 	defer a.disconnect()
 	require.Equal(t, "shop", a.dbName)
 

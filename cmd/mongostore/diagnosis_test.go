@@ -106,8 +106,8 @@ func TestInvalidConnectionStringIsExplainedWithoutThePassword(t *testing.T) {
 	require.NoError(t, os.WriteFile(empty, nil, 0o600))
 	const login, escape = "mongodb://ann:PW@HOST", "percent-encode"
 	for uri, want := range map[string]string{
-		login + "/?tlsCAFile=/absent/ca.pem":                             "cannot read the tlsCAFile /absent/ca.pem: no such file",
-		login + "/?appName=a@b&tlsCertificateKeyFile=/absent/me.pem":     "cannot read the tlsCertificateKeyFile /absent/me.pem",
+		login + "/?tlsCAFile=/absent/ca.pem":                             `cannot read the tlsCAFile "/absent/ca.pem": no such file`,
+		login + "/?appName=a@b&tlsCertificateKeyFile=/absent/me.pem":     `cannot read the tlsCertificateKeyFile "/absent/me.pem"`,
 		login + "/?tlsCAFile=/absent?tlsCertificateKeyFilePassword=PW":   "cannot read the tlsCAFile",
 		login + "/?tlsCAFile=" + empty:                                   "does not contain any valid certificates",
 		login + "/?tlsCertificateKeyFile=" + empty:                       "failed to find CERTIFICATE",

@@ -103,10 +103,16 @@ func (x *doctorRun) skipCheck(reason, fix string) { x.noteUnchecked("check skipp
 
 func doctorCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, _ []string) error {
-		if err := a.connect(); err != nil {
-			return err
+		x := &doctorRun{app: a, currentCheckName: "server"}
+		if err := a.connect(ctx); err != nil {
+			f := toExitError(err)
+			if f.exitCode != exitServerError {
+				return err
+			}
+			x.addFinding(severityBad, f.problem, f.suggestedFix)
+			return x.printReport()
 		}
-		x := &doctorRun{app: a, database: a.client.Database(a.dbName)}
+		x.database = a.client.Database(a.dbName)
 		for _, c := range doctorChecks {
 			if x.skipRemainingChecks {
 				break

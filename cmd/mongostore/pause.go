@@ -56,7 +56,7 @@ func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
 	if a.useFlow || !validQueueName.MatchString(a.queueName) {
 		return nil
 	}
-	if err := a.connectAndValidateNames(); err != nil {
+	if err := a.connectAndValidateNames(ctx); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)

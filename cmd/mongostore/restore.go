@@ -54,7 +54,7 @@ func afterRestoreCommand(*flag.FlagSet) commandFunc {
 // ignores -flow and -queue, so that no store is forgotten.
 func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err error) {
 	a.useFlow, a.collectionPrefix = false, a.configPrefix
-	if err := a.connectAndValidateNames(); err != nil {
+	if err := a.connectAndValidateNames(ctx); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)

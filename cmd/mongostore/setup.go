@@ -66,7 +66,7 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 		case opts.claimByDefinition && (a.useOutbox || a.useFlow):
 			return usageErrorf("-by-definition cannot be used with -outbox, -flow or -queue, which have no such index")
 		}
-		plan, err := a.planSetup(opts)
+		plan, err := a.planSetup(ctx, opts)
 		if err == nil {
 			err = a.previewSetup(ctx, plan, opts.shard)
 		}
@@ -105,8 +105,8 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 }
 
 // planSetup opens the selected store, whose collections need not exist.
-func (a *app) planSetup(opts setupOptions) (setupPlan, error) {
-	if err := a.connect(); err != nil {
+func (a *app) planSetup(ctx context.Context, opts setupOptions) (setupPlan, error) {
+	if err := a.connect(ctx); err != nil {
 		return setupPlan{}, err
 	}
 	if a.useOutbox {

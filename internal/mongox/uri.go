@@ -1,33 +1,74 @@
 package mongox
 
 import (
+	"errors"
+	"io/fs"
+	"net"
 	"net/url"
+	"regexp"
+	"strconv"
 	"strings"
 )
 
-// InvalidURIReason explains why the driver rejected a connection string. reason is the driver's error, which
-// quotes parts of uri. It is left out if uri may contain a password.
-func InvalidURIReason(uri string, reason error) string {
-	const invalid = "is not a connection string that the driver accepts"
-	if mayContainPassword(uri) {
-		return invalid
-	}
-	return invalid + ": " + reason.Error()
+var (
+	invalidOptionPattern = regexp.MustCompile(`^invalid (?:value for "(\w+)"|'(\w+)' value)`)
+	userInfoErrorPattern = regexp.MustCompile(`^(unescaped|invalid username|invalid password)`)
+)
+
+// InvalidURIReason explains the error with which the driver rejected a connection string. That error quotes parts
+// of uri, and in a malformed one any part may be a password. The result therefore repeats no value, except for a
+// file's path and the name of an SRV record.
+func InvalidURIReason(uri string, err error) string {
+	return "is not a connection string that the driver accepts: " + describeURIError(uri, err)
 }
 
-// mayContainPassword reports whether any part of uri could be a password, even if uri is incomplete or
-// escaped.
-func mayContainPassword(uri string) bool {
-	_, rest, _ := strings.Cut(uri, "://")
-	hosts, query, _ := strings.Cut(rest, "?")
-	hosts, _, _ = strings.Cut(hosts, "/")
-	for host := range strings.SplitSeq(hosts, ",") {
-		if i := strings.LastIndex(host, ":"); i >= 0 && strings.Trim(host[i+1:], "0123456789") != "" {
-			return true // text after a colon that is not a port may be a password, even without a following "@host"
+func describeURIError(uri string, err error) string {
+	var pathErr *fs.PathError
+	var dnsErr *net.DNSError
+	text := strings.TrimPrefix(strings.TrimPrefix(err.Error(), "error parsing uri: "), "error validating uri: ")
+	switch option := invalidOptionPattern.FindStringSubmatch(text); {
+	case errors.As(err, &pathErr):
+		return "cannot read the " + describeFile(uri, pathErr.Path) + ": " + pathErr.Err.Error()
+	case errors.As(err, &dnsErr) && strings.Count(uri, "@") > 1: // the name may be part of the password
+		return "the DNS lookup failed (" + dnsErr.Err + "); percent-encode each @ as %40, except the one before the host"
+	case errors.As(err, &dnsErr):
+		return "the DNS lookup of " + dnsErr.Name + " failed (" + dnsErr.Err + "); check the host name, or use mongodb:// for a host without an SRV record"
+	case strings.HasPrefix(text, "scheme"):
+		return "it must start with mongodb:// or mongodb+srv://"
+	case userInfoErrorPattern.MatchString(text):
+		return "percent-encode @ : / ? and % in the user name and password, such as %40 for @"
+	case strings.HasPrefix(text, "invalid host"):
+		return "a host or port is invalid; the form is USER:PASSWORD@HOST:PORT, with a port from 1 to 65535"
+	case option != nil:
+		return "invalid value for " + option[1] + option[2]
+	case strings.Contains(text, "read preference"):
+		return "missing or invalid value for readPreference; only a mode other than primary takes tags or maxStalenessSeconds"
+	case strings.Contains(text, "SASLprepping password"):
+		return "the password has a character that SCRAM-SHA-256 forbids, such as a control character"
+	case strings.Contains(text, `"ENVIRONMENT"`): // little or nothing precedes the first quote
+		return "the authMechanismProperties or the user name do not suit the ENVIRONMENT of MONGODB-OIDC"
+	}
+	text, _, _ = strings.Cut(text, `"`)
+	return strings.TrimRight(text, " :=")
+}
+
+// describeFile returns the option that names a file, and the path unless that may hold part of a password.
+func describeFile(uri, path string) string {
+	name := "file"
+	_, query, _ := strings.Cut(uri[strings.Index(uri, "@")+1:], "?")
+	for option := range strings.SplitSeq(query, "&") {
+		key, value, _ := strings.Cut(option, "=")
+		if value, _ = url.QueryUnescape(value); value == path {
+			name = key
 		}
 	}
-	query = strings.ToLower(query)
-	return strings.Contains(uri, "@") || strings.Contains(uri, "%40") || strings.Contains(query, "password") || strings.Contains(query, "authmechanism")
+	if strings.Contains(path, "=") {
+		return name + ", whose path contains = (separate options with &)"
+	}
+	if strings.Count(uri, "@") > 1 && strings.Contains(path, "@") {
+		return name
+	}
+	return name + " " + strconv.Quote(path)
 }
 
 // URIDatabase returns the database named in a connection string, or "" if there is none. It also returns ""

@@ -1,24 +1,48 @@
 package mongox_test
 
 import (
-	"errors"
+	"fmt"
+	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func TestInvalidURIReasonHidesPasswords(t *testing.T) {
+func TestInvalidURIReasonNamesTheCauseWithoutThePassword(t *testing.T) {
 	t.Parallel()
-	reason := errors.New("the reason")
-	for _, open := range []string{"", "mongo://host", "mongodb://host:99999", "mongodb://a,b:27017/x?tls=maybe"} {
-		require.Contains(t, mongox.InvalidURIReason(open, reason), "the reason", open)
-	}
-	for _, secret := range []string{
-		"mongodb://ann:pw@host", "mongodb://ann:pw", "mongodb://ann%40b:27017", "mongodb://host/?authMechanism=PLAIN", "mongodb://host/?tlsCertificateKeyFilePassword=pw", "mongodb:/ann:pw@host",
+	for uri, want := range map[string]string{
+		"":                               "must start with mongodb://",
+		"mongodb:/ann:zq7@127.0.0.1":     "must start with mongodb://",
+		"mongodb://ann:zq7":              "port",
+		"mongodb://ann:zq7%40[::1]:1":    "port",
+		"mongodb://ann:%zq7@127.0.0.1":   "percent-encode",
+		"mongodb://127.0.0.1/?tls=maybe": "invalid value for tls",
+		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=/absent/ca.pem":                                   `cannot read the tlsCAFile "/absent/ca.pem": no such file`,
+		"mongodb://ann:zq7@127.0.0.1/?maxPoolSize=zq7":                                            "invalid value for maxPoolSize",
+		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=zq7@127.0.0.1":                                    "cannot read the tlsCAFile",
+		"mongodb://127.0.0.1/?tlsCertificateKeyFilePassword=%zq7":                                 "invalid option value",
+		"mongodb://127.0.0.1/?authMechanismProperties=AWS_SESSION_TOKENzq7":                       "invalid authMechanism property",
+		"mongodb://127.0.0.1/?authMechanism=MONGODB-OIDC&authMechanismProperties=ENVIRONMENT:zq7": "authMechanismProperties",
 	} {
-		require.NotContains(t, mongox.InvalidURIReason(secret, reason), "the reason", secret)
+		err := options.Client().ApplyURI(uri).Validate() // only parses
+		require.Error(t, err, uri)
+		reason := mongox.InvalidURIReason(uri, err)
+		require.Contains(t, reason, want, uri)
+		require.NotContains(t, reason, "zq", uri)
+	}
+}
+
+func TestFailedSRVLookupIsExplained(t *testing.T) {
+	t.Parallel()
+	err := fmt.Errorf("error parsing uri: %w", &net.DNSError{Name: "_mongodb._tcp.db.invalid", Err: "no such host"})
+	require.Contains(t, mongox.InvalidURIReason("mongodb+srv://ann:pw@db.invalid", err), "the DNS lookup of _mongodb._tcp.db.invalid failed (no such host)")
+	for _, password := range []string{"p@db.invalid/x", "p@db.invalid/?k=v"} {
+		reason := mongox.InvalidURIReason("mongodb+srv://ann:"+password+"@localhost", err)
+		require.Contains(t, reason, "percent-encode")
+		require.NotContains(t, reason, "db.invalid")
 	}
 }
 
