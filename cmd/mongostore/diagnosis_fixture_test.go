@@ -99,17 +99,18 @@ func requireDiagnosis(t *testing.T, addr, options string, want ...string) {
 	t.Helper()
 	for command, code := range map[string]int{"stats": exitServerError, "doctor -json": exitProblemFound} {
 		var r runResult
-		// The driver records an error only when its first check of the server has ended.
+		// The driver records an error only when its first check of the server has ended. The same timeout limits the login.
 		for wait := 100 * time.Millisecond; wait < mongotest.Timeout; wait *= 2 {
 			s := &fixture{uri: fmt.Sprintf("mongodb://ann:%s@%s/?serverSelectionTimeoutMS=%d&%s", secret, addr, wait.Milliseconds(), options)}
 			s.uri = strings.TrimSuffix(s.uri, "&")
-			if r = s.requireRun(t, command, code); !strings.Contains(r.out+r.err, "is not responding") {
+			r = s.requireRun(t, command, code)
+			require.NotContains(t, r.out+r.err, secret)
+			if !strings.Contains(r.out+r.err, "is not responding") && !strings.Contains(r.out+r.err, "timed out waiting") {
 				break
 			}
 		}
 		for _, text := range want {
 			require.Contains(t, r.out+r.err, text)
 		}
-		require.NotContains(t, r.out+r.err, secret)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -51,7 +52,7 @@ func (s *roleFixture) application(t *testing.T) *fixture {
 func (s *roleFixture) claimedDeliveries(t *testing.T, ids ...string) []*outbox.Delivery {
 	t.Helper()
 	publish(t, s.events, "", ids...)
-	claimed, err := s.events.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"mailer"}, Limit: len(ids), LeaseFor: mongotest.Timeout})
+	claimed, err := s.events.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"mailer"}, Limit: len(ids), LeaseFor: time.Hour})
 	require.NoError(t, err)
 	require.Len(t, claimed, len(ids))
 	return claimed
