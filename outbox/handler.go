@@ -21,6 +21,9 @@ const (
 	leaseMarginAfterHandlerTimeout = 2500 * time.Millisecond // how long a lease must outlast a transactional handler's timeout
 
 	leaseReleaseTimeout = 4 * time.Second // limits the write that releases a delivery whose handler was canceled
+
+	// minClaimSizeOfBacklog shows that the server limits the bus. Slow handlers lead to smaller claims.
+	minClaimSizeOfBacklog = 100
 )
 
 var (
@@ -33,6 +36,9 @@ func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []
 	opts := ClaimOptions{Handlers: []string{sub.handlerID}, Limit: demand.Limit, LeaseFor: sub.bus.cfg.LeaseFor}
 	ds, more, err = sub.bus.store.claim(ctx, opts, claimDemand{firstAttemptsOnly: demand.FirstAttempts, exhaustive: demand.Exhaustive})
 	sub.claimedDeliveryCount.Add(int64(len(ds)))
+	if more && len(ds) >= minClaimSizeOfBacklog {
+		sub.bus.store.pool.RecordBacklog()
+	}
 	for _, d := range ds {
 		if d.claimedFromExpiredLease {
 			sub.bus.rateLimitedLog.Info("outbox: took over expired lease from a crashed or hung process", "delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)

@@ -9,14 +9,15 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Eight transactions may begin every 500 ms, so slow callbacks delay the others but never stop them. A slow machine
-// can only make that take longer.
+// After a slow commit, only eight transactions may begin every 90 ms. A slow machine can only make that take longer.
 func TestTransactionsQueueBeforeTheyBegin(t *testing.T) {
 	t.Parallel()
 	const callers = 24
@@ -24,9 +25,16 @@ func TestTransactionsQueueBeforeTheyBegin(t *testing.T) {
 		t.Skip("behind a router, only the cursor for notifications shows the size of the pool")
 	}
 	b := newFreshBundle(t)
-	store := b.newStore(t, b.server.Client(t, options.Client().SetMaxPoolSize(10)))
+	proxy := mongotest.NewProxy(t, b.server.Addr(t))
+	store := b.newStore(t, b.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(10)))
 	_, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}}) // shows the size of the pool
 	require.NoError(t, err)
+
+	proxy.OnRequest(mongotest.Once(mongotest.Delay(250*time.Millisecond), "commitTransaction"))
+	require.NoError(t, store.Transaction(t.Context(), func(ctx context.Context) error {
+		_, err := mongo.SessionFromContext(ctx).Client().Database("absent").Collection("absent").Find(ctx, bson.D{})
+		return err
+	}))
 
 	var begun atomic.Int64
 	var calls sync.WaitGroup
@@ -43,5 +51,5 @@ func TestTransactionsQueueBeforeTheyBegin(t *testing.T) {
 		})
 	}
 	calls.Wait()
-	require.GreaterOrEqual(t, time.Since(start), time.Second)
+	require.GreaterOrEqual(t, time.Since(start), 180*time.Millisecond)
 }

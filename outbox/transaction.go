@@ -45,7 +45,7 @@ const (
 // MongoDB client that fn uses. After network errors, which may also come from such a client, fn runs at most
 // 10 times in a row. On a mongos, every TransientTransactionError is retried.
 //
-// If about as many transactions have just begun as the client has connections, Transaction first waits for its turn.
+// If transactions arrive faster than the client's connections can commit them, Transaction waits before it begins.
 //
 // If several goroutines in fn call this package, the calls are serialized. As in any transaction, your own
 // commands must not run concurrently with them.
@@ -198,7 +198,9 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 		return false, wrapErr("transaction", err)
 	}
 	txn.commitTimeout = max(txn.commitTimeout, minCommitTimeout, min(time.Since(began), maxFirstCommitTimeout)) // a long transaction needs longer to commit
+	commitBegan := time.Now()
 	err = txn.commit(ctx)
+	txn.store.pool.RecordCommit(time.Since(commitBegan))
 	return isConfirmedAbort(err), err
 }
 

@@ -19,9 +19,14 @@ import (
 // until it has seen a cursor, such as that of a claim. It is safe for concurrent use.
 type Pool struct {
 	learn sync.Once
-	// slots are for writes. Both fields are nil if there is no limit.
-	slots, transactionSlots atomic.Pointer[chan struct{}]
+	slots atomic.Pointer[poolSlots] // nil if there is no limit
+
+	commitLatency atomic.Int64 // moving average, in nanoseconds
+	backlogSeenAt atomic.Pointer[time.Time]
 }
+
+// poolSlots are the semaphores of a Pool.
+type poolSlots struct{ writes, transactions, transactionsDuringBacklog chan struct{} }
 
 // spareConnections are one for the cursor that waits for notifications, and one for leases.
 const spareConnections = 2
@@ -42,19 +47,20 @@ func PoolOf(client *mongo.Client) *Pool {
 func (p *Pool) LearnSize(cursor *mongo.Cursor) {
 	p.learn.Do(func() {
 		if size, known := PoolSize(cursor); known && size <= math.MaxInt32 {
-			// In a tiny pool, a few writes that wait for a lock would stop all others.
-			slots := make(chan struct{}, size-min(spareConnections, size/4))
-			transactionSlots := make(chan struct{}, cap(slots))
-			p.slots.Store(&slots)
-			p.transactionSlots.Store(&transactionSlots)
+			p.setSize(int(size))
 		}
 	})
+}
+
+func (p *Pool) setSize(connections int) {
+	n := connections - min(spareConnections, connections/4) // in a tiny pool, a few writes that wait for a lock would stop all others
+	p.slots.Store(&poolSlots{make(chan struct{}, n), make(chan struct{}, n), make(chan struct{}, (n+1)/2)})
 }
 
 // MaxWrites returns how many writes may be in flight.
 func (p *Pool) MaxWrites() int {
 	if slots := p.slots.Load(); slots != nil {
-		return cap(*slots)
+		return cap(slots.writes)
 	}
 	return math.MaxInt32
 }
@@ -68,41 +74,24 @@ func WithPriority(ctx context.Context) context.Context {
 
 // acquire waits until a write may be sent.
 func (p *Pool) acquire(ctx context.Context) (release func(), err error) {
-	if ctx.Value(priorityKey{}) != nil {
+	slots := p.slots.Load()
+	if slots == nil || ctx.Value(priorityKey{}) != nil {
 		return func() {}, nil
 	}
-	return takeSlot(ctx, p.slots.Load())
+	return takeSlot(ctx, slots.writes)
 }
 
-// maxTransactionSlotTime is how long a transaction counts as in flight. A slower one is probably waiting for its
-// callback or a lock.
-const maxTransactionSlotTime = 500 * time.Millisecond
-
-// AdmitTransaction waits until a transaction may begin. Without a limit, each command of each transaction would queue
-// for a connection behind all others, and under overload none would finish in time.
-func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error) {
-	if release, err = takeSlot(ctx, p.transactionSlots.Load()); err != nil {
-		return nil, ctx.Err()
-	}
-	once := sync.OnceFunc(release)
-	timer := time.AfterFunc(maxTransactionSlotTime, once)
-	return func() { timer.Stop(); once() }, nil
-}
-
-func takeSlot(ctx context.Context, slots *chan struct{}) (release func(), err error) {
-	if slots == nil {
-		return func() {}, nil
-	}
+func takeSlot(ctx context.Context, slots chan struct{}) (release func(), err error) {
 	select {
-	case *slots <- struct{}{}:
+	case slots <- struct{}{}:
 	default:
 		select {
-		case *slots <- struct{}{}:
+		case slots <- struct{}{}:
 		case <-ctx.Done():
 			return nil, fmt.Errorf("%w: all connections are in use: %w", ErrNotSent, ctx.Err())
 		}
 	}
-	return func() { <-*slots }, nil
+	return func() { <-slots }, nil
 }
 
 // PoolSize returns the MaxPoolSize of a cursor's client. The driver has no getter, so the size is read by

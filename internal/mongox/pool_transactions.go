@@ -1,0 +1,51 @@
+package mongox
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	commandsPerTransaction = 3                      // two writes and the commit, for a transaction that publishes an event
+	maxCommitLatency       = 250 * time.Millisecond // limits the effect of a commit that has waited for an election
+	backlogMemory          = time.Second
+)
+
+// RecordCommit records how long the commit of a transaction took, including its wait for a connection.
+func (p *Pool) RecordCommit(took time.Duration) {
+	mean := p.commitLatency.Load()
+	p.commitLatency.CompareAndSwap(mean, mean+(int64(min(took, maxCommitLatency))-mean)/8) // may drop a concurrent sample
+}
+
+// RecordBacklog halves the limit of AdmitTransaction for the next second. A bus sends one claim at a time, so on a busy
+// server it cannot keep up with a transaction on every connection.
+func (p *Pool) RecordBacklog() {
+	now := time.Now()
+	p.backlogSeenAt.Store(&now)
+}
+
+// AdmitTransaction waits until a transaction may begin, or returns ctx's error. Without a limit, each command of each
+// transaction would queue for a connection behind all others, and under overload none would finish in time.
+//
+// A transaction keeps its slot only for about as long as it needs a connection, so a slow callback delays no other.
+func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error) {
+	slots := p.slots.Load()
+	if slots == nil {
+		return func() {}, nil
+	}
+	releaseSlot, err := takeSlot(ctx, slots.transactions)
+	if err != nil {
+		return nil, ctx.Err()
+	}
+	releaseBacklogSlot := func() {}
+	if at := p.backlogSeenAt.Load(); at != nil && time.Since(*at) < backlogMemory {
+		if releaseBacklogSlot, err = takeSlot(ctx, slots.transactionsDuringBacklog); err != nil {
+			releaseSlot()
+			return nil, ctx.Err()
+		}
+	}
+	releaseBoth := sync.OnceFunc(func() { releaseBacklogSlot(); releaseSlot() })
+	timer := time.AfterFunc(commandsPerTransaction*time.Duration(p.commitLatency.Load()), releaseBoth)
+	return func() { timer.Stop(); releaseBoth() }, nil
+}
