@@ -1,6 +1,7 @@
 package mongox
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"net"
@@ -12,7 +13,9 @@ import (
 
 var (
 	invalidOptionPattern = regexp.MustCompile(`^invalid (?:value for "(\w+)"|'(\w+)' value)`)
-	userInfoErrorPattern = regexp.MustCompile(`^(unescaped|invalid username|invalid password)`)
+	userInfoErrorPattern = regexp.MustCompile(`^(unescaped|invalid username|invalid password|invalid percent-encoding in (username|password))`)
+	// namedOptionPattern matches errors of driver 2.11 and later, which quote only the name of a known option.
+	namedOptionPattern = regexp.MustCompile(`^invalid option "(\w+)"(?:: invalid value$)?`)
 )
 
 // InvalidURIReason explains the error with which the driver rejected a connection string. That error quotes parts
@@ -26,19 +29,22 @@ func describeURIError(uri string, err error) string {
 	var pathErr *fs.PathError
 	var dnsErr *net.DNSError
 	text := strings.TrimPrefix(strings.TrimPrefix(err.Error(), "error parsing uri: "), "error validating uri: ")
+	text = strings.TrimPrefix(text, "invalid connection string: ")
 	switch option := invalidOptionPattern.FindStringSubmatch(text); {
 	case errors.As(err, &pathErr):
 		return "cannot read the " + describeFile(uri, pathErr.Path) + ": " + pathErr.Err.Error()
 	case errors.As(err, &dnsErr) && strings.Count(uri, "@") > 1: // the name may be part of the password
 		return "the DNS lookup failed (" + dnsErr.Err + "); percent-encode each @ as %40, except the one before the host"
 	case errors.As(err, &dnsErr):
-		return "the DNS lookup of " + dnsErr.Name + " failed (" + dnsErr.Err + "); check the host name, or use mongodb:// for a host without an SRV record"
+		return "the DNS lookup of " + cmp.Or(dnsErr.Name, "the host") + " failed (" + dnsErr.Err + "); check the host name, or use mongodb:// for a host without an SRV record"
 	case strings.HasPrefix(text, "scheme"):
 		return "it must start with mongodb:// or mongodb+srv://"
 	case userInfoErrorPattern.MatchString(text):
 		return "percent-encode @ : / ? and % in the user name and password, such as %40 for @"
 	case strings.HasPrefix(text, "invalid host"):
 		return "a host or port is invalid; the form is USER:PASSWORD@HOST:PORT, with a port from 1 to 65535"
+	case namedOptionPattern.MatchString(text):
+		return namedOptionPattern.ReplaceAllString(text, "invalid value for $1")
 	case option != nil:
 		return "invalid value for " + option[1] + option[2]
 	case strings.Contains(text, "read preference"):

@@ -5,12 +5,14 @@ import (
 	"net"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
+// The alternatives in the patterns are for driver 2.11, whose errors differ.
 func TestInvalidURIReasonNamesTheCauseWithoutThePassword(t *testing.T) {
 	t.Parallel()
 	for uri, want := range map[string]string{
@@ -20,17 +22,17 @@ func TestInvalidURIReasonNamesTheCauseWithoutThePassword(t *testing.T) {
 		"mongodb://ann:zq7%40[::1]:1":    "port",
 		"mongodb://ann:%zq7@127.0.0.1":   "percent-encode",
 		"mongodb://127.0.0.1/?tls=maybe": "invalid value for tls",
-		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=/absent/ca.pem":                                   `cannot read the tlsCAFile "/absent/ca.pem": no such file`,
+		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=/absent/ca.pem":                                   `read the (tlsCAFile "/absent/ca.pem"|TLS CA file): no such file`,
 		"mongodb://ann:zq7@127.0.0.1/?maxPoolSize=zq7":                                            "invalid value for maxPoolSize",
-		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=zq7@127.0.0.1":                                    "cannot read the tlsCAFile",
-		"mongodb://127.0.0.1/?tlsCertificateKeyFilePassword=%zq7":                                 "invalid option value",
-		"mongodb://127.0.0.1/?authMechanismProperties=AWS_SESSION_TOKENzq7":                       "invalid authMechanism property",
+		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=zq7@127.0.0.1":                                    "read the (tlsCAFile|TLS CA file)",
+		"mongodb://127.0.0.1/?tlsCertificateKeyFilePassword=%zq7":                                 "invalid option value|tlsCertificateKeyFilePassword",
+		"mongodb://127.0.0.1/?authMechanismProperties=AWS_SESSION_TOKENzq7":                       "invalid authMechanism property|authMechanismProperties",
 		"mongodb://127.0.0.1/?authMechanism=MONGODB-OIDC&authMechanismProperties=ENVIRONMENT:zq7": "authMechanismProperties",
 	} {
 		err := options.Client().ApplyURI(uri).Validate() // only parses
 		require.Error(t, err, uri)
 		reason := mongox.InvalidURIReason(uri, err)
-		require.Contains(t, reason, want, uri)
+		assert.Regexp(t, want, reason, uri)
 		require.NotContains(t, reason, "zq", uri)
 	}
 }
