@@ -118,8 +118,10 @@ func (t *attempt) call(ctx context.Context) error {
 	t.wasCalled = true
 	t.openCalls++
 	ctx = t.withStepID(ctx) // the interceptor may have replaced ctx
+	var releaseSlot func()
 	if t.isTransaction {
-		defer t.branch.activation.awaitTransactionSlot(ctx)()
+		releaseSlot = t.branch.activation.awaitTransactionSlot(ctx)
+		defer releaseSlot()
 	}
 	if t.Timeout > 0 {
 		var cancel context.CancelFunc
@@ -127,7 +129,7 @@ func (t *attempt) call(ctx context.Context) error {
 		defer cancel()
 	}
 	if t.isTransaction {
-		t.err = t.callInTransaction(ctx)
+		t.err = t.callInTransaction(ctx, releaseSlot)
 	} else {
 		t.result, t.err = t.callFunction(ctx)
 	}

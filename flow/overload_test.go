@@ -84,3 +84,31 @@ func TestRenewalDoesNotQueueBehindTransactions(t *testing.T) {
 	require.EqualValues(t, 1, activations.Load())
 	f.requireStatus(e, "r", "DONE")
 }
+
+func TestSlowTransactionsDoNotStopOtherBranches(t *testing.T) {
+	t.Parallel()
+	const branches = 12
+	f, e, _ := engineWithSmallPool(t, flow.Options{})
+	var begun atomic.Int64
+	allBegun := make(chan struct{})
+	start(f, registerProcedure(e, "w", func(c *flow.Context) error {
+		return flow.ForEach(c, make([]int, branches), branches, func(c *flow.Context, i, _ int) error {
+			_, err := flow.Transaction(c, fmt.Sprint("step-", i), func(context.Context) (int, error) {
+				if begun.Add(1) == branches {
+					close(allBegun)
+				}
+				select {
+				case <-allBegun:
+				case <-time.After(mongotest.Timeout):
+					t.Error("a branch has not begun")
+				}
+				return i, nil
+			})
+			return err
+		})
+	}), "r", 0)
+
+	f.drain(e)
+
+	f.requireStatus(e, "r", "DONE")
+}

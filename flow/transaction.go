@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
@@ -16,6 +18,10 @@ import (
 // returned no error. A failover causes one such abort, and a function that ignores an error causes them forever.
 const maxUnexplainedAborts = 5
 
+// maxSlotTimeInFunction is how long a step's function keeps its transaction slot. A slower function is probably not
+// using a connection, and may be waiting for another branch.
+const maxSlotTimeInFunction = time.Second
+
 // awaitTransactionSlot keeps the transactions of many branches from taking every connection, which would delay the
 // renewal of their own lease. It returns early if ctx ends, and the transaction then fails.
 func (a *activation) awaitTransactionSlot(ctx context.Context) (release func()) {
@@ -26,7 +32,7 @@ func (a *activation) awaitTransactionSlot(ctx context.Context) (release func()) 
 	})
 	select {
 	case a.transactionSlots <- struct{}{}:
-		return func() { <-a.transactionSlots }
+		return sync.OnceFunc(func() { <-a.transactionSlots })
 	case <-ctx.Done():
 		return func() {}
 	}
@@ -34,7 +40,7 @@ func (a *activation) awaitTransactionSlot(ctx context.Context) (release func()) 
 
 // callInTransaction inserts the checkpoint last. If another process has stored one, the duplicate key aborts the
 // transaction.
-func (t *attempt) callInTransaction(ctx context.Context) error {
+func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) error {
 	a := t.branch.activation
 	var cp *checkpoint
 	var fnErr, insertErr error
@@ -47,7 +53,9 @@ func (t *attempt) callInTransaction(ctx context.Context) error {
 			}
 		}
 		insertErr = nil
-		if cp, fnErr = t.callFunction(ctx); fnErr != nil {
+		slow := time.AfterFunc(maxSlotTimeInFunction, releaseSlot)
+		cp, fnErr = t.callFunction(ctx)
+		if slow.Stop(); fnErr != nil {
 			return fnErr
 		}
 		if t.branch.stopped.Load() || !mongo.SessionFromContext(ctx).TransactionRunning() {

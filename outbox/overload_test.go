@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -26,13 +26,17 @@ func TestTransactionsQueueBeforeTheyBegin(t *testing.T) {
 	}
 	b := newFreshBundle(t)
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	store := b.newStore(t, b.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(10)))
+	client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(10))
+	store := b.newStore(t, client)
 	_, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}}) // shows the size of the pool
 	require.NoError(t, err)
 
 	proxy.OnRequest(mongotest.Once(mongotest.Delay(250*time.Millisecond), "commitTransaction"))
+	release, err := mongox.PoolOf(client).AdmitTransaction(t.Context()) // an idle client would forget the slow commit
+	require.NoError(t, err)
+	defer release()
 	require.NoError(t, store.Transaction(t.Context(), func(ctx context.Context) error {
-		_, err := mongo.SessionFromContext(ctx).Client().Database("absent").Collection("absent").Find(ctx, bson.D{})
+		_, err := client.Database("absent").Collection("absent").Find(ctx, bson.D{})
 		return err
 	}))
 

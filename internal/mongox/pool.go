@@ -21,8 +21,9 @@ type Pool struct {
 	learn sync.Once
 	slots atomic.Pointer[poolSlots] // nil if there is no limit
 
-	commitLatency atomic.Int64 // moving average, in nanoseconds
-	backlogSeenAt atomic.Pointer[time.Time]
+	commitLatency              atomic.Int64 // moving average, in nanoseconds
+	openTransactions           atomic.Int64
+	committedAt, backlogSeenAt atomic.Pointer[time.Time]
 }
 
 // poolSlots are the semaphores of a Pool.

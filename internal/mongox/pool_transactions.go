@@ -14,7 +14,8 @@ const (
 
 // RecordCommit records how long the commit of a transaction took, including its wait for a connection.
 func (p *Pool) RecordCommit(took time.Duration) {
-	mean := p.commitLatency.Load()
+	mean, now := p.commitLatency.Load(), time.Now()
+	p.committedAt.Store(&now)
 	p.commitLatency.CompareAndSwap(mean, mean+(int64(min(took, maxCommitLatency))-mean)/8) // may drop a concurrent sample
 }
 
@@ -28,7 +29,7 @@ func (p *Pool) RecordBacklog() {
 // AdmitTransaction waits until a transaction may begin, or returns ctx's error. Without a limit, each command of each
 // transaction would queue for a connection behind all others, and under overload none would finish in time.
 //
-// A transaction keeps its slot only for about as long as it needs a connection, so a slow callback delays no other.
+// A transaction keeps its slot only for about as long as it needs a connection, however slow its callback is.
 func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error) {
 	slots := p.slots.Load()
 	if slots == nil {
@@ -45,7 +46,18 @@ func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error)
 			return nil, ctx.Err()
 		}
 	}
+	if p.openTransactions.Add(1) == 1 {
+		p.decayCommitLatency()
+	}
 	releaseBoth := sync.OnceFunc(func() { releaseBacklogSlot(); releaseSlot() })
 	timer := time.AfterFunc(commandsPerTransaction*time.Duration(p.commitLatency.Load()), releaseBoth)
-	return func() { timer.Stop(); releaseBoth() }, nil
+	return func() { timer.Stop(); releaseBoth(); p.openTransactions.Add(-1) }, nil
+}
+
+// decayCommitLatency halves the latency for each idle second, so that one burst does not slow the next. It keeps a
+// sixteenth, because a latency of zero would admit every transaction.
+func (p *Pool) decayCommitLatency() {
+	if at := p.committedAt.Swap(nil); at != nil {
+		p.commitLatency.Store(p.commitLatency.Load() >> min(time.Since(*at)/time.Second, 4))
+	}
 }

@@ -49,3 +49,15 @@ func TestBacklogHalvesTransactionsForASecond(t *testing.T) {
 		require.Equal(t, 8, countAdmissions(t, p, time.Millisecond))
 	})
 }
+
+func TestSlowCommitsAreForgottenOnlyWhileIdle(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		idle, stalled := newPoolOfTen(100*time.Millisecond), newPoolOfTen(100*time.Millisecond)
+		_, err := stalled.AdmitTransaction(t.Context())
+		require.NoError(t, err)
+		time.Sleep(10 * time.Second)
+		require.Greater(t, countAdmissions(t, idle, time.Second), 400)
+		require.Equal(t, 32, countAdmissions(t, stalled, time.Second))
+	})
+}
