@@ -42,6 +42,7 @@ func TestSlowServerGetsFewCommands(t *testing.T) {
 			testLateCompletions(t, s, mongotest.Always(mongotest.Delay(3*time.Second)))
 		},
 		"CompletionsAreSlowForTheirSize": testCompletionsThatAreSlowForTheirSize,
+		"LoneCompletionIsLost":           testLostLoneCompletion,
 		"CompletionIsLost":               func(t *testing.T, s slowSetup) { testLateCompletions(t, s, mongotest.Once(mongotest.Drop)) },
 		"CommitsAndLoads":                testSlowCommitsAndLoads,
 	} {
@@ -162,13 +163,28 @@ func testLateCompletions(t *testing.T, s slowSetup, hook mongotest.Hook) {
 			<-firstSent
 		}
 	})
-	require.LessOrEqual(t, s.writes(), 25)
+	require.LessOrEqual(t, completions.Load(), int64(24))
 }
 
-// Each execution in a write delays it, as on a server that lacks CPU. So the probes overtake the batch.
+// The repeat must come soon, because a relay that is stopping has little time for it.
+func testLostLoneCompletion(t *testing.T, s slowSetup) {
+	s.createOrders(t, 1)
+	var timeoutMS atomic.Int64
+	s.drain(t, 1, mongostore.RelayConfig{LeaseFor: time.Hour}, func() {
+		s.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" && timeoutMS.CompareAndSwap(0, m.Request.Lookup("maxTimeMS").AsInt64()) {
+				return mongotest.Drop
+			}
+			return mongotest.Pass
+		})
+	})
+	require.LessOrEqual(t, timeoutMS.Load(), int64(5000))
+}
+
+// Each execution in a write delays it, as on a server that lacks CPU. A probe would overtake the batch.
 func testCompletionsThatAreSlowForTheirSize(t *testing.T, s slowSetup) {
 	var err error
-	s.slow, err = mongostore.New(s.slowClient, mongostore.Config{Database: s.database, OpTimeout: 24 * time.Second})
+	s.slow, err = mongostore.New(s.slowClient, mongostore.Config{Database: s.database, OpTimeout: time.Minute})
 	require.NoError(t, err)
 	orderID := regexp.MustCompile(`"o-\d+"`)
 	testLateCompletions(t, s, func(m *mongotest.Message) mongotest.Action {

@@ -53,7 +53,7 @@ func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 	overdueAfter, ended := max(f.store.cfg.OpTimeout/8, f.store.timeoutForLockWaitAndWrite()), make(chan struct{})
 	go func() {
 		defer close(ended)
-		f.finishAll(withoutSession(requests[len(requests)-1].ctx), requests, overdueAfter)
+		f.finishAll(mongox.WithPriority(withoutSession(requests[len(requests)-1].ctx)), requests, overdueAfter)
 	}()
 	select {
 	case <-ended:
@@ -64,11 +64,13 @@ func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 // finishAll reports a result for each request. It resends a batch that times out or is blocked, because the connection
 // may be dead. It splits only a batch that is blocked again.
 func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
-	blocked, err := f.finishTogether(ctx, requests, overdueAfter)
-	if blocked || mongo.IsTimeout(err) {
-		blocked, err = f.finishTogether(ctx, withoutResult(requests), overdueAfter)
+	sendAlone, err := f.finishTogether(ctx, requests, overdueAfter)
+	if sendAlone = sendAlone || mongo.IsTimeout(err); sendAlone {
+		if requests = withoutResult(requests); len(requests) > 1 {
+			sendAlone, err = f.finishTogether(ctx, requests, overdueAfter)
+		}
 	}
-	if requests = withoutResult(requests); !blocked {
+	if requests = withoutResult(requests); !sendAlone {
 		for _, req := range requests {
 			req.report(false, err)
 		}
@@ -88,17 +90,17 @@ func withoutResult(requests []*leaseFinishRequest) []*leaseFinishRequest {
 
 // finishTogether reports a result for each request, unless it returns an error.
 func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) (blocked bool, err error) {
-	if len(requests) == 0 {
-		return false, nil
-	}
 	leases, finishUpdates := make([]*Lease, len(requests)), make([]leaseFinishUpdate, len(requests))
 	for i, req := range requests {
 		leases[i], finishUpdates[i] = req.lease, req.update
 	}
-	ctx, cancel := f.store.withOpTimeout(mongox.WithPriority(ctx))
+	ctx, cancel := f.store.withOpTimeout(ctx)
 	defer cancel()
-	watch := batch.Watch{OverdueAfter: overdueAfter}
-	if len(requests) > 1 { // a probe would repeat a lone update, and the later of the two would report a lost lease
+	watch := batch.Watch{OverdueAfter: overdueAfter, DecideAfter: f.store.cfg.OpTimeout / 2}
+	if len(requests) == 1 { // a probe would repeat the update, and the later of the two would report a lost lease
+		ctx, cancel = context.WithTimeout(ctx, min(2*overdueAfter, watch.DecideAfter))
+		defer cancel()
+	} else {
 		watch.Requests, watch.ProbeServer = len(requests), f.store.probeServer
 		watch.Probe = func(ctx context.Context, i int) error {
 			done, err := f.store.finishSingleLease(ctx, leases[i], finishUpdates[i], f.store.now())

@@ -16,12 +16,15 @@ import (
 type Watch struct {
 	// OverdueAfter is when the first probes are sent. Their total doubles whenever the command's age does.
 	OverdueAfter time.Duration
+	// DecideAfter is the age from which any reply to a probe makes the command count as blocked. It leaves the requests
+	// time to go alone.
+	DecideAfter time.Duration
 	// Requests is the number of requests in the command.
 	Requests int
 	// Probe sends a command for request i alone. It is called concurrently, and at most once for each request.
 	Probe func(ctx context.Context, i int) error
-	// ProbeServer, if not nil, is a probe that no document can block. It is called once half of the command's time has
-	// passed, because every other probe may have been for a blocking document.
+	// ProbeServer, if not nil, is a probe that no document can block. It is called after DecideAfter, because
+	// every other probe may have been for a blocking document.
 	ProbeServer func(ctx context.Context) error
 	// NewTimer starts the timer for OverdueAfter. Defaults to time.AfterFunc.
 	NewTimer func(time.Duration, func()) *time.Timer
@@ -37,10 +40,10 @@ func (w Watch) Start(ctx context.Context, onBlocked func()) (stop func() (blocke
 		w.NewTimer = time.AfterFunc
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	sentAt, timeout, result := time.Now(), timeLeft(ctx), make(chan bool, 1)
+	sentAt, result := time.Now(), make(chan bool, 1)
 	timer := w.NewTimer(w.OverdueAfter, func() {
 		var probes sync.WaitGroup
-		blocked := w.awaitBlocked(ctx, sentAt, timeout, &probes)
+		blocked := w.awaitBlocked(ctx, sentAt, &probes)
 		if blocked {
 			onBlocked()
 		}
@@ -63,16 +66,16 @@ func (w Watch) Run(ctx context.Context, send func(context.Context) error) (block
 }
 
 // awaitBlocked returns false once ctx is done.
-func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, timeout time.Duration, probes *sync.WaitGroup) bool {
+func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, probes *sync.WaitGroup) bool {
 	blockedAges := make(chan time.Duration, w.Requests+1)
 	measure := func(probe func(context.Context) error) {
 		if began := time.Now(); probe(ctx) == nil {
-			blockedAges <- w.maxExplainedAge(began.Sub(sentAt), time.Since(began), timeout)
+			blockedAges <- min(w.maxExplainedAge(began.Sub(sentAt), time.Since(began)), w.DecideAfter)
 		}
 	}
 	if w.ProbeServer != nil {
 		probes.Go(func() {
-			if wait.For(ctx, timeout/2-time.Since(sentAt)) {
+			if wait.For(ctx, w.DecideAfter-time.Since(sentAt)) {
 				measure(w.ProbeServer)
 			}
 		})
@@ -95,14 +98,7 @@ func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, timeout time.
 
 // maxExplainedAge returns how long the command can take on a server that is only slow, given one probe. Any command
 // can take a few times as long as another. If the server lacks CPU, each request can also take as long as the probe.
-// That allowance is limited, so that the requests of a blocked command keep most of their time.
-func (w Watch) maxExplainedAge(ageAtProbe, latency, timeout time.Duration) time.Duration {
-	return max(3*latency, min(ageAtProbe+time.Duration(w.Requests)*latency, timeout/4))
-}
-
-func timeLeft(ctx context.Context) time.Duration {
-	if deadline, ok := ctx.Deadline(); ok {
-		return time.Until(deadline)
-	}
-	return 2 * time.Hour
+func (w Watch) maxExplainedAge(ageAtProbe, latency time.Duration) time.Duration {
+	const maxTimePerRequest = 10 * time.Millisecond // a slower probe has probably waited for the network or the disk
+	return max(3*latency, ageAtProbe+time.Duration(w.Requests)*min(latency, maxTimePerRequest))
 }

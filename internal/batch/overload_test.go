@@ -156,6 +156,31 @@ func TestShortDeadlineBehindARouterDoesNotSplitItsBatch(t *testing.T) {
 	})
 }
 
+func TestBlockedBatchIsSplitBeforeItsShortestDeadline(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const locked = 30
+		s := &simulatedServer{latency: 20 * time.Millisecond, isUnavailable: func(request int) bool { return request == locked }}
+		group := New(s, Config{WithTimeout: context.WithCancel, ReadOnly: true, MaxInFlight: 4})
+		var calls sync.WaitGroup
+		for i := range 64 {
+			calls.Go(func() {
+				timeout := 700 * time.Millisecond
+				if i == locked {
+					timeout = 10 * time.Second
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				defer cancel()
+				_, err := group.Do(ctx, i)
+				assert.Equal(t, i == locked, err != nil, "request %d: %v", i, err)
+			})
+			time.Sleep(time.Microsecond)
+		}
+		calls.Wait()
+		require.NoError(t, group.WaitIdle(t.Context()))
+	})
+}
+
 func TestFailedBatchIsResentAsABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

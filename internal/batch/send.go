@@ -44,21 +44,26 @@ func (g *Group[Request, Value]) sendBatch() {
 func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request, Value], overdueAfter time.Duration) (stop func()) {
 	release := sync.OnceFunc(func() { g.release(calls) })
 	keepWaiting := sync.OnceValue(func() bool { return g.cfg.KeepWaiting(ctx) })
-	stopProbing := Watch{OverdueAfter: overdueAfter, Requests: len(calls), NewTimer: g.cfg.NewTimer, Probe: func(ctx context.Context, i int) error {
+	half := halfOfTimeLeft(ctx)
+	watch := Watch{OverdueAfter: overdueAfter, DecideAfter: half, Requests: len(calls), NewTimer: g.cfg.NewTimer}
+	for _, c := range calls {
+		watch.DecideAfter = min(watch.DecideAfter, halfOfTimeLeft(c.ctx))
+	}
+	watch.Probe = func(ctx context.Context, i int) error {
 		if keepWaiting() {
 			return errors.ErrUnsupported
 		}
 		return g.probe(ctx, calls[i])
-	}}.Start(ctx, release)
+	}
+	stopProbing := watch.Start(ctx, release)
 	if !g.cfg.IsSharded() {
 		return func() { stopProbing() }
 	}
 	// All probes may go to an unavailable shard, and that must not fail a request for another shard. A caller with
 	// less time than the others leaves alone, because the server may only be slow.
-	half := timeLeft(ctx) / 2
 	timers := []*time.Timer{time.AfterFunc(half, release)}
 	for _, c := range calls {
-		if own := timeLeft(c.ctx) / 2; own < half-half/4 {
+		if own := halfOfTimeLeft(c.ctx); own < half-half/4 {
 			timers = append(timers, time.AfterFunc(own, c.release))
 		}
 	}
@@ -87,6 +92,13 @@ func (g *Group[Request, Value]) probe(ctx context.Context, c *call[Request, Valu
 		return ctx.Err()
 	}
 	return g.sender.Probe(ctx, c.request)
+}
+
+func halfOfTimeLeft(ctx context.Context) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return time.Until(deadline) / 2
+	}
+	return time.Hour
 }
 
 // release makes the callers of a blocked batch stop waiting. Behind a router, the next batches would be blocked too,

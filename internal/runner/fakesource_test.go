@@ -44,6 +44,9 @@ type fakeSource struct {
 
 	renewals       atomic.Int64
 	droppedRenewal int64         // the number of a renewal that gets no reply
+	outage         time.Duration // how long after droppedRenewal other renewals and probes wait
+	outageEnd      atomic.Int64
+	isRouter       bool
 	timePerLease   time.Duration // extra latency of a renewal for each of its leases
 	unreachableErr error         // makes the renewal of an unreachable job fail instead of hang
 
@@ -149,7 +152,12 @@ func (src *fakeSource) ClaimOne(context.Context, string, runner.Demand) ([]*fake
 }
 
 func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob, error) {
-	if src.renewals.Add(1) == src.droppedRenewal || slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
+	isDropped := src.renewals.Add(1) == src.droppedRenewal
+	if isDropped {
+		src.outageEnd.Store(int64(src.now() + src.outage))
+	}
+	src.awaitOutageEnd()
+	if isDropped || slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
 		if src.unreachableErr == nil {
 			<-ctx.Done()
 		}
@@ -159,7 +167,15 @@ func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob,
 	return nil, cmp.Or(src.command(ctx, func() {}), src.extendErr, ctx.Err())
 }
 
-func (src *fakeSource) ProbeServer(ctx context.Context) error { return src.command(ctx, func() {}) }
+func (src *fakeSource) ProbeServer(ctx context.Context) error {
+	if src.isRouter {
+		return nil
+	}
+	src.awaitOutageEnd()
+	return src.command(ctx, func() {})
+}
+
+func (src *fakeSource) awaitOutageEnd() { time.Sleep(time.Duration(src.outageEnd.Load()) - src.now()) }
 
 func (src *fakeSource) Release(ctx context.Context, jobs []*fakeJob, done func(*fakeJob)) {
 	_ = src.command(ctx, func() {

@@ -46,37 +46,50 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(mongox.WithPriority(ctx), st.renewInterval()) // the handlers are cancelled after that
 	defer cancel()
-	blocked, err := st.renewTogether(ctx, leases)
-	if !blocked && err != nil && ctx.Err() == nil {
-		blocked, err = st.renewTogether(ctx, leases)
-		// One document, such as one on an unavailable shard, can also fail the command at once.
-		blocked = blocked || err != nil && ctx.Err() == nil && len(leases) > 1 && st.source.ProbeServer(ctx) == nil
+	err := st.renewTogether(ctx, leases)
+	if err != nil && ctx.Err() == nil {
+		err = st.renewTogether(ctx, leases)
 	}
-	if blocked {
-		st.renewSeparately(ctx, leases)
-	} else if err != nil {
+	switch {
+	case err == nil:
+	// One document, such as one on an unavailable shard, can also fail the command at once.
+	case ctx.Err() == nil && len(leases) > 1 && st.source.ProbeServer(ctx) == nil:
+		st.renewSeparately(ctx, leases, func() {})
+	default:
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(leases), "error", err)
 	}
 }
 
-// renewTogether renews leases in one command, and waits for it as long as the server is only slow.
-func (st *runState[T]) renewTogether(ctx context.Context, leases []T) (blocked bool, err error) {
+// renewTogether renews leases in one command. If that seems blocked, it also renews them separately and returns nil.
+// The first success ends the other method, so a wrong verdict costs no lease.
+func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
+	sharedCtx, cancelShared := context.WithCancel(ctx)
+	defer cancelShared()
+	separateCtx, cancelSeparate := context.WithCancel(ctx)
+	defer cancelSeparate()
 	sent := time.Now()
-	// The upper limit leaves time for 16 probes, because many of the leases may be on an unavailable shard.
-	blocked, err = batch.Watch{
-		OverdueAfter: min(max(4*st.renewalLatency, minRenewalTimeout), st.renewInterval()/16), Requests: len(leases),
-		Probe:       func(ctx context.Context, i int) error { return st.extendLeases(ctx, leases[i:i+1]) },
-		ProbeServer: st.source.ProbeServer,
-	}.Run(ctx, func(ctx context.Context) error { return unlessNothingSent(st.extendLeases(ctx, leases)) })
+	deadline, _ := ctx.Deadline()
+	stop := batch.Watch{
+		OverdueAfter: min(max(4*st.renewalLatency, minRenewalTimeout), st.renewInterval()/16),
+		DecideAfter:  deadline.Sub(sent) / 2,
+		Requests:     len(leases),
+		Probe:        func(ctx context.Context, i int) error { return st.extendLeases(ctx, leases[i:i+1]) },
+		ProbeServer:  st.source.ProbeServer,
+	}.Start(ctx, func() { st.renewSeparately(separateCtx, leases, cancelShared) })
+	err := unlessNothingSent(st.extendLeases(sharedCtx, leases))
 	if err == nil {
 		st.renewalLatency = time.Since(sent)
+		cancelSeparate()
 	}
-	return blocked, err
+	if blocked := stop(); blocked {
+		return nil
+	}
+	return err
 }
 
 // renewSeparately isolates the documents that block a renewal. A call frees its slot early, so that all start in the
 // first half of the time even if some hang.
-func (st *runState[T]) renewSeparately(ctx context.Context, leases []T) {
+func (st *runState[T]) renewSeparately(ctx context.Context, leases []T, onSuccess func()) {
 	deadline, _ := ctx.Deadline()
 	timeout := min(time.Until(deadline), st.renewInterval()/2)
 	errs, rounds := make([]error, len(leases)), (len(leases)+maxConcurrentCalls-1)/maxConcurrentCalls
@@ -85,12 +98,15 @@ func (st *runState[T]) renewSeparately(ctx context.Context, leases []T) {
 		slot, release := context.WithTimeout(ctx, timeout/2/time.Duration(rounds))
 		calls.Go(func() {
 			defer release()
-			errs[i] = unlessNothingSent(st.extendLeases(ctx, leases[i:i+1]))
+			if errs[i] = st.extendLeases(ctx, leases[i:i+1]); errs[i] == nil {
+				onSuccess()
+			}
 		})
 		<-slot.Done()
 	})
 	calls.Wait()
-	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
+	errs = slices.DeleteFunc(errs, func(err error) bool { return unlessNothingSent(err) == nil })
+	if len(errs) > 0 && !errors.Is(ctx.Err(), context.Canceled) {
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(errs), "error", errs[0])
 	}
 }

@@ -277,14 +277,32 @@ func TestSlowRenewalsAreNotSplit(t *testing.T) {
 	}
 }
 
-func TestRenewalOnADeadConnectionIsRepeatedInTime(t *testing.T) {
+func TestHealthyLeasesAreRenewedInTime(t *testing.T) {
 	t.Parallel()
-	simulate(t, ms, func(t *testing.T, src *fakeSource) {
-		src.droppedRenewal = 2
-		j := src.add(1, fakeJob{duration: time.Minute})[0]
-		require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
-		require.NoError(t, j.cause)
-	})
+	for name, prepare := range map[string]func(*fakeSource){
+		"DeadConnection": func(src *fakeSource) { src.droppedRenewal = 1 },
+		"ShortFailover":  func(src *fakeSource) { src.droppedRenewal, src.outage = 1, 3*time.Second },
+		"LongFailover":   func(src *fakeSource) { src.droppedRenewal, src.outage = 1, 7*time.Second },
+		"SlowRouter":     func(src *fakeSource) { src.latency, src.isRouter = 4*time.Second, true },
+		"LockOnASlowServer": func(src *fakeSource) {
+			src.latency = 2 * time.Second
+			src.add(1, fakeJob{duration: time.Minute, unreachable: true})
+		},
+	} {
+		for _, jobs := range []int{1, 50} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				simulate(t, ms, func(t *testing.T, src *fakeSource) {
+					prepare(src)
+					healthy := src.add(jobs, fakeJob{duration: time.Minute})
+					require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
+					for _, j := range healthy {
+						require.NoError(t, j.cause)
+					}
+				})
+			})
+		}
+	}
 }
 
 func TestSlowClaimsKeepTheirSize(t *testing.T) {
