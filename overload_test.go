@@ -181,7 +181,7 @@ func testLostLoneCompletion(t *testing.T, s slowSetup) {
 	require.LessOrEqual(t, timeoutMS.Load(), int64(5000))
 }
 
-// Each execution in a write delays it, as on a server that lacks CPU. A probe would overtake the batch.
+// Each execution in a write delays it, as on a server that lacks CPU. With a long OpTimeout, the batch is not overdue.
 func testCompletionsThatAreSlowForTheirSize(t *testing.T, s slowSetup) {
 	var err error
 	s.slow, err = mongostore.New(s.slowClient, mongostore.Config{Database: s.database, OpTimeout: time.Minute})

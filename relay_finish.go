@@ -53,7 +53,7 @@ func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 	overdueAfter, ended := max(f.store.cfg.OpTimeout/8, f.store.timeoutForLockWaitAndWrite()), make(chan struct{})
 	go func() {
 		defer close(ended)
-		f.finishAll(mongox.WithPriority(withoutSession(requests[len(requests)-1].ctx)), requests, overdueAfter)
+		f.finishAll(withoutSession(requests[len(requests)-1].ctx), requests, overdueAfter)
 	}()
 	select {
 	case <-ended:
@@ -76,7 +76,7 @@ func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRe
 		}
 		return
 	}
-	ctx, cancel := f.store.withOpTimeout(ctx)
+	ctx, cancel := f.store.withOpTimeout(ctx) // without priority, so that locked executions cannot take the connection for renewals
 	defer cancel()
 	runner.RunConcurrently(len(requests), func(i int) {
 		done, err := f.store.finishSingleLease(ctx, requests[i].lease, requests[i].update, f.store.now())
@@ -94,7 +94,7 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 	for i, req := range requests {
 		leases[i], finishUpdates[i] = req.lease, req.update
 	}
-	ctx, cancel := f.store.withOpTimeout(ctx)
+	ctx, cancel := f.store.withOpTimeout(mongox.WithPriority(ctx))
 	defer cancel()
 	watch := batch.Watch{OverdueAfter: overdueAfter, DecideAfter: f.store.cfg.OpTimeout / 2}
 	if len(requests) == 1 { // a probe would repeat the update, and the later of the two would report a lost lease

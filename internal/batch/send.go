@@ -47,7 +47,9 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 	half := halfOfTimeLeft(ctx)
 	watch := Watch{OverdueAfter: overdueAfter, DecideAfter: half, Requests: len(calls), NewTimer: g.cfg.NewTimer}
 	for _, c := range calls {
-		watch.DecideAfter = min(watch.DecideAfter, halfOfTimeLeft(c.ctx))
+		if own := halfOfTimeLeft(c.ctx); own > overdueAfter && !g.cfg.IsSharded() { // a split cannot save a call with less time
+			watch.DecideAfter = min(watch.DecideAfter, own)
+		}
 	}
 	watch.Probe = func(ctx context.Context, i int) error {
 		if keepWaiting() {

@@ -46,6 +46,7 @@ type fakeSource struct {
 	droppedRenewal int64         // the number of a renewal that gets no reply
 	outage         time.Duration // how long after droppedRenewal other renewals and probes wait
 	outageEnd      atomic.Int64
+	connections    chan struct{} // if not nil, limits the renewals in flight
 	isRouter       bool
 	timePerLease   time.Duration // extra latency of a renewal for each of its leases
 	unreachableErr error         // makes the renewal of an unreachable job fail instead of hang
@@ -162,6 +163,14 @@ func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob,
 			<-ctx.Done()
 		}
 		return nil, cmp.Or(src.unreachableErr, ctx.Err())
+	}
+	if src.connections != nil {
+		select {
+		case src.connections <- struct{}{}:
+			defer func() { <-src.connections }()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
 	}
 	time.Sleep(time.Duration(len(held)) * src.timePerLease)
 	return nil, cmp.Or(src.command(ctx, func() {}), src.extendErr, ctx.Err())

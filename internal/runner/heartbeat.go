@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/batch"
@@ -61,7 +62,7 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 }
 
 // renewTogether renews leases in one command. If that seems blocked, it also renews them separately and returns nil.
-// The first success ends the other method, so a wrong verdict costs no lease.
+// The verdict may be wrong, so the shared command continues until half of the separate ones have succeeded.
 func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
 	sharedCtx, cancelShared := context.WithCancel(ctx)
 	defer cancelShared()
@@ -89,17 +90,18 @@ func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
 
 // renewSeparately isolates the documents that block a renewal. A call frees its slot early, so that all start in the
 // first half of the time even if some hang.
-func (st *runState[T]) renewSeparately(ctx context.Context, leases []T, onSuccess func()) {
+func (st *runState[T]) renewSeparately(ctx context.Context, leases []T, onHalfRenewed func()) {
 	deadline, _ := ctx.Deadline()
 	timeout := min(time.Until(deadline), st.renewInterval()/2)
 	errs, rounds := make([]error, len(leases)), (len(leases)+maxConcurrentCalls-1)/maxConcurrentCalls
 	var calls sync.WaitGroup
+	var renewed atomic.Int64
 	RunConcurrently(len(leases), func(i int) {
 		slot, release := context.WithTimeout(ctx, timeout/2/time.Duration(rounds))
 		calls.Go(func() {
 			defer release()
-			if errs[i] = st.extendLeases(ctx, leases[i:i+1]); errs[i] == nil {
-				onSuccess()
+			if errs[i] = st.extendLeases(ctx, leases[i:i+1]); errs[i] == nil && 2*int(renewed.Add(1)) >= len(leases) {
+				onHalfRenewed()
 			}
 		})
 		<-slot.Done()

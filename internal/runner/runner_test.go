@@ -284,6 +284,9 @@ func TestHealthyLeasesAreRenewedInTime(t *testing.T) {
 		"ShortFailover":  func(src *fakeSource) { src.droppedRenewal, src.outage = 1, 3*time.Second },
 		"LongFailover":   func(src *fakeSource) { src.droppedRenewal, src.outage = 1, 7*time.Second },
 		"SlowRouter":     func(src *fakeSource) { src.latency, src.isRouter = 4*time.Second, true },
+		"SlowServerAndSmallPool": func(src *fakeSource) {
+			src.latency, src.timePerLease, src.connections = 200*ms, 100*ms, make(chan struct{}, 2)
+		},
 		"LockOnASlowServer": func(src *fakeSource) {
 			src.latency = 2 * time.Second
 			src.add(1, fakeJob{duration: time.Minute, unreachable: true})
