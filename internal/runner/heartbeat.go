@@ -71,7 +71,7 @@ func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
 	sent := time.Now()
 	deadline, _ := ctx.Deadline()
 	stop := batch.Watch{
-		OverdueAfter: min(max(4*st.renewalLatency, minRenewalTimeout), st.renewInterval()/16),
+		OverdueAfter: min(max(4*time.Duration(st.writeLatency.Load()), minRenewalTimeout), st.renewInterval()/4),
 		DecideAfter:  deadline.Sub(sent) / 2,
 		Requests:     len(leases),
 		Probe:        func(ctx context.Context, i int) error { return st.extendLeases(ctx, leases[i:i+1]) },
@@ -79,7 +79,7 @@ func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
 	}.Start(ctx, func() { st.renewSeparately(separateCtx, leases, cancelShared) })
 	err := unlessNothingSent(st.extendLeases(sharedCtx, leases))
 	if err == nil {
-		st.renewalLatency = time.Since(sent)
+		st.writeLatency.Store(int64(time.Since(sent)))
 		cancelSeparate()
 	}
 	if blocked := stop(); blocked {

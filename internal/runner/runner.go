@@ -8,6 +8,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/wait"
@@ -119,7 +120,7 @@ type runState[T comparable] struct {
 	activeLeasesAndWorkers sync.WaitGroup // counts held leases and worker goroutines
 	dispatchTimer          *time.Timer    // calls dispatchLeases at nextDispatchAt
 	nextDispatchAt         time.Time
-	renewalLatency         time.Duration // of the latest renewal; only renewLeasesLoop uses it
+	writeLatency           atomic.Int64  // of the latest claim or renewal, in nanoseconds
 	earlyRenewalSignal     chan struct{} // signaled if claiming was so slow that the new leases need early renewal
 }
 

@@ -308,6 +308,15 @@ func TestHealthyLeasesAreRenewedInTime(t *testing.T) {
 	}
 }
 
+func TestRenewalAfterSlowClaimsSendsNoProbe(t *testing.T) {
+	t.Parallel()
+	simulate(t, 600*ms, func(t *testing.T, src *fakeSource) {
+		src.add(200, fakeJob{duration: 20 * time.Second})
+		require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
+		require.EqualValues(t, 2, src.renewals.Load())
+	})
+}
+
 func TestSlowClaimsKeepTheirSize(t *testing.T) {
 	t.Parallel()
 	simulate(t, 600*ms, func(t *testing.T, src *fakeSource) {

@@ -44,7 +44,12 @@ func (st *runState[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.Time
 	}
 	st.policy.enqueueClaimedTasks(time.Now(), claimSentAt, d, tasks)
 	st.dispatchLeasesLocked(false)
-	if len(leases) > 0 && time.Since(claimSentAt) > st.cfg.LeaseFor/8 {
+	if len(leases) == 0 {
+		return
+	}
+	took := time.Since(claimSentAt)
+	st.writeLatency.Store(int64(took))
+	if took > st.cfg.LeaseFor/8 {
 		trySignal(st.earlyRenewalSignal)
 	}
 }
