@@ -14,7 +14,6 @@ import (
 	"runtime"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/mongox"
@@ -90,18 +89,18 @@ type Group[Request, Value any] struct {
 }
 
 type call[Request, Value any] struct {
-	request    Request
-	ctx        context.Context
-	queuedAt   time.Time
-	command    *command      // nil until the call is sent
-	released   chan struct{} // closed when the caller must stop waiting, because a batch is blocked
-	isReleased atomic.Bool
+	request  Request
+	ctx      context.Context
+	queuedAt time.Time
+	command  *command   // nil until the call is sent
+	released chan error // receives the reason why the caller must stop waiting
 	reply[Value]
 }
 
-func (c *call[Request, Value]) release() {
-	if !c.isReleased.Swap(true) {
-		close(c.released)
+func (c *call[Request, Value]) release(cause error) {
+	select {
+	case c.released <- cause:
+	default:
 	}
 }
 
@@ -163,8 +162,8 @@ func (g *Group[Request, Value]) join(ctx context.Context, request Request) (resu
 		return c.result, nil
 	case <-ctx.Done():
 		return g.stopWaiting(c, ctx.Err())
-	case <-c.released:
-		return g.stopWaiting(c, errBlocked)
+	case cause := <-c.released:
+		return g.stopWaiting(c, cause)
 	}
 }
 
@@ -175,7 +174,7 @@ func (g *Group[Request, Value]) startOrEnqueue(ctx context.Context, request Requ
 	if g.pause.isActive(time.Now) || len(g.queue) == 0 && g.load.expectedBursts == 0 && g.load.mayStart(1) {
 		return g.load.start(1), nil
 	}
-	queued = &call[Request, Value]{request: request, ctx: ctx, queuedAt: time.Now(), released: make(chan struct{}), reply: reply[Value]{done: make(chan struct{})}}
+	queued = &call[Request, Value]{request: request, ctx: ctx, queuedAt: time.Now(), released: make(chan error, 1), reply: reply[Value]{done: make(chan struct{})}}
 	g.queue = append(g.queue, queued)
 	if g.outstanding++; g.outstanding == 1 {
 		g.idleCh = make(chan struct{})

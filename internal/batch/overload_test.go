@@ -120,6 +120,29 @@ func TestLongQueueSendsNoRequestThatWouldTimeOut(t *testing.T) {
 	})
 }
 
+// detachedContext reports a deadline, but does not end at it.
+type detachedContext struct {
+	context.Context
+	deadline time.Time
+}
+
+func (c detachedContext) Deadline() (time.Time, bool) { return c.deadline, true }
+
+func TestDroppedCallReturnsEvenIfItsContextDoesNotEnd(t *testing.T) {
+	t.Parallel()
+	for _, timeout := range []time.Duration{-time.Second, time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			group := New(&simulatedServer{latency: 50 * time.Millisecond}, Config{MaxInFlight: 1})
+			go func() { _, _ = group.Do(t.Context(), 0) }()
+			synctest.Wait()
+			_, err := group.Do(detachedContext{t.Context(), time.Now().Add(timeout)}, 1)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.ErrorIs(t, err, mongox.ErrNotSent)
+			require.NoError(t, group.WaitIdle(t.Context()))
+		})
+	}
+}
+
 func TestUnavailableShardFailsNoRequestForAnother(t *testing.T) {
 	t.Parallel()
 	for _, healthyEvery := range []int{2, 50} {

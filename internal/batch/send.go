@@ -66,7 +66,7 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 	timers := []*time.Timer{time.AfterFunc(half, release)}
 	for _, c := range calls {
 		if own := halfOfTimeLeft(c.ctx); own < half-half/4 {
-			timers = append(timers, time.AfterFunc(own, c.release))
+			timers = append(timers, time.AfterFunc(own, func() { c.release(errBlocked) }))
 		}
 	}
 	return func() {
@@ -111,12 +111,12 @@ func (g *Group[Request, Value]) release(calls []*call[Request, Value]) {
 	calls[0].command.isBlocked = true
 	g.load.freeSlot(calls[0].command)
 	for _, c := range calls {
-		c.release()
+		c.release(errBlocked)
 	}
 	if g.cfg.IsSharded() {
 		g.pause.start(time.Now())
 		for _, c := range g.queue {
-			c.release()
+			c.release(errBlocked)
 		}
 		g.queue = nil
 	}
@@ -146,6 +146,10 @@ func (g *Group[Request, Value]) takeBatch() (ctx context.Context, calls []*call[
 	return ctx, calls, extendTimeout(g.cfg.MinBatchTimeout, 4*g.load.medianLatency)
 }
 
+// deadlineGrace is how long a dropped call waits for its context to end after the deadline. A custom context can
+// report its parent's deadline and never end.
+const deadlineGrace = 100 * time.Millisecond
+
 // dequeue returns up to maxBatchSize calls. It drops those that have spent nearly all their time in the queue, which
 // then time out unsent. Otherwise a long queue would yield only commands that time out in flight, and each of their
 // callers would send more commands to learn its outcome. g.mu must be held.
@@ -156,6 +160,8 @@ func (g *Group[Request, Value]) dequeue() []*call[Request, Value] {
 		g.queue[0], g.queue = nil, g.queue[1:]
 		if deadline, ok := c.ctx.Deadline(); !ok || deadline.Sub(now) >= min(now.Sub(c.queuedAt)/4, 4*g.load.medianLatency) {
 			calls = append(calls, c)
+		} else {
+			time.AfterFunc(deadline.Sub(now)+deadlineGrace, func() { c.release(context.DeadlineExceeded) })
 		}
 	}
 	return calls
