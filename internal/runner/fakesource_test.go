@@ -158,12 +158,6 @@ func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob,
 		src.outageEnd.Store(int64(src.now() + src.outage))
 	}
 	src.awaitOutageEnd()
-	if isDropped || slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
-		if src.unreachableErr == nil {
-			<-ctx.Done()
-		}
-		return nil, cmp.Or(src.unreachableErr, ctx.Err())
-	}
 	if src.connections != nil {
 		select {
 		case src.connections <- struct{}{}:
@@ -171,6 +165,12 @@ func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob,
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
+	}
+	if isDropped || slices.ContainsFunc(held, func(j *fakeJob) bool { return j.unreachable }) {
+		if src.unreachableErr == nil {
+			<-ctx.Done()
+		}
+		return nil, cmp.Or(src.unreachableErr, ctx.Err())
 	}
 	time.Sleep(time.Duration(len(held)) * src.timePerLease)
 	return nil, cmp.Or(src.command(ctx, func() {}), src.extendErr, ctx.Err())

@@ -1,10 +1,10 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -55,14 +55,13 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	case err == nil:
 	// One document, such as one on an unavailable shard, can also fail the command at once.
 	case ctx.Err() == nil && len(leases) > 1 && st.source.ProbeServer(ctx) == nil:
-		st.renewSeparately(ctx, leases, func() {})
+		st.renewSeparately(ctx, leases, time.Duration(st.writeLatency.Load()), func() {})
 	default:
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(leases), "error", err)
 	}
 }
 
 // renewTogether renews leases in one command. If that seems blocked, it also renews them separately and returns nil.
-// The verdict may be wrong, so the shared command continues until half of the separate ones have succeeded.
 func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
 	sharedCtx, cancelShared := context.WithCancel(ctx)
 	defer cancelShared()
@@ -70,13 +69,24 @@ func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
 	defer cancelSeparate()
 	sent := time.Now()
 	deadline, _ := ctx.Deadline()
+	var probeLatency atomic.Int64
+	probe := func(ctx context.Context, i int) error {
+		began := time.Now()
+		err := st.extendLeases(ctx, leases[i:i+1])
+		if err == nil {
+			probeLatency.Store(int64(time.Since(began)))
+		}
+		return err
+	}
 	stop := batch.Watch{
 		OverdueAfter: min(max(4*time.Duration(st.writeLatency.Load()), minRenewalTimeout), st.renewInterval()/4),
 		DecideAfter:  deadline.Sub(sent) / 2,
 		Requests:     len(leases),
-		Probe:        func(ctx context.Context, i int) error { return st.extendLeases(ctx, leases[i:i+1]) },
+		Probe:        probe,
 		ProbeServer:  st.source.ProbeServer,
-	}.Start(ctx, func() { st.renewSeparately(separateCtx, leases, cancelShared) })
+	}.Start(ctx, func() {
+		st.renewSeparately(separateCtx, leases, time.Duration(cmp.Or(probeLatency.Load(), st.writeLatency.Load())), cancelShared)
+	})
 	err := unlessNothingSent(st.extendLeases(sharedCtx, leases))
 	if err == nil {
 		st.writeLatency.Store(int64(time.Since(sent)))
@@ -86,31 +96,6 @@ func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
 		return nil
 	}
 	return err
-}
-
-// renewSeparately isolates the documents that block a renewal. A call frees its slot early, so that all start in the
-// first half of the time even if some hang.
-func (st *runState[T]) renewSeparately(ctx context.Context, leases []T, onHalfRenewed func()) {
-	deadline, _ := ctx.Deadline()
-	timeout := min(time.Until(deadline), st.renewInterval()/2)
-	errs, rounds := make([]error, len(leases)), (len(leases)+maxConcurrentCalls-1)/maxConcurrentCalls
-	var calls sync.WaitGroup
-	var renewed atomic.Int64
-	RunConcurrently(len(leases), func(i int) {
-		slot, release := context.WithTimeout(ctx, timeout/2/time.Duration(rounds))
-		calls.Go(func() {
-			defer release()
-			if errs[i] = st.extendLeases(ctx, leases[i:i+1]); errs[i] == nil && 2*int(renewed.Add(1)) >= len(leases) {
-				onHalfRenewed()
-			}
-		})
-		<-slot.Done()
-	})
-	calls.Wait()
-	errs = slices.DeleteFunc(errs, func(err error) bool { return unlessNothingSent(err) == nil })
-	if len(errs) > 0 && !errors.Is(ctx.Err(), context.Canceled) {
-		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(errs), "error", errs[0])
-	}
 }
 
 // extendLeases renews leases on the server, and cancels the job of any lease that turns out to be lost.
