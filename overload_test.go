@@ -233,19 +233,49 @@ func TestRenewalDoesNotQueueBehindCommits(t *testing.T) {
 		}
 		return mongotest.Pass
 	})
+	s.drain(t, 1, mongostore.RelayConfig{LeaseFor: 12 * time.Second}, sync.OnceFunc(func() { s.commitLargeExecutions(t) }))
+}
+
+func (s slowSetup) commitLargeExecutions(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
-	cfg := mongostore.RelayConfig{LeaseFor: 12 * time.Second}
-	s.drain(t, 1, cfg, sync.OnceFunc(func() {
-		concurrently(30, func(i int) {
-			large := &struct {
-				mongostore.Header
-				Text string
-			}{mongostore.Header{ID: fmt.Sprint("large-", i)}, strings.Repeat("x", 70<<10)}
-			_, err := s.slow.Commit(ctx, large, mongostore.Changes{})
-			assert.NoError(t, err)
+	concurrently(30, func(i int) {
+		large := &struct {
+			mongostore.Header
+			Text string
+		}{mongostore.Header{ID: fmt.Sprint("large-", i)}, strings.Repeat("x", 70<<10)}
+		_, err := s.slow.Commit(ctx, large, mongostore.Changes{})
+		assert.NoError(t, err)
+	})
+}
+
+// The first completion is lost. Its repeat has no priority, and commits keep the pool busy for longer than OpTimeout.
+func TestRepeatedCompletionDoesNotTimeOutBehindCommits(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for OpTimeout")
+	s := newSlowSetup(t, options.Client().SetMaxPoolSize(10))
+	s.createOrders(t, 1)
+	var commits sync.WaitGroup
+	defer commits.Wait()
+	var dropped atomic.Bool
+	full, released := make(chan struct{}), make(chan struct{})
+	s.drain(t, 1, mongostore.RelayConfig{LeaseFor: time.Hour}, func() {
+		s.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			switch {
+			case m.Command == "insert":
+				if m.N == 8 {
+					close(full)
+				}
+				return mongotest.Hold(released)
+			case m.Command == "update" && !dropped.Swap(true):
+				time.AfterFunc(14*time.Second, func() { close(released) })
+				return mongotest.Drop
+			}
+			return mongotest.Pass
 		})
-	}))
+		commits.Go(func() { s.commitLargeExecutions(t) })
+		<-full
+	})
 }
 
 func TestIdleRelayStopsWithFewCommandsIfItsNotificationIsRefused(t *testing.T) {

@@ -76,12 +76,23 @@ func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRe
 		}
 		return
 	}
-	ctx, cancel := f.store.withOpTimeout(ctx) // without priority, so that locked executions cannot take the connection for renewals
-	defer cancel()
 	runner.RunConcurrently(len(requests), func(i int) {
-		done, err := f.store.finishSingleLease(ctx, requests[i].lease, requests[i].update, f.store.now())
+		done, err := f.finishAlone(ctx, requests[i])
 		requests[i].report(err == nil && !done, err)
 	})
+}
+
+// finishAlone queues with other writes, so that locked executions cannot take the connection for renewals. Its timeout
+// starts after that wait, because the work of a lease that is not finished is delivered again.
+func (f *leaseFinisher) finishAlone(ctx context.Context, req *leaseFinishRequest) (done bool, err error) {
+	ctx, release, err := mongox.PoolOf(f.store.client).Reserve(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer release()
+	ctx, cancel := f.store.withOpTimeout(ctx)
+	defer cancel()
+	return f.store.finishSingleLease(ctx, req.lease, req.update, f.store.now())
 }
 
 func withoutResult(requests []*leaseFinishRequest) []*leaseFinishRequest {
@@ -94,16 +105,17 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 	for i, req := range requests {
 		leases[i], finishUpdates[i] = req.lease, req.update
 	}
-	ctx, cancel := f.store.withOpTimeout(mongox.WithPriority(ctx))
+	ctx, cancel := f.store.withOpTimeout(ctx)
 	defer cancel()
 	watch := batch.Watch{OverdueAfter: overdueAfter, DecideAfter: f.store.cfg.OpTimeout / 2}
 	if len(requests) == 1 { // a probe would repeat the update, and the later of the two would report a lost lease
 		ctx, cancel = context.WithTimeout(ctx, min(2*overdueAfter, watch.DecideAfter))
 		defer cancel()
 	} else {
-		watch.Requests, watch.ProbeServer = len(requests), f.store.probeServer
+		watch.Requests = len(requests)
+		watch.ProbeServer = func(ctx context.Context) error { return f.store.probeServer(mongox.WithPriority(ctx)) }
 		watch.Probe = func(ctx context.Context, i int) error {
-			done, err := f.store.finishSingleLease(ctx, leases[i], finishUpdates[i], f.store.now())
+			done, err := f.finishAlone(ctx, requests[i])
 			if done {
 				requests[i].report(false, nil)
 			}
@@ -112,7 +124,7 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 	}
 	var lost []*Lease
 	blocked, err = watch.Run(ctx, func(ctx context.Context) (err error) {
-		lost, err = f.store.finishLeases(ctx, leases, finishUpdates, f.store.now())
+		lost, err = f.store.finishLeases(mongox.WithPriority(ctx), leases, finishUpdates, f.store.now())
 		return err
 	})
 	if err == nil {

@@ -73,6 +73,12 @@ func WithPriority(ctx context.Context) context.Context {
 	return context.WithValue(ctx, priorityKey{}, true)
 }
 
+// Reserve waits until a write may be sent. Writes with the returned context do not wait again.
+func (p *Pool) Reserve(ctx context.Context) (reserved context.Context, release func(), err error) {
+	release, err = p.acquire(ctx)
+	return WithPriority(ctx), release, err
+}
+
 // acquire waits until a write may be sent.
 func (p *Pool) acquire(ctx context.Context) (release func(), err error) {
 	slots := p.slots.Load()
