@@ -218,13 +218,13 @@ func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 	}
 	s, err := New(client, cfg)
 	if err == nil {
-		s.warnIfURIDatabaseIgnored(uri, cfg)
-		err = s.awaitServer(ctx)
+		err = s.awaitServer(ctx, uri)
 	}
 	if err != nil {
 		_ = client.Disconnect(context.WithoutCancel(ctx))
 		return nil, err
 	}
+	s.warnIfURIDatabaseIgnored(uri, cfg) // before a server has answered, the name may be part of a password
 	s.ownsClient = true
 	return s, nil
 }
@@ -250,7 +250,7 @@ const (
 
 // awaitServer pings until the server answers. It retries a rejected login a few times, because a server that
 // is starting may not have created its users yet.
-func (s *Store) awaitServer(ctx context.Context) error {
+func (s *Store) awaitServer(ctx context.Context, uri string) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, 30*time.Second)
@@ -263,6 +263,7 @@ func (s *Store) awaitServer(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
+		err = mongox.HideAmbiguousHost(uri, err)
 		pause := 100 * time.Millisecond
 		if mongox.IsLoginFailure(err) || mongox.HasCode(err, mongox.CodeAtlasError) { // Atlas may report a failed login under its own code
 			rejections++

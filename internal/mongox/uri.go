@@ -77,6 +77,23 @@ func describeFile(uri, path string) string {
 	return name + " " + strconv.Quote(path)
 }
 
+// HideAmbiguousHost replaces the text of a failure to connect if uri has a second @. The driver may then have taken
+// part of the password for the host. An error that a server has sent is returned unchanged.
+func HideAmbiguousHost(uri string, err error) error {
+	if strings.Count(uri, "@") < 2 || IsLoginFailure(err) || IsCommandError(err) {
+		return err
+	}
+	return hiddenHostError{err}
+}
+
+type hiddenHostError struct{ cause error }
+
+func (e hiddenHostError) Unwrap() error { return e.cause }
+
+func (hiddenHostError) Error() string {
+	return "no server answered, and the host may be part of the password; to see the cause, write each @ as %40, except the one before the host"
+}
+
 // URIDatabase returns the database named in a connection string, or "" if there is none. It also returns ""
 // for the admin database, because connection strings name admin only for authentication.
 func URIDatabase(uri string) string {

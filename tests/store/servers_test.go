@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -131,4 +132,22 @@ func TestMaintenanceOnADistantServer(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int64{1, 1}, []int64{adopted, purged})
 	require.Empty(t, log.String())
+}
+
+// The driver takes the text after the password's @ for the host and the database.
+func TestConnectRevealsNoPartOfAnUnescapedPassword(t *testing.T) {
+	t.Parallel()
+	silent, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer silent.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	var log strings.Builder
+	uri := "mongodb://ann:p@" + silent.Addr().String() + "/secret?k=v@db.invalid"
+
+	_, err = mongostore.Connect(ctx, uri, mongostore.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	require.ErrorContains(t, err, "%40")
+	require.NotRegexp(t, `127\.0\.0\.1|secret`, err.Error()+log.String())
 }
