@@ -62,6 +62,8 @@ func (r relayLeaseSource) Extend(ctx context.Context, held []*Lease) (lost []*Le
 
 func (r relayLeaseSource) ProbeServer(ctx context.Context) error { return r.store.probeServer(ctx) }
 
+func (r relayLeaseSource) IsSharded() bool { return r.store.isSharded() }
+
 func (r relayLeaseSource) Work(job *runner.Job, l *Lease) {
 	r.deliverLease(&leaseScope{store: r.store, schedulerJob: job, lease: l, startedAt: r.store.now()})
 }

@@ -94,6 +94,9 @@ func (sub *subscription) ProbeServer(ctx context.Context) error {
 	return err
 }
 
+// IsSharded implements runner.Source.
+func (sub *subscription) IsSharded() bool { return sub.bus.store.routing().IsSharded() }
+
 // Release makes claimed deliveries whose handler never started pending again, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
 	lost, err := sub.bus.store.returnAllToPending(ctx, ds, fieldsToUndoClaim())

@@ -184,6 +184,8 @@ func (src *fakeSource) ProbeServer(ctx context.Context) error {
 	return src.command(ctx, func() {})
 }
 
+func (src *fakeSource) IsSharded() bool { return src.isRouter }
+
 func (src *fakeSource) awaitOutageEnd() { time.Sleep(time.Duration(src.outageEnd.Load()) - src.now()) }
 
 func (src *fakeSource) Release(ctx context.Context, jobs []*fakeJob, done func(*fakeJob)) {

@@ -7,16 +7,13 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // splitRenewal renews leases in several commands, to isolate the documents that block a shared one.
 type splitRenewal[T comparable] struct {
 	extend     func(context.Context, []T) error
+	onProgress func()
 	leases     []T
-	stallAfter time.Duration
-	stallTimer *time.Timer // fires when no command has succeeded for stallAfter
 
 	mu      sync.Mutex
 	renewed map[T]bool
@@ -28,31 +25,49 @@ type splitRenewal[T comparable] struct {
 // The shared command may only be slow, and may yet finish first. So cancelShared is called only when half of the
 // leases are renewed and the others make no progress.
 func (st *runState[T]) renewSeparately(ctx context.Context, leases []T, latency time.Duration, cancelShared func()) {
-	r := &splitRenewal[T]{extend: st.extendLeases, leases: leases, stallAfter: max(2*latency, minRenewalTimeout), renewed: map[T]bool{}}
-	groupsCtx, cancelGroups := context.WithCancel(ctx)
-	freeConnections := func() {
-		cancelGroups()
+	r := &splitRenewal[T]{extend: st.extendLeases, leases: leases, renewed: map[T]bool{}}
+	cancelSharedIfHalfRenewed := func() {
 		if 2*len(r.remaining()) <= len(leases) {
 			cancelShared()
 		}
 	}
-	r.stallTimer = time.AfterFunc(r.stallAfter, freeConnections)
-	defer r.stallTimer.Stop()
+	stallAfter := max(2*latency, minRenewalTimeout)
+	stall := time.AfterFunc(stallAfter, cancelSharedIfHalfRenewed)
+	defer stall.Stop()
+	r.onProgress = func() { stall.Reset(stallAfter) }
 
-	var groups sync.WaitGroup
-	groups.Go(func() {
-		defer cancelGroups()
-		all := rowsAndColumns(leases)
-		RunConcurrently(len(all), func(i int) { r.renew(groupsCtx, all[i]) })
-	})
+	groupsEnded := make(chan struct{})
+	go func() {
+		defer close(groupsEnded)
+		if !st.source.IsSharded() { // an unavailable shard would block every group
+			r.renewInGroups(ctx, stallAfter)
+		}
+	}()
 	deadline, _ := ctx.Deadline()
-	wait.For(groupsCtx, time.Until(deadline)/2-latency) // leaves time for the rest, because every group may be blocked
+	select {
+	case <-groupsEnded:
+	case <-time.After(max(time.Until(deadline)/2-3*latency, latency/16)): // every group may be blocked, so leave time for the rest
+	}
 	r.renewRemainingAlone(ctx, min(time.Until(deadline), st.renewInterval()/2)/2)
-	freeConnections()
-	groups.Wait()
+	cancelSharedIfHalfRenewed()
+	<-groupsEnded
 	if n := len(r.remaining()); n > 0 && !errors.Is(ctx.Err(), context.Canceled) {
 		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", n, "error", r.lastErr)
 	}
+}
+
+// renewInGroups gives up when no group has succeeded for stallAfter, because each blocked group holds a connection.
+func (r *splitRenewal[T]) renewInGroups(ctx context.Context, stallAfter time.Duration) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stall := time.AfterFunc(stallAfter, cancel)
+	defer stall.Stop()
+	groups := rowsAndColumns(r.leases)
+	RunConcurrently(len(groups), func(i int) {
+		if r.renew(ctx, groups[i]) {
+			stall.Reset(stallAfter)
+		}
+	})
 }
 
 // rowsAndColumns arranges items in a square. Two items never share both a row and a column, so one locked document
@@ -85,21 +100,23 @@ func (r *splitRenewal[T]) renewRemainingAlone(ctx context.Context, startWithin t
 	calls.Wait()
 }
 
-func (r *splitRenewal[T]) renew(ctx context.Context, leases []T) {
+// renew reports whether it has renewed a lease.
+func (r *splitRenewal[T]) renew(ctx context.Context, leases []T) bool {
 	if leases = r.withoutRenewed(leases); len(leases) == 0 {
-		return
+		return false
 	}
 	err := unlessNothingSent(r.extend(ctx, leases))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil {
 		r.lastErr = err
-		return
+		return false
 	}
-	r.stallTimer.Reset(r.stallAfter)
 	for _, l := range leases {
 		r.renewed[l] = true
 	}
+	r.onProgress()
+	return true
 }
 
 func (r *splitRenewal[T]) remaining() []T { return r.withoutRenewed(r.leases) }

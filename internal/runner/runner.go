@@ -26,6 +26,8 @@ type Source[T comparable] interface {
 	// ProbeServer sends a write that no document can block. Behind a router it succeeds at once, because no single
 	// write shows that all shards are slow.
 	ProbeServer(ctx context.Context) error
+	// IsSharded reports whether commands go through a router.
+	IsSharded() bool
 	// Work delivers the work that the lease covers. It must call job.Done, either before returning or later
 	// from another goroutine. The worker takes its next lease as soon as Work returns.
 	Work(job *Job, lease T)

@@ -315,10 +315,12 @@ func TestManyLeasesSurviveABlockedRenewal(t *testing.T) {
 		connections, locked   int
 		latency, timePerLease time.Duration
 		droppedRenewal        int64
+		isRouter              bool
 	}{
 		"Lock":               {connections: 10, latency: 500 * ms, locked: 1},
 		"SeveralLocks":       {connections: 20, latency: 500 * ms, locked: 3},
 		"LockOnASlowServer":  {connections: 100, latency: 2 * time.Second, locked: 1},
+		"UnavailableShard":   {connections: 100, latency: time.Second, locked: 50, isRouter: true},
 		"DeadConnection":     {connections: 6, latency: 500 * ms, droppedRenewal: 1},
 		"OnlySlowForItsSize": {connections: 10, latency: 200 * ms, timePerLease: 33 * ms},
 		"OnlySlowInTinyPool": {connections: 3, latency: 50 * ms, timePerLease: 33 * ms},
@@ -326,9 +328,10 @@ func TestManyLeasesSurviveABlockedRenewal(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			simulate(t, c.latency, func(t *testing.T, src *fakeSource) {
-				src.connections, src.timePerLease, src.droppedRenewal = make(chan struct{}, c.connections), c.timePerLease, c.droppedRenewal
+				src.connections, src.timePerLease = make(chan struct{}, c.connections), c.timePerLease
+				src.droppedRenewal, src.isRouter = c.droppedRenewal, c.isRouter
 				src.add(c.locked, fakeJob{duration: time.Minute, unreachable: true})
-				healthy := src.add(190, fakeJob{duration: time.Minute})
+				healthy := src.add(190-c.locked, fakeJob{duration: time.Minute})
 				require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
 				for _, j := range healthy {
 					require.NoError(t, j.cause)
