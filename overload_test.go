@@ -42,6 +42,7 @@ func TestSlowServerGetsFewCommands(t *testing.T) {
 			testLateCompletions(t, s, mongotest.Always(mongotest.Delay(3*time.Second)))
 		},
 		"CompletionsAreSlowForTheirSize": testCompletionsThatAreSlowForTheirSize,
+		"CompletionsStayBlocked":         testCompletionsThatStayBlocked,
 		"LoneCompletionIsLost":           testLostLoneCompletion,
 		"CompletionIsLost":               func(t *testing.T, s slowSetup) { testLateCompletions(t, s, mongotest.Once(mongotest.Drop)) },
 		"CommitsAndLoads":                testSlowCommitsAndLoads,
@@ -84,16 +85,20 @@ func (s slowSetup) createOrders(t *testing.T, n int) []*order {
 	return orders
 }
 
-// drain delivers n events, and checks that each is delivered once and acknowledged.
-func (s slowSetup) drain(t *testing.T, n int, cfg mongostore.RelayConfig, handle func()) {
-	var calls atomic.Int64
+func (s slowSetup) newRelay(t *testing.T, cfg mongostore.RelayConfig, handle func()) *mongostore.Relay {
 	relay, err := s.slow.NewRelay(mongostore.Handlers{
-		Outbox: func(context.Context, mongostore.OutboxEntry) error { calls.Add(1); handle(); return nil },
+		Outbox: func(context.Context, mongostore.OutboxEntry) error { handle(); return nil },
 		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
 		Timer:  func(context.Context, mongostore.Timer) error { return nil },
 	}, cfg)
 	require.NoError(t, err)
-	_, err = relay.Drain(t.Context())
+	return relay
+}
+
+// drain delivers n events, and checks that each is delivered once and acknowledged.
+func (s slowSetup) drain(t *testing.T, n int, cfg mongostore.RelayConfig, handle func()) {
+	var calls atomic.Int64
+	_, err := s.newRelay(t, cfg, func() { calls.Add(1); handle() }).Drain(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, n, calls.Load())
 	stats, err := s.fast.Stats(t.Context())
@@ -164,6 +169,30 @@ func testLateCompletions(t *testing.T, s slowSetup, hook mongotest.Hook) {
 		}
 	})
 	require.LessOrEqual(t, completions.Load(), int64(24))
+}
+
+// As with an unavailable shard, no completion is answered. Waiting for each in turn would outlast a default lease.
+func testCompletionsThatStayBlocked(t *testing.T, s slowSetup) {
+	const n = 200
+	s.createOrders(t, n)
+	var started, completions atomic.Int64
+	allStarted := make(chan struct{})
+	s.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if started.Load() < n || m.Command != "update" || !strings.Contains(m.Request.String(), `"o-`) {
+			return mongotest.Pass
+		}
+		completions.Add(1)
+		return mongotest.Drop
+	})
+	_, err := s.newRelay(t, mongostore.RelayConfig{Workers: n, LeaseFor: time.Hour}, func() {
+		if started.Add(1) == n {
+			close(allStarted)
+		}
+		<-allStarted
+	}).Drain(t.Context())
+	require.NoError(t, err)
+	t.Logf("%d completions", completions.Load())
+	require.Less(t, completions.Load(), int64(n))
 }
 
 // The repeat must come soon, because a relay that is stopping has little time for it.

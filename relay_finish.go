@@ -76,8 +76,21 @@ func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRe
 		}
 		return
 	}
+	f.finishEachAlone(ctx, requests)
+}
+
+// finishEachAlone gives up after several timeouts. A shard is then probably unavailable, and waiting for each of
+// its executions in turn would outlast their leases.
+func (f *leaseFinisher) finishEachAlone(ctx context.Context, requests []*leaseFinishRequest) {
+	ctx, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	maxTimeouts := min(8, mongox.PoolOf(f.store.client).MaxWrites())
+	var timeouts atomic.Int64
 	runner.RunConcurrently(len(requests), func(i int) {
 		done, err := f.finishAlone(ctx, requests[i])
+		if mongo.IsTimeout(err) && int(timeouts.Add(1)) >= maxTimeouts {
+			giveUp()
+		}
 		requests[i].report(err == nil && !done, err)
 	})
 }
@@ -105,17 +118,16 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 	for i, req := range requests {
 		leases[i], finishUpdates[i] = req.lease, req.update
 	}
-	ctx, cancel := f.store.withOpTimeout(ctx)
+	ctx, cancel := f.store.withOpTimeout(mongox.WithPriority(ctx))
 	defer cancel()
 	watch := batch.Watch{OverdueAfter: overdueAfter, DecideAfter: f.store.cfg.OpTimeout / 2}
 	if len(requests) == 1 { // a probe would repeat the update, and the later of the two would report a lost lease
 		ctx, cancel = context.WithTimeout(ctx, min(2*overdueAfter, watch.DecideAfter))
 		defer cancel()
 	} else {
-		watch.Requests = len(requests)
-		watch.ProbeServer = func(ctx context.Context) error { return f.store.probeServer(mongox.WithPriority(ctx)) }
+		watch.Requests, watch.ProbeServer = len(requests), f.store.probeServer
 		watch.Probe = func(ctx context.Context, i int) error {
-			done, err := f.finishAlone(ctx, requests[i])
+			done, err := f.store.finishSingleLease(ctx, leases[i], finishUpdates[i], f.store.now())
 			if done {
 				requests[i].report(false, nil)
 			}
@@ -124,7 +136,7 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 	}
 	var lost []*Lease
 	blocked, err = watch.Run(ctx, func(ctx context.Context) (err error) {
-		lost, err = f.store.finishLeases(mongox.WithPriority(ctx), leases, finishUpdates, f.store.now())
+		lost, err = f.store.finishLeases(ctx, leases, finishUpdates, f.store.now())
 		return err
 	})
 	if err == nil {
