@@ -208,7 +208,8 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 // Connect pings the server until it answers or ctx ends (30 s without a deadline), so a process may start at
 // the same time as its server. While waiting it logs the cause to Config.Logger, at once and then every
 // minute. A rejected login, or a ping that Atlas rejects for another reason, is tried three times, 1 s and
-// 2 s apart; the error includes the server's message.
+// 2 s apart; the error includes the server's message. If uri has more than one @, the host may be part of the
+// password, so the log and the error's text omit the cause.
 //
 // Returns ErrInvalid if uri or cfg is invalid, and otherwise the last ping error.
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {

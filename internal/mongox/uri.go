@@ -78,9 +78,11 @@ func describeFile(uri, path string) string {
 }
 
 // HideAmbiguousHost replaces the text of a failure to connect if uri has a second @. The driver may then have taken
-// part of the password for the host. An error that a server has sent is returned unchanged.
+// part of the password for the host. A server's error is returned unchanged, unless it quotes the database name.
 func HideAmbiguousHost(uri string, err error) error {
-	if strings.Count(uri, "@") < 2 || IsLoginFailure(err) || IsCommandError(err) {
+	database := URIDatabase(uri)
+	quotesDatabase := strings.Contains(database, "@") && strings.Contains(err.Error(), database)
+	if strings.Count(uri, "@") < 2 || (IsLoginFailure(err) || IsCommandError(err)) && !quotesDatabase {
 		return err
 	}
 	return hiddenHostError{err}
@@ -91,7 +93,8 @@ type hiddenHostError struct{ cause error }
 func (e hiddenHostError) Unwrap() error { return e.cause }
 
 func (hiddenHostError) Error() string {
-	return "no server answered, and the host may be part of the password; to see the cause, write each @ as %40, except the one before the host"
+	return "the connection string has more than one @, so the host may be part of the password; " +
+		"to see why the connection failed, write each @ as %40, except the one before the host"
 }
 
 // URIDatabase returns the database named in a connection string, or "" if there is none. It also returns ""

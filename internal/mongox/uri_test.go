@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/mongox"
@@ -55,4 +56,11 @@ func TestURIDatabase(t *testing.T) {
 	} {
 		require.Equal(t, want, mongox.URIDatabase(uri), uri)
 	}
+}
+
+func TestServerErrorIsHiddenOnlyIfItQuotesPartOfAPassword(t *testing.T) {
+	t.Parallel()
+	err := mongo.CommandError{Code: 73, Message: "invalid db name: tail@db.invalid"}
+	require.NotContains(t, mongox.HideAmbiguousHost("mongodb://ann:p@localhost/tail@db.invalid", err).Error(), "tail")
+	require.Equal(t, err, mongox.HideAmbiguousHost("mongodb://ann:p@localhost/?appName=a@b", err))
 }
