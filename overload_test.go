@@ -184,7 +184,8 @@ func testCompletionsThatStayBlocked(t *testing.T, s slowSetup) {
 		completions.Add(1)
 		return mongotest.Drop
 	})
-	_, err := s.newRelay(t, mongostore.RelayConfig{Workers: n, LeaseFor: time.Hour}, func() {
+	observe := func(e mongostore.RelayEvent) { assert.NotErrorIs(t, e.Err, context.Canceled, "the cause is a timeout") }
+	_, err := s.newRelay(t, mongostore.RelayConfig{Workers: n, LeaseFor: time.Hour, Observe: observe}, func() {
 		if started.Add(1) == n {
 			close(allStarted)
 		}

@@ -82,14 +82,17 @@ func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRe
 // finishEachAlone gives up after several timeouts. A shard is then probably unavailable, and waiting for each of
 // its executions in turn would outlast their leases.
 func (f *leaseFinisher) finishEachAlone(ctx context.Context, requests []*leaseFinishRequest) {
-	ctx, giveUp := context.WithCancel(ctx)
-	defer giveUp()
+	ctx, giveUp := context.WithCancelCause(ctx)
+	defer giveUp(nil)
 	maxTimeouts := min(8, mongox.PoolOf(f.store.client).MaxWrites())
 	var timeouts atomic.Int64
 	runner.RunConcurrently(len(requests), func(i int) {
 		done, err := f.finishAlone(ctx, requests[i])
 		if mongo.IsTimeout(err) && int(timeouts.Add(1)) >= maxTimeouts {
-			giveUp()
+			giveUp(err)
+		}
+		if cause := context.Cause(ctx); err != nil && mongo.IsTimeout(cause) {
+			err = cause
 		}
 		requests[i].report(err == nil && !done, err)
 	})
