@@ -12,7 +12,7 @@ import (
 // splitRenewal renews leases in several commands, to isolate the documents that block a shared one.
 type splitRenewal[T comparable] struct {
 	extend     func(context.Context, []T) error
-	onProgress func()
+	onProgress func(renewed int)
 	leases     []T
 
 	mu      sync.Mutex
@@ -23,7 +23,8 @@ type splitRenewal[T comparable] struct {
 // renewSeparately renews leases in groups, and then the remaining ones alone. latency is that of a small write.
 //
 // The shared command may only be slow, and may yet finish first. So cancelShared is called only when half of the
-// leases are renewed and the others make no progress.
+// leases are renewed and the others make no progress. Behind a router the first condition suffices, because there
+// are no groups, and the single commands need every connection.
 func (st *runState[T]) renewSeparately(ctx context.Context, leases []T, latency time.Duration, cancelShared func()) {
 	r := &splitRenewal[T]{extend: st.extendLeases, leases: leases, renewed: map[T]bool{}}
 	cancelSharedIfHalfRenewed := func() {
@@ -34,7 +35,12 @@ func (st *runState[T]) renewSeparately(ctx context.Context, leases []T, latency 
 	stallAfter := max(2*latency, minRenewalTimeout)
 	stall := time.AfterFunc(stallAfter, cancelSharedIfHalfRenewed)
 	defer stall.Stop()
-	r.onProgress = func() { stall.Reset(stallAfter) }
+	r.onProgress = func(renewed int) {
+		stall.Reset(stallAfter)
+		if st.source.IsSharded() && 2*renewed >= len(leases) {
+			cancelShared()
+		}
+	}
 
 	groupsEnded := make(chan struct{})
 	go func() {
@@ -115,7 +121,7 @@ func (r *splitRenewal[T]) renew(ctx context.Context, leases []T) bool {
 	for _, l := range leases {
 		r.renewed[l] = true
 	}
-	r.onProgress()
+	r.onProgress(len(r.renewed))
 	return true
 }
 
