@@ -2,7 +2,10 @@
 // it here. Importing those packages would be a cycle, so hook takes their types as type parameters.
 package hook
 
-import "reflect"
+import (
+	"context"
+	"reflect"
+)
 
 // Provider gives the monitor and other tools access to a store's unexported queries. OfStore takes the store.
 // OfRunner takes the store's mongostore.Relay or outbox.Bus, and also returns the store.
@@ -23,3 +26,14 @@ func Register[Store, Runner, Queries any](p Provider[Store, Runner, Queries]) {
 func Lookup[Store, Runner, Queries any]() Provider[Store, Runner, Queries] {
 	return providersByType[reflect.TypeFor[Provider[Store, Runner, Queries]]()].(Provider[Store, Runner, Queries])
 }
+
+type keepSettingsKey struct{}
+
+// KeepStoredSettings returns a ctx with which Setup and Shard do not record the store's Config. It is for tools,
+// whose Config is not that of the application.
+func KeepStoredSettings(ctx context.Context) context.Context {
+	return context.WithValue(ctx, keepSettingsKey{}, true)
+}
+
+// KeepsStoredSettings reports whether ctx derives from KeepStoredSettings.
+func KeepsStoredSettings(ctx context.Context) bool { return ctx.Value(keepSettingsKey{}) != nil }

@@ -66,3 +66,31 @@ type NameCount struct {
 	Name  string
 	Count int
 }
+
+// ActivityQueries show what is happening in a mongostore.Store. The methods are documented on their
+// implementations, in admin_activity.go of package mongostore.
+type ActivityQueries[Summary, Entry, Page, Inspection any] interface {
+	InProgress(ctx context.Context, limit int) (leased []Leased[Summary, Entry], complete bool, err error)
+	Paused(ctx context.Context, limit int) ([]Summary, error)
+	RecentlyFinished(ctx context.Context, cursor string, limit int) (*Page, error)
+	BlockedDescendants(ctx context.Context, id string, limit int) (found []*Inspection, complete bool, err error)
+}
+
+// Leased is an execution that a relay is working on.
+type Leased[Summary, Entry any] struct {
+	Summary Summary
+	Entry   Entry // the first pending entry; nil if the handler has acked the last one
+	Attempt int
+	Since   time.Time // when the lease or its long-running handler call began; zero if an earlier release did not record it
+	Until   time.Time // when the lease ends unless it is renewed
+}
+
+// RowQueries count and list entries of a mongostore.Store without fetching their payloads. The methods are
+// documented on their implementations, in admin.go of package mongostore.
+type RowQueries[Stuck, DeadLetter any] interface {
+	CountActive(ctx context.Context) (leased, paused int, err error)
+	StuckRows(ctx context.Context, cursor string, limit int) (rows []Stuck, next string, err error)
+	DeadLetterRows(ctx context.Context, executionID, cursor string, limit int) (rows []DeadLetter, next string, err error)
+	AddStuckPayloads(ctx context.Context, rows []Stuck) error
+	AddDeadLetterPayloads(ctx context.Context, rows []DeadLetter) error
+}
