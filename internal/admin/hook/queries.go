@@ -27,6 +27,7 @@ type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, I
 	Statuses(ctx context.Context, maxNames, maxCount int) ([]NameCount, error)
 	Definitions(ctx context.Context, maxNames int) ([]NameCount, error)
 	CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error)
+	ExtendClaimTimeout()
 }
 
 // DeliveryQueries are the admin queries of an outbox.Store.
