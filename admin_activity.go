@@ -140,16 +140,13 @@ func (q adminQueries) RecentlyFinished(ctx context.Context, after string, limit 
 	return page, nil
 }
 
-const (
-	maxDescendantDepth = 10
-	retryingRunStatus  = "RETRYING" // flow.StatusRetrying; package flow imports this one
-)
+const maxDescendantDepth = 10
 
-// BlockedDescendants returns up to limit children, grandchildren and so on of an execution that have a dead
-// letter, are stuck or paused, or are retrying runs. Those with dead letters come first, then the nearest.
-// complete is false if there are more, or may be: the search ends after 1,000 descendants or ten generations,
-// and then adds only their children among the first 1,000 of each kind of blocked execution.
-func (q adminQueries) BlockedDescendants(ctx context.Context, id string, limit int) (found []*Inspection, complete bool, err error) {
+// FindBlockedDescendants returns up to limit children, grandchildren and so on of an execution that have a dead
+// letter, are stuck or paused, or have blockedStatus, unless that is empty. Those with dead letters come first, then
+// the nearest. The bool is false if there may be more: the search ends after 1,000 descendants or ten
+// generations, and then adds only their children among the first 1,000 of each kind of blocked execution.
+func (q adminQueries) FindBlockedDescendants(ctx context.Context, id, blockedStatus string, limit int) ([]*Inspection, bool, error) {
 	if err := validateRequiredText("id", id); err != nil {
 		return nil, false, err
 	}
@@ -158,12 +155,14 @@ func (q adminQueries) BlockedDescendants(ctx context.Context, id string, limit i
 		return nil, false, wrapDriverError("list the descendants of", id, err)
 	}
 	has := func(doc bson.Raw, field string) bool { return doc.Lookup(field).Type != 0 }
+	isBlocked := func(status string) bool { return status != "" && status == blockedStatus }
+	var found []*Inspection
 	var dead, others []string
 	for _, doc := range docs {
 		switch {
 		case has(doc, "dead_at"):
 			dead = append(dead, lookupString(doc, "_id"))
-		case has(doc, "stuck_at"), has(doc, "paused_at"), q.isRetryingRun(lookupString(doc, "status")):
+		case has(doc, "stuck_at"), has(doc, "paused_at"), isBlocked(lookupString(doc, "status")):
 			others = append(others, lookupString(doc, "_id"))
 		}
 	}
@@ -176,15 +175,11 @@ func (q adminQueries) BlockedDescendants(ctx context.Context, id string, limit i
 		case errors.Is(err, ErrNotFound) || errors.Is(err, ErrInvalid):
 		case err != nil:
 			return nil, false, err
-		case len(in.Dead) > 0 || in.Stuck != nil || !in.Summary.PausedAt.IsZero() || q.isRetryingRun(in.Summary.Status):
+		case len(in.Dead) > 0 || in.Stuck != nil || !in.Summary.PausedAt.IsZero() || isBlocked(in.Summary.Status):
 			found = append(found, in)
 		}
 	}
 	return found, complete, nil
-}
-
-func (q adminQueries) isRetryingRun(status string) bool {
-	return q.isQueue() && status == retryingRunStatus
 }
 
 // findDescendants reads the descendants of an execution, one generation after the other.

@@ -52,3 +52,13 @@ func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.
 	}
 	return parent.Summary.ID, true, nil
 }
+
+// BlockedDescendants returns up to limit descendants of an execution that have a dead letter, are stuck or paused,
+// or are retrying runs. complete is false if there may be more.
+func (e *Executions) BlockedDescendants(ctx context.Context, id string, limit int) (_ []*mongostore.Inspection, complete bool, _ error) {
+	blockedStatus := ""
+	if origin, _ := e.Origin(); origin != nil {
+		blockedStatus = "RETRYING"
+	}
+	return e.FindBlockedDescendants(ctx, id, blockedStatus, limit)
+}
