@@ -1,4 +1,4 @@
-package mongostore_test
+package commands_test
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -109,7 +110,7 @@ func (s slowSetup) drain(t *testing.T, n int, cfg mongostore.RelayConfig, handle
 
 func testSlowClaims(t *testing.T, s slowSetup, batch int) {
 	s.createOrders(t, 1000)
-	mongostore.ExtendClaimTimeout(s.slow) // a slow machine must not make the first claim time out
+	admin.ForStore(s.slow).ExtendClaimTimeout() // a slow machine must not make the first claim time out
 	s.proxy.OnRequest(mongotest.Always(mongotest.Delay(600*time.Millisecond), "update", "findAndModify"))
 	s.drain(t, 1000, mongostore.RelayConfig{Batch: batch}, func() {})
 	require.LessOrEqual(t, s.writes(), 20)
@@ -117,7 +118,7 @@ func testSlowClaims(t *testing.T, s slowSetup, batch int) {
 
 func testClaimsAfterSlowerWrites(t *testing.T, s slowSetup) {
 	s.createOrders(t, 1000)
-	mongostore.ExtendClaimTimeout(s.slow)
+	admin.ForStore(s.slow).ExtendClaimTimeout()
 	s.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		switch {
 		case m.Command != "update":

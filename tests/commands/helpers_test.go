@@ -1,4 +1,4 @@
-package mongostore_test
+package commands_test
 
 import (
 	"context"
@@ -12,8 +12,11 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
+
+func TestMain(m *testing.M) { mongotest.Main(m) }
 
 // order is the execution that these tests commit.
 type order struct {
@@ -56,7 +59,7 @@ func newRecordedStore(t testing.TB, server *mongotest.Server, database string, c
 	cfg.Database, cfg.OpTimeout = database, mongotest.Timeout
 	var s *mongostore.Store
 	monitor := sent.Monitor()
-	monitor.Succeeded = func(context.Context, *event.CommandSucceededEvent) { mongostore.ExtendClaimTimeout(s) }
+	monitor.Succeeded = func(context.Context, *event.CommandSucceededEvent) { admin.ForStore(s).ExtendClaimTimeout() }
 	s, err := mongostore.New(server.Client(t, append(opts, options.Client().SetMonitor(monitor))...), cfg)
 	require.NoError(t, err)
 	require.NoError(t, s.Setup(t.Context()))

@@ -1,4 +1,4 @@
-package mongostore_test
+package commands_test
 
 import (
 	"context"
