@@ -39,7 +39,6 @@ linters:
             - $all
             - "!$test"
             - "!**/internal/testenv/mongotest/**"
-            - "!**/internal/testenv/monitortest/**"
             - "!**/internal/testenv/withmongo/**"
             - "!**/bench/**"
             - "!**/tests/**"

@@ -13,9 +13,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 // post submits a form as a browser does from the same origin.

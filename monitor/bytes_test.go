@@ -16,8 +16,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 // fillLargePayloads stores count executions each that are stuck, dead-lettered, leased and paused. Half of them

@@ -15,9 +15,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 // allPageURLs has one URL for each kind of page. monitortest.Shop.Fill creates the IDs that the URLs refer

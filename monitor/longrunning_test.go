@@ -10,9 +10,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 // requirePagesContain checks that each page in want contains the listed texts, and reports no crash.

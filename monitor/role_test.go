@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 // The monitor has the role of docs/reference.md. The root user only sets the stores up.

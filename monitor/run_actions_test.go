@@ -16,8 +16,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 var signalFieldPattern = regexp.MustCompile(`name="(entry|key|name)" value="([^"]*)"`)

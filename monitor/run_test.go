@@ -21,8 +21,8 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 func runURL(id string) string { return "/?page=execution&id=" + url.QueryEscape(id) }

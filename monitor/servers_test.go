@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/imitate"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 // newMonitorAt returns a monitor of both stores in the database, on a client for uri.

@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 var rowIDPattern = regexp.MustCompile(`<tr><td><a class="id" [^>]*>([^<]*)`)

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 // serve runs `mongostore monitor` until the test ends, and returns the URL that it prints.

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/testenv/monitortest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
