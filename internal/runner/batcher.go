@@ -13,7 +13,7 @@ type Batcher[T any] struct {
 	Send func(batch []T)
 	// MaxBatch is the maximum number of items in a batch.
 	MaxBatch int
-	// AwaitsBursts lets the goroutines that are about to add items join the next batch.
+	// AwaitsBursts delays each batch briefly, so that goroutines that are about to call Add can still join it.
 	AwaitsBursts bool
 
 	mu              sync.Mutex

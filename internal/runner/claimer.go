@@ -11,7 +11,7 @@ const (
 	notifyOtherProcessesAfter  = 100 * time.Millisecond // how long due work waits for a worker before other processes are notified
 )
 
-func (st *runState[T]) claimLoop(ctx context.Context) {
+func (st *activeRunner[T]) claimLoop(ctx context.Context) {
 	interval, next := minPollInterval, time.Now()
 	var lastClaim time.Time
 	poll := time.NewTimer(0)
@@ -53,7 +53,7 @@ func (st *runState[T]) claimLoop(ctx context.Context) {
 }
 
 // awaitClaimInterval waits until Config.MinClaimInterval has passed since the last claim, or all workers are idle.
-func (st *runState[T]) awaitClaimInterval(ctx context.Context, lastClaim time.Time) {
+func (st *activeRunner[T]) awaitClaimInterval(ctx context.Context, lastClaim time.Time) {
 	rest := st.cfg.MinClaimInterval - time.Since(lastClaim)
 	if rest <= 0 {
 		return
@@ -68,14 +68,14 @@ func (st *runState[T]) awaitClaimInterval(ctx context.Context, lastClaim time.Ti
 	}
 }
 
-func (st *runState[T]) hasBusyWorker() bool {
+func (st *activeRunner[T]) hasBusyWorker() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return len(st.policy.running) > 0
 }
 
 // claimWhileWorkIsDue claims leases until no more work is due, and returns how many it claimed.
-func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll bool) (claimed int, err error) {
+func (st *activeRunner[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll bool) (claimed int, err error) {
 	// If the runner was woken for just one ID, claim that ID directly, which saves a command.
 	if ids := st.drainIDsFromWakeCalls(); len(ids) == 1 && ids[0] != "" && !isPoll {
 		sent := time.Now()
@@ -98,7 +98,7 @@ func (st *runState[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, isPoll
 }
 
 // claimUntilIdle claims work for the workers until nothing is due and no lease is held.
-func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
+func (st *activeRunner[T]) claimUntilIdle(ctx context.Context) error {
 	for {
 		d, ok := st.awaitWorkerCapacity(ctx)
 		if !ok {
@@ -122,9 +122,9 @@ func (st *runState[T]) claimUntilIdle(ctx context.Context) error {
 	}
 }
 
-// claimAndEnqueue claims one batch of leases and queues them for the workers. A shutdown briefly lets the
-// claim finish, because only the server's reply says which leases were taken and must be released.
-func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
+// claimAndEnqueue claims one batch of leases and queues them for the workers. A shutdown gives the claim a short time
+// to finish, because only the server's reply says which leases were taken and must be released.
+func (st *activeRunner[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
 	sent := time.Now()
 	unnotifiedDueAt := st.popDueTimeToNotifyPeersOf(sent)
 	leases, more, err := st.source.Claim(st.inFlightWriteCtx, d)
@@ -137,7 +137,7 @@ func (st *runState[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err er
 
 // awaitWorkerCapacity blocks until the workers can take more work, and returns how much to claim. It returns
 // false if ctx ends first. If due work waits too long meanwhile, other processes are asked to take it.
-func (st *runState[T]) awaitWorkerCapacity(ctx context.Context) (d Demand, ok bool) {
+func (st *activeRunner[T]) awaitWorkerCapacity(ctx context.Context) (d Demand, ok bool) {
 	recheck := time.NewTicker(workerCapacityPollInterval)
 	defer recheck.Stop()
 	for ctx.Err() == nil {
@@ -159,7 +159,7 @@ func (st *runState[T]) awaitWorkerCapacity(ctx context.Context) (d Demand, ok bo
 	return d, false
 }
 
-func (st *runState[T]) delayAfterEmptyPoll(ctx context.Context, usual time.Duration, claimErr error) time.Duration {
+func (st *activeRunner[T]) delayAfterEmptyPoll(ctx context.Context, usual time.Duration, claimErr error) time.Duration {
 	if st.cfg.IdleDelay == nil || claimErr != nil {
 		return usual
 	}

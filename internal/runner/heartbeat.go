@@ -12,11 +12,11 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// minRenewalTimeout is when a renewal is overdue on a fast server.
+// minRenewalTimeout is how long a renewal may take on a fast server before the runner checks whether it is blocked.
 const minRenewalTimeout = 250 * time.Millisecond
 
 // renewLeasesLoop renews all held leases every LeaseFor/4 until ctx ends.
-func (st *runState[T]) renewLeasesLoop(ctx context.Context) {
+func (st *activeRunner[T]) renewLeasesLoop(ctx context.Context) {
 	tick := time.NewTicker(st.renewInterval())
 	defer tick.Stop()
 	for {
@@ -31,9 +31,11 @@ func (st *runState[T]) renewLeasesLoop(ctx context.Context) {
 	}
 }
 
-func (st *runState[T]) renewInterval() time.Duration { return max(st.cfg.LeaseFor/4, time.Millisecond) }
+func (st *activeRunner[T]) renewInterval() time.Duration {
+	return max(st.cfg.LeaseFor/4, time.Millisecond)
+}
 
-func (st *runState[T]) renewHeldLeases(ctx context.Context) {
+func (st *activeRunner[T]) renewHeldLeases(ctx context.Context) {
 	st.mu.Lock()
 	leases := make([]T, 0, len(st.heldLeases))
 	for l, h := range st.heldLeases {
@@ -45,7 +47,7 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	if len(leases) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(mongox.WithPriority(ctx), st.renewInterval()) // the handlers are cancelled after that
+	ctx, cancel := context.WithTimeout(mongox.WithPriority(ctx), st.renewInterval()) // if the renewal takes longer, the handlers are cancelled
 	defer cancel()
 	err := st.renewTogether(ctx, leases)
 	if err != nil && ctx.Err() == nil {
@@ -53,7 +55,7 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	}
 	switch {
 	case err == nil:
-	// One document, such as one on an unavailable shard, can also fail the command at once.
+	// The server responds, so a single document, such as one on an unavailable shard, may have failed the whole command.
 	case ctx.Err() == nil && len(leases) > 1 && st.source.ProbeServer(ctx) == nil:
 		st.renewSeparately(ctx, leases, time.Duration(st.writeLatency.Load()), func() {})
 	default:
@@ -61,8 +63,9 @@ func (st *runState[T]) renewHeldLeases(ctx context.Context) {
 	}
 }
 
-// renewTogether renews leases in one command. If that seems blocked, it also renews them separately and returns nil.
-func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
+// renewTogether renews leases in one command. If a document seems to block that command, renewTogether also renews the
+// leases separately, and returns nil.
+func (st *activeRunner[T]) renewTogether(ctx context.Context, leases []T) error {
 	sharedCtx, cancelShared := context.WithCancel(ctx)
 	defer cancelShared()
 	separateCtx, cancelSeparate := context.WithCancel(ctx)
@@ -99,7 +102,7 @@ func (st *runState[T]) renewTogether(ctx context.Context, leases []T) error {
 }
 
 // extendLeases renews leases on the server, and cancels the job of any lease that turns out to be lost.
-func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
+func (st *activeRunner[T]) extendLeases(ctx context.Context, leases []T) error {
 	sent := time.Now()
 	lost, err := st.source.Extend(ctx, leases)
 	if unlessNothingSent(err) != nil {
@@ -113,7 +116,7 @@ func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
 		case !holding:
 		case slices.Contains(lost, l):
 			h.cancel(st.cfg.ErrLost)
-		case sent.Before(h.renewalSentAt): // a probe has overtaken this renewal
+		case sent.Before(h.renewalSentAt): // a probe has renewed this lease more recently
 		case h.expiryTimer.Stop(): // Stop returns false if the timer has just cancelled the job
 			h.renewalSentAt = sent
 			h.expiryTimer.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
@@ -122,8 +125,8 @@ func (st *runState[T]) extendLeases(ctx context.Context, leases []T) error {
 	return err
 }
 
-// ErrNothingSent is returned by Source.Extend if none of the leases needed a command. The leases count as renewed, but
-// the call shows nothing about the server.
+// ErrNothingSent is returned by Source.Extend if no lease needed a command. The leases count as renewed, but the call
+// does not prove that the server responds.
 var ErrNothingSent = errors.New("no lease needs a renewal")
 
 func unlessNothingSent(err error) error {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// splitRenewal renews leases in several commands, to isolate the documents that block a shared one.
+// splitRenewal renews leases in several commands, so that a document that blocks one command does not hold up all leases.
 type splitRenewal[T comparable] struct {
 	extend     func(context.Context, []T) error
 	onProgress func(renewed int)
@@ -20,12 +20,13 @@ type splitRenewal[T comparable] struct {
 	lastErr error
 }
 
-// renewSeparately renews leases in groups, and then the remaining ones alone. latency is that of a small write.
+// renewSeparately renews leases in groups, and then each remaining lease in its own command. latency is the current
+// duration of a small write.
 //
-// The shared command may only be slow, and may yet finish first. So cancelShared is called only when half of the
-// leases are renewed and the others make no progress. Behind a router the first condition suffices, because there
-// are no groups, and the single commands need every connection.
-func (st *runState[T]) renewSeparately(ctx context.Context, leases []T, latency time.Duration, cancelShared func()) {
+// cancelShared cancels the original command for all leases. That command may only be slow and still finish first, so it
+// is cancelled only when half of the leases are renewed and the others make no progress. Behind a router the first
+// condition suffices: groups are not used there, and the commands for single leases need every connection.
+func (st *activeRunner[T]) renewSeparately(ctx context.Context, leases []T, latency time.Duration, cancelShared func()) {
 	r := &splitRenewal[T]{extend: st.extendLeases, leases: leases, renewed: map[T]bool{}}
 	cancelSharedIfHalfRenewed := func() {
 		if 2*len(r.remaining()) <= len(leases) {
@@ -76,8 +77,8 @@ func (r *splitRenewal[T]) renewInGroups(ctx context.Context, stallAfter time.Dur
 	})
 }
 
-// rowsAndColumns arranges items in a square. Two items never share both a row and a column, so one locked document
-// cannot block both groups of another. It returns nothing if the groups would not save commands.
+// rowsAndColumns arranges items in a square and returns its rows and columns as groups. Two items share at most one group, so a
+// locked document cannot block both groups of another item. The result is nil if groups would save no commands.
 func rowsAndColumns[T any](items []T) [][]T {
 	width := int(math.Ceil(math.Sqrt(float64(len(items)))))
 	if len(items) <= 4*width {
@@ -90,7 +91,8 @@ func rowsAndColumns[T any](items []T) [][]T {
 	return append(slices.Collect(slices.Chunk(items, width)), columns...)
 }
 
-// renewRemainingAlone frees a call's slot early, so that all calls start within the given time even if some hang.
+// renewRemainingAlone sends one command for each lease that is not yet renewed. A slow command soon stops counting
+// toward maxConcurrentCalls, so that all commands start within startWithin even if some hang.
 func (r *splitRenewal[T]) renewRemainingAlone(ctx context.Context, startWithin time.Duration) {
 	leases := r.remaining()
 	rounds := (len(leases) + maxConcurrentCalls - 1) / maxConcurrentCalls

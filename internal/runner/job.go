@@ -23,7 +23,7 @@ type Job struct {
 // been lost, and with cause ErrStopped if a shutdown takes longer than Config.StopTimeout.
 func (j *Job) Context() context.Context { return j.ctx }
 
-// MayStart reports whether a handler may be called: the lease is still valid and the run is not stopping.
+// MayStart reports whether a handler may be called: the lease is still valid and the runner is not stopping.
 func (j *Job) MayStart() bool { return j.ctx.Err() == nil && j.shutdown.callerCtx.Err() == nil }
 
 // Lost reports whether the lease may have been lost to another process.

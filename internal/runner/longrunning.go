@@ -31,14 +31,14 @@ func (j *Job) BeginAttempt(id string, mark MarkFunc) (end func()) {
 
 // watchLongRunningAttempts periodically reports handler calls that run longer than StuckAfter. It has its own
 // goroutine, so that its database writes cannot delay lease renewal.
-func (st *runState[T]) watchLongRunningAttempts(ctx context.Context) {
+func (st *activeRunner[T]) watchLongRunningAttempts(ctx context.Context) {
 	for st.cfg.StuckAfter >= 0 && wait.For(ctx, st.renewInterval()) {
 		jobs := st.runningJobs()
 		RunConcurrently(len(jobs), func(i int) { st.reportIfLongRunning(ctx, jobs[i]) })
 	}
 }
 
-func (st *runState[T]) runningJobs() (running []*Job) {
+func (st *activeRunner[T]) runningJobs() (running []*Job) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, h := range st.heldLeases {
@@ -51,7 +51,7 @@ func (st *runState[T]) runningJobs() (running []*Job) {
 
 // reportIfLongRunning logs a warning and stores the start time of a handler call that exceeds StuckAfter. It
 // logs again each time the running time doubles.
-func (st *runState[T]) reportIfLongRunning(ctx context.Context, job *Job) {
+func (st *activeRunner[T]) reportIfLongRunning(ctx context.Context, job *Job) {
 	a := job.currentAttempt.Load()
 	if a == nil {
 		return

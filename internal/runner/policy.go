@@ -30,7 +30,7 @@ const (
 
 	// If retries occupy more than half of the workers, the runner claims only new work for a while.
 	maxTimeToPrioritizeNewWork    = 30 * time.Second // longest time that new work keeps priority after a burst of retries
-	maxBackoffOfNewWorkOnlyClaims = 2 * time.Second  // longest time to stop skipping retries when new work runs out
+	maxBackoffOfNewWorkOnlyClaims = 2 * time.Second  // longest pause of claims for new work only, after one found too little
 )
 
 type leaseTask[T any] struct {
@@ -62,8 +62,8 @@ type schedulingPolicy[T any] struct {
 	currentClaimSize int // maximum leases per claim; shrinks while documents are large
 
 	countOfLeasesForRetries int
-	// This duration grows while retries of failed work occupy over half of the workers, and shrinks while
-	// they occupy fewer. While it is positive, claims skip retries, except before newWorkOnlyClaimsBackoffUntil.
+	// This duration grows while retries of failed work occupy over half of the workers, and shrinks while they occupy
+	// fewer. While it is positive and newWorkOnlyClaimsBackoffUntil has passed, claims skip retries.
 	retriesOverHalfOfWorkersDuration time.Duration
 	workersOnRetriesLastCountedAt    time.Time
 	newWorkOnlyClaimsBackoffUntil    time.Time // earliest time at which a claim may skip retries again

@@ -23,8 +23,8 @@ type Source[T comparable] interface {
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
 	// Extend renews leases and returns those that are lost.
 	Extend(ctx context.Context, held []T) (lost []T, err error)
-	// ProbeServer sends a write that no document can block. Behind a router it succeeds at once, because no single
-	// write shows that all shards are slow.
+	// ProbeServer sends a write that no locked document can block, to find out whether the server itself is slow.
+	// Behind a router it returns nil at once, because one write cannot show that all shards are slow.
 	ProbeServer(ctx context.Context) error
 	// IsSharded reports whether commands go through a router.
 	IsSharded() bool
@@ -50,8 +50,8 @@ type Config struct {
 	Suspects                         *Suspects
 	Logger                           *slog.Logger
 
-	// MinClaimInterval delays a claim while a worker is busy, until this long after the previous one began. Work
-	// that arrives meanwhile shares the commands of one claim. A backlog is claimed without this delay.
+	// MinClaimInterval is the minimum time between the starts of two claims while any worker is busy. Work that arrives
+	// in that time is claimed together, which saves commands. A backlog is claimed without this delay.
 	MinClaimInterval time.Duration
 	// IdleDelay, if not nil, chooses how long to sleep after a poll that found no work, given the default.
 	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
@@ -104,7 +104,7 @@ func New[T comparable](source Source[T], cfg Config) *Runner[T] {
 // Run processes work until ctx ends. It then releases the leases that have not started, cancels running
 // handlers after StopTimeout, and waits for them to return.
 func (r *Runner[T]) Run(ctx context.Context) error {
-	return r.run(ctx, func(st *runState[T]) error {
+	return r.run(ctx, func(st *activeRunner[T]) error {
 		st.claimLoop(ctx)
 		return nil
 	})
@@ -112,21 +112,22 @@ func (r *Runner[T]) Run(ctx context.Context) error {
 
 // Drain processes work until nothing is due. It stops at the first claim error and returns it.
 func (r *Runner[T]) Drain(ctx context.Context) error {
-	return r.run(ctx, func(st *runState[T]) error { return st.claimUntilIdle(ctx) })
+	return r.run(ctx, func(st *activeRunner[T]) error { return st.claimUntilIdle(ctx) })
 }
 
-type runState[T comparable] struct {
+// activeRunner is the state of a Runner during one call of Run or Drain.
+type activeRunner[T comparable] struct {
 	*Runner[T]
 	*shutdownContexts
 	policy                 *schedulingPolicy[*heldLease[T]]
 	activeLeasesAndWorkers sync.WaitGroup // counts held leases and worker goroutines
 	dispatchTimer          *time.Timer    // calls dispatchLeases at nextDispatchAt
 	nextDispatchAt         time.Time
-	writeLatency           atomic.Int64  // of the latest claim or renewal, in nanoseconds
+	writeLatency           atomic.Int64  // duration of the latest claim or renewal, in nanoseconds
 	earlyRenewalSignal     chan struct{} // signaled if claiming was so slow that the new leases need early renewal
 }
 
-// shutdownContexts holds the contexts of a run, in the order in which a shutdown cancels them.
+// shutdownContexts holds the contexts of one call of Run or Drain, in the order in which a shutdown cancels them.
 type shutdownContexts struct {
 	callerCtx        context.Context // the caller's context; no handler starts after it ends
 	handlerCtx       context.Context // for handlers; ends StopTimeout after callerCtx
@@ -134,9 +135,9 @@ type shutdownContexts struct {
 	leaseCleanupCtx  context.Context // for finishing leases; ends leaseCleanupTimeout after inFlightWriteCtx
 }
 
-// newShutdownContexts returns the contexts for a graceful shutdown, which begins when ctx ends. Handlers then
-// have the given timeout to finish. Call unwatch when the run is over. It leaves the contexts uncancelled,
-// because background writes may still be using them.
+// newShutdownContexts returns the contexts for a graceful shutdown, which begins when ctx ends. Handlers then have the
+// given timeout to finish. Call unwatch when the runner has stopped. It leaves the contexts uncancelled, because
+// background writes may still be using them.
 func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdownContexts, unwatch func() bool) {
 	cleaning, endCleaning := context.WithCancelCause(context.WithoutCancel(ctx))
 	resolving, endResolving := context.WithCancelCause(cleaning)
@@ -152,14 +153,16 @@ func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdow
 	})
 }
 
-func (r *Runner[T]) run(ctx context.Context, claimWork func(*runState[T]) error) error {
+func (r *Runner[T]) run(ctx context.Context, claimWork func(*activeRunner[T]) error) error {
 	if !r.trySetRunning() {
 		return ErrRunning
 	}
 	defer r.clearRunning()
 	stop, unwatch := newShutdownContexts(ctx, r.cfg.StopTimeout)
 	defer unwatch()
-	st := &runState[T]{Runner: r, shutdownContexts: stop, policy: newSchedulingPolicy[*heldLease[T]](r.cfg), earlyRenewalSignal: make(chan struct{}, 1)}
+	st := &activeRunner[T]{
+		Runner: r, shutdownContexts: stop, policy: newSchedulingPolicy[*heldLease[T]](r.cfg), earlyRenewalSignal: make(chan struct{}, 1),
+	}
 	st.dispatchTimer = time.AfterFunc(time.Hour, st.dispatchLeases)
 	defer st.dispatchTimer.Stop()
 	defer context.AfterFunc(ctx, st.dispatchLeases)() // release queued leases as soon as ctx ends, even if claimWork is waiting for the server

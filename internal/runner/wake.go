@@ -44,8 +44,8 @@ func (r *Runner[T]) pollNoLaterThanLocked(t time.Time) {
 	}
 }
 
-// TakeWakeCount returns the number of Wake calls for id while this runner held the lease on id, and resets
-// the count. If the result is positive, the caller must load the new work, because those calls woke nothing.
+// TakeWakeCount returns the number of Wake calls for id while this runner held the lease on id, and resets the count.
+// Such calls do not start a claim, so if the result is positive, the caller must load the new work itself.
 func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

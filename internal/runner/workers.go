@@ -11,14 +11,14 @@ type heldLease[T any] struct {
 	sourceLease T
 	// expiryTimer cancels the job unless the lease is renewed in time.
 	expiryTimer          *time.Timer
-	renewalSentAt        time.Time // of the latest renewal that succeeded
+	renewalSentAt        time.Time // when the latest successful renewal was sent
 	newWorkNotifications int       // number of Wake calls while the lease was held
 }
 
 // newHeldLease starts tracking a lease whose claim was sent at the given time. Unless the lease is renewed,
 // its job is cancelled after half of LeaseFor. The other half is a safety margin: one quarter for clock skew
 // between processes, and one quarter for the cancelled handler to return.
-func (st *runState[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLease[T] {
+func (st *activeRunner[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLease[T] {
 	h := &heldLease[T]{sourceLease: lease}
 	h.Item, h.leaseHandle = st.source.Describe(lease), h
 	h.ctx, h.cancel = context.WithCancelCause(st.handlerCtx)
@@ -31,7 +31,7 @@ func (st *runState[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLease[T
 	return h
 }
 
-func (st *runState[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.Time) {
+func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.Time) {
 	tasks := make([]*leaseTask[*heldLease[T]], len(leases))
 	for i, l := range leases {
 		tasks[i] = &st.newHeldLease(l, claimSentAt).leaseTask
@@ -55,7 +55,7 @@ func (st *runState[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.Time
 }
 
 // dispatchLeases releases the leases that have been queued too long, and starts others on idle workers.
-func (st *runState[T]) dispatchLeases() {
+func (st *activeRunner[T]) dispatchLeases() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.dispatchLeasesLocked(false)
@@ -63,7 +63,7 @@ func (st *runState[T]) dispatchLeases() {
 
 // dispatchLeasesLocked is like dispatchLeases, but the caller must hold st.mu. A worker that has just become
 // free passes isWorker and gets its next lease as the result, which saves starting a goroutine.
-func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) {
+func (st *activeRunner[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) {
 	now := time.Now()
 	unstarted := st.policy.takeTasksQueuedTooLong(now)
 	if st.callerCtx.Err() != nil {
@@ -87,7 +87,7 @@ func (st *runState[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) 
 }
 
 // runWorker processes the given lease, and then further leases until none is ready to start.
-func (st *runState[T]) runWorker(held *heldLease[T]) {
+func (st *activeRunner[T]) runWorker(held *heldLease[T]) {
 	for held != nil {
 		st.source.Work(&held.Job, held.sourceLease)
 		st.mu.Lock()
@@ -100,7 +100,7 @@ func (st *runState[T]) runWorker(held *heldLease[T]) {
 
 // releaseUnstartedLeases releases leases that no worker has started. It then wakes this runner and other
 // processes, so that one of them claims the work.
-func (st *runState[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]]) {
+func (st *activeRunner[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]]) {
 	leases, holds := make([]T, len(tasks)), make(map[T]*heldLease[T], len(tasks))
 	for i, t := range tasks {
 		leases[i], holds[t.leaseHandle.sourceLease] = t.leaseHandle.sourceLease, t.leaseHandle
@@ -113,7 +113,7 @@ func (st *runState[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]])
 }
 
 // removeLease stops tracking a finished lease. If more of its work is due, it wakes the runner to claim it.
-func (st *runState[T]) removeLease(held *heldLease[T], due bool) {
+func (st *activeRunner[T]) removeLease(held *heldLease[T], due bool) {
 	st.mu.Lock()
 	now := time.Now()
 	st.policy.untrackTask(now, &held.leaseTask)
