@@ -9,15 +9,15 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Watch finds out why a shared command is overdue. Either the server is slow, and splitting the command would slow
-// it further. Or the command is blocked by one document, for example a locked one, and splitting frees the others.
-// So Watch sends a few probes, each for one document. The command is blocked if it takes longer than a probe's latency
-// explains.
+// Watch finds out why a shared command, which carries several requests, is overdue (slower than expected). If the server is
+// slow, splitting the command would add load. If one document blocks the command, for example because it is locked, splitting
+// frees the other requests. To tell these cases apart, Watch sends a few probes, which are commands for a single document. The
+// shared command counts as blocked if it takes longer than the latency of a probe can explain.
 type Watch struct {
-	// OverdueAfter is when the first probes are sent. Their total doubles whenever the command's age does.
+	// OverdueAfter is the command's age at which the first probes are sent. The number of probes doubles with that age.
 	OverdueAfter time.Duration
-	// DecideAfter is the age from which any reply to a probe makes the command count as blocked. It leaves the requests
-	// time to go alone.
+	// DecideAfter is the command's age after which any successful probe means that the command is blocked. It must
+	// leave enough time to send the requests individually.
 	DecideAfter time.Duration
 	// Requests is the number of requests in the command.
 	Requests int
@@ -96,8 +96,8 @@ func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, probes *sync.
 	return false
 }
 
-// maxExplainedAge returns how long the command can take on a server that is only slow, given one probe. Any command
-// can take a few times as long as another. If the server lacks CPU, each request can also take as long as the probe.
+// maxExplainedAge estimates from one probe how long the command can take on a server that is only slow. The command may
+// take a few times as long as the probe. If the server lacks CPU, each of its requests may take as long as the probe.
 func (w Watch) maxExplainedAge(ageAtProbe, latency time.Duration) time.Duration {
 	const maxTimePerRequest = 10 * time.Millisecond // a slower probe has probably waited for the network or the disk
 	return max(3*latency, ageAtProbe+time.Duration(w.Requests)*min(latency, maxTimePerRequest))

@@ -28,7 +28,8 @@ type Sender[Request, Value any] interface {
 	// SendBatch sends the requests in one command, and returns a result for each, in the same order. The
 	// command is overdue after overdueAfter.
 	SendBatch(ctx context.Context, requests []Request, overdueAfter time.Duration) []Result[Value]
-	// Probe sends a command that takes about as long as the request would alone. It must be harmless beside the request.
+	// Probe sends a command that takes about as long as the request would alone. It must be safe to send while the
+	// request is in flight.
 	Probe(ctx context.Context, request Request) error
 }
 
@@ -36,8 +37,8 @@ type Sender[Request, Value any] interface {
 type Result[Value any] struct {
 	Value Value
 	Err   error
-	// SendAlone means that the batch has no answer for the request, so it must be sent again. Err is then set only if
-	// the whole batch failed without an effect. The request first joins another batch in that case.
+	// SendAlone means that the batch has no answer for the request, so it must be sent again. If Err is also set, the
+	// whole batch failed without an effect, and Do tries another batch before it sends the request alone.
 	SendAlone bool
 }
 
@@ -46,16 +47,16 @@ type Config struct {
 	WithTimeout func(context.Context) (context.Context, context.CancelFunc) // applies the timeout of one command
 	// KeepWaiting, if not nil, reports whether callers should go on waiting for an overdue batch, even a blocked one.
 	KeepWaiting func(context.Context) bool
-	// IsSharded, if not nil, reports whether one unavailable shard can hold up a batch. A batch then counts as blocked
-	// once it has used half of its time, and requests go alone for a while after a blocked batch.
+	// IsSharded, if not nil, reports whether one unavailable shard can hold up a batch. If so, a batch counts as
+	// blocked once half of its timeout has passed, and the Group stops batching for a while after a blocked batch.
 	IsSharded func() bool
 	// ReadOnly means that requests have no effect. The requests of a blocked batch are then sent again, and a batch is
 	// cancelled once no caller waits for it.
 	ReadOnly bool
 
-	// PrefersLargeBatches is for callers that each send a series of requests, and stay together if they share a
-	// command. Only a full batch then starts beside another command, and a straggler does not make the next burst
-	// start alone.
+	// PrefersLargeBatches suits callers that each send a series of requests: once they share a command, their next
+	// requests arrive together too. If it is set, only a full batch may start while another command is in flight, and
+	// the Group keeps batching until several requests in a row have arrived alone.
 	PrefersLargeBatches bool
 
 	// MaxInFlight is how many commands may be in flight before further requests are queued. More commands
@@ -147,8 +148,8 @@ func (g *Group[Request, Value]) sendOwn(ctx context.Context, request Request, ow
 	return g.sender.SendOne(ctx, request)
 }
 
-// join returns the result of a request in the next batch. If the load is low, or no other call joins the request, it
-// instead returns the command that the caller must send and finish. So a lone request keeps its own context and errors.
+// join adds a request to the next batch and returns its result. If the load is low, or the batch has no other request, join
+// instead returns a command that the caller must send and finish. A lone request thus keeps its own context and errors.
 func (g *Group[Request, Value]) join(ctx context.Context, request Request) (result Result[Value], own *command) {
 	own, c := g.startOrEnqueue(ctx, request)
 	if own != nil {
@@ -183,7 +184,7 @@ func (g *Group[Request, Value]) startOrEnqueue(ctx context.Context, request Requ
 	return nil, queued
 }
 
-// stopWaiting withdraws a call whose context has ended or that was released. Its results are those of join.
+// stopWaiting withdraws a call whose context has ended, or that was told to stop waiting. It returns the same results as join.
 func (g *Group[Request, Value]) stopWaiting(c *call[Request, Value], cause error) (result Result[Value], own *command) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -16,8 +16,8 @@ import (
 // driver's error by SendOne, and as false without an error in a batch.
 type Inserts struct {
 	Coll *mongox.DurableCollection
-	// MayRepeat means that a late copy of an insert is harmless. Otherwise callers must not resend while their batch is
-	// in flight, because the copy could recreate a deleted document.
+	// MayRepeat means that it is harmless if an insert reaches the server twice. Otherwise a caller must not resend an insert
+	// while its batch is in flight, because the later insert could recreate a document that was deleted in between.
 	MayRepeat bool
 }
 
@@ -27,8 +27,8 @@ func (s Inserts) SendOne(ctx context.Context, doc bson.Raw) (inserted bool, err 
 	return err == nil, err
 }
 
-// SendBatch implements Sender. Unless MayRepeat is set, it interrupts a command that a transaction blocks, and sends
-// no batch to a server that does not allow that.
+// SendBatch implements Sender. Unless MayRepeat is set, it interrupts a command that a transaction blocks. If the
+// server does not allow such interruptions, it sends nothing and marks every request SendAlone.
 func (s Inserts) SendBatch(ctx context.Context, docs []bson.Raw, overdueAfter time.Duration) []Result[bool] {
 	switch {
 	case s.MayRepeat:

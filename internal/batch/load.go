@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// minShareOfLoad lets a command start only if it has more than 1/minShareOfLoad of the requests in flight. So up
-// to that many concurrent callers each send their own command.
+// A command may start only if it has more than 1/minShareOfLoad as many requests as are already in flight. As a
+// result, up to minShareOfLoad concurrent callers each send their own command.
 const minShareOfLoad = 4
 
 // maxTimeoutGrowth limits how far a slow server extends a Group's timeouts. The latency may also be high because
@@ -23,8 +23,8 @@ type load struct {
 
 	inFlight       []*command       // commands that started less than slotTimeout ago, oldest first
 	unanswered     int              // commands that have not returned, however old they are
-	silentSince    time.Time        // since when the server has answered none of them
-	expectedBursts int              // positive after a shared command, because the next request is then unlikely to be alone
+	silentSince    time.Time        // when the server last replied, or the first unanswered command started if later
+	expectedBursts int              // positive after a batch: more requests are likely, so the next one is queued
 	latencies      [5]time.Duration // of the latest commands
 	medianLatency  time.Duration
 }

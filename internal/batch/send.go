@@ -14,7 +14,7 @@ import (
 var errBatchExpired = errors.New("the command that concurrent calls share timed out")
 
 func (g *Group[Request, Value]) sendBatch() {
-	// Let callers join that are ready to run, such as those of the batch that has just returned.
+	// Let runnable callers join the batch, such as those whose previous batch has just returned.
 	wait.ForBurst(g.QueueLen, maxBatchSize)
 	ctx, calls, overdueAfter := g.takeBatch()
 	if len(calls) == 0 {
@@ -40,14 +40,14 @@ func (g *Group[Request, Value]) sendBatch() {
 	g.markDone(len(calls))
 }
 
-// watch releases the callers of a batch if it turns out to be blocked.
+// watch makes the callers of a batch stop waiting if the batch turns out to be blocked.
 func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request, Value], overdueAfter time.Duration) (stop func()) {
 	release := sync.OnceFunc(func() { g.release(calls) })
 	keepWaiting := sync.OnceValue(func() bool { return g.cfg.KeepWaiting(ctx) })
 	half := halfOfTimeLeft(ctx)
 	watch := Watch{OverdueAfter: overdueAfter, DecideAfter: half, Requests: len(calls), NewTimer: g.cfg.NewTimer}
 	for _, c := range calls {
-		if own := halfOfTimeLeft(c.ctx); own > overdueAfter && !g.cfg.IsSharded() { // a split cannot save a call with less time
+		if own := halfOfTimeLeft(c.ctx); own > overdueAfter && !g.cfg.IsSharded() { // a call with less time would expire before any split
 			watch.DecideAfter = min(watch.DecideAfter, own)
 		}
 	}
@@ -61,8 +61,8 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 	if !g.cfg.IsSharded() {
 		return func() { stopProbing() }
 	}
-	// All probes may go to an unavailable shard, and that must not fail a request for another shard. A caller with
-	// less time than the others leaves alone, because the server may only be slow.
+	// All probes may go to an unavailable shard, so timers also end the wait: requests for other shards must not fail. A caller
+	// with an earlier deadline stops waiting without releasing the others, because the server may only be slow.
 	timers := []*time.Timer{time.AfterFunc(half, release)}
 	for _, c := range calls {
 		if own := halfOfTimeLeft(c.ctx); own < half-half/4 {
@@ -88,7 +88,8 @@ func (g *Group[Request, Value]) probe(ctx context.Context, c *call[Request, Valu
 		return ctx.Err()
 	}
 	g.mu.Lock()
-	expected := min(2*g.load.medianLatency, maxTimeoutGrowth*g.cfg.MinBatchTimeout) // other replies may have shown since that the server is slow
+	// Replies to other commands may show by now that the server is slow. If so, delay the probe.
+	expected := min(2*g.load.medianLatency, maxTimeoutGrowth*g.cfg.MinBatchTimeout)
 	g.mu.Unlock()
 	if !wait.For(ctx, expected-time.Since(c.command.startedAt)) {
 		return ctx.Err()
@@ -150,9 +151,9 @@ func (g *Group[Request, Value]) takeBatch() (ctx context.Context, calls []*call[
 // report its parent's deadline and never end.
 const deadlineGrace = 100 * time.Millisecond
 
-// dequeue returns up to maxBatchSize calls. It drops those that have spent nearly all their time in the queue, which
-// then time out unsent. Otherwise a long queue would yield only commands that time out in flight, and each of their
-// callers would send more commands to learn its outcome. g.mu must be held.
+// dequeue returns up to maxBatchSize calls. It drops calls that have spent nearly all their time in the queue, so that
+// they time out without being sent. Otherwise, with a long queue, every command would time out in flight, and each
+// caller would send more commands to learn the outcome. g.mu must be held.
 func (g *Group[Request, Value]) dequeue() []*call[Request, Value] {
 	calls, now := make([]*call[Request, Value], 0, min(len(g.queue), maxBatchSize)), time.Now()
 	for len(g.queue) > 0 && len(calls) < maxBatchSize {
