@@ -20,7 +20,7 @@ const resendInterval = 100 * time.Millisecond
 // holds the transaction's locks for a minute.
 func AbortTransaction(ctx context.Context, session *mongo.Session, before *bson.Timestamp, w any) {
 	if now := session.OperationTime(); now == nil || before != nil && now.Equal(*before) {
-		// Without a sign of a reply, only the driver knows whether there is anything to abort.
+		// The session shows no reply since the transaction began, so only the driver knows whether there is anything to abort.
 		_ = session.AbortTransaction(ctx)
 		return
 	}

@@ -130,9 +130,9 @@ func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 	return c.KnownRouting().WriteError(send(ctx, c.Collection))
 }
 
-// writeInSession sends a write to a server that was last seen to be replicated. The session shows whether that
-// is still true, which saves a hello command. If send retires the session, the driver never reuses it, and the server
-// lets it expire.
+// writeInSession sends a write to a server that was last seen to be a replica set member or a mongos. The session's
+// operation time shows whether that is still true, which saves a hello command. If send calls retireSession, the driver
+// never reuses the session, and the server lets it expire.
 func (c *DurableCollection) writeInSession(ctx context.Context, send func(_ context.Context, _ *mongo.Collection, retireSession func()) error) error {
 	session, err := c.topology.client.StartSession(options.Session().SetCausalConsistency(false))
 	if err != nil {

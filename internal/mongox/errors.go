@@ -103,7 +103,7 @@ func IsOutcomeUnknown(err error) bool {
 }
 
 // WithoutRejectedWrites removes from a bulk write's error the writes that the server has definitely rejected. The
-// rest concerns every write in the command, and can be shown to callers who do not own those writes.
+// remaining error applies to the whole command, so it can be returned to every caller that had a write in the command.
 func WithoutRejectedWrites(err error) error {
 	var bulk mongo.BulkWriteException
 	if !errors.As(err, &bulk) {

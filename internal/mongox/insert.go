@@ -44,9 +44,9 @@ func insertUnordered(ctx context.Context, coll *mongo.Collection, docs []bson.Ra
 
 // InsertUnlessLocked is like InsertUnordered. ctx must not have a session.
 //
-// A transaction that has inserted one of the IDs blocks the whole command. InsertUnlessLocked looks for
-// such a lock once per interval. If it finds one, it interrupts the command and returns a *BlockedError. Behind a
-// router it returns the interruption itself, because shards insert in parallel and not in order.
+// A transaction that has inserted one of the IDs blocks the whole command. InsertUnlessLocked looks for such a lock
+// once per interval. If it finds one, it interrupts the command and returns a *BlockedError. Behind a router it returns
+// the driver's error instead: shards insert in parallel, so no index separates the processed documents from the others.
 func (c *DurableCollection) InsertUnlessLocked(ctx context.Context, docs []bson.Raw, interval time.Duration) error {
 	if !c.hasTransactions(ctx) {
 		return c.InsertUnordered(ctx, docs)
@@ -80,8 +80,8 @@ func (c *DurableCollection) hasTransactions(ctx context.Context) bool {
 	return !c.IsStandalone(ctx) && c.topology.last.Load().isReplicated()
 }
 
-// interruptIfBlocked kills a session whenever one of docs is locked. That needs no privilege and, unlike a
-// timeout, leaves the insert waiting for the server's reply. stop returns the index of the last lock found, or -1.
+// interruptIfBlocked kills the insert's session whenever one of docs is locked. Killing one's own session needs no privilege.
+// Unlike after a timeout, the insert still gets the server's reply. stop returns the index of the last locked document, or -1.
 func (c *DurableCollection) interruptIfBlocked(ctx context.Context, sessionID bson.Raw, docs []bson.Raw, interval time.Duration) (stop func() int) {
 	running, endRunning := context.WithCancel(ctx)
 	result := make(chan int, 1)

@@ -15,8 +15,8 @@ import (
 )
 
 // Pool keeps the writes of all DurableCollections from taking every connection of a client. The driver serves waiting
-// commands in order, so a lease renewal would otherwise queue behind the work that it protects. Pool limits nothing
-// until it has seen a cursor, such as that of a claim. It is safe for concurrent use.
+// commands in order, so a lease renewal would otherwise queue behind the work that it protects. Pool imposes no limit
+// until LearnSize has read the client's pool size from a cursor. It is safe for concurrent use.
 type Pool struct {
 	learn sync.Once
 	slots atomic.Pointer[poolSlots] // nil if there is no limit
@@ -29,7 +29,7 @@ type Pool struct {
 // poolSlots are the semaphores of a Pool.
 type poolSlots struct{ writes, transactions, transactionsDuringBacklog chan struct{} }
 
-// spareConnections are one for the cursor that waits for notifications, and one for leases.
+// spareConnections is the number of connections that ordinary writes leave free: one for notifications, and one for leases.
 const spareConnections = 2
 
 var poolsByClient sync.Map // from weak.Pointer[mongo.Client] to *Pool

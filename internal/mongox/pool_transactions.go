@@ -19,8 +19,8 @@ func (p *Pool) RecordCommit(took time.Duration) {
 	p.commitLatency.CompareAndSwap(mean, mean+(int64(min(took, maxCommitLatency))-mean)/8) // may drop a concurrent sample
 }
 
-// RecordBacklog halves the limit of AdmitTransaction for the next second. A bus sends one claim at a time, so on a busy
-// server it cannot keep up with a transaction on every connection.
+// RecordBacklog halves the limit of AdmitTransaction for the next second. An outbox.Bus sends one claim at a time, so
+// on a busy server it falls behind if every connection publishes events in a transaction.
 func (p *Pool) RecordBacklog() {
 	now := time.Now()
 	p.backlogSeenAt.Store(&now)
@@ -29,7 +29,7 @@ func (p *Pool) RecordBacklog() {
 // AdmitTransaction waits until a transaction may begin, or returns ctx's error. Without a limit, each command of each
 // transaction would queue for a connection behind all others, and under overload none would finish in time.
 //
-// A transaction keeps its slot only for about as long as it needs a connection, however slow its callback is.
+// A transaction counts toward the limit only for the usual duration of its commands, so a slow callback holds up no others.
 func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error) {
 	slots := p.slots.Load()
 	if slots == nil {
@@ -54,8 +54,8 @@ func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error)
 	return func() { timer.Stop(); releaseBoth(); p.openTransactions.Add(-1) }, nil
 }
 
-// decayCommitLatency halves the latency for each idle second, so that one burst does not slow the next. It keeps a
-// sixteenth, because a latency of zero would admit every transaction.
+// decayCommitLatency halves the recorded latency for each idle second, so that one burst does not slow the next. It
+// keeps at least a sixteenth, because a latency of zero would admit every transaction.
 func (p *Pool) decayCommitLatency() {
 	if at := p.committedAt.Swap(nil); at != nil {
 		p.commitLatency.Store(p.commitLatency.Load() >> min(time.Since(*at)/time.Second, 4))
