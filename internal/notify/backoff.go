@@ -29,8 +29,8 @@ type sendPacer struct {
 	quiet      time.Duration // the period that the latest notification announced, or 0
 }
 
-// beginSend returns the quiet period to announce in a notification that is sent at now, and that stands for the
-// given number of Notify calls. It calls mayBackOff only under sustained load.
+// beginSend returns the quiet period to announce in the notification that is sent at now. calls is the number of Notify
+// calls that the notification combines. beginSend calls mayBackOff only under sustained load.
 func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) time.Duration {
 	if isTrickle := time.Duration(calls)*minQuietPeriod < p.quiet; isTrickle || now.Sub(p.nextSendAt) > quietWakeInterval {
 		p.busySends, p.quiet = 0, 0

@@ -68,8 +68,9 @@ func bulkUpdate(ctx context.Context, coll *mongo.Collection, models []mongo.Writ
 	return res.MatchedCount, nil
 }
 
-// AwaitingLateCommits calls read with a session in which a local read waits for every prepared transaction that has
-// written an index entry in or next to its range. Unlike a linearizable read, it causes no write.
+// AwaitingLateCommits calls read in a session whose local reads wait for transactions that are still committing on a
+// shard. A read waits for every prepared transaction that has written an index entry in or next to the range that it
+// scans. Unlike a linearizable read, it causes no write.
 func AwaitingLateCommits(ctx context.Context, client *mongo.Client, read func(context.Context) error) error {
 	session, err := client.StartSession(options.Session().SetCausalConsistency(true))
 	if err != nil {
@@ -87,8 +88,8 @@ func AwaitingLateCommits(ctx context.Context, client *mongo.Client, read func(co
 // ShardCannotRefreshDueToLocksHeld and StaleConfig.
 var staleRoutingCodes = []int{246, 249, 250, 272, 343, 13388}
 
-// IsStaleRouting reports whether a transaction failed only because a router or shard did not yet know that data
-// had moved. The failure makes it catch up, so a retry should succeed.
+// IsStaleRouting reports whether a transaction failed only because a router or shard did not yet know that data had
+// moved. The failure makes that server refresh its routing table, so a retry should succeed.
 func IsStaleRouting(err error) bool {
 	var serverErr mongo.ServerError
 	return errors.As(err, &serverErr) && slices.ContainsFunc(staleRoutingCodes, serverErr.HasErrorCode)

@@ -69,8 +69,8 @@ func hideDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	return hidden, func() { stop(); cancel() }
 }
 
-// clientTimeoutApplied keeps the driver from applying the client's Timeout option, by answering the driver's
-// private key that says it already has. The driver has no public way to do that.
+// clientTimeoutApplied keeps the driver from applying the client's Timeout option. The driver has no public way to do
+// that, so Value returns true for the private context key with which the driver marks the timeout as already applied.
 type clientTimeoutApplied struct{ context.Context }
 
 func (c clientTimeoutApplied) Value(key any) any {

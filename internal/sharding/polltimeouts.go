@@ -13,8 +13,8 @@ const (
 	longPollSpacing     = 5               // a long poll starts at most once per this many times its timeout
 )
 
-// pollTimeouts chooses how long a poll waits for the shards. While a shard is silent, every poll takes its whole
-// timeout, so polls are short. The shard may only be slow, so an occasional poll is long.
+// pollTimeouts chooses how long a poll waits for the shards. While a shard does not answer, every poll takes its whole
+// timeout, so the timeout is shortened. The shard may only be slow, so an occasional poll gets a long timeout.
 type pollTimeouts struct {
 	now func() time.Time
 
@@ -34,7 +34,7 @@ func (p *pollTimeouts) next() time.Duration {
 	case now.Before(p.nextLongPollAt):
 		return degradedPollTimeout
 	default:
-		// A longer poll would delay the healthy shards' work, so it grows only while they have none.
+		// A long poll delays the work on healthy shards, so its timeout grows only while they have no work.
 		if p.longTimeout = min(max(2*p.longTimeout, minLongPollTimeout), maxLongPollTimeout); p.foundWork {
 			p.longTimeout = minLongPollTimeout
 		}

@@ -15,8 +15,8 @@ type router struct{ pollTimeouts pollTimeouts }
 
 func newRouter() *router { return &router{pollTimeouts: pollTimeouts{now: time.Now}} }
 
-// Updates uses one statement per document. A router broadcasts an updateMany without checking which shard owns
-// what, so a document in a moving chunk is updated never, once or twice (SERVER-20361).
+// Updates uses one statement per document. A router broadcasts an updateMany without checking which shard owns each
+// document, so a document in a migrating chunk can be missed or updated twice (SERVER-20361).
 func (*router) Updates(n int, hint any, build func(from, to int) (bson.D, any)) []mongo.WriteModel {
 	models := make([]mongo.WriteModel, n)
 	for i := range models {
@@ -26,7 +26,7 @@ func (*router) Updates(n int, hint any, build func(from, to int) (bson.D, any)) 
 	return models
 }
 
-// Barrier reaches the shard of each document, because every shard has its own majority.
+// Barrier returns one update per filter, because each shard replicates its writes independently of the others.
 func (*router) Barrier(filters []bson.D) []mongo.WriteModel {
 	models := make([]mongo.WriteModel, len(filters))
 	for i, filter := range filters {

@@ -25,8 +25,8 @@ type Routing interface {
 	// applied although the server reports that a statement failed.
 	WriteError(err error) error
 
-	// Poll runs a query for work. If partial is true, a shard did not answer in time and docs lacks its
-	// documents. So never use Poll where the absence of a document decides something.
+	// Poll runs a query for work. If partial is true, a shard did not answer in time and docs lacks its documents. So
+	// never conclude from the result that a document does not exist.
 	Poll(ctx context.Context, q Poll) (docs []bson.Raw, partial bool, err error)
 	// IsDegraded reports whether the latest Poll was partial.
 	IsDegraded() bool

@@ -33,8 +33,8 @@ type Probe struct {
 	Filter bson.D
 }
 
-// ReadCluster describes the named collections. It reads only the catalog, so it works while shards are down.
-// The probe of the primary shard prefers sharded collections, and then earlier names.
+// ReadCluster describes the named collections. It reads only the catalog, so it works while shards are down. The probe
+// of the primary shard queries a sharded collection if it can, and otherwise the first unsharded one in collections.
 func ReadCluster(ctx context.Context, db *mongo.Database, collections []string) (*Cluster, error) {
 	shards, err := Shards(ctx, db)
 	if err != nil {
@@ -102,7 +102,7 @@ func (l Layout) hashesOfIntegers(ctx context.Context, n int) ([]int64, error) {
 		Hashes []int64 `bson:"hashes"`
 	}
 	hashes := bson.M{"$map": bson.M{"input": bson.M{"$range": bson.A{0, n}}, "in": bson.M{"$toHashedIndexKey": "$$this"}}}
-	// The expression needs an input document, and this one is readable without a shard.
+	// The server evaluates an expression only on a document. This catalog entry can be read even if all shards are down.
 	err := catalog(l.coll.Database(), "collections").
 		FindOne(ctx, bson.M{"_id": namespace(l.coll)}, options.FindOne().SetProjection(bson.M{"hashes": hashes})).Decode(&result)
 	return result.Hashes, err

@@ -47,7 +47,8 @@ type Rule struct {
 }
 
 var (
-	// ByID is the rule for all collections except deliveries and checkpoints. Only a shard enforces that _id is unique.
+	// ByID is the rule for all collections except deliveries and checkpoints. Each shard enforces the uniqueness of _id
+	// only among its own documents.
 	ByID = Rule{Field: "_id", Risk: "two shards can store the same ID"}
 	// ByRun is the rule for checkpoints. The field is part of _id, and each read selects one run.
 	ByRun = Rule{Field: "_id.run", Risk: "two shards can store different results of one step, or each replay reads every shard"}

@@ -88,7 +88,7 @@ func (l Layout) move(ctx context.Context, c chunk, to string) error {
 		if err := l.moveFrom(ctx, next[0].Min, to); err != nil {
 			return err
 		}
-		remaining = bson.M{"$gt": next[0].Min, "$lt": c.Max} // never look back, or this could compete with the balancer forever
+		remaining = bson.M{"$gt": next[0].Min, "$lt": c.Max} // only move forward, or this could compete with the balancer forever
 	}
 }
 

@@ -120,8 +120,8 @@ func (r Request) shardCollection(ctx context.Context) error {
 // LockBusy, ConflictingOperationInProgress and StaleConfig.
 var busyCodes = []int{24, 46, 117, 13388}
 
-// ensure calls change unless isDone reports true, and repeats it while the cluster is busy. A change may fail
-// because another process has just made it, so isDone has the last word.
+// ensure calls change unless isDone reports true, and repeats it while the cluster is busy. A change may fail because
+// another process has just made it, so ensure checks isDone again before it returns the error.
 func ensure(ctx context.Context, isDone func(context.Context) (bool, error), change func(context.Context) error) error {
 	var changeErr error
 	for {
