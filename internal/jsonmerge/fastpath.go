@@ -38,8 +38,8 @@ func (typ Type) isSafeToOverwrite(name []byte, storedMember, newMember member) b
 
 func isObjectOrArray(value []byte) bool { return value[0] == '{' || value[0] == '[' }
 
-// changedMembers returns the stored JSON members that the new object changes or lacks. So that Merge decodes
-// less, valueMinusUnchangedArrayEnds omits the unchanged ends of a stored array, unless typ.CustomJSON is set.
+// changedMembers returns the stored JSON members that the new object changes or lacks. Unless typ.CustomJSON is set, it
+// also trims the unchanged ends of each stored array (see valueMinusUnchangedArrayEnds), so that Merge decodes less.
 func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
 	for i := range stored.members {
 		storedMember := &stored.members[i]

@@ -81,8 +81,8 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 		if identified[i] == i {
 			return false
 		}
-		r, fullLevels, ok := m.storedRoundTrip.typ.reencodeJSONPrunedToNode(storedItems[i], m.decodeRetryBudget)
-		return !ok || !hasSameEncoding(&r, buildJSONPrunedToNode(storedItems[i], nil, reencodedItems[i].value, fullLevels))
+		r, unpruned, ok := m.storedRoundTrip.typ.reencodeJSONPrunedToNode(storedItems[i], m.decodeRetryBudget)
+		return !ok || !hasSameEncoding(&r, buildJSONPrunedToNode(storedItems[i], nil, reencodedItems[i].value, unpruned))
 	})
 }
 
@@ -108,8 +108,7 @@ func findMovedOrRewrittenItems(storedItems, reencodedItems []*node) (moved bool,
 	return false, rewritten
 }
 
-// addDifferenceToSet adds to set the strings that are in leaves but not in sorted, and reports whether
-// there were any.
+// addDifferenceToSet adds to set the strings that are in include but not in sortedExclude, and reports whether there were any.
 func addDifferenceToSet(set map[string]bool, include, sortedExclude []string) (missing bool) {
 	for _, leaf := range include {
 		if _, found := slices.BinarySearch(sortedExclude, leaf); !found {

@@ -134,8 +134,8 @@ func (m *merger) recordObjectPartsToKeep(storedObject, reencodedObject, newObjec
 	}
 }
 
-// recordMemberPartsToKeep compares the stored and the new version of a JSON member that the Go struct writes, and records
-// the stored parts that may be copied. newMember is nil if the new JSON omits the member.
+// recordMemberPartsToKeep compares the stored and the new version of a JSON member that the Go struct writes, and
+// records the stored parts that may be copied. newMember is nil if the new JSON omits the member.
 func (m *merger) recordMemberPartsToKeep(storedMember, reencodedMember, newMember, newParent *node) {
 	if newMember != nil && !bytes.Equal(storedMember.quotedName, newMember.quotedName) {
 		m.recordStoredJSONToKeep(sameMeaningDifferentJSONText, storedMember, &patch{target: newMember, newKey: storedMember.quotedName})

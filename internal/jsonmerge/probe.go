@@ -60,7 +60,7 @@ func (m *merger) findValuesReencodedWithoutLoss(storedRoot *node) []*storedJSONT
 
 // selectValuesDecoderDoesNotRound returns the stored JSON values that the Go type decodes without losing detail. It
 // changes a digit or letter of each value and decodes again: if the result is the same, that detail is lost.
-// alterationIndex selects which of several possible changes is tried.
+// testVariantIndex selects which of several possible changes is tried.
 func (m *merger) selectValuesDecoderDoesNotRound(storedRoot *node, candidates []*storedJSONToKeep, testVariantIndex int) []*storedJSONToKeep {
 	var patches []*patch
 	owners := map[*patch]*storedJSONToKeep{}

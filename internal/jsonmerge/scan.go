@@ -159,7 +159,7 @@ func unquote(quoted []byte) []byte {
 	return []byte(name)
 }
 
-// maxItemsForLinearScan is the number of JSON members or edits up to which a simple loop is fast enough.
+// maxItemsForLinearScan is the number of JSON members or patches up to which a simple loop is fast enough.
 const maxItemsForLinearScan = 16
 
 func (o *parsedObject) findMember(name []byte) *member {

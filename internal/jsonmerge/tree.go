@@ -65,8 +65,8 @@ func (n *node) findMemberUsingIndexFunc(indexOf func(*parsedObject, []byte) int,
 	return nil
 }
 
-// addValuelessMemberToPatch adds a member without a value to a JSON object, as a target for later edits. The member is
-// left out of the output unless an edit gives it content.
+// addValuelessMemberToPatch adds a member without a value to a JSON object, as a target for later patches. The member is
+// left out of the output unless a patch gives it content.
 func (n *node) addValuelessMemberToPatch(key []byte) *node {
 	p := &node{member: member{quotedName: key, name: unquote(key)}, parent: n}
 	n.absentMembersPatchesMayAdd = append(n.absentMembersPatchesMayAdd, p)
