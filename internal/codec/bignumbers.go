@@ -18,13 +18,13 @@ const (
 	minBigIntegerWidth = len(maxSmallLiteral)
 )
 
-// hasLongDigitRun reports whether text may contain a big integer. It is much faster than parsing.
-func hasLongDigitRun(text []byte) bool {
-	run := 0
+// hasManyDigitsInARow reports whether text has enough consecutive digits to contain a big integer. It is much faster than parsing.
+func hasManyDigitsInARow(text []byte) bool {
+	digits := 0
 	for _, c := range text {
 		if c < '0' || c > '9' {
-			run = 0
-		} else if run++; run == minBigIntegerWidth {
+			digits = 0
+		} else if digits++; digits == minBigIntegerWidth {
 			return true
 		}
 	}
@@ -83,7 +83,7 @@ type bigNumbers struct {
 	visited          visitedRefs
 }
 
-// bigNumbersOf omits unexported fields, which another goroutine may be changing.
+// bigNumbersOf collects the big numbers in v. It skips unexported fields, which another goroutine may be changing.
 func bigNumbersOf(v any) bigNumbers {
 	n := bigNumbers{map[string]bool{}, map[string]bool{}, visitedRefs{}}
 	n.add(reflect.ValueOf(v))

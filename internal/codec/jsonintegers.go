@@ -7,9 +7,10 @@ import (
 	"strconv"
 )
 
-// encoding/json writes int64(1234567890123456800) and float64(1234567890123456768) as the same literal. Only the
-// encoder knows which one it had. It records that in whitespace before the text, which other decoders ignore: one
-// mark for each distinct ambiguous literal, in order. A literal without a mark is a float64, as in earlier releases.
+// A literal is ambiguous if encoding/json writes it both for an integer and for a float64, as for
+// int64(1234567890123456800) and float64(1234567890123456768). MarkIntegers records the original type as whitespace
+// before the JSON text, which other decoders ignore. It writes one mark for each distinct ambiguous literal, in order.
+// A literal without a mark is a float64, as in earlier releases.
 const (
 	integerMark = ' '
 	floatMark   = '\t'
@@ -35,7 +36,7 @@ func MarkIntegers(text []byte, v any) []byte {
 const jsonSpace = " \t\r\n"
 
 func ambiguousLiterals(text []byte) (distinct []string) {
-	if !hasLongDigitRun(text) {
+	if !hasManyDigitsInARow(text) {
 		return nil
 	}
 	seen := map[string]bool{}
@@ -47,10 +48,10 @@ func ambiguousLiterals(text []byte) (distinct []string) {
 	return distinct
 }
 
-// UnmarshalJSON is like json.Unmarshal, but stores an integer beyond 2^53 in an interface as an int64, else as a
-// uint64, else as a json.Number. See MarkIntegers for the literals that a float64 may have produced.
+// UnmarshalJSON is like json.Unmarshal, except for an integer beyond 2^53 that is decoded into an interface. That becomes the
+// first of int64, uint64 and json.Number that can hold it. See MarkIntegers for literals that may stand for a float64.
 func UnmarshalJSON(text []byte, v any) error {
-	if v == nil || !HoldsInterface(reflect.TypeOf(v)) || !hasLongDigitRun(text) || !json.Valid(text) {
+	if v == nil || !HoldsInterface(reflect.TypeOf(v)) || !hasManyDigitsInARow(text) || !json.Valid(text) {
 		return json.Unmarshal(text, v)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(text))
@@ -76,7 +77,7 @@ type numberConverter struct {
 }
 
 func (c *numberConverter) convert(v reflect.Value) {
-	// An UnmarshalJSON method may have chosen json.Number itself.
+	// Skip a type with its own UnmarshalJSON method, which may have stored a json.Number on purpose.
 	if !v.IsValid() || !HoldsInterface(v.Type()) || reflect.PointerTo(v.Type()).Implements(reflect.TypeFor[json.Unmarshaler]()) {
 		return
 	}

@@ -12,8 +12,8 @@ import (
 
 var holdsInterfaceCache sync.Map // keyed by reflect.Type
 
-// HoldsInterface reports whether a value of type t can hold an interface, even in an unexported field. In any other
-// value, the type of each number is declared, so a decoder need not guess it.
+// HoldsInterface reports whether a value of type t can hold an interface, even in an unexported field. If it cannot,
+// every number in it has a declared type, so a decoder need not guess the type.
 func HoldsInterface(t reflect.Type) bool {
 	holds, ok := holdsInterfaceCache.Load(t)
 	if !ok {
@@ -40,14 +40,14 @@ func reachesInterface(t reflect.Type, visited map[reflect.Type]bool) bool {
 	return t.Kind() == reflect.Interface
 }
 
-// FindRoundedInteger returns the path, such as .ids[1], of an integer that a round trip through any codec has rounded
-// to a float64. text is the JSON of v, or nil if the caller does not have it. decode returns the decoded v, or nil;
-// it is called only if v has a big integer. An integer that the codec omits or converts otherwise is not reported.
+// FindRoundedInteger returns the path, such as .ids[1], of an integer in v that became a rounded float64 when a codec encoded
+// and decoded v. text is the JSON of v, or nil if the caller does not have it. decode returns the decoded v, or nil; it is
+// called only if v may have a big integer. An integer that the codec omits or converts in another way is not reported.
 func FindRoundedInteger(v any, text []byte, decode func() any) (path string, found bool) {
 	if text == nil {
 		text = marshalOrNil(v)
 	}
-	if !hasLongDigitRun(text) {
+	if !hasManyDigitsInARow(text) {
 		return "", false
 	}
 	decoded := decode()
@@ -61,7 +61,7 @@ func FindRoundedInteger(v any, text []byte, decode func() any) (path string, fou
 		}
 		if rounded := roundedLiteral(literal); rounded != literal {
 			found = countAfter[literal] < countBefore[literal] && countAfter[rounded] > countBefore[rounded]
-		} else { // only the types show the change
+		} else { // rounding leaves the literal unchanged, so compare the Go types
 			found = before().integers[literal] && !after().integers[literal] && after().floats[literal]
 		}
 		if found {
@@ -71,7 +71,7 @@ func FindRoundedInteger(v any, text []byte, decode func() any) (path string, fou
 	return "", false
 }
 
-// marshalOrNil tolerates a value that only another codec can encode.
+// marshalOrNil returns the JSON of v, or nil if encoding/json fails or panics. Only a custom codec may be able to encode v.
 func marshalOrNil(v any) (text []byte) {
 	defer func() { _ = recover() }()
 	text, _ = json.Marshal(v)
