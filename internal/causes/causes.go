@@ -106,7 +106,7 @@ func looksGenerated(word string, hasPrefix bool) bool {
 	return hasDigits && !wellKnownCode.MatchString(word) && (isHex || !nameWithNumber.MatchString(word))
 }
 
-// Matches reports whether pattern is a part of text or of its group, so that a printed group works as a filter.
+// Matches reports whether text or Group(text) contains pattern, so that a result of Group can be used as a filter.
 func Matches(text, pattern string) bool {
 	return strings.Contains(text, pattern) || strings.Contains(pattern, "*") && strings.Contains(Group(text), pattern)
 }

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// Access says which requests a server accepts, besides those for localhost or an address of its own.
+// Access says which requests a server accepts. Requests for localhost or the server's own IP address need no entry in Hosts.
 type Access struct {
 	Hosts    []string // further names that the Host header may have, without a port
 	Password string   // required through HTTP basic authentication, with any user name; empty means none
