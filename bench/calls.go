@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+
+	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
 const throughputRounds = 5
@@ -123,5 +125,5 @@ func countPerCall(ctx context.Context, t *testbed, name string, counter func() f
 		}
 		increases[i] = counter() - before
 	}
-	return median(increases), o.finishRound(ctx, calls)
+	return harness.Median(increases), o.finishRound(ctx, calls)
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/bench/internal/sample"
 	"github.com/execstore/mongostore/bench/internal/workload"
 )
@@ -82,7 +83,7 @@ func drainInChild(name string, d *dataset) variant {
 		if err := json.Unmarshal(output, &report); err != nil {
 			return err
 		}
-		got.add(name+timeSuffix, micros(report.Took)/float64(d.size))
+		got.add(name+timeSuffix, harness.Micros(report.Took)/float64(d.size))
 		got.add(name+" memory", report.PeakMiB)
 		return d.checkDrained(ctx, report.Deliveries)
 	}

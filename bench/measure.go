@@ -7,10 +7,9 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
-	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
+	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
 // samples holds one value per round for each series.
@@ -90,7 +89,7 @@ func latencies(calls int, operations ...operation) variant {
 				o := operations[k]
 				start := time.Now()
 				err := o.call(ctx, i%max(o.executions, 1))
-				took.add(o.name, micros(time.Since(start)))
+				took.add(o.name, harness.Micros(time.Since(start)))
 				if err == nil && o.afterCall != nil {
 					err = o.afterCall(ctx)
 				}
@@ -100,7 +99,7 @@ func latencies(calls int, operations ...operation) variant {
 			}
 		}
 		for _, o := range operations {
-			got.add(o.name, median(took[o.name]))
+			got.add(o.name, harness.Median(took[o.name]))
 			if err := o.finishRound(ctx, calls); err != nil {
 				return fmt.Errorf("%s: %w", o.name, err)
 			}
@@ -118,13 +117,13 @@ func throughput(items int, o operation) variant {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		start := time.Now()
-		err := runConcurrently(ctx, o.callers, items/cmp.Or(o.itemsPerCall, 1), func(ctx context.Context, caller, i int) error {
+		err := harness.RunConcurrently(ctx, o.callers, items/cmp.Or(o.itemsPerCall, 1), func(ctx context.Context, caller, i int) error {
 			return o.call(ctx, caller*executionsPerCaller+i%executionsPerCaller)
 		})
 		took := time.Since(start)
 		runtime.ReadMemStats(&after)
 		got.add(o.name, float64(items)/took.Seconds())
-		got.add(o.name+timeSuffix, micros(took)/float64(items))
+		got.add(o.name+timeSuffix, harness.Micros(took)/float64(items))
 		got.add(o.name+bytesSuffix, float64(after.TotalAlloc-before.TotalAlloc)/float64(items))
 		if err == nil {
 			err = o.finishRound(ctx, items)
@@ -136,34 +135,10 @@ func throughput(items int, o operation) variant {
 	}
 }
 
-// runConcurrently calls do once for each i below n, from a fixed number of goroutines.
-func runConcurrently(ctx context.Context, callers, n int, do func(ctx context.Context, caller, i int) error) error {
-	var next atomic.Int64
-	var group errgroup.Group
-	for caller := range callers {
-		group.Go(func() error {
-			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
-				if err := do(ctx, caller, i); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-	}
-	return group.Wait()
-}
-
 // expectCount returns err, or an error if a workload did not do the expected amount of work.
 func expectCount(what string, got, want int, err error) error {
 	if err == nil && got != want {
 		return fmt.Errorf("got %d %s, want %d", got, what, want)
 	}
 	return err
-}
-
-func micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1e3 }
-
-func median(values []float64) float64 {
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }

@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/bench/internal/sample"
 )
 
@@ -77,7 +78,7 @@ func (f fixture) operation(ctx context.Context, kind string) (operation, error) 
 // commits returns an operation that commits executions that are held in memory.
 func (f fixture) commits(ctx context.Context, full bool, newCommitter func(context.Context, bool) (func(context.Context) error, error)) (operation, error) {
 	committers := make([]func(context.Context) error, f.executions)
-	err := runConcurrently(ctx, defaultCallers, f.executions, func(ctx context.Context, _, i int) (err error) {
+	err := harness.RunConcurrently(ctx, defaultCallers, f.executions, func(ctx context.Context, _, i int) (err error) {
 		committers[i], err = newCommitter(ctx, full)
 		return err
 	})

@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/bench/internal/sample"
 	"github.com/execstore/mongostore/bench/internal/workload"
 )
@@ -57,14 +58,14 @@ func (p *probe) deliveryLatency(name string, store *workload.Store, events int, 
 			committed := time.Now()
 			select {
 			case started := <-p.started:
-				took = append(took, micros(max(started.Sub(committed), 0)))
+				took = append(took, harness.Micros(max(started.Sub(committed), 0)))
 			case <-ctx.Done():
 				return ctx.Err()
 			case <-time.After(deliveryTimeout):
 				return errors.New("an event was not delivered")
 			}
 		}
-		got.add(name, median(took))
+		got.add(name, harness.Median(took))
 		return nil
 	}
 }
@@ -95,7 +96,7 @@ func measureCancelledTimers(ctx context.Context, t *testbed, _ []row) (samples, 
 	if err != nil {
 		return nil, err
 	}
-	limit := func(_ context.Context, got samples) error { got.add("limit", micros(time.Second)); return nil }
+	limit := func(_ context.Context, got samples) error { got.add("limit", harness.Micros(time.Second)); return nil }
 	got, err := t.alternate(ctx, 15, p.deliveryLatency("remote", p.remote, 1, 250*time.Millisecond), limit)
 	if err := errors.Join(err, p.stop()); err != nil || t.short {
 		return got, err
@@ -150,7 +151,7 @@ func countRelayCommands(ctx context.Context, d *dataset, n int) (int64, error) {
 			return 0, err
 		}
 	}
-	if err := runConcurrently(running, n, n, func(ctx context.Context, _, i int) error { return relays[i].Run(ctx) }); err != nil {
+	if err := harness.RunConcurrently(running, n, n, func(ctx context.Context, _, i int) error { return relays[i].Run(ctx) }); err != nil {
 		return 0, err
 	}
 	return commands.Load(), d.checkDrained(ctx, int(deliveries.Load()))

@@ -5,13 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math"
 	"os"
 	"slices"
 	"time"
 
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/bench/internal/overload"
-	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 const resultsFile = "results.json"
@@ -56,14 +55,15 @@ func (r row) result(got samples, env environment) result {
 	all := ratios(measured, baseline)
 	res := result{
 		Name: r.name, Unit: r.unit, Target: r.target, Rounds: len(all), Environment: env,
-		Measured: roundSignificant(median(measured)), Baseline: roundSignificant(median(baseline)),
-		Ratio: roundSignificant(median(all)), MinRatio: roundSignificant(slices.Min(all)), MaxRatio: roundSignificant(slices.Max(all)),
+		Measured: roundSignificant(harness.Median(measured)), Baseline: roundSignificant(harness.Median(baseline)),
+		Ratio:    roundSignificant(harness.Median(all)),
+		MinRatio: roundSignificant(slices.Min(all)), MaxRatio: roundSignificant(slices.Max(all)),
 	}
 	if before := got[basePrefix+r.measured]; before != nil && r.baseline != basePrefix+r.measured {
 		if own := got[basePrefix+r.baseline]; own != nil {
 			baseline = own // the baseline also calls the library
 		}
-		res.RatioBefore = roundSignificant(median(ratios(before, baseline)))
+		res.RatioBefore = roundSignificant(harness.Median(ratios(before, baseline)))
 	}
 	return res
 }
@@ -76,13 +76,7 @@ func ratios(dividends, divisors []float64) (all []float64) {
 }
 
 // roundSignificant rounds to four significant digits; further digits would be noise.
-func roundSignificant(v float64) float64 {
-	if v == 0 {
-		return 0
-	}
-	scale := math.Pow(10, 3-math.Floor(math.Log10(v)))
-	return math.Round(v*scale) / scale
-}
+func roundSignificant(v float64) float64 { return harness.Round(v, 4) }
 
 const lineFormat = "%-26s %10s %10s %-23s %-22s %6s  %-18s %s\n"
 
@@ -99,15 +93,12 @@ func (r row) print(res result, showTarget bool, took time.Duration) {
 		res.formatRatio(), formatValue(res.RatioBefore), target, took.Round(100*time.Millisecond))
 }
 
-// formatValue rounds to an integer, or to two decimals below 10. It returns "" for a missing value.
+// formatValue returns "" for a missing value.
 func formatValue(v float64) string {
-	switch {
-	case v == 0:
+	if v == 0 {
 		return ""
-	case v < 10:
-		return fmt.Sprintf("%.2f", v)
 	}
-	return markdown.FormatInt(int64(math.Round(v)))
+	return harness.FormatNumber(v)
 }
 
 func (r result) formatRatio() string {

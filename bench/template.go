@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/bench/internal/sample"
 )
 
@@ -47,7 +48,7 @@ var unordered = options.InsertMany().SetOrdered(false)
 // insertAll inserts n documents in large batches.
 func insertAll(ctx context.Context, coll *mongo.Collection, n int, document func(k int) any) error {
 	const batchSize, callers = 2000, 2
-	return runConcurrently(ctx, callers, (n+batchSize-1)/batchSize, func(ctx context.Context, _, batch int) error {
+	return harness.RunConcurrently(ctx, callers, (n+batchSize-1)/batchSize, func(ctx context.Context, _, batch int) error {
 		var documents []any
 		for k := batch * batchSize; k < min((batch+1)*batchSize, n); k++ {
 			documents = append(documents, document(k))

@@ -5,6 +5,7 @@ go 1.26.0
 require (
 	github.com/dbos-inc/dbos-transact-golang v1.9.0
 	github.com/execstore/mongostore v0.0.0
+	github.com/execstore/mongostore/bench v0.0.0
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/riverqueue/river v0.51.2
 	github.com/riverqueue/river/riverdriver/riverpgxv5 v0.51.2
@@ -35,4 +36,7 @@ require (
 	golang.org/x/text v0.44.0 // indirect
 )
 
-replace github.com/execstore/mongostore => ../..
+replace (
+	github.com/execstore/mongostore => ../..
+	github.com/execstore/mongostore/bench => ../
+)

@@ -9,10 +9,11 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
 // Latency is measured from the start of the enqueue call to the start of the handler, so it includes the
@@ -46,7 +47,7 @@ func remoteLatency(ctx context.Context, s openPeer, m *meter) error {
 
 // measureLatency enqueues jobs one at a time and records their median latency.
 func (m *meter) measureLatency(ctx context.Context, write func(context.Context) error, started func() (time.Time, error)) error {
-	took := make([]time.Duration, m.jobs)
+	took := make([]float64, m.jobs)
 	for i := range took {
 		time.Sleep(50*time.Millisecond + rand.N(100*time.Millisecond)) // the jitter avoids synchronising with poll intervals
 		begin := time.Now()
@@ -57,10 +58,9 @@ func (m *meter) measureLatency(ctx context.Context, write func(context.Context) 
 		if err != nil {
 			return err
 		}
-		took[i] = at.Sub(begin)
+		took[i] = harness.Micros(at.Sub(begin))
 	}
-	slices.Sort(took)
-	m.result.Time = micros(took[len(took)/2])
+	m.result.Time = harness.Median(took)
 	return nil
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"syscall"
 	"time"
+
+	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
 // meter measures one row for one peer in one round.
@@ -43,9 +45,7 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 	return err
 }
 
-func (m *meter) microsPerJob(d time.Duration) float64 { return micros(d) / float64(m.jobs) }
-
-func micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1e3 }
+func (m *meter) microsPerJob(d time.Duration) float64 { return harness.Micros(d) / float64(m.jobs) }
 
 // usage returns the server's usage plus this process's CPU time.
 func (m *meter) usage(ctx context.Context) (usage, error) {

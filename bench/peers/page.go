@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"strings"
 
 	"github.com/execstore/mongostore/internal/testenv/markdown"
@@ -86,11 +85,4 @@ func (r Result) formatRatio(peer string, target float64) string {
 		text += fmt.Sprintf("; before %.2f", before.Median)
 	}
 	return text
-}
-
-func formatNumber(v float64) string {
-	if v < 10 {
-		return fmt.Sprintf("%.2f", v)
-	}
-	return markdown.FormatInt(int64(math.Round(v)))
 }

@@ -4,12 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"math"
 	"os"
 	"runtime"
 	"runtime/debug"
 	"slices"
 	"strings"
+
+	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
 // Results is the content of results.json.
@@ -97,7 +98,7 @@ func (all samples) resultOf(row string, g metric) Result {
 		for _, s := range got {
 			values = append(values, g.value(s))
 		}
-		if r.Medians[peer] = roundSignificant(median(values)); onPostgres {
+		if r.Medians[peer] = roundSignificant(harness.Median(values)); onPostgres {
 			continue
 		}
 		compare := func(ratios map[string]Ratio, baseline []sample) {
@@ -122,26 +123,15 @@ func (g metric) ratio(got, baseline []sample) Ratio {
 	for round, s := range got {
 		ratios = append(ratios, g.value(s)/g.value(baseline[round]))
 	}
-	return Ratio{roundSignificant(median(ratios)), roundSignificant(slices.Min(ratios)), roundSignificant(slices.Max(ratios))}
+	return summarizeRatios(ratios, roundSignificant)
 }
 
-func median(values []float64) float64 {
-	sorted := slices.Sorted(slices.Values(values))
-	half := len(sorted) / 2
-	if len(sorted)%2 == 1 {
-		return sorted[half]
-	}
-	return (sorted[half-1] + sorted[half]) / 2
+func summarizeRatios(ratios []float64, round func(float64) float64) Ratio {
+	return Ratio{round(harness.Median(ratios)), round(slices.Min(ratios)), round(slices.Max(ratios))}
 }
 
 // roundSignificant rounds to three significant digits; further digits would be noise.
-func roundSignificant(v float64) float64 {
-	if v == 0 || math.IsNaN(v) || math.IsInf(v, 0) {
-		return 0
-	}
-	scale := math.Pow(10, 2-math.Floor(math.Log10(math.Abs(v))))
-	return math.Round(v*scale) / scale
-}
+func roundSignificant(v float64) float64 { return harness.Round(v, 3) }
 
 var modulePaths = map[string]string{riverName: "github.com/riverqueue/river", dbosName: "github.com/dbos-inc/dbos-transact-golang"}
 
@@ -174,7 +164,7 @@ func (r Result) formatMedian(peer string) string {
 	if !ok {
 		return ""
 	}
-	return formatNumber(v)
+	return harness.FormatNumber(v)
 }
 
 func (r Ratio) String() string {

@@ -3,9 +3,9 @@ package main
 import (
 	"fmt"
 	"math"
-	"slices"
 	"strings"
 
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
@@ -50,7 +50,7 @@ func slowResultOf(s scenario, scores map[string][]score) SlowResult {
 	for round, got := range scores[mongostoreName] {
 		ratios = append(ratios, got.total.Seconds()/scores["river"][round].total.Seconds())
 	}
-	r.OverRiver = Ratio{roundThousandths(median(ratios)), roundThousandths(slices.Min(ratios)), roundThousandths(slices.Max(ratios))}
+	r.OverRiver = summarizeRatios(ratios, roundThousandths)
 	return r
 }
 
@@ -63,7 +63,8 @@ func engineResultOf(rounds []score) EngineResult {
 		utilisations = append(utilisations, got.utilisation)
 		duplicates += got.duplicates
 	}
-	return EngineResult{roundThousandths(median(seconds)), roundThousandths(median(overIdeal)), roundThousandths(median(utilisations)), duplicates}
+	summarize := func(values []float64) float64 { return roundThousandths(harness.Median(values)) }
+	return EngineResult{summarize(seconds), summarize(overIdeal), summarize(utilisations), duplicates}
 }
 
 // roundThousandths rounds to three decimals, because these ratios are all close to 1.

@@ -7,7 +7,7 @@ import (
 	"os"
 	"strings"
 
-	"golang.org/x/sync/errgroup"
+	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
 // Engine runs one peer on its own database, and is idle between calls. Methods that take a Meter do their
@@ -68,12 +68,7 @@ func RunConcurrently(ctx context.Context, n int, op func(context.Context) error)
 
 // RunWithCallers is like RunConcurrently, with the given number of callers.
 func RunWithCallers(ctx context.Context, callers, n int, op func(context.Context) error) error {
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(callers)
-	for range n {
-		group.Go(func() error { return op(ctx) })
-	}
-	return group.Wait()
+	return harness.RunConcurrently(ctx, callers, n, func(ctx context.Context, _, _ int) error { return op(ctx) })
 }
 
 // ReceiveN waits for n values from signals, or until ctx is done.
