@@ -16,6 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Package flow keeps each queue of runs in a store of its own, which is derived from the user's store. In a
@@ -66,7 +67,8 @@ func (f flowSupport) Queue(name string) (*Store, error) {
 		return queue, nil
 	}
 	cfg := Config{
-		Database: f.cfg.Database, Prefix: f.cfg.Prefix + hook.QueuePrefix(name), Clock: f.cfg.Clock, Logger: f.cfg.Logger, OnDamaged: f.cfg.OnDamaged,
+		Database: f.cfg.Database, Prefix: f.cfg.Prefix + runformat.QueuePrefix(name), FinishedStatuses: runformat.FinishedStatuses,
+		Clock: f.cfg.Clock, Logger: f.cfg.Logger, OnDamaged: f.cfg.OnDamaged,
 		TraceMax: f.cfg.TraceMax, WarnBytes: f.cfg.WarnBytes, WriteConcern: f.cfg.WriteConcern, OpTimeout: f.cfg.OpTimeout, OutcomeTimeout: f.cfg.OutcomeTimeout,
 		RelayKinds: KindOutbox | KindTimer, SeqBlock: queueSeqBlock,
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -89,7 +90,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if err := e.runs.Load(ctx, event.ExecutionID, a.initial); err != nil { // Update could use a cached, outdated snapshot
 		return err
 	}
-	if a.initial.Status != statusRunning {
+	if a.initial.Status != runformat.Running {
 		return e.dropEvent(ctx, a.initial, event)
 	}
 	a.id, a.view.latest, a.beganClean = a.initial.generationID(), a.initial, a.initial.isClean() && event.Attempt == 1

@@ -62,7 +62,7 @@ type checkpoint struct {
 }
 
 func (cp *checkpoint) marshal(g generationID) bson.Raw {
-	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(g.run)+len(cp.name)+cp.data.size()))
+	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(g.run)+len(cp.name)+payloadSize(cp.data)))
 	doc = rawbson.AppendDocument(doc, "_id", func(id []byte) []byte {
 		id = bsoncore.AppendObjectIDElement(id, "gen", g.generation)
 		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.run), "name", cp.name)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // RunChild starts a run of w with the given ID, suspends until it has finished, and returns its result. w may
@@ -69,7 +70,9 @@ func (c *Context) startChild(q *queue, child *run) *checkpoint {
 	}
 	since, seq := a.now(), a.reserveSeqs(2)
 	child.ParentID, child.Carried = a.id.run, a.initial.Carried
-	child.Parent = parentLink{Queue: a.name, Generation: a.id.generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID]}
+	child.Parent = runformat.ParentLink{
+		Queue: a.name, Generation: a.id.generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
+	}
 	a.addOpenAttempts(1)
 	existing, err := q.create(a.ctx, child)
 	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.id {

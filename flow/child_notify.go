@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 func (r *run) parentGeneration() generationID { return generationID{r.Parent.Generation, r.ParentID} }
@@ -54,8 +55,9 @@ func (q *queue) deliverResult(ctx context.Context, child *run, now time.Time) er
 
 // resultForParent returns the outcome of a finished child as a checkpoint.
 func (r *run) resultForParent(name string, now time.Time) *checkpoint {
-	cp := &checkpoint{name: name, kind: kindResult, data: r.Result.unpacked(), attempts: 1, at: now, seq: r.Parent.Seq, duration: max(now.Sub(r.Parent.StartedAt), 0)}
-	if r.Status != statusDone {
+	cp := &checkpoint{name: name, kind: kindResult, data: unpack(r.Result), attempts: 1, at: now, seq: r.Parent.Seq}
+	cp.duration = max(now.Sub(r.Parent.StartedAt), 0)
+	if r.Status != runformat.Done {
 		cp.kind, cp.message = kindError, r.Outcome
 	}
 	return cp

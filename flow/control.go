@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinished, r.ID, r.Status) }
@@ -56,7 +57,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 		if terminated = r; isFinished(r.Status) {
 			return r.finishedError()
 		}
-		r.finish(ch, statusFailed, storable(cmp.Or(reason, "terminated")))
+		r.finish(ch, runformat.Failed, storable(cmp.Or(reason, "terminated")))
 		return e.ackAllEntries(ctx, id, ch) // they would prevent the purge
 	})
 	if err != nil {

@@ -3,6 +3,8 @@ package flow
 import (
 	"maps"
 	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // A checkpoint that a replay has not reached belongs to a call that is still ahead, or to one that a deploy has
@@ -78,7 +80,7 @@ func (a *activation) runDry(opts dryRunOptions) dryRun {
 	defer d.stateMu.Unlock()
 	result := *d.dry
 	*d.dry = dryRun{} // the function may still be running
-	result.hasFailed, result.unreachedCount = d.failure != nil || o.returned && o.status == statusFailed, d.unreachedCountLocked()
+	result.hasFailed, result.unreachedCount = d.failure != nil || o.returned && o.status == runformat.Failed, d.unreachedCountLocked()
 	return result
 }
 

@@ -28,7 +28,7 @@ func (h *history) add(cp *checkpoint) {
 		return
 	}
 	h.byName, h.lastSeq = withKey(h.byName, cp.name, cp), max(h.lastSeq, cp.seq)
-	h.bytes += checkpointOverheadBytes + len(cp.name) + len(cp.message) + cp.data.size()
+	h.bytes += checkpointOverheadBytes + len(cp.name) + len(cp.message) + payloadSize(cp.data)
 	if cp.signal != 0 {
 		h.consumedSignals = withKey(h.consumedSignals, cp.signal, true)
 	}

@@ -54,7 +54,7 @@ func (a *activation) lookAhead() *lookahead {
 // that is stuck, so this justifies only a few steps, and no other calls.
 func (a *activation) missesOpenStep(d dryRun) bool {
 	return !allKeys(a.unreachedSteps, func(name string) bool {
-		return !a.initial.Calls[name].isOpen() || d.skipped.has(name) || d.reached.has(name) || a.countSinceReached(name) >= maxCallsAfterFailure
+		return !isOpen(a.initial.Calls[name]) || d.skipped.has(name) || d.reached.has(name) || a.countSinceReached(name) >= maxCallsAfterFailure
 	})
 }
 

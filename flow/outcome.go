@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // outcome is how a run's function ended in one activation.
@@ -25,11 +26,11 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 	switch _, continues := err.(*continueAsNewError); {
 	case continues:
 	case err == nil:
-		o.status = statusDone
+		o.status = runformat.Done
 	case errors.Is(err, ErrCancelled):
-		o.status, o.message = statusCancelled, storable(withoutRepeatedCancel(err.Error()))
+		o.status, o.message = runformat.Cancelled, storable(withoutRepeatedCancel(err.Error()))
 	default:
-		o.status, o.message = statusFailed, storable(err.Error())
+		o.status, o.message = runformat.Failed, storable(err.Error())
 		o.failedCalls = c.resumableCalls(err)
 	}
 	return o
@@ -93,8 +94,8 @@ func (a *activation) commit(o outcome) error {
 		case err == nil:
 			a.afterCommit(&r)
 			return nil
-		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == statusDone:
-			o = outcome{returned: true, status: statusFailed, message: storable(err.Error())}
+		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done:
+			o = outcome{returned: true, status: runformat.Failed, message: storable(err.Error())}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{"the state of the pending calls does not fit the run: " + err.Error(), maxBugBackoff}
@@ -137,7 +138,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	}
 	switch isNews := func(s signal) bool { return s.Number > a.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) }; {
 	case bug == nil && o.returned && o.status == "":
-		r.generationState = a.newGeneration(o.value)
+		r.GenerationState = a.newGeneration(o.value)
 		r.Calls = a.nextGenerationCalls
 		r.Cancel = r.Cancel && !o.sawCancel
 		r.InheritedCancel = r.Cancel
@@ -179,7 +180,7 @@ func (a *activation) afterCommit(r *run) {
 	switch {
 	case isFinished(r.Status):
 		a.warnOfUnreadSignals(r, r.Signals)
-		if unreached := a.unreachedCount(); unreached > 0 && r.Cancel && r.Status != statusDone {
+		if unreached := a.unreachedCount(); unreached > 0 && r.Cancel && r.Status != runformat.Done {
 			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
 				"run", r.ID, "unreached", unreached)
 		}

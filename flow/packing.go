@@ -8,13 +8,14 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // A snapshot holds JSON text in a JSON string, where escapes can double its size. A packed payload holds the text in
 // base64, which adds only a third. Earlier releases decode that with Config.Codec, so only a full run is packed.
 
 // packingSaves reports whether p is smaller in a snapshot when packed.
-func (p payload) packingSaves() bool {
+func packingSaves(p payload) bool {
 	escaped := len(p.JSON)
 	for _, char := range []string{`"`, `\`, "\t", "\r", "\n"} {
 		escaped += strings.Count(p.JSON, char)
@@ -23,7 +24,7 @@ func (p payload) packingSaves() bool {
 	return escaped > base64.StdEncoding.EncodedLen(len(p.JSON))+len(`,"is_json":true`)
 }
 
-func (p payload) unpacked() payload {
+func unpack(p payload) payload {
 	if p.IsJSON && p.JSON == "" {
 		return payload{JSON: string(p.Binary)}
 	}
@@ -33,7 +34,7 @@ func (p payload) unpacked() payload {
 // pack packs the input and the result, where that saves space.
 func (r *run) pack() (changed bool) {
 	for _, p := range []*payload{&r.Input, &r.Result} {
-		if p.packingSaves() {
+		if packingSaves(*p) {
 			*p, changed = payload{Binary: []byte(p.JSON), IsJSON: true}, true
 		}
 	}
@@ -47,7 +48,7 @@ func (a *activation) commitShrinking(ctx context.Context, r *run, ch mongostore.
 	if errors.Is(err, mongostore.ErrTooLarge) && r.pack() {
 		_, err = a.runs.Commit(ctx, r, ch)
 	}
-	if unread := len(r.Signals); errors.Is(err, mongostore.ErrTooLarge) && r.Status == statusDone && unread > 0 {
+	if unread := len(r.Signals); errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && unread > 0 {
 		r.Signals = nil
 		if _, err = a.runs.Commit(ctx, r, ch); err == nil {
 			a.log.Warn("flow: dropped the unread signals of a finished run to store its result", "run", r.ID, "signals", unread)
@@ -65,7 +66,7 @@ const (
 
 // packIfNearlyFull is for commits that cannot be repeated after ErrTooLarge, which aborts a caller's transaction.
 func (r *run) packIfNearlyFull() {
-	if len(r.Input.JSON) < minPackedInputBytes || !r.Input.packingSaves() {
+	if len(r.Input.JSON) < minPackedInputBytes || !packingSaves(r.Input) {
 		return
 	}
 	var size byteCounter

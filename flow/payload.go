@@ -19,16 +19,8 @@ const (
 	maxUnreadSignals     = 1000
 )
 
-// payload is an encoded value of the user. JSON is kept as a string, so that no value can make the snapshot
-// around it unreadable. The zero payload means that there is no value.
-type payload struct {
-	JSON   string `json:"json,omitempty"`
-	Binary []byte `json:"binary,omitzero"`   // the output of a custom Config.Codec; not nil even if empty
-	IsJSON bool   `json:"is_json,omitempty"` // Binary is packed JSON text instead; see packing.go
-}
-
-// size omits the marks of codec.MarkIntegers, which do not count against a limit.
-func (p payload) size() int { return len(strings.TrimLeft(p.JSON, " \t")) + len(p.Binary) }
+// payloadSize omits the marks of codec.MarkIntegers, which do not count against a limit.
+func payloadSize(p payload) int { return len(strings.TrimLeft(p.JSON, " \t")) + len(p.Binary) }
 
 // encode encodes a value of run id with Config.Codec. Its errors match ErrInvalid and name field.
 func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err error) {

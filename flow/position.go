@@ -55,14 +55,14 @@ func (a *activation) unreachedCountLocked() int {
 }
 
 // isOpen reports whether the call is a step that has begun, and that a cancellation must let finish.
-func (s callState) isOpen() bool { return s.Interrupted || s.MustFinish }
+func isOpen(s callState) bool { return s.Interrupted || s.MustFinish }
 
 // markReachedCalls records the number of checkpoints, plus one, in the calls that the replay has reached. After a
 // deploy, that tells the checkpoints of added calls from those of sibling branches. stateMu must be held.
 func (a *activation) markReachedCalls(calls map[string]callState) {
 	for name, call := range calls {
 		isFinal := a.initial.Cancel && call.ReachedAt > 0 // so that the limits of a lookahead are reached
-		if a.usedNames[name] && (a.hasBranches || call.isOpen()) && !isFinal {
+		if a.usedNames[name] && (a.hasBranches || isOpen(call)) && !isFinal {
 			call.ReachedAt = a.history.count() + 1
 			calls[name] = call
 		}

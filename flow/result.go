@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Handle refers to one run. It is safe for concurrent use.
@@ -35,9 +36,9 @@ func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
 	switch {
 	case err != nil:
 		return out, err
-	case r.Status == statusFailed:
+	case r.Status == runformat.Failed:
 		return out, &WorkflowError{RunID: r.ID, Workflow: r.DefinitionID, Message: r.Outcome}
-	case r.Status == statusCancelled:
+	case r.Status == runformat.Cancelled:
 		return out, fmt.Errorf("%w: run %q", ErrCancelled, r.ID)
 	}
 	if out, err = decodeAs[Out](h.engine, r.Result); err != nil {

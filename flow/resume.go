@@ -7,27 +7,13 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
-
-// failedCall is a step or a child that has failed for good.
-type failedCall struct {
-	Step  string `json:"step,omitempty"`
-	Child string `json:"child,omitempty"`
-	Queue string `json:"queue,omitempty"` // of the child
-}
-
-// failureRecord lists the calls that Resume would retry, for a run that has a parent or a failed child. It is separate
-// from run.FailedSteps, because an earlier release would reopen such a run alone.
-type failureRecord struct {
-	Calls []failedCall `json:"calls"`
-	// Outcome is the run's error. An earlier release keeps this record even if it gives the run another outcome.
-	Outcome string `json:"outcome"`
-}
 
 // setFailedCalls records what Resume would retry, after run.finish.
 func (r *run) setFailedCalls(calls []failedCall) {
 	if len(calls) > 0 && (r.ParentID != "" || slices.ContainsFunc(calls, func(call failedCall) bool { return call.Child != "" })) {
-		r.Failure = failureRecord{calls, r.Outcome}
+		r.Failure = runformat.Failure{Calls: calls, Outcome: r.Outcome}
 		return
 	}
 	for _, call := range calls {
@@ -37,7 +23,7 @@ func (r *run) setFailedCalls(calls []failedCall) {
 
 // failedCalls returns the calls that Resume would retry.
 func (r *run) failedCalls() (calls []failedCall) {
-	if r.Status != statusFailed {
+	if r.Status != runformat.Failed {
 		return nil
 	}
 	if len(r.FailedSteps) == 0 && r.Failure.Outcome == r.Outcome {
@@ -82,11 +68,11 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 			return r.finishedError()
 		}
 		r.endBackoffs(func(string) bool { return true })
-		if r.Status != statusWaiting {
+		if r.Status != runformat.Waiting {
 			r.RetryRequests++
 		}
 		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
-		if r.Status != statusWaiting || hasRejectedSignal || r.wasResumed() { // an earlier release may have dropped a child's result
+		if r.Status != runformat.Waiting || hasRejectedSignal || r.wasResumed() { // an earlier release may have dropped a child's result
 			r.interrupt(ch)
 		}
 		return nil
@@ -157,7 +143,7 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 			return err
 		case child == nil:
 			return fmt.Errorf("%w, and its child %q no longer exists", r.finishedError(), call.Child)
-		case child.Status == statusFailed || child.Status == statusCancelled:
+		case child.Status == runformat.Failed || child.Status == runformat.Cancelled:
 			if err := e.checkResumable(ctx, child); err != nil {
 				return err
 			}

@@ -11,9 +11,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 const (
@@ -116,7 +116,7 @@ func (s *checkpointStore) generationsBetween(ctx context.Context, after, before 
 func (e *Engine) readScanProgress(ctx context.Context, now time.Time) (scanProgress, error) {
 	ctx, cancel := e.root.WithOpTimeout(ctx)
 	defer cancel()
-	doc, err := supportOf(e.runs).Counters().FindOne(ctx, document.ByID(hook.CheckpointScanID)).Raw()
+	doc, err := supportOf(e.runs).Counters().FindOne(ctx, document.ByID(runformat.CheckpointScanID)).Raw()
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return scanProgress{}, nil
 	}
@@ -140,7 +140,8 @@ func (e *Engine) writeScanProgress(ctx context.Context, p scanProgress, isFull b
 		operator = "$set"
 	}
 	update := rawbson.Op(operator, bson.D{{Key: "before", Value: p.mark}, {Key: "full_at", Value: p.fullAt}})
-	if _, err := supportOf(e.runs).Counters().UpdateOne(ctx, document.ByID(hook.CheckpointScanID), update, options.UpdateOne().SetUpsert(true)); err != nil {
+	filter := document.ByID(runformat.CheckpointScanID)
+	if _, err := supportOf(e.runs).Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(true)); err != nil {
 		return fmt.Errorf("flow: record the progress of the checkpoint scan: %w", err)
 	}
 	return nil

@@ -9,18 +9,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/texts"
-)
-
-// The statuses of a run. A RUNNING run has exactly one wake event and no timer. A WAITING or RETRYING run is
-// suspended: it has no event, and a timer at its earliest deadline. A finished child has a notify event.
-const (
-	statusRunning   = "RUNNING"
-	statusWaiting   = "WAITING"
-	statusRetrying  = "RETRYING"
-	statusDone      = "DONE"
-	statusFailed    = "FAILED"
-	statusCancelled = "CANCELLED"
 )
 
 const (
@@ -29,73 +19,30 @@ const (
 	timerPath   = "wake"
 )
 
-// run is the snapshot of a run. docs/storage-format.md describes its fields.
+// run is the snapshot of a run.
 type run struct {
 	mongostore.Header
-	generationState
-	Result         payload           `json:"result,omitzero"`
-	Signals        []signal          `json:"signals,omitempty"`         // unread, oldest first
-	DroppedSignals []signal          `json:"dropped_signals,omitempty"` // the latest that did not decode and had to make space
-	LastSignal     int64             `json:"last_signal,omitempty"`
-	Cancel         bool              `json:"cancel,omitempty"`
-	Wakeups        int64             `json:"wakeups,omitempty"`        // counts the calls of interrupt
-	RetryRequests  int64             `json:"retry_requests,omitempty"` // counts the calls of Resume, for an activation in progress
-	Labels         map[string]string `json:"labels,omitempty"`
-	Carried        map[string]string `json:"carried,omitempty"`
-	Parent         parentLink        `json:"parent,omitzero"`
-	CleanVersion   int64             `json:"clean_version,omitempty"` // see isClean
-	BusyPeriods    []period          `json:"busy_periods,omitempty"`  // of a schedule; see storeBusyPeriod
+	runformat.State
 }
 
-// generationState is the part of a run that ContinueAsNew replaces.
-type generationState struct {
-	Generation      bson.ObjectID        `json:"generation"`
-	Input           payload              `json:"input"`
-	InheritedCancel bool                 `json:"inherited_cancel,omitempty"` // the generation began cancelled
-	Calls           map[string]callState `json:"calls,omitempty"`            // by checkpoint name
-	Blocked         callState            `json:"blocked,omitzero"`
-	FailedSteps     []string             `json:"failed_steps,omitempty"` // the steps that Resume would retry
-	Resumes         map[string]int       `json:"resumes,omitempty"`      // by step name
-	Failure         failureRecord        `json:"failure,omitzero"`
-	ResumedChildren map[string]int       `json:"resumed_children,omitempty"` // by run ID
-}
-
-// callState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
-type callState struct {
-	Since       time.Time `json:"since,omitzero"`
-	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
-	Attempts    int       `json:"attempts,omitempty"`
-	Error       string    `json:"error,omitempty"`
-	Signal      string    `json:"signal,omitempty"`
-	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
-	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
-	Interrupted bool      `json:"interrupted,omitempty"` // the step's latest attempt has no outcome
-	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
-	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCalls
-	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see position
-}
-
-// parentLink says, together with Header.ParentID, where a child's result goes.
-type parentLink struct {
-	Queue      string        `json:"queue,omitempty"`
-	Generation bson.ObjectID `json:"generation"`
-	Seq        int           `json:"seq"` // for the parent's checkpoint, as is StartedAt
-	StartedAt  time.Time     `json:"started_at"`
-	Resumes    int           `json:"resumes,omitempty"` // how often the parent has resumed this child
-}
+type (
+	payload    = runformat.Payload
+	signal     = runformat.Signal
+	callState  = runformat.CallState
+	failedCall = runformat.FailedCall
+	period     = runformat.Period
+)
 
 // ExecutionLabels implements mongostore.Labeled.
 func (r *run) ExecutionLabels() map[string]string { return r.Labels }
 
-func (e *Engine) newGeneration(input payload) generationState {
-	return generationState{Generation: bson.NewObjectIDFromTimestamp(e.now()), Input: input}
+func (e *Engine) newGeneration(input payload) runformat.GenerationState {
+	return runformat.GenerationState{Generation: bson.NewObjectIDFromTimestamp(e.now()), Input: input}
 }
 
-func isFinished(status string) bool {
-	return status == statusDone || status == statusFailed || status == statusCancelled
-}
+func isFinished(status string) bool { return slices.Contains(runformat.FinishedStatuses, status) }
 
-func (r *run) isSuspended() bool { return r.Status == statusWaiting || r.Status == statusRetrying }
+func (r *run) isSuspended() bool { return runformat.IsSuspended(r.Status) }
 
 // isAt reports whether the run is unfinished and in the given generation.
 func (r *run) isAt(generation bson.ObjectID) bool {
@@ -105,13 +52,13 @@ func (r *run) isAt(generation bson.ObjectID) bool {
 // isClean reports whether, as of the run's last commit, every attempt that has begun has a stored outcome. The mark is
 // a version, because a commit by an earlier release keeps it without knowing.
 func (r *run) isClean() bool {
-	return r.CleanVersion == r.Version || r.Status != statusRunning && !r.Blocked.Pending
+	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending
 }
 
 // keepCleanMark sets the mark for the run's next commit, if the status does not imply it. An outdated mark stays,
 // because removing a field makes the commit decode it again.
 func (r *run) keepCleanMark(isClean bool) {
-	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == statusRunning || r.Blocked.Pending) {
+	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == runformat.Running || r.Blocked.Pending) {
 		r.CleanVersion = r.Version + 1
 	}
 }
@@ -137,7 +84,7 @@ func (r *run) endBackoffs(isAffected func(name string) bool) {
 // activate makes the run due for an activation.
 func (r *run) activate(ch *mongostore.Changes) {
 	r.cancelTimer(ch)
-	r.Status, r.Outcome, r.ActivePath = statusRunning, "", ""
+	r.Status, r.Outcome, r.ActivePath = runformat.Running, "", ""
 	ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(wakeEvent)})
 }
 
@@ -166,13 +113,13 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	if r.Blocked.Pending {
 		pending = pending[:1]
 	}
-	r.Status, r.Outcome = statusWaiting, ""
+	r.Status, r.Outcome = runformat.Waiting, ""
 	var names []string
 	earliest := r.nextDecodeAt(now)
 	for _, call := range pending {
 		names = append(names, call.Name)
 		if call.Attempts > 0 {
-			r.Status, r.Outcome = statusRetrying, call.Error
+			r.Status, r.Outcome = runformat.Retrying, call.Error
 		}
 		if !call.Until.IsZero() && (earliest.IsZero() || call.Until.Before(earliest)) {
 			earliest = call.Until
@@ -184,8 +131,6 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	}
 }
 
-const blockedName = "blocked"
-
 // pendingCalls returns the pending calls by name, which puts a bug that blocks the run first. The waits for children
 // are not stored, because each child's notification would then rewrite the waits for all the others.
 func (r *run) pendingCalls(children []Pending) []Pending {
@@ -195,7 +140,7 @@ func (r *run) pendingCalls(children []Pending) []Pending {
 			pending = append(pending, Pending{Name: name, Error: call.Error, Attempts: call.Attempts, Since: call.Since, Until: call.Until})
 		}
 	}
-	add(blockedName, r.Blocked)
+	add(runformat.BlockedCall, r.Blocked)
 	for name, call := range r.Calls {
 		add(name, call)
 	}
@@ -207,7 +152,7 @@ func (r *run) pendingCalls(children []Pending) []Pending {
 func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	r.cancelTimer(ch)
 	r.Status, r.Outcome, r.ActivePath = status, message, ""
-	r.Calls, r.Blocked, r.FailedSteps, r.Failure = nil, callState{}, nil, failureRecord{}
+	r.Calls, r.Blocked, r.FailedSteps, r.Failure = nil, callState{}, nil, runformat.Failure{}
 	if r.ParentID != "" {
 		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: r.ParentID, Event: json.RawMessage(notifyEvent)})
 	}

@@ -107,13 +107,6 @@ func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
 // maxScheduledStarts makes a schedule with a long backlog store its progress.
 const maxScheduledStarts = 100
 
-// period is a time during which an engine ran.
-type period struct {
-	From     time.Time `json:"from"`
-	Until    time.Time `json:"until"`
-	PausedAt time.Time `json:"paused_at,omitzero"` // the engine's seenPausedAt
-}
-
 // dueTimes returns the times from first until now that get a run, and the position after them.
 func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time, busy []period) (due []time.Time, p schedulePosition) {
 	s.mu.Lock()

@@ -11,15 +11,6 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// signal is a signal in a run's snapshot.
-type signal struct {
-	Number  int64     `json:"number"`
-	Name    string    `json:"name"`
-	Payload payload   `json:"payload"`
-	At      time.Time `json:"at,omitzero"`     // when it was sent; zero if an earlier release sent it
-	Error   string    `json:"error,omitempty"` // why a wait could not decode it
-}
-
 // haveSameState reports whether b, which derives from a, has the same signals with the same errors.
 func haveSameState(a, b []signal) bool {
 	return slices.EqualFunc(a, b, func(a, b signal) bool { return a.Number == b.Number && a.Error == b.Error })
@@ -97,7 +88,7 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 func fitSignalLimits(signals []signal) bool {
 	size := 0
 	for _, s := range signals {
-		size += s.Payload.size()
+		size += payloadSize(s.Payload)
 	}
 	return len(signals) <= maxUnreadSignals && size <= maxUnreadSignalBytes
 }

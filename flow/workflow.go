@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Workflow is a registered function with input In and result Out. It is safe for concurrent use.
@@ -125,7 +126,8 @@ func (w *Workflow[In, Out]) Handle(id string) *Handle[Out] {
 }
 
 func (e *Engine) newRun(workflow, id string, input payload) *run {
-	return &run{Header: mongostore.Header{ID: id, DefinitionID: workflow}, generationState: e.newGeneration(input)}
+	state := runformat.State{GenerationState: e.newGeneration(input)}
+	return &run{Header: mongostore.Header{ID: id, DefinitionID: workflow}, State: state}
 }
 
 // create stores r as a new run. If a run of the same workflow has the ID, create returns that run instead.

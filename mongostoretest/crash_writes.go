@@ -7,8 +7,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
@@ -21,7 +21,7 @@ func isCrashPoint(m *proxy.Message) bool {
 		return false
 	}
 	isLibraryCounter := func(id string) bool {
-		return id == "settings" || id == hook.CheckpointScanID || id == document.Outbox.Name() || id == document.Spawns.Name()
+		return id == "settings" || id == runformat.CheckpointScanID || id == document.Outbox.Name() || id == document.Spawns.Name()
 	}
 	return !strings.HasSuffix(collectionOf(m), "counters") || !slices.ContainsFunc(writtenIDs(m), isLibraryCounter)
 }

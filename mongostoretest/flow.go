@@ -8,6 +8,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // This file inspects the runs of a flow.Engine for RunFor and RunUntilIdle.
@@ -26,7 +27,7 @@ func anyRunCalledGoexit(ctx context.Context, relays []Relay) bool {
 		if !ok {
 			continue
 		}
-		page, err := engine.Store().List(ctx, mongostore.ListOptions{Statuses: []string{"RETRYING"}})
+		page, err := engine.Store().List(ctx, mongostore.ListOptions{Statuses: []string{runformat.Retrying}})
 		if err != nil {
 			continue
 		}

@@ -1,6 +1,9 @@
 package monitor
 
-import "github.com/execstore/mongostore"
+import (
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+)
 
 // blockedDescendants are the children, grandchildren and so on that may keep an execution waiting.
 type blockedDescendants struct {
@@ -34,7 +37,7 @@ func describeBlockage(d *mongostore.Inspection) (problem, cause string) {
 		problem, cause = "has a dead letter", d.Dead[0].Cause
 	case d.Stuck != nil:
 		problem, cause = "is stuck", causeOfStuck(*d.Stuck)
-	case d.Summary.Status == statusRetrying:
+	case d.Summary.Status == runformat.Retrying:
 		problem, cause = "is retrying", d.Summary.Outcome
 	default:
 		return "is paused", ""

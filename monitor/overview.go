@@ -6,6 +6,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -103,9 +104,9 @@ func (m *monitor) readExecutionCounts(r *pageRequest, data *overviewPage) (err e
 	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, maxDisplayedCount+1); err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(data.Statuses, func(s admin.NameCount) bool { return s.Name == statusRetrying }); i >= 0 && m.runs != nil {
+	if i := slices.IndexFunc(data.Statuses, func(s admin.NameCount) bool { return s.Name == runformat.Retrying }); i >= 0 && m.runs != nil {
 		data.Retrying = data.Statuses[i].Count
-		data.addFinding(data.Retrying, "run is retrying", "runs are retrying", pageURL("executions", "status", statusRetrying))
+		data.addFinding(data.Retrying, "run is retrying", "runs are retrying", pageURL("executions", "status", runformat.Retrying))
 	}
 	data.Oldest = r.newTimeView(data.Stats.OldestDue)
 	if data.Overdue = isOverdue(data.Oldest); data.Overdue {

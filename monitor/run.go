@@ -10,6 +10,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // runQueue is the queue of package flow whose runs the execution store holds.
@@ -37,13 +38,10 @@ func openRunQueue(store *admin.Executions) *runQueue {
 	return q
 }
 
-// statusRetrying is the status of a run that has a failing step or a bug.
-const statusRetrying = "RETRYING"
-
 // runPage is the page of an execution that is a run.
 type runPage struct {
 	*executionPage
-	Snapshot        runSnapshot
+	Snapshot        runformat.Snapshot
 	ParentIsHere    bool // the parent is in this queue, so the page can link to it
 	Blocked         *pendingCallRow
 	Calls           []pendingCallRow // the first pending calls, failing ones first
@@ -85,10 +83,10 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	if err != nil {
 		return page, err
 	}
-	s := parseRunSnapshot(execution.Data)
+	s := runformat.Parse(execution.Data)
 	data := &runPage{
 		executionPage: execution, Snapshot: s, ParentIsHere: s.Parent.Queue == m.runs.name, UnreadSignals: d.UnreadSignals, HidesValues: m.runs.hasCustomCodec,
-		Input: m.newRunValueView(execution, Input, s.Input.bytes()), Result: m.newRunValueView(execution, Step, s.Result.bytes()),
+		Input: m.newRunValueView(execution, Input, bytesOf(s.Input)), Result: m.newRunValueView(execution, Step, bytesOf(s.Result)),
 		CanResume: hasFailedWork(execution.Inspection), SignalKey: rand.Text(),
 	}
 	data.setPendingCalls(r, d.Pending)
@@ -99,7 +97,7 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	// The snapshot keeps a consumed signal until the next commit. The count says whether it has any.
 	if d.UnreadSignals == len(s.Signals) {
 		for _, signal := range s.Signals[:min(len(s.Signals), rowsPerPreviewTable)] {
-			data.Signals = append(data.Signals, unreadSignalRow{signal.Name, m.newRunValueView(execution, Step, signal.Payload.bytes())})
+			data.Signals = append(data.Signals, unreadSignalRow{signal.Name, m.newRunValueView(execution, Step, bytesOf(signal.Payload))})
 		}
 	}
 	page.templateName, page.templateData = "run", data
@@ -113,15 +111,12 @@ func (m *monitor) newRunValueView(run *executionPage, kind Kind, data []byte) pa
 	return m.newPayloadView(Payload{kind, run.ID, run.Summary.DefinitionID, data}, maxShownEntryStepOrHeaderBytes)
 }
 
-// blockedCallName is the name under which flow.Description.Pending reports a bug.
-const blockedCallName = "blocked"
-
 func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending) {
 	var failing, waiting []pendingCallRow
 	for _, call := range pending {
 		row := p.newPendingCallRow(r, call)
 		switch {
-		case call.Name == blockedCallName:
+		case call.Name == runformat.BlockedCall:
 			p.Blocked = &row
 		case call.Attempts > 0:
 			failing = append(failing, row)

@@ -14,6 +14,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
@@ -26,7 +27,7 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 			text := `Nothing was changed. The payload must be one JSON value, such as {"approved": true}, "text" or null.`
 			return "", &pageError{Code: http.StatusBadRequest, Title: "Invalid JSON", Text: text, Detail: err.Error()}
 		}
-		name, err := resolveSignalName(typedName, parseRunSnapshot(run.Data).awaitedSignals())
+		name, err := resolveSignalName(typedName, runformat.Parse(run.Data).AwaitedSignals())
 		if err != nil {
 			return "", err
 		}
@@ -69,7 +70,7 @@ func validateJSON(text string) error {
 func (m *monitor) cancelRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		err := m.runs.engine.Cancel(r.ctx, run.Summary.ID)
-		if parseRunSnapshot(run.Data).Cancel {
+		if runformat.Parse(run.Data).Cancel {
 			return "already asked", err
 		}
 		return "cancelled", err
@@ -91,7 +92,7 @@ func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 
 // hasFailedWork reports whether Engine.Resume has anything to retry.
 func hasFailedWork(run *mongostore.Inspection) bool {
-	return len(run.Dead) > 0 || run.Summary.Status == statusRetrying || admin.EndedWithFailedCall(run.Data)
+	return len(run.Dead) > 0 || run.Summary.Status == runformat.Retrying || admin.EndedWithFailedCall(run.Data)
 }
 
 func isFinished(e *mongostore.Inspection) bool { return !e.Summary.FinishedAt.IsZero() }

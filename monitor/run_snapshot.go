@@ -4,63 +4,21 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// runSnapshot holds the stored fields of a run that flow.Description lacks.
-type runSnapshot struct {
-	Input   runValue `json:"input"`
-	Result  runValue `json:"result"`
-	Signals []struct {
-		Name    string   `json:"name"`
-		Payload runValue `json:"payload"`
-	} `json:"signals"`
-	Calls  map[string]runCallState `json:"calls"`
-	Cancel bool                    `json:"cancel"`
-	Parent struct {
-		Queue string `json:"queue"`
-	} `json:"parent"`
-}
-
-// runCallState is the state of a call that has no checkpoint yet.
-type runCallState struct {
-	Signal  string `json:"signal"`
-	Pending bool   `json:"pending"`
-}
-
-// awaitedSignals returns the names of the signals that the run waits for.
-func (s runSnapshot) awaitedSignals() (names []string) {
-	for _, call := range s.Calls {
-		if call.Pending {
-			names = append(names, call.Signal)
-		}
-	}
-	return sortedSet(names)
-}
-
-// parseRunSnapshot leaves out the fields that it cannot decode. Describe reports them.
-func parseRunSnapshot(data []byte) (s runSnapshot) {
-	_ = json.Unmarshal(data, &s)
-	return s
-}
-
-// runValue is an application's value in a run's snapshot: JSON text in a string or in base64, or the output of a custom codec.
-type runValue struct {
-	JSON   string `json:"json"`
-	Binary []byte `json:"binary"`
-	IsJSON bool   `json:"is_json"` // Binary is JSON text
-}
-
-// jsonText is empty if the value is not JSON. It omits the leading whitespace with which flow marks integers.
-func (v runValue) jsonText() []byte {
+// jsonTextOf is empty if v is not JSON. It omits the leading whitespace with which flow marks integers.
+func jsonTextOf(v runformat.Payload) []byte {
 	if v.JSON == "" && v.IsJSON {
 		return bytes.TrimSpace(v.Binary)
 	}
 	return bytes.TrimSpace([]byte(v.JSON))
 }
 
-// bytes returns nil if there is no value.
-func (v runValue) bytes() []byte {
-	if text := v.jsonText(); len(text) > 0 {
+// bytesOf returns nil if v holds no value.
+func bytesOf(v runformat.Payload) []byte {
+	if text := jsonTextOf(v); len(text) > 0 {
 		return text
 	}
 	return v.Binary
@@ -86,11 +44,11 @@ func expandRunValues(snapshot []byte) []byte {
 }
 
 func expandRunValue(fields map[string]json.RawMessage, name string) {
-	var v runValue
+	var v runformat.Payload
 	switch {
 	case json.Unmarshal(fields[name], &v) != nil:
-	case json.Valid(v.jsonText()):
-		fields[name] = v.jsonText()
+	case json.Valid(jsonTextOf(v)):
+		fields[name] = jsonTextOf(v)
 	case v.Binary != nil: // in base64, it would slip past Options.Payload
 		fields[name] = fmt.Appendf(nil, `"%d bytes, encoded by Config.Codec"`, len(v.Binary))
 	}

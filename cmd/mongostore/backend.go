@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // backend is the interface that the subcommands use for both the execution store and the outbox store.
@@ -83,7 +84,7 @@ func (e pendingOrDeadEntry) withoutPayload() pendingOrDeadEntry {
 func (e pendingOrDeadEntry) statusSummary(a *app) string {
 	var words []string
 	switch {
-	case e.Kind == "run" && e.Target == blockedCallName:
+	case e.Kind == "run" && e.Target == runformat.BlockedCall:
 		words = append(words, "blocked")
 	case e.Kind == "run":
 		words = append(words, "retrying at "+shellQuoteID(e.Target))

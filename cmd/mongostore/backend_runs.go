@@ -2,37 +2,13 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"iter"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
-
-// The statuses of a run that the command distinguishes.
-const (
-	statusWaiting  = "WAITING"
-	statusRetrying = "RETRYING"
-	statusFailed   = "FAILED"
-)
-
-// blockedCallName is the ActivePath of a run that a bug blocks.
-const blockedCallName = "blocked"
-
-// runSnapshot holds the stored fields of a run that flow.Description lacks.
-type runSnapshot struct {
-	Calls map[string]struct {
-		Signal  string `json:"signal"`
-		Pending bool   `json:"pending"`
-	} `json:"calls"`
-}
-
-// parseRunSnapshot leaves out the fields that it cannot decode. The engine's methods report them.
-func parseRunSnapshot(data []byte) (s runSnapshot) {
-	_ = json.Unmarshal(data, &s)
-	return s
-}
 
 // runBackend is the backend of a queue of workflow runs. A failing step is not a failing entry: its run is RETRYING,
 // and waits for a timer. So stats and stuck report those runs in addition.
@@ -60,7 +36,7 @@ func (r runBackend) countRetrying(ctx context.Context) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	runs := r.app.client.Database(r.app.dbName).Collection(r.app.collectionPrefix + "executions")
-	return runs.CountDocuments(ctx, bson.D{{Key: "status", Value: statusRetrying}})
+	return runs.CountDocuments(ctx, bson.D{{Key: "status", Value: runformat.Retrying}})
 }
 
 // stuckEntries yields the stuck entries, and then the RETRYING runs by ID.
@@ -71,7 +47,7 @@ func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEnt
 				return
 			}
 		}
-		for s, err := range r.All(ctx, mongostore.ListOptions{Statuses: []string{statusRetrying}}) {
+		for s, err := range r.All(ctx, mongostore.ListOptions{Statuses: []string{runformat.Retrying}}) {
 			if !yield(pendingOrDeadEntry{ID: s.ID, Kind: "run", Execution: s.ID, Target: s.ActivePath, Error: s.Outcome, PausedAt: s.PausedAt}, err) {
 				return
 			}

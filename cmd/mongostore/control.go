@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // runChange is a change of workflow runs.
@@ -121,13 +122,10 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 // noteOtherAwaitedSignals points out a name that may be misspelled. That is no error, because a signal may come early.
 func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	var awaited []string
-	for _, call := range parseRunSnapshot(run.Data).Calls {
-		if call.Pending && call.Signal != "" {
-			awaited = append(awaited, shellQuoteID(call.Signal))
-		}
+	for _, signal := range runformat.Parse(run.Data).AwaitedSignals() {
+		awaited = append(awaited, shellQuoteID(signal))
 	}
-	isSuspended := run.Summary.Status == statusWaiting || run.Summary.Status == statusRetrying
-	if isSuspended && len(awaited) > 0 && !slices.Contains(awaited, shellQuoteID(name)) {
+	if runformat.IsSuspended(run.Summary.Status) && len(awaited) > 0 && !slices.Contains(awaited, shellQuoteID(name)) {
 		slices.Sort(awaited)
 		a.logf("%s is waiting for the signal %s, not for %s", a.nameItem(run.Summary.ID), strings.Join(awaited, " or "), shellQuoteID(name))
 	}

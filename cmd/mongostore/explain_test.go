@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -29,7 +30,7 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 			doc = append(doc, bson.E{Key: "outbox", Value: bson.A{bson.D{{Key: "seq", Value: i + 1}}}}, bson.E{Key: "due_at", Value: now},
 				bson.E{Key: "timers", Value: bson.D{{Key: "a", Value: now - 900}}}, bson.E{Key: "timer_at", Value: now - 900})
 		case i >= 5990:
-			doc[2].Value = statusRetrying
+			doc[2].Value = runformat.Retrying
 		case i < 3010:
 			doc = append(doc, bson.E{Key: "finished_at", Value: now - 900})
 		}

@@ -13,9 +13,9 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 func pauseCommand(*flag.FlagSet) commandFunc {
@@ -72,7 +72,7 @@ func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
 }
 
 func (a *app) switchToQueue(name string) {
-	a.useFlow, a.queueName, a.collectionPrefix = true, name, a.configPrefix+hook.QueuePrefix(name)
+	a.useFlow, a.queueName, a.collectionPrefix = true, name, a.configPrefix+runformat.QueuePrefix(name)
 }
 
 func (a *app) hasAnyExecution(ctx context.Context, ids []string) (bool, error) {
@@ -108,9 +108,9 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	switch {
 	case s.Err != nil:
 		return nil, s.Err
-	case len(in.Dead) > 0 || s.Status == statusRetrying || admin.EndedWithFailedCall(in.Data):
+	case len(in.Dead) > 0 || s.Status == runformat.Retrying || admin.EndedWithFailedCall(in.Data):
 		return x.resumeRun(s.ID), nil
-	case s.Status == statusFailed:
+	case s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")
 	case !s.FinishedAt.IsZero():
 		return nil, cannotChange(name+" has finished as "+s.Status, "")

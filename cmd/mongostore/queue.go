@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // A queue of package flow is an execution store with a prefix of its own, and a collection of checkpoints.
@@ -42,7 +42,7 @@ func (a *app) selectQueue(cmd *subcommand) error {
 	if !validQueueName.MatchString(a.queueName) {
 		return usageErrorf("-queue or MONGOSTORE_QUEUE must have only ASCII letters and digits")
 	}
-	a.collectionPrefix += hook.QueuePrefix(a.queueName)
+	a.collectionPrefix += runformat.QueuePrefix(a.queueName)
 	return nil
 }
 
@@ -96,6 +96,6 @@ func (a *app) executionNotFoundError(ctx context.Context, id string) error {
 }
 
 func (a *app) queueHasRun(ctx context.Context, queue, id string) bool {
-	runs := a.client.Database(a.dbName).Collection(a.configPrefix + hook.QueuePrefix(queue) + "executions")
+	runs := a.client.Database(a.dbName).Collection(a.configPrefix + runformat.QueuePrefix(queue) + "executions")
 	return runs.FindOne(ctx, bson.D{{Key: "_id", Value: id}}, options.FindOne().SetProjection(document.OnlyID)).Err() == nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // buryFirstEvent dead-letters the pending event of a run, and returns its ID.
@@ -39,7 +40,7 @@ func TestRetryPauseAndInterruptRuns(t *testing.T) {
 	s.isFixed.Store(true)
 	s.requireChange(t, "retry -flow retry", 1)
 	s.drain(t)
-	require.Equal(t, statusWaiting, s.describe(t, "retry").Summary.Status)
+	require.Equal(t, runformat.Waiting, s.describe(t, "retry").Summary.Status)
 
 	_, err := s.order.Start(t.Context(), "hung", "")
 	require.NoError(t, err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -104,7 +105,7 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 		return x.retryNow(pendingOrDeadEntry{Execution: id}), nil
 	case len(in.Dead) > 0:
 		return nil, cannotChange(a.nameItem(id)+" has dead letters, which are not retried", "use "+a.suggestForDeadLetters("requeue", id))
-	case x.engine != nil && in.Summary.Status == statusRetrying:
+	case x.engine != nil && in.Summary.Status == runformat.Retrying:
 		return x.resumeRun(id), nil
 	case x.engine != nil && admin.EndedWithFailedCall(in.Data):
 		return nil, cannotChange(a.nameItem(id)+" has finished as FAILED", "to reopen it, use "+a.suggest("resume", id))

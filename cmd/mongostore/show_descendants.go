@@ -5,6 +5,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 const maxBlockedDescendants = 10
@@ -29,7 +30,7 @@ func (a *app) newBlockedDescendant(in *mongostore.Inspection) blockedDescendant 
 	if in.Stuck != nil {
 		e := entryFromStuckReport(*in.Stuck)
 		b.Entry, b.Error = e.ID, e.Error
-	} else if a.useFlow && s.Status == statusRetrying {
+	} else if a.useFlow && s.Status == runformat.Retrying {
 		b.Error = s.Outcome
 	}
 	switch {
@@ -69,7 +70,7 @@ func (d *executionDetails) addBlockedDescendants(ctx context.Context, x *executi
 func (d *executionDetails) isIdle(a *app) bool {
 	now := a.now()
 	isBusy := d.LeasedUntil.After(now) || len(d.Pending) > 0 && (d.Pending[0].Attempts > 0 || !d.Pending[0].DueAt.After(now))
-	isBlocked := len(d.Dead) > 0 || !d.PausedAt.IsZero() || a.useFlow && d.Status == statusRetrying
+	isBlocked := len(d.Dead) > 0 || !d.PausedAt.IsZero() || a.useFlow && d.Status == runformat.Retrying
 	return d.FinishedAt.IsZero() && !isBusy && !isBlocked
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // runDetails is what the show subcommand adds for a workflow run. Scripts depend on the JSON field names.
@@ -82,13 +83,13 @@ func (d executionDetails) runWaitReason(a *app) string {
 		return "the run was interrupted, and an engine will continue it"
 	case len(d.Pending) > 0 && !d.Pending[0].DueAt.After(now):
 		return "due but unclaimed; check that an engine runs this queue"
-	case d.Status == statusRetrying && d.ActivePath == blockedCallName:
+	case d.Status == runformat.Retrying && d.ActivePath == runformat.BlockedCall:
 		return "blocked by a bug until a deploy fixes it"
-	case d.Status == statusRetrying:
+	case d.Status == runformat.Retrying:
 		return "a step is failing and will be retried"
-	case d.Status == statusWaiting && len(d.RejectedSignals) > 0:
+	case d.Status == runformat.Waiting && len(d.RejectedSignals) > 0:
 		return "waiting for " + d.ActivePath + "; a signal does not decode"
-	case d.Status == statusWaiting:
+	case d.Status == runformat.Waiting:
 		return "waiting for " + d.ActivePath
 	}
 	return d.Why

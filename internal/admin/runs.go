@@ -2,11 +2,11 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
@@ -14,16 +14,8 @@ var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSup
 // EndedWithFailedCall reports whether a run is FAILED with the error of a step or child that flow.Engine.Resume can
 // retry. Resume also checks the run's relatives.
 func EndedWithFailedCall(snapshot []byte) bool {
-	var s struct {
-		Status, Outcome string
-		FailedSteps     []string `json:"failed_steps"`
-		Failure         struct {
-			Calls   []json.RawMessage
-			Outcome string
-		}
-	}
-	_ = json.Unmarshal(snapshot, &s) // Resume reports a damaged snapshot
-	return len(s.FailedSteps) > 0 || s.Status == "FAILED" && len(s.Failure.Calls) > 0 && s.Failure.Outcome == s.Outcome
+	s := runformat.Parse(snapshot)
+	return len(s.FailedSteps) > 0 || s.Status == runformat.Failed && len(s.Failure.Calls) > 0 && s.Failure.Outcome == s.Outcome
 }
 
 // RunThatNeedsEntriesOf returns the ID of the workflow run that would wait forever if the entries of run were
@@ -36,10 +28,8 @@ func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.
 	case run.Summary.ParentID == "":
 		return "", false, nil
 	}
-	var snapshot struct{ Parent struct{ Queue string } }
-	_ = json.Unmarshal(run.Data, &snapshot) // if the snapshot is damaged, look in the default queue
 	origin, _ := e.Origin()
-	queue, err := flowSupportOf(origin).Queue(snapshot.Parent.Queue)
+	queue, err := flowSupportOf(origin).Queue(runformat.Parse(run.Data).Parent.Queue) // the default queue if the snapshot is damaged
 	if err != nil {
 		return "", false, err
 	}
@@ -58,7 +48,7 @@ func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.
 func (e *Executions) BlockedDescendants(ctx context.Context, id string, limit int) (_ []*mongostore.Inspection, complete bool, _ error) {
 	blockedStatus := ""
 	if origin, _ := e.Origin(); origin != nil {
-		blockedStatus = "RETRYING"
+		blockedStatus = runformat.Retrying
 	}
 	return e.FindBlockedDescendants(ctx, id, blockedStatus, limit)
 }

@@ -91,7 +91,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: Resume refuses a parent whose child has failed", File: "flow/resume.go",
-		Old: "r.Failure = failureRecord{calls, r.Outcome}",
+		Old: "r.Failure = runformat.Failure{Calls: calls, Outcome: r.Outcome}",
 		New: "",
 	},
 	{

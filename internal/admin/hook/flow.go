@@ -33,18 +33,6 @@ type PurgeHook interface {
 	BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error)
 }
 
-// CheckpointScanID is the _id of the document in a queue's counters collection that records the progress of the
-// scan for orphaned checkpoints.
-const CheckpointScanID = "checkpoint_scan"
-
-// QueuePrefix returns the part of the collection names of a queue that follows Config.Prefix.
-func QueuePrefix(queue string) string {
-	if queue == "" {
-		return "flow_"
-	}
-	return "flow_" + queue + "_"
-}
-
 // RunLeases lets package flow follow and commit a run while it holds the run's lease. Each run is a
 // mongostore.Execution. The methods are documented on their implementations, in flow_support.go of package mongostore.
 type RunLeases interface {

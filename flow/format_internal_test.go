@@ -1,0 +1,72 @@
+package flow
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+)
+
+// These texts pin the names and the order of the stored members. A new member may be added; no other may change.
+const (
+	minimalSnapshot = `{"id":"r","definition_id":"","status":"","version":0,"generation":"000000000000000000000000","input":{}}`
+
+	// sparseSnapshot has an empty value of each nested type.
+	sparseSnapshot = `{"id":"r","definition_id":"","status":"","version":0,"generation":"000000000000000000000000","input":{},
+		"calls":{"c":{}},"failure":{"calls":[{}],"outcome":""},"result":{"binary":""},"signals":[{"number":0,"name":"","payload":{}}],
+		"parent":{"generation":"000000000000000000000000","seq":1,"started_at":"0001-01-01T00:00:00Z"},
+		"busy_periods":[{"from":"0001-01-01T00:00:00Z","until":"0001-01-01T00:00:00Z"}]}`
+
+	fullSnapshot = `{"id":"r","definition_id":"order","parent_id":"p","status":"RETRYING","outcome":"down","active_path":"step ship",
+		"version":1,"generation":"010000000000000000000000","input":{"json":"21","binary":"YQ==","is_json":true},"inherited_cancel":true,
+		"calls":{"step ship":{"since":"2024-01-01T00:00:00Z","until":"2024-01-02T00:00:00Z","attempts":2,"error":"e","signal":"s",
+		"cancelled":true,"pending":true,"interrupted":true,"must_finish":true,"reached_at":3,"added":true}},
+		"blocked":{"pending":true},"failed_steps":["pay"],"resumes":{"pay":4},
+		"failure":{"calls":[{"step":"a","child":"b","queue":"c"}],"outcome":"o"},"resumed_children":{"b":5},"result":{"json":"42"},
+		"signals":[{"number":6,"name":"note","payload":{"json":"1"},"at":"2024-01-03T00:00:00Z","error":"bad"}],
+		"dropped_signals":[{"number":7,"name":"old","payload":{}}],"last_signal":8,"cancel":true,"wakeups":9,"retry_requests":10,
+		"labels":{"shop":"eu"},"carried":{"trace":"t"},
+		"parent":{"queue":"q","generation":"020000000000000000000000","seq":11,"started_at":"2024-01-04T00:00:00Z","resumes":12},
+		"clean_version":13,
+		"busy_periods":[{"from":"2024-01-05T00:00:00Z","until":"2024-01-06T00:00:00Z","paused_at":"2024-01-07T00:00:00Z"}]}`
+)
+
+func newFullRun() *run {
+	day := func(n int) time.Time { return time.Date(2024, 1, n, 0, 0, 0, 0, time.UTC) }
+	r := &run{Header: mongostore.Header{
+		ID: "r", DefinitionID: "order", ParentID: "p", Status: "RETRYING", Outcome: "down", ActivePath: "step ship", Version: 1,
+	}}
+	r.Generation, r.Input, r.InheritedCancel = bson.ObjectID{1}, payload{JSON: "21", Binary: []byte("a"), IsJSON: true}, true
+	r.Calls = map[string]callState{"step ship": {
+		Since: day(1), Until: day(2), Attempts: 2, Error: "e", Signal: "s",
+		Cancelled: true, Pending: true, Interrupted: true, MustFinish: true, ReachedAt: 3, Added: true,
+	}}
+	r.Blocked.Pending, r.FailedSteps, r.Resumes = true, []string{"pay"}, map[string]int{"pay": 4}
+	r.Failure.Calls, r.Failure.Outcome = []failedCall{{Step: "a", Child: "b", Queue: "c"}}, "o"
+	r.ResumedChildren, r.Result = map[string]int{"b": 5}, payload{JSON: "42"}
+	r.Signals = []signal{{Number: 6, Name: "note", Payload: payload{JSON: "1"}, At: day(3), Error: "bad"}}
+	r.DroppedSignals = []signal{{Number: 7, Name: "old"}}
+	r.LastSignal, r.Cancel, r.Wakeups, r.RetryRequests = 8, true, 9, 10
+	r.Labels, r.Carried = map[string]string{"shop": "eu"}, map[string]string{"trace": "t"}
+	r.Parent.Queue, r.Parent.Generation, r.Parent.Seq, r.Parent.StartedAt, r.Parent.Resumes = "q", bson.ObjectID{2}, 11, day(4), 12
+	r.CleanVersion, r.BusyPeriods = 13, []period{{From: day(5), Until: day(6), PausedAt: day(7)}}
+	return r
+}
+
+func TestSnapshotBytesDoNotChange(t *testing.T) {
+	minimal := run{Header: mongostore.Header{ID: "r"}}
+	sparse := minimal
+	sparse.Calls, sparse.Failure.Calls, sparse.Result.Binary = map[string]callState{"c": {}}, []failedCall{{}}, []byte{}
+	sparse.Signals, sparse.Parent.Seq, sparse.BusyPeriods = []signal{{}}, 1, []period{{}}
+
+	for want, r := range map[string]*run{minimalSnapshot: &minimal, sparseSnapshot: &sparse, fullSnapshot: newFullRun()} {
+		data, err := json.Marshal(r)
+		require.NoError(t, err)
+		require.Equal(t, strings.ReplaceAll(want, "\n\t\t", ""), string(data))
+	}
+}

@@ -1,0 +1,172 @@
+// Package runformat defines the stored form of a workflow run, for package flow and for the tools that read runs.
+// docs/storage-format.md describes the fields. Their order here is their order in the stored JSON.
+package runformat
+
+import (
+	"encoding/json"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// The statuses of a run. A RUNNING run has exactly one wake event and no timer. A WAITING or RETRYING run is
+// suspended: it has no event, and a timer at its earliest deadline. A finished child has a notify event.
+const (
+	Running   = "RUNNING"
+	Waiting   = "WAITING"
+	Retrying  = "RETRYING" // a step is failing, or a bug blocks the run
+	Done      = "DONE"
+	Failed    = "FAILED"
+	Cancelled = "CANCELLED"
+)
+
+// FinishedStatuses are the statuses of a run that has ended. Do not modify the slice.
+var FinishedStatuses = []string{Done, Cancelled, Failed}
+
+// IsSuspended reports whether a run with this status waits for a timer, a signal or a child.
+func IsSuspended(status string) bool { return status == Waiting || status == Retrying }
+
+// BlockedCall is the name of the pending call that stands for a bug. It is also the ActivePath of the blocked run.
+const BlockedCall = "blocked"
+
+// CheckpointScanID is the _id of the document in a queue's counters collection that records the progress of the
+// scan for orphaned checkpoints.
+const CheckpointScanID = "checkpoint_scan"
+
+// QueuePrefix returns the part of the collection names of a queue that follows Config.Prefix.
+func QueuePrefix(queue string) string {
+	if queue == "" {
+		return "flow_"
+	}
+	return "flow_" + queue + "_"
+}
+
+// State holds the fields of a snapshot that follow mongostore.Header. Comments here name functions of package flow.
+type State struct {
+	GenerationState
+	Result         Payload           `json:"result,omitzero"`
+	Signals        []Signal          `json:"signals,omitempty"`         // unread, oldest first
+	DroppedSignals []Signal          `json:"dropped_signals,omitempty"` // the latest undecodable ones, dropped for space
+	LastSignal     int64             `json:"last_signal,omitempty"`
+	Cancel         bool              `json:"cancel,omitempty"`
+	Wakeups        int64             `json:"wakeups,omitempty"`        // counts the calls of interrupt
+	RetryRequests  int64             `json:"retry_requests,omitempty"` // counts Resume calls, for an activation in progress
+	Labels         map[string]string `json:"labels,omitempty"`
+	Carried        map[string]string `json:"carried,omitempty"`
+	Parent         ParentLink        `json:"parent,omitzero"`
+	CleanVersion   int64             `json:"clean_version,omitempty"` // see isClean
+	BusyPeriods    []Period          `json:"busy_periods,omitempty"`  // of a schedule; see storeBusyPeriod
+}
+
+// GenerationState is the part of a run that ContinueAsNew replaces.
+type GenerationState struct {
+	Generation      bson.ObjectID        `json:"generation"`
+	Input           Payload              `json:"input"`
+	InheritedCancel bool                 `json:"inherited_cancel,omitempty"` // the generation began cancelled
+	Calls           map[string]CallState `json:"calls,omitempty"`            // by checkpoint name
+	Blocked         CallState            `json:"blocked,omitzero"`
+	FailedSteps     []string             `json:"failed_steps,omitempty"` // the steps that Resume would retry
+	Resumes         map[string]int       `json:"resumes,omitempty"`      // by step name
+	Failure         Failure              `json:"failure,omitzero"`
+	ResumedChildren map[string]int       `json:"resumed_children,omitempty"` // by run ID
+}
+
+// CallState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
+type CallState struct {
+	Since       time.Time `json:"since,omitzero"`
+	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
+	Attempts    int       `json:"attempts,omitempty"`
+	Error       string    `json:"error,omitempty"`
+	Signal      string    `json:"signal,omitempty"`
+	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
+	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
+	Interrupted bool      `json:"interrupted,omitempty"` // the step's latest attempt has no outcome
+	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
+	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCalls
+	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see position
+}
+
+// ParentLink says, together with Header.ParentID, where a child's result goes.
+type ParentLink struct {
+	Queue      string        `json:"queue,omitempty"`
+	Generation bson.ObjectID `json:"generation"`
+	Seq        int           `json:"seq"` // for the parent's checkpoint, as is StartedAt
+	StartedAt  time.Time     `json:"started_at"`
+	Resumes    int           `json:"resumes,omitempty"` // how often the parent has resumed this child
+}
+
+// Payload is an encoded value of the user. JSON is kept as a string, so that no value can make the snapshot
+// around it unreadable. The zero payload means that there is no value.
+type Payload struct {
+	JSON   string `json:"json,omitempty"`
+	Binary []byte `json:"binary,omitzero"`   // the output of a custom Config.Codec; not nil even if empty
+	IsJSON bool   `json:"is_json,omitempty"` // Binary is packed JSON text instead; see flow/packing.go
+}
+
+// Signal is a signal in a run's snapshot.
+type Signal struct {
+	Number  int64     `json:"number"`
+	Name    string    `json:"name"`
+	Payload Payload   `json:"payload"`
+	At      time.Time `json:"at,omitzero"`     // when it was sent; zero if an earlier release sent it
+	Error   string    `json:"error,omitempty"` // why a wait could not decode it
+}
+
+// FailedCall is a step or a child that has failed for good.
+type FailedCall struct {
+	Step  string `json:"step,omitempty"`
+	Child string `json:"child,omitempty"`
+	Queue string `json:"queue,omitempty"` // of the child
+}
+
+// Failure lists the calls that Resume would retry, for a run that has a parent or a failed child. It is separate
+// from FailedSteps, because an earlier release would reopen such a run alone.
+type Failure struct {
+	Calls []FailedCall `json:"calls"`
+	// Outcome is the run's error. An earlier release keeps this record even if it gives the run another outcome.
+	Outcome string `json:"outcome"`
+}
+
+// Period is a time during which an engine ran.
+type Period struct {
+	From     time.Time `json:"from"`
+	Until    time.Time `json:"until"`
+	PausedAt time.Time `json:"paused_at,omitzero"` // the engine's seenPausedAt
+}
+
+// Snapshot holds the fields of a stored run that the tools read. It has no times and no ObjectIDs, because a
+// malformed one would stop the decoding of all later fields.
+type Snapshot struct {
+	Status, Outcome string
+	Input, Result   Payload
+	Signals         []struct {
+		Name    string
+		Payload Payload
+	}
+	Calls map[string]struct {
+		Signal  string
+		Pending bool
+	}
+	FailedSteps []string `json:"failed_steps"`
+	Failure     Failure
+	Cancel      bool
+	Parent      struct{ Queue string }
+}
+
+// Parse leaves out the fields that it cannot decode. The methods of flow.Engine report such damage.
+func Parse(data []byte) (s Snapshot) {
+	_ = json.Unmarshal(data, &s)
+	return s
+}
+
+// AwaitedSignals returns the names of the signals that the run waits for, sorted and without duplicates.
+func (s Snapshot) AwaitedSignals() (names []string) {
+	for _, call := range s.Calls {
+		if call.Pending && call.Signal != "" {
+			names = append(names, call.Signal)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
