@@ -3,6 +3,7 @@ package mongostore
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -381,4 +382,36 @@ func (q *claimQueuePosition) chooseNextRangeToRead(read document.DueRange, page 
 		return document.DueRange{From: read.From, Skip: read.Skip}
 	}
 	return document.DueRange{From: page.lastDueAt}
+}
+
+// maxDefinitionsPerRelay limits the length of RelayConfig.Definitions. A claim scans one index range per
+// definition, and with too many ranges MongoDB stops using the index order and sorts in memory.
+const maxDefinitionsPerRelay = 100
+
+const reasonNeedsDefinitionIndex = "requires Config.ClaimByDefinition, which makes Setup create the necessary index"
+
+// validateDefinitionIDFilter validates a filter on one definition ID. An empty id means no filter.
+func (s *Store) validateDefinitionIDFilter(field, id string) error {
+	if id != "" && !s.cfg.ClaimByDefinition {
+		return invalidFieldError(field, reasonNeedsDefinitionIndex)
+	}
+	return validateOptionalText(field, id)
+}
+
+// validateDefinitionIDListFilter validates a filter on several definition IDs, and returns a copy of the list.
+func (s *Store) validateDefinitionIDListFilter(field string, definitions []string) ([]string, error) {
+	switch {
+	case len(definitions) == 0:
+		return nil, nil
+	case !s.cfg.ClaimByDefinition:
+		return nil, invalidFieldError(field, reasonNeedsDefinitionIndex)
+	case len(definitions) > maxDefinitionsPerRelay:
+		return nil, invalidFieldError(field, fmt.Sprintf("must have at most %d definitions", maxDefinitionsPerRelay))
+	}
+	for i, id := range definitions {
+		if err := validateOptionalText("", id); err != nil {
+			return nil, prefixErrorFieldWithIndex(field, i, err)
+		}
+	}
+	return slices.Clone(definitions), nil
 }

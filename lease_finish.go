@@ -253,3 +253,18 @@ func canCompleteWithoutUpdatePipeline(l *Lease, keys []document.Key) bool {
 	coversTimers := l.hadNoTimersAtClaim || l.hasAllTimers && !l.hasSeparateTimerBackoff
 	return coversEntries && coversTimers && !l.hasMoreDueEntries && sequenced <= document.MaxFastPathEntries
 }
+
+// mightRetryTimersApartFromEvents reports whether the execution's timers may be retried independently of its
+// events (RelayConfig.TimersPassBackoff). It is also true for a Lease without entries: a caller may have
+// built that Lease from just an ID and a token, which do not rule this out.
+func (l *Lease) mightRetryTimersApartFromEvents() bool {
+	return l.hasSeparateTimerBackoff || l.numEntries() == 0
+}
+
+// documentRulesForFinishingLease returns the rules for building the update that completes, retries or releases l.
+func (s *Store) documentRulesForFinishingLease(l *Lease) *document.Rules {
+	if l.mightRetryTimersApartFromEvents() {
+		return s.documentRules.WithSplitLeases()
+	}
+	return &s.documentRules
+}

@@ -205,3 +205,30 @@ func (sc *leaseScope) copyLeaseWithCommittedEvents(wakeups int) (next *Lease, ca
 	l.setEntryTokensAndAttempts()
 	return &l, sc.executionAfterLastCommit
 }
+
+// PassedEntries returns the spawns and events that are still pending although a timer has fired ahead of
+// them. That happens with RelayConfig.TimersPassBackoff, while a failed entry waits for its retry. ctx must
+// be the ctx of the timer's handler; for any other ctx the result is empty.
+//
+// The entries are in delivery order, at most 100 of each kind. The first is the failed entry, and the others
+// wait behind it. The result is empty if no entry is waiting. PassedEntries does not contact the server.
+//
+// To withdraw an entry, put it in Changes.Acks of the commit that handles the timer. That commit fails with
+// ErrLeaseLost if the timer's lease was lost, because another relay may then have delivered the entry. Once
+// the commit succeeds, no relay delivers the entry. Its earlier attempts may have reached the receiver even
+// though they failed, for example with a timeout.
+func PassedEntries(ctx context.Context) []Entry {
+	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesInBackoffBypassedByTimer != nil {
+		return sc.lease.entriesInBackoffBypassedByTimer.entries()
+	}
+	return nil
+}
+
+// DefinitionID returns the Header.DefinitionID of the execution whose entry is being delivered, given the ctx
+// of a relay's handler. For a spawn, that execution is the parent. It returns "" for any other ctx.
+func DefinitionID(ctx context.Context) string {
+	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil {
+		return sc.lease.DefinitionID
+	}
+	return ""
+}

@@ -3,11 +3,9 @@ package mongostore
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -108,89 +106,8 @@ func (r relayLeaseSource) Describe(l *Lease) runner.Item {
 
 func (r relayLeaseSource) Notify() { r.store.notifier.Notify(r.store.now()) }
 
-// PassedEntries returns the spawns and events that are still pending although a timer has fired ahead of
-// them. That happens with RelayConfig.TimersPassBackoff, while a failed entry waits for its retry. ctx must
-// be the ctx of the timer's handler; for any other ctx the result is empty.
-//
-// The entries are in delivery order, at most 100 of each kind. The first is the failed entry, and the others
-// wait behind it. The result is empty if no entry is waiting. PassedEntries does not contact the server.
-//
-// To withdraw an entry, put it in Changes.Acks of the commit that handles the timer. That commit fails with
-// ErrLeaseLost if the timer's lease was lost, because another relay may then have delivered the entry. Once
-// the commit succeeds, no relay delivers the entry. Its earlier attempts may have reached the receiver even
-// though they failed, for example with a timeout.
-func PassedEntries(ctx context.Context) []Entry {
-	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesInBackoffBypassedByTimer != nil {
-		return sc.lease.entriesInBackoffBypassedByTimer.entries()
-	}
-	return nil
-}
-
-// mightRetryTimersApartFromEvents reports whether the execution's timers may be retried independently of its
-// events (RelayConfig.TimersPassBackoff). It is also true for a Lease without entries: a caller may have
-// built that Lease from just an ID and a token, which do not rule this out.
-func (l *Lease) mightRetryTimersApartFromEvents() bool {
-	return l.hasSeparateTimerBackoff || l.numEntries() == 0
-}
-
-// documentRulesForFinishingLease returns the rules for building the update that completes, retries or releases l.
-func (s *Store) documentRulesForFinishingLease(l *Lease) *document.Rules {
-	if l.mightRetryTimersApartFromEvents() {
-		return s.documentRules.WithSplitLeases()
-	}
-	return &s.documentRules
-}
-
 func (r *Relay) deliversTimersDuringBackoff() bool {
 	return r.cfg.TimersPassBackoff && r.store.documentRules.Relayed.Has(document.Timers)
-}
-
-// maxDefinitionsPerRelay limits the length of RelayConfig.Definitions. A claim scans one index range per
-// definition, and with too many ranges MongoDB stops using the index order and sorts in memory.
-const maxDefinitionsPerRelay = 100
-
-const reasonNeedsDefinitionIndex = "requires Config.ClaimByDefinition, which makes Setup create the necessary index"
-
-// validateDefinitionIDFilter validates a filter on one definition ID. An empty id means no filter.
-func (s *Store) validateDefinitionIDFilter(field, id string) error {
-	if id != "" && !s.cfg.ClaimByDefinition {
-		return invalidFieldError(field, reasonNeedsDefinitionIndex)
-	}
-	return validateOptionalText(field, id)
-}
-
-// validateDefinitionIDListFilter validates a filter on several definition IDs, and returns a copy of the list.
-func (s *Store) validateDefinitionIDListFilter(field string, definitions []string) ([]string, error) {
-	switch {
-	case len(definitions) == 0:
-		return nil, nil
-	case !s.cfg.ClaimByDefinition:
-		return nil, invalidFieldError(field, reasonNeedsDefinitionIndex)
-	case len(definitions) > maxDefinitionsPerRelay:
-		return nil, invalidFieldError(field, fmt.Sprintf("must have at most %d definitions", maxDefinitionsPerRelay))
-	}
-	for i, id := range definitions {
-		if err := validateOptionalText("", id); err != nil {
-			return nil, prefixErrorFieldWithIndex(field, i, err)
-		}
-	}
-	return slices.Clone(definitions), nil
-}
-
-func (s *Store) requiredIndexes() []indexes.Spec {
-	if !s.cfg.ClaimByDefinition {
-		return indexes.Executions
-	}
-	return append(slices.Clip(indexes.Executions), indexes.Spec{Name: "definition_due_at", Keys: document.DefinitionDueIndex, PartialField: "due_at"})
-}
-
-// DefinitionID returns the Header.DefinitionID of the execution whose entry is being delivered, given the ctx
-// of a relay's handler. For a spawn, that execution is the parent. It returns "" for any other ctx.
-func DefinitionID(ctx context.Context) string {
-	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil {
-		return sc.lease.DefinitionID
-	}
-	return ""
 }
 
 func (r *Relay) idRange() document.IDRange { return document.IDRange(r.cfg.IDRange) }

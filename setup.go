@@ -238,3 +238,10 @@ func (s *Store) reportIfUnreadable(doc bson.Raw) {
 	}
 	s.reportDamage(errorIfDocumentDamaged(r))
 }
+
+func (s *Store) requiredIndexes() []indexes.Spec {
+	if !s.cfg.ClaimByDefinition {
+		return indexes.Executions
+	}
+	return append(slices.Clip(indexes.Executions), indexes.Spec{Name: "definition_due_at", Keys: document.DefinitionDueIndex, PartialField: "due_at"})
+}
