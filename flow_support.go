@@ -55,9 +55,6 @@ const queueSeqBlock = 1000
 // their steps.
 const queueClaimInterval = 10 * time.Millisecond
 
-// isQueue reports whether s holds the runs of package flow.
-func (s *Store) isQueue() bool { return s.origin.store != nil }
-
 // Queue returns the store for the runs of a queue. Its snapshots are JSON with any Codec, because package flow
 // encodes each payload itself. Operators can therefore read, cancel and resume a run without the Codec.
 func (f flowSupport) Queue(name string) (*Store, error) {
@@ -80,6 +77,7 @@ func (f flowSupport) Queue(name string) (*Store, error) {
 		return nil, err
 	}
 	queue.documentRules.CountsEveryAttempt = true // only a step that no engine has begun may be cancelled
+	queue.minClaimInterval, queue.finishesAwaitBursts = queueClaimInterval, true
 	queue.initBatchers(batch.Config{PrefersLargeBatches: true})
 	if f.queues.byName == nil {
 		f.queues.byName = map[string]*Store{}

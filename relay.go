@@ -181,9 +181,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 	scheduling := runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
 		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.crashSuspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
-	}
-	if s.isQueue() {
-		scheduling.MinClaimInterval = queueClaimInterval
+		MinClaimInterval: s.minClaimInterval,
 	}
 	r.runner = runner.New[*Lease](relayLeaseSource{r}, scheduling)
 	return r, nil

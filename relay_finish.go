@@ -40,7 +40,7 @@ func (r *leaseFinishRequest) report(isLost bool, err error) {
 const maxLeasesPerFinishBatch = 200
 
 func (f *leaseFinisher) init(s *Store) {
-	f.store, f.Send, f.MaxBatch, f.AwaitsBursts = s, f.sendBatch, maxLeasesPerFinishBatch, s.isQueue()
+	f.store, f.Send, f.MaxBatch, f.AwaitsBursts = s, f.sendBatch, maxLeasesPerFinishBatch, s.finishesAwaitBursts
 }
 
 // enqueueFinish queues the update that finishes l, and later calls done with its error, if any.

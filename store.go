@@ -54,7 +54,10 @@ type Store struct {
 	queues              queueStores              // the stores that package flow has derived from this one
 	origin              queueOrigin
 
-	purgeHook atomic.Pointer[hook.PurgeHook] // set only for a queue
+	// These fields are set only in a store that was derived for a queue.
+	purgeHook           atomic.Pointer[hook.PurgeHook]
+	minClaimInterval    time.Duration // a relay's claims start at least this far apart
+	finishesAwaitBursts bool          // a relay waits briefly for more leases to finish in the same command
 
 	writeLatencyNanos      atomic.Int64              // duration of the latest write by a claim
 	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
