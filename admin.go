@@ -69,7 +69,7 @@ func (q adminQueries) Now() time.Time { return q.cfg.Clock.Now() }
 
 // ExtendClaimTimeout gives the next write of a claim all of Config.OpTimeout, instead of about a second. Tests that
 // count commands call it, because a claim that times out sends more of them.
-func (q adminQueries) ExtendClaimTimeout() { q.extendTimeoutForClaimRetry(true) }
+func (q adminQueries) ExtendClaimTimeout() { q.claims.extendTimeoutForClaimRetry(true) }
 
 // MissingIndexes returns the names of the indexes that Setup would create, or nil if the check fails.
 func (q adminQueries) MissingIndexes(ctx context.Context) []string {

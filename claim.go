@@ -64,7 +64,7 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err != nil {
 		return nil, err
 	}
-	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip), queuePosition: &s.claimPosition, isExhaustive: true}
+	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip), queuePosition: &s.claims.position, isExhaustive: true}
 	if opts.DefinitionID != "" {
 		c.params.Definitions, c.queuePosition = []string{opts.DefinitionID}, new(claimQueuePosition) // each definition has its own queue
 	}
@@ -93,7 +93,7 @@ func (c *claimRequest) mustWaitForAllShards() bool { return c.isExhaustive && c.
 // that a transaction had locked recently, or whose shard is slow to answer, are tried only if no others are due.
 func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
 	for range maxClaimAttempts {
-		locked := s.lockedExecutions.recentlyLockedIDs()
+		locked := s.claims.lockedExecutions.recentlyLockedIDs()
 		leases, err = s.claimDueExecutions(ctx, c, locked)
 		if skippedAny := len(locked) > 0 && !c.firstAttemptsOnly || c.mustWaitForAllShards(); len(leases) == 0 && err == nil && skippedAny {
 			leases, err = s.claimDueExecutions(ctx, c, nil)
@@ -109,10 +109,10 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 			return nil, releaseErr
 		case late:
 			err = claimInterruptedError{context.DeadlineExceeded}
-		case !mongo.IsTimeout(err) || !s.mayRetryWithLongerTimeout():
+		case !mongo.IsTimeout(err) || !s.claims.mayRetryWithLongerTimeout():
 			return nil, err
 		}
-		s.extendTimeoutForClaimRetry(late)
+		s.claims.extendTimeoutForClaimRetry(late)
 	}
 	return nil, err
 }
@@ -129,7 +129,7 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 		if isClaimInterrupted(err) {
 			unclaimed, err = err, nil
 		}
-		if s.lockedExecutions.recordClaimResult(page.lockedExecutionIDs, page.leases); len(page.lockedExecutionIDs) > 0 {
+		if s.claims.lockedExecutions.recordClaimResult(page.lockedExecutionIDs, page.leases); len(page.lockedExecutionIDs) > 0 {
 			except, c.maxLeases = mongox.SplitBatches(slices.Concat(page.lockedExecutionIDs, except), estimateIDBytes)[0], max(c.maxLeases, c.raisedMaxLeasesIfDocLocked)
 		}
 		next := query

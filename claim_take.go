@@ -48,7 +48,7 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + len(c.observed.Timers)
 	}
 	isLongLease := document.IsLongLease(s.now(), params.Until)
-	missedRecently := !s.claimsMatchByCommit.isAllowed(s.now())
+	missedRecently := !s.claims.claimsMatchByCommit.isAllowed(s.now())
 	for i, c := range mongox.SplitBatches(candidates, size)[0] {
 		switch order[c.ExecutionID] = i; {
 		case !c.allEntriesRead || isLongLease || missedRecently && c.canStarveOnFastPath():
@@ -88,7 +88,7 @@ func executionIDs(leases []*Lease) []string {
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
-		entries := document.EntrySet{MayMatchByCommit: s.claimsMatchByCommit.isAllowed(now)}
+		entries := document.EntrySet{MayMatchByCommit: s.claims.claimsMatchByCommit.isAllowed(now)}
 		for _, l := range read[from:to] {
 			entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.observed)
 		}
@@ -98,7 +98,7 @@ func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, para
 		return s.readBackLeases(ctx, read, token, params, err)
 	}
 	if taken < len(read) {
-		s.claimsMatchByCommit.recordMiss()
+		s.claims.claimsMatchByCommit.recordMiss()
 	}
 	if taken == 0 {
 		return nil, nil
@@ -141,20 +141,20 @@ func (s *Store) updateUnlessLocked(ctx context.Context, leaseEnd float64, n int,
 // readBackLeases finds out which executions a batched write has leased, because the server's reply has only a
 // count. If a locked or oversized document made the write fail, it tries again to lease the others.
 func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams, cause error) ([]*Lease, error) {
-	timeout := s.timeoutForLockWaitAndWrite()
+	timeout := s.claims.timeoutForLockWaitAndWrite()
 	switch {
 	case cause != nil && !isOutcomeUnknown(cause) && !isDocumentFull(cause):
 		return nil, cause
 	case isOutcomeUnknown(cause):
 		if err := s.awaitClaimDurable(ctx, executionIDs(candidates)...); err != nil {
 			leases, err := s.salvageLeases(ctx, candidates, token, err)
-			s.trackTimedOutClaim(token, executionIDs(candidatesNotLeased(candidates, leases))...) // a later claim releases these
+			s.claims.trackTimedOutClaim(token, executionIDs(candidatesNotLeased(candidates, leases))...) // a later claim releases these
 			return leases, err
 		}
 	}
 	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery(executionIDs(candidates), token), candidates...)
 	if err != nil {
-		s.trackTimedOutClaim(token, executionIDs(candidates)...)
+		s.claims.trackTimedOutClaim(token, executionIDs(candidates)...)
 		return nil, err
 	}
 	leases := s.decodeLeases(ctx, docs, executionIDs(candidates), s.now())
@@ -164,11 +164,11 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	var more []*Lease
 	rest := candidatesNotLeased(candidates, leases)
 	if isOutcomeUnknown(cause) {
-		s.trackTimedOutClaim(token, executionIDs(rest)...)
+		s.claims.trackTimedOutClaim(token, executionIDs(rest)...)
 	}
 	switch {
 	case len(rest) == 0:
-	case mongo.IsTimeout(cause) && s.timeoutForLockWaitAndWrite() >= 2*timeout: // the server has become slower, which explains the timeout, so retry the whole batch
+	case mongo.IsTimeout(cause) && s.claims.timeoutForLockWaitAndWrite() >= 2*timeout: // the server has become slower, which explains the timeout, so retry the whole batch
 		more, err = s.leaseExecutionsIfStillDue(ctx, rest, params)
 	case mongo.IsTimeout(cause):
 		more, err = s.claimIfOneIsLocked(ctx, rest, params)
@@ -316,7 +316,7 @@ func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, par
 // returns the document if the document holds the given lease token, and an error otherwise.
 func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, cause error) (bson.Raw, error) {
 	if err := s.awaitClaimDurable(ctx, id); err != nil {
-		s.trackTimedOutClaim(token, id)
+		s.claims.trackTimedOutClaim(token, id)
 		return nil, err
 	}
 	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery([]string{id}, token))
@@ -326,7 +326,7 @@ func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, ca
 	case len(docs) > 0:
 		return docs[0], nil
 	case isOutcomeUnknown(cause):
-		s.trackTimedOutClaim(token, id)
+		s.claims.trackTimedOutClaim(token, id)
 		return nil, claimInterruptedError{cause}
 	}
 	return nil, cause

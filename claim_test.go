@@ -48,7 +48,7 @@ func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	require.NoError(t, err)
 	taken := 0
 	for range docs { // an upper bound, since each round claims at least one document
-		s.extendTimeoutForClaimRetry(true) // on a slow machine, the claim would time out
+		s.claims.extendTimeoutForClaimRetry(true) // on a slow machine, the claim would time out
 		leases, err := s.Claim(t.Context(), ClaimOptions{Limit: 100})
 		require.NoError(t, err)
 		if len(leases) == 0 {
@@ -75,7 +75,7 @@ func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 	require.NoError(t, err)
 	_, err = s.Commit(t.Context(), &struct{ Header }{Header{ID: "o"}}, Changes{Emits: []Emit{{Event: 1}}})
 	require.NoError(t, err)
-	s.lockedExecutions.recordClaimResult([]string{"o"}, nil)
+	s.claims.lockedExecutions.recordClaimResult([]string{"o"}, nil)
 
 	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1, FirstAttempts: true})
 	require.NoError(t, err)

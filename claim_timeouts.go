@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -17,6 +18,18 @@ import (
 )
 
 // This file limits how long a claim's write waits, and cleans up after one that timed out.
+
+// claimState is what a Store remembers from one claim or completion to the next.
+type claimState struct {
+	opTimeout              time.Duration             // Config.OpTimeout
+	position               claimQueuePosition        // where Store.Claim resumes, unless it filters by definition
+	writeLatencyNanos      atomic.Int64              // duration of the latest write by a claim
+	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
+	timedOutClaims         timedOutClaims
+	lockedExecutions       lockedExecutions
+
+	claimsMatchByCommit, completionsMatchByCommit matchByCommitPolicy
+}
 
 const (
 	lockedExecutionSkipDuration = 30 * time.Second
@@ -64,34 +77,34 @@ func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) 
 // write latency.
 const maxTransactionLockWait = time.Second
 
-func (s *Store) timeoutForLockWaitAndWrite() time.Duration {
-	return min(s.cfg.OpTimeout, maxTransactionLockWait+2*time.Duration(s.writeLatencyNanos.Load()))
+func (c *claimState) timeoutForLockWaitAndWrite() time.Duration {
+	return min(c.opTimeout, maxTransactionLockWait+2*time.Duration(c.writeLatencyNanos.Load()))
 }
 
 // extendTimeoutForClaimRetry gives the retry of a timed-out claim more time than the usual second or so. The retry
 // gets Config.OpTimeout if the server is known to be slow, and about half of OpTimeout otherwise.
-func (s *Store) extendTimeoutForClaimRetry(knownSlow bool) {
-	latency := s.cfg.OpTimeout / 5
+func (c *claimState) extendTimeoutForClaimRetry(knownSlow bool) {
+	latency := c.opTimeout / 5
 	if knownSlow {
-		latency = s.cfg.OpTimeout
+		latency = c.opTimeout
 	}
-	s.writeLatencyNanos.Store(int64(latency))
+	c.writeLatencyNanos.Store(int64(latency))
 }
 
 // mayRetryWithLongerTimeout allows one timed-out claim per minute to be retried with a longer timeout. Such
 // retries are rationed because they help only on a slow server. On a locked document they just delay claims.
-func (s *Store) mayRetryWithLongerTimeout() bool {
-	last, now := s.lastSlowClaimRetriedAt.Load(), time.Now()
-	return (last == nil || now.Sub(*last) > time.Minute) && s.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
+func (c *claimState) mayRetryWithLongerTimeout() bool {
+	last, now := c.lastSlowClaimRetriedAt.Load(), time.Now()
+	return (last == nil || now.Sub(*last) > time.Minute) && c.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
 }
 
 // runWriteWithLockTimeout repeats a write that timed out before it was sent, for up to Config.OpTimeout in total. Such
 // a write has waited for a server or a connection, and not for a lock. A repeat must leave time to use a lease that
 // ends at leaseEnd.
 func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, write func(context.Context) error) error {
-	for timeout, left := s.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; {
+	for timeout, left := s.claims.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; {
 		writeCtx, cancel := context.WithTimeout(ctx, timeout)
-		err := s.runWriteAndRecordLatency(writeCtx, write)
+		err := s.claims.runWriteAndRecordLatency(writeCtx, write)
 		cancel()
 		if err == nil || ctx.Err() != nil || !mongox.IsNotSent(err) || !mongo.IsTimeout(err) {
 			return err
@@ -116,11 +129,11 @@ func (s *Store) claimIfOneIsLocked(ctx context.Context, candidates []*Lease, par
 	candidates = slices.SortedFunc(slices.Values(candidates), func(a, b *Lease) int { return strings.Compare(a.ExecutionID, b.ExecutionID) })
 	others := candidates[1:]
 	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
-	timeout := s.timeoutForLockWaitAndWrite()
+	timeout := s.claims.timeoutForLockWaitAndWrite()
 	leases, err := s.claimIndividually(ctx, candidates[:maxClaimProbes], params)
 	switch {
 	case err == nil: // the batch was too large for its timeout
-		s.writeLatencyNanos.Store(int64(timeout))
+		s.claims.writeLatencyNanos.Store(int64(timeout))
 		return leases, nil
 	case len(leases) == 0 || !isClaimInterrupted(err):
 		return leases, err
@@ -154,7 +167,7 @@ func (s *Store) awaitWritesDurable(ctx context.Context, ids ...string) error {
 	if err != nil {
 		return err
 	}
-	return s.runWriteAndRecordLatency(ctx, func(ctx context.Context) error {
+	return s.claims.runWriteAndRecordLatency(ctx, func(ctx context.Context) error {
 		_, err := s.executions.UpdateUnordered(ctx, routing.Barrier(filters))
 		return err
 	})
@@ -168,11 +181,11 @@ func (s *Store) probeServer(ctx context.Context) error {
 	return s.awaitWritesDurable(ctx)
 }
 
-func (s *Store) runWriteAndRecordLatency(ctx context.Context, write func(context.Context) error) error {
+func (c *claimState) runWriteAndRecordLatency(ctx context.Context, write func(context.Context) error) error {
 	start := time.Now()
 	err := write(ctx)
 	if err == nil {
-		s.writeLatencyNanos.Store(int64(time.Since(start)))
+		c.writeLatencyNanos.Store(int64(time.Since(start)))
 	}
 	return err
 }
@@ -194,19 +207,19 @@ func (l *timedOutClaims) unexpiredClaims() map[timedOutClaim]time.Time {
 	return maps.Clone(l.trackedUntil)
 }
 
-func (s *Store) trackTimedOutClaim(token string, ids ...string) {
-	s.timedOutClaims.mu.Lock()
-	defer s.timedOutClaims.mu.Unlock()
-	if s.timedOutClaims.trackedUntil == nil {
-		s.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{}
+func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
+	c.timedOutClaims.mu.Lock()
+	defer c.timedOutClaims.mu.Unlock()
+	if c.timedOutClaims.trackedUntil == nil {
+		c.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{}
 	}
 	for _, id := range ids {
-		s.timedOutClaims.trackedUntil[timedOutClaim{id, token}] = time.Now().Add(2 * s.cfg.OpTimeout)
+		c.timedOutClaims.trackedUntil[timedOutClaim{id, token}] = time.Now().Add(2 * c.opTimeout)
 	}
 }
 
 func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
-	expected := s.timedOutClaims.unexpiredClaims()
+	expected := s.claims.timedOutClaims.unexpiredClaims()
 	var ids []string
 	for l := range expected {
 		ids = append(ids, l.executionID)

@@ -44,7 +44,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	case err != nil && single && !writeMayHaveApplied(err) && !isDocumentFull(err):
 		return nil, err
 	}
-	s.completionsMatchByCommit.recordMiss()
+	s.claims.completionsMatchByCommit.recordMiss()
 	replyLost := err != nil
 	docs, err := s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
 	if err != nil {
@@ -180,7 +180,7 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 
 // buildFinishUpdate returns the filter and update that finish a group of leases, given by their indexes.
 func (s *Store) buildFinishUpdate(leases []*Lease, finishUpdates []leaseFinishUpdate, group []int, now float64) (filter bson.D, update any) {
-	acked := document.EntrySet{MayMatchByCommit: s.completionsMatchByCommit.isAllowed(now)}
+	acked := document.EntrySet{MayMatchByCommit: s.claims.completionsMatchByCommit.isAllowed(now)}
 	var tokens []string
 	for _, i := range group {
 		acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys, leases[i].observed)

@@ -50,7 +50,7 @@ func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdat
 
 // sendBatch delays the next batch until this one has ended or is overdue.
 func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
-	overdueAfter, ended := max(f.store.cfg.OpTimeout/8, f.store.timeoutForLockWaitAndWrite()), make(chan struct{})
+	overdueAfter, ended := max(f.store.cfg.OpTimeout/8, f.store.claims.timeoutForLockWaitAndWrite()), make(chan struct{})
 	go func() {
 		defer close(ended)
 		f.finishAll(withoutSession(requests[len(requests)-1].ctx), requests, overdueAfter)

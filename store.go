@@ -48,23 +48,16 @@ type Store struct {
 	relays              relaySet                 // the relays running on this store
 	notifier            *notify.Notifier         // wakes relays in other processes
 	entriesPerDocByKind [3]entriesPerDocEstimate // sizes the queries of PendingOutbox, PendingSpawns and DueTimers; indexed by document.Kind
-	claimPosition       claimQueuePosition       // where Claim resumes in the queue of due executions; unused if Claim filters by definition
-	crashSuspects       runner.Suspects          // executions whose handler may have crashed a process; shared by the store's relays
-	rateLimitedLog      *slog.Logger             // for warnings that could occur on every commit
-	queues              queueStores              // the stores that package flow has derived from this one
+	claims              claimState
+	crashSuspects       runner.Suspects // executions whose handler may have crashed a process; shared by the store's relays
+	rateLimitedLog      *slog.Logger    // for warnings that could occur on every commit
+	queues              queueStores     // the stores that package flow has derived from this one
 	origin              queueOrigin
 
 	// These fields are set only in a store that was derived for a queue.
 	purgeHook           atomic.Pointer[hook.PurgeHook]
 	minClaimInterval    time.Duration // a relay's claims start at least this far apart
 	finishesAwaitBursts bool          // a relay waits briefly for more leases to finish in the same command
-
-	writeLatencyNanos      atomic.Int64              // duration of the latest write by a claim
-	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
-	timedOutClaims         timedOutClaims
-	lockedExecutions       lockedExecutions
-
-	claimsMatchByCommit, completionsMatchByCommit matchByCommitPolicy
 }
 
 // New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store
@@ -86,7 +79,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	journaled := mongox.NewDurableDatabase(db, cfg.WriteConcern)
 	s := &Store{
 		cfg: cfg, client: client, executions: journaled.Collection(cfg.Prefix + "executions"), counters: journaled.Collection(cfg.Prefix + "counters"),
-		documentRules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger),
+		documentRules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger), claims: claimState{opTimeout: cfg.OpTimeout},
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
 	s.initBatchers(batch.Config{})
