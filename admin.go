@@ -216,7 +216,7 @@ func (q adminQueries) AddStuckPayloads(ctx context.Context, rows []Stuck) error 
 		entries = append(entries, &rows[i].Entry)
 	}
 	return q.addPayloads(ctx, entries, document.StuckQuery(0, "", 0).Fields, func(doc bson.Raw) []Entry {
-		if found := q.describeStuckEntry(lookupString(doc, "_id"), doc); found != nil {
+		if found := q.describeStuckEntry(rawbson.String(doc.Lookup("_id")), doc); found != nil {
 			return []Entry{found.Entry}
 		}
 		return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/cursor"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // This file has the admin queries that show what is happening now. No index holds the leases, because every
@@ -39,7 +40,7 @@ func (q adminQueries) scanActivity(ctx context.Context, now float64) (docs []bso
 			complete = complete && last > now+maxUsualLeaseSeconds
 		}
 		for _, doc := range found {
-			if id := lookupString(doc, "_id"); id != "" && !seen[id] {
+			if id := rawbson.String(doc.Lookup("_id")); id != "" && !seen[id] {
 				docs, seen[id] = append(docs, doc), true
 			}
 		}
@@ -54,7 +55,7 @@ func (q adminQueries) findActive(ctx context.Context, now float64, limit int, fi
 		slices.SortFunc(docs, func(a, b bson.Raw) int {
 			atA, _ := since(a)
 			atB, _ := since(b)
-			return cmp.Or(cmp.Compare(atA, atB), cmp.Compare(lookupString(a, "_id"), lookupString(b, "_id")))
+			return cmp.Or(cmp.Compare(atA, atB), cmp.Compare(rawbson.String(a.Lookup("_id")), rawbson.String(b.Lookup("_id"))))
 		})
 		return docs
 	}
@@ -64,7 +65,7 @@ func (q adminQueries) findActive(ctx context.Context, now float64, limit int, fi
 	}
 	var ids []string
 	for _, doc := range docs[:min(len(docs), limit, maxDocumentsPerScan)] {
-		ids = append(ids, lookupString(doc, "_id"))
+		ids = append(ids, rawbson.String(doc.Lookup("_id")))
 	}
 	ids = mongox.SplitBatches(ids, estimateIDBytes)[0]
 	found, err := q.findExecutionDocs(ctx, document.Query{Filter: document.AnyID(ids), Fields: fields})
@@ -161,9 +162,9 @@ func (q adminQueries) FindBlockedDescendants(ctx context.Context, id, blockedSta
 	for _, doc := range docs {
 		switch {
 		case has(doc, "dead_at"):
-			dead = append(dead, lookupString(doc, "_id"))
-		case has(doc, "stuck_at"), has(doc, "paused_at"), isBlocked(lookupString(doc, "status")):
-			others = append(others, lookupString(doc, "_id"))
+			dead = append(dead, rawbson.String(doc.Lookup("_id")))
+		case has(doc, "stuck_at"), has(doc, "paused_at"), isBlocked(rawbson.String(doc.Lookup("status"))):
+			others = append(others, rawbson.String(doc.Lookup("_id")))
 		}
 	}
 	for i, candidate := range slices.Concat(dead, others) {
@@ -187,7 +188,7 @@ func (q adminQueries) findDescendants(ctx context.Context, id string) (docs []bs
 	family := map[string]bool{id: true}
 	adopt := func(found []bson.Raw) (added []string) {
 		for _, doc := range found {
-			if child := lookupString(doc, "_id"); family[lookupString(doc, "parent_id")] && !family[child] { // parent_id can form a cycle
+			if child := rawbson.String(doc.Lookup("_id")); family[rawbson.String(doc.Lookup("parent_id"))] && !family[child] { // parent_id can form a cycle
 				docs, added, family[child] = append(docs, doc), append(added, child), true
 			}
 		}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // This file contains the writes that lease the due executions selected in claim.go.
@@ -224,7 +224,7 @@ func (s *Store) readDurableLeasedDocuments(ctx context.Context, leased document.
 		return docs, err
 	}
 	errs := make([]error, len(newer))
-	runner.RunConcurrently(len(newer), func(i int) {
+	wait.RunConcurrently(len(newer), func(i int) {
 		doc := docs[newer[i]]
 		var stillCommitted bool
 		if stillCommitted, errs[i] = s.awaitDocumentDurable(ctx, document.StillCommittedFilter(doc), document.ReadFound(doc).ID); !stillCommitted {
@@ -259,7 +259,7 @@ func isDocumentFull(err error) bool {
 // which one document has no space for a lease or is locked by a user's transaction.
 func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	leases, errs := make([]*Lease, len(candidates)), make([]error, len(candidates))
-	runner.RunConcurrently(len(candidates), func(i int) { leases[i], errs[i] = s.claimExecution(ctx, candidates[i].ExecutionID, params) })
+	wait.RunConcurrently(len(candidates), func(i int) { leases[i], errs[i] = s.claimExecution(ctx, candidates[i].ExecutionID, params) })
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatalError(errs...)
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // This file limits how long a claim's write waits, and cleans up after one that timed out.
@@ -232,7 +233,7 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 			return false, err
 		}
 		for _, doc := range docs {
-			id, token := lookupString(doc, "_id"), document.LeaseOf(doc).Token
+			id, token := rawbson.String(doc.Lookup("_id")), document.LeaseOf(doc).Token
 			if _, late := expected[timedOutClaim{id, token}]; late {
 				leases = append(leases, &Lease{ExecutionID: id, Token: token})
 			}

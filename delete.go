@@ -206,7 +206,7 @@ func (s *Store) callPurgeHook(ctx context.Context, docs []bson.Raw) (afterDelete
 	}
 	ids := make([]string, len(docs))
 	for i, doc := range docs {
-		ids[i] = lookupString(doc, "_id")
+		ids[i] = rawbson.String(doc.Lookup("_id"))
 	}
 	return (*h).BeforePurge(ctx, ids)
 }
@@ -282,13 +282,13 @@ func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.R
 		for _, child := range document.ChildIDs(parent) {
 			children[child] = true
 		}
-		spawning[lookupString(parent, "_id")] = children
+		spawning[rawbson.String(parent.Lookup("_id"))] = children
 	}
 	// Keep the children that a running parent still needs. The query above omits purgeable parents just as it
 	// omits deleted ones, so the order in which parents and children are purged does not matter.
 	return slices.DeleteFunc(docs, func(doc bson.Raw) bool {
-		children, running := spawning[lookupString(doc, "parent_id")]
-		return running && (keepWhileParentRuns || children[lookupString(doc, "_id")])
+		children, running := spawning[rawbson.String(doc.Lookup("parent_id"))]
+		return running && (keepWhileParentRuns || children[rawbson.String(doc.Lookup("_id"))])
 	}), nil
 }
 
@@ -298,7 +298,7 @@ func (s *Store) deletePurgeableExecutions(ctx context.Context, docs []bson.Raw, 
 	var traces []string
 	for _, doc := range docs {
 		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.PurgeFilter(doc, finishedBefore, s.now())))
-		traces = append(traces, traceCounterID(lookupString(doc, "_id")))
+		traces = append(traces, traceCounterID(rawbson.String(doc.Lookup("_id"))))
 	}
 	first, cancelFirst := s.withOpTimeout(ctx)
 	defer cancelFirst()
@@ -313,9 +313,4 @@ func (s *Store) deletePurgeableExecutions(ctx context.Context, docs []bson.Raw, 
 	defer cancelSecond()
 	_, err = s.counters.DeleteMany(second, document.AnyID(traces))
 	return deleted, err
-}
-
-func lookupString(doc bson.Raw, field string) string {
-	text, _ := rawbson.OptionalString(doc.Lookup(field))
-	return text
 }

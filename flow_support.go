@@ -134,7 +134,7 @@ func (f flowSupport) ReadSnapshotStrings(ctx context.Context, ids []string, name
 	docs, err := rawbson.ReadAll(ctx, cursor)
 	byID := make(map[string]string, len(docs))
 	for _, doc := range docs {
-		byID[lookupString(doc, "_id")] = document.SnapshotString(doc)
+		byID[rawbson.String(doc.Lookup("_id"))] = document.SnapshotString(doc)
 	}
 	return byID, err
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // leaseFinisher batches a relay's writes that complete, retry or release leases, to save round trips.
@@ -86,7 +87,7 @@ func (f *leaseFinisher) finishEachAlone(ctx context.Context, requests []*leaseFi
 	defer giveUp(nil)
 	maxTimeouts := min(8, mongox.PoolOf(f.store.client).MaxWrites())
 	var timeouts atomic.Int64
-	runner.RunConcurrently(len(requests), func(i int) {
+	wait.RunConcurrently(len(requests), func(i int) {
 		done, err := f.finishAlone(ctx, requests[i])
 		if mongo.IsTimeout(err) && int(timeouts.Add(1)) >= maxTimeouts {
 			giveUp(err)

@@ -143,10 +143,7 @@ func (s *Store) Close(ctx context.Context) error {
 
 // withOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
 func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	if _, hasDeadline := ctx.Deadline(); hasDeadline {
-		return ctx, func() {}
-	}
-	return context.WithTimeout(ctx, s.cfg.OpTimeout)
+	return wait.WithDefaultTimeout(ctx, s.cfg.OpTimeout)
 }
 
 // now returns the time of Config.Clock in Unix seconds, as documents store it.
@@ -248,11 +245,8 @@ const (
 // awaitServer pings until the server answers. It retries a rejected login a few times, because a server that
 // is starting may not have created its users yet.
 func (s *Store) awaitServer(ctx context.Context, uri string) error {
-	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, 30*time.Second)
-		defer cancel()
-	}
+	ctx, cancel := wait.WithDefaultTimeout(ctx, 30*time.Second)
+	defer cancel()
 	var loggedAt time.Time
 	var serverErr error // the server's last error reply, reported even if a later ping only times out
 	for rejections, timeout := 0, firstPingTimeout; ; timeout = pingTimeout {

@@ -12,7 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // orphanCleaner deletes orphans: the checkpoints of generations that no run has. The engines that share a queue's
@@ -82,7 +82,7 @@ func (c *orphanCleaner) selectOrphans(ctx context.Context, generations []generat
 		return nil, err
 	}
 	isOrphan, errs := make([]bool, len(generations)), make([]error, len(generations))
-	runner.RunConcurrently(len(generations), func(i int) {
+	wait.RunConcurrently(len(generations), func(i int) {
 		switch generation, exists := stored[generations[i].run]; {
 		case !exists:
 			isOrphan[i] = true

@@ -16,7 +16,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/wait"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -257,7 +257,7 @@ func (c *crashTest) cleanUp(processes ...*process) {
 func deleteAllDocuments(ctx context.Context, db *mongo.Database) error {
 	names, err := db.ListCollectionNames(ctx, bson.D{{Key: "type", Value: "collection"}, {Key: "options.capped", Value: bson.D{{Key: "$ne", Value: true}}}})
 	errs := make([]error, len(names))
-	runner.RunConcurrently(len(names), func(i int) {
+	wait.RunConcurrently(len(names), func(i int) {
 		if !strings.HasPrefix(names[i], "system.") {
 			_, errs[i] = db.Collection(names[i]).DeleteMany(ctx, bson.D{})
 		}

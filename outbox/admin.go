@@ -15,6 +15,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // adminQueries implements the queries that the monitor UI, the mongostore command and the test helpers run on
@@ -49,7 +50,7 @@ func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 		return nil, wrapErr("list pending deliveries", err)
 	}
 	return mapSlice(docs, func(doc bson.Raw) hook.Pending {
-		return hook.Pending{ID: asString(doc.Lookup("_id")), Next: asTime(doc.Lookup("due_at"))}
+		return hook.Pending{ID: rawbson.String(doc.Lookup("_id")), Next: asTime(doc.Lookup("due_at"))}
 	}), nil
 }
 
@@ -173,7 +174,7 @@ func (q adminQueries) KeyQueues(ctx context.Context, after string, limit int) (f
 		if err != nil || len(docs) == 0 {
 			return firstWaiting, wrapErr("list keys with waiting deliveries", err)
 		}
-		after = asString(docs[0].Lookup("waiting_lane"))
+		after = rawbson.String(docs[0].Lookup("waiting_lane"))
 		firstWaiting = append(firstWaiting, *decodeDelivery(docs[0]).toDelivery())
 	}
 	return firstWaiting, nil
@@ -198,7 +199,7 @@ func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n 
 		SetProjection(kv("_id", 0, "status", 1, "due_at", 1, "token", 1, "running_token", 1, "running_since", 1)))
 	for _, doc := range docs {
 		switch at := asTime(doc.Lookup("due_at")); {
-		case at.After(now) && asString(doc.Lookup("status")) == statusProcessing:
+		case at.After(now) && rawbson.String(doc.Lookup("status")) == statusProcessing:
 			n.Claimed++
 			if !longRunningAttemptStart(doc, now).IsZero() {
 				n.LongRunning++
@@ -245,7 +246,7 @@ func (q adminQueries) minDeliveryFieldValue(ctx context.Context, field string, c
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return "", nil
 	}
-	return asString(doc.Lookup(field)), err
+	return rawbson.String(doc.Lookup(field)), err
 }
 
 func (q adminQueries) countDeliveriesUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {

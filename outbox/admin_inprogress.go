@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // No index holds only the leased deliveries, so InProgress searches those that are due later.
@@ -37,7 +38,7 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []Deliv
 		}
 		complete = complete && len(docs) <= maxDeliveriesSearchedPerHandler
 		for _, doc := range docs {
-			if asString(doc.Lookup("status")) == statusProcessing {
+			if rawbson.String(doc.Lookup("status")) == statusProcessing {
 				leased = append(leased, *q.decodeDeliveryForListing(doc))
 			}
 		}

@@ -11,6 +11,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Limits for one batch of appended events, which keep each command within the server's size limit.
@@ -92,7 +95,7 @@ func countMessagesFittingInBatch(entries []encodedMessage) int {
 func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID, now time.Time) error {
 	txn := txnAttemptFromContext(ctx, s)
 	// While the events are written, find out which new deliveries must wait for older ones with the same key.
-	awaitSnapshot := startAsync(func() (preAppendSnapshot, error) {
+	awaitSnapshot := wait.StartAsync(func() (preAppendSnapshot, error) {
 		return s.readPreAppendSnapshot(withoutSession(ctx), entries, txn == nil)
 	})
 	fresh, err := s.writeEvents(ctx, entries, known)
@@ -119,21 +122,6 @@ func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known
 	docs := buildDeliveryDocs(fresh, last, snapshot, txn, now)
 	_, err = s.deliveries.InsertMany(ctx, docs, options.InsertMany().SetOrdered(s.keepsWriteOrder(len(docs))))
 	return err
-}
-
-// startAsync runs f in a goroutine and returns a function that waits for its result.
-func startAsync[T any](f func() (T, error)) (wait func() (T, error)) {
-	var result T
-	var err error
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		result, err = f()
-	}()
-	return func() (T, error) {
-		<-done
-		return result, err
-	}
 }
 
 // preAppendSnapshot describes the existing deliveries that share a key with the events being appended. Append
@@ -194,7 +182,7 @@ func (s *Store) readPreAppendSnapshotForOneKey(ctx context.Context, key string, 
 	for _, doc := range slices.Backward(docs) { // oldest first, so that each handler's newest delivery sets the final value
 		sequence, _ := doc.Lookup("sequence").AsInt64OK()
 		highest[key] = max(highest[key], sequence)
-		busy[keyQueueName(asString(doc.Lookup("handler")), key)] = doc.Lookup("finished_at").Type == 0
+		busy[keyQueueName(rawbson.String(doc.Lookup("handler")), key)] = doc.Lookup("finished_at").Type == 0
 	}
 	return busy, highest, err
 }
@@ -208,7 +196,7 @@ func (s *Store) readSequenceCounters(ctx context.Context, keys []string) (map[st
 func decodeSequencesByKey(docs []bson.Raw) map[string]int64 {
 	all := make(map[string]int64, len(docs))
 	for _, doc := range docs {
-		all[asString(doc.Lookup("_id"))], _ = doc.Lookup("n").AsInt64OK()
+		all[rawbson.String(doc.Lookup("_id"))], _ = doc.Lookup("n").AsInt64OK()
 	}
 	return all
 }

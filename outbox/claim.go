@@ -11,6 +11,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // ClaimOptions configures Store.Claim.
@@ -205,7 +207,7 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	// Read the events in the background only if the lease write succeeded. After an error, the write may
 	// still be in flight, and an event that is not leased yet can be published again with a new payload.
 	if leaseErr == nil {
-		events = startAsync(events)
+		events = wait.StartAsync(events)
 	}
 	leased, blocked, err := c.partitionAcquiredLeases(ctx, candidates, now, token, leaseErr)
 	found, eventsErr := events()
@@ -260,7 +262,7 @@ func (c *claimOperation) leaseSelectedDeliveries(ctx context.Context, candidates
 	if len(expired) == 0 {
 		return c.leaseIfDue(ctx, fresh, now, token)
 	}
-	awaitFresh := startAsync(func() (struct{}, error) { return struct{}{}, c.leaseIfDue(ctx, fresh, now, token) })
+	awaitFresh := wait.StartAsync(func() (struct{}, error) { return struct{}{}, c.leaseIfDue(ctx, fresh, now, token) })
 	takeoverErr := c.takeOverExpiredLeases(ctx, expired, now, token)
 	_, err := awaitFresh()
 	return cmp.Or(err, takeoverErr)

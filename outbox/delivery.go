@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Delivery tracks the delivery of one event to one handler. It is plain data: ID and Token are enough to
@@ -96,9 +98,9 @@ type storedDelivery struct {
 
 func decodeDelivery(doc bson.Raw) storedDelivery {
 	d := storedDelivery{
-		id: asString(doc.Lookup("_id")), handlerID: asString(doc.Lookup("handler")), eventID: asString(doc.Lookup("event_id")),
-		eventType: asString(doc.Lookup("type")), orderingKey: asString(doc.Lookup("key")), status: asString(doc.Lookup("status")),
-		leaseToken: asString(doc.Lookup("token")), lastError: asString(doc.Lookup("last_error")), keyQueueName: asString(doc.Lookup("active_lane")),
+		id: rawbson.String(doc.Lookup("_id")), handlerID: rawbson.String(doc.Lookup("handler")), eventID: rawbson.String(doc.Lookup("event_id")),
+		eventType: rawbson.String(doc.Lookup("type")), orderingKey: rawbson.String(doc.Lookup("key")), status: rawbson.String(doc.Lookup("status")),
+		leaseToken: rawbson.String(doc.Lookup("token")), lastError: rawbson.String(doc.Lookup("last_error")), keyQueueName: rawbson.String(doc.Lookup("active_lane")),
 		availableAt: asTime(doc.Lookup("available_at")), dueAt: asTime(doc.Lookup("due_at")), rawID: doc.Lookup("_id"), ref: refOf(doc),
 	}
 	var hasSequence, hasAttempts bool
@@ -180,7 +182,7 @@ func (s *Store) readCommittedEvents(ctx context.Context, ids []string) (map[stri
 func indexDocsByID(docs []bson.Raw) map[string]bson.Raw {
 	all := make(map[string]bson.Raw, len(docs))
 	for _, doc := range docs {
-		all[asString(doc.Lookup("_id"))] = doc
+		all[rawbson.String(doc.Lookup("_id"))] = doc
 	}
 	return all
 }
@@ -195,14 +197,14 @@ func (d *Delivery) attachEvent(doc bson.Raw) (damage string) {
 		return "the payload of its event is no JSON text"
 	}
 	if stored := doc.Lookup("headers"); stored.Type != 0 {
-		headers, err := decodeJSON[map[string]any](asString(stored))
+		headers, err := decodeJSON[map[string]any](rawbson.String(stored))
 		if err != nil || headers == nil {
 			return "the headers of its event are no JSON object"
 		}
 		d.Message.Headers = headers
 	}
 	d.Message.Payload = json.RawMessage(payload)
-	d.Message.Type = cmp.Or(asString(doc.Lookup("type")), d.Message.Type)
+	d.Message.Type = cmp.Or(rawbson.String(doc.Lookup("type")), d.Message.Type)
 	d.Message.Handlers = asStrings(doc.Lookup("handlers"))
 	d.publishedAt = asTime(doc.Lookup("created_at"))
 	return ""

@@ -11,6 +11,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/sharding"
 )
 
@@ -27,7 +28,7 @@ func (s *Store) findDueHandlers(ctx context.Context, p *poller, handlers []strin
 		if at := asTime(doc.Lookup("due_at")); at.After(now) {
 			next = minTime(next, at)
 		} else {
-			due = append(due, asString(doc.Lookup("handler")))
+			due = append(due, rawbson.String(doc.Lookup("handler")))
 		}
 	}
 	return due, next, err

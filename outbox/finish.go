@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -163,8 +164,8 @@ func (s *Store) loadNextDeliveriesOfSameKey(ctx context.Context, requests []fini
 	}
 	keyQueues := make(map[string]string, len(docs))
 	for _, doc := range docs {
-		if keyQueue := asString(doc.Lookup("active_lane")); keyQueue != "" {
-			keyQueues[asString(doc.Lookup("_id"))] = keyQueue
+		if keyQueue := rawbson.String(doc.Lookup("active_lane")); keyQueue != "" {
+			keyQueues[rawbson.String(doc.Lookup("_id"))] = keyQueue
 		}
 	}
 	snapshots, err := s.readKeyQueues(ctx, slices.Collect(maps.Values(keyQueues)))

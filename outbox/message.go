@@ -15,6 +15,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Message is an event to append, together with the handlers that receive it. ID, Type, Key and each handler
@@ -145,11 +146,11 @@ func (e encodedMessage) originalMessages() []encodedMessage {
 // or "" if none does. Headers are transport metadata and may differ.
 func (e encodedMessage) firstFieldDifferingFromEvent(event bson.Raw) (field string) {
 	switch {
-	case asString(event.Lookup("type")) != e.eventType:
+	case rawbson.String(event.Lookup("type")) != e.eventType:
 		return "Type"
-	case asString(event.Lookup("key")) != e.orderingKey:
+	case rawbson.String(event.Lookup("key")) != e.orderingKey:
 		return "Key"
-	case !equalJSON(asString(event.Lookup("payload")), asString(e.eventDoc.Lookup("payload"))):
+	case !equalJSON(rawbson.String(event.Lookup("payload")), rawbson.String(e.eventDoc.Lookup("payload"))):
 		return "Payload"
 	}
 	return ""

@@ -10,6 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Each handler receives the events of a key one at a time, in commit order.
@@ -112,13 +114,13 @@ func newKeyQueueSnapshots(keyQueues []string) (distinct []string, snapshots map[
 }
 
 func addActiveDelivery(snapshots map[string]*keyQueueSnapshot, doc bson.Raw) {
-	if v := snapshots[asString(doc.Lookup("active_lane"))]; v != nil {
+	if v := snapshots[rawbson.String(doc.Lookup("active_lane"))]; v != nil {
 		v.pendingOrLeased = append(v.pendingOrLeased, decodeDelivery(doc))
 	}
 }
 
 func (v *keyQueueSnapshot) setFirstWaiting(id, sequence, availableAt bson.RawValue) {
-	v.firstWaitingID, v.firstWaitingDueAt = asString(id), asTime(availableAt)
+	v.firstWaitingID, v.firstWaitingDueAt = rawbson.String(id), asTime(availableAt)
 	var hasSequence bool
 	if v.firstWaitingSequence, hasSequence = sequence.AsInt64OK(); !hasSequence {
 		v.firstWaitingSequence = math.MaxInt64 // a damaged sequence number must not block valid deliveries

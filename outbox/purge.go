@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/sharding"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -121,7 +122,7 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	}
 	deliveryIDs, surviving := []string{}, make(map[string]bool)
 	for _, doc := range docs {
-		id, handlers := asString(doc.Lookup("_id")), asStrings(doc.Lookup("handlers"))
+		id, handlers := rawbson.String(doc.Lookup("_id")), asStrings(doc.Lookup("handlers"))
 		if len(handlers) == 0 {
 			surviving[id] = true // keep an event whose handler list is damaged, because it may still have deliveries
 		}

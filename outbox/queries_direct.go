@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // directQueries implements topologyQueries for a replica set, where a read sees every transaction whole, and a
@@ -48,7 +50,7 @@ func (q directQueries) runKeyQueueCommands(ctx context.Context, commands [][]bso
 		for _, doc := range docs {
 			if first := doc.Lookup("first"); first.Type == 0 {
 				addActiveDelivery(snapshots, doc)
-			} else if v := snapshots[asString(doc.Lookup("_id"))]; v != nil {
+			} else if v := snapshots[rawbson.String(doc.Lookup("_id"))]; v != nil {
 				v.setFirstWaiting(first, doc.Lookup("sequence"), doc.Lookup("due"))
 			}
 		}

@@ -14,7 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/sharding"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -118,7 +118,7 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 	checking, cancel := q.withOpTimeout(ctx)
 	defer cancel()
 	errs := make([]error, len(keyed))
-	runner.RunConcurrently(len(keyed), func(i int) {
+	wait.RunConcurrently(len(keyed), func(i int) {
 		v := snapshots[keyed[i].keyQueueName] // a claim leases one delivery per queue
 		v.previousIsUnfinished, errs[i] = q.isPreviousUnfinished(checking, p, keyed[i])
 		v.unavailable = errs[i] != nil
@@ -151,7 +151,7 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 		_, err := q.findPrevious(ctx, d)
 		return err
 	})
-	return asString(previous.Lookup("active_lane")) == d.keyQueueName || asString(previous.Lookup("waiting_lane")) == d.keyQueueName, err
+	return rawbson.String(previous.Lookup("active_lane")) == d.keyQueueName || rawbson.String(previous.Lookup("waiting_lane")) == d.keyQueueName, err
 }
 
 // findPrevious returns nil if d's handler has no earlier delivery of the key. The hint keeps the planner from trying

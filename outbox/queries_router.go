@@ -11,8 +11,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/sharding"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // routerQueries implements topologyQueries behind a router. It uses finds with a sort and a limit, because over
@@ -29,7 +30,7 @@ func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[str
 	addHolders := func(docs []bson.Raw) {
 		for _, doc := range docs {
 			ref := refOf(doc)
-			if token, given := tokens[ref.id]; given && token == asString(doc.Lookup("token")) {
+			if token, given := tokens[ref.id]; given && token == rawbson.String(doc.Lookup("token")) {
 				holders[ref.id] = ref
 			}
 		}
@@ -58,7 +59,7 @@ func (q *routerQueries) fillKeyQueues(ctx context.Context, names []string, snaps
 		return err
 	}
 	for _, doc := range waiting {
-		snapshots[asString(doc.Lookup("waiting_lane"))].setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
+		snapshots[rawbson.String(doc.Lookup("waiting_lane"))].setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
 	}
 	for _, doc := range active {
 		addActiveDelivery(snapshots, doc)
@@ -81,7 +82,7 @@ func (q *routerQueries) fillLeasedKeyQueues(ctx context.Context, names []string,
 	}
 	waiting, err := q.findFirstWaiting(ctx, names)
 	for _, doc := range waiting {
-		v := snapshots[asString(doc.Lookup("waiting_lane"))]
+		v := snapshots[rawbson.String(doc.Lookup("waiting_lane"))]
 		if sequence, ok := doc.Lookup("sequence").AsInt64OK(); ok && (v.firstWaitingID == "" || sequence < v.firstWaitingSequence) {
 			v.setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
 		}
@@ -96,7 +97,7 @@ func (q *routerQueries) readMaxSequenceByKey(ctx context.Context, keys []string)
 	})
 	highest := make(map[string]int64, len(docs))
 	for _, doc := range docs {
-		highest[asString(doc.Lookup("key"))], _ = doc.Lookup("sequence").AsInt64OK()
+		highest[rawbson.String(doc.Lookup("key"))], _ = doc.Lookup("sequence").AsInt64OK()
 	}
 	return highest, err
 }
@@ -135,7 +136,7 @@ func firstOfEachGroup(ctx context.Context, field string, groups []string, find f
 		found, cutOff, errs := make([][]bson.Raw, len(chunks)), make([][]string, len(chunks)), make([]error, len(chunks))
 		read := func(i int) { found[i], cutOff[i], errs[i] = firstOfGroupsInOneFind(field, chunks[i], find) }
 		if mongo.SessionFromContext(ctx) == nil {
-			runner.RunConcurrently(len(chunks), read)
+			wait.RunConcurrently(len(chunks), read)
 		} else {
 			for i := 0; i < len(chunks) && (i == 0 || errs[i-1] == nil); i++ { // a session runs one command at a time
 				read(i)
@@ -153,7 +154,7 @@ func firstOfGroupsInOneFind(field string, groups []string, find findInGroups) (f
 	docs, err := find(groups, limit)
 	unseen := setOf(groups)
 	for _, doc := range docs {
-		if group := asString(doc.Lookup(field)); unseen[group] {
+		if group := rawbson.String(doc.Lookup(field)); unseen[group] {
 			delete(unseen, group)
 			first = append(first, doc)
 		}

@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // shardKeyField is the field by which deliveries may be sharded.
@@ -24,11 +25,11 @@ type deliveryRef struct {
 }
 
 func refOf(doc bson.Raw) deliveryRef {
-	ref := deliveryRef{id: asString(doc.Lookup("_id"))}
+	ref := deliveryRef{id: rawbson.String(doc.Lookup("_id"))}
 	switch key := doc.Lookup(shardKeyField); key.Type {
 	case 0, bson.TypeNull:
 	case bson.TypeString:
-		ref.key = asString(key)
+		ref.key = rawbson.String(key)
 	default:
 		ref.key = key
 	}

@@ -8,6 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/sharding"
 )
 
@@ -97,7 +98,7 @@ func (s *Store) buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map
 		// Keep the flag while the queue's first delivery is needlessly waiting. Also keep it while a worker
 		// holds a lease in the queue: that worker may not know about the flagged delivery, and may crash
 		// after finishing its own, before it looks for newer ones.
-		if v := snapshots[asString(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
+		if v := snapshots[rawbson.String(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
 			mark := doc.Lookup("suspect_since")
 			bytes := string(mark.Value)
 			marks[bytes], groups[bytes] = mark, append(groups[bytes], doc)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Stats holds delivery counts by status.
@@ -43,7 +45,7 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	)
 	counts := map[string]*int64{statusWaitingForPredecessor: &out.Waiting, statusPending: &out.Pending, statusProcessing: &out.Processing, statusCompleted: &out.Completed, statusDead: &out.Dead}
 	for _, doc := range docs {
-		status := asString(doc.Lookup("_id"))
+		status := rawbson.String(doc.Lookup("_id"))
 		if count := counts[status]; count != nil {
 			*count, _ = doc.Lookup("n").AsInt64OK()
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/execstore/mongostore/internal/notify"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Config configures a Store. The zero value is valid.
@@ -152,15 +153,7 @@ func inYearRange(t time.Time, firstYear int) bool {
 
 // withOpTimeout applies the timeout for a single command, unless ctx already has a deadline.
 func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return withDefaultTimeout(ctx, s.opTimeout)
-}
-
-// withDefaultTimeout applies the timeout d unless ctx already has a deadline.
-func withDefaultTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	if _, has := ctx.Deadline(); has {
-		return ctx, func() {}
-	}
-	return context.WithTimeout(ctx, d)
+	return wait.WithDefaultTimeout(ctx, s.opTimeout)
 }
 
 func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D, opts ...options.Lister[options.FindOptions]) (docs []bson.Raw, err error) {
@@ -212,11 +205,6 @@ func kv(pairs ...any) bson.D {
 
 func inOperatorCondition[T any](values []T) bson.D { return kv("$in", values) }
 
-func asString(v bson.RawValue) string {
-	s, _ := v.StringValueOK()
-	return s
-}
-
 func asTime(v bson.RawValue) time.Time {
 	if ms, ok := v.DateTimeOK(); ok {
 		return time.UnixMilli(ms).UTC()
@@ -227,11 +215,11 @@ func asTime(v bson.RawValue) time.Time {
 func asStrings(v bson.RawValue) []string {
 	list, _ := v.ArrayOK()
 	values, _ := list.Values()
-	return mapSlice(values, asString)
+	return mapSlice(values, rawbson.String)
 }
 
 func stringFieldValues(docs []bson.Raw, field string) []string {
-	return mapSlice(docs, func(doc bson.Raw) string { return asString(doc.Lookup(field)) })
+	return mapSlice(docs, func(doc bson.Raw) string { return rawbson.String(doc.Lookup(field)) })
 }
 
 // mapSlice returns the result of f for each item. The result is never nil, because a nil slice encodes as

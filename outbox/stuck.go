@@ -8,6 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/cursor"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // An unfinished delivery is stuck if an attempt has failed or its handler has been running too long. The
@@ -82,7 +83,7 @@ func isLongRunningExpr(now time.Time) bson.D {
 
 // longRunningAttemptStart returns when the delivery's long-running attempt began, or zero if it has none.
 func longRunningAttemptStart(doc bson.Raw, now time.Time) time.Time {
-	leased := asString(doc.Lookup("status")) == statusProcessing && asTime(doc.Lookup("due_at")).After(now)
+	leased := rawbson.String(doc.Lookup("status")) == statusProcessing && asTime(doc.Lookup("due_at")).After(now)
 	if !leased || !doc.Lookup("running_token").Equal(doc.Lookup("token")) {
 		return time.Time{}
 	}

@@ -12,7 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // If a worker crashes inside a transaction, its delivery stays locked until the server aborts that
@@ -98,7 +98,7 @@ func (s *Store) findLockedDeliveriesOneByOne(ctx context.Context, refs []deliver
 	began := s.wallClock()
 	for chunk := range slices.Chunk(refs, maxConcurrentLockChecks) {
 		locked, errs := make([]bool, len(chunk)), make([]error, len(chunk))
-		runner.RunConcurrently(len(chunk), func(i int) { locked[i], errs[i] = s.isAnyDeliveryLocked(ctx, chunk[i:i+1]) })
+		wait.RunConcurrently(len(chunk), func(i int) { locked[i], errs[i] = s.isAnyDeliveryLocked(ctx, chunk[i:i+1]) })
 		for i, id := range mapSlice(chunk, refID) {
 			switch {
 			case errs[i] != nil:

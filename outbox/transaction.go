@@ -70,7 +70,7 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 	case inTxn:
 		return fn(ctx)
 	}
-	ctx, cancel := withDefaultTimeout(ctx, defaultTxnTimeout)
+	ctx, cancel := wait.WithDefaultTimeout(ctx, defaultTxnTimeout)
 	defer cancel()
 	release, err := s.pool.AdmitTransaction(ctx)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 // These helpers build aggregation expressions. In filterExpr and mapExpr, "$$this" is the current element.
 
 func e(key string, value any) bson.E               { return bson.E{Key: key, Value: value} }
-func op(name string, arg any) bson.D               { return bson.D{{Key: name, Value: arg}} }
+func op(name string, arg any) bson.D               { return rawbson.Op(name, arg) }
 func cond(when, then, otherwise any) bson.D        { return rawbson.Cond(when, then, otherwise) }
 func and(all ...any) bson.D                        { return op("$and", bson.A(all)) }
 func or(all ...any) bson.D                         { return op("$or", bson.A(all)) }

@@ -58,6 +58,12 @@ func Field(v bson.RawValue, name string) bson.RawValue {
 	return inner.Lookup(name)
 }
 
+// String returns a string value, or "" for any other value.
+func String(v bson.RawValue) string {
+	s, _ := v.StringValueOK()
+	return s
+}
+
 // OptionalString returns a string value, or "" for a missing value. It returns false for any other type.
 func OptionalString(v bson.RawValue) (string, bool) {
 	if IsMissing(v) {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // splitRenewal renews leases in several commands, so that a document that blocks one command does not hold up all leases.
@@ -70,7 +72,7 @@ func (r *splitRenewal[T]) renewInGroups(ctx context.Context, stallAfter time.Dur
 	stall := time.AfterFunc(stallAfter, cancel)
 	defer stall.Stop()
 	groups := rowsAndColumns(r.leases)
-	RunConcurrently(len(groups), func(i int) {
+	wait.RunConcurrently(len(groups), func(i int) {
 		if r.renew(ctx, groups[i]) {
 			stall.Reset(stallAfter)
 		}
@@ -95,9 +97,9 @@ func rowsAndColumns[T any](items []T) [][]T {
 // toward maxConcurrentCalls, so that all commands start within startWithin even if some hang.
 func (r *splitRenewal[T]) renewRemainingAlone(ctx context.Context, startWithin time.Duration) {
 	leases := r.remaining()
-	rounds := (len(leases) + maxConcurrentCalls - 1) / maxConcurrentCalls
+	rounds := (len(leases) + wait.MaxConcurrentCalls - 1) / wait.MaxConcurrentCalls
 	var calls sync.WaitGroup
-	RunConcurrently(len(leases), func(i int) {
+	wait.RunConcurrently(len(leases), func(i int) {
 		slot, release := context.WithTimeout(ctx, startWithin/time.Duration(rounds))
 		calls.Go(func() {
 			defer release()

@@ -34,7 +34,7 @@ func (j *Job) BeginAttempt(id string, mark MarkFunc) (end func()) {
 func (st *activeRunner[T]) watchLongRunningAttempts(ctx context.Context) {
 	for st.cfg.StuckAfter >= 0 && wait.For(ctx, st.renewInterval()) {
 		jobs := st.runningJobs()
-		RunConcurrently(len(jobs), func(i int) { st.reportIfLongRunning(ctx, jobs[i]) })
+		wait.RunConcurrently(len(jobs), func(i int) { st.reportIfLongRunning(ctx, jobs[i]) })
 	}
 }
 

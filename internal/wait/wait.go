@@ -1,4 +1,4 @@
-// Package wait provides a cancellable sleep, and limits how long work may outlast its context.
+// Package wait has helpers for sleeping, timeouts, concurrent calls, and work that outlasts its context.
 package wait
 
 import (
@@ -43,4 +43,12 @@ func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
 		}
 	})
 	return detached, func() { stop(); cancel() }
+}
+
+// WithDefaultTimeout applies the timeout d unless ctx already has a deadline.
+func WithDefaultTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	if _, has := ctx.Deadline(); has {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, d)
 }
