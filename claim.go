@@ -157,10 +157,6 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	return nil, unclaimed
 }
 
-// minPageSizeToFetchFewerEntries tunes an optimization. If a claim finds this many executions and all have
-// just one pending event or spawn, its next query saves work by fetching fewer entries per execution.
-const minPageSizeToFetchFewerEntries = 100
-
 type claimPageResult struct {
 	leases                []*Lease
 	foundCount            int     // number of executions that the query returned
@@ -169,11 +165,8 @@ type claimPageResult struct {
 	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
-
-	allExecutionsHadOneEntry bool // many executions were found, each with a single entry; see minPageSizeToFetchFewerEntries
-
-	writeTimedOut      bool
-	lockedExecutionIDs []string // IDs of the executions that a timed-out write failed to update
+	writeTimedOut         bool
+	lockedExecutionIDs    []string // IDs of the executions that a timed-out write failed to update
 }
 
 // claimPageOfDueExecutions reads one page of due executions, and claims those that have pending entries.
@@ -190,7 +183,6 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	if err == nil {
 		pending, p.lockedExecutionIDs, err = s.selectClaimableExecutions(ctx, docs)
 	}
-	p.allExecutionsHadOneEntry = len(pending) >= minPageSizeToFetchFewerEntries && !slices.ContainsFunc(pending, claimableExecution.mayHaveUnfetchedEntries)
 	p.isLastPage = p.foundCount < query.Limit && len(pending) <= c.maxLeases
 	p.moreExecutionsDue = !p.isLastPage || query.From > 0 || query.Skip > 0
 	pending = pending[:min(len(pending), c.maxLeases)]
@@ -200,9 +192,6 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	targets := make([]*Lease, len(pending))
 	for i, cand := range pending {
 		targets[i] = cand.Lease
-		if query.Shallow && cand.mayHaveUnfetchedEntries() {
-			pending[i].allEntriesRead = false // the query's projection may have left out entries
-		}
 	}
 	if err == nil {
 		params := c.params
@@ -233,12 +222,6 @@ type claimableExecution struct {
 }
 
 func (c claimableExecution) isDamaged() bool { return c.hasMalformedEntry }
-
-// mayHaveUnfetchedEntries reports whether the execution may have more entries than the query returned. The
-// query may limit the number of entries per execution.
-func (c claimableExecution) mayHaveUnfetchedEntries() bool {
-	return max(len(c.Outbox), len(c.Spawns)) >= document.ShallowEntries
-}
 
 // previousHolderMayHaveCrashed reports whether the process that last leased the execution may have crashed.
 // The execution may have caused the crash, so a relay may run it alone to find out.
@@ -343,7 +326,7 @@ func (q *claimQueuePosition) nextPage(now float64, limit int) document.DueRange 
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if now-q.lastReadOfQueueStartAt > maxSecondsBetweenQueueHeadReads {
-		q.nextRange = document.DueRange{Shallow: q.nextRange.Shallow}
+		q.nextRange = document.DueRange{}
 	}
 	q.nextRange.Limit = limit
 	return q.nextRange
@@ -354,7 +337,6 @@ func (q *claimQueuePosition) advancePastPage(now float64, read document.DueRange
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.nextRange = q.chooseNextRangeToRead(read, page, limit)
-	q.nextRange.Shallow = page.allExecutionsHadOneEntry
 	if read.From == 0 && read.Skip == 0 {
 		q.lastReadOfQueueStartAt = now
 	}

@@ -1,8 +1,6 @@
 package document
 
-import (
-	"go.mongodb.org/mongo-driver/v2/bson"
-)
+import "go.mongodb.org/mongo-driver/v2/bson"
 
 // longLeaseThresholdSeconds is the duration above which a lease or backoff counts as long; see IsLongLease.
 const longLeaseThresholdSeconds = 60
@@ -53,7 +51,6 @@ type DueRange struct {
 	FirstAttempts bool     // exclude executions whose delivery is a retry
 	IDs           IDRange  // execution IDs to include
 	Except        []string // execution IDs to exclude
-	Shallow       bool     // return at most ShallowEntries events and spawns per execution
 	Limit         int
 }
 
@@ -89,11 +86,10 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 	if dueRange.FirstAttempts {
 		filter = append(filter, e("$or", bson.A{op("lease.attempts", op("$not", op("$gt", 0))), timerDueDuringEventBackoffFilter(now)}))
 	}
-	fields := claimCandidateProjection
-	if dueRange.Shallow {
-		fields = claimCandidateFewEntriesFields
+	return Query{
+		Filter: filter, Fields: claimCandidateProjection, Sort: op("due_at", order), Hint: dueIndexHint(definitions, dueRange.IDs),
+		Skip: dueRange.Skip, Limit: dueRange.Limit,
 	}
-	return Query{Filter: filter, Fields: fields, Sort: op("due_at", order), Hint: dueIndexHint(definitions, dueRange.IDs), Skip: dueRange.Skip, Limit: dueRange.Limit}
 }
 
 // FastClaim returns the filter and update that lease executions at half the cost of ClaimUpdate, because the

@@ -42,15 +42,6 @@ func pendingEntriesProjection(maxEntries any) bson.D {
 // are fetched, which is enough to show what is pending.
 var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
-// ShallowEntries is the most events, and the most spawns, that claimCandidateFewEntriesFields fetches.
-const ShallowEntries = 2
-
-// claimCandidateFewEntriesFields is a faster claimCandidateProjection without expressions. It fetches two
-// events and two spawns: enough to deliver a single pending entry, and to detect that there are more.
-var claimCandidateFewEntriesFields = rawbson.MustMarshal(append(slices.Clone(claimCommonFields),
-	e("outbox", op("$slice", ShallowEntries)), e("spawns", op("$slice", ShallowEntries)),
-))
-
 // LeasedFields is the projection for reading an execution and its entries after it has been claimed.
 var LeasedFields = func() bson.Raw {
 	n := cond(and(hasType("$lease.carry", "int"), compare("$lease.carry", "$gt", 0)), op("$min", bson.A{"$lease.carry", MaxLeaseEntries}), MaxLeaseEntries)

@@ -182,16 +182,14 @@ func TestClaimSkippingLockedExecutionsUsesIndex(t *testing.T) {
 	newStore(t, client, database, mongostore.Config{})
 	insertDue(t, db.Collection("executions"), 500, outboxWithOneEvent)
 	locked := []string{"x-0000000", "x-0000419"} // the first two executions in the queue
-	for _, shallow := range []bool{false, true} {
-		q := document.DueQuery(1000, nil, document.DueRange{Except: locked, Shallow: shallow, Limit: limit})
-		find, err := bson.Marshal(bson.D{
-			{Key: "find", Value: "executions"}, {Key: "filter", Value: q.Filter}, {Key: "projection", Value: q.Fields},
-			{Key: "sort", Value: q.Sort}, {Key: "limit", Value: q.Limit},
-		})
-		require.NoError(t, err)
-		totals := mongotest.Explain(t, db, find)
-		require.False(t, totals.CollectionScan() || totals.Stages["SORT"], "%v", totals.Stages)
-		require.EqualValues(t, limit, totals.Returned)
-		require.EqualValues(t, limit+len(locked), totals.DocsExamined)
-	}
+	q := document.DueQuery(1000, nil, document.DueRange{Except: locked, Limit: limit})
+	find, err := bson.Marshal(bson.D{
+		{Key: "find", Value: "executions"}, {Key: "filter", Value: q.Filter}, {Key: "projection", Value: q.Fields},
+		{Key: "sort", Value: q.Sort}, {Key: "limit", Value: q.Limit},
+	})
+	require.NoError(t, err)
+	totals := mongotest.Explain(t, db, find)
+	require.False(t, totals.CollectionScan() || totals.Stages["SORT"], "%v", totals.Stages)
+	require.EqualValues(t, limit, totals.Returned)
+	require.EqualValues(t, limit+len(locked), totals.DocsExamined)
 }
