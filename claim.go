@@ -34,6 +34,7 @@ const (
 	defaultClaimLimit    = 10
 	defaultLeaseDuration = 30 * time.Second
 	maxClaimPageSize     = 1000 // maximum number of executions that a claim reads per query
+	maxClaimRereads      = 1000 // how often one claim may read a page again after it has repaired a document
 	maxClaimAttempts     = 4    // attempts to get a lease while other claimers compete for the same executions
 )
 
@@ -117,44 +118,73 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 	return nil, err
 }
 
-// claimDueExecutions leases due executions, other than those with the given IDs. A document with an outdated
-// due_at looks due but has nothing to deliver. If a query returns only such documents, later queries read
-// larger pages from both ends of the due_at order, to reach real work behind them.
+// claimDueExecutions leases due executions, other than those with the given IDs. It reads pages of due executions
+// until one yields a lease. The outcome of each page decides which page it reads next.
 func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except []string) ([]*Lease, error) {
-	var unclaimed error
+	var interrupted error // returned only if no later page yields a lease
+	var pagesByOutcome [numPageOutcomes]int
 	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
-	for attempts, stalePages, rereads := 0, 0, 0; attempts < maxClaimAttempts; {
+	for pagesByOutcome[pageContended] < maxClaimAttempts {
 		query.FirstAttempts, query.IDs, query.Except = c.firstAttemptsOnly, c.params.IDs, except
 		page, err := s.claimPageOfDueExecutions(ctx, c, query)
 		if isClaimInterrupted(err) {
-			unclaimed, err = err, nil
+			interrupted, err = err, nil
 		}
-		if s.claims.lockedExecutions.recordClaimResult(page.lockedExecutionIDs, page.leases); len(page.lockedExecutionIDs) > 0 {
-			except, c.maxLeases = mongox.SplitBatches(slices.Concat(page.lockedExecutionIDs, except), estimateIDBytes)[0], max(c.maxLeases, c.raisedMaxLeasesIfDocLocked)
+		s.claims.lockedExecutions.recordClaimResult(page.lockedExecutionIDs, page.leases)
+		if len(page.lockedExecutionIDs) > 0 {
+			except = mongox.SplitBatches(slices.Concat(page.lockedExecutionIDs, except), estimateIDBytes)[0]
+			c.maxLeases = max(c.maxLeases, c.raisedMaxLeasesIfDocLocked)
 		}
 		next := query
 		if !page.didRepairDocument {
 			next = c.queuePosition.advancePastPage(s.now(), query, page, c.maxLeases)
 		}
-		switch {
-		case err != nil || len(page.leases) > 0:
+		if err != nil || len(page.leases) > 0 {
 			c.moreExecutionsDue = page.moreExecutionsDue
 			return page.leases, err
-		case page.didRepairDocument && !page.writeTimedOut && rereads < maxClaimPageSize:
-			rereads++
+		}
+		outcome := page.outcome(pagesByOutcome[pageRepaired] < maxClaimRereads)
+		pagesByOutcome[outcome]++
+		switch outcome {
+		case pageExhausted:
+			return nil, interrupted
+		case pageRepaired:
 			query.Limit = c.maxLeases
-		case !page.moreExecutionsDue && (page.attemptedLeaseCount == 0 || page.writeTimedOut):
-			return nil, unclaimed
-		case page.attemptedLeaseCount > 0 || page.writeTimedOut: // other claimers won the race, or the executions are locked
-			attempts, query = attempts+1, next
-		case page.foundCount == 0:
+		case pageContended, pagePastEnd:
 			query = next
-		default:
-			stalePages++
-			query = document.DueRange{Backwards: stalePages%2 == 0, Limit: min(4*query.Limit, max(c.maxLeases, maxClaimPageSize))}
+		case pageStale: // read ever larger pages from both ends of the queue, to reach the work behind such documents
+			limit := min(4*query.Limit, max(c.maxLeases, maxClaimPageSize))
+			query = document.DueRange{Backwards: pagesByOutcome[pageStale]%2 == 0, Limit: limit}
 		}
 	}
-	return nil, unclaimed
+	return nil, interrupted
+}
+
+// pageOutcome says why a page of due executions yielded no lease.
+type pageOutcome int
+
+const (
+	pageRepaired  pageOutcome = iota // the claim fixed a document, so the same page may now have work
+	pageExhausted                    // no other page is worth reading
+	pageContended                    // other claimers won the executions, or transactions have locked them
+	pagePastEnd                      // the query started behind the last due execution
+	pageStale                        // the documents had an outdated due_at, and nothing to deliver
+	numPageOutcomes
+)
+
+// outcome classifies a page that yielded no lease. It returns pageRepaired only if mayReread is true.
+func (p claimPageResult) outcome(mayReread bool) pageOutcome {
+	switch {
+	case p.didRepairDocument && !p.writeTimedOut && mayReread:
+		return pageRepaired
+	case !p.moreExecutionsDue && (p.attemptedLeaseCount == 0 || p.writeTimedOut):
+		return pageExhausted
+	case p.attemptedLeaseCount > 0 || p.writeTimedOut:
+		return pageContended
+	case p.foundCount == 0:
+		return pagePastEnd
+	}
+	return pageStale
 }
 
 type claimPageResult struct {
