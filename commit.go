@@ -162,11 +162,11 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 		}
 	}
 	ctx = withoutSession(ctx)
-	switch usesRuns, err := s.usesRuns(ctx); {
+	switch usesRanges, err := s.usesRanges(ctx); {
 	case err != nil:
 		return err
-	case usesRuns:
-		return s.runAllocators.allocate(ctx, &a.Commit)
+	case usesRanges:
+		return s.rangeAllocators.allocate(ctx, &a.Commit)
 	}
 	first, err := s.seqAllocator.Allocate(ctx, count, a.Base.SeqHigh)
 	if err == nil {
@@ -191,7 +191,7 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		matched, sendErr = s.sendCommit(ctx, a)
 		if errors.Is(sendErr, batch.ErrRejected) {
 			s.rememberIfDriverMayHaveRetried(ctx, h, a)
-			a.sendUnbatched = true // a second batch that matches nothing would seem to prove that the commit has failed
+			a.sendUnbatched = true // if a second batch matched nothing, the commit would wrongly appear to have failed
 			matched, sendErr = s.sendCommit(ctx, a)
 		}
 		if matched {
@@ -205,7 +205,7 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 			writeErr = nil // treat an existing document like a version mismatch
 		}
 		status, err := s.checkCommitStatusAndPrepareResend(ctx, h, a, writeErr)
-		if errors.As(err, new(rejectedReadError)) { // do not wait for a server that may reject commands for good
+		if errors.As(err, new(rejectedReadError)) { // do not wait, because the server may keep rejecting commands
 			return &unknownOutcomeError{executionID: a.ID, serverRejectsCommands: true, cause: cmp.Or(writeErr, err)}
 		}
 		// The call above reads the document to learn whether the commit was applied. If that read could not

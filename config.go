@@ -75,9 +75,9 @@ type Config struct {
 	// 1,000,000. Reserving several saves a round trip on most commits that need numbers. With 0 or 1, numbers
 	// are assigned in increasing order across all executions, not only within each.
 	//
-	// On a sharded cluster, a SeqBlock above 1 counts runs of numbers. An execution takes a run that lasts for
-	// 512 commits, and every process continues within it. Commits then rarely need the database's primary
-	// shard, and numbers have large gaps.
+	// On a sharded cluster, a SeqBlock above 1 counts ranges of numbers instead of single numbers. Each execution takes
+	// a range that lasts for 512 commits, and every process continues within that range. Commits then rarely need the
+	// database's primary shard, and numbers have large gaps.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.

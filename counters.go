@@ -146,10 +146,9 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 	return err
 }
 
-// safeCounterRestartValue returns a value from which a lost counter can restart without reusing a number: the
-// Unix time in microseconds, or minValue if that is larger. Counters grow by less than one per microsecond,
-// or are held back by TakeBlock, so they never overtake the clock. It uses the system clock, because
-// Config.Clock may be frozen.
+// safeCounterRestartValue returns a value from which a lost counter can restart without reusing a number: the Unix time
+// in microseconds, or minValue if that is larger. A counter never exceeds that time, because it grows by less than one
+// per microsecond, or else TakeBlock limits it. The system clock is used, because Config.Clock may be frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
 // mayHaveUsedSequenceNumbers reports whether any execution may have been given a sequence number of this
@@ -170,19 +169,20 @@ func wrapCounterErr(kind document.Kind, err error) error {
 	return wrapDriverError("allocate "+kind.Name()+" sequence numbers", "", err)
 }
 
-// runAllocators holds the allocators of runs of sequence numbers, indexed by document.Kind.
-type runAllocators [2]*sequence.RunAllocator
+// rangeAllocators holds the allocators of ranges of sequence numbers, indexed by document.Kind.
+type rangeAllocators [2]*sequence.RangeAllocator
 
-func newRunAllocators(s *Store) (all runAllocators) {
+func newRangeAllocators(s *Store) (all rangeAllocators) {
 	counters := newSequenceCounters(s)
 	for _, kind := range document.SequencedKinds {
-		all[kind] = sequence.NewRunAllocator(counters, int(kind), s.cfg.SeqBlock)
+		all[kind] = sequence.NewRangeAllocator(counters, int(kind), s.cfg.SeqBlock)
 	}
 	return all
 }
 
-// usesRuns reports whether executions own runs of sequence numbers. Runs relieve the shard that holds the counters.
-func (s *Store) usesRuns(ctx context.Context) (bool, error) {
+// usesRanges reports whether executions own ranges of sequence numbers. Ranges reduce the load on the shard that holds
+// the counters.
+func (s *Store) usesRanges(ctx context.Context) (bool, error) {
 	if s.cfg.SeqBlock <= 1 {
 		return false, nil
 	}
@@ -192,28 +192,29 @@ func (s *Store) usesRuns(ctx context.Context) (bool, error) {
 	return err == nil && routing.IsSharded(), err
 }
 
-// allocate gives a commit its sequence numbers, and the ends of the runs that hold them.
-func (all runAllocators) allocate(ctx context.Context, c *document.Commit) (err error) {
-	var first, runLast [2]int64
+// allocate gives a commit its sequence numbers, and the ends of the ranges that hold them.
+func (all rangeAllocators) allocate(ctx context.Context, c *document.Commit) (err error) {
+	var first, rangeLast [2]int64
 	for _, kind := range document.SequencedKinds {
 		if c.Count(kind) == 0 {
 			continue
 		}
-		run := c.Base.Runs[kind]
-		request := sequence.RunRequest{Count: c.Count(kind), Highest: c.Base.SeqHigh[kind], RunLast: run.Last, Fresh: run.Interrupted}
-		if first[kind], runLast[kind], err = all[kind].Allocate(ctx, request); err != nil {
+		owned := c.Base.SeqRanges[kind]
+		request := sequence.RangeRequest{Count: c.Count(kind), Highest: c.Base.SeqHigh[kind], RangeLast: owned.Last, Fresh: owned.Interrupted}
+		if first[kind], rangeLast[kind], err = all[kind].Allocate(ctx, request); err != nil {
 			return err
 		}
 	}
-	c.SetSeqs(first, runLast)
+	c.SetSeqs(first, rangeLast)
 	return nil
 }
 
 // maxClockSkew is how far the clock of a process that restarts a lost counter may be behind those of the others.
 const maxClockSkew = time.Minute
 
-// TakeBlock implements sequence.BlockSource. Runs can use more than one number per microsecond, so a block is cut
-// short before the counter overtakes the clock. That keeps safeCounterRestartValue true, and numbers below 2^53.
+// TakeBlock implements sequence.BlockSource. Ranges can use up more than one number per microsecond, so TakeBlock
+// shortens a block that would take the counter past the Unix time in microseconds. safeCounterRestartValue relies on
+// that limit, which also keeps numbers below 2^53.
 func (c *sequenceCounters) TakeBlock(ctx context.Context, counter int, minSize, maxSize, above int64) (sequence.Block, error) {
 	kind := document.Kind(counter)
 	for {

@@ -10,13 +10,13 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 )
 
-// AfterRestore prepares a database that was restored from a backup. Without it, new events and spawns get the
-// entry IDs of those committed since the backup, and receivers that deduplicate drop them. It raises both
-// sequence counters to the Unix time in microseconds, which is above every number issued, and ends the runs of
-// numbers that executions own on a sharded cluster. It also creates a missing counter and repairs a damaged one.
+// AfterRestore prepares a database that was restored from a backup. Without it, new events and spawns get the entry IDs
+// of those committed since the backup, and receivers that deduplicate drop them. It raises both sequence counters to
+// the Unix time in microseconds, which is above every number issued. On a sharded cluster it invalidates the ranges of
+// numbers that executions own (see Config.SeqBlock). It also creates a missing counter and repairs a damaged one.
 //
 // Stop all processes before the restore, and call AfterRestore before any of them starts again: a Store that has
-// already committed can continue a restored run. Calling it again, or on a database that was not restored, only
+// already committed can go on using a restored range. Calling it again, or on a database that was not restored, only
 // leaves a gap in the numbers. It uses the system clock, not Config.Clock.
 //
 // Returns ErrInvalid if ctx has an open transaction. After any other error, call it again.

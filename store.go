@@ -44,7 +44,7 @@ type Store struct {
 	documentRules       document.Rules
 	usesJSON            bool                     // true if snapshots and events are stored as JSON text
 	seqAllocator        *sequence.Allocator      // allocates sequence numbers for events and spawns
-	runAllocators       runAllocators            // replace seqAllocator behind a router, if Config.SeqBlock is set
+	rangeAllocators     rangeAllocators          // replace seqAllocator behind a router, if Config.SeqBlock is set
 	relays              relaySet                 // the relays running on this store
 	notifier            *notify.Notifier         // wakes relays in other processes
 	entriesPerDocByKind [3]entriesPerDocEstimate // sizes the queries of PendingOutbox, PendingSpawns and DueTimers; indexed by document.Kind
@@ -54,7 +54,7 @@ type Store struct {
 	queues              queueStores     // the stores that package flow has derived from this one
 	origin              queueOrigin
 
-	// These fields are set only in a store that was derived for a queue.
+	// These fields are set only in a store that holds one queue of package flow's runs.
 	purgeHook           atomic.Pointer[hook.PurgeHook]
 	minClaimInterval    time.Duration // a relay's claims start at least this far apart
 	finishesAwaitBursts bool          // a relay waits briefly for more leases to finish in the same command
@@ -83,7 +83,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
 	s.initBatchers(batch.Config{})
-	s.seqAllocator, s.runAllocators = sequence.New(newSequenceCounters(s), cfg.SeqBlock), newRunAllocators(s)
+	s.seqAllocator, s.rangeAllocators = sequence.New(newSequenceCounters(s), cfg.SeqBlock), newRangeAllocators(s)
 	s.notifier = notify.New(db, cfg.Prefix, cfg.Logger)
 	return s, nil
 }
@@ -92,10 +92,11 @@ func (s *Store) initBatchers(cfg batch.Config) {
 	cfg.WithTimeout, cfg.IsSharded = s.withOpTimeout, s.isSharded
 	loads, inserts, updates := cfg, cfg, cfg
 	loads.ReadOnly = true
-	// batch.Inserts itself interrupts a command that a transaction blocks, but not one that waits for a shard.
+	// batch.Inserts interrupts a command that a transaction blocks, so callers can wait for it. It cannot interrupt one
+	// that waits for a shard.
 	inserts.KeepWaiting = func(context.Context) bool { return !s.isSharded() }
-	// A transaction that locks one document blocks a whole batch of updates. A standalone has no transactions,
-	// so it is only slow, and resolving each update on its own would add load.
+	// A transaction that locks one document blocks a whole batch of updates. A standalone has no transactions, so there
+	// an overdue batch only means a slow server, and resolving each update on its own would add load.
 	updates.KeepWaiting = s.isStandalone
 	s.loadBatcher = batch.New(loadSender{s}, loads)
 	s.insertBatcher = batch.New(batch.Inserts{Coll: s.executions}, inserts)

@@ -26,12 +26,12 @@ func isAckedTimer(doc bson.Raw, name string) bool {
 	return acked
 }
 
-// anyTimerExpr returns an expression that tests whether the condition holds for any of the document's timers
-// in s. The condition finds that timer's fire time in $$timer.at, and the result of name in $$timer.name. Names
-// can be long, so the expression holds only the form that the condition needs.
+// anyTimerExpr returns an expression that tests whether all conditions hold for any of the document's timers in s. The
+// conditions can read the timer's fire time as $$timer.at, and the result of name as $$timer.name. Timer names can be
+// long, so name returns only the spelling that the conditions need.
 //
-// A timer that has been acked under the current lease is left out. Otherwise a repeated ack could delete a new
-// timer that was set under the same name.
+// A timer that has been acked under the current lease is left out. Otherwise a repeated ack could delete a new timer
+// that was set under the same name.
 func (s *EntrySet) anyTimerExpr(name func(Key) any, conditions ...any) bson.D {
 	timers := s.entriesExpr(Timers, func(dst []byte, index string, k Key) []byte {
 		timer := bson.D{e("name", name(k)), e("at", k.At)}

@@ -2,7 +2,7 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// This file has the queries with which operators see what is happening now.
+// This file has the queries that show operators which executions are leased, paused, recently finished or in trouble.
 
 // SummaryAndFirstEntryFields projects an execution's listing row, lease and first entry of each kind.
 var SummaryAndFirstEntryFields = append(bson.D{
@@ -13,9 +13,9 @@ func firstElementExpr(path string) bson.D {
 	return cond(op("$isArray", path), op("$slice", bson.A{path, 1}), path)
 }
 
-// ActivityQueries returns queries for the parts of the due_at index in which leased and paused executions are:
-// the due executions, those that are due next, and the paused ones. A lease leaves due_at unchanged or sets it to
-// the lease's end, so it has no range of its own.
+// ActivityQueries returns three queries on the due_at index: for the executions that are due, that are due next, and
+// that are paused. Leased executions have no part of the index to themselves, because a claim leaves due_at unchanged
+// or sets it to the lease's end.
 func ActivityQueries(now float64, limit int) (due, next, paused Query) {
 	query := func(bounds ...bson.E) Query {
 		fields := bson.D{e("due_at", 1), e("paused_at", 1), e("lease.token", 1), e("lease.until", 1), e("lease.claimed_at", 1), e(handlerRunningSinceField, 1)}

@@ -55,9 +55,8 @@ func (k Key) timerMetadataExpr() bson.D {
 	return cond(compare(path+".at", "$eq", "$timers."+k.Names[0]), path+".carried", removeField)
 }
 
-// requeuedTimerMetadataField returns a $set field that restores a dead-lettered timer's metadata on
-// requeue. The expression pathInUse tests whether a new timer has the same name. If so, the new timer's
-// metadata is kept.
+// requeuedTimerMetadataField returns a $set field that restores a dead-lettered timer's metadata on requeue.
+// timerNameTakenExpr tests whether a new timer has the same name. If so, the new timer's metadata is kept.
 func (k Key) requeuedTimerMetadataField(letters, timerNameTakenExpr bson.D) bson.E {
 	kept := filterExpr(letters, hasType("$$this.carried", "string"))
 	restored := mapExpr(kept, bson.D{e("k", literal(k.Names[0])), e("v", bson.D{e("at", k.At), e("carried", "$$this.carried")})})

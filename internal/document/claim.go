@@ -25,7 +25,7 @@ func excludeLeasesEndingBetween(after, before float64) bson.E {
 type ClaimParams struct {
 	Until       float64  // expiry time of the new leases
 	Definitions []string // definition IDs to claim; empty means all
-	IDs         IDRange  // executions that the claim looks for
+	IDs         IDRange  // only executions with these IDs are claimed
 	Relay       bool     // the caller is a Relay, so the lease also stores relay settings, such as how many entries to read
 	Queued      bool     // the claimed executions may have to wait for a free worker
 	TimersPass  bool     // due timers may be delivered while a failed event waits for its retry
@@ -105,8 +105,8 @@ func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token 
 	if !read.has(Timers) {
 		return filter, op("$set", op("lease", lease))
 	}
-	// A commit can replace a timer at any time. Name the first entry, so that its replacement does not inherit
-	// the attempt. Only the server can format that name.
+	// A commit can replace a timer at any time. Store the first entry's ID in lease.head, so that a replacement does
+	// not inherit the attempt count. The ID contains a time as the server formats it, so the server must compute it.
 	return filter, bson.A{op("$set", op("lease", mergeObjects(literal(lease), op("head", r.nextEntryToDeliverIDExpr()))))}
 }
 
@@ -120,13 +120,13 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 }
 
 // newLeaseExpr returns an expression for the lease that a claim stores. The caller must define two variables:
-//   - $$head: the name of the first pending entry.
+//   - $$head: the ID of the first pending entry.
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
 	round, head := and(isSubdocumentExpr("$lease.round"), not(leaseStillHasTokenExpr)), any("$$head")
-	// A crash is counted against the entry named in lease.head, normally the first pending entry. But if the
-	// previous relay ran out of time, this relay starts with the leftover entries (lease.round). The first
-	// pending entry may not be among them, so store a placeholder that names no entry.
+	// A crash is counted against the entry in lease.head, normally the first pending entry. But if the previous relay
+	// ran out of time, this relay starts with the leftover entries (lease.round). The first pending entry may not be
+	// among them, so store a placeholder that matches no entry.
 	if claim.Relay {
 		head = cond(round, idMatchingNoEntry, head)
 	}
@@ -171,8 +171,8 @@ func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, s
 	}
 }
 
-// nextEntryToDeliverIDExpr returns an expression for the ID of the next entry to deliver, such as "outbox:7",
-// "spawn:3" or "timer:<time>:<key>". The lease stores the name to tie its attempt count to that entry.
+// nextEntryToDeliverIDExpr returns an expression for the ID of the next entry to deliver, such as "outbox:7", "spawn:3"
+// or "timer:<time>:<key>". The lease stores the ID in lease.head to tie its attempt count to that entry.
 func (r *Rules) nextEntryToDeliverIDExpr() any {
 	head := earliestTimerEntryIDExpr
 	// The priority is spawns (requests for child executions), then events, then timers. The expression is
@@ -196,8 +196,8 @@ func entryIDExpr(kind Kind, number any) bson.D {
 	return op("$concat", bson.A{kind.Name() + ":", cond(op("$isNumber", number), op("$toString", number), "")}) // convert only numbers: $toString can fail on a damaged value, which would fail the whole batch
 }
 
-// entryIDSpellingExprs returns expressions for the names by which a lease may refer to entry k. A timer can
-// have two, because mongostore and the Python library harel may escape its name differently.
+// entryIDSpellingExprs returns expressions for the IDs by which a lease may refer to entry k. A timer can have two,
+// because mongostore and the Python library harel may escape its name differently.
 func (k Key) entryIDSpellingExprs() (all bson.A) {
 	if k.Kind != Timers {
 		return bson.A{entryIDExpr(k.Kind, k.Seq)}
@@ -212,14 +212,14 @@ func timerEntryIDExpr(at, key any) bson.D {
 	return op("$concat", bson.A{entryIDExpr(Timers, at), ":", key})
 }
 
-// idMatchingNoEntry matches no entry. A lease counts attempts for the entry named in lease.head. Storing
-// the placeholder there, for example after that entry is acked, makes the next entry count from zero.
+// idMatchingNoEntry is a placeholder for lease.head, which identifies the entry whose attempts the lease counts.
+// Storing the placeholder, for example after that entry is acked, makes the next entry's attempts count from zero.
 const idMatchingNoEntry = "acked"
 
-// attemptsBelongToEntryExpr tests whether the attempts counted in the lease were made for the named entry. A
-// lease that does not record an entry's name matches every entry.
-func attemptsBelongToEntryExpr(entryName any) bson.D {
-	return or(isUnset("$lease.head"), compare("$lease.head", "$eq", entryName))
+// attemptsBelongToEntryExpr tests whether the attempts counted in the lease were made for the entry with the given ID.
+// A lease without lease.head matches every entry.
+func attemptsBelongToEntryExpr(entryID any) bson.D {
+	return or(isUnset("$lease.head"), compare("$lease.head", "$eq", entryID))
 }
 
 // RecomputeDueAt returns the update that corrects due_at, timer_at and stuck_at.

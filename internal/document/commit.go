@@ -121,11 +121,11 @@ const (
 // at most once.
 type Commit struct {
 	*Contents
-	CommitID CommitID
-	Base     KnownState
-	Mode     Mode
-	FirstSeq [2]int64 // first allocated sequence number, indexed by Kind
-	runLast  [2]int64 // end of the run that holds the allocated numbers, indexed by Kind; 0 if runs are not used
+	CommitID  CommitID
+	Base      KnownState
+	Mode      Mode
+	FirstSeq  [2]int64 // first allocated sequence number, indexed by Kind
+	rangeLast [2]int64 // end of the range that holds the allocated numbers, indexed by Kind; 0 if ranges are not used
 
 	TraceIndex         int64 // position of the commit's step in the execution's trace; negative if not yet known
 	ServerTraceIndex   bool  // the server chooses the position of the step in the trace, and TraceIndex is ignored
@@ -135,7 +135,7 @@ type Commit struct {
 	AckedTimers        []AckedTimer
 
 	docHasTraceStepCounter bool
-	runHasChanged          bool // FirstSeq may come from a run that the document no longer has
+	rangeHasChanged        bool // FirstSeq may come from a range that the execution no longer owns
 }
 
 // NewCommit returns the first attempt to write c to a document last seen in state base.
@@ -158,9 +158,9 @@ func (c *Commit) Count(kind Kind) int64 {
 	return int64(len(c.Spawns))
 }
 
-// SetSeqs gives the commit its first sequence numbers, and the ends of the runs that hold them, if any.
-func (c *Commit) SetSeqs(first, runLast [2]int64) {
-	c.FirstSeq, c.runLast, c.runHasChanged = first, runLast, false
+// SetSeqs gives the commit its first sequence numbers, and the ends of the ranges that hold them, if any.
+func (c *Commit) SetSeqs(first, rangeLast [2]int64) {
+	c.FirstSeq, c.rangeLast, c.rangeHasChanged = first, rangeLast, false
 }
 
 // LastSeq returns the sequence number of the commit's last event or spawn, or 0 if it adds none of that kind.
@@ -194,7 +194,7 @@ func (c *Commit) StateAfter() KnownState {
 	}
 	for _, kind := range SequencedKinds {
 		k.SeqHigh[kind] = max(c.Base.SeqHigh[kind], c.LastSeq(kind))
-		k.Runs[kind] = c.runAfter(kind)
+		k.SeqRanges[kind] = c.rangeAfter(kind)
 	}
 	return k
 }

@@ -2,18 +2,19 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// minRestoreStep is the least by which an operator raises a counter after restoring a backup.
+// minRestoreStep is the smallest amount by which an operator raises a counter after restoring a backup.
 const minRestoreStep = 1_000_000
 
 // CountLimit is far above any real sequence number, version or trace index. A stored value that reaches it is damaged.
 const CountLimit int64 = 1 << 62
 
-// TakeBlockUpdate returns the update that takes a block for runs from a counter: maxSize numbers, or fewer if the
-// counter would pass limit, but at least minSize. Afterwards the block is block_above+1 to n.
+// TakeBlockUpdate returns the update that takes a block of numbers from a counter, to be divided into ranges (see
+// SeqRange). It takes maxSize numbers, or fewer if the counter would pass limit, but at least minSize. Afterwards the
+// block is block_above+1 to n. A damaged n is left as it is.
 //
-// A restored execution would issue the next numbers of its run again. So if the counter has been raised by hand
-// since the last block, the update moves it to restartAt and raises its floor, which ends all runs. A counter
-// that never gave a block, for example a recreated one, also ends them. A damaged n is left as it is.
+// An execution that was restored from a backup would reuse numbers of its range. So if an operator has raised the
+// counter since the last block, the update moves it to at least restartAt and raises its floor, which invalidates all
+// ranges. The first block of a counter, for example of a recreated one, also invalidates them.
 func TakeBlockUpdate(minSize, maxSize, limit, restartAt int64) bson.A {
 	ifValid := func(value any, otherwise string) bson.D { return cond(op("$isNumber", "$n"), value, otherwise) }
 	plus := func(path string, n int64) bson.D { return op("$add", bson.A{path, n}) }
@@ -29,8 +30,8 @@ func TakeBlockUpdate(minSize, maxSize, limit, restartAt int64) bson.A {
 	}
 }
 
-// RestartCounterUpdate returns the update that raises a counter to restartAt, whatever its document holds. It
-// removes the record of the last block, so that the next block ends all runs however little the counter has moved.
+// RestartCounterUpdate returns the update that raises a counter to restartAt, whatever its document holds. It removes
+// the record of the last block, so that the next block invalidates all ranges, however little the counter has moved.
 func RestartCounterUpdate(restartAt int64) bson.A {
 	stored := op("$convert", bson.D{e("input", "$n"), e("to", "long"), e("onError", int64(0)), e("onNull", int64(0))})
 	return bson.A{

@@ -58,8 +58,8 @@ func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
 	return append(bson.A{saveRevokedLeaseStage, r.stageToResetRetryIfEntryChanged(now, hasNoHolderExpr), r.endBackoffOfRemovedEntryStage()}, r.rescheduleStages(now)...)
 }
 
-// stageToStoreNextEntryIDInLease returns a stage that records which entry the lease's attempt count belongs
-// to. A lease that names no entry counts for whichever is first, so run the stage before entries change.
+// stageToStoreNextEntryIDInLease returns a stage that sets lease.head, if it is absent, to the first pending entry. Without it,
+// the attempt count applies to whichever entry is first, so the stage must precede any change to the entries.
 func (r *Rules) stageToStoreNextEntryIDInLease() bson.D {
 	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.nextEntryToDeliverIDExpr())})
 	return op("$set", op("lease", cond(and(isSubdocumentExpr("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
@@ -169,8 +169,9 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	return conditions, append(stages, r.updateBackoffAndDueAtStages(now)...)
 }
 
-func resetAttemptCount(entryName any) bson.E {
-	return e("lease", cond(compare("$lease.head", "$eq", entryName), op("$mergeObjects", bson.A{"$lease", op("head", idMatchingNoEntry)}), ifNull("$lease", removeField)))
+func resetAttemptCount(entryID any) bson.E {
+	reset := op("$mergeObjects", bson.A{"$lease", op("head", idMatchingNoEntry)})
+	return e("lease", cond(compare("$lease.head", "$eq", entryID), reset, ifNull("$lease", removeField)))
 }
 
 func (k Key) fieldsToRequeueDeadLetter(letters bson.D) bson.D {

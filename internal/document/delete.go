@@ -58,11 +58,12 @@ func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 	return bson.D{e("_id", doc.Lookup("_id")), version, e("finished_at", op("$lt", before)), e("$expr", not(mustNotPurgeExpr(now)))}
 }
 
-// SnapshotStringQuery returns a query for the executions with the given IDs. It finds the first string member with the
-// given name in each JSON snapshot, at any depth, and keeps it if it has exactly size bytes; see SnapshotString.
+// SnapshotStringQuery returns a query that extracts one string from the JSON snapshot of each given execution, without
+// fetching the snapshot. The string is the value of the first string member with the given name, at any depth, if that
+// value has exactly size bytes. SnapshotString decodes the result.
 func SnapshotStringQuery(ids []string, name string, size int) Query {
-	// One damaged snapshot must not fail the query. $regexFind rejects invalid UTF-8, and $substrBytes rejects a range
-	// that splits a character, so the range runs from one quotation mark to another.
+	// One damaged snapshot must not fail the query. $regexFind rejects invalid UTF-8, and $substrBytes rejects a
+	// substring that splits a character. So the substring starts and ends at quotation marks.
 	prefix, text := `"`+name+`":"`, cond(hasType("$data", "string"), "$data", "")
 	plus := func(n int) bson.D { return op("$add", bson.A{"$$at", n}) }
 	hasSize := compare(op("$indexOfBytes", bson.A{text, `"`, plus(len(prefix))}), "$eq", plus(len(prefix)+size))

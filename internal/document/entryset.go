@@ -31,8 +31,8 @@ func timerSizeInUpdate(name string) int {
 // Entries are grouped by execution, because they are not unique. Timers often have the same name and time,
 // and two executions can share a sequence number after the counters are restored from a backup.
 type EntrySet struct {
-	// MayMatchByCommit allows FastClaim and AckAll a cheaper filter, which also misses an execution that has
-	// had a commit without new entries.
+	// MayMatchByCommit lets FastClaim and AckAll use a cheaper filter (see unchanged.go). That filter is stricter: it
+	// rejects an execution after any commit, even one that added no entries.
 	MayMatchByCommit bool
 
 	executionIDs []string

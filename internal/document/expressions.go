@@ -49,7 +49,7 @@ func isTimeExpr(expr string) bson.D {
 	return and(hasType(expr, "double", "int", "long"), compare(expr, "$gt", float64(minUnixSeconds)), compare(expr, "$lt", float64(maxUnixSeconds)))
 }
 
-// valueForExecutionExpr selects the element of the array values that has the same index as the document in ids.
+// valueForExecutionExpr returns an expression for values[i], where ids[i] is the current document's _id.
 func valueForExecutionExpr(ids []string, values any) bson.D {
 	return op("$arrayElemAt", bson.A{literal(values), op("$indexOfArray", bson.A{literal(ids), "$_id"})})
 }

@@ -29,7 +29,7 @@ func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 		dst = c.appendTraceUnchangedCondition(dst)
 	}
 	dst = c.appendSeqAboveStoredConditions(dst)
-	dst = c.appendRunsUnchangedConditions(dst)
+	dst = c.appendRangesUnchangedConditions(dst)
 	if c.Acks.Token != "" {
 		dst = bsoncore.AppendStringElement(dst, "lease.token", c.Acks.Token)
 	}

@@ -17,10 +17,10 @@ type Lease struct {
 	Crashes      int     // consecutive earlier attempts that ended in a crash
 	Crashed      bool    // an earlier lease expired, and no handler error has been stored since
 	Queued       bool    // the lease may be waiting for a worker, so its expiry does not count as a crash
-	Excused      int     // attempts whose lease expired while waiting for a worker
+	Excused      int     // attempts whose lease expired while waiting for a worker; they do not count as crashes
 	FailingSince float64 // time of the first handler error for the entry named by Head
 	HasFailed    bool    // FailingSince is set
-	Head         string  // name of the entry that Attempts refers to, such as "outbox:7"; empty means the first pending entry
+	Head         string  // ID of the entry that Attempts refers to, such as "outbox:7"; empty means the first pending entry
 	Cause        string  // last handler error for the entry named by Head
 	StuckSince   float64 // time of the first failure or crash; 0 if unknown
 	RetryAt      float64 // when a failed event may be retried, if timers may fire in the meantime; otherwise 0

@@ -100,9 +100,9 @@ func restoreEventRetryStateStage(now float64, timer any) bson.D {
 	return setLeaseStage(cond(isSubdocumentExpr(failedEventRetryStatePath), restored, "$lease"))
 }
 
-// stageToResetRetryIfEntryChanged returns a stage that forgets the attempt count and backoff of a failed
-// event or timer once that entry is no longer the next to deliver. The stage applies only if the expression
-// passed as "when" is true, and the lease has a separate backoff for events or timers (see IsSplit).
+// stageToResetRetryIfEntryChanged returns a stage that forgets the attempt count and backoff of a failed event or timer
+// once that entry is no longer the next to deliver. The stage applies only if onlyIfExpr is true, and the lease has a
+// separate backoff for events or timers (see IsSplit).
 func (r *Rules) stageToResetRetryIfEntryChanged(now float64, onlyIfExpr any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {

@@ -35,9 +35,9 @@ func leaseEntryLimitExpr(now float64) bson.D {
 	return cond(claimFollowsCrashExpr, removeField, cond(and("$$tried", compare("$lease.attempts", "$gt", 0)), retry, hint))
 }
 
-// YieldedLease returns an expression for the lease that a relay stores when its time for one execution is up,
-// so that other executions get a turn. The lease has no holder, and sends the execution to the back of the
-// line. undelivered lists the entries that the relay did not reach, and must not be empty.
+// YieldedLease returns an expression for the lease that a relay stores when its time for one execution is up. The lease
+// has no holder, and moves the execution to the end of the claim order, so that other executions are served.
+// undelivered lists the entries that the relay did not reach, and must not be empty.
 func YieldedLease(now float64, deliveredCount int, undelivered []Key) bson.D {
 	lease := op("until", now)
 	if first, last := undelivered[0], undelivered[len(undelivered)-1]; first.Kind == Outbox && last.Kind == Outbox {

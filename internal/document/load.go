@@ -15,14 +15,14 @@ type Promoted struct{ DefinitionID, ParentID, Status, Outcome, ActivePath string
 // KnownState is what the store remembers about a document from the last load or commit. With this knowledge,
 // the next commit needs no read and takes a single round trip.
 type KnownState struct {
-	Version         int64    // version that the other fields describe; 0 if nothing is known
-	CommitID        CommitID // ID of the commit that created Version; zero if absent
-	Stored          Promoted // status and the other top-level copies of snapshot values
-	StoredIsCurrent bool     // the latest commit wrote the fields in Stored, so they agree with the snapshot
-	Labels          Labels   // stored labels, or UnknownLabels
-	TraceNext       int64    // position for the next step in the trace; may also be AbsentTrace or UnknownTrace
-	SeqHigh         [2]int64 // highest sequence number used, indexed by Kind
-	Runs            [2]Run   // sequence numbers that the execution owns, indexed by Kind
+	Version         int64       // version that the other fields describe; 0 if nothing is known
+	CommitID        CommitID    // ID of the commit that created Version; zero if absent
+	Stored          Promoted    // status and the other top-level copies of snapshot values
+	StoredIsCurrent bool        // the latest commit wrote the fields in Stored, so they agree with the snapshot
+	Labels          Labels      // stored labels, or UnknownLabels
+	TraceNext       int64       // position for the next step in the trace; may also be AbsentTrace or UnknownTrace
+	SeqHigh         [2]int64    // highest sequence number used, indexed by Kind
+	SeqRanges       [2]SeqRange // unused sequence numbers that the execution owns, indexed by Kind
 }
 
 // Special values of KnownState.TraceNext.
@@ -98,8 +98,8 @@ func (r *Reader) KnownState(version int64) KnownState {
 	high := r.Field("seq_hi")
 	for _, kind := range SequencedKinds {
 		k.SeqHigh[kind], _ = rawbson.WholeNumber(rawbson.Field(high, kind.Name()))
-		if k.Runs[kind] = readRun(r.ID, kind, version, high); !k.StoredIsCurrent { // another library made the last commit
-			k.Runs[kind].Interrupted = true
+		if k.SeqRanges[kind] = readRange(r.ID, kind, version, high); !k.StoredIsCurrent { // another library made the last commit
+			k.SeqRanges[kind].Interrupted = true
 		}
 	}
 	return k
@@ -126,12 +126,13 @@ func MayHaveSeqs(doc bson.Raw, kind Kind) bool {
 	return version > 0 && (rawbson.IsMissing(doc.Lookup("seq_hi")) || !rawbson.IsMissing(rawbson.LookupNested(doc, "seq_hi", kind.Name())))
 }
 
-// ChangeFields projects the pause, the lease token, and what Describes needs for a state at the given version.
+// ChangeFields projects paused_at, the lease token, and the fields that Describes compares for the given version.
 func ChangeFields(version int64) bson.D {
 	return bson.D{e("version", 1), e("commits."+SlotKey(version), 1), e("paused_at", 1), e("lease.token", 1)}
 }
 
-// Describes reports whether doc has had no commit since k was read. The commit ID tells a recreated execution apart.
+// Describes reports whether doc has had no commit since k was read. It also compares the commit ID, because a deleted
+// and recreated execution can reach the same version.
 func (k KnownState) Describes(doc bson.Raw) bool {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	return version == k.Version && SlotOf(doc, version) == k.CommitID

@@ -32,9 +32,9 @@ func PausedSince(doc bson.Raw) (since float64, isPaused bool) {
 // Committed matches the execution with the given ID, unless it has only trace steps.
 func Committed(id string) bson.D { return append(ByID(id), excludeUncommittedFilter) }
 
-// rescheduleStages returns the stages that recompute due_at and stuck_at outside a lease. They give a paused
-// execution an endless backoff, which is all that relays of earlier releases understand. They also restore a wait
-// that saveRevokedLeaseStage has saved.
+// rescheduleStages returns the stages that recompute due_at and stuck_at for a caller that does not hold the lease.
+// They give a paused execution an endless backoff, because relays of earlier releases ignore paused_at. They also keep
+// the execution blocked until the time that saveRevokedLeaseStage has saved.
 func (r *Rules) rescheduleStages(now float64) bson.A {
 	const revokedUntil = "$revoked_until"
 	waiting := mergeObjects(subdocumentIfPresentExpr("$lease"), bson.D{e("until", op("$max", bson.A{timeOrNullExpr("$lease.until"), revokedUntil})), e("revoked_until", revokedUntil)})
@@ -46,8 +46,9 @@ func (r *Rules) rescheduleStages(now float64) bson.A {
 	}
 }
 
-// saveRevokedLeaseStage copies the end of an interrupted lease out of the lease, which the next stages may shorten or
-// remove. Until then the interrupted handler may be running. rescheduleStages must follow.
+// saveRevokedLeaseStage saves the end time of a lease that Interrupt has revoked, because the interrupted handler may
+// be running until then. It copies the time to a top-level field, since the next stages may shorten or remove the
+// lease. rescheduleStages must follow.
 var saveRevokedLeaseStage = op("$set", op("revoked_until", "$lease.revoked_until"))
 
 // Pause returns the conditions and update that pause an execution.
@@ -55,8 +56,8 @@ func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{notPausedFilter}, append(bson.A{op("$set", op("paused_at", now))}, r.rescheduleStages(now)...)
 }
 
-// Resume returns the conditions and update that end a pause and any backoff. The pause does not count as time
-// for which an entry has been failing.
+// Resume returns the conditions and update that end a pause and any backoff. The duration of the pause is not counted
+// in how long an entry has been failing.
 func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 	pausedFor := op("$subtract", bson.A{now, ifNull(timeOrNullExpr("$paused_at"), now)})
 	skipPause := func(state string) bson.D {
@@ -67,8 +68,8 @@ func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{pausedFilter}, slices.Concat(stages, endBackoffStages(now), r.rescheduleStages(now))
 }
 
-// updateRetryStatesStage returns a stage that merges fields into the lease, and into the retry state that a split
-// lease has set aside for an event or a timer. setAside receives the path of that state.
+// updateRetryStatesStage returns a stage that merges fields into the lease. A split lease also holds the retry state of
+// an event or a timer in a subdocument. The stage merges setAside(path) into each such subdocument.
 func updateRetryStatesStage(fields bson.D, setAside func(path string) bson.D) bson.D {
 	nested := func(field, path string) bson.D {
 		return cond(isSubdocumentExpr(path), op(field, mergeObjects(path, setAside(path))), nil)

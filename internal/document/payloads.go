@@ -2,7 +2,7 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// The projections in this file replace each payload with the smallest valid one, because it can have megabytes.
+// The projections in this file replace each payload, which can have megabytes, with the smallest valid value.
 var (
 	// StuckFieldsWithoutPayloads can replace the Fields of StuckQuery.
 	StuckFieldsWithoutPayloads = bson.D{

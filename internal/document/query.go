@@ -53,8 +53,9 @@ func (r IDRange) filter(except []string) bson.D {
 	return op("_id", conditions)
 }
 
-// justBelow returns a string that is less than text, but not less than any valid UTF-8 string that is. A router
-// treats an exclusive upper bound as inclusive, and would also query the shard that starts there.
+// justBelow converts the exclusive upper bound text to an inclusive one: the result is less than text, and at least as
+// great as every valid UTF-8 string below text. A router treats an exclusive bound as inclusive, so it would also query
+// the shard whose chunk starts at text.
 func justBelow(text string) string {
 	last := len(text) - 1
 	return text[:last] + string([]byte{text[last] - 1, 0xff}) // an ID contains neither 0 nor 0xff

@@ -36,10 +36,9 @@ func (c *Commit) DiagnosticFields() bson.D {
 	return fields
 }
 
-// Refresh prepares a failed commit for a retry, using doc as read with DiagnosticFields. leaseLost is true if
-// the commit requires a lease that is no longer held. needsNewSeqs is true if the commit's events or spawns
-// need new sequence numbers, because theirs are not above all those that the document has used, or come
-// from a run that it no longer has.
+// Refresh prepares a failed commit for a retry, using doc as read with DiagnosticFields. leaseLost is true if the
+// commit requires a lease that is no longer held. needsNewSeqs is true if the commit's events or spawns need new
+// sequence numbers: theirs are not above all that the document has used, or come from a range that it no longer owns.
 func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
@@ -55,8 +54,8 @@ func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	for _, kind := range SequencedKinds {
 		high := highestSeq(doc, kind)
 		c.Base.SeqHigh[kind] = max(c.Base.SeqHigh[kind], high)
-		c.refreshRun(doc, kind)
-		needsNewSeqs = needsNewSeqs || c.Count(kind) > 0 && c.FirstSeq[kind] != 0 && (high >= c.FirstSeq[kind] || c.runHasChanged)
+		c.refreshRange(doc, kind)
+		needsNewSeqs = needsNewSeqs || c.Count(kind) > 0 && c.FirstSeq[kind] != 0 && (high >= c.FirstSeq[kind] || c.rangeHasChanged)
 	}
 	return false, needsNewSeqs
 }
@@ -132,10 +131,10 @@ var arrayAndSubdocumentTypesProjection = func() (types bson.D) {
 	return append(types, e(traceTimesField, op("$type", "$"+traceTimesField)))
 }()
 
-// CheckContainers checks the types of the array and subdocument fields in doc, which was read with
-// DiagnosticFields. nulls lists the fields that another writer has set to null; RepairNull can fix them. If a
-// field has any other wrong type, only damage is returned, and it describes the first such field. The times of
-// trace steps are dispensable, so any wrong type of that field counts as null.
+// CheckContainers checks the types of the array and subdocument fields in doc, which was read with DiagnosticFields.
+// nulls lists the fields that another writer has set to null; RepairNull can fix them. If a field has any other wrong
+// type, only damage is returned, and it describes the first such field. The exception is trace_at, which is safe to
+// discard: any wrong type of that field is listed in nulls.
 func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 	for _, c := range fieldsCommitsModifyInPlace {
 		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.name)); found {

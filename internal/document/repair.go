@@ -8,15 +8,15 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// Fix is an update that repairs fields of one document. Its conditions fail if another writer has replaced the
-// damaged value, so it can be sent beside other writers, and more than once.
+// Fix is an update that repairs fields of one document. Its conditions fail if another writer has replaced the damaged
+// value, so it is safe to send concurrently with other writes, and more than once.
 type Fix struct {
 	Fields     []string // the top-level fields that it repairs
 	Conditions bson.D
 	Update     bson.A
 }
 
-// RepairFields returns the projection that the functions that return fixes need.
+// RepairFields returns the projection to read a document with before computing its fixes.
 func (r *Rules) RepairFields(now float64) bson.D {
 	fields := bson.D{e("recomputed", r.WithSplitLeases().recomputeDueTimesStage(now)[0].Value)}
 	for _, name := range []string{
@@ -83,7 +83,7 @@ func containerOf(container, element bson.Type) func(bson.RawValue) bool {
 	}
 }
 
-// ReadAllEntries returns every entry of doc, whether it is due or relayed or not.
+// ReadAllEntries returns every entry of doc, including entries that are not due and kinds that relays do not deliver.
 func ReadAllEntries(doc bson.Raw) (w Work) {
 	values := func(kind Kind) []bson.RawValue {
 		r := Read("", doc)
@@ -194,7 +194,8 @@ func isValidLease(v bson.RawValue) bool {
 		!slices.ContainsFunc([]string{"until", "stuck", "running_since"}, func(name string) bool { return isInvalid(rawbson.Field(v, name), isTime) })
 }
 
-// wrapMalformedDeadLettersExpr returns an expression for the dead letters, in which any other value is kept as one.
+// wrapMalformedDeadLettersExpr returns an expression for the dead array in which each malformed element is wrapped in a
+// valid dead letter.
 func wrapMalformedDeadLettersExpr(now float64) bson.D {
 	letter := bson.D{e("kind", "damaged"), e("field", "dead"), e("cause", "is not a dead letter"), e("at", now), e("value", "$$this")}
 	isValid := and(isSubdocumentExpr("$$this"), not(and(op("$isNumber", "$$this.seq"), compare("$$this.seq", "$gte", CountLimit))))

@@ -14,8 +14,8 @@ import (
 // isOnlyTrace reports whether AppendTrace created doc, as opposed to an execution that has lost its version and snapshot.
 func isOnlyTrace(doc bson.Raw) bool { return Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 }
 
-// SnapshotDamage returns why no Go type can load the snapshot of doc, or nil. A binary snapshot is not checked,
-// because that takes its codec and its type.
+// SnapshotDamage returns why no Go type can load the snapshot of doc, or nil. A binary snapshot is not checked, because
+// decoding it requires its codec and its Go type.
 func SnapshotDamage(doc bson.Raw) *Damage {
 	if isOnlyTrace(doc) {
 		return nil
@@ -29,8 +29,8 @@ func SnapshotDamage(doc bson.Raw) *Damage {
 	return r.Damage
 }
 
-// DerivedFixes returns the fixes of the fields that can be computed from the others, which must be valid. Unlike
-// Adopt, it leaves a time alone that is merely earlier than necessary, as it is in a healthy document.
+// DerivedFixes returns the fixes of the fields that are computed from other fields. Those other fields must be valid. Unlike
+// Adopt, it does not change a time that is merely earlier than necessary, because healthy documents have such times.
 func (r *Rules) DerivedFixes(doc bson.Raw, now float64) (fixes []Fix) {
 	if isOnlyTrace(doc) {
 		if !isTime(doc.Lookup("finished_at")) {
@@ -68,8 +68,8 @@ func highestRecordedVersion(doc bson.Raw) int64 {
 	return version
 }
 
-// headerFix returns the fix of the fields that copy values from the snapshot. Those that mongostore's own commit
-// wrote are replaced only if they are damaged, because a snapshot need not repeat them.
+// headerFix returns the fix of the fields that copy values from the snapshot. If mongostore made the last commit, only
+// damaged fields are replaced, because its snapshots need not contain these values.
 func (r *Rules) headerFix(doc bson.Raw, now float64) (fix Fix) {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	isOwnCommit := SlotOf(doc, version).IsForVersion(version)
@@ -127,7 +127,7 @@ func (r *Rules) isStaleHeaderField(name string, v bson.RawValue, row Row) bool {
 	}[name]
 }
 
-// scheduleFix returns the fix of the times by which queries find pending work, if one is damaged, missing or too late.
+// scheduleFix returns the fix of due_at, timer_at and stuck_at, if one of them is damaged, missing or too late.
 func (r *Rules) scheduleFix(doc bson.Raw, now float64) Fix {
 	fix := Fix{Update: r.rescheduleStages(now)}
 	for name, tolerance := range map[string]float64{"due_at": longLeaseThresholdSeconds, "timer_at": 0, "stuck_at": 0} { // the writer's clock may be ahead

@@ -56,7 +56,7 @@ var stuckQueryProjection = rawbson.MustMarshal(bson.D{
 // IsHeld reports whether the lease has a holder and has not expired at now.
 func (l Lease) IsHeld(now float64) bool { return l.Token != "" && l.HasUntil && l.Until > now }
 
-// IsStuckOn reports whether an attempt of the first pending entry has failed or crashed.
+// IsStuckOn reports whether an attempt to deliver first, the first pending entry, has failed or crashed.
 func (l Lease) IsStuckOn(first Key, now float64) bool {
 	ended := l.Attempts
 	if l.IsHeld(now) {

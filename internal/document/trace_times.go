@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// A trace step belongs to its writer, so the time at which it was stored is kept apart, in the subdocument trace_at.
-// That is a ring: a step overwrites the slot <index mod ring size>, so a plain $set keeps it bounded.
+// The caller defines all fields of a trace step, so the time at which a step was stored is kept separately, in the subdocument
+// trace_at. That is a ring buffer: a step overwrites the slot <index mod ring size>, so a plain $set keeps it bounded.
 //
 // A slot is an int64: 42 bits of Unix milliseconds, then a tag made of the step's index and a checksum of its other
 // fields. Earlier releases and the Python library harel add steps without updating the ring, and harel may repeat an

@@ -38,8 +38,9 @@ const (
 // uncommittedSinceFilter returns conditions that match an execution in s if it has had no commit since it was
 // read, and still has its one entry. It returns nil if s does not qualify.
 //
-// Commit IDs are unique, so one list serves all executions. Only a commit or Requeue adds an entry, and these
-// executions had no dead letter to requeue. Whichever listed entry an execution holds must thus be its own.
+// The filter lists the commit IDs and entries of all executions together, without pairing them. That is safe: commit
+// IDs are unique, only a commit or Requeue adds an entry, and these executions had no dead letter to requeue. So if an
+// execution has a listed commit ID and a listed entry, that entry is its own.
 func (r *Rules) uncommittedSinceFilter(s *EntrySet) bson.D {
 	if !s.MayMatchByCommit || len(s.executions) < minExecutionsToMatchByCommit {
 		return nil
@@ -61,8 +62,8 @@ func (r *Rules) uncommittedSinceFilter(s *EntrySet) bson.D {
 	return append(r.holdsOneListedEntryFilter(s), e("$or", versions))
 }
 
-// hasOnlyOne reports whether the execution has a single entry, of the same kind as the first of like. If that
-// is a timer, no other timer may be stored, and the server must accept the timers field as a value of $in.
+// hasOnlyOne reports whether the execution has a single entry, and that entry has the same kind as like[0]. If it is a
+// timer, no other timer may be stored, and the server must accept the timers field as a value of $in.
 func (x executionEntries) hasOnlyOne(like []Key) bool {
 	if len(x.keys) != 1 || len(like) == 0 || x.keys[0].Kind != like[0].Kind {
 		return false

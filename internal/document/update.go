@@ -51,7 +51,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 			dst = rawbson.AppendInt(dst, "seq_hi."+kind.Name(), c.LastSeq(kind))
 		}
 	}
-	dst = c.appendRuns(dst, "seq_hi.")
+	dst = c.appendRanges(dst, "seq_hi.")
 	if c.restartsAttemptCount() {
 		if r.CountsEveryAttempt { // the holder may go on to the next entry without another write
 			dst = rawbson.AppendInt(dst, "lease.attempts", 1)
@@ -239,7 +239,7 @@ func (r *Rules) appendUnsetFields(dst []byte, c *Commit) []byte {
 // restartsAttemptCount reports whether the commit acks the entry being delivered, or records progress on it.
 func (c *Commit) restartsAttemptCount() bool { return c.Acks.Token != "" && !c.Acks.Unrecorded }
 
-// attemptHistoryFields tie a lease to an entry, and describe the earlier attempts of that entry.
+// attemptHistoryFields are the lease fields that identify the entry being delivered and describe its earlier attempts.
 var attemptHistoryFields = []string{"lease.head", "lease.deaths", "lease.excused", "lease.since", "lease.stuck", "lease.cause"}
 
 func (c *Commit) appendUnsetTimers(dst []byte) []byte {
@@ -355,7 +355,7 @@ func (r *Rules) appendFieldsPythonLibraryLacks(dst []byte, c *Commit) []byte {
 				dst = rawbson.AppendInt(dst, kind.Name(), c.LastSeq(kind))
 			}
 		}
-		return c.appendRuns(dst, "")
+		return c.appendRanges(dst, "")
 	})
 	if _, armed := c.EarliestTimer(); armed && c.Carried != "" {
 		dst = rawbson.AppendDocument(dst, "timers_carried", func(dst []byte) []byte {

@@ -53,7 +53,7 @@ type Allocator struct {
 	mu                                        sync.Mutex
 	nextPreallocatedSeqs, lastPreallocatedSeq Counts                  // the unused range of each counter's preallocated block
 	queuedBatch                               *allocationRequestBatch // callers that wait for the next increment, which is sent when the current one returns
-	expectsBurst                              bool                    // the latest increment was shared, so the next caller is unlikely to be alone
+	expectsBurst                              bool                    // the latest increment was shared, so more callers are likely
 	idleCh                                    chan struct{}           // closed when the last increment returns; nil while idle
 }
 

@@ -22,10 +22,9 @@ type reservingSeqSource struct {
 	sparesByCounter  [2]spareNumberRange
 	highestAllocated Counts // keeps numbers increasing even if a counter's document is lost
 
-	// Spare numbers are discarded once another process takes higher ones. So spares are reserved only after a
-	// streak of increments with no other process in between. These fields hold the current streak, the
-	// required streak, and the number of requests served from spares. Serving many requests lowers the
-	// required streak.
+	// Spare numbers are discarded once another process takes higher ones. So spares are reserved only after several increments
+	// in a row with no other process in between. These fields hold the current number of such increments, the required number,
+	// and the number of requests served from spares. Serving many requests lowers the required number.
 	consecutiveUncontendedIncrements, uncontendedIncrementsBeforeReserving, requestsServedFromSpares int
 }
 

@@ -113,7 +113,7 @@ var counterTests = tests{
 		notLoaded.Version = o.Version
 		outbox, spawned := commitEntries(t, one, notLoaded, 2, 2) // must not take 2 and 3, which are below 11
 		want := []int64{1, 11, 21, 22}
-		if b.server.IsSharded() { // both stores continue the execution's run
+		if b.server.IsSharded() { // both stores continue the execution's range
 			want = []int64{1, 2, 3, 4}
 		}
 		require.Equal(t, want[2:], outbox)

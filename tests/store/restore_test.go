@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// exerciseRestore checks AfterRestore. Runs of sequence numbers are tested in tests/sharded.
+// exerciseRestore checks AfterRestore. Ranges of sequence numbers are tested in tests/sharded.
 func exerciseRestore(t *testing.T, h *harness) { run(t, h.withIndexes, restoreTests) }
 
 // backUp copies the executions and the counters, and returns a function that restores the copy.

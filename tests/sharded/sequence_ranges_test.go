@@ -14,22 +14,22 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func TestSequenceRuns(t *testing.T) {
+func TestSequenceRanges(t *testing.T) {
 	t.Parallel()
 	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1})
 	for name, test := range map[string]func(*testing.T, *seqFixture){
-		"every process continues the run": seqRunIsShared,
-		"no run without SeqBlock":         seqRunNeedsSeqBlock,
-		"beside writers that ignore runs": seqRunBesideOtherWriters,
-		"damaged run":                     seqRunIsDamaged,
-		"copied run":                      seqRunIsCopied,
-		"delete and recreate":             seqRunIsDeleted,
-		"aborted transaction":             seqRunInAbortedTransaction,
-		"lost reply":                      seqRunAfterLostReply,
-		"restore":                         seqRunAfterRestore,
-		"restore with a recent counter":   seqRunAfterSmallRaise,
-		"counter stays behind the clock":  seqCounterStaysBehindClock,
-		"damaged counter":                 seqCounterIsDamaged,
+		"every process continues the range": seqRangeIsShared,
+		"no range without SeqBlock":         seqRangeNeedsSeqBlock,
+		"beside writers that ignore ranges": seqRangeBesideOtherWriters,
+		"damaged range":                     seqRangeIsDamaged,
+		"copied range":                      seqRangeIsCopied,
+		"delete and recreate":               seqRangeIsDeleted,
+		"aborted transaction":               seqRangeInAbortedTransaction,
+		"lost reply":                        seqRangeAfterLostReply,
+		"restore":                           seqRangeAfterRestore,
+		"restore with a recent counter":     seqRangeAfterSmallRaise,
+		"counter stays behind the clock":    seqCounterStaysBehindClock,
+		"damaged counter":                   seqCounterIsDamaged,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -38,7 +38,7 @@ func TestSequenceRuns(t *testing.T) {
 	}
 }
 
-func seqRunIsShared(t *testing.T, f *seqFixture) {
+func seqRangeIsShared(t *testing.T, f *seqFixture) {
 	a, b := f.process(1000), f.process(1000)
 	first := f.commit(a, newSeqExecution("e", 0), seqChanges(1, 1))
 	f.commit(f.process(0), f.load(b, "e"), mongostore.Changes{})
@@ -47,10 +47,10 @@ func seqRunIsShared(t *testing.T, f *seqFixture) {
 	ch.Acks = []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "e", Seq: first.OutboxSeqs[0]}}
 	require.Equal(t, []int64{2, 3}, f.commit(b, f.load(b, "e"), ch).OutboxSeqs)
 	require.Equal(t, []int64{4}, f.commit(a, f.load(a, "e"), seqChanges(0, 1)).SpawnSeqs)
-	require.Greater(t, f.commit(a, f.load(a, "e"), seqChanges(600, 0)).OutboxSeqs[0], int64(512), "the rest of the run is too short")
+	require.Greater(t, f.commit(a, f.load(a, "e"), seqChanges(600, 0)).OutboxSeqs[0], int64(512), "the rest of the range is too short")
 }
 
-func seqRunNeedsSeqBlock(t *testing.T, f *seqFixture) {
+func seqRangeNeedsSeqBlock(t *testing.T, f *seqFixture) {
 	s := f.process(0)
 	require.Equal(t, []int64{1, 2}, []int64{f.emit(s, newSeqExecution("a", 0)), f.emit(s, newSeqExecution("b", 0))})
 	require.Error(t, f.document("executions", "a").Lookup("seq_hi", "outbox_run").Validate())
@@ -72,7 +72,7 @@ func (f *seqFixture) emitLikeHarel(id string) {
 	f.record("outbox", id, counter.Lookup("n").AsInt64()+1)
 }
 
-func seqRunBesideOtherWriters(_ *testing.T, f *seqFixture) {
+func seqRangeBesideOtherWriters(_ *testing.T, f *seqFixture) {
 	s, plain := f.process(1000), f.process(0)
 	f.emit(s, newSeqExecution("e", 0))
 	for _, other := range []func(){
@@ -86,14 +86,14 @@ func seqRunBesideOtherWriters(_ *testing.T, f *seqFixture) {
 	}
 }
 
-func seqRunIsDamaged(_ *testing.T, f *seqFixture) {
+func seqRangeIsDamaged(_ *testing.T, f *seqFixture) {
 	s := f.process(1000)
 	exe := newSeqExecution("e", 0)
 	f.emit(s, exe)
 	for _, field := range []string{"outbox_run", "outbox_run.last", "outbox_run.check", "outbox"} {
 		for _, value := range []any{nil, "x", -1, 1, 1.5, int64(1 << 40), math.NaN(), bson.A{1}} {
 			if field == "outbox" && value != 1 {
-				continue // other damage to this field is not specific to runs
+				continue // other damage to this field is not specific to ranges
 			}
 			f.update("e", bson.M{"$set": bson.M{"seq_hi." + field: value}})
 			f.emit(s, exe) // a value that was loaded before the damage
@@ -104,7 +104,7 @@ func seqRunIsDamaged(_ *testing.T, f *seqFixture) {
 	}
 }
 
-func seqRunIsCopied(t *testing.T, f *seqFixture) {
+func seqRangeIsCopied(t *testing.T, f *seqFixture) {
 	s := f.process(1000)
 	original := newSeqExecution("a", 0)
 	f.emit(s, original)
@@ -117,7 +117,7 @@ func seqRunIsCopied(t *testing.T, f *seqFixture) {
 	f.emit(s, f.load(s, "b"))
 }
 
-func seqRunIsDeleted(t *testing.T, f *seqFixture) {
+func seqRangeIsDeleted(t *testing.T, f *seqFixture) {
 	s := f.process(1000)
 	exe := newSeqExecution("e", 0)
 	f.emit(s, exe)
@@ -130,7 +130,7 @@ func seqRunIsDeleted(t *testing.T, f *seqFixture) {
 	f.emit(s, newSeqExecution("e", 1))
 }
 
-func seqRunInAbortedTransaction(t *testing.T, f *seqFixture) {
+func seqRangeInAbortedTransaction(t *testing.T, f *seqFixture) {
 	s, err := mongostore.New(f.db.Client(), mongostore.Config{Database: f.db.Name(), SeqBlock: 1000})
 	require.NoError(t, err)
 	exe := newSeqExecution("e", 0)
@@ -139,7 +139,7 @@ func seqRunInAbortedTransaction(t *testing.T, f *seqFixture) {
 	require.NoError(t, err)
 	defer session.EndSession(t.Context())
 	_, err = session.WithTransaction(t.Context(), func(ctx context.Context) (any, error) {
-		_, err := s.Commit(ctx, exe, seqChanges(600, 0)) // starts another run
+		_, err := s.Commit(ctx, exe, seqChanges(600, 0)) // starts another range
 		require.NoError(t, err)
 		return nil, context.Canceled
 	})
@@ -149,7 +149,7 @@ func seqRunInAbortedTransaction(t *testing.T, f *seqFixture) {
 	require.ErrorIs(t, err, mongostore.ErrConflict)
 }
 
-func seqRunAfterLostReply(t *testing.T, f *seqFixture) {
+func seqRangeAfterLostReply(t *testing.T, f *seqFixture) {
 	proxy := mongotest.NewProxy(t, f.cluster.Router(0).Addr())
 	client := mongotest.Connect(t, f.cluster.URI(), mongotest.Through(proxy), options.Client().SetRetryWrites(false))
 	s, err := mongostore.New(client, mongostore.Config{Database: f.db.Name(), SeqBlock: 1000})
@@ -162,7 +162,7 @@ func seqRunAfterLostReply(t *testing.T, f *seqFixture) {
 	require.Equal(t, first+3, f.emit(s, f.load(s, "e")))
 }
 
-func seqRunAfterRestore(t *testing.T, f *seqFixture) {
+func seqRangeAfterRestore(t *testing.T, f *seqFixture) {
 	s := f.process(1000)
 	exe := newSeqExecution("e", 0)
 	f.commit(s, exe, seqChanges(1, 1))
@@ -190,12 +190,12 @@ func seqRunAfterRestore(t *testing.T, f *seqFixture) {
 }
 
 // A counter that was raised by an earlier restore is close to the clock, so AfterRestore hardly moves it.
-func seqRunAfterSmallRaise(t *testing.T, f *seqFixture) {
+func seqRangeAfterSmallRaise(t *testing.T, f *seqFixture) {
 	f.createCounter(time.Now().Add(time.Hour))
 	first := f.emit(f.process(1000), newSeqExecution("e", 0))
 	require.NoError(t, f.process(0).AfterRestore(t.Context()))
 	s := f.process(1000)
-	require.Greater(t, f.emit(s, f.load(s, "e")), first+1, "the run has ended")
+	require.Greater(t, f.emit(s, f.load(s, "e")), first+1, "the range has ended")
 }
 
 // createCounter creates the event counter as a restart at the given time would.
@@ -215,7 +215,7 @@ func seqCounterStaysBehindClock(t *testing.T, f *seqFixture) {
 	_, err := f.db.Collection("counters").DeleteMany(t.Context(), bson.M{})
 	require.NoError(t, err)
 	s := f.process(1_000_000)
-	require.Greater(t, f.emit(s, f.load(s, "a")), reached, "a restarted counter ends all runs")
+	require.Greater(t, f.emit(s, f.load(s, "a")), reached, "a restarted counter ends all ranges")
 }
 
 func seqCounterIsDamaged(t *testing.T, f *seqFixture) {
