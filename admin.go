@@ -154,10 +154,10 @@ func (q adminQueries) countExecutionsUpTo(ctx context.Context, filter bson.D, li
 	return int(n), err
 }
 
-// This file has the admin queries that examine many more entries than a page shows. A payload can have
-// megabytes, so they leave the payloads out, and the page adds those of its rows.
+// The admin queries below examine many more entries than a page of the monitor shows. A payload can have megabytes, so
+// they leave the payloads out. The caller then adds the payloads of just the rows that it shows.
 
-// withoutPayload removes the payload that a projection has left in place of the real one.
+// withoutPayload clears the placeholder that a projection has stored in place of the entry's payload.
 func withoutPayload(e Entry) Entry {
 	switch e := e.(type) {
 	case OutboxEntry:
@@ -238,8 +238,8 @@ func (q adminQueries) AddDeadLetterPayloads(ctx context.Context, rows []DeadLett
 	})
 }
 
-// addPayloads reads the executions of entries, and replaces each entry with its stored version. An entry ID that
-// several malformed entries share identifies no payload, so those entries are left unchanged.
+// addPayloads reads the executions of entries, and replaces each entry with its stored version. If several malformed
+// entries have the same entry ID, their payloads cannot be told apart, so they are left unchanged.
 func (q adminQueries) addPayloads(ctx context.Context, entries []*Entry, fields any, decode func(bson.Raw) []Entry) error {
 	var ids []string
 	for _, e := range entries {

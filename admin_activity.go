@@ -15,17 +15,17 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// This file has the admin queries that show what is happening now. No index holds the leases, because every
-// claim would have to update it. The queries search bounded parts of the due_at index instead.
+// This file has the admin queries for leased, paused, recently finished and blocked executions. Leases are not indexed,
+// because every claim would have to update that index. The queries search bounded parts of the due_at index instead.
 
 const (
 	maxDocumentsPerScan    = 1000
-	maxUsualLeaseSeconds   = 300 // a search that has passed this point in the future has seen all leases
+	maxUsualLeaseSeconds   = 300 // a scan that reaches a due_at this far in the future is assumed to have seen all leases
 	maxDocumentsPerDueScan = maxDocumentsPerScan / 2
 )
 
-// scanActivity returns the lease and pause of the executions that are most likely to have either. complete is
-// false if it may have missed some.
+// scanActivity reads the lease and paused_at fields of the executions that are most likely to be leased or paused.
+// complete is false if it may have missed some.
 func (q adminQueries) scanActivity(ctx context.Context, now float64) (docs []bson.Raw, complete bool, err error) {
 	due, next, paused := document.ActivityQueries(now, maxDocumentsPerDueScan)
 	complete = true
@@ -96,8 +96,8 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []hook.
 	return leased, complete, wrapDriverError("list leased executions", "", err)
 }
 
-// Paused returns up to limit paused executions, longest paused first. Unlike List it reads at most 500 of them,
-// and can miss one that has had a commit since a relay last ran.
+// Paused returns up to limit paused executions, longest paused first. Unlike List, it reads at most 500 of them. It can
+// also miss one whose due_at a commit has lowered, until a relay restores that field.
 func (q adminQueries) Paused(ctx context.Context, limit int) (paused []Summary, err error) {
 	docs, _, err := q.findActive(withoutSession(ctx), q.now(), limit, document.RowFields, document.PausedSince)
 	for _, doc := range docs {
@@ -109,7 +109,7 @@ func (q adminQueries) Paused(ctx context.Context, limit int) (paused []Summary, 
 var finishedCursorFilterHash = cursor.Digest("finished")
 
 // RecentlyFinished returns a page of finished executions, newest first. A page can be short although Next is set,
-// because the index also has the traces that never became executions.
+// because it skips documents that hold only trace steps, which also have a finished_at.
 func (q adminQueries) RecentlyFinished(ctx context.Context, after string, limit int) (*Page, error) {
 	limit, err := validateAndDefaultLimit("limit", limit)
 	if err != nil {
@@ -143,10 +143,12 @@ func (q adminQueries) RecentlyFinished(ctx context.Context, after string, limit 
 
 const maxDescendantDepth = 10
 
-// FindBlockedDescendants returns up to limit children, grandchildren and so on of an execution that have a dead
-// letter, are stuck or paused, or have blockedStatus, unless that is empty. Those with dead letters come first, then
-// the nearest. The bool is false if there may be more: the search ends after 1,000 descendants or ten
-// generations, and then adds only their children among the first 1,000 of each kind of blocked execution.
+// FindBlockedDescendants returns up to limit blocked descendants (children, grandchildren and so on) of an execution. A
+// descendant is blocked if it has a dead letter, is stuck or paused, or has blockedStatus, unless that is empty. Those
+// with dead letters come first, then the closest generations.
+//
+// The bool is false if there may be more. The search ends after 1,000 descendants or ten generations. It then reads up
+// to 1,000 executions each that have dead letters, are stuck or are paused, and adds those whose parent it has found.
 func (q adminQueries) FindBlockedDescendants(ctx context.Context, id, blockedStatus string, limit int) ([]*Inspection, bool, error) {
 	if err := validateRequiredText("id", id); err != nil {
 		return nil, false, err

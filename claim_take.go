@@ -180,8 +180,8 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	return append(leases, more...), err
 }
 
-// salvageLeases returns the leases that a claim has taken on the available shards, after cause showed that another
-// shard cannot confirm its writes. Without them, every claim that included that shard would deliver nothing.
+// salvageLeases returns the leases that a claim has taken on the available shards. cause is the error from waiting for
+// another shard to confirm its writes. Without this, every claim that included that shard would deliver nothing.
 func (s *Store) salvageLeases(ctx context.Context, candidates []*Lease, token string, cause error) ([]*Lease, error) {
 	if !s.isSharded() || s.cfg.WriteConcern.W != "majority" { // only a majority read proves that a lease is durable
 		return nil, cause
@@ -368,8 +368,8 @@ func (s *Store) tryKeepLeaseWithoutMalformedEntries(ctx context.Context, l *Leas
 	return true
 }
 
-// matchByCommitPauseSeconds is longer than a claimer may stay away from the head of the queue. An execution
-// that the cheaper filter has missed is therefore tried again with the exact one.
+// matchByCommitPauseSeconds is longer than the time for which a claimer may skip the head of the due executions. An
+// execution that the cheaper filter has missed is therefore tried again with the exact filter before the pause ends.
 const matchByCommitPauseSeconds = 2 * maxSecondsBetweenQueueHeadReads
 
 // matchByCommitPolicy decides when a write for many leases may use the cheaper filter of
@@ -399,8 +399,8 @@ func (p *matchByCommitPolicy) recordMiss() {
 	p.hasNewMiss = true
 }
 
-// canStarveOnFastPath reports whether commits could make every fast claim miss an entry that stays due. That
-// claim compares all timers, so it misses an execution that keeps rescheduling one, such as an idle timeout.
+// canStarveOnFastPath reports whether frequent commits could keep FastClaim from ever leasing a due entry. FastClaim
+// requires all timers to be unchanged, so it misses an execution that keeps rescheduling one, such as an idle timeout.
 func (l *Lease) canStarveOnFastPath() bool {
 	return len(l.Timers) > 0 && (!l.hasAllTimers || l.numEntries() > 1)
 }

@@ -99,9 +99,9 @@ func (c *claimState) mayRetryWithLongerTimeout() bool {
 	return (last == nil || now.Sub(*last) > time.Minute) && c.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
 }
 
-// runWriteWithLockTimeout repeats a write that timed out before it was sent, for up to Config.OpTimeout in total. Such
-// a write has waited for a server or a connection, and not for a lock. A repeat must leave time to use a lease that
-// ends at leaseEnd.
+// runWriteWithLockTimeout calls write with a short timeout. If the write times out before it is sent, it has waited for
+// a server or a connection and not for a lock, so it is repeated, for up to Config.OpTimeout in total. It is not
+// repeated if that would leave too little time to use a lease that ends at leaseEnd.
 func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, write func(context.Context) error) error {
 	for timeout, left := s.claims.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; {
 		writeCtx, cancel := context.WithTimeout(ctx, timeout)
@@ -117,16 +117,18 @@ func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, w
 	}
 }
 
-// maxClaimProbes is how many executions of a timed-out claim are tried alone before all are.
+// maxClaimProbes is how many executions of a timed-out claim are claimed individually to test for a locked document.
 const maxClaimProbes = 8
 
-// claimIfOneIsLocked follows up on a batch that timed out. It claims a few candidates alone, and the others only if
-// those show that a document is locked. Otherwise the server is slow, and the next claim takes them in a batch.
+// claimIfOneIsLocked handles a batched claim that timed out. It claims a few candidates individually. If those show
+// that a document is locked, it claims the rest individually too. Otherwise the server is slow, and the rest are left
+// to the next batch.
 func (s *Store) claimIfOneIsLocked(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	if len(candidates) <= maxClaimProbes {
 		return s.claimIndividually(ctx, candidates, params)
 	}
-	// The server updates in the order of IDs, so the batch has stopped at the lowest one. Any others may be locked too.
+	// The server updates in ID order, so the batch has stopped at the lowest remaining ID. Try that one and a random
+	// sample of the others, which may be locked too.
 	candidates = slices.SortedFunc(slices.Values(candidates), func(a, b *Lease) int { return strings.Compare(a.ExecutionID, b.ExecutionID) })
 	others := candidates[1:]
 	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
@@ -143,8 +145,8 @@ func (s *Store) claimIfOneIsLocked(ctx context.Context, candidates []*Lease, par
 	return append(leases, more...), firstFatalError(err, moreErr)
 }
 
-// awaitClaimDurable waits until a read can see every lease that a failed claim has taken. On a sharded cluster it
-// leaves time for salvageLeases.
+// awaitClaimDurable waits until a read can see every lease that a failed claim has taken. On a sharded cluster it uses
+// at most half of ctx's remaining time, to leave time for salvageLeases.
 func (s *Store) awaitClaimDurable(ctx context.Context, ids ...string) error {
 	if deadline, ok := ctx.Deadline(); ok && s.isSharded() {
 		var cancel context.CancelFunc

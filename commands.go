@@ -54,8 +54,9 @@ func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs [
 	})
 }
 
-// readerByID returns the collection from which a caller's executions are read by ID. Such a read must see a
-// transaction on every shard once it has seen it on one. A session, or a weaker write concern, sets its own terms.
+// readerByID returns the collection handle for reading executions by ID on a user's behalf. Once such a read has seen a
+// transaction's write on one shard, it must see that transaction's writes on all shards. In a session, or with a write
+// concern weaker than majority, the plain handle is returned and this guarantee does not apply.
 func (s *Store) readerByID(ctx context.Context) (*mongo.Collection, error) {
 	if s.cfg.WriteConcern.W != "majority" || mongo.SessionFromContext(ctx) != nil {
 		return s.executions.Collection, nil
@@ -67,7 +68,7 @@ func (s *Store) readerByID(ctx context.Context) (*mongo.Collection, error) {
 	return routing.WholeTransactionReader(s.executions.Collection), nil
 }
 
-// findOneForCaller is like findOne, for a result that the caller gets to see.
+// findOneForCaller is like findOne, but reads through readerByID, because the result is returned to the user.
 func (s *Store) findOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

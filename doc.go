@@ -1,10 +1,9 @@
 // Package mongostore stores the state of workflows, state machines, sagas and agents in MongoDB,
 // with one document per execution and one atomic update per commit.
 //
-// An execution is one run of a workflow. For each incoming event, the program loads the execution,
-// changes it, and commits. A commit atomically stores the new state, outgoing events, child
-// executions to spawn, timers, the ID of the incoming event, and a step of the execution's
-// timeline. A standalone mongod is enough: no replica set or transaction is needed.
+// An execution is one instance of a workflow. For each incoming event, the program loads the execution, changes it, and
+// commits. A commit atomically stores the new state, outgoing events, child executions to spawn, timers, the ID of the incoming
+// event, and a step of the execution's timeline. A standalone mongod is enough: no replica set or transaction is needed.
 //
 // # Model
 //

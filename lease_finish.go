@@ -18,7 +18,7 @@ type leaseFinishUpdate struct {
 	smallerLeaseExprIfDocNearlyFull any  // smaller fallback for newLeaseExpr if the document is near 16 MiB; may be nil
 	acksAllEntries                  bool // the update acks every entry that was pending at claim time
 
-	isRelease                 bool // the attempt does not count, and the execution keeps its place in the queue
+	isRelease                 bool // the attempt does not count, and the execution keeps its place in the claim order
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
 }
 
@@ -81,8 +81,8 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 }
 
 // finishRemainingLeases sends a second batch for the leases that the first batch did not end. The first batch uses a
-// cheap update, which skips an execution that has gained an entry since the claim. Unless all leases have now ended,
-// current has their documents, so that only those that are still held get a command of their own.
+// cheap update, which skips an execution that has gained an entry since the claim. If allEnded is false, current holds
+// the documents as last read, so that the caller can finish the leases that are still held one by one.
 func (s *Store) finishRemainingLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) (allEnded bool, current map[string]bson.Raw, err error) {
 	var held []*Lease
 	var heldUpdates []leaseFinishUpdate

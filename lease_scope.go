@@ -19,11 +19,11 @@ import (
 // The scope also caches the result of a handler's last commit to the leased execution. The relay can then
 // deliver the events of that commit, and the next handler can update the execution, without reading it again.
 type leaseScope struct {
-	store                      *Store
-	schedulerJob               *runner.Job
-	lease                      *Lease
-	consecutiveStepsUnderLease int     // how many times the relay has continued with new entries under this lease
-	startedAt                  float64 // when a worker started on the lease, in Unix seconds by Config.Clock
+	store        *Store
+	schedulerJob *runner.Job
+	lease        *Lease
+	leaseReuses  int     // how many times the relay has continued with new entries under this lease
+	startedAt    float64 // when a worker started on the lease, in Unix seconds by Config.Clock
 
 	mu                       sync.Mutex
 	executionAfterLastCommit *cachedExecution // the execution after the last commit; nil if unknown

@@ -11,14 +11,14 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// This file lets an operator stop, restart and hasten the deliveries of one execution.
+// This file lets an operator pause, resume, retry and interrupt the deliveries of one execution.
 
 // Pause stops relays and Claim from leasing an execution until Resume, and reports false if it is paused
 // already. Commits still succeed, and their entries wait. Purge keeps a paused execution. Summary.PausedAt,
 // ListOptions.Paused and Stats.Paused show paused executions.
 //
-// Pause does not end a lease. A relay that has claimed the execution finishes its handler call, and starts
-// further calls for at most a second; see Interrupt. PendingOutbox, PendingSpawns and DueTimers ignore a pause.
+// Pause does not end a lease. A relay that has already claimed the execution finishes its current handler call, and may
+// start further calls for at most a second; see Interrupt. PendingOutbox, PendingSpawns and DueTimers ignore a pause.
 //
 // Returns ErrNotFound if the execution does not exist, and ErrTooLarge if its document is full. Returns
 // ErrInvalid if id is not valid or ctx has an open transaction.
@@ -26,9 +26,9 @@ func (s *Store) Pause(ctx context.Context, id string) (bool, error) {
 	return s.changeSchedule(ctx, "pause", id, s.documentRules.Pause)
 }
 
-// Resume ends the pause of an execution, and reports false if it is not paused. Its pending events and spawns,
-// and the timers that fired meanwhile, are due at once, even if one was waiting for a retry, except after
-// Interrupt. The pause does not count towards RelayConfig.GiveUpAfter.
+// Resume ends the pause of an execution, and reports false if it is not paused. Its pending events and spawns, and the
+// timers that fired meanwhile, are due at once, even if one was waiting for a retry. The exception is the wait that
+// follows Interrupt. The pause does not count towards RelayConfig.GiveUpAfter.
 //
 // Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
 // transaction.
@@ -50,9 +50,9 @@ func (s *Store) RetryNow(ctx context.Context, id string) (bool, error) {
 // is no unexpired lease. The attempt counts as failed. The holder's acks return ErrLeaseLost from then on, so all
 // entries that it has not acked are delivered again.
 //
-// A relay cancels the handler's ctx when it next renews the lease. The retry waits until the lease would have
-// expired, so it overlaps only with a handler that ignores its ctx, or if RetryNow ends the wait. In a full
-// document, Interrupt does not record the error, and Resume, Bury and Requeue can end the wait too.
+// A relay cancels the handler's ctx when it next renews the lease. The retry waits until the lease would have expired. It
+// therefore overlaps with the interrupted handler only if that ignores its ctx, or if RetryNow ends the wait. If the document
+// is at the 16 MiB limit, Interrupt does not record the error, and Resume, Bury and Requeue can end the wait too.
 //
 // Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
 // transaction.
@@ -66,8 +66,8 @@ func (s *Store) Interrupt(ctx context.Context, id string) (bool, error) {
 	return revoked, err
 }
 
-// changeSchedule updates an execution if it meets the conditions from build, and reports whether it did. After a
-// lost reply it reports true, because the update itself makes the conditions false.
+// changeSchedule updates an execution if it meets the conditions from build, and reports whether it did. It also reports true
+// if a resend after a lost reply matches nothing, because the first send may have made the conditions false.
 func (s *Store) changeSchedule(ctx context.Context, op, id string, build func(now float64) (conditions bson.D, update bson.A)) (bool, error) {
 	if err := validateRequiredText("id", id); err != nil {
 		return false, err

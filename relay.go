@@ -286,8 +286,8 @@ func translateAlreadyRunningError(err error) error {
 	return err
 }
 
-// maxWaitForSetupChecks limits how long Run delays its first claim. The checks need the primary shard, and claims
-// do not.
+// maxWaitForSetupChecks limits how long Run delays its first claim for the checks of startSetupChecks. The checks hang
+// while the database's primary shard is unavailable, but claims can still proceed.
 const maxWaitForSetupChecks = time.Second
 
 // startSetupChecks logs a warning if Setup is missing or used other settings. Slow checks continue in the

@@ -117,7 +117,8 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 		r.deliveredCount.Add(1)
 		r.observeDelivery("delivered", d, took, nil)
 		return index == l.numEntries()-1 || r.tryAckBeforeNextEntry(sc, d, p)
-	case ctx.Err() != nil && !(r.store.documentRules.CountsEveryAttempt && runner.HasRetryAfter(err)): // a release would not count the attempt
+	// A release does not count the attempt. So if every attempt must count, a RetryAfter error is treated as a failure.
+	case ctx.Err() != nil && !(r.store.documentRules.CountsEveryAttempt && runner.HasRetryAfter(err)):
 		r.releaseInterruptedLease(sc, p.deliveredUnackedKeys)
 	case isPermanentFailure(e, err) || r.retryPolicy.ShouldDeadLetter(attempts, r.entryFailingDuration(l, index)):
 		return r.deadLetterEntry(sc, failedAttempt{d, err, took}, p)
@@ -171,7 +172,8 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 // saves one claim per workflow step. It returns nil if the lease cannot be reused and must be ended.
 func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
-	if sc.consecutiveStepsUnderLease == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 || l.previousLeaseExpired || l.hasSeparateTimerBackoff || !sc.schedulerJob.MayStart() {
+	if sc.leaseReuses == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 ||
+		l.previousLeaseExpired || l.hasSeparateTimerBackoff || !sc.schedulerJob.MayStart() {
 		return nil
 	}
 	wakeups := r.runner.TakeWakeCount(l.ExecutionID)
@@ -188,7 +190,10 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 	}
 	next.wasClaimedIndividually = l.wasClaimedIndividually
 	r.reportClaimed(next)
-	return &leaseScope{store: r.store, schedulerJob: sc.schedulerJob, lease: next, consecutiveStepsUnderLease: sc.consecutiveStepsUnderLease + 1, startedAt: sc.startedAt, executionAfterLastCommit: cached}
+	return &leaseScope{
+		store: r.store, schedulerJob: sc.schedulerJob, lease: next, leaseReuses: sc.leaseReuses + 1, startedAt: sc.startedAt,
+		executionAfterLastCommit: cached,
+	}
 }
 
 // readNewEntriesUnderLease reads the execution's due entries without claiming it again. It returns nil if the
@@ -280,8 +285,8 @@ func (r *Relay) tryWriteElseAbandonLease(sc *leaseScope, write func(context.Cont
 // completeLease finishes a lease whose entries have all been delivered or dead-lettered.
 func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	l := sc.lease
-	if sc.consecutiveStepsUnderLease > 0 || sc.hasHandlerCommitted() {
-		l.observed.CommitID = document.CommitID{} // a filter on the claim's commit ID would miss
+	if sc.leaseReuses > 0 || sc.hasHandlerCommitted() {
+		l.observed.CommitID = document.CommitID{} // a commit has changed the version since the claim, so its commit ID no longer matches
 	}
 	leavesNothing := canCompleteWithoutUpdatePipeline(l, handled) && !sc.hasHandlerArmedTimer()
 	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: leavesNothing}, func() {

@@ -49,7 +49,8 @@ func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdat
 	f.Add(&leaseFinishRequest{ctx: ctx, lease: l, update: finishUpdate, onDone: done})
 }
 
-// sendBatch delays the next batch until this one has ended or is overdue.
+// sendBatch finishes the leases in the background. It returns, which lets the next batch start, once they are finished
+// or overdue.
 func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 	overdueAfter, ended := max(f.store.cfg.OpTimeout/8, f.store.claims.timeoutForLockWaitAndWrite()), make(chan struct{})
 	go func() {
@@ -62,8 +63,9 @@ func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 	}
 }
 
-// finishAll reports a result for each request. It resends a batch that times out or is blocked, because the connection
-// may be dead. It splits only a batch that is blocked again.
+// finishAll finishes the leases in one batch, and reports a result for each request. If the batch times out or is
+// blocked, it is sent again, because the connection may be dead. The leases are finished individually only if it is
+// blocked again, or if just one lease is left.
 func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
 	sendAlone, err := f.finishTogether(ctx, requests, overdueAfter)
 	if sendAlone = sendAlone || mongo.IsTimeout(err); sendAlone {
@@ -80,8 +82,8 @@ func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRe
 	f.finishEachAlone(ctx, requests)
 }
 
-// finishEachAlone gives up after several timeouts. A shard is then probably unavailable, and waiting for each of
-// its executions in turn would outlast their leases.
+// finishEachAlone finishes each lease in its own command. It gives up after several timeouts: a shard is then probably
+// unavailable, and waiting for each of its executions in turn would outlast their leases.
 func (f *leaseFinisher) finishEachAlone(ctx context.Context, requests []*leaseFinishRequest) {
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
@@ -99,8 +101,9 @@ func (f *leaseFinisher) finishEachAlone(ctx context.Context, requests []*leaseFi
 	})
 }
 
-// finishAlone queues with other writes, so that locked executions cannot take the connection for renewals. Its timeout
-// starts after that wait, because the work of a lease that is not finished is delivered again.
+// finishAlone finishes one lease. Unlike a batch, it waits for the Pool as ordinary writes do, so that locked
+// executions cannot take the connection that renewals need. Its timeout starts after that wait, because giving up early
+// would cause the lease's entries to be delivered again.
 func (f *leaseFinisher) finishAlone(ctx context.Context, req *leaseFinishRequest) (done bool, err error) {
 	ctx, release, err := mongox.PoolOf(f.store.client).Reserve(ctx)
 	if err != nil {
@@ -116,7 +119,7 @@ func withoutResult(requests []*leaseFinishRequest) []*leaseFinishRequest {
 	return slices.DeleteFunc(slices.Clone(requests), func(req *leaseFinishRequest) bool { return req.isDone.Load() })
 }
 
-// finishTogether reports a result for each request, unless it returns an error.
+// finishTogether finishes the leases in one batch. Unless it returns an error, it has reported a result for each request.
 func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) (blocked bool, err error) {
 	leases, finishUpdates := make([]*Lease, len(requests)), make([]leaseFinishUpdate, len(requests))
 	for i, req := range requests {

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// maxRepairRounds leaves room for other writers: without them, a repair takes at most four rounds of updates.
+// maxRepairRounds allows for interference by other writers. Without them, a repair takes at most four rounds of updates.
 const maxRepairRounds = 12
 
 // Repair repairs a damaged document, so that Load and Commit work again, and returns the names of the top-level
@@ -22,13 +22,13 @@ const maxRepairRounds = 12
 //     letters that keep the original value.
 //   - A damaged version becomes the highest one that the snapshot and the commit IDs record.
 //   - Copied and derived fields, such as status and due_at, are recomputed if they are damaged or out of date.
-//   - Any other field loses its damaged parts. If those are the processed event IDs, the execution no longer
-//     recognizes repeats of these events. A damaged lease is removed, but a pause is kept.
+//   - Any other field loses its damaged parts. If processed event IDs are lost, the execution no longer recognizes
+//     repeats of those events. A damaged lease is removed, but a pause is kept.
 //
 // The snapshot is never changed. Repair does not check that it fits a Go type, or that a binary one can be decoded.
 //
-// Returns ErrDamaged, with the fields that it has repaired, if the snapshot is unreadable. Delete then accepts the
-// version that Inspect reports, and so does a Commit that replaces the snapshot.
+// Returns ErrDamaged, along with the fields that it has repaired, if the snapshot is unreadable. You can then Delete
+// the execution, or replace its snapshot with a Commit, at the version that Inspect reports.
 // Returns ErrNotFound if there is no document with this ID.
 // Returns ErrTooLarge if the repaired document would exceed 16 MiB.
 // Returns ErrInvalid if id is invalid, Config.Clock returns a time outside the years 1 to 9999, or ctx has an open
@@ -88,7 +88,7 @@ func (s *Store) applyFixes(ctx context.Context, id string, fixes []document.Fix)
 	return repaired, nil
 }
 
-// finishRepair announces a repair, and returns an error if the snapshot is unreadable.
+// finishRepair logs a repair and wakes the relays. It returns an error if the snapshot is unreadable.
 func (s *Store) finishRepair(id string, doc bson.Raw, fields []string) error {
 	if len(fields) > 0 {
 		s.cfg.Logger.Warn("mongostore: damaged document repaired", "execution", id, "fields", strings.Join(fields, ","))
