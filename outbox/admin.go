@@ -33,7 +33,6 @@ func init() {
 	})
 }
 
-// Clock returns Config.Clock.
 func (q adminQueries) Clock() mongostore.Clock { return q.cfg.Clock }
 
 // Database returns the store's database, configured to read from the primary with local read concern.
@@ -163,9 +162,9 @@ func handlerPrefixUpperBound(handler string) string {
 	return handler + ";"
 }
 
-// KeyQueues returns the first delivery with the status "waiting" (blocked behind an earlier delivery) from
-// each queue that has any. A queue holds one handler's events with the same key, and is named "handler:key".
-// KeyQueues reads at most limit queues in name order, starting after the given name.
+// KeyQueues returns the first delivery with the status "waiting" from each queue that has one. A queue holds one
+// handler's deliveries with the same key, and is named "handler:key". KeyQueues reads at most limit queues in name order,
+// starting after the given name.
 func (q adminQueries) KeyQueues(ctx context.Context, after string, limit int) (firstWaiting []Delivery, err error) {
 	ctx = withoutSession(ctx)
 	for len(firstWaiting) < limit {

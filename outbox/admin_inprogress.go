@@ -12,15 +12,17 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// No index holds only the leased deliveries, so InProgress searches those that are due later.
+// No index holds only the leased deliveries. A lease sets due_at to its expiry, so InProgress searches the deliveries
+// whose due_at is in the future, within these limits.
 const (
 	maxHandlersSearched             = 100
 	maxDeliveriesSearchedPerHandler = 1000
 )
 
-// InProgress returns up to limit deliveries with an unexpired lease, without payloads, oldest claim first. Those
-// of unknown age come last. It searches the first 100 handlers, and of each the 1,000 deliveries that are due
-// next; leases are short, so they precede most backoffs and delays. complete is false if it may have omitted any.
+// InProgress returns up to limit deliveries with an unexpired lease, without payloads, oldest claim first. Deliveries
+// with an unknown claim time come last. It searches the first 100 handlers, and for each handler the 1,000 deliveries
+// that become due next. Those usually include the leased ones, because a lease is shorter than most backoffs and delays.
+// complete is false if the result may lack a leased delivery.
 func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []Delivery, complete bool, err error) {
 	if limit <= 0 {
 		return nil, false, invalid("limit", "must be positive")
@@ -43,7 +45,7 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []Deliv
 			}
 		}
 	}
-	// An earlier release stores no claim time, but it may have marked the attempt as long-running.
+	// Earlier versions store no claim time, but they do store the start of a long-running attempt.
 	began := func(d Delivery) time.Time { return cmp.Or(d.ClaimedAt, d.RunningSince, d.Until) }
 	slices.SortFunc(leased, func(a, b Delivery) int { return cmp.Or(began(a).Compare(began(b)), cmp.Compare(a.ID, b.ID)) })
 	return leased[:min(len(leased), limit)], complete && len(leased) <= limit, nil

@@ -156,8 +156,7 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 	snapshot.keyQueuesWithActiveDelivery, errs[0] = s.findKeyQueuesWithActiveDelivery(ctx, keyQueues)
 	snapshot.maxSequenceByKey, errs[1] = s.queries().readMaxSequenceByKey(ctx, keys)
 	if callerTxn {
-		// Comparing these committed values with the transaction's own shows whether it has already appended
-		// to a key.
+		// If the transaction later sees a counter that differs from its committed value, it has already appended to that key.
 		snapshot.committedSequenceCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
 	}
 	return snapshot, errors.Join(errs[:]...)

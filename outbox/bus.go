@@ -160,14 +160,15 @@ func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.
 		}
 		return drain(ctx, subs)
 	}
-	p := b.store.newPoller(false) // a shard that is down must not keep the others' work from being done
+	p := b.store.newPoller(false) // skip unavailable shards at first, so that the other shards are drained
 	if err = repairAndDrain(p); err == nil && p.skippedShard.Load() {
 		err = repairAndDrain(b.store.newPoller(true))
 	}
 	return int(b.completedDeliveryCount.Load() - before), wrapErr("drain", err)
 }
 
-// checkIndexes warns of missing indexes. Behind a router it runs in wg, because the shard that lists them may be down.
+// checkIndexes logs a warning if indexes are missing. Behind a router the check runs in a goroutine of wg, because the
+// shard that lists the indexes may be down.
 func (b *Bus) checkIndexes(ctx context.Context, wg *sync.WaitGroup) {
 	if b.store.routing().IsSharded() {
 		wg.Go(func() { b.store.warnOfMissingIndexes(ctx) })

@@ -52,8 +52,8 @@ const (
 // has finished; Claim repairs such deliveries once a second.
 //
 // On a sharded cluster a claim takes more commands. It skips a shard that does not answer within about 500 ms if
-// the others have due deliveries. Otherwise it waits for that shard, and fails if the shard is down. It
-// treats a delivery that waits for a shard to commit a transaction likewise, and fails after about 4 s.
+// the others have due deliveries. Otherwise it waits for that shard, and fails if the shard is down. Claim also skips a delivery
+// that waits for a shard to commit a transaction, if others are due. Otherwise it waits for that commit, and fails after about 4 s.
 //
 // If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries;
 // leases it had already taken expire normally. Returns ErrInvalid if opts is invalid or ctx has an open
@@ -122,10 +122,10 @@ type claimOperation struct {
 
 	demand         claimDemand
 	poller         *poller
-	unavailableErr error // why leases were given back although their deliveries may be able to run
+	unavailableErr error // the failed read that made the claim give back leases that may have been usable
 
 	lockedDeliveries           *lockedDeliveryTracker
-	expiredLeasesOverClaimSize []deliveryRef // due deliveries whose leases have expired, but for which this claim had no room
+	expiredLeasesOverClaimSize []deliveryRef // due deliveries with expired leases that exceeded this claim's limit
 }
 
 type claimPageResult struct {
@@ -142,12 +142,13 @@ func (c *claimOperation) run(ctx context.Context, p *poller) error {
 	return cmp.Or(err, c.unavailableErr)
 }
 
-// tolerateUnavailable returns err, unless it reports a read that has partly succeeded.
+// tolerateUnavailable returns nil if err is an *unavailableError, so that the claim continues with the part of the read
+// that succeeded. It saves that error in c.unavailableErr, and returns any other error unchanged.
 func (c *claimOperation) tolerateUnavailable(err error) error {
 	if !errors.As(err, new(*unavailableError)) {
 		return err
 	}
-	if c.poller.waitsForAll || !errors.Is(err, errUndecidedTransaction) { // a late commit is normal, so only the last try fails
+	if c.poller.waitsForAll || !errors.Is(err, errUndecidedTransaction) { // late commits are normal: only the final pass reports one
 		c.unavailableErr = err
 	}
 	return nil
@@ -305,7 +306,7 @@ func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates
 	delete(snapshots, "")
 	for _, candidate := range candidates { // preserves the order, earliest due first
 		h := leasedDelivery{storedDelivery: found[candidate.id], stateBeforeClaim: candidate, keyQueueSnapshot: snapshots[candidate.keyQueueName]}
-		if h.keyQueueSnapshot != nil && h.keyQueueSnapshot.unavailable { // the lease may be held, and giving it back is harmless if not
+		if h.keyQueueSnapshot != nil && h.keyQueueSnapshot.unavailable { // assume that it is leased: a needless release is harmless
 			h.storedDelivery, h.blockedBy = candidate, blockedByUnavailableShard
 			h.leaseToken, h.status = token, statusProcessing
 		}
@@ -329,8 +330,8 @@ func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates
 	return slices.DeleteFunc(kept, func(h leasedDelivery) bool { return current[h.id].leaseToken != token }), blocked, err
 }
 
-// readKeyQueuesOf reads the queues of the candidates. Those without a key are returned under the name "" if
-// they have the token.
+// readKeyQueuesOf returns a snapshot of each candidate's queue, by queue name. The snapshot named "" holds the candidates
+// that have no key and are leased with token.
 func (c *claimOperation) readKeyQueuesOf(ctx context.Context, candidates []storedDelivery, token string) (map[string]*keyQueueSnapshot, error) {
 	var keyed []storedDelivery
 	var unkeyed []deliveryRef

@@ -37,8 +37,8 @@ type Delivery struct {
 	DueAt time.Time
 	// Until is when the lease expires, by Config.Clock, or zero if the delivery is not leased.
 	Until time.Time
-	// ClaimedAt is when the current lease began, by Config.Clock. It is zero if the delivery is not leased, or was
-	// claimed by a release that does not record the time.
+	// ClaimedAt is when the current lease began, by Config.Clock. It is zero if the delivery is not leased, or was claimed
+	// by a version of this package that does not record the time.
 	ClaimedAt time.Time
 	// StuckSince is when the first attempt failed. If that attempt ended in a crash, it is when the lease
 	// expired. It is zero if no attempt has failed or the delivery is finished.
@@ -108,7 +108,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
 	d.requeueCount, _ = doc.Lookup("requeues").AsInt64OK()
 	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
-	if d.attempts > 1 { // on a first attempt, ignore the failure history: Requeue in earlier releases left old values in it
+	if d.attempts > 1 { // on a first attempt, ignore the failure history: Requeue in earlier versions left old values in it
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
@@ -161,13 +161,14 @@ func (s *Store) decodeDeliveryForListing(doc bson.Raw) *Delivery {
 	return d
 }
 
-// readEventsByID may miss an event whose shard commits late; see confirmMissingEvents.
+// readEventsByID returns events by ID. Behind a router it may miss an event whose shard is still committing; see
+// confirmMissingEvents.
 func (s *Store) readEventsByID(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
 	docs, err := s.findByIDs(ctx, s.events, ids)
 	return indexDocsByID(docs), err
 }
 
-// readCommittedEvents is readEventsByID for a caller that reports an omitted event as missing.
+// readCommittedEvents is like readEventsByID, but waits for late commits. An event that it omits does not exist.
 func (s *Store) readCommittedEvents(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
 	if err := s.requireTopology(ctx); err != nil {
 		return nil, err

@@ -15,8 +15,8 @@ import (
 	"github.com/execstore/mongostore/internal/sharding"
 )
 
-// findDueHandlers returns the handlers that have a due delivery. next is when a delivery of another handler
-// becomes due, but at most lookahead from now. The cost does not depend on the number of deliveries.
+// findDueHandlers returns the handlers that have a due delivery. next is the earliest due time among the remaining
+// handlers, but at most lookahead from now. The cost does not depend on the number of deliveries.
 func (s *Store) findDueHandlers(ctx context.Context, p *poller, handlers []string, lookahead time.Duration) (due []string, next time.Time, err error) {
 	now := s.now()
 	next = now.Add(lookahead)
@@ -146,9 +146,9 @@ func (c *claimOperation) filterClaimableDeliveries(ctx context.Context, due []st
 	}), err
 }
 
-// claimScanStartTimes keeps claims fast under load. Claims scan an index sorted by due time. Finished
-// deliveries leave deleted entries at its start, and MongoDB has to step over them for minutes. To skip those
-// entries, the registry remembers for each set of handlers the due time at which a scan can start.
+// claimScanStartTimes keeps claims fast under load. Claims scan an index sorted by due time. Finished deliveries leave
+// deleted entries at its start, and MongoDB has to step over them for minutes. To skip those entries, this type remembers
+// for each set of handlers the due time at which a scan can start.
 type claimScanStartTimes struct {
 	mu                sync.Mutex
 	stateByHandlerSet map[string]*claimScanState // keyed by the joined handler IDs
@@ -177,7 +177,6 @@ const (
 	maxCachedScanStates              = 1000        // limits how many distinct sets of handlers are remembered
 )
 
-// stateForHandlers returns the scan state for a set of handlers, creating it if necessary.
 func (f *claimScanStartTimes) stateForHandlers(handlers []string) *claimScanState {
 	f.mu.Lock()
 	defer f.mu.Unlock()

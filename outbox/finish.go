@@ -140,7 +140,6 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	return leaseLostError(lost...)
 }
 
-// prepareFinishRequests locates the deliveries and their successors.
 func (s *Store) prepareFinishRequests(ctx context.Context, requests []finishRequest) error {
 	leases, err := s.locateLeases(ctx, mapSlice(requests, func(f finishRequest) *Delivery { return f.delivery })...)
 	if err != nil {
@@ -152,7 +151,8 @@ func (s *Store) prepareFinishRequests(ctx context.Context, requests []finishRequ
 	return s.loadNextDeliveriesOfSameKey(ctx, requests)
 }
 
-// loadNextDeliveriesOfSameKey looks up which delivery of the same key runs after each given one, unless already known.
+// loadNextDeliveriesOfSameKey sets each delivery's successor: the first waiting delivery with the same handler and key.
+// It skips deliveries whose successor is already loaded.
 func (s *Store) loadNextDeliveriesOfSameKey(ctx context.Context, requests []finishRequest) error {
 	unknown := slices.DeleteFunc(slices.Clone(requests), func(f finishRequest) bool { return f.delivery.successorLoaded })
 	if len(unknown) == 0 {

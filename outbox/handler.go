@@ -22,7 +22,8 @@ const (
 
 	leaseReleaseTimeout = 4 * time.Second // limits the write that releases a delivery whose handler was canceled
 
-	// minClaimSizeOfBacklog shows that the server limits the bus. Slow handlers lead to smaller claims.
+	// A full claim of at least this many deliveries shows that the server is the bottleneck. If the handlers were the
+	// bottleneck, the bus would claim fewer at a time.
 	minClaimSizeOfBacklog = 100
 )
 
@@ -202,7 +203,7 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 	if !sub.opts.Transactional {
 		return true, handler(ctx)
 	}
-	// A handler does not queue behind publishers: Concurrency already limits its transactions.
+	// Unlike Store.Transaction, do not wait for a transaction slot: Concurrency already limits the handler's transactions.
 	err = sub.bus.store.transactAndWake(ctx, func(ctx context.Context) error {
 		err := handler(ctx)
 		if fromHandler = err != nil; fromHandler {

@@ -51,8 +51,8 @@ func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cau
 	return s.scheduleRetry(ctx, d, after, cause)
 }
 
-// newLeaseToken returns a random token that ends with a dot and the claim's time in Unix milliseconds. A separate
-// field would outlive the lease, because an earlier release replaces only the token when it claims the delivery.
+// newLeaseToken returns a random token that ends with a dot and the claim time in Unix milliseconds. The time is not a
+// field of its own, because earlier versions replace only the token when they claim, and would leave that field stale.
 func newLeaseToken(claimedAt time.Time) string {
 	return rand.Text() + "." + strconv.FormatInt(claimedAt.UnixMilli(), 10)
 }

@@ -46,7 +46,7 @@ type keyQueueSnapshot struct {
 	firstWaitingSequence int64
 	firstWaitingDueAt    time.Time
 	pendingOrLeased      []storedDelivery // pending and processing deliveries
-	previousIsUnfinished bool             // the delivery before the leased one is unfinished; set only behind a router
+	previousIsUnfinished bool             // the leased delivery's predecessor is unfinished; set only behind a router
 	unavailable          bool             // the queue could not be read, so the other fields are empty
 }
 

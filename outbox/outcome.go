@@ -120,7 +120,7 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 		case isConfirmedAbort(err):
 			return err
 		case try == 0 && mongox.IsNotSent(err):
-			if txn.commitUnsent = true; interrupted && ctx.Err() != nil { // err has interruptCtx's error, even for a deadline
+			if txn.commitUnsent = true; interrupted && ctx.Err() != nil { // err says "canceled" even if ctx reached its deadline
 				err = ctx.Err()
 			}
 			return wrapErr("commit", err)
@@ -133,8 +133,8 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 	}
 }
 
-// mayWaitAgainForConnection reports whether a commit timed out before it was sent, and should wait again.
-// Its first timeout is too short for a client that is busy or reconnecting. Each timeout doubles txn.commitTimeout.
+// mayWaitAgainForConnection reports whether to repeat a commit that timed out before it was sent. The first timeout is
+// too short for a client that is busy or reconnecting. Each timeout doubles txn.commitTimeout, which ends the repeats.
 func (txn *txnAttempt) mayWaitAgainForConnection(ctx context.Context, err error) bool {
 	return mongox.IsNotSent(err) && mongo.IsTimeout(err) &&
 		ctx.Err() == nil && !txn.retriesDisabled && txn.commitTimeout <= 2*maxFirstCommitTimeout

@@ -10,19 +10,19 @@ import (
 	"github.com/execstore/mongostore/internal/sharding"
 )
 
-// poller runs the queries with which one call looks for work. It is safe for concurrent use.
+// poller runs the queries with which one call polls for deliveries, and records whether their results were incomplete. It
+// is safe for concurrent use.
 type poller struct {
 	store        *Store
 	waitsForAll  bool        // fail instead of skipping a shard that does not answer
-	skippedShard atomic.Bool // a result has lacked the documents of a shard
-	omittedWork  atomic.Bool // a due delivery was left out, because an undecided transaction blocks it
+	skippedShard atomic.Bool // a query skipped a shard that did not answer
+	omittedWork  atomic.Bool // a due delivery was left out, because it waits for a late commit
 }
 
 func (s *Store) newPoller(waitsForAll bool) *poller {
 	return &poller{store: s, waitsForAll: waitsForAll}
 }
 
-// findDeliveries runs q on the deliveries collection.
 func (p *poller) findDeliveries(ctx context.Context, q sharding.Poll) ([]bson.Raw, error) {
 	q.Coll = p.store.deliveries
 	docs, _, err := p.find(ctx, p.store.routing(), q)

@@ -32,7 +32,7 @@ const (
 	maxPurgeBatchSize     = 10_000
 	maxPurgeBatchBytes    = 4 << 20 // total size of the IDs and keys in one purge transaction
 
-	maxStaleRoutingRetries = 4 // each router may have to learn about each collection
+	maxStaleRoutingRetries = 4 // a transaction can fail once for each router and collection with stale routing data
 )
 
 // Purge deletes finished deliveries of all handlers, and events that have no deliveries left. It returns the

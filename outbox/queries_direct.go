@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// directQueries implements topologyQueries for a replica set, where a read sees every transaction whole, and a
-// $group after a $sort reads one index key per group.
+// directQueries implements topologyQueries for a replica set. There, a read sees all of a transaction's writes or none,
+// and a $group after a $sort reads only one index key per group.
 type directQueries struct{ *Store }
 
 func (directQueries) locate(_ context.Context, ids []string, _ map[string]string) ([]deliveryRef, error) {
@@ -34,7 +34,8 @@ func (q directQueries) readLeasedKeyQueues(ctx context.Context, _ *poller, keyed
 	return snapshots, q.runKeyQueueCommands(ctx, commands, snapshots)
 }
 
-// keyQueueCommands returns the pipelines of each command. One command reads all of a queue's snapshot.
+// keyQueueCommands returns the pipelines that read the named queues, grouped by command. A queue's waiting and active
+// deliveries are always read by the same command.
 func keyQueueCommands(names []string) [][]bson.A {
 	return mapSlice(splitIntoCommandBatches(names), func(chunk []string) []bson.A {
 		return []bson.A{firstWaitingDeliveryPipeline(inOperatorCondition(chunk)), {kv("$match", kv("active_lane", inOperatorCondition(chunk)))}}

@@ -19,34 +19,36 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Shards commit their parts of a transaction at different times. So before a claim trusts that an event or an
-// earlier delivery does not exist, it makes a read that waits for late commits. A transaction whose coordinator is
-// down stays undecided, and blocks such a read even on a healthy shard. The methods in this file keep it from
-// delaying the other deliveries.
+// Shards commit their parts of a transaction at different times. A "late commit" is a part that one shard has yet to
+// commit, while another shard's part is already visible. Before a claim concludes that an event or an earlier delivery
+// does not exist, it therefore makes a read that waits for late commits.
+//
+// If the transaction's coordinator is down, the transaction stays undecided, and blocks that read even on a healthy
+// shard. The methods in this file keep such a transaction from delaying other deliveries.
 
 const (
 	lateCommitWait           = 250 * time.Millisecond // a claim waits twice this long for a late commit
 	exhaustiveLateCommitWait = 2 * time.Second        // replaces lateCommitWait if there is no other work
-	blockedDeliveryDelay     = 5 * time.Second        // how long claims skip a delivery after that wait
+	lateCommitSkipPeriod     = 5 * time.Second        // how long claims skip a delivery after that wait has timed out
 )
 
 var errUndecidedTransaction = errors.New("a delivery waits for a transaction that a shard has not finished committing")
 
-// awaitLateCommit runs read, which waits for late commits, and returns errUndecidedTransaction if it is blocked.
-// control is the same query without that wait. It tells a blocked read from a slow one: the time limit starts
-// when control has returned, and grows with the time that it took.
+// awaitLateCommit calls read, which waits for late commits. It returns errUndecidedTransaction if read is blocked rather
+// than just slow. To tell the two apart, it calls control, which is the same query without the wait. The time limit for
+// read starts when control has returned, and is extended by the time that control took.
 func awaitLateCommit(ctx context.Context, p *poller, read, control func(context.Context) error) error {
-	patience := lateCommitWait
+	timeout := lateCommitWait
 	if p.waitsForAll {
-		patience = exhaustiveLateCommitWait
+		timeout = exhaustiveLateCommitWait
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watchdog sync.WaitGroup
 	watchdog.Go(func() {
-		if !wait.For(ctx, patience) {
+		if !wait.For(ctx, timeout) {
 			return
 		}
-		if began := time.Now(); control(ctx) == nil && wait.For(ctx, patience+time.Since(began)) {
+		if began := time.Now(); control(ctx) == nil && wait.For(ctx, timeout+time.Since(began)) {
 			cancel(errUndecidedTransaction)
 		}
 	})
@@ -59,21 +61,21 @@ func awaitLateCommit(ctx context.Context, p *poller, read, control func(context.
 	return err
 }
 
-// skipIfBlocked makes claims skip d for a while if err says that a transaction blocks it.
-func (q *routerQueries) skipIfBlocked(p *poller, d storedDelivery, err error) {
+// skipIfAwaitingCommit makes claims skip d for a while if err is errUndecidedTransaction.
+func (q *routerQueries) skipIfAwaitingCommit(p *poller, d storedDelivery, err error) {
 	if errors.Is(err, errUndecidedTransaction) {
-		q.blockedDeliveries.add(d.id, blockedDeliveryDelay)
+		q.awaitingCommit.add(d.id, lateCommitSkipPeriod)
 		p.omittedWork.Store(true)
 		q.rateLimitedLog.Warn("outbox: a delivery waits for a transaction that a shard has not finished committing", "delivery", d.id)
 	}
 }
 
-// omitBlocked removes the deliveries that were blocked recently, unless p must find all due work.
-func (q *routerQueries) omitBlocked(p *poller, due []storedDelivery) []storedDelivery {
+// omitAwaitingCommit removes the deliveries that skipIfAwaitingCommit has recently recorded, unless p must find all due work.
+func (q *routerQueries) omitAwaitingCommit(p *poller, due []storedDelivery) []storedDelivery {
 	if p.waitsForAll {
 		return due
 	}
-	kept := slices.DeleteFunc(due, func(d storedDelivery) bool { return q.blockedDeliveries.contains(d.id) })
+	kept := slices.DeleteFunc(due, func(d storedDelivery) bool { return q.awaitingCommit.contains(d.id) })
 	if len(kept) < len(due) {
 		p.omittedWork.Store(true)
 	}
@@ -93,7 +95,7 @@ func (q *routerQueries) awaitLateEvents(ctx context.Context, p *poller, leased [
 			return err
 		})
 	for _, d := range late {
-		q.skipIfBlocked(p, d, err)
+		q.skipIfAwaitingCommit(p, d, err)
 	}
 	return err
 }
@@ -104,8 +106,9 @@ func (q *routerQueries) confirmMissingEvents(ctx context.Context, ids []string, 
 	return err
 }
 
-// readLeasedKeyQueues waits for late commits first, and then reads the queues without waiting. A read that waits
-// also does so for an index entry next to its range, and in a nearly empty index that is true of every queue.
+// readLeasedKeyQueues first waits for late commits of each delivery's predecessor, and then reads the queues without
+// waiting. A read that waits is also blocked by an uncommitted index entry next to its range. In the nearly empty indexes
+// of the queues, one such entry would block the reads of all queues.
 func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
 	names, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
 	if unkeyed != nil {
@@ -122,7 +125,7 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 		v := snapshots[keyed[i].keyQueueName] // a claim leases one delivery per queue
 		v.previousIsUnfinished, errs[i] = q.isPreviousUnfinished(checking, p, keyed[i])
 		v.unavailable = errs[i] != nil
-		q.skipIfBlocked(p, keyed[i], errs[i])
+		q.skipIfAwaitingCommit(p, keyed[i], errs[i])
 	})
 	names = slices.DeleteFunc(names, func(name string) bool { return snapshots[name].unavailable })
 	if err := q.fillLeasedKeyQueues(ctx, names, snapshots); err != nil {
@@ -134,9 +137,9 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 	return snapshots, nil
 }
 
-// isPreviousUnfinished reads the delivery before d in its queue, whatever its status. Publishers of a key are
-// serialized only by its counter, which may be on another shard, so d can appear before its predecessor does. The
-// read waits for any late commit between the two. The previous delivery makes the same check for those before it.
+// isPreviousUnfinished reports whether the delivery just before d in its queue is unfinished. Only a key's counter serializes its
+// publishers, and the counter may be on another shard, so d can become visible before its predecessor. The read therefore waits for
+// any late commit between the two. Checking one predecessor is enough, because the claim of that predecessor makes the same check.
 func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d storedDelivery) (bool, error) {
 	if d.sequence <= 1 {
 		return false, nil
@@ -154,10 +157,10 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 	return rawbson.String(previous.Lookup("active_lane")) == d.keyQueueName || rawbson.String(previous.Lookup("waiting_lane")) == d.keyQueueName, err
 }
 
-// findPrevious returns nil if d's handler has no earlier delivery of the key. The hint keeps the planner from trying
-// indexes in which it would wait for other keys.
+// findPrevious returns the delivery just before d with the same handler and key, or nil. Without the hint, the query
+// planner would also try other indexes, where it would wait for late commits of other keys.
 func (q *routerQueries) findPrevious(ctx context.Context, d storedDelivery) (bson.Raw, error) {
-	ofHandler := kv("$gte", d.handlerID+":", "$lt", d.handlerID+";") // unlike the field handler, _id is in the index
+	ofHandler := kv("$gte", d.handlerID+":", "$lt", d.handlerID+";") // filter by _id prefix, because the index lacks the field handler
 	filter := kv("key", d.orderingKey, "sequence", kv("$lt", d.sequence), "_id", ofHandler)
 	opts := options.FindOne().SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("active_lane", 1, "waiting_lane", 1))
 	doc, err := q.deliveries.FindOne(ctx, filter, opts, options.FindOne().SetHint(kv("key", 1, "sequence", 1, "_id", 1))).Raw()
@@ -170,7 +173,7 @@ func (q *routerQueries) findPrevious(ctx context.Context, d storedDelivery) (bso
 	return doc, err
 }
 
-// expiringSet is a set of names that each leave it after a while. It is safe for concurrent use.
+// expiringSet is a set of names, each with an expiry time. It is safe for concurrent use.
 type expiringSet struct {
 	mu    sync.Mutex
 	until map[string]time.Time

@@ -13,18 +13,18 @@ import (
 // The methods in this file keep a shard that is down from delaying the deliveries on the other shards.
 
 const (
-	lateShardTimeout   = 2 * time.Second // how long the rest of a claim waits for the events on a silent shard
-	outagePageSize     = 200             // due deliveries that a claim reads at least while a shard is silent
-	outagePostponement = 5 * time.Second // delay for a delivery whose event is unavailable, if many are in the way
+	lateShardTimeout   = 2 * time.Second // how long a claim waits for the events on a shard that has not answered
+	outagePageSize     = 200             // minimum page of due deliveries while a shard does not answer
+	outagePostponement = 5 * time.Second // delay for deliveries whose events are unavailable, if they fill half a page
 )
 
-// unavailableError reports that only a part of a read succeeded. A claim gives back the leases that depend on the rest.
+// unavailableError reports that part of a read failed. A claim gives back only the leases that depend on that part.
 type unavailableError struct{ cause error }
 
 func (e *unavailableError) Error() string { return e.cause.Error() }
 func (e *unavailableError) Unwrap() error { return e.cause }
 
-// duePageSize reads ahead during an outage, because every poll then takes its whole timeout.
+// duePageSize enlarges the page while a shard is down. Every poll then lasts until its timeout, so fewer polls are better.
 func (q *routerQueries) duePageSize(size int) int {
 	if q.routing().IsDegraded() || q.eventRouting.IsDegraded() {
 		return max(size, outagePageSize)
@@ -32,10 +32,10 @@ func (q *routerQueries) duePageSize(size int) int {
 	return size
 }
 
-// omitUnavailable sends no command while all shards answer. If postpone is set, it delays the deliveries whose
-// events are unavailable, so that no number of them can hide the others from a claim.
+// omitUnavailable sends no command while all shards answer. If postpone is set and many events are unavailable, it moves
+// the due time of their deliveries into the future. Otherwise they could fill every page and hide the other deliveries.
 func (q *routerQueries) omitUnavailable(ctx context.Context, p *poller, due []storedDelivery, postpone bool) ([]storedDelivery, error) {
-	due = q.omitBlocked(p, due)
+	due = q.omitAwaitingCommit(p, due)
 	if len(due) == 0 || !p.skippedShard.Load() && !q.eventRouting.IsDegraded() {
 		return due, nil
 	}

@@ -16,15 +16,16 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// routerQueries implements topologyQueries behind a router. It uses finds with a sort and a limit, because over
-// shards a $group reads all its input and keeps no order, and an aggregation cannot skip a silent shard.
+// routerQueries implements topologyQueries behind a router. It uses finds with a sort and a limit, not aggregations.
+// Across shards, a $group reads all its input and loses the order, and an aggregation cannot skip an unresponsive shard.
 type routerQueries struct {
 	*Store
-	eventRouting      sharding.Routing // tracks the shards of the events apart from those of the deliveries
-	blockedDeliveries expiringSet      // IDs of deliveries that an undecided transaction keeps from being checked
+	eventRouting   sharding.Routing // tracks outages for events, which may be on other shards than deliveries
+	awaitingCommit expiringSet      // IDs of deliveries whose checks an undecided transaction has blocked
 }
 
-// locate needs all shards only for the IDs that have no token, or whose token it does not find.
+// locate first looks for the deliveries with the given lease tokens, skipping shards that do not answer. It looks for the
+// remaining IDs with a query that needs every shard.
 func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error) {
 	fields, holders := kv(shardKeyField, 1, "token", 1), make(map[string]deliveryRef, len(tokens))
 	addHolders := func(docs []bson.Raw) {
@@ -74,8 +75,8 @@ func (q *routerQueries) findFirstWaiting(ctx context.Context, names []string) ([
 	})
 }
 
-// fillLeasedKeyQueues reads the waiting deliveries once more. One that starts to wait between the two reads of
-// fillKeyQueues is in neither, and would be overtaken.
+// fillLeasedKeyQueues calls fillKeyQueues and then rereads the waiting deliveries. fillKeyQueues misses a delivery that
+// changes from pending to waiting between its two reads, and a later delivery could then run ahead of it.
 func (q *routerQueries) fillLeasedKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
 	if err := q.fillKeyQueues(ctx, names, snapshots); err != nil {
 		return err
@@ -121,15 +122,15 @@ func (q *routerQueries) readWaitingKeyQueues(ctx context.Context, p *poller, aft
 
 const (
 	maxGroupsPerFind = 100
-	docsPerGroup     = 4 // the average group size up to which one find covers all its groups
+	docsPerGroup     = 4 // a find's limit allows for about this many documents per group
 )
 
 // findInGroups returns up to limit documents of the groups, sorted by group first.
 type findInGroups func(groups []string, limit int) ([]bson.Raw, error)
 
-// firstOfEachGroup returns the first document of each group that has any. A group is the documents with one value
-// of field. The cost does not depend on the size of the groups: many are read together up to a limit, and those
-// that the limit cuts off are read one by one.
+// firstOfEachGroup returns the first document of each non-empty group. A group is the set of documents with the same
+// value of field. The cost does not depend on the size of the groups: a find with a limit reads many groups at once, and
+// each group that the limit cuts off then gets a find of its own.
 func firstOfEachGroup(ctx context.Context, field string, groups []string, find findInGroups) (first []bson.Raw, err error) {
 	for _, size := range []int{maxGroupsPerFind, 1} {
 		chunks := slices.Collect(slices.Chunk(groups, size))

@@ -17,8 +17,8 @@ import (
 // shardKeyField is the field by which deliveries may be sharded.
 const shardKeyField = "key"
 
-// deliveryRef identifies a delivery's document. Behind a router that takes the shard key too: it selects the
-// shard, and _id is unique only within one shard.
+// deliveryRef identifies a delivery's document. Behind a router the ID is not enough: the shard key selects the shard,
+// and _id is unique only within one shard.
 type deliveryRef struct {
 	id  string
 	key any // a string, nil if the delivery has no key, or a bson.RawValue if the key is damaged; unused without a router
@@ -58,8 +58,8 @@ func leaseRefs(leases []heldLease) []deliveryRef {
 	return mapSlice(leases, func(l heldLease) deliveryRef { return l.at })
 }
 
-// locateLeases finds the documents of deliveries. That takes a query only behind a router, and only for
-// deliveries that did not come from Claim. One that is not stored gets a reference that matches nothing.
+// locateLeases returns the deliveries with references to their documents. It sends a query only behind a router, and only
+// for deliveries that did not come from Claim. A delivery that is not stored gets a reference that matches nothing.
 func (s *Store) locateLeases(ctx context.Context, ds ...*Delivery) ([]heldLease, error) {
 	tokens := make(map[string]string)
 	for _, d := range ds {
@@ -131,12 +131,12 @@ func (s *Store) findByRefs(ctx context.Context, coll *mongo.Collection, refs []d
 		}
 		all = append(all, docs...)
 	}
-	return dropNamesakes(all, refs), nil
+	return dropDuplicateIDs(all, refs), nil
 }
 
-// dropNamesakes removes a document whose ID also belongs to another that has the wanted key. Two shards can show
-// one ID while a purge commits and the event is published again with another key.
-func dropNamesakes(docs []bson.Raw, refs []deliveryRef) []bson.Raw {
+// dropDuplicateIDs handles documents that share an ID, by keeping only those whose key matches refs. Two shards can
+// return the same ID while a purge is committing and the event is published again with another key.
+func dropDuplicateIDs(docs []bson.Raw, refs []deliveryRef) []bson.Raw {
 	count := make(map[string]int, len(docs))
 	for _, id := range stringFieldValues(docs, "_id") {
 		count[id]++
@@ -151,6 +151,6 @@ func dropNamesakes(docs []bson.Raw, refs []deliveryRef) []bson.Raw {
 func splitRefs(refs []deliveryRef) [][]deliveryRef {
 	return mongox.SplitBatches(refs, func(r deliveryRef) int {
 		key, _ := r.key.(string)
-		return max(len(r.id), len(key)) + bsonStringOverheadBytes // a command has room for several batches
+		return max(len(r.id), len(key)) + bsonStringOverheadBytes // max is enough: a command can hold twice the batch limit
 	})
 }

@@ -53,8 +53,8 @@ func (s *Store) Interrupt(ctx context.Context, deliveryIDs ...string) (int, erro
 	return s.applyToDeliveryIDBatches(ctx, "interrupt", deliveryIDs, s.interruptBatch)
 }
 
-// interruptBatch stores what a bus stores for a failed attempt, so that the next claim does not assume a crash. It
-// also removes the token. Otherwise the holder would take the pending status for the result of its own write.
+// interruptBatch writes the same fields as a bus does after a failed attempt, so that the next claim does not assume a
+// crash. It also removes the token. Otherwise the lease holder would mistake the pending status for its own write.
 func (s *Store) interruptBatch(ctx context.Context, refs []deliveryRef) (int, error) {
 	now := s.now()
 	// On a first attempt, the failure history may be left over from before a requeue.

@@ -23,7 +23,7 @@ const (
 	stallRepairInterval            = time.Second
 	stallRepairPageSize            = 1000
 	fullScanForStalledKeysInterval = 5 * time.Minute  // how often every key is checked for deliveries left waiting, for example by a manual edit
-	partialScanRepeatDelay         = 15 * time.Second // replaces that interval after a scan that skipped a shard
+	partialScanRepeatDelay         = 15 * time.Second // used instead of fullScanForStalledKeysInterval after a scan skipped a shard
 )
 
 // stallRepairState records when, by the wall clock, the Store last checked for stalled deliveries.

@@ -33,7 +33,7 @@ func (s *Store) Shard(ctx context.Context) error {
 	return wrapErr("shard", err)
 }
 
-// checkShardKeys rejects shard keys that break deduplication or ordering. The server's kind must be known.
+// checkShardKeys rejects shard keys that break deduplication or ordering. Call it only once the topology is known.
 func (s *Store) checkShardKeys(ctx context.Context) error {
 	if !s.routing().IsSharded() {
 		return nil

@@ -192,7 +192,6 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	return nil
 }
 
-// validateAndSetDefaults rejects out-of-range options and replaces zero values with defaults.
 func (o *SubscribeOptions) validateAndSetDefaults() error {
 	switch {
 	case o.Concurrency < 0:

@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/sharding"
 )
 
-// Behind a router, deliveries may be sharded by their key, and events and counters by _id. Package sharding has
-// the general rules. The reads that need another form there are the methods of topologyQueries.
+// Behind a router, deliveries may be sharded by their key, and events and counters by _id. Package sharding has the
+// general rules. topologyQueries holds the reads that differ between a replica set and a sharded cluster.
 
 // topologyQueries is implemented by directQueries and routerQueries.
 type topologyQueries interface {
@@ -20,18 +20,18 @@ type topologyQueries interface {
 	locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error)
 	// fillKeyQueues reads the named queues into their snapshots.
 	fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error
-	// readLeasedKeyQueues is readKeyQueues for a claim that has leased keyed, one per queue. The deliveries
-	// that match unkeyed, if it is not nil, are returned under the name "". If the error is an *unavailableError,
-	// the snapshots are valid, and those that could not be read are marked.
+	// readLeasedKeyQueues returns snapshots of the queues of keyed, which a claim has just leased, one delivery per queue.
+	// If the filter unkeyed is not nil, the snapshot named "" holds the deliveries that match it. After an
+	// *unavailableError the snapshots are still valid; those that could not be read have unavailable set.
 	readLeasedKeyQueues(ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error)
 	// readMaxSequenceByKey returns the highest sequence number of each key that has deliveries.
 	readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error)
-	// readEarliestDue returns the fields handler and due_at of each handler's first delivery that is due by until.
+	// readEarliestDue returns, for each handler, its earliest delivery that is due by until. It reads only handler and due_at.
 	readEarliestDue(ctx context.Context, p *poller, handlers []string, until time.Time) ([]bson.Raw, error)
-	// readWaitingKeyQueues returns the next names, in order, of the queues that have a waiting delivery.
+	// readWaitingKeyQueues returns a sorted page of the names of queues that have a waiting delivery, starting after the given name.
 	readWaitingKeyQueues(ctx context.Context, p *poller, after string) (names []string, more bool, err error)
 
-	// duePageSize returns how many due deliveries a claim reads if it needs size.
+	// duePageSize returns how many due deliveries to read for a claim that needs size of them.
 	duePageSize(size int) int
 	// omitUnavailable removes the due deliveries that cannot be claimed until a shard recovers.
 	omitUnavailable(ctx context.Context, p *poller, due []storedDelivery, postpone bool) ([]storedDelivery, error)
@@ -47,7 +47,7 @@ type chosenTopology struct {
 	queries topologyQueries
 }
 
-// chooseTopology takes effect only once, because a router never becomes another kind of server.
+// chooseTopology selects the routing and the queries. Only its first call has an effect, because a router stays a router.
 func (s *Store) chooseTopology(isRouter bool) {
 	chosen := &chosenTopology{sharding.For(isRouter), directQueries{s}}
 	if isRouter {
@@ -56,7 +56,8 @@ func (s *Store) chooseTopology(isRouter bool) {
 	s.topology.CompareAndSwap(nil, chosen)
 }
 
-// requireTopology must succeed before a call depends on routing or queries. Only its first success sends a command.
+// requireTopology asks the server whether it is a router, unless that is already known. It must succeed before the caller
+// relies on s.routing or s.queries.
 func (s *Store) requireTopology(ctx context.Context) error {
 	if s.topology.Load() != nil {
 		return nil
@@ -81,8 +82,8 @@ func (s *Store) queries() topologyQueries {
 	return directQueries{s}
 }
 
-// keepsWriteOrder reports whether Append sends n independent statements as an ordered command. A router runs those
-// one shard at a time, which is too slow for many.
+// keepsWriteOrder reports whether Append sends n independent write statements as an ordered bulk write. A router runs an
+// ordered write on one shard at a time, which is too slow for many statements.
 func (s *Store) keepsWriteOrder(n int) bool {
 	const maxOrderedStatements = 4
 	return n <= maxOrderedStatements || !s.routing().IsSharded()

@@ -80,7 +80,7 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 	return s.transactAndWake(ctx, fn)
 }
 
-// transactAndWake is Transaction without its wait for a slot.
+// transactAndWake implements Transaction, but does not wait for the pool to admit the transaction.
 func (s *Store) transactAndWake(ctx context.Context, fn func(ctx context.Context) error) error {
 	txn, err := s.transactWithRetry(ctx, fn)
 	if err == nil {
@@ -152,10 +152,10 @@ type txnAttempt struct {
 	*txnSession
 	sessionMu      sync.Mutex // serializes calls that use the session
 	commitSent     bool       // a commit may have been sent
-	commitUnsent   bool       // the commit found no server or connection
+	commitUnsent   bool       // the commit was never sent, for lack of a server or connection
 	outcomeUnknown bool       // the outcome of the commit could not be determined
 
-	operationTimeAtStart *bson.Timestamp // of the session; nil in the first attempt
+	operationTimeAtStart *bson.Timestamp // the session's operation time when this attempt began; nil in the first attempt
 
 	hasBlockedDeliveryByHandlerKey map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
 	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
@@ -214,7 +214,7 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 		txn.abortAndWait(ctx, func(ctx context.Context) {
 			mongox.AbortTransaction(ctx, txn.session, txn.operationTimeAtStart, writeconcern.WCMajority)
 		})
-	case txn.commitUnsent: // the driver takes a canceled commit for a finished one
+	case txn.commitUnsent: // the transaction is still open, although the driver considers it committed
 		txn.abortAndWait(ctx, func(ctx context.Context) { mongox.ResendUntilReply(ctx, txn.abortAfterCommitSent) })
 	case txn.outcomeUnknown:
 		_ = txn.abortAfterCommitSent(ctx)
