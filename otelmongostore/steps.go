@@ -14,9 +14,9 @@ import (
 // StepInterceptor traces the steps of workflows. Use it as flow.Options.Interceptor, and Carry as the store's
 // Config.Carry in every process that starts runs. It returns the error of next, and records no metrics.
 //
-// Each attempt is a span named "step <name>", which the step's ctx carries. Its parent is the span in which the run,
-// or its oldest ancestor, was started. If there is none, or if NewTraces is set, it starts a new trace. A replay
-// has no span.
+// Each attempt of a step is a span named "step <name>", which the step's ctx carries. Its parent is the span that started
+// the run or, for a child run, its oldest ancestor. If there is no such span, or if NewTraces is set, the attempt starts
+// a new trace. A replayed step has no span.
 func (t Telemetry) StepInterceptor(ctx context.Context, step flow.StepInfo, next func(context.Context) error) (err error) {
 	ctx, span := t.startStepSpan(ctx, step)
 	err = errHandlerDidNotReturn
@@ -30,7 +30,8 @@ func (t Telemetry) StepInterceptor(ctx context.Context, step flow.StepInfo, next
 	return err
 }
 
-// startStepSpan only links to a span in ctx. That span is around Engine.Run, and would put all runs in one trace.
+// startStepSpan starts the span of a step attempt. A span in ctx becomes a link, not the parent: that span covers
+// Engine.Run, so as the parent it would put all workflow runs in one trace.
 func (t Telemetry) startStepSpan(ctx context.Context, step flow.StepInfo) (context.Context, trace.Span) {
 	engineSpan := trace.SpanContextFromContext(ctx)
 	ctx = t.propagator().Extract(trace.ContextWithSpanContext(ctx, trace.SpanContext{}), propagation.MapCarrier(step.Carried))
