@@ -34,27 +34,27 @@ type App struct {
 	// never happens with a schedule or a timer that re-arms itself.
 	RunFor time.Duration
 	// Outcome returns everything that a crash must not change. It is required, and its result must be encodable
-	// as JSON. Leave out times, versions and idempotency keys, which differ between runs. Outcome is also called
-	// once on the empty database, where it must return an error or a different result.
+	// as JSON. Leave out times, versions and idempotency keys, which differ between trials. Outcome is also called once on
+	// the empty database, where it must return an error or a different result.
 	Outcome func(ctx context.Context) (any, error)
 }
 
 const defaultTimeBetweenSteps = time.Minute
 
-// CrashAfterEachWrite checks that an application reaches the same outcome wherever its process crashes. It runs
-// the application without a crash, and then twice for each write, each time on an emptied database:
+// CrashAfterEachWrite checks that an application reaches the same outcome wherever its process crashes. Each trial runs
+// the application to its end on an emptied database. The test begins without a crash, and then makes two trials per write:
 //
 //   - The process crashes just before the write. The work since the previous write is then repeated.
 //   - The process crashes just after the write, before it gets the reply.
 //
-// A new process then finishes the work. The remaining steps and the end of the run are postponed by the time that
-// the crashed process's leases take to expire. The test stops at the first App.Outcome that differs, and prints the
-// write and the differences. A transaction counts as one write, and so does a batch of concurrent writes.
+// A new process then finishes the work. The remaining steps and the end of the trial are postponed by the time that the
+// crashed process's leases take to expire. The test stops at the first App.Outcome that differs, and prints the write and
+// the differences. A transaction counts as one write, and so does a batch of concurrent writes.
 //
-// app is called once per process, and must give client, database and clock to its stores. Its own writes, such as
-// those of Setup, cause no crash and must be idempotent. It must report failures to its own t, which ignores those
-// of a crashed process. The cleanups of that t run after both processes of a run have stopped. So declare a fake
-// service outside app, where it survives the crash, and reset it in a cleanup:
+// app is called once per process, and must give client, database and clock to its stores. The writes of app itself, such
+// as those of Setup, cause no crash and must be idempotent. app must report failures to the t that it receives, which
+// ignores the failures of a crashed process. The cleanups of that t run after both processes of a trial have stopped. So
+// declare a fake service outside app, where it survives the crash, and reset it in a cleanup:
 //
 //	var bank fakeBank // applies each idempotency key once
 //	mongostoretest.CrashAfterEachWrite(t, func(t testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock) mongostoretest.App {
@@ -67,13 +67,13 @@ const defaultTimeBetweenSteps = time.Minute
 //		}
 //	})
 //
-// A crashed process stays blocked in its database calls until the run ends, so it must not hold a lock of the fake
+// A crashed process stays blocked in its database calls until the trial ends, so it must not hold a lock of the fake
 // during such a call.
 func CrashAfterEachWrite(tb testing.TB, app func(t testing.TB, client *mongo.Client, database string, clock *Clock) App) {
 	tb.Helper()
 	client, name := Database(tb)
 	c := &crashTest{tb: tb, newApp: app, db: client.Database(name)}
-	want, again := c.run(crashPoint{}), c.run(crashPoint{})
+	want, again := c.runTrial(crashPoint{}), c.runTrial(crashPoint{})
 	switch {
 	case want.writes == 0:
 		tb.Fatalf("mongostoretest: CrashAfterEachWrite: no write to crash at: App.Steps and App.Relays must write through the given client")
@@ -84,7 +84,7 @@ func CrashAfterEachWrite(tb testing.TB, app func(t testing.TB, client *mongo.Cli
 	}
 	for write := 1; write <= max(want.writes, again.writes); write++ { // batching varies the number of writes
 		for _, isAfter := range []bool{false, true} {
-			if got := c.run(crashPoint{write, isAfter}); !got.equals(want.outcome) {
+			if got := c.runTrial(crashPoint{write, isAfter}); !got.equals(want.outcome) {
 				tb.Fatalf("mongostoretest: %s; the outcome differs from the run without a crash:\n%s", got.history, got.diff(want.outcome))
 			}
 		}
@@ -93,7 +93,8 @@ func CrashAfterEachWrite(tb testing.TB, app func(t testing.TB, client *mongo.Cli
 
 const unstableOutcomeAdvice = "Reset fakes with t.Cleanup in the app function, and leave random values and real times out of App.Outcome."
 
-// outcome is a result of App.Outcome. Its JSON text still holds if the value shares memory with a fake that is reset.
+// outcome is a result of App.Outcome. It also keeps the result as JSON, because value may share memory with a fake
+// service, and then changes when the fake is reset.
 type outcome struct {
 	value any
 	text  json.RawMessage
@@ -117,20 +118,20 @@ type crashTest struct {
 	db     *mongo.Database
 }
 
-type runResult struct {
+type trialResult struct {
 	outcome
-	writes  int    // of the first process
-	history string // where the run crashed, for a failure message
+	writes  int    // number of writes that the first process made
+	history string // where the process crashed, for a failure message
 }
 
-// progress is how far a run has come. A new process takes it over from the crashed one.
+// progress is how far a trial has come. A new process takes it over from the crashed one.
 type progress struct {
 	steps    int       // the number of steps that have returned
-	lastStep time.Time // when the last of them returned, or the run began
+	lastStep time.Time // when the last of them returned, or the trial began
 }
 
-// run runs the application to its end, and leaves the database empty.
-func (c *crashTest) run(at crashPoint) runResult {
+// runTrial runs the application to its end, with a crash at the given point. It leaves the database empty.
+func (c *crashTest) runTrial(at crashPoint) trialResult {
 	c.tb.Helper()
 	clock := new(Clock)
 	first := newProcess(c.tb, c.db.Client(), at)
@@ -154,7 +155,7 @@ func (c *crashTest) run(at crashPoint) runResult {
 	if last.outcome == nil || first.hasFailed.Load() || last.hasFailed.Load() {
 		c.tb.Fatalf("mongostoretest: the failure occurred in a run in which %s", history)
 	}
-	return runResult{*last.outcome, first.gate.writeCount(), history}
+	return trialResult{*last.outcome, first.gate.writeCount(), history}
 }
 
 func (c *crashTest) buildApp(p *process, clock *Clock) App {
@@ -241,7 +242,7 @@ func timeUntilLeasesExpire(tb testing.TB, clock *Clock, relays []Relay) (longest
 	return longest
 }
 
-// cleanUp ends a run. It keeps the collections, because creating their indexes takes longer than a run.
+// cleanUp ends a trial. It empties the collections but keeps them, because creating their indexes takes longer than a trial.
 func (c *crashTest) cleanUp(processes ...*process) {
 	c.tb.Helper()
 	for _, p := range processes {

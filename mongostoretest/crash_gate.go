@@ -18,12 +18,12 @@ import (
 
 // crashPoint is the moment just before or just after a write. The zero value means that there is no crash.
 type crashPoint struct {
-	write   int // from 1
+	write   int // the number of the write, starting at 1
 	isAfter bool
 }
 
-// crashGate is the pair of proxy hooks of one process. It counts the writes, and from the crash point on it blocks
-// all commands and replies.
+// crashGate simulates the crash of one process, through the request and reply hooks of its proxy. It counts the writes,
+// and from the crash point on it blocks all commands and replies.
 type crashGate struct {
 	direct   *mongo.Client
 	at       crashPoint
@@ -130,7 +130,8 @@ func (g *crashGate) writeCount() int {
 	return len(g.writes)
 }
 
-// describeCrash also names the write before a crash point, because the work between the two is repeated.
+// describeCrash says where the process crashed. For a crash before a write it also names the previous write, because the
+// work between the two is repeated.
 func (g *crashGate) describeCrash() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -144,7 +145,7 @@ func (g *crashGate) describeCrash() string {
 	return "the process crashed just before " + name(g.at.write) + ", which follows " + name(g.at.write-1)
 }
 
-// close rejects all further commands, so that no late write reaches the database of the next run.
+// close rejects all further commands, so that no late write reaches the database of the next trial.
 func (g *crashGate) close() error {
 	g.mu.Lock()
 	g.isClosed = true
@@ -152,16 +153,16 @@ func (g *crashGate) close() error {
 	return g.endWrites()
 }
 
-// endWrites waits for the writes in flight, and aborts the open transactions. The server would keep their locks for
-// a minute of real time. The gate must be blocking or closed.
+// endWrites waits for the writes in flight, and aborts the open transactions, whose locks the server would otherwise keep
+// for a minute of real time. The gate must be blocking or closed.
 func (g *crashGate) endWrites() error {
-	ctx, cancel := context.WithTimeout(context.Background(), defaultRunTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), defaultRealTimeLimit)
 	defer cancel()
 	for {
 		g.mu.Lock()
 		inFlight, sessions := len(g.inFlight), slices.Collect(maps.Keys(g.transactions))
 		g.mu.Unlock()
-		// A write in flight may wait for a transaction, or begin one.
+		// Kill the sessions on every pass, because a write in flight may be waiting for a transaction, or may begin one.
 		if err := killSessions(ctx, g.direct, sessions); err != nil || inFlight == 0 {
 			return err
 		}
@@ -172,7 +173,7 @@ func (g *crashGate) endWrites() error {
 }
 
 func killSessions(ctx context.Context, client *mongo.Client, sessions []string) error {
-	if len(sessions) == 0 { // the server would kill all of the user's sessions
+	if len(sessions) == 0 { // given an empty list, the server would kill all of the user's sessions
 		return nil
 	}
 	ids := make([]bson.Raw, len(sessions))

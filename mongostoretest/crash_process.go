@@ -12,10 +12,10 @@ import (
 )
 
 // process simulates one process of an application. It is also the testing.TB of that process, whose context and
-// cleanups end with the run instead of the test.
+// cleanups end with the trial instead of the test.
 //
-// Goroutines cannot be killed, and after a lost connection they would run their error paths and retry for many
-// seconds. A crash therefore blocks them in their database calls, until the run's outcome has been read.
+// Goroutines cannot be killed. If their connections were closed, they would handle the errors and retry for many seconds.
+// A crash therefore blocks them in their database calls, until the trial's outcome has been read.
 type process struct {
 	testing.TB
 	gate    *crashGate
@@ -58,7 +58,7 @@ func (p *process) execute(main func()) (crashed bool) {
 	p.running.Go(func() {
 		defer close(ended)
 		defer func() {
-			if p.isMuted() { // the code may panic on an error that only the end of the run causes
+			if p.isMuted() { // the application may panic on the errors that it gets when the trial ends
 				_ = recover()
 			}
 		}()
@@ -96,7 +96,7 @@ func (p *process) popCleanup() (cleanup func()) {
 }
 
 func (p *process) callWithTimeout(call func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(p.ctx, defaultRunTimeout)
+	ctx, cancel := context.WithTimeout(p.ctx, defaultRealTimeLimit)
 	defer cancel()
 	return call(ctx)
 }

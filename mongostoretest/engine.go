@@ -40,11 +40,9 @@ type Engine struct {
 // TestEngine checks that a workflow tolerates faults. It starts and signals the workflow once without faults,
 // and then again in a subtest per fault: duplicate events, workers killed after each write, lost replies,
 // concurrent deliveries, and timers cancelled during their delivery. After each event, Engine.Read must
-// return the same value as in the fault-free run. TestEngine does not call a relay's other handlers; test
-// those with [Twice].
+// return the same value as it did without faults. TestEngine does not call a relay's other handlers; test those with [Twice].
 //
-// The engine function is called once per worker, with that worker's client. Each run of the workflow has a
-// new database.
+// The engine function is called once per worker, with that worker's client. Each repetition of the workflow has a new database.
 //
 //	func TestOrdersTolerateFaults(t *testing.T) {
 //		mongostoretest.TestEngine(t, func(t testing.TB, client *mongo.Client, db string) mongostoretest.Engine {
@@ -75,12 +73,12 @@ func TestEngine(t *testing.T, engine func(t testing.TB, client *mongo.Client, da
 // the engine's leases, because a killed worker's lease blocks the event until it expires.
 const redeliveryTimeout = 15 * time.Second
 
-// faultScenario runs a workflow with one kind of fault. Its methods identify an event by a number: 0 is the
-// call of Engine.Start, 1 is the first of Engine.Signals, and so on.
+// faultScenario runs a workflow with one kind of fault, in one or more trials that each have a new database. Its methods
+// identify an event by a number: 0 is the call of Engine.Start, 1 is the first of Engine.Signals, and so on.
 type faultScenario struct {
 	t               *testing.T
 	newEngine       func(t testing.TB, client *mongo.Client, database string) Engine
-	faultFreeStates []any // the result of Engine.Read after each event of the fault-free run
+	faultFreeStates []any // the result of Engine.Read after each event of the fault-free trial
 	databaseName    string
 	killedWorkers   sync.WaitGroup // killed workers whose calls have not returned yet
 }
@@ -171,8 +169,8 @@ func (s *faultScenario) readState(w engineWorker) any {
 	return state
 }
 
-// requireFaultFreeState fails the test unless the workflow is in the state that the run without faults
-// reached after the same event. The format string describes the injected fault for the failure message.
+// requireFaultFreeState fails the test unless the workflow is in the state that the fault-free trial reached after the
+// same event. The format string describes the injected fault for the failure message.
 func (s *faultScenario) requireFaultFreeState(w engineWorker, event int, format string, args ...any) {
 	s.t.Helper()
 	if got := s.readState(w); !reflect.DeepEqual(got, s.faultFreeStates[event]) {

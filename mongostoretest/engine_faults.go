@@ -25,11 +25,11 @@ func (s *faultScenario) deliverEachEventTwice() {
 	}
 }
 
-// maxWritesToInjectFaultsAt is how many of an event's database writes are tested with a fault, one per run of
-// the workflow. Without a limit, the test would never end for an engine that keeps writing.
+// maxWritesToInjectFaultsAt is how many of an event's database writes are tested with a fault, one per trial. Without a
+// limit, the test would never end for an engine that keeps writing.
 const maxWritesToInjectFaultsAt = 10
 
-// killWorkerAfterEachWrite runs the workflow repeatedly. In run n, the worker that handles an event is killed
+// killWorkerAfterEachWrite runs the workflow repeatedly. In trial n, the worker that handles an event is killed
 // after its n-th write. The event is then redelivered to a new worker.
 func (s *faultScenario) killWorkerAfterEachWrite() {
 	// Cleanups run in reverse order, so this wait begins after the workers' clients are disconnected.
@@ -79,7 +79,7 @@ func (s *faultScenario) tryKillWorkerAfterNthWrite(n, event int) bool {
 	}
 }
 
-// dropReplyToEachWrite runs the workflow repeatedly. In run n, the server's reply to the n-th write of each
+// dropReplyToEachWrite runs the workflow repeatedly. In trial n, the server's reply to the n-th write of each
 // event is dropped. If the engine returns an error, the event is redelivered.
 func (s *faultScenario) dropReplyToEachWrite() {
 	for n, more := 1, true; more && n <= maxWritesToInjectFaultsAt; n++ {

@@ -10,7 +10,6 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
-// deliverDuplicateEventsConcurrently delivers each event to two workers concurrently.
 func (s *faultScenario) deliverDuplicateEventsConcurrently() {
 	s.useNewDatabase()
 	for event := range s.faultFreeStates {

@@ -2,8 +2,8 @@ package mongostoretest
 
 import "time"
 
-// SetRunTimeout sets the real-time limit of RunFor and RunUntilIdle.
-func (c *Clock) SetRunTimeout(d time.Duration) { c.runTimeout = d }
+// SetRealTimeLimit sets the real-time limit of RunFor and RunUntilIdle.
+func (c *Clock) SetRealTimeLimit(d time.Duration) { c.realTimeLimit = d }
 
 // SetWriteBarrierTimeout sets how long TestEngine holds a write for the other worker. It affects the whole process.
 func SetWriteBarrierTimeout(d time.Duration) { writeBarrierTimeout = d }

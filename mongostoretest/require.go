@@ -161,8 +161,8 @@ type executionState struct {
 }
 
 // State implements Engine.Read for a workflow that is a single execution. It returns the snapshot and the
-// pending events, spawns and timers. It omits the version and the timers' fire times, which differ between
-// runs, but keeps any timestamps in the snapshot.
+// pending events, spawns and timers. It omits the version and the timers' fire times, which differ between repetitions of
+// a workflow, but keeps any timestamps in the snapshot.
 func State(ctx context.Context, store *mongostore.Store, id string) (any, error) {
 	inspection, err := store.Inspect(ctx, id)
 	if err != nil {

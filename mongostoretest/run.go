@@ -27,7 +27,7 @@ const (
 	// RunUntilIdle gives up after this many clock advances per pending item. An item is an execution with
 	// undelivered work, or a message that one handler of an outbox.Bus has yet to process.
 	maxClockAdvancesPerPendingItem = 200
-	defaultRunTimeout              = 2 * time.Minute // limits one RunFor or RunUntilIdle call, in real time
+	defaultRealTimeLimit           = 2 * time.Minute // limits one RunFor or RunUntilIdle call, in real time
 )
 
 // RunFor simulates the passing of d. It lets the relays deliver all due entries, advances the clock to the
@@ -35,9 +35,9 @@ const (
 // milliseconds. The clock must be the Config.Clock of the relays' stores. If one relay's handlers create work
 // for another relay, pass both in the same call.
 //
-// RunFor stops the test, and prints the pending entries or calls with their errors, if deliveries never end, a due
-// entry is not delivered, or a handler, workflow or step calls t.Fatal. A flow.Engine also deletes the runs that are
-// past its retention, at most once per simulated hour. One call may take up to 2 minutes of real time.
+// RunFor stops the test if deliveries never end, if a due entry is not delivered, or if a handler, workflow or step calls
+// t.Fatal. It then prints the pending entries or workflow calls with their errors. A flow.Engine also deletes the runs
+// that are past its retention, at most once per simulated hour. RunFor may take up to 2 minutes of real time.
 func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, c.Now().Add(d), relays)
@@ -45,8 +45,8 @@ func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 
 // RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. Some workflows never become idle,
 // for example if a timer re-arms itself each time it fires, or an engine has a schedule. RunUntilIdle therefore
-// stops the test after 200 clock advances per pending execution. A run that waits without a timeout is not pending,
-// nor is a paused execution.
+// stops the test after 200 clock advances per pending execution. A workflow run that waits without a timeout is not
+// pending, nor is a paused execution.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, time.Time{}, relays)
@@ -56,7 +56,7 @@ func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 // it continues until nothing is pending.
 func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(tb.Context(), c.effectiveRunTimeout())
+	ctx, cancel := context.WithTimeout(tb.Context(), c.effectiveRealTimeLimit())
 	defer cancel()
 	for _, relay := range relays {
 		if adminStoreOf(relay).Clock() != mongostore.Clock(c) {
@@ -67,13 +67,13 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	for advances := 0; ; advances++ {
 		delivered, err := drainRelays(ctx, relays)
 		if err != nil {
-			failAndListPendingWork(tb, relays, c.describeRunError(ctx, err))
+			failAndListPendingWork(tb, relays, c.describeRelayError(ctx, err))
 		}
 		next, pending, err := earliestDueTime(ctx, relays)
 		maxAdvances = max(maxAdvances, pending*cmp.Or(c.maxAdvances, maxClockAdvancesPerPendingItem))
 		switch {
 		case err != nil:
-			failAndListPendingWork(tb, relays, c.describeRunError(ctx, err))
+			failAndListPendingWork(tb, relays, c.describeRelayError(ctx, err))
 		case delivered > 0 && anyRunCalledGoexit(ctx, relays):
 			failAndListPendingWork(tb, relays, "a workflow or step called t.Fatal or runtime.Goexit")
 		case next.IsZero(), !end.IsZero() && next.After(end):
@@ -100,16 +100,16 @@ func pendingWorkShowsHandlerGoexit(tb testing.TB, relays []Relay) bool {
 	return slices.ContainsFunc(describePendingWork(tb, relays), func(line string) bool { return strings.Contains(line, runner.GoexitMessage) })
 }
 
-func (c *Clock) effectiveRunTimeout() time.Duration {
-	if c.runTimeout > 0 {
-		return c.runTimeout
+func (c *Clock) effectiveRealTimeLimit() time.Duration {
+	if c.realTimeLimit > 0 {
+		return c.realTimeLimit
 	}
-	return defaultRunTimeout
+	return defaultRealTimeLimit
 }
 
-func (c *Clock) describeRunError(ctx context.Context, err error) string {
+func (c *Clock) describeRelayError(ctx context.Context, err error) string {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Sprintf("relays are not idle after %v of real time (clock at %s)", c.effectiveRunTimeout(), formatTime(c.Now()))
+		return fmt.Sprintf("relays are not idle after %v of real time (clock at %s)", c.effectiveRealTimeLimit(), formatTime(c.Now()))
 	}
 	return "cannot run the relays: " + err.Error()
 }
@@ -185,11 +185,11 @@ var defaultStartTime = time.Date(2024, time.January, 1, 0, 0, 0, 0, time.UTC)
 // starts at 2024-01-01 00:00:00 UTC; [NewClock] starts at another time. A Clock is safe for concurrent use
 // and must not be copied.
 type Clock struct {
-	mu          sync.Mutex
-	startTime   time.Time // zero means defaultStartTime
-	elapsed     time.Duration
-	runTimeout  time.Duration // zero means defaultRunTimeout
-	maxAdvances int           // per pending item; zero means maxClockAdvancesPerPendingItem
+	mu            sync.Mutex
+	startTime     time.Time // zero means defaultStartTime
+	elapsed       time.Duration
+	realTimeLimit time.Duration // zero means defaultRealTimeLimit
+	maxAdvances   int           // per pending item; zero means maxClockAdvancesPerPendingItem
 }
 
 // NewClock returns a clock that starts at t.

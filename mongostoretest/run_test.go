@@ -73,7 +73,7 @@ func TestRunUntilIdleReportsEndlessLoops(t *testing.T) {
 			}
 		}},
 		{"Events", "not idle after 500ms", "pending event ", func(store *mongostore.Store, clock *mongostoretest.Clock, h *mongostore.Handlers) {
-			clock.SetRunTimeout(500 * time.Millisecond)
+			clock.SetRealTimeLimit(500 * time.Millisecond)
 			h.Outbox = func(ctx context.Context, e mongostore.OutboxEntry) error {
 				return updateOrder(ctx, store, e.ExecutionID, func(ch *mongostore.Changes) { ch.Emits = []mongostore.Emit{{Event: "again"}} })
 			}
