@@ -91,8 +91,9 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		// A local read is durable once a later majority write to the same shard succeeds, such as a lease. An event on
-		// another shard is durable before its delivery is visible. Only its absence needs a stronger read.
+		// Local reads are enough: the data that they return is durable once a later majority write to the same shard
+		// succeeds, such as a lease. An event on another shard is durable before its delivery is visible. Only the conclusion
+		// that an event is missing needs a stronger read.
 		SetReadConcern(readconcern.Local()).
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(bson.NewRegistry()))
@@ -161,7 +162,7 @@ func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D,
 	defer cancel()
 	cur, err := coll.Find(ctx, filter, append(opts, options.Find().SetBatchSize(rawbson.MaxBatchSize))...)
 	if err == nil {
-		s.pool.LearnSize(cur) // the execution store's writes must leave a connection for this store's leases
+		s.pool.LearnSize(cur) // lets a mongostore.Store on this client leave a connection free for our leases
 		docs, err = rawbson.ReadAll(ctx, cur)
 	}
 	return docs, err
@@ -187,7 +188,7 @@ func (s *Store) updateDeliveries(ctx context.Context, models ...mongo.WriteModel
 	return s.updateDeliveriesInSteps(ctx, models)
 }
 
-// updateDeliveriesInSteps applies each step after the one before it. On a replica set that takes one command.
+// updateDeliveriesInSteps applies groups of updates in order, each after the previous one. On a replica set it sends one command.
 func (s *Store) updateDeliveriesInSteps(ctx context.Context, steps ...[]mongo.WriteModel) (matched int64, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
