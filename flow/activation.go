@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// activation is one replay of a run's function, from its wake event until all branches have returned or stopped.
-// One commit then stores the outcome and acks the event, so the event's lease fences that commit.
+// activation is one replay of a run's function, from its wake event until all branches have returned or stopped. One
+// commit then stores the outcome and acks the event. That commit fails if the event's lease was lost.
 type activation struct {
 	*Engine
 	ctx      context.Context // ends with the lease, or StopTimeout after a shutdown began
@@ -39,18 +39,18 @@ type activation struct {
 	branchCounts
 	signalState
 	position
-	lookahead         *lookahead // nil unless the run was cancelled before the activation began
-	calls             map[string]callState
-	awaitedChildren   map[string]int64 // by checkpoint name: the value of run.Wakeups up to which there is no result
-	seenRetryRequests map[string]int64 // by checkpoint name: the value of run.RetryRequests that last ended a backoff
-	labels            map[string]string
-	transactionSlots  chan struct{} // nil until the first transaction
-	lastSeq           int
-	openAttempts      int   // attempts that have begun and have no recorded outcome
-	isInDoubt         bool  // a branch stopped before a step that another process may have begun
-	madeProgress      bool  // a call has a new checkpoint
-	mustYield         bool  // a branch stopped although it could have continued
-	failure           error // the first bug or other reason that stops all branches
+	lookahead          *lookahead // nil unless the run was cancelled before the activation began
+	calls              map[string]callState
+	awaitedChildren    map[string]int64 // by checkpoint name: the value of run.Wakeups when the result was last found missing
+	seenRetryRequests  map[string]int64 // by checkpoint name: the value of run.RetryRequests that last ended a backoff
+	labels             map[string]string
+	transactionSlots   chan struct{} // nil until the first transaction
+	lastSeq            int
+	unresolvedAttempts int   // attempts that have begun and have no recorded outcome
+	isInDoubt          bool  // a branch stopped before a step that another process may have begun
+	madeProgress       bool  // a call has a new checkpoint
+	mustYield          bool  // a branch stopped although it could have continued
+	failure            error // the first bug or other reason that stops all branches
 
 	nextGenerationCalls map[string]callState // stored by ContinueAsNew; only a schedule has any
 }
@@ -104,25 +104,26 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	o := a.execute()
 	stopWatching()
 	err := a.commit(o)
-	if err != nil && ctx.Err() != nil { // the next activation must not take itself for the first attempt
+	if err != nil && ctx.Err() != nil { // count this delivery, so that the next activation does not begin clean
 		return mongostore.RetryAfter(0, err)
 	}
 	return err
 }
 
-// dropEvent acks an event that r has no use for. It commits r, which fails if r was read from a stale server.
+// dropEvent acks an event that r no longer needs. It acks by committing r, so that it fails if r was a stale read.
 func (q *queue) dropEvent(ctx context.Context, r *run, event mongostore.OutboxEntry) error {
-	r.keepCleanMark(r.isClean())
+	r.setCleanVersion(r.isClean())
 	_, err := q.runs.Commit(ctx, r, mongostore.Changes{Acks: []mongostore.Entry{event}})
 	return err
 }
 
-// loadState reads the checkpoints even on a first attempt, because earlier releases reset the attempt count in a shutdown.
+// loadState reads the checkpoints and restores the state of the calls. It reads them even on the event's first attempt,
+// because earlier releases reset the attempt count during a shutdown.
 func (a *activation) loadState() (err error) {
 	if a.history, err = a.checkpoints.readHistory(a.ctx, a.id, a.histories.take(a.id)); err != nil {
 		return err
 	}
-	// Checkpoints are deleted after their run. So if the run is still there, the read has missed none.
+	// A run is deleted before its checkpoints. So if the run still exists, the read above has missed no checkpoint.
 	if isNew := a.initial.Version == 1 && a.beganClean && a.history.count() == 0; !isNew {
 		if _, err := a.refresh(); err != nil {
 			return err
@@ -177,7 +178,7 @@ func (a *activation) fail(cause error) {
 	a.windDown()
 }
 
-// hasFailed reports whether a failure was recorded, and records the end of the lease as one.
+// hasFailed reports whether the activation has failed. If a.ctx has ended, it first records that as the failure.
 func (a *activation) hasFailed() bool {
 	if a.ctx.Err() != nil {
 		a.fail(context.Cause(a.ctx))
@@ -230,14 +231,14 @@ func (a *activation) reserveSeqs(n int) int {
 	return a.lastSeq
 }
 
-// stamp completes a new checkpoint for a call that was first reached at since.
+// stamp sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
 func (a *activation) stamp(cp *checkpoint, since time.Time) *checkpoint {
 	cp.at, cp.seq = a.now(), a.reserveSeqs(1)
 	cp.duration = max(cp.at.Sub(since), 0)
 	return cp
 }
 
-// recordStored notes that a call without a replayed checkpoint now has a durable one.
+// recordStored records that a call, which had no checkpoint when the replay reached it, now has a durable one.
 func (a *activation) recordStored(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()

@@ -16,13 +16,13 @@ type attempt struct {
 	branch *Context
 	number int
 
-	wasCalled   bool
-	openCalls   int   // calls of the interceptor and the function that have not returned; positive after a panic
-	err         error // of the function, or of its transaction
-	result      *checkpoint
-	isCommitted bool  // the transaction has stored result
-	isObsolete  bool  // the transaction was aborted because the step has a checkpoint, or the run has moved on
-	failure     error // a bug or a database error, which ends the activation and does not count as an attempt
+	wasCalled       bool
+	unreturnedCalls int   // calls of the interceptor and the function that have not returned; positive after a panic
+	err             error // of the function, or of its transaction
+	result          *checkpoint
+	isCommitted     bool  // the transaction has stored result
+	isObsolete      bool  // the transaction was aborted because the step has a checkpoint, or the run has moved on
+	failure         error // a bug or a database error, which ends the activation and does not count as an attempt
 
 	returnedBeforeShutdown bool
 }
@@ -31,20 +31,20 @@ type attempt struct {
 func (c *Context) attempt(s *step) *checkpoint {
 	a := c.activation
 	defer a.countAttempt()()
-	a.addOpenAttempts(1)
+	a.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
 	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1}
 	cp := c.recordOutcome(try, runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept))
-	a.addOpenAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
+	a.addUnresolvedAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
 	return cp
 }
 
-func (a *activation) addOpenAttempts(n int) { a.locked(func() { a.openAttempts += n }) }
+func (a *activation) addUnresolvedAttempts(n int) { a.locked(func() { a.unresolvedAttempts += n }) }
 
 func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	a := c.activation
 	switch {
-	case c.stopped.Load(): // the function used the Context, so its result lacks the work of that call
+	case c.stopped.Load(): // the step misused the flow Context, so its result is incomplete
 		c.stop()
 	case try.isCommitted:
 		a.recordStored(try.result)
@@ -58,7 +58,7 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	case try.failure != nil:
 		c.stopIf(try.failure)
 	case try.hasUnusableResult:
-	case a.ctx.Err() != nil && !a.isPastStopTimeout(): // the next lease holder may be succeeding right now
+	case a.ctx.Err() != nil && !a.isPastStopTimeout(): // the lease is lost: store no error, as the new holder may succeed
 		c.stopIf(context.Cause(a.ctx))
 	case a.isStopping() && !try.returnedBeforeShutdown && mayStemFromShutdown(err):
 		c.yield()
@@ -66,8 +66,9 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	return c.recordFailedAttempt(try, err)
 }
 
-// mayStemFromShutdown is false for an error that the step has classified, unless that only reports an ended ctx. It
-// compares texts, because many clients do not wrap that error.
+// mayStemFromShutdown reports whether a shutdown may have caused a step's error. An error wrapped by Permanent or
+// RetryAfter qualifies only if it reports a cancelled ctx. The check includes the error's text, because many clients do
+// not wrap the ctx's error.
 func mayStemFromShutdown(err error) bool {
 	isClassified := runner.IsPermanent(err) || runner.HasRetryAfter(err)
 	return !isClassified || errors.Is(err, context.Canceled) ||
@@ -80,7 +81,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, storable(err.Error()), false
 	s.state.MustFinish = s.IgnoreCancel
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
-	if panicked := try.openCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
+	if panicked := try.unreturnedCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
 		return c.store(a.stamp(&checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number}, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
@@ -101,9 +102,9 @@ func (t *attempt) intercept() error {
 		return t.call(ctx)
 	}
 	info := StepInfo{RunID: a.id.run, Workflow: a.initial.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(a.initial.Carried)}
-	t.openCalls++
+	t.unreturnedCalls++
 	err := a.opts.Interceptor(ctx, info, t.call)
-	t.openCalls--
+	t.unreturnedCalls--
 	return cmp.Or(err, t.err, errNoResult)
 }
 
@@ -116,7 +117,7 @@ func (t *attempt) call(ctx context.Context) error {
 		return invalid("Options.Interceptor", "must call next only once")
 	}
 	t.wasCalled = true
-	t.openCalls++
+	t.unreturnedCalls++
 	ctx = t.withStepID(ctx) // the interceptor may have replaced ctx
 	var releaseSlot func()
 	if t.isTransaction {
@@ -133,7 +134,7 @@ func (t *attempt) call(ctx context.Context) error {
 	} else {
 		t.result, t.err = t.callFunction(ctx)
 	}
-	t.openCalls--
+	t.unreturnedCalls--
 	t.returnedBeforeShutdown = !t.branch.activation.isStopping()
 	return t.err
 }

@@ -7,20 +7,20 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// mustCancel reports whether the current call should return ErrCancelled. It does not if a deploy has put the call
-// before one with a checkpoint, because the function could not undo an effect that it has not learned of.
+// mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a
+// stored checkpoint is not cancelled: the function must first reach that checkpoint, to learn which effect to undo.
 func (c *Context) mustCancel(r *run, name string) bool {
 	return r.Cancel && !c.sawCancel && !c.precedesCheckpoint(name)
 }
 
-// cancelStep first commits the decision, which the lease fences and a checkpoint's insert does not. Otherwise a former
-// lease holder could cancel a step that the new holder has begun.
+// cancelStep commits the decision to cancel a step, and then stores its checkpoint. Only the commit checks the lease.
+// Without it, a former lease holder could cancel a step that the new holder has begun.
 func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	a := c.activation
 	state.Cancelled = true
 	a.setPending(name, state)
 	err := a.saveUnless(func(r *run) bool { return r.Calls[name].Cancelled })
-	if errors.Is(err, mongostore.ErrTooLarge) { // the activation's commit can make space
+	if errors.Is(err, mongostore.ErrTooLarge) { // the activation's final commit can shrink the run
 		a.windDown()
 		c.yield()
 	}
@@ -28,7 +28,7 @@ func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	return c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled, attempts: state.Attempts}, state.Since))
 }
 
-// withoutRepeatedCancel removes the lines that only repeat ErrCancelled, of which each branch adds one.
+// withoutRepeatedCancel removes the lines of a joined error that only repeat ErrCancelled. Each cancelled branch adds one.
 func withoutRepeatedCancel(message string) string {
 	var kept []string
 	isReported, seen := false, map[string]bool{}

@@ -21,7 +21,7 @@ const (
 	kindSkipped   = "skipped" // only in a dry run; never stored
 )
 
-// generationID identifies a generation of a run, and so a set of checkpoints.
+// generationID identifies a generation of a run, and so a set of checkpoints. Start and each ContinueAsNew begin a generation.
 type generationID struct {
 	generation bson.ObjectID
 	run        string
@@ -29,12 +29,12 @@ type generationID struct {
 
 func (r *run) generationID() generationID { return generationID{r.Generation, r.ID} }
 
-// key returns the _id of a checkpoint, or a bound for one. The server compares the fields in this order.
+// key returns the _id of the named checkpoint, or a bound for a range query. The server compares the fields in this order.
 func (g generationID) key(name any) bson.D {
 	return bson.D{{Key: "gen", Value: g.generation}, {Key: "run", Value: g.run}, {Key: "name", Value: name}}
 }
 
-// filter selects the generation's checkpoints. The condition on the run alone lets a router ask only one shard.
+// filter selects the generation's checkpoints. The redundant condition on _id.run lets a router query only one shard.
 func (g generationID) filter() bson.D {
 	names := bson.D{{Key: "$gte", Value: g.key("")}, {Key: "$lt", Value: g.key(bson.MaxKey{})}}
 	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.run}}

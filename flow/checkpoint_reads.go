@@ -25,7 +25,6 @@ func (s *checkpointStore) read(ctx context.Context, g generationID) ([]*checkpoi
 	return all, err
 }
 
-// parseCheckpoints converts the result of a query.
 func parseCheckpoints(g generationID, docs []bson.Raw, err error) ([]*checkpoint, error) {
 	if err != nil {
 		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.run, err)
@@ -39,8 +38,8 @@ func parseCheckpoints(g generationID, docs []bson.Raw, err error) ([]*checkpoint
 	return all, nil
 }
 
-// readHistory returns all checkpoints of a generation. It transfers only those that cached lacks, unless cached is nil
-// or disagrees with the server.
+// readHistory returns all checkpoints of a generation. If the cached history is not nil and agrees with the server, it
+// transfers only the checkpoints that the cached history lacks.
 func (s *checkpointStore) readHistory(ctx context.Context, g generationID, cached *history) (h *history, err error) {
 	var missing []*checkpoint
 	var agrees bool
@@ -57,8 +56,8 @@ func (s *checkpointStore) readHistory(ctx context.Context, g generationID, cache
 	return h, s.addWhenDurable(ctx, h, missing)
 }
 
-// readBeyond returns the checkpoints that a summary does not cover, and whether the others agree with it. They may
-// not, because a former lease holder can insert a checkpoint with any seq.
+// readBeyond returns the checkpoints that known does not cover. agrees reports whether the server's remaining checkpoints
+// match the count and checksum in known. They may not, because a former lease holder can insert a checkpoint with any seq.
 func (s *checkpointStore) readBeyond(ctx context.Context, g generationID, known historySummary) (beyond []*checkpoint, agrees bool, err error) {
 	op := rawbson.Op
 	gaps := slices.AppendSeq([]int{}, maps.Keys(known.gaps))
@@ -107,7 +106,7 @@ func (s *checkpointStore) readNamed(ctx context.Context, h *history, names []str
 	return foundAny, nil
 }
 
-// readConsumedSignals returns the numbers, from first on, of the signals that waits have taken.
+// readConsumedSignals returns the numbers of the signals that waits have consumed, ignoring numbers below first.
 func (s *checkpointStore) readConsumedSignals(ctx context.Context, g generationID, first int64) (map[int64]bool, error) {
 	waits := bson.D{{Key: "$gte", Value: g.key("signal ")}, {Key: "$lt", Value: g.key("signal!")}}
 	filter := bson.D{{Key: "_id", Value: waits}, {Key: "_id.run", Value: g.run}, {Key: "signal", Value: rawbson.Op("$gte", first)}}
@@ -154,8 +153,8 @@ func (s *checkpointStore) awaitJournaled(ctx context.Context, g generationID, na
 // openFunc sends the first command of a query.
 type openFunc func(context.Context, *mongo.Collection) (*mongo.Cursor, error)
 
-// open reads as Store.Load does. Behind a router, a weaker read could miss a checkpoint on a shard that has just
-// failed over, and a parent would wait forever for a child that has already notified it.
+// open starts a query with the read concern of Store.Load. Behind a router, a weaker read could miss a checkpoint on a
+// shard that has just failed over. A parent would then wait forever for a child that has already notified it.
 func (s *checkpointStore) open(ctx context.Context, send openFunc) (*mongo.Cursor, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -170,7 +169,7 @@ func (s *checkpointStore) open(ctx context.Context, send openFunc) (*mongo.Curso
 	return send(ctx, coll)
 }
 
-// query applies Config.OpTimeout to each command, because a history may take any number of them.
+// query returns all results. Config.OpTimeout applies to each command, because a long history needs any number of getMores.
 func (s *checkpointStore) query(ctx context.Context, send openFunc) ([]bson.Raw, error) {
 	cursor, err := s.open(ctx, send)
 	if err != nil {
@@ -206,7 +205,7 @@ func (r checkpointReader) Probe(ctx context.Context, g generationID) error {
 	return err
 }
 
-// SendBatch reads only the server's first reply. If that is incomplete, each request goes alone.
+// SendBatch reads only the cursor's first batch. If that is incomplete, each request is sent again on its own.
 func (r checkpointReader) SendBatch(ctx context.Context, requests []generationID, _ time.Duration) []batch.Result[[]bson.Raw] {
 	filters := make(bson.A, len(requests))
 	for i, g := range requests {

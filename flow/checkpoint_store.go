@@ -39,12 +39,12 @@ func newCheckpointStore(runs support) *checkpointStore {
 // maxBatchedCheckpointBytes keeps a large insert from delaying a batch.
 const maxBatchedCheckpointBytes = 64 << 10
 
-// insertRetryPeriod outlasts a failover.
+// insertRetryPeriod is long enough for a failover to finish.
 const insertRetryPeriod = 30 * time.Second
 
-// insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won,
-// and the stored checkpoint otherwise. It retries for insertRetryPeriod, unless the server rejects the write.
-// That period excludes the time that cp has queued behind inserts that succeeded.
+// insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won, and the
+// stored checkpoint otherwise. It retries for insertRetryPeriod, unless the server rejects the write. The period restarts
+// if cp was not sent while other inserts succeeded, because cp was then only queued behind them.
 func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkpoint) (*checkpoint, error) {
 	doc, began := cp.marshal(g), time.Now()
 	mayBatch := len(doc) <= maxBatchedCheckpointBytes

@@ -48,7 +48,7 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 
 const startPrefix = "start "
 
-// childCheckpointName returns the name for a child's result after Resume has retried it that many times.
+// childCheckpointName returns the checkpoint name of a child's result. resumes is how often Resume has retried the child.
 func childCheckpointName(id string, resumes int) string {
 	if resumes > 0 {
 		return fmt.Sprintf("retry-child %d %s", resumes, id)
@@ -56,7 +56,8 @@ func childCheckpointName(id string, resumes int) string {
 	return "child " + id
 }
 
-// startChild is a step that cannot fail for a reason that a retry would fix: a database error ends the activation.
+// startChild creates the child run, and stores a checkpoint of its start. Unlike a step it has no retries of its own: a
+// database error ends the activation.
 func (c *Context) startChild(q *queue, child *run) *checkpoint {
 	a := c.activation
 	cp := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}
@@ -73,15 +74,15 @@ func (c *Context) startChild(q *queue, child *run) *checkpoint {
 	child.Parent = runformat.ParentLink{
 		Queue: a.name, Generation: a.id.generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
 	}
-	a.addOpenAttempts(1)
+	a.addUnresolvedAttempts(1)
 	existing, err := q.create(a.ctx, child)
 	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.id {
 		cp.kind, cp.message, err = kindError, "the ID belongs to a run that this call did not start", nil
 	}
 	c.stopIf(err)
-	cp.at, cp.seq = since, seq-1 // before the child's result, however fast that comes
+	cp.at, cp.seq = since, seq-1 // sort the start before the child's result, even if that is already stored
 	cp = c.store(cp)
-	a.addOpenAttempts(-1)
+	a.addUnresolvedAttempts(-1)
 	return cp
 }
 
@@ -111,8 +112,8 @@ func (c *Context) awaitChild(name string, call failedCall, since time.Time) *che
 	}
 }
 
-// checkChildAfterResume reopens the child if Resume has asked for that. It returns a checkpoint if the child has
-// finished or is gone, because an earlier release drops the results that arrive while the parent is FAILED.
+// checkChildAfterResume reopens the child if Resume has asked for that. It returns a checkpoint if the child has finished
+// or is gone. No notification may come then, because earlier releases drop results that arrive while the parent is FAILED.
 func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
 	a := c.activation
 	child, err := a.resumeChild(a.ctx, a.id, call, a.initial.ResumedChildren[call.Child])
@@ -126,7 +127,8 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 	return nil
 }
 
-// readChildResults reads the results that have arrived for parked branches. Each result increments run.Wakeups.
+// readChildResults reads the child results that parked branches wait for. wakeups is the current run.Wakeups, which each
+// result increments, so a child that was already checked at that value is skipped.
 func (a *activation) readChildResults(wakeups int64) error {
 	var names []string
 	a.locked(func() {

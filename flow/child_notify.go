@@ -34,7 +34,7 @@ func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry)
 	return unlessUnchanged(err)
 }
 
-// mayNeedResultOf includes a parent that Resume can reopen.
+// mayNeedResultOf reports whether r started child in its current generation, and is unfinished or can be reopened by Resume.
 func (r *run) mayNeedResultOf(child *run) bool {
 	return r.Generation == child.Parent.Generation && (!isFinished(r.Status) || len(r.failedCalls()) > 0)
 }

@@ -27,11 +27,11 @@ type Context struct {
 // branchState is what a new branch inherits from the branch that calls Parallel, and hands back when it returns.
 type branchState struct {
 	sawCancel bool // a call has returned ErrCancelled
-	// mayCancelStep means that no process can have begun the branch's next step: the activation began clean, or wrote
-	// the checkpoint before it. Otherwise a cancellation could hide an effect that the function must undo.
+	// mayCancelStep means that no process can have begun the branch's next step, because this activation began clean or wrote
+	// the preceding checkpoint itself. Cancelling a step that has begun could hide an effect that the function must undo.
 	mayCancelStep bool
 	signalWaits   map[string]int            // the number of waits so far, by signal name
-	lastFailures  map[*StepError]failedCall // the failures that no call has followed
+	lastFailures  map[*StepError]failedCall // failed calls after which the branch has made no other call
 }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
@@ -129,7 +129,7 @@ func (c *Context) beginCall() {
 	c.acquire()
 	c.lastFailures = nil
 	c.ignoresCancel = false
-	if cause := unwindingCause(); cause != "" { // a deferred refund would be stored, and the fixed function would then ship
+	if cause := unwindingCause(); cause != "" { // else a deferred undo is stored, although the fixed code will continue
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
 	c.activation.countCalls(1)
@@ -156,7 +156,8 @@ func (c *Context) replay(name string) *checkpoint {
 	return cp
 }
 
-// replayLatest is replay for a step or child that Resume has retried that many times, each under another name.
+// replayLatest is like replay, for a step or child that Resume has retried resumes times. Each retry has its own
+// checkpoint name. It marks the earlier names as reached, and replays the latest.
 func (c *Context) replayLatest(checkpointName func(string, int) string, call string, resumes int) (name string, cp *checkpoint) {
 	for earlier := range resumes {
 		name = checkpointName(call, earlier)
@@ -166,14 +167,14 @@ func (c *Context) replayLatest(checkpointName func(string, int) string, call str
 	return name, c.replay(name)
 }
 
-// store inserts the checkpoint of the current call, and returns the one that has won.
+// store inserts the checkpoint of the current call and returns it. If another process was first, it returns that checkpoint.
 func (c *Context) store(cp *checkpoint) *checkpoint {
 	ctx, cancel := c.activation.writeContext()
 	defer cancel()
 	stored, err := c.activation.checkpoints.insert(ctx, c.activation.id, cp)
 	c.stopIf(err)
 	c.activation.recordStored(stored)
-	if c.mayCancelStep = stored == cp; stored != cp { // the winner may hold the lease, and have undone the next step already
+	if c.mayCancelStep = stored == cp; stored != cp { // the other process may hold the lease and have undone the next step
 		c.activation.windDown()
 	}
 	return stored
@@ -193,7 +194,7 @@ func (c *Context) errorOf(cp *checkpoint, step string) error {
 	return nil
 }
 
-// noteFailure returns err. If that is the *StepError of call, Resume may retry the call unless another one follows.
+// noteFailure returns err. If err is a *StepError, it records that Resume may retry call. The branch's next call clears that.
 func (c *Context) noteFailure(err error, call failedCall) error {
 	if failure, ok := err.(*StepError); ok {
 		c.lastFailures = map[*StepError]failedCall{failure: call}
@@ -201,8 +202,8 @@ func (c *Context) noteFailure(err error, call failedCall) error {
 	return err
 }
 
-// valueOf returns the value of a call from its checkpoint, even if the call has just made it, so that a replay
-// returns the same.
+// valueOf decodes a call's value from its checkpoint. It does so even if the checkpoint is new, so that the first
+// execution gets the same value as a replay.
 func valueOf[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
 	if err != nil {
 		return v, err
@@ -213,8 +214,8 @@ func valueOf[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
 	return mustDecode[T](c, "the checkpoint "+cp.name, cp.data), nil
 }
 
-// mustDecode blocks the run if p does not decode. An error could trigger a compensation, and a rerun could repeat
-// an effect.
+// mustDecode decodes p, and blocks the run if that fails. Returning an error could make the function compensate, and
+// running the step again could repeat its effect.
 func mustDecode[T any](c *Context, subject string, p payload) T {
 	v, err := decodeAs[T](c.activation.Engine, p)
 	if err != nil {

@@ -21,14 +21,14 @@ type Description struct {
 	Pending []Pending
 	// UnreadSignals is the number of signals that no WaitForSignal has taken.
 	UnreadSignals int
-	// RejectedSignals are the signals that a WaitForSignal has passed over because they do not decode, oldest first.
+	// RejectedSignals are the signals that a WaitForSignal has skipped because they do not decode, oldest first.
 	RejectedSignals []RejectedSignal
 	// DeadLetter is the cause, if the run is no longer retried because it kept crashing its process. See Resume.
 	DeadLetter string
 }
 
-// RejectedSignal is a signal that does not decode into the type of its wait. It stays unread, and for a week the
-// wait tries it again at least hourly, in case a deploy has fixed the type. It is dropped once a new signal needs its space.
+// RejectedSignal is a signal that does not decode into the type of its WaitForSignal. It stays unread. For a week, the wait
+// tries to decode it at least hourly, in case a deploy has fixed the type. It is dropped once a new signal needs its space.
 type RejectedSignal struct {
 	// Name is the signal's name, and Error is the reason, cut at about 300 bytes.
 	Name, Error string
@@ -126,7 +126,7 @@ func (d *Description) describeSignals(r *run, consumed map[int64]bool) {
 	}
 }
 
-// inspect reads a run together with its pending events and dead letters. The run cannot be committed.
+// inspect reads a run together with its pending events and dead letters. The returned run must not be committed.
 func (q *queue) inspect(ctx context.Context, id string) (*run, *mongostore.Inspection, error) {
 	stored, err := q.runs.Inspect(ctx, id)
 	if err != nil {

@@ -18,14 +18,13 @@
 //	err = e.Signal(ctx, "order-42", "shipped", parcel, webhookID)
 //	shipment, err := run.Result(ctx)
 //
-// A workflow is a function, and a run is one execution of it. The result of each call of this package is stored
-// as a checkpoint under the call's name. To continue a run, an engine replays the function from the top, and
-// each call that has a checkpoint returns it. So I/O, clock reads and random numbers belong in steps.
+// A workflow is a function, and a run is one execution of it. Each call that the function makes to this package stores
+// its result as a checkpoint, under the call's name. To continue a run, an engine replays the function from the top, and
+// each call that has a checkpoint returns the stored result. So I/O, clock reads and random numbers belong in steps.
 //
-// Once all its branches have to wait, a run is suspended: runtime.Goexit ends the function, and the run holds no
-// goroutine until it is woken. A shutdown, a lost lease and a database error end the function in the same way, and
-// are never returned by a call. Deferred functions run each time, and also after a panic, but their calls of this
-// package then do nothing.
+// Once all its branches have to wait, a run is suspended: runtime.Goexit ends the function, and the run holds no goroutine until
+// it is woken. A shutdown, a lost lease and a database error end the function in the same way, so no call returns them as errors.
+// Deferred functions run each time, and also after a panic, but any calls that they then make to this package do nothing.
 //
 // If a run is cancelled after a deploy has changed its calls, the engine may also call the function in dry runs,
 // whose results it discards. Calls without a checkpoint then do nothing, and return a zero value, true or ErrCancelled.

@@ -26,7 +26,7 @@ func (p branchPath) isConcurrentWith(other branchPath) bool {
 
 // dryRunOptions says what the calls without a checkpoint return.
 type dryRunOptions struct {
-	// skipsLeft is how many more of them may succeed with a guessed value. Any others stop their branch.
+	// skipsLeft is how many more such calls may be skipped with a guessed result. Once it is 0, such a call stops its branch.
 	skipsLeft   int
 	guessesTrue bool // for a bool; any other guess is the zero value
 	// cancels, if not nil, selects the calls that return ErrCancelled. It is called with the dry run's stateMu held.
@@ -38,12 +38,12 @@ type dryRun struct {
 	dryRunOptions
 	reached       callPaths       // the calls that have a checkpoint, and the begun steps that must finish
 	skipped       callPaths       // the calls without a checkpoint
-	guessed       callPaths       // those of them whose real result might have led the function elsewhere
-	compensation  callPaths       // those of them that follow ErrCancelled
+	guessed       callPaths       // the skipped calls whose real result might have led the function elsewhere
+	compensation  callPaths       // the skipped calls that follow ErrCancelled
 	guessedBefore map[string]bool // by skipped call: whether a guess came before it
 	ignoresCancel map[string]bool // by reached call
 	lastGuessed   string
-	// These fields are set at the end.
+	// These fields are set when the dry run ends.
 	hasFailed      bool
 	unreachedCount int
 }
@@ -58,7 +58,7 @@ func (p callPaths) has(name string) bool {
 
 const maxSkippedCalls = 10_000
 
-// runDry must not overlap the real call of the function, which may hold a lock.
+// runDry makes one dry run. It must not overlap the real call of the function, which may hold a lock of the user's.
 func (a *activation) runDry(opts dryRunOptions) dryRun {
 	d := a.newActivation(a.ctx)
 	d.id, d.initial, d.history, d.labels = a.id, a.initial, a.history.clone(), maps.Clone(a.initial.Labels)

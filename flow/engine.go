@@ -134,7 +134,8 @@ func (e *Engine) now() time.Time { return e.cfg.Clock.Now().UTC() }
 //
 // Once ctx is done, each run stops before its next call, and another engine continues it. A running step gets
 // Options.StopTimeout to finish; then its ctx is cancelled and Run waits for it. Its result is stored, and so is an error
-// wrapped by mongostore.Permanent or mongostore.RetryAfter. Any other error may stem from the shutdown, and is no attempt.
+// wrapped by mongostore.Permanent or mongostore.RetryAfter. Any other error may stem from the shutdown, and does not
+// count as an attempt.
 //
 // Returns ErrInvalid if Run or Drain is in progress, ctx has an open transaction, or Setup returns it.
 func (e *Engine) Run(ctx context.Context) error {
@@ -171,7 +172,7 @@ func (e *Engine) Drain(ctx context.Context) (int, error) {
 	return e.relay.Drain(ctx)
 }
 
-// stoppingKey is the key of the Done channel of Run's ctx. The ctx of a relay's handler ends only later.
+// stoppingKey is the context key of the Done channel of Run's ctx. A handler's own ctx outlasts it by StopTimeout.
 type stoppingKey struct{}
 
 // begin marks the engine as active until end is called, and returns the ctx for its relay.
@@ -201,8 +202,7 @@ func withoutTransaction(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// maintain does whatever is due of the setup, the start of the schedules and the hourly work. It is never called
-// concurrently.
+// maintain runs the setup, starts the schedules and does the hourly work, each only if it is due. It is never called concurrently.
 func (e *Engine) maintain(ctx context.Context) error {
 	if err := errors.Join(e.setUpOnce(ctx), e.startSchedules(ctx)); err != nil {
 		return err
@@ -219,7 +219,7 @@ func (e *Engine) maintain(ctx context.Context) error {
 	return errors.Join(e.wakeSchedules(ctx, e.schedules...), e.purge(ctx, now))
 }
 
-// maintainUntilDone sends no command while nothing is due.
+// maintainUntilDone calls maintain periodically. That sends no command while nothing is due.
 func (e *Engine) maintainUntilDone(ctx context.Context) {
 	for {
 		if err := e.maintain(ctx); err != nil && ctx.Err() == nil {
@@ -238,8 +238,8 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 	return e.activate(ctx, event)
 }
 
-// handleTimer never arms a timer: the relay could mistake it for the one that it has just delivered. It commits
-// even if the run is not suspended, so that a stale read cannot drop the timer.
+// handleTimer wakes the run. It never arms a new timer, which the relay could mistake for the one that it has just
+// delivered. It commits even if the run does not seem suspended, so that a stale read cannot drop the timer.
 func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error {
 	return e.update(ctx, timer.ExecutionID, "", func(r *run, ch *mongostore.Changes) error {
 		ch.Acks = []mongostore.Entry{timer}

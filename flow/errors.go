@@ -12,7 +12,7 @@ import (
 var (
 	// ErrTimeout is returned by WaitForSignal when no signal arrived in time.
 	ErrTimeout = errors.New("flow: timeout")
-	// ErrCancelled is returned by one call in each open branch after Engine.Cancel. A function that returns it,
+	// ErrCancelled is returned by one call in each unfinished branch after Engine.Cancel. A function that returns it,
 	// wrapped or not, ends the run as CANCELLED, and Handle.Result then returns it too.
 	ErrCancelled = errors.New("flow: cancelled")
 	// ErrFinished is returned when a run cannot be changed because it has finished.

@@ -65,7 +65,8 @@ func (h *history) clone() *history {
 	return &history{id: h.id, byName: maps.Clone(h.byName)}
 }
 
-// countNewerThanUnreached counts the checkpoints after the last one that is not among reached, and reports whether there is one.
+// countNewerThanUnreached finds the newest checkpoint that is not in reached, and counts the checkpoints after it.
+// hasUnreached is false if every checkpoint is in reached.
 func (h *history) countNewerThanUnreached(reached callPaths) (newer int, hasUnreached bool) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -88,7 +89,7 @@ type historySummary struct {
 	lastSeq int
 	gaps    map[int]bool // the values of seq that are reserved for the results of unfinished children
 	count   int64
-	sumOfAt int64 // in Unix milliseconds; it tells other checkpoints of the same calls apart, as after a restore
+	sumOfAt int64 // checksum of their times in Unix milliseconds; detects replaced checkpoints, as after a restore
 }
 
 func (h *history) summary() historySummary {
@@ -110,7 +111,7 @@ func (h *history) summary() historySummary {
 
 const (
 	defaultHistoryCacheBytes = 64 << 20
-	// minCachedHistoryBytes leaves short histories to the plain read, which runs can share.
+	// Smaller histories are not cached, because a full read is cheap and can be batched with the reads of other runs.
 	minCachedHistoryBytes = 16 << 10
 )
 
@@ -130,7 +131,7 @@ type cachedHistory struct {
 	bytes int
 }
 
-// take removes the history of a generation and returns it, or nil. So no two activations share one.
+// take removes the history of a generation from the cache and returns it, or nil. Thus no two activations share a history.
 func (c *historyCache) take(g generationID) *history {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -5,29 +5,30 @@ import (
 	"strings"
 )
 
-// lookahead says which calls a cancellation must pass. It is the result of an activation's dry runs, and is guarded by
-// the activation's stateMu.
+// lookahead says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. It is
+// the result of an activation's dry runs, and is guarded by the activation's stateMu. See "Cancellation" in docs/design.md.
 type lookahead struct {
-	ahead   callPaths // the calls that the function must reach first, and may not have yet
+	ahead   callPaths // the calls that the function must reach before it is cancelled
 	guessed callPaths // as in dryRun
-	doubt
+	extraCalls
 }
 
-// doubt says which calls are made only because a guessed value may have kept the dry run from a checkpoint.
-type doubt struct {
-	stopsAhead      callPaths // the stops that follow a guess; the calls before a stop were added
-	missesStop      bool
-	holdsSteps      bool
-	holdsOtherCalls bool   // children, sleeps, and lastGuessed if it waits for a signal
-	lastGuessed     string // the most likely cause of the dry run's failure
-	retriesForever  bool
+// extraCalls says which further calls are made in spite of the cancellation. A wrong guess may have kept the dry run from
+// reaching a checkpoint, and only the real results can show that.
+type extraCalls struct {
+	stopsAhead       callPaths // the position.stops reached after a guess; a deploy added the calls before them
+	missesStop       bool
+	allowsSteps      bool
+	allowsOtherCalls bool   // children, sleeps, and lastGuessed if it waits for a signal
+	lastGuessed      string // the most likely cause of the dry run's failure
+	retriesForever   bool
 }
 
-// maxAttemptsInDoubt takes about five minutes with the default backoff.
-const maxAttemptsInDoubt = 20
+// maxExtraStepAttempts limits the attempts of a step that extraCalls allows: about five minutes with the default backoff.
+const maxExtraStepAttempts = 20
 
-// If a dry run proves nothing, calls are made in spite of the cancellation until this many checkpoints are newer than
-// the unreached ones. The limit depends on whether the dry run failed, missed a stop, or did both.
+// If a dry run misses checkpoints after a guess, extra calls are made until this many checkpoints are newer than the
+// missed ones. The limit depends on whether the dry run failed, missed one of position.stops, or did both.
 const maxCallsAfterFailure, maxStepsAfterMissedStop, maxStepsAfterBoth = 5, 20, 1000
 
 func (a *activation) lookAhead() *lookahead {
@@ -44,22 +45,24 @@ func (a *activation) lookAhead() *lookahead {
 	}
 	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
 	if newer, hasUnreached := a.history.countNewerThanUnreached(d.reached); hasUnreached && len(d.guessed) > 0 {
-		l.doubt = a.doubtAbout(d, newer)
+		l.extraCalls = a.extraCallsAfter(d, newer)
 	}
-	l.holdsSteps = l.holdsSteps || d.hasFailed && a.missesOpenStep(d)
+	l.allowsSteps = l.allowsSteps || d.hasFailed && a.missesMustFinishStep(d)
 	return l
 }
 
-// missesOpenStep reports whether d has missed a step that began recently and must finish. Deploys often remove a step
-// that is stuck, so this justifies only a few steps, and no other calls.
-func (a *activation) missesOpenStep(d dryRun) bool {
+// missesMustFinishStep reports whether d did not reach a step that must finish, and that a recent replay still reached.
+// Deploys often remove a step that is stuck, so this justifies only a few extra steps, and no other calls.
+func (a *activation) missesMustFinishStep(d dryRun) bool {
 	return !allKeys(a.unreachedSteps, func(name string) bool {
-		return !isOpen(a.initial.Calls[name]) || d.skipped.has(name) || d.reached.has(name) || a.countSinceReached(name) >= maxCallsAfterFailure
+		return !delaysCancel(a.initial.Calls[name]) || d.skipped.has(name) || d.reached.has(name) ||
+			a.countSinceReached(name) >= maxCallsAfterFailure
 	})
 }
 
-// doubtAbout is for a dry run that has missed checkpoints, because of its guesses or because their calls were removed.
-func (a *activation) doubtAbout(d dryRun, newer int) (l doubt) {
+// extraCallsAfter chooses the extra calls after a dry run that has missed checkpoints, either because of its guesses or
+// because their calls were removed. newer is the number of checkpoints after the missed ones.
+func (a *activation) extraCallsAfter(d dryRun, newer int) (l extraCalls) {
 	for name := range a.stops {
 		if path, isReached := d.skipped[name]; !isReached {
 			l.missesStop, newer = true, min(newer, a.countSinceReached(name))
@@ -69,19 +72,20 @@ func (a *activation) doubtAbout(d dryRun, newer int) (l doubt) {
 	}
 	switch {
 	case d.hasFailed && l.missesStop:
-		l.holdsSteps, l.holdsOtherCalls = newer < maxStepsAfterBoth, newer < maxCallsAfterFailure
+		l.allowsSteps, l.allowsOtherCalls = newer < maxStepsAfterBoth, newer < maxCallsAfterFailure
 		l.lastGuessed, l.retriesForever = d.lastGuessed, true
 	case d.hasFailed:
-		l.holdsSteps = newer < maxCallsAfterFailure
+		l.allowsSteps = newer < maxCallsAfterFailure
 	case l.missesStop:
-		l.holdsSteps = newer+len(d.guessed) <= maxStepsAfterMissedStop
-		l.holdsOtherCalls = l.holdsSteps && newer < maxCallsAfterFailure
+		l.allowsSteps = newer+len(d.guessed) <= maxStepsAfterMissedStop
+		l.allowsOtherCalls = l.allowsSteps && newer < maxCallsAfterFailure
 	}
 	return l
 }
 
-// withoutMovedSteps returns the calls that d has reached. It omits the steps that a deploy has moved behind the waits
-// at which the run stopped, unless one has IgnoreCancel or the function compensates for more once it has reached them.
+// withoutMovedSteps returns the calls that d has reached. If the run had stopped only at waits, it omits the steps that a
+// deploy has moved after those waits, so that a wait can be cancelled at once. It omits nothing if such a step has
+// IgnoreCancel, or if reaching those steps makes the function compensate with more calls.
 func (a *activation) withoutMovedSteps(d dryRun) callPaths {
 	passesWait := false
 	for name := range a.stops {
@@ -113,7 +117,7 @@ func allKeys[V any](m map[string]V, isTrue func(string) bool) bool {
 }
 
 // precedesCheckpoint reports whether the function reaches a stored checkpoint, or a step that has begun, only after
-// the named call. It ends the activation if that takes another dry run.
+// the named call. If the answer needs a new dry run, it ends the activation.
 func (c *Context) precedesCheckpoint(name string) (precedes bool) {
 	a := c.activation
 	if a.unreachedCount() == 0 {
@@ -135,13 +139,13 @@ func (c *Context) precedesCheckpoint(name string) (precedes bool) {
 	return precedes
 }
 
-// isOutdated reports whether a call has returned whose result the dry run guessed.
+// isOutdated reports whether a call whose result the dry run guessed now has a real result.
 func (l *lookahead) isOutdated(h *history) bool {
 	return !allKeys(l.guessed, func(name string) bool { return h.get(name) == nil })
 }
 
-// precedesAny reports whether the branch has yet to reach one of the calls, and removes those that were reached. It
-// ignores the order of the dry run, which differs in a loop over a map. stateMu must be held.
+// precedesAny reports whether the branch has yet to reach one of calls, and deletes reached ones from calls. It ignores
+// the order in which the dry run made them, because a loop over a map changes that order. stateMu must be held.
 func (c *Context) precedesAny(calls callPaths) bool {
 	for name, path := range calls {
 		if c.activation.usedNames[name] {
@@ -153,29 +157,29 @@ func (c *Context) precedesAny(calls callPaths) bool {
 	return false
 }
 
-// mayHaveCheckpointAhead reports whether the named call leads to a real result that can remove the doubt. stateMu must
-// be held.
+// mayHaveCheckpointAhead reports whether to make the named call as one of the extraCalls, because it leads to the real
+// result of a call that the dry run guessed. stateMu must be held.
 func (c *Context) mayHaveCheckpointAhead(name string) bool {
 	a, l := c.activation, c.activation.lookahead
 	switch {
-	case a.calls[name].Attempts >= maxAttemptsInDoubt && !l.retriesForever:
+	case a.calls[name].Attempts >= maxExtraStepAttempts && !l.retriesForever:
 		return false
 	case c.precedesAny(l.stopsAhead):
 		return true
-	case !l.holds(name), a.stops[name] && !l.missesStop:
+	case !l.allows(name), a.stops[name] && !l.missesStop:
 		return false
 	}
 	for call, path := range l.guessed {
-		if l.holds(call) && !path.isConcurrentWith(c.path) {
+		if l.allows(call) && !path.isConcurrentWith(c.path) {
 			return true
 		}
 	}
 	return false
 }
 
-func (l *lookahead) holds(name string) bool {
+func (l *lookahead) allows(name string) bool {
 	if isStepName(name) {
-		return l.holdsSteps
+		return l.allowsSteps
 	}
-	return l.holdsOtherCalls && (!strings.HasPrefix(name, "signal ") || name == l.lastGuessed)
+	return l.allowsOtherCalls && (!strings.HasPrefix(name, "signal ") || name == l.lastGuessed)
 }

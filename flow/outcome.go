@@ -109,8 +109,8 @@ func (a *activation) commit(o outcome) error {
 	}
 }
 
-// applyProgress gives r the activation's signals and pending calls. r may be newer than the run that the function saw.
-// It replaces r's maps and slices instead of changing them. stateMu must be held.
+// applyProgress writes the activation's consumed signals and pending calls into r, which may be newer than the run that
+// the function saw. It replaces r's maps and slices instead of changing them. stateMu must be held.
 func (a *activation) applyProgress(r *run) {
 	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return a.history.hasConsumed(s.Number) })
 	for i, s := range r.Signals {
@@ -130,13 +130,13 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	defer a.stateMu.Unlock()
 	a.applyProgress(r)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups
-	isClean := a.openAttempts == 0 && !a.isInDoubt && (a.beganClean || a.failure == nil)
+	isClean := a.unresolvedAttempts == 0 && !a.isInDoubt && (a.beganClean || a.failure == nil)
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
-	} else if r.Blocked = (callState{}); a.failure == nil || a.madeProgress || o.returned { // a partial replay would set labels back
+	} else if r.Blocked = (callState{}); a.failure == nil || a.madeProgress || o.returned { // a partial replay would restore older labels
 		r.Labels = maps.Clone(a.labels)
 	}
-	switch isNews := func(s signal) bool { return s.Number > a.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) }; {
+	switch isUnseen := func(s signal) bool { return s.Number > a.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) }; {
 	case bug == nil && o.returned && o.status == "":
 		r.GenerationState = a.newGeneration(o.value)
 		r.Calls = a.nextGenerationCalls
@@ -147,7 +147,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		r.Result = o.value
 		r.finish(ch, o.status, o.message)
 		r.setFailedCalls(o.failedCalls)
-	case wasInterrupted, bug == nil && (a.mustYield || a.failure != nil || slices.ContainsFunc(r.Signals, isNews)):
+	case wasInterrupted, bug == nil && (a.mustYield || a.failure != nil || slices.ContainsFunc(r.Signals, isUnseen)):
 		r.activate(ch)
 	default:
 		var children []Pending
@@ -156,7 +156,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		}
 		r.suspend(ch, children, a.now())
 	}
-	r.keepCleanMark(isClean)
+	r.setCleanVersion(isClean)
 }
 
 // withShortErrors returns a copy of calls whose error texts have at most about 1 MiB in total.

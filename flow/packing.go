@@ -11,8 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// A snapshot holds JSON text in a JSON string, where escapes can double its size. A packed payload holds the text in
-// base64, which adds only a third. Earlier releases decode that with Config.Codec, so only a full run is packed.
+// A snapshot holds a payload's JSON text in a JSON string, where escapes can double its size. A packed payload holds the
+// text in base64, which adds only a third. Earlier releases would pass a packed payload to Config.Codec, so a run is
+// packed only when it is too large otherwise.
 
 // packingSaves reports whether p is smaller in a snapshot when packed.
 func packingSaves(p payload) bool {
@@ -60,11 +61,12 @@ func (a *activation) commitShrinking(ctx context.Context, r *run, ch mongostore.
 const (
 	// maxUnpackedSnapshotBytes leaves space in the document for the signal keys, the labels and a lease.
 	maxUnpackedSnapshotBytes = 14 << 20
-	// minPackedInputBytes spares ordinary runs the cost of measuring them.
+	// Runs with a smaller input are not measured, because measuring encodes the whole run.
 	minPackedInputBytes = 1 << 20
 )
 
-// packIfNearlyFull is for commits that cannot be repeated after ErrTooLarge, which aborts a caller's transaction.
+// packIfNearlyFull packs r in advance if it is close to the size limit. It is for commits that cannot be repeated after
+// ErrTooLarge, because that error aborts a caller's transaction.
 func (r *run) packIfNearlyFull() {
 	if len(r.Input.JSON) < minPackedInputBytes || !packingSaves(r.Input) {
 		return

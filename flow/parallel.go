@@ -55,7 +55,7 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	branches, errs, returned := make([]*Context, n), make([]error, n), make([]bool, n)
 	var wg sync.WaitGroup
 	var ended atomic.Int64
-	c.activation.addWorkingBranches(n - 1) // the last branch to end leaves its place to the caller
+	c.activation.addWorkingBranches(n - 1) // the caller's own count covers the last branch to end
 	c.activation.countCalls(-1)
 	defer c.activation.countCalls(1)
 	for i := range branches {
@@ -82,8 +82,8 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	return errors.Join(errs...)
 }
 
-// join takes over the state of a branch that has returned. Two branches that waited for the same signal have used
-// the same checkpoint name, so the highest count belongs to the only one that did.
+// join merges the state of a returned branch into s. Only one branch can have waited for a given signal, because two
+// would have used the same checkpoint name. The higher count of waits is therefore the right one.
 func (s *branchState) join(branch branchState) {
 	s.sawCancel, s.mayCancelStep = s.sawCancel || branch.sawCancel, s.mayCancelStep || branch.mayCancelStep
 	for name, waits := range branch.signalWaits {

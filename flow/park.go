@@ -2,23 +2,24 @@ package flow
 
 import "time"
 
-// A branch that must wait is parked: it stays in memory while another branch works. Once none works, the activation
-// winds down, the parked branches stop, and the run is suspended.
+// A branch that must wait is parked: it stays in memory while another branch works. Once none works, the activation winds
+// down, the parked branches stop, and the run is suspended. If the working branches make no progress, the watcher evicts
+// the parked ones: it stops them early, in case they hold a lock.
 
 // branchCounts is guarded by activation.stateMu.
 type branchCounts struct {
 	working   int // branches that have not ended, and are neither parked nor waiting for branches
-	retrying  int // those of them that only retry a failing step, after the time slice
+	retrying  int // working branches that are only retrying a failing step, past the time slice
 	parked    int
 	inCalls   int              // working branches that are inside a call
-	callCount int              // grows with each call, and so shows whether the function moves
+	callCount int              // grows with each call, and so shows whether the function makes progress
 	changed   chan struct{}    // closed by wakeParked; nil until a branch asks for it
-	released  [2]chan struct{} // by parkReason; closed by releaseParked; nil until a branch parks
-	// releasedUntil is the earliest deadline of the branches that were released, or zero.
-	releasedUntil time.Time
-	// attemptsBeforeRelease counts the running attempts that began before any branch was released.
-	attemptsBeforeRelease  int
-	hasAttemptSinceRelease bool // an attempt has begun or ended since then
+	evicted   [2]chan struct{} // by parkReason; closed by evictParked; nil until a branch parks
+	// evictedUntil is the earliest deadline of the branches that were evicted, or zero.
+	evictedUntil time.Time
+	// attemptsBeforeEviction counts the running attempts that began before any branch was evicted.
+	attemptsBeforeEviction  int
+	hasAttemptSinceEviction bool // an attempt has begun or ended since the eviction
 }
 
 type parkReason int
@@ -32,15 +33,15 @@ const (
 func (a *activation) countAttempt() (end func()) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	if isClosed(a.released[parkedInWait]) {
-		a.hasAttemptSinceRelease = true
+	if isClosed(a.evicted[parkedInWait]) {
+		a.hasAttemptSinceEviction = true
 		return func() {}
 	}
-	a.attemptsBeforeRelease++
+	a.attemptsBeforeEviction++
 	return func() {
 		a.locked(func() {
-			a.attemptsBeforeRelease--
-			a.hasAttemptSinceRelease = isClosed(a.released[parkedInWait])
+			a.attemptsBeforeEviction--
+			a.hasAttemptSinceEviction = isClosed(a.evicted[parkedInWait])
 		})
 	}
 }
@@ -78,12 +79,12 @@ func (a *activation) wakeParked() {
 	}
 }
 
-// releaseParked stops the branches that are parked for a reason, now or later. That runs their deferred functions.
-func (a *activation) releaseParked(reason parkReason) {
+// evictParked stops the branches that are parked for the given reason, now or later. That runs their deferred functions.
+func (a *activation) evictParked(reason parkReason) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	if !isClosed(channelAt(&a.released[reason])) {
-		close(a.released[reason])
+	if !isClosed(channelAt(&a.evicted[reason])) {
+		close(a.evicted[reason])
 	}
 }
 
@@ -101,21 +102,21 @@ func (c *Context) park(changed <-chan struct{}, until time.Time) (continues bool
 
 func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
-	var released <-chan struct{}
+	var evicted <-chan struct{}
 	a.locked(func() {
 		c.countAsParked(1)
-		if released = channelAt(&a.released[reason]); a.working == 0 {
+		if evicted = channelAt(&a.evicted[reason]); a.working == 0 {
 			a.windDown()
 		}
 	})
 	defer a.locked(func() {
 		c.countAsParked(-1)
 		continues = continues && !isClosed(a.windingDown)
-		if !continues && !until.IsZero() && (a.releasedUntil.IsZero() || until.Before(a.releasedUntil)) {
-			a.releasedUntil = until
+		if !continues && !until.IsZero() && (a.evictedUntil.IsZero() || until.Before(a.evictedUntil)) {
+			a.evictedUntil = until
 		}
 	})
-	return a.awaitChange(changed, released, until)
+	return a.awaitChange(changed, evicted, until)
 }
 
 func (c *Context) countAsParked(n int) {
@@ -126,8 +127,8 @@ func (c *Context) countAsParked(n int) {
 	}
 }
 
-// awaitChange reports false if the branch must stop. released may be nil.
-func (a *activation) awaitChange(changed, released <-chan struct{}, until time.Time) (continues bool) {
+// awaitChange reports false if the branch must stop. evicted may be nil.
+func (a *activation) awaitChange(changed, evicted <-chan struct{}, until time.Time) (continues bool) {
 	var due <-chan time.Time
 	if !until.IsZero() {
 		timer := time.NewTimer(until.Sub(a.now()))
@@ -139,7 +140,7 @@ func (a *activation) awaitChange(changed, released <-chan struct{}, until time.T
 		return true
 	case <-due:
 		return true
-	case <-released:
+	case <-evicted:
 	case <-a.windingDown:
 	case <-a.stopping:
 	case <-a.ctx.Done():

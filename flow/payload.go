@@ -19,13 +19,13 @@ const (
 	maxUnreadSignals     = 1000
 )
 
-// payloadSize omits the marks of codec.MarkIntegers, which do not count against a limit.
+// payloadSize omits the leading white space that codec.MarkIntegers adds, which does not count against a limit.
 func payloadSize(p payload) int { return len(strings.TrimLeft(p.JSON, " \t")) + len(p.Binary) }
 
 // encode encodes a value of run id with Config.Codec. Its errors match ErrInvalid and name field.
 func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err error) {
 	defer func() {
-		if p := recover(); p != nil { // as a failed attempt, it would repeat a successful step forever
+		if p := recover(); p != nil { // a panic would be retried, and repeat a successful step forever
 			err = invalid(field, fmt.Sprintf("cannot be encoded: panic: %v", p))
 		}
 	}()
@@ -74,7 +74,8 @@ func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	return encodeAs[In](e, id, "in", in, maxRunValueBytes)
 }
 
-// encodeSignal cannot know the receiver's type. It checks the integers with the type of v, if v decodes into that.
+// encodeSignal encodes a signal's payload. The receiver's type is unknown, so it checks for rounded integers by decoding
+// into the type of v, if that is possible.
 func (e *Engine) encodeSignal(id string, v any) (payload, error) {
 	p, err := e.encode(id, "payload", v, maxUnreadSignalBytes)
 	if err != nil || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {

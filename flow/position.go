@@ -1,16 +1,16 @@
 package flow
 
-// position is how far a replay has come, compared with earlier activations. After a deploy, it may make new calls
-// before it has caught up. It is guarded by activation.stateMu.
+// position is how far a replay has come, compared with earlier activations. A replay has "caught up" once it is as far as
+// they were. After a deploy, it may make new calls before that. It is guarded by activation.stateMu.
 type position struct {
 	usedNames      map[string]bool
 	reachedCount   int             // the number of checkpoints whose calls the function has reached
 	unreachedSteps map[string]bool // the steps without a checkpoint that have begun, and so may have had an effect
-	stops          map[string]bool // the calls at which the run stopped when it had last caught up; never changed
+	stops          map[string]bool // the calls at which the last replay that caught up had stopped; never changed
 	hasBranches    bool
 }
 
-// newPosition takes the stored calls that have no checkpoint.
+// newPosition returns the position at the start of a replay. calls holds the stored calls that have no checkpoint.
 func newPosition(calls map[string]callState, checkpointCount int) position {
 	p := position{usedNames: make(map[string]bool, checkpointCount)}
 	for name, call := range calls {
@@ -34,7 +34,7 @@ func (c *Context) reach(name string, cp *checkpoint) (isDuplicate bool) {
 	if cp != nil && !isDuplicate {
 		a.reachedCount++
 	}
-	// A cancellation may end the retries of any other step, so it need not wait for that step either.
+	// A begun step counts only if it must finish. A cancellation may end the retries of any other step, so it need not wait for it.
 	if a.dry != nil && (cp != nil || a.unreachedSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
 		a.dry.reached = withKey(a.dry.reached, name, c.path)
 		a.dry.ignoresCancel = withKey(a.dry.ignoresCancel, name, c.ignoresCancel)
@@ -54,15 +54,15 @@ func (a *activation) unreachedCountLocked() int {
 	return a.history.count() - a.reachedCount + len(a.unreachedSteps)
 }
 
-// isOpen reports whether the call is a step that has begun, and that a cancellation must let finish.
-func isOpen(s callState) bool { return s.Interrupted || s.MustFinish }
+// delaysCancel reports whether the call is a step that has begun, and that a cancellation must let finish.
+func delaysCancel(s callState) bool { return s.Interrupted || s.MustFinish }
 
-// markReachedCalls records the number of checkpoints, plus one, in the calls that the replay has reached. After a
-// deploy, that tells the checkpoints of added calls from those of sibling branches. stateMu must be held.
+// markReachedCalls sets ReachedAt to the number of checkpoints plus one, in the calls that the replay has reached. After a
+// deploy, this separates the checkpoints of added calls from those that sibling branches stored earlier. stateMu must be held.
 func (a *activation) markReachedCalls(calls map[string]callState) {
 	for name, call := range calls {
-		isFinal := a.initial.Cancel && call.ReachedAt > 0 // so that the limits of a lookahead are reached
-		if a.usedNames[name] && (a.hasBranches || isOpen(call)) && !isFinal {
+		isFinal := a.initial.Cancel && call.ReachedAt > 0 // frozen once cancelled, or the limits on extra calls would never be reached
+		if a.usedNames[name] && (a.hasBranches || delaysCancel(call)) && !isFinal {
 			call.ReachedAt = a.history.count() + 1
 			calls[name] = call
 		}
@@ -74,7 +74,7 @@ func (a *activation) countSinceReached(name string) int {
 	return a.history.count() - max(a.initial.Calls[name].ReachedAt-1, 0)
 }
 
-// markAddedCalls marks the new calls, unless the replay has caught up. stateMu must be held.
+// markAddedCalls sets Added in the calls that are not among a.stops, unless the replay has caught up. stateMu must be held.
 func (a *activation) markAddedCalls(calls map[string]callState) {
 	if a.unreachedCountLocked() == 0 || len(a.stops) > 0 && allKeys(a.stops, func(name string) bool { return a.usedNames[name] }) {
 		return

@@ -50,7 +50,7 @@ func (q *queue) update(ctx context.Context, id, key string, change func(*run, *m
 	_, err := q.runs.Update(ctx, id, &r, mongostore.UpdateOptions{EventID: key}, func(ch *mongostore.Changes) error {
 		wasClean := r.isClean()
 		err := change(&r, ch)
-		r.keepCleanMark(wasClean)
+		r.setCleanVersion(wasClean)
 		r.packIfNearlyFull()
 		return err
 	})
@@ -68,8 +68,8 @@ func unlessUnchanged(err error) error {
 }
 
 // Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same
-// errors. Run and Drain call it, unless their user lacks the privileges. Call it yourself from a deploy job in that
-// case, or to start runs in transactions before any engine has run.
+// errors. Run and Drain call it, unless their database user lacks the privileges. Call it yourself from a deploy job in
+// that case, or if you start runs in transactions before any engine has run.
 func (e *Engine) Setup(ctx context.Context) error {
 	ctx, err := withoutTransaction(ctx)
 	if err != nil {
@@ -85,7 +85,7 @@ func (e *Engine) Setup(ctx context.Context) error {
 	return nil
 }
 
-// setUpOnce leaves the setup to a deploy job if the user may not do it.
+// setUpOnce calls Setup until it has succeeded. If the database user lacks the privileges, it leaves the setup to a deploy job.
 func (e *Engine) setUpOnce(ctx context.Context) error {
 	if e.isSetUp.Load() {
 		return nil

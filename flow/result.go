@@ -22,12 +22,12 @@ type Handle[Out any] struct {
 	createdAt    time.Time // zero unless Start has just created the run
 }
 
-// Result waits until the run has finished, and returns its result. It returns at once if this engine finishes the
-// run. Otherwise it polls after a tenth of the time waited so far, from 20 ms to 1 s, but not while this engine
-// executes a run in the first second after its Start. It keeps waiting while the server is unavailable.
+// Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at
+// once. Otherwise it polls, at intervals of a tenth of the time waited so far, from 20 ms to 1 s. In the first second
+// after Start, it does not poll while this engine executes the run. It keeps waiting while the server is unavailable.
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
-// The last is wrapped with the cause if the run was RETRYING or could not be read.
+// The error of ctx is wrapped with the cause if the run was RETRYING or could not be read.
 // Returns ErrNotFound if the run does not exist, and ErrDamaged if its result does not decode.
 // Returns ErrInvalid if the run belongs to another workflow, or ctx has an open transaction. It also does so
 // inside a step, where waiting could occupy every worker; use RunChild there.
@@ -130,7 +130,7 @@ func (w *resultWaiters) register(id string) (finished chan *run, unregister func
 	}
 }
 
-// notify shares r, so the caller must not change it afterwards.
+// notify passes r to its waiters without copying it, so the caller must not change r afterwards.
 func (w *resultWaiters) notify(r *run) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

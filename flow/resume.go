@@ -42,9 +42,9 @@ func (r *run) wasResumed() bool { return len(r.Resumes) > 0 || len(r.ResumedChil
 // unfinished run it does nothing. It does not end a pause; use the Resume method of Engine.Store for that.
 //
 // Resume also reopens a FAILED run and retries its failed steps and children, with the same idempotency keys. All other
-// results are kept. The function must have returned the *StepError of those calls, wrapped or not, without making
-// another call, and the same must hold for each failed child. Otherwise the run could repeat work that it has already
-// undone, and Resume returns ErrFinished. For a FAILED child, Resume resumes the parent, which must have failed with it.
+// results are kept. The function must have returned the *StepError of those calls, wrapped or not, without making another
+// call, and the same must hold for each failed child. Otherwise the run could repeat work that it has already undone, and
+// Resume returns ErrFinished. Given a FAILED child, Resume resumes its parent, which must have failed with that child's error.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {
@@ -152,8 +152,8 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 	return nil
 }
 
-// reopen gives each failed call a new checkpoint name, so that one commit suffices and nothing is deleted. It keeps
-// r.Failure, which applies again if an earlier release replays the old names.
+// reopen makes a FAILED run due again. Each failed call gets a new checkpoint name, so one commit suffices and nothing is
+// deleted. r.Failure stays, because it applies again if an earlier release replays the old names.
 func (r *run) reopen(ch *mongostore.Changes) {
 	for _, call := range r.failedCalls() {
 		if call.Child != "" {
@@ -166,8 +166,8 @@ func (r *run) reopen(ch *mongostore.Changes) {
 	r.activate(ch)
 }
 
-// resumeChildren reopens the failed children of a reopened run, so that Result waits for them at once. It may fail,
-// because the parent's activation does the same.
+// resumeChildren reopens the failed children of a reopened run, so that Result waits for them at once. It ignores errors,
+// because the parent's next activation reopens the children too.
 func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []failedCall) {
 	for _, call := range calls {
 		if call.Child == "" {

@@ -14,7 +14,7 @@ func (e *Engine) purge(ctx context.Context, now time.Time) error {
 	if e.opts.Retention < 0 {
 		cutoff = now.Add(-defaultRetention)
 	}
-	if cutoff.Unix() <= 0 { // a generation cannot hold an earlier time
+	if cutoff.Unix() <= 0 { // a generation is an ObjectID, which cannot hold a time before 1970
 		return nil
 	}
 	if e.opts.Retention > 0 {

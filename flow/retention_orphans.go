@@ -22,7 +22,7 @@ type orphanCleaner struct {
 	checkpoints *checkpointStore
 
 	mu           sync.Mutex
-	oldestFailed time.Time // when the oldest generation began that a failed delete has left; zero if there is none
+	oldestFailed time.Time // start of the oldest generation whose deletion has failed; zero if there is none
 }
 
 // installOrphanCleaner makes Purge on the queue's store delete the checkpoints of the runs that it deletes.
@@ -45,8 +45,8 @@ func (c *orphanCleaner) BeforePurge(ctx context.Context, ids []string) (after fu
 	return func(ctx context.Context) error { return c.deleteIfOrphaned(ctx, generations) }, nil
 }
 
-// readGenerations returns the apparent generation of each run that exists, or zero for a snapshot that shows none.
-// It transfers no snapshots, and relies on the run's generation preceding its labels and its parent's generation.
+// readGenerations returns the generation of each run that exists, or zero if it finds none. To avoid transferring snapshots,
+// the server searches their text for the first "generation". That field must precede the run's labels and its parent link.
 func (c *orphanCleaner) readGenerations(ctx context.Context, ids []string) (map[string]bson.ObjectID, error) {
 	texts, err := supportOf(c.runs).ReadSnapshotStrings(ctx, ids, "generation", len(bson.NilObjectID.Hex()))
 	if err != nil {
@@ -98,7 +98,7 @@ func (c *orphanCleaner) selectOrphans(ctx context.Context, generations []generat
 	return orphans, cmp.Or(errs...)
 }
 
-// confirmOrphan loads g's run, because a text search cannot show that a snapshot is valid.
+// confirmOrphan loads g's run, because the text search of readGenerations can be wrong about a damaged snapshot.
 func (c *orphanCleaner) confirmOrphan(ctx context.Context, g generationID) (bool, error) {
 	var r run
 	switch err := c.runs.Load(ctx, g.run, &r); {
@@ -136,7 +136,7 @@ func (c *orphanCleaner) noteFailure(generations []generationID) {
 	}
 }
 
-// lowerMark returns mark, or an earlier time if a delete has failed behind mark since the last call.
+// lowerMark returns the scan's low-water mark, lowered to cover the generations whose deletion has failed since the last call.
 func (c *orphanCleaner) lowerMark(mark time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// fullScanInterval is how long an orphan can stay behind the mark, for example after a crash in Delete.
+	// fullScanInterval is how long an orphan can stay below scanProgress.mark, for example after a crash in Delete.
 	fullScanInterval = 7 * 24 * time.Hour
 	// maxScanClockSkew is how far the clock of the engine that recorded a full scan may be ahead.
 	maxScanClockSkew       = time.Hour
@@ -25,7 +25,7 @@ const (
 )
 
 // scanProgress says how far the checkpoints of a queue have been scanned for orphans. Engines share it through a
-// document, so that a restart does not repeat a scan. It never decides that a checkpoint is an orphan.
+// document, so that a restart does not repeat a scan. It only selects what to scan, never what to delete.
 type scanProgress struct {
 	mark   time.Time // the low-water mark: the generations that began earlier have been scanned
 	fullAt time.Time // when the latest scan from the oldest generation began
@@ -48,7 +48,7 @@ func (e *Engine) deleteOrphanedCheckpoints(ctx context.Context, now, cutoff time
 		e.scanned = shared
 	}
 	next, isFull := e.scanned, e.scanned.needsFullScan(now)
-	if cutoff.After(next.mark) { // an engine with a shorter retention may be ahead, and relies on this one's full scan
+	if cutoff.After(next.mark) { // never lower the mark: an engine with a shorter retention relies on this full scan
 		next.mark = cutoff
 	}
 	e.scanned.mark = e.orphans.lowerMark(e.scanned.mark)
@@ -131,7 +131,7 @@ func (e *Engine) readScanProgress(ctx context.Context, now time.Time) (scanProgr
 	return scanProgress{}, nil
 }
 
-// writeScanProgress lets only a full scan lower the stored times, which repairs an invalid document.
+// writeScanProgress stores p. Only a full scan may lower the stored times, and thus repair an invalid document.
 func (e *Engine) writeScanProgress(ctx context.Context, p scanProgress, isFull bool) error {
 	ctx, cancel := e.root.WithOpTimeout(ctx)
 	defer cancel()

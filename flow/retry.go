@@ -16,13 +16,13 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			a.locked(func() { a.seenRetryRequests = withKey(a.seenRetryRequests, s.checkpointName, r.RetryRequests) })
 		}
 		isBackingOff := a.now().Before(s.state.Until)
-		c.mayCancelStep = c.mayCancelStep && !s.state.Interrupted || isBackingOff // no process begins an attempt then
+		c.mayCancelStep = c.mayCancelStep && !s.state.Interrupted || isBackingOff // no attempt begins during a backoff
 		switch {
 		case s.state.Cancelled, !s.IgnoreCancel && c.mayCancelStep && c.mustCancel(r, s.checkpointName):
 			return c.cancelStep(s.checkpointName, s.state)
 		case isBackingOff:
 			c.awaitBackoff(s, changed, s.state.Until)
-		case c.isRetrying && a.allBranchesOnlyRetry(): // they must not hold a worker throughout an outage
+		case c.isRetrying && a.allBranchesOnlyRetry(): // retries must not hold a worker throughout an outage
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
 		case c.mayBeginEffect(changed):
 			if cp := c.attempt(s); cp != nil {
@@ -30,13 +30,13 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			}
 			c.setRetrying(a.isPastTimeSlice())
 			if a.root.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.snapshot(time.Time{}), s.checkpointName)) {
-				c.awaitBackoff(s, a.nextChange(), time.Time{}) // even a backoff of zero, which would spin
+				c.awaitBackoff(s, a.nextChange(), time.Time{}) // park even for a backoff of zero, or the loop would spin
 			}
 		}
 	}
 }
 
-// noteIfStopped records a step at which the branch has stopped. After a deploy, a dry run must get that far.
+// noteIfStopped records the step's state if the branch has stopped at it. After a deploy, a dry run must reach that step.
 func (c *Context) noteIfStopped(s *step) {
 	if !c.stopped.Load() {
 		return
@@ -51,8 +51,8 @@ func (c *Context) noteIfStopped(s *step) {
 
 const maxBackoffInMemory = time.Second
 
-// awaitBackoff waits for a change or until the given time. A short backoff keeps the activation going, and any other
-// parks the branch. A custom clock need not advance while the engine waits, so none of its backoffs is short.
+// awaitBackoff waits for a change or until the given time. During a short backoff the branch counts as working, so the run is
+// not suspended. A longer one parks the branch. So does any backoff with a custom clock, which need not advance by itself.
 func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time) {
 	a := c.activation
 	a.setPending(s.checkpointName, s.state)

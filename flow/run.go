@@ -49,15 +49,15 @@ func (r *run) isAt(generation bson.ObjectID) bool {
 	return r.Generation == generation && !isFinished(r.Status)
 }
 
-// isClean reports whether, as of the run's last commit, every attempt that has begun has a stored outcome. The mark is
-// a version, because a commit by an earlier release keeps it without knowing.
+// isClean reports whether, as of the run's last commit, every attempt that has begun has a stored outcome. CleanVersion is a
+// version rather than a flag, so that it expires when an earlier release, which leaves the field unchanged, commits the run.
 func (r *run) isClean() bool {
 	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending
 }
 
-// keepCleanMark sets the mark for the run's next commit, if the status does not imply it. An outdated mark stays,
-// because removing a field makes the commit decode it again.
-func (r *run) keepCleanMark(isClean bool) {
+// setCleanVersion makes the run's next commit count as clean or not, unless the status implies that. An outdated value is
+// not cleared, because removing a field makes the commit decode the snapshot again.
+func (r *run) setCleanVersion(isClean bool) {
 	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == runformat.Running || r.Blocked.Pending) {
 		r.CleanVersion = r.Version + 1
 	}
@@ -131,8 +131,8 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	}
 }
 
-// pendingCalls returns the pending calls by name, which puts a bug that blocks the run first. The waits for children
-// are not stored, because each child's notification would then rewrite the waits for all the others.
+// pendingCalls returns the pending calls sorted by name, so "blocked" comes first. The caller supplies the waits for
+// children. Those are not stored, because each child's notification would then rewrite the waits for all the others.
 func (r *run) pendingCalls(children []Pending) []Pending {
 	pending := slices.Clone(children)
 	add := func(name string, call callState) {

@@ -18,13 +18,14 @@ import (
 // called concurrently, and more than once for a time. Runs may overlap. For jitter, derive the offset from the time,
 // so that next is deterministic: the ID is what keeps a retry from starting a second run.
 //
-// Each time that passes while an engine runs gets a run, even if all workers are busy. Of the times missed while no
-// engine ran or the schedule was paused, only the latest does. If a run cannot be started, because its ID is taken
-// or its input is invalid, the schedule is blocked until its next time, and then logs the error and skips that run.
+// Each scheduled time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed
+// while no engine was running or the schedule was paused, only the latest gets a run. If a run cannot be started, because its
+// ID is taken or its input is invalid, the schedule is blocked until its next time. It then logs the error and skips that run.
 //
-// A changed next applies from when an engine with it starts, or within an hour after the last engine with the old one
-// has stopped. Its earlier times get no run. The time for which the old one was waiting does, if it had passed by then.
-// If the new next is not deterministic, the engine cannot recognize that case, and runs the latest missed time instead.
+// If a deploy changes next, the new function applies from when an engine with it starts, or within an hour after the last
+// engine with the old function has stopped. The new function's times before that moment get no run. The time for which
+// the old function was waiting gets a run if it had passed by that moment. If the new function is not deterministic, the
+// engine cannot recognize that case, and starts a run for the latest missed time instead.
 //
 // The schedule is itself a run, with the ID "schedule <name>", so every engine may call Schedule. To remove a
 // schedule, take it out of the code, and then Terminate and Delete that run.
@@ -48,7 +49,7 @@ func (w *Workflow[In, Out]) Schedule(name string, next func(time.Time) time.Time
 // schedule is one engine's definition of a schedule. Other engines may have another next.
 type schedule struct {
 	engine             *Engine
-	id, name, workflow string // id is the ID and the workflow of the schedule's own run
+	id, name, workflow string // id is both the run ID and the workflow name of the schedule's own run
 	next               func(time.Time) time.Time
 	input              func(runID string, at time.Time) (payload, error)
 
@@ -77,7 +78,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
 	first, kind := s.reconcile(last, first, plannedTime(last, a.initial.Calls, a.history.clone().byName))
-	if kind == timeBeforeChange { // a sleep would store it as the plan, and hide the change from the next activation
+	if kind == timeBeforeChange { // a sleep would store first as the plan, and hide the change from the next activation
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
 	}
 	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dry != nil {
@@ -97,8 +98,8 @@ func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 	return scheduleInput(p.last), &continueAsNewError{}
 }
 
-// startDueRuns starts the runs for first, which has passed, and for the later times that have. It returns a
-// *bugError only if it made no progress, so that the retries of a blocked schedule start no other run again.
+// startDueRuns starts the runs for first, which has passed, and for the later times that have passed too. It returns a
+// *bugError only if it has started none, so that the retries of a blocked schedule do not start the same runs again.
 func (s *schedule) startDueRuns(ctx context.Context, first time.Time, kind timeKind, busy []period) (schedulePosition, error) {
 	now := s.engine.now()
 	due, reached := s.dueTimes(first, kind, now, busy)
@@ -164,7 +165,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 	return nil
 }
 
-// wakeSchedules makes schedules compute their next time again, which an engine with older code may have set.
+// wakeSchedules makes schedules recompute their next time, because an engine with older code may have stored it.
 func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (failures error) {
 	for _, s := range schedules {
 		err := e.update(ctx, s.id, "", func(r *run, ch *mongostore.Changes) error {

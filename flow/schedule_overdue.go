@@ -11,10 +11,10 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// A schedule's run needs a worker. If all are busy and their engine then stops, the next engine could not know that
-// the overdue times passed while an engine ran. So Run also starts them outside its workers.
+// A schedule's own run needs a worker. If all workers are busy and their engine then stops, the next engine cannot tell that
+// the overdue times passed while an engine was running, and would skip them. So Run also starts overdue runs without a worker.
 
-// startOverdueRunsUntilDone sends no command while no time has passed.
+// startOverdueRunsUntilDone checks the schedules periodically. It sends no command until a scheduled time has passed.
 func (e *Engine) startOverdueRunsUntilDone(ctx context.Context) {
 	interval := min(cmp.Or(e.opts.PollEvery, time.Second), time.Second)
 	for len(e.schedules) > 0 {
@@ -36,7 +36,7 @@ func (s *schedule) setCheckAt(at time.Time) {
 	s.checkAt = at
 }
 
-// startOverdueRuns does the work of the schedule's run, if that still waits for a time up to overdueAt.
+// startOverdueRuns starts the due runs in place of the schedule's own run, if that still waits for a time up to overdueAt.
 func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) error {
 	s.mu.Lock()
 	expected := schedulePosition{next: s.checkAt}
@@ -76,8 +76,8 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	return nil
 }
 
-// storeBusyPeriod tells later engines that this one is running. It is for a plan that next does not reproduce,
-// as with jitter. Starting the runs here could repeat a time that a worker is starting under another ID.
+// storeBusyPeriod records that this engine is running, so that a later engine starts the overdue runs. It is used if next does
+// not reproduce the plan, as with jitter. Starting the runs here could duplicate one that a worker is starting under another ID.
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	now := s.engine.now()
 	s.mu.Lock()
@@ -95,10 +95,10 @@ func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	return err
 }
 
-// Like a lease, a period reaches beyond its next renewal, because the engine may stop at any time before that.
+// A busy period is renewed like a lease. It extends past its next renewal, because the engine may stop at any time before that.
 const busyPeriodInterval, busyPeriodLead = 10 * time.Second, 15 * time.Second
 
-// loadIfActive returns the schedule's run, or nil if a free worker would start no runs for it either.
+// loadIfActive returns the schedule's own run, or nil if that would start no runs even with a free worker, as when it is paused.
 func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
 	now := s.engine.now()
 	r, stored, err := s.engine.inspect(ctx, s.id)
@@ -118,7 +118,7 @@ func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
 	return r, nil
 }
 
-// storedPosition returns the position of the schedule's run by this engine's next, and whether the plan agrees.
+// storedPosition applies this engine's next to the last time in r. agrees reports whether the result matches the stored plan.
 func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
 	last, err := decodeAs[time.Time](s.engine, r.Input)
 	if err != nil {
@@ -132,8 +132,8 @@ func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
 	return p, planned.Equal(p.next)
 }
 
-// replaceOlderPlan returns the first time of a changed next, if the plan was stored before this engine started. A
-// newer plan may stem from newer code. If next has jitter, a worker would start the same time under another ID.
+// replaceOlderPlan returns the first time to handle after next has changed. ok is false if the plan was stored after this engine
+// started, because it may come from newer code. It is also false if next has jitter, because a worker would start a duplicate run.
 func (s *schedule) replaceOlderPlan(r *run, own schedulePosition) (first time.Time, kind timeKind, ok bool) {
 	planned := plannedTime(own.last, r.Calls, nil)
 	plan := r.Calls[sleepPrefix+planned.Format(time.RFC3339Nano)]
@@ -146,9 +146,9 @@ func (s *schedule) replaceOlderPlan(r *run, own schedulePosition) (first time.Ti
 	return first, kind, true
 }
 
-// advance starts the runs from first on, and stores the new position, so that no engine starts them again after
-// they were deleted. It leaves the generation, the event and the timer alone, because an activation may be in
-// progress. The run is due anyway, and then sleeps until the new plan.
+// advance starts the runs from first on. It stores the new position, so that no engine starts those runs again once they
+// are deleted. It leaves the generation, the event and the timer alone, because an activation may be in progress. The
+// schedule's own run is due anyway, and its next activation sleeps until the new plan.
 func (s *schedule) advance(ctx context.Context, read *run, first time.Time, kind timeKind) error {
 	reached, err := s.startDueRuns(ctx, first, kind, read.BusyPeriods)
 	if err != nil {

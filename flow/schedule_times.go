@@ -11,7 +11,8 @@ import (
 
 // This file decides which times of a schedule get a run. It sends no commands.
 
-// schedulePosition is how far a schedule has come. Its run stores last as its input, and next as its sleep: the plan.
+// schedulePosition is how far a schedule has come. The schedule's own run stores last as its input, and next as a pending
+// sleep. That stored time is called the plan.
 type schedulePosition struct {
 	last time.Time
 	next time.Time // zero if the user's function has returned no later time
@@ -28,7 +29,7 @@ func (p schedulePosition) calls(now time.Time) map[string]callState {
 	return map[string]callState{sleepPrefix + p.next.Format(time.RFC3339Nano): {Since: now, Until: until, Pending: true}}
 }
 
-// scheduleInput does not use Config.Codec, which need not support times.
+// scheduleInput encodes last as JSON. It does not use Config.Codec, which need not support times.
 func scheduleInput(last time.Time) payload {
 	text, _ := json.Marshal(last) // fails only after the year 9999, and the schedule then blocks
 	return payload{JSON: string(text)}
@@ -57,7 +58,8 @@ func plannedTime(last time.Time, calls map[string]callState, checkpoints map[str
 	return planned
 }
 
-// positionAt does not report a panic or an invalid result of next. The schedule's run does, once it gets there.
+// positionAt returns the position after the time last. It ignores a panic or an invalid result of the user's next, which
+// the schedule's own run reports once it gets there.
 func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
 	defer func() { _ = recover() }()
 	p.last = last
@@ -72,17 +74,17 @@ type timeKind int
 
 const (
 	timeOnSchedule   timeKind = iota
-	timeBeforeChange          // a time of the changed next from before it applied
-	timeMissedByOld           // the time of the old next, which had passed when the changed one applied
+	timeBeforeChange          // a time of the new next function, from before that function applied
+	timeMissedByOld           // the old function's planned time, which had passed when the new one applied
 )
 
-// reconcile returns the first time to handle, given this engine's time after last and the stored plan.
+// reconcile returns the first time to handle after last. own comes from this engine's next, and planned is the stored plan.
 func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind) {
 	isEarly, wasDue := own.Before(s.firstActiveAt), !planned.After(s.firstActiveAt)
 	switch {
 	case planned.IsZero(), planned.Equal(own):
 		return own, timeOnSchedule
-	case isEarly && s.hasJitter(last, own) && (wasDue || planned.Before(s.positionAt(own).next)): // the difference proves no change
+	case isEarly && s.hasJitter(last, own) && (wasDue || planned.Before(s.positionAt(own).next)): // jitter can explain the difference
 		return planned, timeOnSchedule
 	case wasDue:
 		return planned, timeMissedByOld
@@ -95,7 +97,7 @@ func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind)
 // hasJitter reports whether a second call of next returns another time than own.
 func (s *schedule) hasJitter(last, own time.Time) bool { return !s.positionAt(last).next.Equal(own) }
 
-// skipTimesBeforeChange returns the position from which a changed next applies, but at least that after first.
+// skipTimesBeforeChange returns the position after first, advanced past all times before this engine first started.
 func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
 	p := s.positionAt(first)
 	for !p.next.IsZero() && p.next.Before(s.firstActiveAt) {
@@ -114,7 +116,7 @@ func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time, busy 
 	s.mu.Unlock()
 	advance := func(at time.Time) {
 		p = s.positionAt(at)
-		// Of the times before an engine's start, only the last one has a successor after it.
+		// A time had an engine if one started before the next time. Of the times before that start, only the last qualifies.
 		hadEngine := p.next.After(s.activeSince) ||
 			slices.ContainsFunc(busy, func(b period) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
 		if isLatest := !p.isDue(now); isLatest || at.After(seenPausedAt) && hadEngine {

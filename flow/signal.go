@@ -58,8 +58,8 @@ func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key s
 
 const maxDroppedSignals = 20
 
-// enforceSignalLimits removes the signals that an activation in progress has read, and then as many as necessary of
-// those that do not decode. It returns the latter.
+// enforceSignalLimits makes r.Signals fit the limits. It first removes the signals that an activation in progress has
+// consumed. If necessary, it then drops signals that do not decode, and returns those.
 func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.Changes) (dropped []signal, err error) {
 	if fitSignalLimits(r.Signals) {
 		return nil, nil

@@ -13,7 +13,7 @@ import (
 // StepOptions configures the attempts of a step. A zero field takes its value from Options.Step.
 type StepOptions struct {
 	// MaxAttempts is the number of attempts after which the step fails with a *StepError. By default, or if it is
-	// negative, there is no limit. A crash may add attempts, and a panic is never the last one.
+	// negative, there is no limit. A crash may add attempts, and an attempt that panics never exhausts the limit.
 	MaxAttempts int
 	// Timeout limits the ctx of one attempt, in real time. By default, or if it is negative, there is no limit. The
 	// engine always waits for the step to return. It keeps a result that arrives late, except that of a Transaction.
@@ -21,9 +21,8 @@ type StepOptions struct {
 	// Backoff returns the delay after a failed attempt, given its number from 1. The default is a random delay (full
 	// jitter) whose limit starts at 200 ms and doubles up to 1 minute.
 	Backoff func(attempt int) time.Duration
-	// IgnoreCancel keeps the step from returning ErrCancelled, which a later call then returns. Engine.Cancel can then
-	// neither skip the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt
-	// may have had an effect.
+	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip
+	// the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt may have had an effect.
 	IgnoreCancel bool
 }
 
@@ -70,9 +69,9 @@ func Do(c *Context, name string, fn func(context.Context) error, opts ...StepOpt
 
 // Transaction is a Step whose writes are applied exactly once, because they commit in one transaction with its
 // checkpoint. fn must pass its ctx to each call, use the store's client, and return every server error. It may run
-// again after a write conflict, which does not count as an attempt. Otherwise the transaction is that of
-// outbox.Store.Transaction. Keep slow work out of fn: the server aborts a transaction after 60 s by default, which
-// blocks the run. So does a standalone server, which has no transactions.
+// again after a write conflict, which does not count as an attempt. In other respects the transaction behaves like
+// outbox.Store.Transaction. Keep slow work out of fn: the server aborts a transaction after 60 s by default, which blocks
+// the run. A standalone server has no transactions, and also blocks the run.
 func Transaction[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name, isTransaction: true}, fn, opts)
 }
@@ -140,7 +139,7 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	return cp, c.noteFailure(c.errorOf(cp, s.name), failedCall{Step: s.name})
 }
 
-// stepCheckpointName returns the name for a step's outcome after Resume has retried it that many times.
+// stepCheckpointName returns the checkpoint name of a step's outcome. resumes is how often Resume has retried the step.
 func stepCheckpointName(name string, resumes int) string {
 	if resumes > 0 {
 		return fmt.Sprintf("retry %d %s", resumes, name)

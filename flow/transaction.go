@@ -44,9 +44,10 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	a := t.branch.activation
 	var cp *checkpoint
 	var fnErr, insertErr error
-	aborts, known := 0, a.latest() // not inside the transaction, for which a save may be waiting
+	aborts, known := 0, a.latest() // read it now: a save may hold view.mu while it waits for the transaction
 	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
-		// The abort shows in the insert, or behind a router only in the commit.
+		// Count the retries after aborts that the function did not report. The insert fails with such an abort, or behind a
+		// router only the commit does.
 		if cp != nil && (insertErr == nil || mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction)) {
 			if aborts++; aborts == maxUnexplainedAborts {
 				return errors.New("the server keeps aborting the transaction")
@@ -82,9 +83,9 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	return err
 }
 
-// insertInTransaction returns errRunEnded if the run has finished or left its generation in the transaction's snapshot.
-// Its checkpoints may then be deleted, so the insert would prove nothing. A checkpoint that is inserted and deleted
-// after that snapshot causes a write conflict.
+// insertInTransaction inserts cp. It returns errRunEnded if, as the transaction sees it, the run has finished or has a
+// new generation. The old checkpoints may then be deleted, so a successful insert would not prove that the step is new.
+// If a checkpoint is inserted and deleted after the transaction's snapshot, the insert causes a write conflict.
 func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *checkpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
 	defer cancel()

@@ -10,8 +10,8 @@ import (
 
 const goexitMessage = "the workflow called runtime.Goexit"
 
-// unwindingCause describes the panic or Goexit for which the caller runs as a deferred function, or returns "". Such a
-// panic cannot be recovered here, because only the deferred function itself may do that.
+// unwindingCause describes the panic or Goexit that is unwinding the caller's stack, or returns "" if there is none. It
+// inspects the stack, because recover works only when the deferred function calls it directly.
 func unwindingCause() string {
 	var pcs [64]uintptr
 	stack := pcs[:runtime.Callers(2, pcs[:])]

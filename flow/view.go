@@ -42,7 +42,7 @@ func (a *activation) refresh() (*run, error) {
 	return a.refreshLocked()
 }
 
-// refreshLocked transfers the snapshot only if it has changed, because it holds the input and the unread signals.
+// refreshLocked transfers the snapshot only if it has changed, because the input and the unread signals can make it large.
 func (a *activation) refreshLocked() (*run, error) {
 	v, now, began := &a.view, a.now(), time.Now()
 	state, err := a.leases.CheckRun(a.ctx, v.latest)

@@ -10,10 +10,9 @@ import (
 // WaitForSignal returns the payload of the oldest unread signal with the given name, and suspends the run until
 // there is one. It may be called repeatedly with one name, but not in two branches at once.
 //
-// The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative
-// timeout has already expired. A signal that was sent before the deadline, by the sender's clock, goes before a
-// cancellation and a timeout. A later one stays unread. So does a signal that does not decode into T; see
-// Description.RejectedSignals.
+// The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative timeout has
+// already expired. A signal that was sent before the deadline, by the sender's clock, takes precedence over a cancellation
+// and a timeout. A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals.
 //
 // The only errors are ErrTimeout and ErrCancelled.
 func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, error) {
@@ -112,7 +111,7 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 		return &checkpoint{name: w.name, kind: kindCancelled}
 	case isOver, w.signal == "" && r.Cancel && !c.sawCancel: // a sleep that a deploy has added must not delay the compensation
 		return &checkpoint{name: w.name, kind: w.kindAtDeadline}
-	case r.Cancel && !c.sawCancel: // nobody may send the signal to a cancelled run, so make the wait visible
+	case r.Cancel && !c.sawCancel: // the signal may never come, so block the run to make the wait visible
 		c.stopIf(bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; send the signal or remove the wait", w.signal))
 	}
 	return nil
@@ -121,7 +120,7 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 // signalState is what an activation has learned about unread signals. It is guarded by activation.stateMu.
 type signalState struct {
 	decodeErrors  map[int64]string // by signal number
-	lastPassedFor map[string]int64 // by signal name: the last number that the pending wait has passed over
+	lastPassedFor map[string]int64 // by signal name: the highest signal number that the pending wait has checked
 }
 
 // maxDecodeErrorBytes keeps the errors of 1,000 signals from filling the run.

@@ -42,7 +42,7 @@ type watcher struct {
 	savedAt, movedAt time.Time
 	seenCallCount    int
 	wokenAt          time.Time // by Config.Clock
-	atRelease        *run      // nil until the parked branches are released
+	runAtEviction    *run      // nil until the parked branches are evicted
 }
 
 const (
@@ -60,15 +60,16 @@ func (w *watcher) tick() (err error) {
 	stillFor, stuckAfter := time.Since(w.movedAt), cmp.Or(w.opts.StuckAfter, runner.DefaultStuckAfter)
 	isOutsideCalls := counts.inCalls == 0 && stillFor > maxTimeOutsideCalls
 	if counts.parked > 0 && (isOutsideCalls || stuckAfter > 0 && stillFor > stuckAfter) {
-		w.atRelease = cmp.Or(w.atRelease, w.latest())
-		w.releaseParked(parkedInWait)
+		w.runAtEviction = cmp.Or(w.runAtEviction, w.latest())
+		w.evictParked(parkedInWait)
 		if isOutsideCalls {
-			w.releaseParked(parkedInBackoff)
+			w.evictParked(parkedInBackoff)
 		}
 	}
-	// Only a new activation restores the released branches. Winding down during the stuck step would only stop more,
-	// and doing so before any attempt would keep a branch that computes for long from ever reaching its step.
-	if counts.hasAttemptSinceRelease && counts.attemptsBeforeRelease == 0 && w.hasNewsForReleased(counts.releasedUntil) {
+	// Only a new activation restarts the evicted branches, so wind down once they can continue. Do not do so during the
+	// stuck attempt, which would only stop more branches. Nor do so before any attempt: a branch that computes for a long
+	// time would then never reach its step.
+	if counts.hasAttemptSinceEviction && counts.attemptsBeforeEviction == 0 && w.mayEvictedContinue(counts.evictedUntil) {
 		w.windDown()
 	}
 	if counts.parked > 0 {
@@ -76,14 +77,14 @@ func (w *watcher) tick() (err error) {
 	}
 	if time.Since(w.savedAt) >= w.timeSlice/savesPerTimeSlice {
 		err = errors.Join(err, w.saveUnless(w.hasProgressOf))
-		w.savedAt = time.Now() // from the end, or slow saves would hold up the branches without a break
+		w.savedAt = time.Now() // count from the end of the save, or slow saves would block the branches constantly
 	}
 	return err
 }
 
-func (w *watcher) hasNewsForReleased(until time.Time) bool {
+func (w *watcher) mayEvictedContinue(until time.Time) bool {
 	r := w.latest()
-	return r.Wakeups != w.atRelease.Wakeups || r.LastSignal != w.atRelease.LastSignal || !until.IsZero() && !w.now().Before(until)
+	return r.Wakeups != w.runAtEviction.Wakeups || r.LastSignal != w.runAtEviction.LastSignal || !until.IsZero() && !w.now().Before(until)
 }
 
 func (w *watcher) readForParked() error {
@@ -98,8 +99,8 @@ func (w *watcher) readForParked() error {
 	return w.readChildResults(r.Wakeups)
 }
 
-// saveUnless commits the progress without ending the activation, unless isStored reports that the run already has what
-// the caller needs. Concurrent callers so share a commit. The lease fences it.
+// saveUnless commits the progress without ending the activation. It skips the commit if isStored reports that the run
+// already has what the caller needs, so concurrent callers share one commit. The commit fails if the lease was lost.
 func (a *activation) saveUnless(isStored func(*run) bool) error {
 	a.view.mu.Lock()
 	defer a.view.mu.Unlock()

@@ -25,7 +25,7 @@ type definition struct {
 }
 
 // Register adds a workflow to e under a name, which each run stores. fn may be nil in a process that only starts
-// runs. A run whose workflow an engine lacks is retried, at most every 10 s, until another engine takes it.
+// runs. If an engine lacks a run's workflow, the run is retried, at most every 10 s, until another engine takes it.
 //
 // Register panics if name is invalid or taken, or if Run or Drain is in progress.
 func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, error)) *Workflow[In, Out] {
@@ -73,7 +73,7 @@ type continueAsNewError struct{ in any }
 
 func (*continueAsNewError) Error() string { return "flow: continue as new" }
 
-// asContinueAsNew returns nil if err also holds another error, such as that of a sibling branch.
+// asContinueAsNew returns the ContinueAsNew error in err, or nil if err holds any other error, such as a sibling branch's.
 func asContinueAsNew(err error) (first *continueAsNewError) {
 	for _, cause := range rootCauses(err) {
 		next, ok := cause.(*continueAsNewError)
@@ -134,7 +134,7 @@ func (e *Engine) newRun(workflow, id string, input payload) *run {
 func (q *queue) create(ctx context.Context, r *run) (existing *run, err error) {
 	var ch mongostore.Changes
 	r.activate(&ch)
-	r.keepCleanMark(true)
+	r.setCleanVersion(true)
 	for {
 		_, conflict := q.runs.Commit(ctx, r, ch)
 		if !errors.Is(conflict, mongostore.ErrExists) {

@@ -5,13 +5,14 @@ import (
 	"time"
 )
 
-// defaultTimeSlice ends an activation of many steps or attempts, so that it is not reported as stuck, and other runs
-// get its worker.
+// defaultTimeSlice is the time after which an activation of many steps or attempts yields. The activation is then not
+// reported as stuck, and other runs get its worker.
 const defaultTimeSlice = time.Minute
 
 func (a *activation) isPastTimeSlice() bool { return time.Since(a.began) > a.timeSlice }
 
-// yieldIfDue ends the activation before the branch's next call, unless that would make the branch wait for a sibling.
+// yieldIfDue ends the activation before the branch's next call if a shutdown, the time slice or the crash count requires
+// it. Except in a shutdown, it does not while a sibling works, because this branch would have to wait for the sibling.
 func (c *Context) yieldIfDue() {
 	a := c.activation
 	var mustSave, mustYield bool
