@@ -18,6 +18,9 @@
 // methods that place and move chunks. Neither runs in Docker: they need a local mongod and mongos, or for
 // [Sharded] a URI in MONGOSTORE_TEST_SHARDED_URI.
 //
+// The package also has the helpers that the tests of several packages share, such as [Receive], [Concurrently],
+// [LogBuffer] and [Seed]. It must not import the stores, because their internal tests import it.
+//
 // Each package's TestMain calls [Main], which stops the servers and checks for leaked goroutines. No server
 // outlives the test process, even after SIGKILL.
 package mongotest
