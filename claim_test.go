@@ -23,7 +23,7 @@ import (
 func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
-	s, err := New(client, Config{Database: database, Clock: fixedClock{}, OpTimeout: mongotest.Timeout})
+	s, err := New(client, Config{Database: database, Clock: fixedClock, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	require.NoError(t, s.Setup(t.Context()))
 	event, ended := bson.D{{Key: "seq", Value: 7}, {Key: "target_id", Value: nil}, {Key: "event", Value: "1"}}, bson.D{{Key: "token", Value: "t"}, {Key: "until", Value: 1.0}}
@@ -88,7 +88,7 @@ func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
-	s, err := New(client, Config{Database: database, Clock: fixedClock{}, RelayKinds: KindOutbox | KindTimer})
+	s, err := New(client, Config{Database: database, Clock: fixedClock, RelayKinds: KindOutbox | KindTimer})
 	require.NoError(t, err)
 	r, err := s.NewRelay(Handlers{
 		Outbox: func(context.Context, OutboxEntry) error { return RetryAfter(time.Hour, errors.New("down")) },
@@ -100,7 +100,7 @@ func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	require.NoError(t, err)
 	_, err = r.Drain(t.Context())
 	require.NoError(t, err)
-	_, err = s.Commit(t.Context(), exe, Changes{Timers: []TimerOp{{Path: "late", FireAt: fixedClock{}.Now()}}})
+	_, err = s.Commit(t.Context(), exe, Changes{Timers: []TimerOp{{Path: "late", FireAt: fixedClock.Now()}}})
 	require.NoError(t, err)
 
 	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1, Idle: 1, FirstAttempts: true})

@@ -49,13 +49,11 @@ func validDocument(id any) bson.D {
 
 // newOfflineStore returns a store without a client, for testing decoders.
 func newOfflineStore() *Store {
-	cfg := Config{Clock: fixedClock{}}.withDefaults()
+	cfg := Config{Clock: fixedClock}.withDefaults()
 	return &Store{cfg: cfg, documentRules: cfg.documentRules(), usesJSON: true}
 }
 
-type fixedClock struct{}
-
-func (fixedClock) Now() time.Time { return time.Unix(1_800_000_000, 0) }
+var fixedClock = mongotest.FixedClock(time.Unix(1_800_000_000, 0))
 
 type fuzzExecution struct {
 	Header

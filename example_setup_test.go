@@ -2,7 +2,6 @@ package mongostore_test
 
 import (
 	"context"
-	"fmt"
 	"testing"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -14,19 +13,19 @@ import (
 // exampleStore returns a Store on a fresh database. A real program calls mongostore.Connect, or
 // mongostore.New with an existing client.
 func exampleStore(cfg mongostore.Config) (store *mongostore.Store, done func()) {
-	tb := &exampleTB{}
+	tb, done := mongotest.NewExampleTB()
 	store, _ = newExampleStore(tb, mongotest.Standalone(tb), cfg)
-	return store, tb.cleanUp
+	return store, done
 }
 
 // exampleReplicaSet is like exampleStore, but supports transactions and also returns the client.
 func exampleReplicaSet() (store *mongostore.Store, client *mongo.Client, done func()) {
-	tb := &exampleTB{}
+	tb, done := mongotest.NewExampleTB()
 	store, client = newExampleStore(tb, mongotest.ReplicaSet(tb), mongostore.Config{})
-	return store, client, tb.cleanUp
+	return store, client, done
 }
 
-func newExampleStore(tb *exampleTB, server *mongotest.Server, cfg mongostore.Config) (*mongostore.Store, *mongo.Client) {
+func newExampleStore(tb testing.TB, server *mongotest.Server, cfg mongostore.Config) (*mongostore.Store, *mongo.Client) {
 	client, database := server.Database(tb)
 	cfg.Database = database
 	store, err := mongostore.New(client, cfg)
@@ -37,39 +36,18 @@ func newExampleStore(tb *exampleTB, server *mongotest.Server, cfg mongostore.Con
 
 // exampleProxy is like exampleStore, but connects through a proxy that can drop replies.
 func exampleProxy(cfg mongostore.Config) (store *mongostore.Store, proxy *mongotest.Proxy, done func()) {
-	tb := &exampleTB{}
+	tb, done := mongotest.NewExampleTB()
 	server := mongotest.Standalone(tb)
 	_, cfg.Database = server.Database(tb)
 	proxy = mongotest.NewProxy(tb, server.Addr(tb))
 	store, err := mongostore.New(mongotest.Connect(tb, proxy.URI()), cfg)
 	check(err)
-	return store, proxy, tb.cleanUp
+	return store, proxy, done
 }
 
 func check(err error) {
 	if err != nil {
 		panic(err)
-	}
-}
-
-// exampleTB is a minimal testing.TB, because package mongotest needs one and examples have none.
-type exampleTB struct {
-	testing.TB
-	cleanups []func()
-}
-
-func (tb *exampleTB) Helper()                   {}
-func (tb *exampleTB) Name() string              { return "Example" }
-func (tb *exampleTB) Context() context.Context  { return context.Background() }
-func (tb *exampleTB) Cleanup(f func())          { tb.cleanups = append(tb.cleanups, f) }
-func (tb *exampleTB) Logf(string, ...any)       {}
-func (tb *exampleTB) Errorf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
-func (tb *exampleTB) Fatal(a ...any)            { panic(fmt.Sprint(a...)) }
-func (tb *exampleTB) FailNow()                  { panic("failed") }
-
-func (tb *exampleTB) cleanUp() {
-	for i := len(tb.cleanups) - 1; i >= 0; i-- {
-		tb.cleanups[i]()
 	}
 }
 

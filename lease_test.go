@@ -255,10 +255,10 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 func TestCachedExecutionExpiresAfterFiveMilliseconds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cached := &cachedExecution{cachedAtSystemTime: time.Now(), cachedAtConfigClockTime: fixedClock{}.Now()}
+		cached := &cachedExecution{cachedAtSystemTime: time.Now(), cachedAtConfigClockTime: fixedClock.Now()}
 		time.Sleep(5 * time.Millisecond)
-		require.True(t, cached.isFresh(fixedClock{}))
+		require.True(t, cached.isFresh(fixedClock))
 		time.Sleep(time.Nanosecond)
-		require.False(t, cached.isFresh(fixedClock{}))
+		require.False(t, cached.isFresh(fixedClock))
 	})
 }

@@ -21,7 +21,7 @@ import (
 // only documented errors, and the valid document must still be served.
 func FuzzStoreToleratesAnyStoredDocument(f *testing.F) {
 	client, database := mongotest.Standalone(f).Database(f)
-	s, err := New(client, Config{Database: database, Clock: fixedClock{}})
+	s, err := New(client, Config{Database: database, Clock: fixedClock})
 	require.NoError(f, err)
 	f.Add(uint16(0), uint16(0), []byte(nil))
 	for i, doc := range fuzzdocs.Variants(validDocument("x")) {
@@ -147,7 +147,7 @@ func (s *Store) callAllMethods(ctx context.Context, t *testing.T, id string) {
 	}
 	_, err = s.Adopt(ctx)
 	requireDocumentedError(t, "Adopt", err)
-	_, err = s.Purge(ctx, PurgeOptions{FinishedBefore: fixedClock{}.Now()})
+	_, err = s.Purge(ctx, PurgeOptions{FinishedBefore: fixedClock.Now()})
 	requireDocumentedError(t, "Purge", err)
 }
 
@@ -164,13 +164,13 @@ func (s *Store) callSweeps(ctx context.Context, t *testing.T, shows func(what st
 		ids = append(ids, e.ParentID)
 	}
 	shows("PendingSpawns", err, ids...)
-	timers, err := s.DueTimers(ctx, fixedClock{}.Now(), 0)
+	timers, err := s.DueTimers(ctx, fixedClock.Now(), 0)
 	ids = nil
 	for _, e := range timers {
 		ids = append(ids, e.ExecutionID)
 	}
 	shows("DueTimers", err, ids...)
-	for _, opts := range []ListOptions{{Limit: 1}, {Limit: 1, Statuses: []string{"NEW"}}, {ParentID: "p", UpdatedBefore: fixedClock{}.Now()}} {
+	for _, opts := range []ListOptions{{Limit: 1}, {Limit: 1, Statuses: []string{"NEW"}}, {ParentID: "p", UpdatedBefore: fixedClock.Now()}} {
 		ids = nil
 		for row, failed := range s.All(ctx, opts) {
 			err = failed
@@ -235,7 +235,7 @@ func (s *Store) callSingleExecutionMethods(ctx context.Context, t *testing.T, id
 	}
 	_, err = s.Commit(ctx, exe, Changes{
 		Emits: []Emit{{Event: 1}}, Spawns: []Spawn{{ChildID: "c"}}, Processed: "ev-2", Trace: bson.D{{Key: "n", Value: 1}},
-		Timers: []TimerOp{{Path: "A.B", FireAt: fixedClock{}.Now()}}, Acks: []Entry{Timer{ExecutionID: id, Path: "$x", FireAt: time.Unix(6, 0)}},
+		Timers: []TimerOp{{Path: "A.B", FireAt: fixedClock.Now()}}, Acks: []Entry{Timer{ExecutionID: id, Path: "$x", FireAt: time.Unix(6, 0)}},
 	})
 	requireDocumentedError(t, "Commit", err)
 }

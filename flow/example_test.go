@@ -3,8 +3,6 @@ package flow_test
 import (
 	"context"
 	"fmt"
-	"slices"
-	"testing"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -83,36 +81,15 @@ func ExampleRejectedSignal() {
 
 // exampleStore returns a Store on a fresh database.
 func exampleStore() (store *mongostore.Store, done func()) {
-	tb := &exampleTB{}
+	tb, done := mongotest.NewExampleTB()
 	client, database := mongotest.ReplicaSet(tb).Database(tb)
 	store, err := mongostore.New(client, mongostore.Config{Database: database})
 	exampleCheck(err)
-	return store, tb.cleanUp
+	return store, done
 }
 
 func exampleCheck(err error) {
 	if err != nil {
 		panic(err)
-	}
-}
-
-// exampleTB is a minimal testing.TB, because package mongotest needs one and examples have none.
-type exampleTB struct {
-	testing.TB
-	cleanups []func()
-}
-
-func (tb *exampleTB) Helper()                   {}
-func (tb *exampleTB) Name() string              { return "Example" }
-func (tb *exampleTB) Context() context.Context  { return context.Background() }
-func (tb *exampleTB) Cleanup(f func())          { tb.cleanups = append(tb.cleanups, f) }
-func (tb *exampleTB) Logf(string, ...any)       {}
-func (tb *exampleTB) Errorf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
-func (tb *exampleTB) Fatal(a ...any)            { panic(fmt.Sprint(a...)) }
-func (tb *exampleTB) FailNow()                  { panic("failed") }
-
-func (tb *exampleTB) cleanUp() {
-	for _, f := range slices.Backward(tb.cleanups) {
-		f()
 	}
 }

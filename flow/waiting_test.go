@@ -32,8 +32,7 @@ const envWaiting = "MONGOSTORE_TEST_WAITING"
 // The test compares two engines on the real clock. One has no runs, and the other has suspended many.
 func TestWaitingRunsHoldNoGoroutinesAndAddNoCommands(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		runs, err := strconv.Atoi(cmp.Or(os.Getenv(envWaiting), mongotest.Scale("1000", "200")))
-		require.NoError(t, err, envWaiting)
+		runs := mongotest.EnvInt(t, envWaiting, mongotest.Scale(1000, 200))
 		require.Positive(t, runs, envWaiting)
 		_, unpooled := f.server.Database(t) // query plans need new indexes
 		empty, loaded := startObservedEngine(f, f.db), startObservedEngine(f, unpooled)

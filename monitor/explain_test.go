@@ -2,8 +2,6 @@ package monitor_test
 
 import (
 	"fmt"
-	"os"
-	"strconv"
 	"testing"
 	"time"
 
@@ -70,10 +68,7 @@ func TestPageQueriesAreBounded(t *testing.T) {
 // letter. It also stores as many finished or paused executions, and as many outbox deliveries, all with one key.
 func fillLargeBacklog(t testing.TB, s *monitortest.Shop) {
 	t.Helper()
-	stored, err := strconv.Atoi(os.Getenv("MONGOSTORE_TEST_STORED"))
-	if err != nil {
-		stored = mongotest.Scale(20_000, 5_000)
-	}
+	stored := mongotest.EnvInt(t, "MONGOSTORE_TEST_STORED", mongotest.Scale(20_000, 5_000))
 	now := float64(s.Clock.Now().Unix())
 	at := s.Clock.Now()
 	d := func(pairs ...any) (doc bson.D) {

@@ -128,7 +128,7 @@ var appendTests = tests{
 			for round := range 50 {
 				key := []string{"", "k"}[round%2]
 				batch := msgs(fmt.Sprintf("e-71-%d-%d", many, round), key, many, "h", "g")
-				concurrently(2, func(i int) {
+				mongotest.Concurrently(2, func(i int) {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 					defer cancel()
 					if err := appendInTxn(ctx, store, batch...); err != nil {
@@ -205,7 +205,7 @@ var appendTests = tests{
 				}
 			}
 		}
-		concurrently(publishers+2, func(i int) {
+		mongotest.Concurrently(publishers+2, func(i int) {
 			if i >= publishers {
 				work()
 				return

@@ -233,7 +233,7 @@ var timesTests = tests{
 
 	"AnyClockInYears1To9999Works": func(t *testing.T, b *bundle) {
 		for i, at := range []time.Time{{}, time.Date(1, 1, 2, 0, 0, 0, 0, time.UTC), time.Date(1960, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(9999, 12, 30, 0, 0, 0, 0, time.UTC)} {
-			s, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: frozenClock(at)})
+			s, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: mongotest.FixedClock(at)})
 			require.NoError(t, err)
 			id := string(rune('a' + i))
 			require.NoError(t, appendInTxn(t.Context(), s, msg(id, id, id)))
@@ -247,10 +247,3 @@ var timesTests = tests{
 		require.EqualValues(t, 4, n)
 	},
 }
-
-// frozenClock always returns the same time, which may be the zero time.
-type frozenClock time.Time
-
-func (c frozenClock) Now() time.Time { return time.Time(c) }
-
-var _ mongostore.Clock = frozenClock{}

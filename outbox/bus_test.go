@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -219,11 +220,11 @@ var busTests = tests{
 			ended <- n
 		}()
 		for range 3 {
-			receive(t, begun)
+			mongotest.Receive(t, begun)
 		}
 		require.Never(t, func() bool { return len(begun) > 0 }, 200*time.Millisecond, 10*time.Millisecond)
 		close(release)
-		require.Equal(t, 30, receive(t, ended))
+		require.Equal(t, 30, mongotest.Receive(t, ended))
 	},
 
 	"APayloadMayBeAPointer": func(t *testing.T, b *bundle) {
@@ -313,7 +314,7 @@ var busTests = tests{
 		go func() { ended <- bus.Run(ctx) }()
 		require.Never(t, func() bool { return len(ended) > 0 }, 300*time.Millisecond, 10*time.Millisecond)
 		cancel()
-		require.NoError(t, receive(t, ended))
+		require.NoError(t, mongotest.Receive(t, ended))
 	},
 
 	"DrainDeliversEventsPublishedByHandlers": func(t *testing.T, b *bundle) {

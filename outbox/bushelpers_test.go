@@ -1,14 +1,11 @@
 package outbox_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -109,7 +106,7 @@ func startBus(t testing.TB, bus *outbox.Bus) (stop func()) {
 	go func() { ended <- bus.Run(ctx) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(t, receive(t, ended))
+		require.NoError(t, mongotest.Receive(t, ended))
 	})
 	t.Cleanup(stop)
 	_ = outbox.Subscribe[probe](bus, "probe", nil, outbox.SubscribeOptions{}) // makes the calls below fail instead of subscribing
@@ -129,17 +126,6 @@ func invalidField(err error) string {
 		return v.Field
 	}
 	return ""
-}
-
-// receive returns the next value of c, or fails the test after a minute.
-func receive[T any](t testing.TB, c <-chan T) (v T) {
-	t.Helper()
-	select {
-	case v = <-c:
-	case <-time.After(time.Minute):
-		require.FailNow(t, "timed out waiting for a value")
-	}
-	return v
 }
 
 // recorder collects values from handlers and events from Observe, in order. It is safe for concurrent use.
@@ -185,27 +171,9 @@ func (r *recorder) eventsOf(kind string) (all []mongostore.RelayEvent) {
 	return all
 }
 
-// logBuffer captures log output. It is safe for concurrent use.
-type logBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (l *logBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(p)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
-}
-
-func (b *bundle) loggingStore(t testing.TB, client *mongo.Client) (*outbox.Store, *logBuffer) {
+func (b *bundle) loggingStore(t testing.TB, client *mongo.Client) (*outbox.Store, *mongotest.LogBuffer) {
 	t.Helper()
-	var log logBuffer
+	var log mongotest.LogBuffer
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	require.NoError(t, err)
 	return s, &log
@@ -275,18 +243,6 @@ func cutFind(m *mongotest.Message) mongotest.Action {
 		return mongotest.Cut
 	}
 	return mongotest.Pass
-}
-
-// envInt returns the integer in an environment variable, or fallback if the variable is empty.
-func envInt(t *testing.T, name string, fallback int) int {
-	t.Helper()
-	text := strings.TrimSpace(os.Getenv(name))
-	if text == "" {
-		return fallback
-	}
-	n, err := strconv.Atoi(text)
-	require.NoError(t, err, name)
-	return n
 }
 
 // expiresAtCommit applies action to every commitTransaction reply, and returns a context that times out at

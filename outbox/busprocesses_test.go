@@ -144,10 +144,9 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 	mongotest.SkipIfShort(t, "kills processes")
 	// Limit how long the open transactions of a killed process hold their locks.
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Args: []string{"--setParameter", "transactionLifetimeLimitSeconds=2"}})
-	keys := envInt(t, "MONGOSTORE_TEST_EXECUTIONS", 16)
+	keys := mongotest.EnvInt(t, "MONGOSTORE_TEST_EXECUTIONS", 16)
 	kills := max(8, keys/10)
-	seed := uint64(envInt(t, "MONGOSTORE_TEST_SEED", int(rand.Uint32())))
-	t.Logf("seed %d (MONGOSTORE_TEST_SEED)", seed)
+	seed := mongotest.Seed(t)
 	client := cluster.Client()
 	f := &busFleet{t: t, uri: cluster.URI(), database: "killed", start: time.Now(), rnd: rand.New(rand.NewPCG(seed, 0))}
 	db := client.Database(f.database)
@@ -185,7 +184,7 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 			killed++
 		}
 	}
-	require.NoError(t, receive(t, published))
+	require.NoError(t, mongotest.Receive(t, published))
 	end()
 	mongotest.ReportProcessKills(t, killed, 2*keys*eventsPerKey)
 	checkRuns(t, db, keys)

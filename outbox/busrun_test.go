@@ -53,11 +53,11 @@ var busRunTests = tests{
 		subscribe(t, bus, "h", func(_ context.Context, e outbox.Event[placed]) error { got <- e.Payload.Order; return nil }, outbox.SubscribeOptions{})
 		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{}, placed{Order: "first"})
-		receive(t, got)
+		mongotest.Receive(t, got)
 		waitUntilIdle()
 		for _, key := range []string{"", "k", "k"} {
 			b.publish(t, bus, outbox.PublishOptions{Key: key}, placed{Order: "next"})
-			receive(t, got)
+			mongotest.Receive(t, got)
 		}
 	},
 
@@ -78,8 +78,8 @@ var busRunTests = tests{
 		waitUntilIdle()
 		_, err := b.store.Requeue(t.Context(), "h:e")
 		require.NoError(t, err)
-		receive(t, got)
-		receive(t, got)
+		mongotest.Receive(t, got)
+		mongotest.Receive(t, got)
 		eventually(t, func() bool { return b.status(t, "h:e") == "completed" }, "the delivery is completed")
 	},
 
@@ -89,14 +89,14 @@ var busRunTests = tests{
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
 		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"})
-		require.Equal(t, "a", receive(t, h.started))
+		require.Equal(t, "a", mongotest.Receive(t, h.started))
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "b"}, placed{Order: "c"})
 		waitUntilIdle()
 		for range 3 {
 			h.result <- nil
 		}
-		require.Equal(t, "b", receive(t, h.started))
-		require.Equal(t, "c", receive(t, h.started))
+		require.Equal(t, "b", mongotest.Receive(t, h.started))
+		require.Equal(t, "c", mongotest.Receive(t, h.started))
 	},
 
 	"FindsEventsOfOtherStoresWithinPollEvery": func(t *testing.T, b *bundle) {
@@ -109,7 +109,7 @@ var busRunTests = tests{
 		<-time.After(500 * time.Millisecond)
 		h.result <- nil
 		b.publish(t, other, outbox.PublishOptions{}, placed{Order: "a"})
-		require.Equal(t, "a", receive(t, h.started))
+		require.Equal(t, "a", mongotest.Receive(t, h.started))
 	},
 
 	"IsWokenWhenAnotherProcessDeadLettersTheBlockingDelivery": func(t *testing.T, b *bundle) {
@@ -118,13 +118,13 @@ var busRunTests = tests{
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{})
 		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"}, placed{Order: "b"})
-		require.Equal(t, "a", receive(t, h.started))
+		require.Equal(t, "a", mongotest.Receive(t, h.started))
 		h.result <- mongostore.RetryAfter(time.Hour, errNotYet)
 		var stuck []outbox.Delivery
 		eventually(t, func() bool { stuck = b.stuck(t, 10); return len(stuck) == 1 && stuck[0].Status == "pending" }, "the first attempt has failed")
 		waitUntilIdle()
 		require.NoError(t, b.newStore(t, b.server.Client(t)).Bury(t.Context(), &stuck[0], nil))
-		require.Equal(t, "b", receive(t, h.started))
+		require.Equal(t, "b", mongotest.Receive(t, h.started))
 		h.result <- nil
 	},
 
@@ -142,7 +142,7 @@ var busRunTests = tests{
 			require.NoError(t, store.Transaction(t.Context(), func(ctx context.Context) error {
 				return other.Publish(ctx, outbox.PublishOptions{}, placed{Order: order})
 			}))
-			require.Equal(t, order, receive(t, h.started))
+			require.Equal(t, order, mongotest.Receive(t, h.started))
 		}
 	},
 
@@ -155,12 +155,12 @@ var busRunTests = tests{
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- bus.Run(ctx) }()
-		receive(t, h.started)
+		mongotest.Receive(t, h.started)
 		cancel()
 		eventually(t, func() bool { return b.stats(t).Pending == 7 }, "unstarted deliveries are released")
 		require.Empty(t, ended, "Run waits for the running handler")
 		h.result <- nil
-		require.NoError(t, receive(t, ended))
+		require.NoError(t, mongotest.Receive(t, ended))
 		require.Empty(t, h.started, "no handler starts after cancellation")
 		require.EqualValues(t, 1, b.stats(t).Completed)
 		for _, d := range allDocs(t, b.deliveries) {
@@ -186,12 +186,12 @@ var busRunTests = tests{
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- bus.Run(ctx) }()
-		receive(t, begun)
-		receive(t, begun)
+		mongotest.Receive(t, begun)
+		mongotest.Receive(t, begun)
 		cancel()
-		require.NoError(t, receive(t, ended))
+		require.NoError(t, mongotest.Receive(t, ended))
 		for range 2 {
-			require.NotErrorIs(t, receive(t, causes), mongostore.ErrLeaseLost)
+			require.NotErrorIs(t, mongotest.Receive(t, causes), mongostore.ErrLeaseLost)
 		}
 		for _, id := range []string{"plain:e", "transactional:e"} {
 			require.Equal(t, "pending", b.status(t, id))
@@ -205,7 +205,7 @@ var busRunTests = tests{
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{Concurrency: 1})
 		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
-		receive(t, h.started)
+		mongotest.Receive(t, h.started)
 		for range mongotest.Scale(2, 1) {
 			until := b.clock.Advance(20 * time.Second)
 			eventually(t, func() bool { return b.doc(t, "h:e").Lookup("due_at").Time().After(until.Add(20 * time.Second)) }, "the lease is renewed")
@@ -229,9 +229,9 @@ var busRunTests = tests{
 		}, outbox.SubscribeOptions{})
 		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
-		receive(t, begun)
+		mongotest.Receive(t, begun)
 		edit(t, b.deliveries, "h:e", kv("$set", kv("token", "another's")))
-		require.ErrorIs(t, receive(t, causes), mongostore.ErrLeaseLost)
+		require.ErrorIs(t, mongotest.Receive(t, causes), mongostore.ErrLeaseLost)
 		eventually(t, func() bool { return len(seen.eventsOf("lease_lost")) == 1 }, "Observe reports the lost lease")
 		require.Equal(t, "processing", b.status(t, "h:e"))
 	},

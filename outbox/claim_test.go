@@ -105,7 +105,7 @@ var claimTests = tests{
 		}
 		var mu sync.Mutex
 		taken := map[string]int{}
-		concurrently(8, func(int) {
+		mongotest.Concurrently(8, func(int) {
 			for {
 				ds, err := b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: 3})
 				if err == nil {
@@ -341,7 +341,7 @@ var claimTests = tests{
 		var mu sync.Mutex
 		var order []string
 		running := 0
-		concurrently(8, func(int) {
+		mongotest.Concurrently(8, func(int) {
 			for done := false; !done; {
 				ds, err := b.store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 				if err != nil {

@@ -94,7 +94,7 @@ var discardTests = tests{
 			require.NoError(t, b.store.Bury(t.Context(), d, nil))
 		}
 		var counts [2]int
-		concurrently(2, func(i int) {
+		mongotest.Concurrently(2, func(i int) {
 			var err error
 			counts[i], err = []func(context.Context, ...string) (int, error){b.store.Discard, b.store.Requeue}[i](t.Context(), idsOf(ds)...)
 			assert.NoError(t, err)

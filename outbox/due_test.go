@@ -198,7 +198,7 @@ func TestConcurrentClaimersDeliverAllInOrder(t *testing.T) {
 	left := 2 * keys * each
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	concurrently(8, func(i int) {
+	mongotest.Concurrently(8, func(i int) {
 		for {
 			ds, err := stores[i%2].Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h", "g"}, Limit: 5})
 			if err != nil {

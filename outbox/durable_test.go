@@ -74,12 +74,12 @@ func TestAClaimDeliversTheEventThatItHasLeased(t *testing.T) {
 		ds, _ := s.Claim(ctx, outbox.ClaimOptions{Handlers: []string{"h"}})
 		claimed <- ds
 	}()
-	receive(t, leasing)
+	mongotest.Receive(t, leasing)
 	b.complete(t, b.claimOne(t))
 	require.EqualValues(t, 1, b.purgeEverything(t))
 	b.append(t, withPayload("current"))
 	close(release)
-	ds := receive(t, claimed)
+	ds := mongotest.Receive(t, claimed)
 	require.Len(t, ds, 1)
 	require.Equal(t, json.RawMessage(`"current"`), ds[0].Message.Payload)
 }

@@ -3,7 +3,6 @@ package outbox_test
 import (
 	"context"
 	"fmt"
-	"testing"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -71,34 +70,13 @@ func Example_bus() {
 
 // exampleDatabase returns a fresh database on a test replica set. A real program would call mongo.Connect.
 func exampleDatabase() (client *mongo.Client, name string, done func()) {
-	tb := &exampleTB{}
+	tb, done := mongotest.NewExampleTB()
 	client, name = mongotest.ReplicaSet(tb).Database(tb)
-	return client, name, tb.cleanUp
+	return client, name, done
 }
 
 func check(err error) {
 	if err != nil {
 		panic(err)
-	}
-}
-
-// exampleTB is a minimal testing.TB, because package mongotest needs one and examples have none.
-type exampleTB struct {
-	testing.TB
-	cleanups []func()
-}
-
-func (tb *exampleTB) Helper()                   {}
-func (tb *exampleTB) Name() string              { return "Example" }
-func (tb *exampleTB) Context() context.Context  { return context.Background() }
-func (tb *exampleTB) Cleanup(f func())          { tb.cleanups = append(tb.cleanups, f) }
-func (tb *exampleTB) Logf(string, ...any)       {}
-func (tb *exampleTB) Errorf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
-func (tb *exampleTB) Fatal(a ...any)            { panic(fmt.Sprint(a...)) }
-func (tb *exampleTB) FailNow()                  { panic("failed") }
-
-func (tb *exampleTB) cleanUp() {
-	for i := len(tb.cleanups) - 1; i >= 0; i-- {
-		tb.cleanups[i]()
 	}
 }

@@ -83,7 +83,7 @@ var finishTests = tests{
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		held := make(chan *outbox.Delivery)
-		concurrently(8, func(i int) {
+		mongotest.Concurrently(8, func(i int) {
 			for ctx.Err() == nil {
 				if i < 4 { // claimer, whose leases expire immediately
 					b.clock.Advance(time.Millisecond)

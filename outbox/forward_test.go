@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -46,7 +47,7 @@ var forwardTests = tests{
 		entry := emitted("x-1", 7, `{"order":"o-1","n":3}`)
 		require.NoError(t, forward(t.Context(), entry))
 		require.Equal(t, 1, drain(t, bus))
-		e := receive(t, got)
+		e := mongotest.Receive(t, got)
 		require.Equal(t, entry.EntryID(), e.ID)
 		require.Equal(t, "x-1", e.Key)
 		require.Equal(t, placed{"o-1", 3}, e.Payload)
@@ -57,7 +58,7 @@ var forwardTests = tests{
 		var got recorder
 		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{})
 		forward := bus.Forward(constantType("placed"))
-		concurrently(6, func(int) {
+		mongotest.Concurrently(6, func(int) {
 			if err := forward(t.Context(), emitted("x-1", 1, `{"order":"o"}`)); err != nil {
 				t.Error(err)
 			}

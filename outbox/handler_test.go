@@ -213,8 +213,7 @@ var busFaultTests = tests{
 				case 2:
 					runtime.Goexit()
 				case 3:
-					var none *typedNil
-					return none
+					return mongotest.NilError()
 				}
 				return nil
 			}), outbox.SubscribeOptions{Transactional: transactional})
@@ -360,7 +359,7 @@ var busFaultTests = tests{
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, placed{Order: "a"})
 		require.Never(t, func() bool { return len(got) > 0 }, 300*time.Millisecond, 10*time.Millisecond)
 		proxy.Refuse(false)
-		require.ElementsMatch(t, []string{"plain a", "transactional a"}, []string{receive(t, got), receive(t, got)})
+		require.ElementsMatch(t, []string{"plain a", "transactional a"}, []string{mongotest.Receive(t, got), mongotest.Receive(t, got)})
 		proxy.OnReply(mongotest.EveryNth(7, mongotest.Cut))
 		b.publish(t, publisher, outbox.PublishOptions{Key: "k"}, orders(30)...)
 		b.awaitCompleted(t, 62)
@@ -385,11 +384,6 @@ func (b *bundle) awaitCompleted(t *testing.T, want int64) {
 		b.clock.Advance(time.Minute)
 	}
 }
-
-// typedNil is an error whose Error method panics on a nil pointer.
-type typedNil struct{ text string }
-
-func (e *typedNil) Error() string { return e.text }
 
 func drainWithoutDeadline(t testing.TB, bus *outbox.Bus) error {
 	_, err := bus.Drain(t.Context())

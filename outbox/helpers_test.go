@@ -3,7 +3,6 @@ package outbox_test
 import (
 	"context"
 	"fmt"
-	"sync"
 	"testing"
 	"time"
 
@@ -165,20 +164,6 @@ func idsOf(ds []*outbox.Delivery) []string {
 		ids = append(ids, d.ID)
 	}
 	return ids
-}
-
-// concurrently starts n goroutines at the same moment and waits for them.
-func concurrently(n int, work func(i int)) {
-	var wg sync.WaitGroup
-	start := make(chan struct{})
-	for i := range n {
-		wg.Go(func() {
-			<-start
-			work(i)
-		})
-	}
-	close(start)
-	wg.Wait()
 }
 
 // tests maps subtest names to functions. The subtests run in parallel, each with its own bundle.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -16,7 +17,7 @@ func TestHungHandlers(t *testing.T) { run(t, hungHandlerTests) }
 // hungBus is a running bus whose handler is blocked on the delivery with the given id.
 type hungBus struct {
 	*bundle
-	log     *logBuffer
+	log     *mongotest.LogBuffer
 	id      string
 	unblock func()
 }
@@ -36,7 +37,7 @@ func startHungBus(t *testing.T, b *bundle, stuckAfter time.Duration) *hungBus {
 	startBus(t, bus)
 	h := &hungBus{bundle: b, log: log, unblock: sync.OnceFunc(func() { close(blocked) })}
 	t.Cleanup(h.unblock)
-	h.id = receive(t, entered)
+	h.id = mongotest.Receive(t, entered)
 	return h
 }
 

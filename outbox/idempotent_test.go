@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -161,7 +162,7 @@ var idempotentTests = tests{
 	"ConcurrentTransactionsAllCommit_AndStoreOneEvent": func(t *testing.T, b *bundle) {
 		b.createBusiness(t)
 		const publishers = 6
-		concurrently(publishers, func(i int) {
+		mongotest.Concurrently(publishers, func(i int) {
 			assert.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 				if err := insert(ctx, b.business(), fmt.Sprint(i)); err != nil {
 					return err

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -41,15 +42,11 @@ func (b *bundle) interfere(t *testing.T, opts outbox.SubscribeOptions, act func(
 // buryExpired dead-letters h:e through a store whose clock is past the end of the lease.
 func (b *bundle) buryExpired(t *testing.T) {
 	t.Helper()
-	later, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: fixedClock(b.clock.Now().Add(2 * time.Hour))})
+	later, err := outbox.New(b.client, outbox.Config{Database: b.db.Name(), Clock: mongotest.FixedClock(b.clock.Now().Add(2 * time.Hour))})
 	if assert.NoError(t, err) {
 		assert.NoError(t, later.Bury(t.Context(), &outbox.Delivery{ID: "h:e"}, nil))
 	}
 }
-
-type fixedClock time.Time
-
-func (c fixedClock) Now() time.Time { return time.Time(c) }
 
 func (b *bundle) purgeEverything(t *testing.T) int64 {
 	t.Helper()

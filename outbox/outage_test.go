@@ -155,9 +155,9 @@ var outageTests = tests{
 			ctx, stop := context.WithCancel(t.Context())
 			ended := make(chan error, 1)
 			go func() { ended <- bus.Run(ctx) }()
-			receive(t, begun)
+			mongotest.Receive(t, begun)
 			stop()
-			require.NoError(t, receive(t, ended))
+			require.NoError(t, mongotest.Receive(t, ended))
 			doc := b.doc(t, "h:e")
 			require.Equal(t, []int64{1, 0}, []int64{doc.Lookup("runs").AsInt64(), doc.Lookup("deaths").AsInt64()})
 		}

@@ -116,7 +116,7 @@ func TestPoolTimeoutIsNotAnUnknownOutcome(t *testing.T) {
 	go func() {
 		counted <- through.Database(b.db.Name()).RunCommand(t.Context(), bson.D{{Key: "count", Value: "x"}}).Err()
 	}()
-	receive(t, busy)
+	mongotest.Receive(t, busy)
 	for name, end := range leaseOps {
 		short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		err := end(short, s, held[name])
@@ -130,7 +130,7 @@ func TestPoolTimeoutIsNotAnUnknownOutcome(t *testing.T) {
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome, "Requeue")
 	close(release)
-	require.NoError(t, receive(t, counted))
+	require.NoError(t, mongotest.Receive(t, counted))
 	for name, end := range leaseOps {
 		require.NoError(t, end(t.Context(), s, held[name]), name)
 	}
@@ -247,5 +247,5 @@ func TestClientTimeoutAppliesToAFrozenServer(t *testing.T) {
 	}
 	set.Node(0).Pause()
 	defer set.Node(0).Resume()
-	concurrently(len(whileFrozen), func(i int) { whileFrozen[i]() })
+	mongotest.Concurrently(len(whileFrozen), func(i int) { whileFrozen[i]() })
 }

@@ -2,9 +2,6 @@ package outbox_test
 
 import (
 	"context"
-	"math/rand/v2"
-	"os"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -21,8 +18,8 @@ import (
 // random choices, but not their interleaving.
 func TestPropertyOrderAndNothingLost(t *testing.T) {
 	t.Parallel()
-	length, seed := propertySettings(t)
-	t.Logf("seed %d (MONGOSTORE_TEST_SEED), for %s (MONGOSTORE_TEST_DURATION)", seed, length)
+	length, seed := mongotest.Duration(t, mongotest.Scale(20*time.Second, 5*time.Second)), mongotest.Seed(t)
+	t.Logf("MONGOSTORE_TEST_DURATION=%s", length)
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)
 	store, err := outbox.New(client, outbox.Config{Database: database})
@@ -91,19 +88,4 @@ func (w *propertyWorld) report(ran time.Duration) {
 	for text, n := range w.errors {
 		w.t.Logf("%d x %s", n, text)
 	}
-}
-
-func propertySettings(t *testing.T) (length time.Duration, seed uint64) {
-	t.Helper()
-	length, seed = mongotest.Scale(20*time.Second, 5*time.Second), uint64(rand.Uint32())
-	var err error
-	if text := os.Getenv("MONGOSTORE_TEST_DURATION"); text != "" {
-		length, err = time.ParseDuration(text)
-		require.NoError(t, err, "MONGOSTORE_TEST_DURATION")
-	}
-	if text := os.Getenv("MONGOSTORE_TEST_SEED"); text != "" {
-		seed, err = strconv.ParseUint(text, 10, 64)
-		require.NoError(t, err, "MONGOSTORE_TEST_SEED")
-	}
-	return length, seed
 }

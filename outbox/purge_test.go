@@ -102,7 +102,7 @@ var purgeTests = tests{
 		opts := b.purgeOptions("dead")
 		opts.Batch = 10
 		var requeued, purged atomic.Int64
-		concurrently(4, func(i int) {
+		mongotest.Concurrently(4, func(i int) {
 			if i < 2 {
 				n, err := b.store.Purge(t.Context(), opts)
 				purged.Add(n)
@@ -193,7 +193,7 @@ var purgeTests = tests{
 			b.append(t, msg(id, "k"))
 			b.complete(t, b.claimOne(t))
 			b.clock.Advance(time.Second)
-			concurrently(2, func(i int) {
+			mongotest.Concurrently(2, func(i int) {
 				var err error
 				if i == 0 {
 					_, err = b.store.Purge(t.Context(), b.purgeOptions("completed"))
@@ -253,7 +253,7 @@ var purgeTests = tests{
 
 	"RacingAppendsNeverReuseASequenceNumber": func(t *testing.T, b *bundle) {
 		var published atomic.Int64
-		concurrently(3, func(i int) {
+		mongotest.Concurrently(3, func(i int) {
 			for round := range 40 {
 				var err error
 				switch i {

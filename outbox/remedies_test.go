@@ -120,7 +120,7 @@ func (b *bundle) interruptFirstCall(t *testing.T, opts outbox.SubscribeOptions, 
 	}, opts)
 	b.publish(t, bus, outbox.PublishOptions{}, orders(1)...)
 	startBus(t, bus)
-	h.id = receive(t, entered)
+	h.id = mongotest.Receive(t, entered)
 	require.Equal(t, 1, b.interrupt(t, h.id))
 	return h
 }
@@ -205,7 +205,7 @@ var interruptTests = tests{
 			<-blocked
 			return nil
 		})
-		receive(t, canceled)
+		mongotest.Receive(t, canceled)
 		b.clock.Advance(shortLease)
 		require.Equal(t, 2, h.await(t, "delivered").Attempt)
 		unblock()

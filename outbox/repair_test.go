@@ -1,10 +1,8 @@
 package outbox_test
 
 import (
-	"bytes"
 	"fmt"
 	"log/slog"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -122,7 +120,7 @@ var repairTests = tests{
 	"FailedRepairDoesNotFailTheClaim": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		client := b.server.Client(t, b.through(t, proxy), options.Client().SetRetryReads(false))
-		var log syncBuffer
+		var log mongotest.LogBuffer
 		s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		require.NoError(t, err)
 		b.append(t, msg("e-1", "k"))
@@ -137,22 +135,4 @@ var repairTests = tests{
 		require.Len(t, ds, 1)
 		require.Contains(t, log.String(), "failed to check for keys whose next delivery")
 	},
-}
-
-// syncBuffer is a bytes.Buffer that is safe for concurrent use.
-type syncBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
 }

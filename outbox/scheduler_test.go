@@ -7,14 +7,12 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -52,10 +50,6 @@ func busWith(t *testing.T, s *outbox.Store, cfg outbox.BusConfig, opts outbox.Su
 	return bus
 }
 
-func except(ids, excluded []string) []string {
-	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return slices.Contains(excluded, id) })
-}
-
 // blockUntilEnd returns a handler that reports each call on started, and returns when the test ends.
 func blockUntilEnd(t *testing.T) (handle placedHandler, started <-chan outbox.Event[placed]) {
 	calls := make(chan outbox.Event[placed], 1000)
@@ -67,63 +61,40 @@ func blockUntilEnd(t *testing.T) (handle placedHandler, started <-chan outbox.Ev
 }
 
 // slowdown is a handler with one worker. It returns immediately until the bus has prefetched two deliveries;
-// that call blocks until resume is closed or the test ends.
+// that call blocks until Resume is closed or the test ends.
 type slowdown struct {
 	recorder
-	blocked, resume chan struct{}
-	beforeBlocking  func()
-	once            sync.Once
+	*mongotest.Stall
 }
 
-func newSlowdown() *slowdown {
-	return &slowdown{blocked: make(chan struct{}), resume: make(chan struct{}), beforeBlocking: func() {}}
-}
+func newSlowdown() *slowdown { return &slowdown{Stall: mongotest.NewStall()} }
 
 func (s *slowdown) bus(t *testing.T, store *outbox.Store, cfg outbox.BusConfig, opts outbox.SubscribeOptions) *outbox.Bus {
 	t.Helper()
 	cfg.Observe, opts.Concurrency = s.observe, 1
 	return busWith(t, store, cfg, opts, func(_ context.Context, e outbox.Event[placed]) error {
 		if s.add(e.ID); len(s.eventsOf("claimed")) >= len(s.list())+2 {
-			s.once.Do(func() {
-				s.beforeBlocking()
-				close(s.blocked)
-				select {
-				case <-s.resume:
-				case <-t.Context().Done():
-				}
-			})
+			s.BlockOnce(t)
 		}
 		return nil
 	})
 }
 
-// crashableStore is the store of a simulated process. After crash, none of its commands reach the server.
+// crashableStore is the store of a simulated process. After Crash, none of its commands reach the server.
 type crashableStore struct {
 	*outbox.Store
-	crashed chan struct{}
-	crash   func()
+	*mongotest.Process
 }
 
 func (b *bundle) newCrashableStore(t *testing.T) *crashableStore {
 	t.Helper()
-	var inFlight sync.RWMutex // a crash waits for commands in flight, so that none is applied after it
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	client := b.server.Client(t, b.through(t, proxy).SetMonitor(&event.CommandMonitor{
-		Started:   func(context.Context, *event.CommandStartedEvent) { inFlight.RLock() },
-		Succeeded: func(context.Context, *event.CommandSucceededEvent) { inFlight.RUnlock() },
-		Failed:    func(context.Context, *event.CommandFailedEvent) { inFlight.RUnlock() },
-	}))
+	process := mongotest.NewProcess(proxy)
+	client := b.server.Client(t, b.through(t, proxy).SetMonitor(process.Monitor()))
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock, Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	s.ExpectNoLocks()
-	m := &crashableStore{Store: s, crashed: make(chan struct{})}
-	m.crash = sync.OnceFunc(func() {
-		inFlight.Lock()
-		defer inFlight.Unlock()
-		proxy.OnRequest(mongotest.Always(mongotest.Drop))
-		close(m.crashed)
-	})
-	return m
+	return &crashableStore{Store: s, Process: process}
 }
 
 var stopAtOnce = outbox.BusConfig{StopTimeout: time.Millisecond}
@@ -132,25 +103,10 @@ var stopAtOnce = outbox.BusConfig{StopTimeout: time.Millisecond}
 // the leases expire.
 func (b *bundle) drainUntilCrash(t *testing.T, m *crashableStore, bus *outbox.Bus) (crashed bool) {
 	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	var err error
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		_, err = bus.Drain(ctx)
-	}()
-	t.Cleanup(func() { <-ended })
-	select {
-	case <-m.crashed:
+	if crashed = m.DrainUntilCrash(t, bus.Drain); crashed {
 		b.clock.Advance(time.Minute)
-		return true
-	case <-ended:
-		require.NoError(t, err)
-	case <-time.After(mongotest.Timeout):
-		require.FailNow(t, "the bus neither crashed nor drained the store")
 	}
-	return false
+	return crashed
 }
 
 // idsWithStatus returns the IDs of the deliveries in a state.
@@ -169,11 +125,11 @@ var schedulingTests = tests{
 		handle, started := blockUntilEnd(t)
 		startBus(t, busWith(t, b.store, outbox.BusConfig{Observe: first.observe}, outbox.SubscribeOptions{}, handle))
 		for range 4 {
-			receive(t, started)
+			mongotest.Receive(t, started)
 		}
 		startBus(t, busWith(t, b.newStore(t, b.client), outbox.BusConfig{}, outbox.SubscribeOptions{Concurrency: 16}, handle))
 		for range 16 {
-			require.Equal(t, 1, receive(t, started).Attempt)
+			require.Equal(t, 1, mongotest.Receive(t, started).Attempt)
 		}
 		require.Len(t, first.eventsOf("claimed"), 4)
 	},
@@ -187,12 +143,12 @@ var schedulingTests = tests{
 		defer cancel()
 		ended := make(chan error, 1)
 		go func() { ended <- bus.Run(ctx) }()
-		receive(t, slow.blocked)
+		mongotest.Receive(t, slow.Blocked)
 		eventually(t, func() bool { return len(b.idsWithStatus(t, "processing")) == 1 }, "only the running lease is kept")
 		cancel()
-		close(slow.resume)
-		require.NoError(t, receive(t, ended))
-		for _, id := range except(ids, slow.list()) {
+		close(slow.Resume)
+		require.NoError(t, mongotest.Receive(t, ended))
+		for _, id := range mongotest.Except(ids, slow.list()) {
 			require.WithinDuration(t, due, b.doc(t, "h:"+id).Lookup("due_at").Time(), 0, id)
 		}
 		var got []string
@@ -200,7 +156,7 @@ var schedulingTests = tests{
 			require.Equal(t, 1, d.Attempt, d.ID)
 			got = append(got, d.Message.ID)
 		}
-		require.Equal(t, except(ids, slow.list()), got)
+		require.Equal(t, mongotest.Except(ids, slow.list()), got)
 	},
 
 	"AnIdleBusIsWokenForReleasedLeases": func(t *testing.T, b *bundle) {
@@ -218,10 +174,10 @@ var schedulingTests = tests{
 		eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, "the idle bus listens for notifications")
 
 		slow := newSlowdown()
-		slow.beforeBlocking = func() { lagging.Advance(2 * time.Hour) }
+		slow.BeforeBlocking = func() { lagging.Advance(2 * time.Hour) }
 		startBus(t, slow.bus(t, b.store, outbox.BusConfig{LeaseFor: time.Hour}, outbox.SubscribeOptions{}))
-		receive(t, slow.blocked)
-		rest := except(ids, slow.list())
+		mongotest.Receive(t, slow.Blocked)
+		rest := mongotest.Except(ids, slow.list())
 		eventually(t, func() bool { return len(idle.list()) >= len(rest) }, "the idle bus delivers the rest")
 		require.ElementsMatch(t, rest, idle.list())
 	},
@@ -257,11 +213,11 @@ var schedulingTests = tests{
 		defer cancel()
 		slow := newSlowdown()
 		var completed []string
-		slow.beforeBlocking = func() {
+		slow.BeforeBlocking = func() {
 			completed = slow.list()
 			cancel()
 		}
-		close(slow.resume)
+		close(slow.Resume)
 		require.NoError(t, slow.bus(t, b.store, outbox.BusConfig{StopTimeout: time.Hour}, outbox.SubscribeOptions{}).Run(ctx))
 		require.Equal(t, completed, slow.list())
 		require.Len(t, b.idsWithStatus(t, "completed"), len(completed))
@@ -299,7 +255,7 @@ func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
 	b.enqueue(t, "h", "", ids...)
 	opts := outbox.SubscribeOptions{MaxAttempts: maxAttempts}
 	m, slow := b.newCrashableStore(t), newSlowdown()
-	slow.beforeBlocking = m.crash
+	slow.BeforeBlocking = m.Crash
 	require.True(t, b.drainUntilCrash(t, m, slow.bus(t, m.Store, stopAtOnce, opts)))
 
 	var calls, delivered recorder
@@ -310,7 +266,7 @@ func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
 		}
 		return delivered.handle(ctx, e)
 	}))
-	require.Subset(t, delivered.list(), except(ids, slow.list()))
+	require.Subset(t, delivered.list(), mongotest.Except(ids, slow.list()))
 }
 
 func requireConcurrentAfterCrashes(t *testing.T, b *bundle) {
@@ -322,7 +278,7 @@ func requireConcurrentAfterCrashes(t *testing.T, b *bundle) {
 		var started atomic.Int64
 		require.True(t, b.drainUntilCrash(t, m, busWith(t, m.Store, stopAtOnce, opts, func(context.Context, outbox.Event[placed]) error {
 			if started.Add(1) == jobs {
-				m.crash()
+				m.Crash()
 			}
 			<-t.Context().Done()
 			return nil
@@ -331,11 +287,11 @@ func requireConcurrentAfterCrashes(t *testing.T, b *bundle) {
 	handle, started := blockUntilEnd(t)
 	startBus(t, busWith(t, b.store, outbox.BusConfig{}, opts, handle))
 	for range jobs / 2 {
-		receive(t, started)
+		mongotest.Receive(t, started)
 	}
 	b.enqueue(t, "h", "", "new")
 	for id := ""; id != "new"; {
-		id = receive(t, started).ID
+		id = mongotest.Receive(t, started).ID
 	}
 }
 
@@ -360,10 +316,10 @@ func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
 			switch {
 			case e.ID == "poison":
 				<-time.After(50 * time.Millisecond)
-				m.crash()
+				m.Crash()
 			case strings.HasPrefix(e.ID, "neighbour"):
 				select {
-				case <-m.crashed:
+				case <-m.Crashed():
 				case <-time.After(500 * time.Millisecond):
 				}
 			}

@@ -258,5 +258,5 @@ func TestUninitiatedReplicaSetIsNotAStandalone(t *testing.T) {
 	require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
 		return bus.Publish(ctx, outbox.PublishOptions{}, placed{Order: "o-1"})
 	}))
-	require.Equal(t, "o-1", receive(t, got))
+	require.Equal(t, "o-1", mongotest.Receive(t, got))
 }

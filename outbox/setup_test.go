@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -65,7 +66,7 @@ var setupTests = tests{
 
 	"IsSafeFromManyProcessesAtOnce": func(t *testing.T, b *bundle) {
 		require.NoError(t, b.db.Drop(t.Context()))
-		concurrently(8, func(int) {
+		mongotest.Concurrently(8, func(int) {
 			if err := b.newStore(t, b.client).Setup(t.Context()); err != nil {
 				t.Error(err)
 			}

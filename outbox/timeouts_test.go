@@ -137,12 +137,12 @@ func TestATransactionalRunWaitsForARenewalInFlight(t *testing.T) {
 		return mongotest.Hold(release)
 	})
 	go func() { renewed <- bus.Renew(t.Context(), d) }()
-	receive(t, renewing)
+	mongotest.Receive(t, renewing)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.ErrorIs(t, bus.SuspendRenewal(ended, d), context.Canceled, "SuspendRenewal waits for the renewal in flight")
 	close(release)
-	require.NoError(t, receive(t, renewed))
+	require.NoError(t, mongotest.Receive(t, renewed))
 	require.NoError(t, bus.SuspendRenewal(ended, d), "no renewal is in flight")
 }
 
@@ -157,7 +157,7 @@ func (b *bundle) blockedBus(t testing.TB, s *outbox.Store) (stop func()) {
 	}, outbox.SubscribeOptions{})
 	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
 	stop = startBus(t, bus)
-	receive(t, begun)
+	mongotest.Receive(t, begun)
 	return stop
 }
 

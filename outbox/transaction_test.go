@@ -93,7 +93,7 @@ var transactionTests = tests{
 	"ConcurrentPublishersOfOneKeyAllCommit": func(t *testing.T, b *bundle) {
 		const publishers, each = 8, 6
 		var runs atomic.Int64
-		concurrently(publishers, func(i int) {
+		mongotest.Concurrently(publishers, func(i int) {
 			for n := range each {
 				err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
 					runs.Add(1)
@@ -189,7 +189,7 @@ var transactionTests = tests{
 				return nil
 			})
 		}()
-		receive(t, ended)
+		mongotest.Receive(t, ended)
 		require.False(t, b.hasOpenTxn(t, session))
 		b.requireNothingStored(t)
 	},
@@ -315,7 +315,7 @@ func TestManyGoroutinesInOneTransaction(t *testing.T) {
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			runs++
 			errs := make([]error, 10)
-			concurrently(len(errs), func(i int) {
+			mongotest.Concurrently(len(errs), func(i int) {
 				errs[i] = b.store.Append(ctx, msg(fmt.Sprintf("e-%d-%d", round, i), fmt.Sprint("k-", i%5)))
 			})
 			return errors.Join(errs...)
@@ -327,7 +327,7 @@ func TestManyGoroutinesInOneTransaction(t *testing.T) {
 	require.Len(t, held, 5)
 	require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 		errs := make([]error, len(held))
-		concurrently(len(held), func(i int) { errs[i] = b.store.Complete(ctx, held[i]) })
+		mongotest.Concurrently(len(held), func(i int) { errs[i] = b.store.Complete(ctx, held[i]) })
 		return errors.Join(errs...)
 	}))
 	require.EqualValues(t, 5, b.stats(t).Completed)

@@ -212,7 +212,7 @@ var transactionalTests = tests{
 		}, outbox.SubscribeOptions{Transactional: true, Concurrency: 1, Timeout: time.Minute})
 		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
 		startBus(t, bus)
-		receive(t, h.started)
+		mongotest.Receive(t, h.started)
 		until := b.doc(t, "h:e").Lookup("due_at").Time()
 		require.GreaterOrEqual(t, until.Sub(b.clock.Now()), time.Minute, "the lease outlasts the handler's timeout")
 		sent.Reset()
@@ -248,13 +248,13 @@ var transactionalTests = tests{
 		subscribe(t, bus, "h", h.handle, transactionalOpts)
 		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "a"})
-		require.Equal(t, "a", receive(t, h.started))
+		require.Equal(t, "a", mongotest.Receive(t, h.started))
 		b.publish(t, bus, outbox.PublishOptions{Key: "k"}, placed{Order: "b"}, placed{Order: "c"})
 		waitUntilIdle()
 		for range 3 {
 			h.result <- nil
 		}
-		require.Equal(t, "b", receive(t, h.started))
-		require.Equal(t, "c", receive(t, h.started))
+		require.Equal(t, "b", mongotest.Receive(t, h.started))
+		require.Equal(t, "c", mongotest.Receive(t, h.started))
 	},
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestServerSelectionOutlastsAMissedHeartbeat(t *testing.T) {
@@ -59,7 +61,7 @@ func TestChangesWarnOfAnUnintendedStore(t *testing.T) {
 	s.requireRun(t, "discard -all -yes -db=", exitUsage, "-db must not be empty")
 
 	env := map[string]string{"MONGODB_URI": s.uri}
-	var stderr syncBuffer
+	var stderr mongotest.LogBuffer
 	run(t.Context(), processEnvironment{stderr: &stderr, getenv: func(name string) string { return env[name] }}, []string{"delete", "a"})
 	require.Contains(t, stderr.String(), "MONGOSTORE_URI is not set, so the server is that of MONGODB_URI")
 }

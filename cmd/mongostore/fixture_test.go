@@ -1,12 +1,10 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -44,29 +42,6 @@ type runResult struct {
 	out, err string
 }
 
-// syncBuffer is safe for concurrent use, because the progress goroutine also writes to it.
-type syncBuffer struct {
-	mu      sync.Mutex
-	text    bytes.Buffer
-	onWrite func(all string) // if set, receives the whole output after each write
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.text.Write(p)
-	if b.onWrite != nil {
-		b.onWrite(b.text.String())
-	}
-	return len(p), nil
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
-}
-
 // freezeClock freezes the command's clock, so that printed durations do not depend on the speed of the test.
 func (s *fixture) freezeClock() {
 	start := time.Now()
@@ -88,7 +63,7 @@ func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput fun
 	if s.db != nil {
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}
-	out, errs := &syncBuffer{onWrite: onOutput}, &syncBuffer{}
+	out, errs := &mongotest.LogBuffer{OnWrite: onOutput}, &mongotest.LogBuffer{}
 	w := processEnvironment{stdin: strings.NewReader(s.stdin), stdout: out, stderr: errs, terminalColumns: s.terminalColumns, stderrIsTerminal: s.terminalColumns > 0, getenv: func(name string) string { return env[name] }, now: s.now}
 	if w.now == nil {
 		w.now = time.Now

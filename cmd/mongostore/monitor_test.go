@@ -33,7 +33,7 @@ func (s *fixture) startMonitor(t *testing.T, args ...string) servedMonitor {
 	go func() {
 		defer close(printed)
 		env := map[string]string{"MONGOSTORE_URI": mongotest.ApplicationURI(s.uri), "MONGOSTORE_DB": s.db.Name()}
-		out, errs := &syncBuffer{onWrite: func(out string) { printed <- out }}, &syncBuffer{}
+		out, errs := &mongotest.LogBuffer{OnWrite: func(out string) { printed <- out }}, &mongotest.LogBuffer{}
 		process := processEnvironment{stdout: out, stderr: errs, getenv: func(name string) string { return env[name] }, now: time.Now}
 		code := run(t.Context(), process, append([]string{"monitor", "-listen", "0"}, args...))
 		ended <- runResult{code: code, err: errs.String()}

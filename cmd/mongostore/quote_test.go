@@ -1,11 +1,9 @@
 package main
 
 import (
-	"cmp"
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -37,10 +35,7 @@ func awkwardIDs(t *testing.T) []string {
 		`a\'; echo SECOND; #`, "b'; echo SECOND; #\t", "=ls", "%self", "a==ls", "~", `a\`, `a\\b`, `a\b`, "a\n", "\n\n", "a\x00b", "-\t", "\t1",
 		"`; echo SECOND; #", "$(echo SECOND)", "(echo SECOND)", "{a,b}", "日本", "a\u202eb", "\uf600", "%s\t",
 	}
-	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("MONGOSTORE_TEST_SEED"), "1"), 10, 64)
-	require.NoError(t, err)
-	t.Logf("MONGOSTORE_TEST_SEED=%d", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
+	random := rand.New(rand.NewPCG(mongotest.SeedOr(t, 1), 0))
 	parts := append(strings.Split("''\\\\\"`$(){}[]*?!#~=%^&|;:,@+- \t\n\r\x00\x1b\x7f07né\u00a0\u202e😀", ""), "; echo SECOND; ")
 	for range mongotest.Scale(1000, 100) {
 		id := ""

@@ -58,7 +58,7 @@ func TestInterruptWhileReadingIDs(t *testing.T) {
 	r, w := io.Pipe()
 	defer func() { require.NoError(t, w.Close()) }()
 	ctx, cancel := context.WithCancel(t.Context())
-	stderr := &syncBuffer{onWrite: func(string) { cancel() }}
+	stderr := &mongotest.LogBuffer{OnWrite: func(string) { cancel() }}
 	env := processEnvironment{stdin: r, stdinIsTerminal: true, stderr: stderr, getenv: func(string) string { return "" }}
 	require.Equal(t, exitInterrupted, run(ctx, env, []string{"bury", "-"}))
 	require.Contains(t, stderr.String(), "end with Ctrl-D")

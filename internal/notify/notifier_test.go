@@ -1,12 +1,9 @@
 package notify_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
-	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -184,42 +181,19 @@ func TestListenerReconnectsAfterOutage(t *testing.T) {
 	l.awaitDue(t, 2)
 }
 
-// logBuffer collects log output. It is safe for concurrent use.
-type logBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (l *logBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(p)
-}
-
-func (l *logBuffer) lineCount() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Count(l.text.String(), "\n")
-}
-
-func (l *logBuffer) awaitFirstLine(t *testing.T) {
-	t.Helper()
-	require.Eventually(t, func() bool { return l.lineCount() > 0 }, time.Minute, 10*time.Millisecond)
-}
-
 func TestListenerLeavesUnrelatedCollectionUnchanged(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
 	_, err := s.db.Collection(notify.Collection).InsertOne(t.Context(), bson.D{{Key: "tone", Value: "c"}})
 	require.NoError(t, err)
-	var logs logBuffer
+	var logs mongotest.LogBuffer
 	notifier := notify.New(s.db, "", slog.New(slog.NewTextHandler(&logs, nil)))
 	leave := notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
-	logs.awaitFirstLine(t)
+	awaitFirstLine(t, &logs)
 	require.False(t, notifier.IsListening())
 	<-time.After(500 * time.Millisecond) // the listener retries meanwhile, and must not log again
 	leave()
-	require.Equal(t, 1, logs.lineCount())
+	require.Equal(t, 1, logs.LineCount())
 	n, err := s.db.Collection(notify.Collection).CountDocuments(t.Context(), bson.D{})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, n)
@@ -230,12 +204,12 @@ func TestSingleConnectionClientFallsBackToPolling(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, s.sender.CreateCollection(t.Context()))
-	var logs logBuffer
+	var logs mongotest.LogBuffer
 	sent := mongotest.Commands{IncludeNotifier: true}
 	client := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor()))
 	notifier := notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&logs, nil)))
 	defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
-	logs.awaitFirstLine(t)
+	awaitFirstLine(t, &logs)
 	require.False(t, notifier.IsListening())
 	require.NoError(t, client.Ping(t.Context(), nil))
 	require.NotContains(t, sent.Names(), "getMore", "any wait would block the only connection")
@@ -248,10 +222,10 @@ func TestListenersPerClientAreLimited(t *testing.T) {
 	client := s.server.Client(t, options.Client().SetMaxPoolSize(6))
 	listening := 0
 	for i := range 8 {
-		var logs logBuffer
+		var logs mongotest.LogBuffer
 		notifier := notify.New(client.Database(s.db.Name()), fmt.Sprint("store", i), slog.New(slog.NewTextHandler(&logs, nil)))
 		defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
-		require.Eventually(t, func() bool { return notifier.IsListening() || logs.lineCount() > 0 }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool { return notifier.IsListening() || logs.LineCount() > 0 }, time.Minute, time.Millisecond)
 		if notifier.IsListening() {
 			listening++
 		}
@@ -294,13 +268,18 @@ func TestListenWhilePoolIsBusy(t *testing.T) {
 	}()
 	require.Eventually(t, func() bool { return proxy.Requests().Held > 0 }, time.Minute, time.Millisecond)
 
-	var logs logBuffer
+	var logs mongotest.LogBuffer
 	l := &listener{notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&logs, nil))), make(chan float64, 10_000)}
 	defer l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })()
 	l.awaitListening(t, true)
 	close(release)
 	s.sender.Notify(2)
 	l.awaitDue(t, 2)
-	require.Zero(t, logs.lineCount())
+	require.Zero(t, logs.LineCount())
 	require.NoError(t, <-busy)
+}
+
+func awaitFirstLine(t *testing.T, logs *mongotest.LogBuffer) {
+	t.Helper()
+	require.Eventually(t, func() bool { return logs.LineCount() > 0 }, time.Minute, 10*time.Millisecond)
 }

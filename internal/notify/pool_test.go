@@ -21,10 +21,10 @@ import (
 // startListening returns a new Notifier once it is listening or has logged its fallback to polling.
 func startListening(t *testing.T, db *mongo.Database, prefix string) (notifier *notify.Notifier, leave func()) {
 	t.Helper()
-	var logs logBuffer
+	var logs mongotest.LogBuffer
 	notifier = notify.New(db, prefix, slog.New(slog.NewTextHandler(&logs, nil)))
 	leave = notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
-	require.Eventually(t, func() bool { return notifier.IsListening() || logs.lineCount() > 0 }, mongotest.Timeout, time.Millisecond)
+	require.Eventually(t, func() bool { return notifier.IsListening() || logs.LineCount() > 0 }, mongotest.Timeout, time.Millisecond)
 	return notifier, leave
 }
 
@@ -96,7 +96,7 @@ func TestHighLatencyServer(t *testing.T) {
 		require.NoError(t, client.Ping(t.Context(), nil))
 		return notify.New(client.Database(s.db.Name()), "", logger)
 	}
-	var logs logBuffer
+	var logs mongotest.LogBuffer
 	l := &listener{distant(t, slog.New(slog.NewTextHandler(&logs, nil))), make(chan float64, 100)}
 	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })
 	l.awaitListening(t, true)
@@ -108,6 +108,6 @@ func TestHighLatencyServer(t *testing.T) {
 		l.awaitDue(t, 7)
 	})
 	leave()
-	require.Zero(t, logs.lineCount(), "a slow connection is not a full pool")
+	require.Zero(t, logs.LineCount(), "a slow connection is not a full pool")
 	require.Empty(t, s.openCursors(t))
 }

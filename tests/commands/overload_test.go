@@ -65,18 +65,10 @@ func newSlowSetup(t *testing.T, opts ...*options.ClientOptions) slowSetup {
 
 func (s slowSetup) writes() int { return s.proxy.Seen("update") + s.proxy.Seen("findAndModify") }
 
-func concurrently(n int, call func(i int)) {
-	var calls sync.WaitGroup
-	for i := range n {
-		calls.Go(func() { call(i) })
-	}
-	calls.Wait()
-}
-
 // createOrders creates n executions with one event each.
 func (s slowSetup) createOrders(t *testing.T, n int) []*order {
 	orders := make([]*order, n)
-	concurrently(20, func(first int) {
+	mongotest.Concurrently(20, func(first int) {
 		for i := first; i < n; i += 20 {
 			orders[i] = newOrder(fmt.Sprint("o-", i))
 			_, err := s.fast.Commit(t.Context(), orders[i], mongostore.Changes{Emits: []mongostore.Emit{{Event: i}}})
@@ -240,7 +232,7 @@ func testSlowCommitsAndLoads(t *testing.T, s slowSetup) {
 		},
 	} {
 		before := s.proxy.Seen(command)
-		concurrently(n, func(i int) { assert.NoError(t, call(i)) })
+		mongotest.Concurrently(n, func(i int) { assert.NoError(t, call(i)) })
 		sent := s.proxy.Seen(command) - before
 		t.Logf("%d %s commands", sent, command)
 		require.Less(t, sent, n/5, command)
@@ -270,7 +262,7 @@ func TestRenewalDoesNotQueueBehindCommits(t *testing.T) {
 func (s slowSetup) commitLargeExecutions(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
-	concurrently(30, func(i int) {
+	mongotest.Concurrently(30, func(i int) {
 		large := &struct {
 			mongostore.Header
 			Text string

@@ -67,7 +67,7 @@ func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 		store, err := mongostore.New(node.Client(), j.cfg)
 		require.NoError(t, err)
 		durable := make(chan bool, 1)
-		runRelay(t, newEventRelay(t, store, func(ctx context.Context, e mongostore.OutboxEntry) error {
+		relay := newEventRelay(t, store, func(ctx context.Context, e mongostore.OutboxEntry) error {
 			switch string(e.Event) {
 			case `"first"`:
 				defer j.emitUnjournaled(t)
@@ -80,7 +80,8 @@ func TestOnlyDurableEventsAreDelivered(t *testing.T) {
 				durable <- j.flushing.Load()
 			}
 			return nil
-		}))
+		})
+		mongotest.RunInBackground(t, relay.Run)
 		require.True(t, <-durable)
 	})
 

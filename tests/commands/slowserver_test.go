@@ -68,13 +68,6 @@ func newEventRelay(t *testing.T, store *mongostore.Store, handle func(context.Co
 	return relay
 }
 
-// runRelay runs a relay until the test ends.
-func runRelay(t *testing.T, relay *mongostore.Relay) {
-	ended := make(chan error, 1)
-	go func() { ended <- relay.Run(t.Context()) }()
-	t.Cleanup(func() { assert.NoError(t, <-ended) })
-}
-
 func acceptEvent(context.Context, mongostore.OutboxEntry) error { return nil }
 
 func testSlowDrain(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
@@ -86,7 +79,7 @@ func testSlowDrain(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Prox
 
 func testSlowRun(t *testing.T, fast, slow *mongostore.Store, _ *mongotest.Proxy) {
 	commitEvents(t, fast, 3)
-	runRelay(t, newEventRelay(t, slow, acceptEvent))
+	mongotest.RunInBackground(t, newEventRelay(t, slow, acceptEvent).Run)
 	require.Eventually(t, func() bool {
 		stats, err := fast.Stats(t.Context())
 		return err == nil && stats.Pending == 0

@@ -16,7 +16,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -97,22 +96,6 @@ func TestConnectWithRequiredTLS(t *testing.T) {
 	require.ErrorIs(t, err, mongostore.ErrInvalid)
 }
 
-// logBuffer captures log output at all levels.
-type logBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (w *logBuffer) Write(p []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.text.Write(p)
-}
-
-func (w *logBuffer) logger() *slog.Logger {
-	return slog.New(slog.NewJSONHandler(w, &slog.HandlerOptions{Level: slog.LevelDebug, AddSource: true}))
-}
-
 // TestErrorsAndLogsOmitPasswords makes connections fail in many ways, and searches the errors and the log for
 // the password.
 func TestErrorsAndLogsOmitPasswords(t *testing.T) {
@@ -121,7 +104,8 @@ func TestErrorsAndLogsOmitPasswords(t *testing.T) {
 	const secret = "sEcr3t"
 	g := startAuthCluster(t)
 	addr := g.cluster.Node(0).Addr()
-	var log logBuffer
+	var log mongotest.LogBuffer
+	logger := slog.New(slog.NewJSONHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug, AddSource: true}))
 	outputs := map[string]string{}
 	for name, uri := range map[string]string{
 		"wrong password":       "mongodb://root:" + secret + "@" + addr + "/?directConnection=true",
@@ -145,17 +129,17 @@ func TestErrorsAndLogsOmitPasswords(t *testing.T) {
 		"only the password":    secret,
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-		_, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: accessDB, Logger: log.logger()})
+		_, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: accessDB, Logger: logger})
 		require.Error(t, err, name)
 		outputs[name] = errorChainText(err)
 		client, err := mongo.Connect(options.Client().ApplyURI(uri).SetServerSelectionTimeout(200 * time.Millisecond))
 		if err == nil { // an invalid URI yields no client for the outbox
-			outputs["outbox: "+name] = outboxErrorText(ctx, t, client, log.logger())
+			outputs["outbox: "+name] = outboxErrorText(ctx, t, client, logger)
 			_ = client.Disconnect(t.Context())
 		}
 		cancel()
 	}
-	outputs["the log"] = log.text.String()
+	outputs["the log"] = log.String()
 	for name, text := range outputs {
 		if strings.Contains(text, secret) {
 			t.Errorf("%s: output contains the password: %s", name, text)

@@ -41,7 +41,7 @@ func TestPrimaryFailover(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			seed := testSeed(t)
+			seed := mongotest.Seed(t)
 			rnd := rand.New(rand.NewPCG(seed, 1000))
 			cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
 			batches := &batchCoverage{database: "executions"}
@@ -70,7 +70,7 @@ func TestPrimaryFailover(t *testing.T) {
 func TestStalePrimary(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	rnd := rand.New(rand.NewPCG(seed, 1000))
 	m := startProxiedSet(t)
 	p := &pinnedDialer{}

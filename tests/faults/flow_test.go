@@ -77,7 +77,7 @@ func newFlowScenario(t *testing.T, topology string, runs int) *flowScenario {
 	entry := s.startServers(topology)
 	t.Cleanup(s.servers[0].Kill) // skips the check for open cursors, which killed workers leave behind
 	s.direct = entry.Client(longSelectionTimeout, flowClientOptions())
-	s.network = newLossyProxy(t, entry.Addr(), testSeed(t), 0)
+	s.network = newLossyProxy(t, entry.Addr(), mongotest.Seed(t), 0)
 	var err error
 	s.checker, err = newFlowEngine(s.direct)
 	require.NoError(t, err)
@@ -159,7 +159,7 @@ func (s *flowScenario) runRounds(serverKills int) bool {
 		} else if round%4 == 0 {
 			inject = s.pauseWorker
 		}
-		p, ok := receive(s.t, s.fleet.held, "a held attempt of "+flowRunID(victim))
+		p, ok := mongotest.TryReceive(s.t, s.fleet.held, "a held attempt of "+flowRunID(victim))
 		if !ok {
 			return false
 		}
@@ -177,7 +177,7 @@ func (s *flowScenario) killWorker(p *flowProcess, _ callID) {
 // pauseWorker lasts until another worker has taken the lease and completed the held step.
 func (s *flowScenario) pauseWorker(p *flowProcess, held callID) {
 	s.fleet.signal(p, syscall.SIGSTOP)
-	receive(s.t, s.journal.firstReturn(held).opened, "another worker to take over "+held.run)
+	mongotest.TryReceive(s.t, s.journal.firstReturn(held).opened, "another worker to take over "+held.run)
 	s.fleet.signal(p, syscall.SIGCONT)
 	p.release(held.run)
 	s.record.Pauses++
@@ -221,7 +221,7 @@ func (s *flowScenario) retry(ctx context.Context, call func() error) {
 
 func (s *flowScenario) awaitRuns(first, end int) bool {
 	for i := first; i < end; i++ {
-		if _, ok := receive(s.t, s.journal.firstReturn(callID{run: flowRunID(i)}).opened, flowRunID(i)); !ok {
+		if _, ok := mongotest.TryReceive(s.t, s.journal.firstReturn(callID{run: flowRunID(i)}).opened, flowRunID(i)); !ok {
 			return false
 		}
 	}
@@ -238,15 +238,4 @@ func (s *flowScenario) awaitIdle() {
 		}
 	}
 	s.t.Error("timed out waiting for the pending events of the runs")
-}
-
-func receive[T any](t *testing.T, c <-chan T, subject string) (v T, ok bool) {
-	t.Helper()
-	select {
-	case v = <-c:
-		return v, true
-	case <-time.After(mongotest.Timeout):
-		t.Errorf("timed out waiting for %s", subject)
-		return v, false
-	}
 }

@@ -34,7 +34,7 @@ func TestFullDisk(t *testing.T) {
 	for _, topology := range topologies {
 		t.Run(topology.name, func(t *testing.T) {
 			t.Parallel()
-			seed := testSeed(t)
+			seed := mongotest.Seed(t)
 			rnd := rand.New(rand.NewPCG(seed, 1000))
 			opts := topology.opts
 			opts.Args = append(small[:2:2], opts.Args...)

@@ -381,7 +381,7 @@ func TestPurgeDeliveriesUnderLoad(t *testing.T) {
 	r := &faultRecord{Fault: "a purge", Topology: "replica set of one", Injected: 1}
 	work := newOutboxWorkload(8, r)
 	ctx, stop := context.WithCancel(t.Context())
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	var all sync.WaitGroup
 	for w := range 2 {
 		rnd := rand.New(rand.NewPCG(seed, uint64(w)))

@@ -30,7 +30,7 @@ func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	require.NoError(t, newExecutionStore(t, cluster.Client(), "faults").Setup(t.Context()))
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	var workers sync.WaitGroup
 	for w := range 32 {
 		workers.Go(func() { work.runWorker(ctx, t, store, w, rand.New(rand.NewPCG(seed, uint64(w)))) })

@@ -25,7 +25,7 @@ const shortLease = 400 * time.Millisecond
 func TestLeaseInvariants(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &faultRecord{Kind: "network", Fault: "slow lease holders; messages dropped, cut off, delayed or duplicated", Topology: "standalone", Store: "relay"}
 	l := &leaseHistory{events: map[string][]int64{}, record: r}

@@ -115,7 +115,7 @@ func (r *recording) loadBehindHeldReplies(t *testing.T, store *mongostore.Store,
 func TestLinearizableWithLostReplies(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	for _, topology := range topologies {
 		t.Run(topology.name, func(t *testing.T) {
 			t.Parallel()
@@ -146,7 +146,7 @@ func TestLinearizableWithLostReplies(t *testing.T) {
 func TestLinearizableWithStandaloneKills(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &faultRecord{Kind: "server-kill", Fault: "SIGKILL of the server; histories", Topology: "standalone"}
 	batches := &batchCoverage{database: historyDatabase}

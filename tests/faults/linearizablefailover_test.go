@@ -57,7 +57,7 @@ func TestLinearizableDuringFailover(t *testing.T) {
 // checkFailoverHistory records and checks a history while inject disrupts the primary. The function that
 // inject returns undoes the fault.
 func checkFailoverHistory(t *testing.T, cluster *mongotest.Cluster, fault string, direct *mongo.Client, clients []*mongo.Client, batches *batchCoverage, inject func(primary *mongotest.Node) (restore func())) {
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	r := &faultRecord{Kind: "failover", Fault: fault, Topology: setOfThree}
 	rec := startRecording(t, direct, seed, r, untilStopped, batches, clients...)
 	rnd := rand.New(rand.NewPCG(seed, 1000))

@@ -191,7 +191,7 @@ func lossyClients(t *testing.T, cluster *mongotest.Cluster, seed uint64, n int, 
 func TestWorkloadsOnLossyNetwork(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var finish []func()

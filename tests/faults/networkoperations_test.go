@@ -22,7 +22,7 @@ import (
 func TestAllOperationsOnLossyNetwork(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	clusters := make([]*mongotest.Cluster, 0, len(topologies))
 	for _, topology := range topologies {
 		clusters = append(clusters, mongotest.Start(t, topology.opts))

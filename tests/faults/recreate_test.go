@@ -27,7 +27,7 @@ type incarnatedExecution struct {
 func TestStaleCommitMissesRecreatedExecution(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{})
 	r := &faultRecord{Kind: "server-kill", Fault: "executions deleted and recreated with the same ID, SIGKILL of the server", Topology: "standalone", Store: "executions"}
 	store, err := mongostore.New(cluster.Client(), mongostore.Config{Database: "recreate"})

@@ -20,7 +20,7 @@ import (
 func TestUnreplicatedWritesAreRolledBack(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	seed := testSeed(t)
+	seed := mongotest.Seed(t)
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
 	r := &faultRecord{Kind: "failover", Fault: "unreplicated writes, then SIGKILL of the primary", Topology: setOfThree}
 	work := newCommitWorkload(16, r)

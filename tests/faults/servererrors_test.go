@@ -54,7 +54,7 @@ func TestServerWriteErrors(t *testing.T) {
 	for _, topology := range topologies {
 		t.Run(topology.name, func(t *testing.T) {
 			t.Parallel()
-			seed := testSeed(t)
+			seed := mongotest.Seed(t)
 			cluster := mongotest.Start(t, topology.opts)
 			var clients []*mongo.Client
 			for i := range 8 { // many clients, because each spends 500 ms on rediscovery after a not-primary error
@@ -102,7 +102,8 @@ func TestSmallConnectionPool(t *testing.T) {
 		pools[store] = cluster.Client(poolOfTwo(waited[store]))
 	}
 	w := workloadConfig{
-		fault: "64 goroutines, two connections", kind: "small-pool", topology: "replica set of one", seed: testSeed(t), committers: 64, workersPerRole: 32, transactions: true,
+		fault: "64 goroutines, two connections", kind: "small-pool", topology: "replica set of one", seed: mongotest.Seed(t),
+		committers: 64, workersPerRole: 32, transactions: true,
 		checkClient: cluster.Client(), client: func(store string, _ int) *mongo.Client { return pools[store] },
 	}.start(t)
 	time.Sleep(faultDuration(t))

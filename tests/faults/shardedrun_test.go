@@ -49,7 +49,7 @@ type shardedRun struct {
 
 func startShardedRun(t *testing.T, s shardedScenario) *shardedRun {
 	t.Helper()
-	seed, cluster := testSeed(t), mongotest.StartSharded(t, s.cluster)
+	seed, cluster := mongotest.Seed(t), mongotest.StartSharded(t, s.cluster)
 	r := &shardedRun{
 		cluster: cluster, client: cluster.Client(longSelectionTimeout),
 		historyBatches: &batchCoverage{database: historyDatabase}, rnd: rand.New(rand.NewPCG(seed, 1000)),

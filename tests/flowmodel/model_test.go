@@ -8,15 +8,13 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/stretchr/testify/require"
-
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
 const (
-	envSeed, envScenarios = "MONGOSTORE_TEST_SEED", "MONGOSTORE_TEST_SCENARIOS"
+	envScenarios = "MONGOSTORE_TEST_SCENARIOS"
 	// defaultSeed is fixed, because a short run with a random seed would find a given fault only sometimes.
 	defaultSeed = 1
 
@@ -29,9 +27,9 @@ func TestModel(t *testing.T) {
 	if os.Getenv(envScenarios) != "" {
 		seed = uint64(rand.Uint32())
 	}
-	seed = envNumber(t, envSeed, seed)
-	scenarios := envNumber(t, envScenarios, mongotest.Scale[uint64](24, 8))
-	t.Logf("%s=%d %s=%d", envSeed, seed, envScenarios, scenarios)
+	seed = mongotest.SeedOr(t, seed)
+	scenarios := uint64(mongotest.EnvInt(t, envScenarios, mongotest.Scale(24, 8)))
+	t.Logf("%s=%d", envScenarios, scenarios)
 	server := mongotest.ReplicaSet(t)
 	var next atomic.Uint64
 	var lanes sync.WaitGroup
@@ -43,15 +41,4 @@ func TestModel(t *testing.T) {
 		})
 	}
 	lanes.Wait()
-}
-
-func envNumber(t *testing.T, name string, fallback uint64) uint64 {
-	t.Helper()
-	text := os.Getenv(name)
-	if text == "" {
-		return fallback
-	}
-	n, err := strconv.ParseUint(text, 10, 64)
-	require.NoError(t, err, name)
-	return n
 }

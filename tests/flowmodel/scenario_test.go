@@ -59,7 +59,8 @@ func newScenario(t *testing.T, server *mongotest.Server, seed, index uint64) *sc
 	s.ctx = ctx
 	t.Cleanup(func() { // runs after the engines have stopped
 		if t.Failed() {
-			t.Logf("to repeat: %s=%d %s=%d go test -run 'TestModel/^%d$' ./tests/flowmodel", envSeed, seed, envScenarios, index+1, index)
+			t.Logf("to repeat: %s=%d %s=%d go test -run 'TestModel/^%d$' ./tests/flowmodel",
+				mongotest.EnvSeed, seed, envScenarios, index+1, index)
 			t.Logf("program (%s):\n%soperations:\n%s", s.theme.name, s.program, strings.Join(s.journal.lines, "\n"))
 		}
 	})

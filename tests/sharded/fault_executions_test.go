@@ -39,10 +39,10 @@ func TestCommitAppliedByAShardThatThenDiesSucceeds(t *testing.T) {
 	await(t, "the shard has the commit", func() bool { return c.stored(shard, id).Lookup("version").AsInt64() == 2 })
 	require.NoError(t, shard.Database("admin").RunCommand(t.Context(), bson.D{{Key: "fsync", Value: 1}}).Err())
 	c.Shard(1).Node(0).Kill()
-	receive(t, replied) // the router has given up on the shard
+	mongotest.Receive(t, replied) // the router has given up on the shard
 	c.Shard(1).Node(0).Restart()
 
-	require.NoError(t, receive(t, committed))
+	require.NoError(t, mongotest.Receive(t, committed))
 	require.EqualValues(t, 2, exe.Version)
 	require.EqualValues(t, 2, c.stored(c.Client(), id).Lookup("version").AsInt64())
 }
@@ -106,8 +106,8 @@ func TestLoadSeesATransactionThatOneShardCommitsLate(t *testing.T) {
 	loaded := inBackground(func() error { return store.Load(patientContext(t), id, &execution{}) })
 	await(t, "the load returns or waits", func() bool { return len(loaded) > 0 || isBlockingARead(t, shard) })
 	setFailPoint(t, shard, "hangBeforeCommitingTxn", "off")
-	require.NoError(t, receive(t, loaded))
-	require.NoError(t, receive(t, committed))
+	require.NoError(t, mongotest.Receive(t, loaded))
+	require.NoError(t, mongotest.Receive(t, committed))
 }
 
 func isBlockingARead(t *testing.T, shard *mongo.Client) bool {
@@ -155,9 +155,9 @@ func TestRenewalReachesALeaseWhoseChunkMoves(t *testing.T) {
 	mongotest.FailCommand(t, c.Shard(0).Client(), mongotest.FailPoint{
 		Commands: []string{"update"}, Namespace: c.db + ".executions", Internal: true, Times: 1, Block: 3 * time.Second,
 	})
-	receive(t, sent)
+	mongotest.Receive(t, sent)
 	c.MoveChunkOf(c.db, "executions", moving, 1)
-	receive(t, succeeded)
+	mongotest.Receive(t, succeeded)
 	if renewedSeparately := len(sent) > 0; renewedSeparately { // the first renewal timed out on a slow machine
 		await(t, "the lease is renewed", func() bool { return leaseEnd() > before })
 	}
@@ -185,7 +185,7 @@ func TestClaimWaitsForTheMajorityOfItsShard(t *testing.T) {
 	setFailPoint(t, shard, "disableSnapshotting", "off")
 	c.create(store, c.idsOn(lagging, 2)[1], 0)
 
-	require.NoError(t, receive(t, claimed))
+	require.NoError(t, mongotest.Receive(t, claimed))
 	require.Len(t, leases, 1)
 	require.Equal(t, 1, leases[0].Attempt)
 	require.Equal(t, leases[0].Token, c.stored(c.Client(), id).Lookup("lease", "token").StringValue())

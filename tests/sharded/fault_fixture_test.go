@@ -79,8 +79,7 @@ func appendOneEvent(ctx context.Context, events *outbox.Store, id string) error 
 func runRelay(t *testing.T, store *mongostore.Store, cfg mongostore.RelayConfig, handle func(context.Context, mongostore.OutboxEntry) error) {
 	relay, err := store.NewRelay(mongostore.Handlers{Outbox: handle}, cfg)
 	require.NoError(t, err)
-	stopped := inBackground(func() error { return relay.Run(t.Context()) })
-	t.Cleanup(func() { assert.NoError(t, <-stopped) })
+	mongotest.RunInBackground(t, relay.Run)
 }
 
 func setFailPoint(t *testing.T, shard *mongo.Client, name, mode string) {
@@ -108,21 +107,11 @@ func await(t *testing.T, what string, condition func() bool) {
 	}
 }
 
-func receive[T any](t *testing.T, values <-chan T) (value T) {
-	t.Helper()
-	select {
-	case value = <-values:
-	case <-time.After(mongotest.Timeout):
-		require.FailNow(t, "timed out waiting for a signal")
-	}
-	return value
-}
-
 // receiveDistinct receives until all wanted IDs have arrived, and returns every distinct ID that it received.
 func receiveDistinct(t *testing.T, ids <-chan string, wanted []string) (got []string) {
 	t.Helper()
 	for slices.ContainsFunc(wanted, func(id string) bool { return !slices.Contains(got, id) }) {
-		if id := receive(t, ids); !slices.Contains(got, id) {
+		if id := mongotest.Receive(t, ids); !slices.Contains(got, id) {
 			got = append(got, id)
 		}
 	}

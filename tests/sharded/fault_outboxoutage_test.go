@@ -36,9 +36,7 @@ func newOutboxRecorder(t *testing.T, s *outbox.Store, handler string) *outboxRec
 
 func (r *outboxRecorder) start(t *testing.T) {
 	t.Helper()
-	done := make(chan error, 1)
-	go func() { done <- r.Run(t.Context()) }()
-	t.Cleanup(func() { require.NoError(t, <-done) })
+	mongotest.RunInBackground(t, r.Run)
 }
 
 // awaitFirstAttempts waits until the handler has received the messages, each on its first attempt.

@@ -128,7 +128,7 @@ func (w *loadWorkload) run(t *testing.T, executions, fromRound, toRound int) {
 	}
 	wg.Wait()
 	for range executions * (toRound - fromRound) {
-		receive(t, w.delivered)
+		mongotest.Receive(t, w.delivered)
 	}
 }
 

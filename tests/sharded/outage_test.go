@@ -116,7 +116,7 @@ func TestClaimAndDrainReportAnUnavailableShard(t *testing.T) {
 	polls.callUntilFound(t, healthy[1], func() { delivered, err = relay.Drain(t.Context()) })
 	require.Error(t, err, "the dead shard may have due work")
 	require.Equal(t, 1, delivered)
-	require.NoError(t, receive(t, spawned))
+	require.NoError(t, mongotest.Receive(t, spawned))
 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()

@@ -36,13 +36,13 @@ var accessTests = serverTests{
 	// The user has privileges only on the executions and counters collections.
 	"RelayPollsWithoutNotifierPrivileges": func(t *testing.T, _ *harness) {
 		node := startWithUser(t, "pw")
-		as := func(user string, log *lockedBuffer) *mongostore.Store {
+		as := func(user string, log *mongotest.LogBuffer) *mongostore.Store {
 			client := node.Client(options.Client().SetAuth(options.Credential{Username: user, Password: "pw"}))
 			s, err := mongostore.New(client, mongostore.Config{Database: "db", Logger: slog.New(slog.NewTextHandler(log, nil))})
 			require.NoError(t, err)
 			return s
 		}
-		require.NoError(t, as("root", &lockedBuffer{}).Setup(t.Context()))
+		require.NoError(t, as("root", &mongotest.LogBuffer{}).Setup(t.Context()))
 		admin := node.Client(options.Client().SetAuth(options.Credential{Username: "root", Password: "pw"})).Database("admin")
 		var privileges bson.A
 		for _, name := range []string{"executions", "counters"} {
@@ -51,7 +51,7 @@ var accessTests = serverTests{
 		require.NoError(t, admin.RunCommand(t.Context(), d("createRole", "narrow", "privileges", privileges, "roles", bson.A{})).Err())
 		require.NoError(t, admin.RunCommand(t.Context(), d("createUser", "app", "pwd", "pw", "roles", bson.A{"narrow"})).Err())
 
-		var listening, committing lockedBuffer
+		var listening, committing mongotest.LogBuffer
 		store, other := as("app", &listening), as("app", &committing)
 		delivered := make(chan string, 10)
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error { delivered <- e.EntryID(); return nil }}

@@ -225,7 +225,7 @@ var carriedTests = tests{
 			"only value too long": {map[string]string{"id": filler(4095)}, nil},
 			"empty key and value": {map[string]string{"": ""}, map[string]string{"": ""}},
 		} {
-			var log lockedBuffer
+			var log mongotest.LogBuffer
 			store := b.newStore(t, func(cfg *mongostore.Config) {
 				cfg.Carry = func(context.Context) map[string]string { return c.given }
 				cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseChildren checks that CreateChild creates a child exactly once, despite retries and concurrent
@@ -116,7 +117,7 @@ var childTests = tests{
 		for n := range 10 {
 			e := b.createParent(t, fmt.Sprint("p-", n), fmt.Sprint("c-", n))
 			var made, found atomic.Int64
-			runConcurrently(8, func(int) {
+			mongotest.Concurrently(8, func(int) {
 				res, err := b.store.CreateChild(t.Context(), e, newChild(), emit(1))
 				if assertNoError(t, err) && res.Deduplicated {
 					found.Add(1)

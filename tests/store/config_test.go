@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseConfig checks that New rejects an invalid Config by field name, and that unusual valid values work.
@@ -72,7 +73,7 @@ var configTests = tests{
 		require.NoError(t, b.store.Bury(t.Context(), l.Outbox[0], nil))
 		before := []bson.Raw{b.doc(t, "o-1"), b.doc(t, "o-2")}
 		for _, now := range []time.Time{{}, time.Date(-5, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC), time.Unix(1<<60, 0)} {
-			b.store = b.newStore(t, func(c *mongostore.Config) { c.Clock = fixedClock{now} })
+			b.store = b.newStore(t, func(c *mongostore.Config) { c.Clock = mongotest.FixedClock(now) })
 			relay, ctx := b.relay(t, &deliveries{}, mongostore.RelayConfig{}), t.Context()
 			for name, call := range map[string]func() error{
 				"Claim":       func() error { _, err := b.store.Claim(ctx, mongostore.ClaimOptions{}); return err },
@@ -199,7 +200,7 @@ var configTests = tests{
 	},
 
 	"CommitRejectsZeroClock": func(t *testing.T, b *bundle) {
-		store := b.newStore(t, func(c *mongostore.Config) { c.Clock = fixedClock{} })
+		store := b.newStore(t, func(c *mongostore.Config) { c.Clock = mongotest.FixedClock{} })
 		_, err := store.Commit(t.Context(), newOrder("o-1"), b.allChanges("ev-1"))
 		requireInvalid(t, err, "Config.Clock")
 		require.Zero(t, b.count(t), "nothing was written")

@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseConflict checks that of all commits on one version, one is applied and the others get ErrConflict.
@@ -92,7 +93,7 @@ var conflictTests = tests{
 			loaded[i] = b.load(t, "ord-1003")
 		}
 		var won atomic.Int64
-		runConcurrently(writers, func(i int) {
+		mongotest.Concurrently(writers, func(i int) {
 			_, err := b.store.Commit(t.Context(), loaded[i], emit(i))
 			if err == nil {
 				won.Add(1)
@@ -105,7 +106,7 @@ var conflictTests = tests{
 		})
 		require.EqualValues(t, 1, won.Load())
 
-		runConcurrently(writers, func(i int) {
+		mongotest.Concurrently(writers, func(i int) {
 			for round := range rounds {
 				for {
 					mine := &order{}
@@ -136,7 +137,7 @@ var conflictTests = tests{
 	"OneConcurrentFirstCommitWins": func(t *testing.T, b *bundle) {
 		for _, id := range numberedIDs("o-", 10) {
 			var made atomic.Int64
-			runConcurrently(16, func(i int) {
+			mongotest.Concurrently(16, func(i int) {
 				o := newOrder(id)
 				o.Total = i
 				_, err := b.store.Commit(t.Context(), o, mongostore.Changes{Processed: fmt.Sprint("ev-", i), Emits: emit(i).Emits})
@@ -189,7 +190,7 @@ var conflictTests = tests{
 	// 16 writers make 1,000 commits to one execution while a sweep acks its events and spawns.
 	// MONGOSTORE_TEST_WRITERS and MONGOSTORE_TEST_COMMITS override the counts.
 	"ConcurrentWritersLoseNothing": func(t *testing.T, b *bundle) {
-		writers, commits := envInt(t, "MONGOSTORE_TEST_WRITERS", 16), b.rounds(envInt(t, "MONGOSTORE_TEST_COMMITS", 1000))
+		writers, commits := mongotest.EnvInt(t, "MONGOSTORE_TEST_WRITERS", 16), b.rounds(mongotest.EnvInt(t, "MONGOSTORE_TEST_COMMITS", 1000))
 		for name, block := range map[string]int{"WithoutSeqBlock": 0, "WithSeqBlock": 50} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -203,7 +204,7 @@ var conflictTests = tests{
 				relayed := make(chan *sweepCounts, 1)
 				go func() { relayed <- b.sweepUntil(t, done) }()
 				results := make([]mongostore.CommitResult, commits)
-				runConcurrently(writers, func(w int) {
+				mongotest.Concurrently(writers, func(w int) {
 					for i := w; i < commits; i += writers {
 						results[i] = incrementTotal(t, stores[w%2], fmt.Sprintf("e-%d", i))
 					}

@@ -11,6 +11,7 @@ import (
 	driverevent "go.mongodb.org/mongo-driver/v2/event"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseContention checks that claimers that compete for the head of the queue spread out.
@@ -72,7 +73,7 @@ var contentionTests = tests{
 		c.lose.Store(2)
 		got := c.claimAndRelease(t)
 		require.Positive(t, c.skipped.Load())
-		require.Len(t, except(got, ids[:4]), 2, "neither the lost page nor the new head: %v", got)
+		require.Len(t, mongotest.Except(got, ids[:4]), 2, "neither the lost page nor the new head: %v", got)
 		b.clock.Advance(6 * time.Second)
 		require.Equal(t, ids[2:4], c.claimAndRelease(t))
 	},

@@ -262,7 +262,7 @@ var counterTests = tests{
 			}
 			var mu sync.Mutex
 			outbox, spawns := map[int64]bool{}, map[int64]bool{}
-			runConcurrently(writers, func(i int) {
+			mongotest.Concurrently(writers, func(i int) {
 				s := []*mongostore.Store{store, others}[i%2]
 				ch := emit(1, 2, 3)
 				ch.Spawns = []mongostore.Spawn{{ChildID: "c"}}

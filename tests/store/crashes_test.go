@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseCrashes checks that a crash counts only against started work, and that little completed work is
@@ -41,7 +42,7 @@ var crashTests = tests{
 			var started atomic.Int64
 			require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(context.Context, mongostore.Entry) error {
 				if started.Add(1) == jobs {
-					m.crash()
+					m.Crash()
 				}
 				<-t.Context().Done()
 				return nil
@@ -50,11 +51,11 @@ var crashTests = tests{
 		handle, started := blockingHandler(t)
 		startRelay(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: 32}, handle))
 		for range jobs / 2 {
-			receive(t, started, "half of the jobs to run concurrently")
+			mongotest.Receive(t, started, "half of the jobs to run concurrently")
 		}
 		b.create(t, "new", emitN(1))
 		for id := ""; id != "new"; {
-			id = ownerOf(receive(t, started, "the new job"))
+			id = ownerOf(mongotest.Receive(t, started, "the new job"))
 		}
 	},
 
@@ -66,7 +67,7 @@ var crashTests = tests{
 		cfg := mongostore.RelayConfig{StopTimeout: time.Millisecond}
 		require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(context.Context, mongostore.Entry) error {
 			if sent.Add(1) == crashAt {
-				m.crash()
+				m.Crash()
 				<-t.Context().Done()
 			}
 			b.clock.Advance(200 * time.Millisecond)
@@ -84,7 +85,7 @@ func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
 	ids := numberedIDs("o-", 16)
 	b.enqueue(t, emitN(1), ids...)
 	m, slow := b.newCrashableStore(t), newSlowdown()
-	slow.beforeBlocking = m.crash
+	slow.BeforeBlocking = m.Crash
 	require.True(t, b.drainUntilCrash(t, m, slow.relay(t, m.Store, mongostore.RelayConfig{MaxAttempts: maxAttempts, StopTimeout: time.Millisecond})))
 
 	var calls, delivered callLog
@@ -96,7 +97,7 @@ func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
 		return delivered.accept(ctx, e)
 	})
 	drain(t, r)
-	require.Subset(t, delivered.owners(), except(ids, slow.owners()))
+	require.Subset(t, delivered.owners(), mongotest.Except(ids, slow.owners()))
 }
 
 // poisonPositions create the execution "poison", whose event "kill" crashes the process.
@@ -131,10 +132,10 @@ func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
 			switch {
 			case isPoison(e):
 				<-time.After(50 * time.Millisecond)
-				m.crash()
+				m.Crash()
 			case slices.Contains(neighbours, ownerOf(e)):
 				select {
-				case <-m.crashed:
+				case <-m.Crashed():
 				case <-time.After(300 * time.Millisecond):
 				}
 			}

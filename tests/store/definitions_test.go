@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseDefinitions checks that services that share a store claim only the work of their own definitions.
@@ -153,9 +154,9 @@ var definitionTests = tests{
 			b.createWithDefinition(t, "other", "other"+n, emitN(1))
 			for _, service := range []string{"billing", "mail"} {
 				o := b.createWithDefinition(t, service, service+n, emitN(1))
-				require.Equal(t, service+" "+o.ID, receive(t, calls, "the event"))
+				require.Equal(t, service+" "+o.ID, mongotest.Receive(t, calls, "the event"))
 				b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "soon", FireAt: time.Now().Add(70 * time.Millisecond)}))
-				require.Equal(t, service+" "+o.ID, receive(t, calls, "the timer"))
+				require.Equal(t, service+" "+o.ID, mongotest.Receive(t, calls, "the timer"))
 			}
 		}
 	},
@@ -174,7 +175,7 @@ var definitionTests = tests{
 			require.NoError(t, err)
 			require.Equal(t, 1, n)
 			if e.ExecutionID != "other" {
-				require.Equal(t, e.ExecutionID+" "+e.ExecutionID, receive(t, calls, "the requeued event"))
+				require.Equal(t, e.ExecutionID+" "+e.ExecutionID, mongotest.Receive(t, calls, "the requeued event"))
 			}
 		}
 	},
@@ -188,7 +189,8 @@ var definitionTests = tests{
 		})
 		for _, id := range numberedIDs("o-", 3) {
 			b.createWithDefinition(t, "billing", id, emitN(1))
-			require.ElementsMatch(t, []string{"billing " + id, "mail " + id}, []string{receive(t, calls, "the first event"), receive(t, calls, "the second event")})
+			first, second := mongotest.Receive(t, calls, "the first event"), mongotest.Receive(t, calls, "the second event")
+			require.ElementsMatch(t, []string{"billing " + id, "mail " + id}, []string{first, second})
 		}
 	},
 
@@ -198,7 +200,7 @@ var definitionTests = tests{
 			b.createWithDefinition(t, "other", id, emitN(1))
 			require.NoError(t, b.redefine(t.Context(), id, "mail", emitN(1)))
 			for range 2 {
-				require.Equal(t, "mail "+id, receive(t, calls, "the events"))
+				require.Equal(t, "mail "+id, mongotest.Receive(t, calls, "the events"))
 			}
 		}
 	},

@@ -28,8 +28,9 @@ var dueWorkTests = tests{
 	// each. MONGOSTORE_TEST_SEED replays a run, and MONGOSTORE_TEST_STEPS sets its length.
 	"IsNeverInvisible": func(t *testing.T, b *bundle) {
 		b.skipInvariants = true
-		w := &dueWorkModel{rnd: rand.New(rand.NewPCG(randomSeed(t), 1)), clock: b.clock, store: b.store, executions: b.executions, live: map[string]*mongostore.Lease{}}
-		for step := range envInt(t, "MONGOSTORE_TEST_STEPS", mongotest.Scale(400, 150)) {
+		rnd := rand.New(rand.NewPCG(mongotest.Seed(t), 1))
+		w := &dueWorkModel{rnd: rnd, clock: b.clock, store: b.store, executions: b.executions, live: map[string]*mongostore.Lease{}}
+		for step := range mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", mongotest.Scale(400, 150)) {
 			did := w.step(t)
 			w.check(t, fmt.Sprintf("step %d: %s", step, did))
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseHandlers checks how a handler's result, panic or crash affects its entry.
@@ -63,8 +64,7 @@ var handlerTests = tests{
 			case attempt == 1:
 				runtime.Goexit()
 			case attempt == 2:
-				var none *typedNil
-				return none
+				return mongotest.NilError()
 			}
 			return nil
 		}}
@@ -89,7 +89,7 @@ var handlerTests = tests{
 	},
 
 	"LongErrorIsTruncatedInLogAndStore": func(t *testing.T, b *bundle) {
-		var log lockedBuffer
+		var log mongotest.LogBuffer
 		b.store = b.newStore(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 		long := strings.Repeat("long ", 100_000)
 		d := deliveries{fail: func(_ mongostore.Entry, attempt int) error {
@@ -357,8 +357,3 @@ var handlerTests = tests{
 		require.Equal(t, []string{"outbox:o-1:2"}, got.list())
 	},
 }
-
-// typedNil is an error whose Error method panics on a nil pointer.
-type typedNil struct{ text string }
-
-func (e *typedNil) Error() string { return e.text }

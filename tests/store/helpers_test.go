@@ -1,15 +1,10 @@
 package store_test
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"math"
-	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -254,49 +249,6 @@ func (d *damageLog) take() []string {
 	return slices.Compact(lines)
 }
 
-// lockedBuffer is a log buffer that is safe for concurrent use.
-type lockedBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (l *lockedBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.Write(p)
-}
-
-// Reset empties the buffer.
-func (l *lockedBuffer) Reset() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.buf.Reset()
-}
-
-func (l *lockedBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.String()
-}
-
-type fixedClock struct{ at time.Time }
-
-func (c fixedClock) Now() time.Time { return c.at }
-
-// runConcurrently starts n goroutines at the same moment and waits for them.
-func runConcurrently(n int, work func(i int)) {
-	var wg sync.WaitGroup
-	start := make(chan struct{})
-	for i := range n {
-		wg.Go(func() {
-			<-start
-			work(i)
-		})
-	}
-	close(start)
-	wg.Wait()
-}
-
 // assertNoError reports whether err is nil, and otherwise fails the test without stopping it. Unlike require,
 // it is safe in goroutines.
 func assertNoError(t *testing.T, err error) bool {
@@ -350,25 +302,4 @@ func requireLeaseLost(t *testing.T, err error, ids ...string) {
 	require.ErrorAs(t, err, &lost)
 	require.Equal(t, ids, lost.IDs)
 	require.ErrorIs(t, err, mongostore.ErrLeaseLost)
-}
-
-// envInt returns the integer in an environment variable, or fallback if the variable is empty.
-func envInt(t *testing.T, name string, fallback int) int {
-	t.Helper()
-	text := strings.TrimSpace(os.Getenv(name))
-	if text == "" {
-		return fallback
-	}
-	n, err := strconv.Atoi(text)
-	require.NoError(t, err, name)
-	return n
-}
-
-// randomSeed logs and returns a random seed. Set MONGOSTORE_TEST_SEED to replay a run.
-func randomSeed(t *testing.T) uint64 {
-	t.Helper()
-	const name = "MONGOSTORE_TEST_SEED"
-	n := envInt(t, name, int(rand.Uint32()))
-	t.Logf("%s=%d", name, n)
-	return uint64(n)
 }

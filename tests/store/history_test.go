@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseHistory runs a random mix of operations concurrently and then checks that:
@@ -46,7 +47,10 @@ type history struct {
 }
 
 func newHistory(t *testing.T, b *bundle, block int) *history {
-	h := &history{b: b, seed: randomSeed(t), commits: map[string]int{}, emitted: map[string]bool{}, acked: map[string]bool{}, steps: map[string]int{}, handled: map[string]map[string]bool{}}
+	h := &history{
+		b: b, seed: mongotest.Seed(t), commits: map[string]int{}, emitted: map[string]bool{}, acked: map[string]bool{},
+		steps: map[string]int{}, handled: map[string]map[string]bool{},
+	}
 	for range 2 {
 		h.stores = append(h.stores, b.newStore(t, func(c *mongostore.Config) { c.SeqBlock, c.TraceMax, c.ProcessedMax = block, -1, -1 }))
 	}
@@ -57,7 +61,7 @@ func newHistory(t *testing.T, b *bundle, block int) *history {
 }
 
 func (h *history) run(t *testing.T) {
-	runConcurrently(historyWorkers, func(worker int) {
+	mongotest.Concurrently(historyWorkers, func(worker int) {
 		rnd := rand.New(rand.NewPCG(h.seed, uint64(worker)))
 		store := h.stores[worker%len(h.stores)]
 		for range historyOpsPerWorker {

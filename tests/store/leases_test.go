@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -291,7 +292,9 @@ var leaseTests = tests{
 		requireInvalid(t, err, "ClaimOptions.Limit")
 		_, err = b.store.Claim(ctx, mongostore.ClaimOptions{LeaseFor: -1})
 		requireInvalid(t, err, "ClaimOptions.LeaseFor")
-		_, err = b.newStore(t, func(cfg *mongostore.Config) { cfg.Clock = fixedClock{time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)} }).
+		_, err = b.newStore(t, func(cfg *mongostore.Config) {
+			cfg.Clock = mongotest.FixedClock(time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC))
+		}).
 			Claim(ctx, mongostore.ClaimOptions{LeaseFor: 200 * 365 * 24 * time.Hour})
 		requireInvalid(t, err, "ClaimOptions.LeaseFor")
 		require.Equal(t, before, b.doc(t, "o-1"))
@@ -299,7 +302,9 @@ var leaseTests = tests{
 		l := b.claimOnly(t)
 		before = b.doc(t, "o-1")
 		requireInvalid(t, b.store.Extend(ctx, l, 0), "LeaseFor")
-		atTheEnd := b.newStore(t, func(cfg *mongostore.Config) { cfg.Clock = fixedClock{time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)} })
+		atTheEnd := b.newStore(t, func(cfg *mongostore.Config) {
+			cfg.Clock = mongotest.FixedClock(time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC))
+		})
 		requireInvalid(t, atTheEnd.Extend(ctx, l, 48*time.Hour), "LeaseFor")
 		requireInvalid(t, atTheEnd.Retry(ctx, l, 48*time.Hour, nil), "after")
 		requireInvalid(t, b.store.Complete(ctx, nil), "Lease")

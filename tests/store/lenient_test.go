@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // These tests belong to the topic GoTypes: without Config.StrictJSON, Commit accepts whatever it can store unaltered.
@@ -18,9 +19,9 @@ import (
 func strictJSON(c *mongostore.Config) { c.StrictJSON = true }
 
 // loggingStore returns a store on the same database, and its log.
-func (b *bundle) loggingStore(t *testing.T) (*mongostore.Store, *lockedBuffer) {
+func (b *bundle) loggingStore(t *testing.T) (*mongostore.Store, *mongotest.LogBuffer) {
 	t.Helper()
-	log := &lockedBuffer{}
+	log := &mongotest.LogBuffer{}
 	return b.newStore(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) }), log
 }
 

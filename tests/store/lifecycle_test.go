@@ -49,7 +49,7 @@ var lifecycleTests = tests{
 	"ConnectPingsUntilTheServerAnswers": func(t *testing.T, b *bundle) {
 		proxy := mongotest.NewProxy(t, b.server.Addr(t))
 		proxy.Refuse(true)
-		var log lockedBuffer
+		var log mongotest.LogBuffer
 		b.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		go func() { // the server starts once Connect has logged that it is waiting
 			for t.Context().Err() == nil && !strings.Contains(log.String(), "waiting for the server") {
@@ -72,7 +72,7 @@ var lifecycleTests = tests{
 			"/shop": {"", true}, "/sh%6Fp?directConnection=true": {"", true},
 			"/shop?x=/": {b.database, false}, "/": {"", false}, "": {"", false}, "/?appName=a": {"", false}, "/admin": {"", false}, "/harel": {"", false},
 		} {
-			var log lockedBuffer
+			var log mongotest.LogBuffer
 			cfg := mongostore.Config{Database: c.database, Logger: slog.New(slog.NewTextHandler(&log, nil))}
 			store, err := mongostore.Connect(t.Context(), "mongodb://"+addr+path, cfg)
 			require.NoError(t, err, path)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseList tests the filters, summaries and pagination of List and All.
@@ -145,7 +146,7 @@ var listTests = tests{
 			b.create(t, id)
 		}
 		var done atomic.Bool
-		runConcurrently(3, func(i int) {
+		mongotest.Concurrently(3, func(i int) {
 			if i > 0 {
 				for n := 0; !done.Load(); n++ {
 					o := newOrder(fmt.Sprintf("s-%03d-%d", n*7%40, i))

@@ -128,17 +128,17 @@ var lockedTests = tests{
 		b.enqueue(t, emit("1"), numberedIDs("o-", 20)...)
 		tx, slow := b.begin(t), newSlowdown()
 		var prefetched []string
-		slow.beforeBlocking = func() {
+		slow.BeforeBlocking = func() {
 			prefetched = slices.Sorted(slices.Values(slow.prefetched()))
 			var o order
 			assertNoError(t, b.store.Load(tx, prefetched[0], &o))
 			_, _ = b.store.Commit(tx, &o, mongostore.Changes{}) // conflicts if the release came first
 		}
 		startRelay(t, slow.relay(t, b.store, mongostore.RelayConfig{LeaseFor: time.Hour}))
-		receive(t, slow.blocked, "a prefetch")
+		mongotest.Receive(t, slow.Blocked, "a prefetch")
 		released := assert.Eventually(t, func() bool { return b.inspect(t, prefetched[1]).LeasedUntil.IsZero() }, mongotest.Timeout, 50*time.Millisecond)
 		tx.abort(t)
-		close(slow.resume)
+		close(slow.Resume)
 		require.True(t, released)
 	},
 

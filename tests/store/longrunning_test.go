@@ -16,7 +16,7 @@ import (
 // hungRelay is a running relay whose handler hangs at the second of three events of the execution "o".
 type hungRelay struct {
 	*bundle
-	log     lockedBuffer
+	log     mongotest.LogBuffer
 	entry   mongostore.OutboxEntry
 	began   time.Time
 	unblock func()

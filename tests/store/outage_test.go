@@ -49,7 +49,7 @@ func (b *bundle) drainHourly(t *testing.T, r *mongostore.Relay, times int) {
 
 var outageTests = tests{
 	"OfADayLosesNothingAndKeepsOrder": func(t *testing.T, b *bundle) {
-		var log lockedBuffer
+		var log mongotest.LogBuffer
 		var sent mongotest.Commands
 		client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
 		b.store = b.newStoreOn(t, client, func(c *mongostore.Config) {

@@ -36,7 +36,7 @@ var lossyTests = serverTests{
 
 				ids := numberedIDs("x-", executions)
 				var again atomic.Int64
-				runConcurrently(workers, func(w int) {
+				mongotest.Concurrently(workers, func(w int) {
 					for e := w; e < executions; e += workers {
 						commitAll(t, b.store, ids[e], commits, &again)
 					}
@@ -82,7 +82,7 @@ var lossyTests = serverTests{
 		b.proxy.OnReply(mongotest.EveryNth(5, mongotest.Cut))
 		stop := runInBackground(t, relay)
 		for range executions * each { // reconnecting is slow on a busy machine, so only a lack of progress fails
-			receive(t, delivered, "the first delivery of another entry")
+			mongotest.Receive(t, delivered, "the first delivery of another entry")
 		}
 		require.Eventually(t, func() bool {
 			st, err := b.direct.Stats(t.Context())

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exercisePaths tests that distinct timer paths never collide and are returned unchanged.
@@ -117,7 +118,7 @@ var pathTests = tests{
 	},
 
 	"RandomPathsRoundTrip": func(t *testing.T, b *bundle) {
-		rnd := rand.New(rand.NewPCG(randomSeed(t), 0))
+		rnd := rand.New(rand.NewPCG(mongotest.Seed(t), 0))
 		alphabet := []string{".", lookAlike, escape, "%2E", "%", `\`, "~", "$", "a", "d", "e", "s", "z", "[", "]"}
 		for round := range 5 {
 			unique := map[string]bool{}

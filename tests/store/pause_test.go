@@ -247,13 +247,13 @@ var interruptTests = tests{
 			}
 			return ctx.Err()
 		}))
-		require.Equal(t, 1, receive(t, attempts, "the first attempt"))
+		require.Equal(t, 1, mongotest.Receive(t, attempts, "the first attempt"))
 		_, err := b.store.Interrupt(t.Context(), "o") // on a slow machine, the relay may have given up the lease
 		require.NoError(t, err)
-		receive(t, cancelled, "the end of the handler's ctx")
+		mongotest.Receive(t, cancelled, "the end of the handler's ctx")
 		_, err = b.store.RetryNow(t.Context(), "o")
 		require.NoError(t, err)
-		require.Equal(t, 2, receive(t, attempts, "the retry"))
+		require.Equal(t, 2, mongotest.Receive(t, attempts, "the retry"))
 	},
 
 	"KeepsTheBackoffOfAnEventThatATimerHasPassed": func(t *testing.T, b *bundle) {

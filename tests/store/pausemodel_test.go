@@ -11,11 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 var pauseModelTests = tests{
 	"HoldUnderRandomRemedies": func(t *testing.T, b *bundle) {
-		m := &remedyModel{bundle: b, t: t, random: rand.New(rand.NewPCG(randomSeed(t), 0)), undelivered: map[string]bool{}}
+		m := &remedyModel{bundle: b, t: t, random: rand.New(rand.NewPCG(mongotest.Seed(t), 0)), undelivered: map[string]bool{}}
 		m.relay = newRelay(t, b.store, mongostore.RelayConfig{TimersPassBackoff: true, GiveUpAfter: -1, MaxAttempts: -1}, m.handle)
 		b.create(t, "o")
 		defer func() {
@@ -23,7 +24,7 @@ var pauseModelTests = tests{
 				t.Log(m.history[max(0, len(m.history)-30):], b.doc(t, "o").Lookup("lease"))
 			}
 		}()
-		for range envInt(t, "MONGOSTORE_TEST_STEPS", 200) {
+		for range mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", 200) {
 			m.step()
 			if m.check(); t.Failed() {
 				return

@@ -19,13 +19,14 @@ import (
 // discard and delete, timers are rearmed, and the counters are restored. No process crashes, so every entry
 // must succeed exactly once unless an operator has removed it.
 func testRelayModel(t *testing.T, b *bundle) {
-	m := &relayModel{bundle: b, t: t, rnd: rand.New(rand.NewPCG(randomSeed(t), 2)), ledger: map[string]*account{}, actionCounts: map[string]int{}}
+	rnd := rand.New(rand.NewPCG(mongotest.Seed(t), 2))
+	m := &relayModel{bundle: b, t: t, rnd: rnd, ledger: map[string]*account{}, actionCounts: map[string]int{}}
 	var proxy *mongotest.Proxy
 	m.relayStore, proxy = b.newProxiedStore(t, func(*mongostore.Config) {})
 	proxy.OnRequest(mongotest.Always(mongotest.Delay(10*time.Millisecond), "update")) // lets acks share commands
 	r, err := m.relayStore.NewRelay(handleAll(m.handle), mongostore.RelayConfig{Workers: 1, MaxAttempts: -1})
 	require.NoError(t, err)
-	for range max(b.rounds(envInt(t, "MONGOSTORE_TEST_STEPS", 400)), 150) / 10 {
+	for range max(b.rounds(mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", 400)), 150) / 10 {
 		for range 6 {
 			m.commit(m.anyID())
 		}

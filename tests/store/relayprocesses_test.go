@@ -165,7 +165,7 @@ var relayProcessTests = tests{
 	// MONGOSTORE_TEST_EXECUTIONS sets the number of executions; MONGOSTORE_TEST_SEED replays a run's kills
 	// and skews.
 	"LoseNothingWhenKilled": func(t *testing.T, b *bundle) {
-		executions := envInt(t, "MONGOSTORE_TEST_EXECUTIONS", mongotest.Scale(80, 16))
+		executions := mongotest.EnvInt(t, "MONGOSTORE_TEST_EXECUTIONS", mongotest.Scale(80, 16))
 		kills := max(8, executions/20)
 		store := b.newStore(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
 		for _, id := range numberedIDs("x-", executions) {
@@ -173,7 +173,7 @@ var relayProcessTests = tests{
 			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, entriesPerExecution)})
 			require.NoError(t, err)
 		}
-		f := &relayFleet{uri: b.server.URI(), database: b.database, rnd: rand.New(rand.NewPCG(randomSeed(t), 0)), exitedAt: map[int]int64{}}
+		f := &relayFleet{uri: b.server.URI(), database: b.database, rnd: rand.New(rand.NewPCG(mongotest.Seed(t), 0)), exitedAt: map[int]int64{}}
 		end := sync.OnceFunc(func() {
 			for slot := range f.slots {
 				if f.slots[slot] != nil {

@@ -308,7 +308,7 @@ var repairTests = tests{
 		require.ErrorIs(t, err, mongostore.ErrNotFound)
 		_, err = b.store.Repair(t.Context(), "")
 		requireInvalid(t, err, "id")
-		_, err = b.newStore(t, func(c *mongostore.Config) { c.Clock = fixedClock{time.Unix(1<<50, 0)} }).Repair(t.Context(), "o-1")
+		_, err = b.newStore(t, func(c *mongostore.Config) { c.Clock = mongotest.FixedClock(time.Unix(1<<50, 0)) }).Repair(t.Context(), "o-1")
 		requireInvalid(t, err, "Config.Clock")
 	},
 }

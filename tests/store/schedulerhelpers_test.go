@@ -58,16 +58,6 @@ func startRelay(t *testing.T, r *mongostore.Relay) (cancel func(), ended <-chan 
 	return cancel, done
 }
 
-func receive[T any](t *testing.T, c <-chan T, what string) (v T) {
-	t.Helper()
-	select {
-	case v = <-c:
-	case <-time.After(mongotest.Timeout):
-		require.FailNow(t, "timed out waiting for "+what)
-	}
-	return v
-}
-
 func attemptOf(e mongostore.Entry) int {
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
@@ -118,10 +108,6 @@ func entryIDs(entries []mongostore.Entry) (ids []string) {
 	return ids
 }
 
-func except(ids, excluded []string) []string {
-	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return slices.Contains(excluded, id) })
-}
-
 // blockingHandler reports each call on started, and returns when the test ends.
 func blockingHandler(t *testing.T) (handle entryHandler, started <-chan mongostore.Entry) {
 	calls := make(chan mongostore.Entry, 1000)
@@ -133,19 +119,14 @@ func blockingHandler(t *testing.T) (handle entryHandler, started <-chan mongosto
 }
 
 // slowdown is the handler of a relay with one worker. It returns at once until the relay has prefetched
-// two leases. That call blocks until resume is closed or the test ends.
+// two leases. That call blocks until Resume is closed or the test ends.
 type slowdown struct {
 	callLog
-	blocked, resume chan struct{}
-	beforeBlocking  func()
-
-	once    sync.Once
+	*mongotest.Stall
 	claimed sync.Map // execution IDs
 }
 
-func newSlowdown() *slowdown {
-	return &slowdown{blocked: make(chan struct{}), resume: make(chan struct{}), beforeBlocking: func() {}}
-}
+func newSlowdown() *slowdown { return &slowdown{Stall: mongotest.NewStall()} }
 
 func (s *slowdown) relay(t *testing.T, store *mongostore.Store, cfg mongostore.RelayConfig) *mongostore.Relay {
 	t.Helper()
@@ -157,14 +138,7 @@ func (s *slowdown) relay(t *testing.T, store *mongostore.Store, cfg mongostore.R
 	}
 	return newRelay(t, store, cfg, func(_ context.Context, e mongostore.Entry) error {
 		if s.add(e); len(s.prefetched()) >= 2 {
-			s.once.Do(func() {
-				s.beforeBlocking()
-				close(s.blocked)
-				select {
-				case <-s.resume:
-				case <-t.Context().Done():
-				}
-			})
+			s.BlockOnce(t)
 		}
 		return nil
 	})
@@ -175,56 +149,29 @@ func (s *slowdown) prefetched() (ids []string) {
 	for id := range s.claimed.Range {
 		ids = append(ids, id.(string))
 	}
-	return except(ids, s.owners())
+	return mongotest.Except(ids, s.owners())
 }
 
-// crashableStore is the store of a simulated process. After crash, none of its commands reach the server.
+// crashableStore is the store of a simulated process. After Crash, none of its commands reach the server.
 type crashableStore struct {
 	*mongostore.Store
-	crashed chan struct{}
-	crash   func()
+	*mongotest.Process
 }
 
 func (b *bundle) newCrashableStore(t *testing.T) *crashableStore {
 	t.Helper()
-	var inFlight sync.RWMutex // a crash waits for commands in flight, so that none is applied after it
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	client := b.server.Client(t, b.through(t, proxy).SetMonitor(&driverevent.CommandMonitor{
-		Started:   func(context.Context, *driverevent.CommandStartedEvent) { inFlight.RLock() },
-		Succeeded: func(context.Context, *driverevent.CommandSucceededEvent) { inFlight.RUnlock() },
-		Failed:    func(context.Context, *driverevent.CommandFailedEvent) { inFlight.RUnlock() },
-	}))
-	m := &crashableStore{Store: b.newStoreOn(t, client, func(c *mongostore.Config) { c.Logger = discardLogger }), crashed: make(chan struct{})}
-	m.crash = sync.OnceFunc(func() {
-		inFlight.Lock()
-		defer inFlight.Unlock()
-		proxy.OnRequest(mongotest.Always(mongotest.Drop))
-		close(m.crashed)
-	})
-	return m
+	process := mongotest.NewProcess(proxy)
+	client := b.server.Client(t, b.through(t, proxy).SetMonitor(process.Monitor()))
+	return &crashableStore{Store: b.newStoreOn(t, client, func(c *mongostore.Config) { c.Logger = discardLogger }), Process: process}
 }
 
 // drainUntilCrash reports whether the process crashed before r had drained the store. If so, it lets
 // the leases expire.
 func (b *bundle) drainUntilCrash(t *testing.T, m *crashableStore, r *mongostore.Relay) (crashed bool) {
 	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	var err error
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		_, err = r.Drain(ctx)
-	}()
-	t.Cleanup(func() { <-ended })
-	select {
-	case <-m.crashed:
+	if crashed = m.DrainUntilCrash(t, r.Drain); crashed {
 		b.clock.Advance(time.Minute)
-		return true
-	case <-ended:
-		require.NoError(t, err)
-	case <-time.After(mongotest.Timeout):
-		require.FailNow(t, "the relay neither crashed nor drained the store")
 	}
-	return false
+	return crashed
 }

@@ -32,11 +32,11 @@ var schedulingTests = tests{
 		handle, started := blockingHandler(t)
 		startRelay(t, newRelay(t, b.store, mongostore.RelayConfig{Observe: first.observe}, handle))
 		for range 4 {
-			receive(t, started, "the first relay's jobs")
+			mongotest.Receive(t, started, "the first relay's jobs")
 		}
 		startRelay(t, newRelay(t, b.newStore(t, func(*mongostore.Config) {}), mongostore.RelayConfig{Workers: 16}, handle))
 		for range 16 {
-			require.Equal(t, 1, attemptOf(receive(t, started, "the second relay's jobs")))
+			require.Equal(t, 1, attemptOf(mongotest.Receive(t, started, "the second relay's jobs")))
 		}
 		require.Equal(t, 4, first.countEvents("claimed"))
 	},
@@ -69,10 +69,10 @@ var schedulingTests = tests{
 		require.Eventually(t, func() bool { return slices.Contains(sent.Names(), "getMore") }, mongotest.Timeout, 10*time.Millisecond, "the idle relay listens for notifications")
 
 		slow := newSlowdown()
-		slow.beforeBlocking = func() { lagging.Advance(2 * time.Hour) }
+		slow.BeforeBlocking = func() { lagging.Advance(2 * time.Hour) }
 		startRelay(t, slow.relay(t, b.store, mongostore.RelayConfig{LeaseFor: time.Hour}))
-		receive(t, slow.blocked, "a prefetch")
-		rest := except(ids, slow.owners())
+		mongotest.Receive(t, slow.Blocked, "a prefetch")
+		rest := mongotest.Except(ids, slow.owners())
 		require.Eventually(t, func() bool { return len(idle.all()) >= len(rest) }, mongotest.Timeout, 10*time.Millisecond)
 		require.ElementsMatch(t, rest, idle.owners())
 	},
@@ -137,7 +137,7 @@ var schedulingTests = tests{
 		m, cfg := b.newCrashableStore(t), mongostore.RelayConfig{MaxAttempts: 1}
 		require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(ctx context.Context, e mongostore.Entry) (err error) {
 			if _, timer := e.(mongostore.Timer); timer {
-				m.crash()
+				m.Crash()
 				return nil
 			}
 			b.clock.Advance(time.Second)
@@ -196,11 +196,11 @@ var schedulingTests = tests{
 		b.enqueue(t, emitN(events), numberedIDs("o-", executions)...)
 		slow := newSlowdown()
 		cancel, ended := startRelay(t, slow.relay(t, b.store, mongostore.RelayConfig{StopTimeout: time.Hour}))
-		receive(t, slow.blocked, "a prefetch")
+		mongotest.Receive(t, slow.Blocked, "a prefetch")
 		completed := entryIDs(slow.all())
 		cancel()
-		close(slow.resume)
-		receive(t, ended, "Run to return")
+		close(slow.Resume)
+		mongotest.Receive(t, ended, "Run to return")
 		require.Equal(t, completed, entryIDs(slow.all()))
 
 		var next callLog
@@ -225,20 +225,20 @@ func requireReleasedInPlace(t *testing.T, b *bundle, ch mongostore.Changes, cfg 
 	b.enqueue(t, ch, ids...)
 	slow := newSlowdown()
 	cancel, ended := startRelay(t, slow.relay(t, b.store, cfg))
-	receive(t, slow.blocked, "a prefetch")
+	mongotest.Receive(t, slow.Blocked, "a prefetch")
 	require.Eventually(t, func() bool {
 		stats, err := b.store.Stats(t.Context())
 		return err == nil && stats.Leased == 1
 	}, mongotest.Timeout, 100*time.Millisecond, "only the running lease is kept")
 	cancel()
-	close(slow.resume)
-	receive(t, ended, "Run to return")
+	close(slow.Resume)
+	mongotest.Receive(t, ended, "Run to return")
 
 	leases := b.claim(t, len(ids))
 	for _, l := range leases {
 		require.Equal(t, 1, l.Attempt, l.ExecutionID)
 	}
-	require.Equal(t, except(ids, slow.owners()), except(leasedIDs(leases), slow.owners()))
+	require.Equal(t, mongotest.Except(ids, slow.owners()), mongotest.Except(leasedIDs(leases), slow.owners()))
 }
 
 // largestClaim drains n executions and returns the largest limit of any claim query.

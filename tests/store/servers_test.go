@@ -28,7 +28,7 @@ func TestSetupOnMongoDB9(t *testing.T) {
 	server := mongotest.ReplicaSet(t)
 	_, database := server.Database(t)
 	client := mongotest.Connect(t, imitate.MongoDB9(t, server.Addr(t)))
-	var log lockedBuffer
+	var log mongotest.LogBuffer
 	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	require.NoError(t, err)
 	events, err := outbox.New(client, outbox.Config{Database: database})

@@ -179,7 +179,7 @@ var setupTests = tests{
 
 	"WarnsOfAProcessWithDifferentSettings": func(t *testing.T, b *bundle) {
 		b.skipInvariants = true // the timer is not reflected in due_at
-		var log lockedBuffer
+		var log mongotest.LogBuffer
 		countWarnings := func(what string) int {
 			t.Helper()
 			defer log.Reset()
@@ -227,7 +227,7 @@ var setupTests = tests{
 				c.SeqBlock, c.FinishedStatuses = 1, []string{"FAILED", "DONE", "CANCELLED", "DONE"}
 			},
 		} {
-			var log lockedBuffer
+			var log mongotest.LogBuffer
 			other := b.newStore(t, func(c *mongostore.Config) { change(c); c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 			require.NoError(t, other.Setup(t.Context()))
 			require.NoError(t, b.store.Setup(t.Context()))

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseStuck tests the listing of entries whose delivery has failed or hangs.
@@ -270,7 +271,7 @@ var stuckTests = tests{
 	},
 
 	"TakeoverAfterACrashIsLogged": func(t *testing.T, b *bundle) {
-		var log lockedBuffer
+		var log mongotest.LogBuffer
 		b.store = b.newStore(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 		for _, id := range numberedIDs("o-", 30) {
 			b.create(t, id, emit("x"))

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseSweeps tests reading pending entries without a lease, oldest first, and acking them.
@@ -44,7 +45,7 @@ var sweepTests = tests{
 	},
 
 	"ReturnOldestFirstForAnyLimit": func(t *testing.T, b *bundle) {
-		rnd := rand.New(rand.NewPCG(randomSeed(t), 0))
+		rnd := rand.New(rand.NewPCG(mongotest.Seed(t), 0))
 		loaded := map[string]*order{}
 		total := 0
 		for range 40 {
@@ -188,7 +189,7 @@ var sweepTests = tests{
 		writing.Store(writers)
 		var mu sync.Mutex
 		delivered := map[string]int{}
-		runConcurrently(writers+3, func(i int) {
+		mongotest.Concurrently(writers+3, func(i int) {
 			if i < writers {
 				defer writing.Add(-1)
 				for range perWriter {

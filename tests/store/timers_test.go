@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseTimers tests arming timers in a commit, DueTimers and DeleteTimer.
@@ -251,7 +252,7 @@ var timerTests = tests{
 	"RearmedTimerSurvivesConcurrentSweepers": func(t *testing.T, b *bundle) {
 		const rounds = 60
 		var done atomic.Bool
-		runConcurrently(3, func(i int) {
+		mongotest.Concurrently(3, func(i int) {
 			if i == 0 {
 				defer done.Store(true)
 				for n := range rounds {

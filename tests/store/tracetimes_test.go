@@ -140,7 +140,7 @@ var traceTimeTests = tests{
 	"AreKnownFrom1970To2109": func(t *testing.T, b *bundle) {
 		for year, known := range map[int]bool{1969: false, 1971: true, 2109: true, 2110: false} {
 			now, id := time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC), fmt.Sprint(year)
-			store := b.newStore(t, func(c *mongostore.Config) { c.Clock = fixedClock{now} })
+			store := b.newStore(t, func(c *mongostore.Config) { c.Clock = mongotest.FixedClock(now) })
 			_, err := store.Commit(t.Context(), newOrder(id), withStep(0))
 			require.NoError(t, err)
 			require.NoError(t, store.AppendTrace(t.Context(), id, d()))

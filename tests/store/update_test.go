@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseUpdate tests Update, which loads, applies fn, commits, and retries after a conflict.
@@ -244,7 +245,7 @@ var updateTests = tests{
 
 	"ConcurrentUpdatesApplyEachEventOnce": func(t *testing.T, b *bundle) {
 		const workers, events = 6, 30
-		runConcurrently(workers, func(i int) {
+		mongotest.Concurrently(workers, func(i int) {
 			for n := range events { // every worker receives every event
 				o := &order{}
 				opts := mongostore.UpdateOptions{EventID: fmt.Sprint("ev-", (n+i*5)%events), Create: true}

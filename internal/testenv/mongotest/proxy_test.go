@@ -87,18 +87,6 @@ func signalOnInsert() (<-chan struct{}, Hook) {
 	}
 }
 
-// receive returns the next value from the channel, and fails the test after a timeout.
-func receive[T any](t *testing.T, from <-chan T) T {
-	t.Helper()
-	select {
-	case v := <-from:
-		return v
-	case <-time.After(30 * time.Second):
-		require.FailNow(t, "timed out waiting to receive from channel")
-	}
-	panic("unreachable")
-}
-
 func TestProxyDroppedReplyLeavesTheClientWaiting(t *testing.T) {
 	t.Parallel()
 	p := newProxyFixture(t)
@@ -141,7 +129,7 @@ func TestProxyHeldWriteIsAppliedAfterClientCancels(t *testing.T) {
 	require.ErrorIs(t, p.insert(ctx, 1), context.Canceled)
 	require.False(t, p.isStored(t, 1))
 	close(release)
-	receive(t, applied)
+	Receive(t, applied)
 	require.True(t, p.isStored(t, 1))
 	require.Equal(t, 1, p.Requests().Held)
 }
@@ -157,7 +145,7 @@ func TestProxyStrandedWriteIsAppliedAfterDisconnect(t *testing.T) {
 	require.True(t, mongo.IsNetworkError(err), "%v", err)
 	require.False(t, p.isStored(t, 1))
 	close(release)
-	receive(t, applied)
+	Receive(t, applied)
 	require.True(t, p.isStored(t, 1))
 	require.Equal(t, 1, p.Requests().Stranded)
 }
@@ -219,10 +207,10 @@ func TestProxyShowHousekeeping(t *testing.T) {
 	seen := make(chan string, 100)
 	p.OnRequest(func(m *Message) Action { seen <- m.Command; return Pass })
 	require.NoError(t, p.insert(t.Context(), 1))
-	require.Equal(t, "insert", receive(t, seen))
+	require.Equal(t, "insert", Receive(t, seen))
 	p.ShowHousekeeping(true)
 	require.NoError(t, p.viaProxy.Database().Client().Ping(t.Context(), nil))
-	for receive(t, seen) != "ping" { // skip the driver's heartbeats
+	for Receive(t, seen) != "ping" { // skip the driver's heartbeats
 	}
 }
 
@@ -236,10 +224,10 @@ func TestProxyCutAllAndRefuse(t *testing.T) {
 	})
 	failed := make(chan error)
 	go func() { failed <- p.insert(t.Context(), 1) }()
-	receive(t, arrived)
+	Receive(t, arrived)
 	p.Refuse(true)
 	p.CutAll()
-	err := receive(t, failed)
+	err := Receive(t, failed)
 	require.True(t, mongo.IsNetworkError(err), "%v", err)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
@@ -270,7 +258,7 @@ func TestProxyEveryNthUnderLoad(t *testing.T) {
 	}
 	total := 0
 	for range 4 {
-		total += receive(t, failed)
+		total += Receive(t, failed)
 	}
 	// Every cut reply fails an insert. A cut also clears the connection pool, which may fail other inserts.
 	require.Equal(t, p.Seen("insert")/7, p.Replies().Cut)
