@@ -74,6 +74,7 @@ func checkQueryCosts(t *testing.T, opts *options.ClientOptions) {
 		{"Delete", func() error { return store.Delete(ctx, "x-00019", 1) }, 0},
 		{"Setup's settings", func() error { return store.Setup(ctx) }, -1},
 		{"PendingOutbox", func() error { _, err := store.PendingOutbox(ctx, 50); return err }, 0},
+		{"PendingOutbox's wait for the journal", func() error { _, err := store.PendingOutbox(ctx, 50); return err }, -1},
 		{"PendingSpawns", func() error { _, err := store.PendingSpawns(ctx, 50); return err }, 0},
 		{"AckOutbox", func() error {
 			return store.AckOutbox(ctx, mongostore.OutboxEntry{ExecutionID: "x-00000", Seq: 1})
@@ -89,6 +90,7 @@ func checkQueryCosts(t *testing.T, opts *options.ClientOptions) {
 			return err
 		}, 0},
 		{"DueTimers", func() error { _, err := store.DueTimers(ctx, someTime, 50); return err }, 0},
+		{"DueTimers' wait for the journal", func() error { _, err := store.DueTimers(ctx, someTime, 50); return err }, -1},
 		{"DeleteTimer", func() error {
 			return store.DeleteTimer(ctx, mongostore.Timer{ExecutionID: "x-00000", Path: "Wait", FireAt: someTime})
 		}, 0},
@@ -134,6 +136,17 @@ func checkQueryCosts(t *testing.T, opts *options.ClientOptions) {
 	queries = append(queries, query{"Purge's query for running parents", purgeKeepingChildren, 1})
 	queries = append(queries, query{"Purge's query", purge, 0}, query{"Purge's query for parents", purge, 1}, query{"Purge's counters", purge, 3}, query{"Purge's next query", purge, 4})
 	queries = append(queries, query{"DeadLetters", deadLetters, 0})
+	stuck := func() error { _, err := store.Stuck(ctx, mongostore.StuckOptions{Limit: 10}); return err }
+	secondPage := func() error {
+		filter := mongostore.ListOptions{Limit: 10, IDPrefix: "x-02"}
+		first, err := store.List(ctx, filter)
+		require.NoError(t, err)
+		require.NotEmpty(t, first.Next)
+		filter.Cursor = first.Next
+		_, err = store.List(ctx, filter)
+		return err
+	}
+	queries = append(queries, query{"Stuck without a result", stuck, 0}, query{"List with a cursor", secondPage, -1})
 	for _, filter := range listFilters() {
 		queries = append(queries, query{fmt.Sprintf("List %+v", filter), func() error { _, err := store.List(ctx, filter); return err }, 0})
 	}
@@ -180,6 +193,7 @@ func listFilters() []mongostore.ListOptions {
 		{},
 		{Limit: 10, IDPrefix: "x-19"},
 		{Limit: 10, Statuses: []string{"RARE"}},
+		{Limit: 10, Statuses: []string{"NEW"}},
 		{Limit: 10, Statuses: []string{"RARE", "NEW"}},
 		{Limit: 10, DefinitionID: "rare"},
 		{Limit: 10, DefinitionID: "order", Statuses: []string{"RARE"}},

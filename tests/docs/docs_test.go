@@ -121,3 +121,9 @@ func generatedBlock(t *testing.T, page, name string) string {
 	require.True(t, found && ended, "no marks for %s", name)
 	return text
 }
+
+// The topic Dedupe in tests/store demonstrates this limit.
+func TestLimitsStateTheDedupeWindow(t *testing.T) {
+	t.Parallel()
+	require.Contains(t, read(t, "docs/limits.md"), "A duplicate of an older event is handled again.")
+}

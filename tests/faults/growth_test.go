@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -236,33 +234,6 @@ func (g *largeExecution) checkStillUsable(t *testing.T, part string) {
 	require.Less(t, g.documentSize(t), before, "acknowledging must shrink the document")
 }
 
-// TestEventOutsideDedupeWindowIsHandledAgain demonstrates the limit that docs/limits.md states.
-func TestEventOutsideDedupeWindowIsHandledAgain(t *testing.T) {
-	t.Parallel()
-	const window = 10
-	client, name := mongotest.Standalone(t).Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: name, ProcessedMax: window})
-	require.NoError(t, err)
-	handle := func(event string) (handled bool) {
-		_, err := store.Update(t.Context(), "x", &counter{}, mongostore.UpdateOptions{EventID: event, Create: true}, func(*mongostore.Changes) error {
-			handled = true
-			return nil
-		})
-		require.NoError(t, err)
-		return handled
-	}
-	for i := range window + 1 {
-		require.True(t, handle(fmt.Sprint("ev-", i)))
-	}
-	for i := range window {
-		require.False(t, handle(fmt.Sprint("ev-", i+1)), "the newest %d events must be deduplicated", window)
-	}
-	require.True(t, handle("ev-0"), "an event outside the window must be handled again")
-	limits, err := os.ReadFile(filepath.Join("..", "..", "docs", "limits.md"))
-	require.NoError(t, err)
-	require.Contains(t, string(limits), "A duplicate of an older event is handled again.")
-}
-
 // scaledCount returns long for a long run, and otherwise a tenth of it, at most 10,000.
 func scaledCount(t *testing.T, long int) int {
 	t.Helper()
@@ -398,67 +369,4 @@ func TestPurgeDeliveriesUnderLoad(t *testing.T) {
 	require.Zero(t, r.Lost+r.Doubled+r.Reordered+r.Wrong, "%s", r)
 	require.Positive(t, r.Acknowledged)
 	t.Logf("%d purged, %d acknowledged meanwhile", purged, r.Acknowledged)
-}
-
-// TestQueryCostIsIndependentOfStoreSize explains the commands of sweeps, claims and listings on up to a
-// million executions, few of which have pending entries.
-func TestQueryCostIsIndependentOfStoreSize(t *testing.T) {
-	t.Parallel()
-	mongotest.SkipIfShort(t, "belongs to make test/faults")
-	server := mongotest.Standalone(t)
-	plain, name := server.Database(t)
-	var sent mongotest.Commands
-	store, err := mongostore.New(server.Client(t, options.Client().SetMonitor(sent.Monitor())), mongostore.Config{Database: name, OpTimeout: time.Minute})
-	require.NoError(t, err)
-	require.NoError(t, store.Setup(t.Context()))
-	n := scaledCount(t, 1_000_000)
-	insertMany(t, plain.Database(name).Collection("executions"), n, func(i int) any {
-		doc := bson.D{
-			{Key: "_id", Value: fmt.Sprintf("x-%07d", i)}, {Key: "definition_id", Value: "d"}, {Key: "version", Value: 1}, {Key: "data", Value: "{}"}, {Key: "spawns", Value: bson.A{}},
-			{Key: "status", Value: []string{"RUNNING", "WAITING"}[i%2]}, {Key: "outcome", Value: ""}, {Key: "active_path", Value: ""}, {Key: "updated_at", Value: 1.5},
-		}
-		if i%(n/200) == 0 {
-			doc = append(doc, bson.E{Key: "outbox", Value: bson.A{bson.D{{Key: "seq", Value: i + 1}, {Key: "event", Value: "{}"}}}}, bson.E{Key: "due_at", Value: 1.5},
-				bson.E{Key: "timers", Value: bson.D{{Key: "A", Value: 5.5}}}, bson.E{Key: "timer_at", Value: 5.5})
-		}
-		return doc
-	})
-	ctx := t.Context()
-	const limit = 20
-	page, err := store.List(ctx, mongostore.ListOptions{Limit: limit, IDPrefix: fmt.Sprintf("x-%04d", n/2000)})
-	require.NoError(t, err)
-	for what, call := range map[string]func() error{
-		"PendingOutbox": func() error { _, err := store.PendingOutbox(ctx, limit); return err },
-		"DueTimers":     func() error { _, err := store.DueTimers(ctx, time.Now(), limit); return err },
-		"Claim":         func() error { _, err := store.Claim(ctx, mongostore.ClaimOptions{Limit: limit}); return err },
-		"List":          func() error { _, err := store.List(ctx, mongostore.ListOptions{Limit: limit}); return err },
-		"List, status": func() error {
-			_, err := store.List(ctx, mongostore.ListOptions{Limit: limit, Statuses: []string{"WAITING"}})
-			return err
-		},
-		"List, deep page": func() error {
-			_, err := store.List(ctx, mongostore.ListOptions{Limit: limit, IDPrefix: fmt.Sprintf("x-%04d", n/2000), Cursor: page.Next})
-			return err
-		},
-		"DeadLetters": func() error { _, err := store.DeadLetters(ctx, mongostore.DeadLetterOptions{Limit: limit}); return err },
-		"Stuck":       func() error { _, err := store.Stuck(ctx, mongostore.StuckOptions{Limit: limit}); return err },
-		"Purge": func() error {
-			_, err := store.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: time.Now()})
-			return err
-		},
-		"Load": func() error { return store.Load(ctx, "x-0000001", &counter{}) },
-	} {
-		sent.Reset()
-		require.NoError(t, call(), what)
-		for _, c := range sent.Commands() {
-			cost := mongotest.Explain(t, plain.Database(name), c.Body)
-			if cost.CollectionScan() || max(cost.KeysExamined, cost.DocsExamined) > 5*limit {
-				t.Errorf("%s: %s of %d executions reads %d keys and %d documents", what, c.Name, n, cost.KeysExamined, cost.DocsExamined)
-			}
-		}
-	}
-	begin := time.Now()
-	stats, err := store.Stats(ctx)
-	require.NoError(t, err)
-	t.Logf("%d executions, %d with pending entries; Stats took %s", n, stats.Pending, time.Since(begin))
 }

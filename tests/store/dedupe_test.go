@@ -81,6 +81,28 @@ var dedupeTests = tests{
 		require.Equal(t, []string{"ev-3", "ev-4", "ev-1"}, arrayStrings(t, b.doc(t, "o-1"), "processed"))
 	},
 
+	// docs/limits.md states this limit.
+	"UpdateHandlesAnEventOutsideTheWindowAgain": func(t *testing.T, b *bundle) {
+		const window = 3
+		store := b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = window })
+		handle := func(n int) (handled bool) {
+			opts := mongostore.UpdateOptions{EventID: fmt.Sprint("ev-", n), Create: true}
+			_, err := store.Update(t.Context(), "o-1", &order{}, opts, func(*mongostore.Changes) error {
+				handled = true
+				return nil
+			})
+			require.NoError(t, err)
+			return handled
+		}
+		for n := range window + 1 {
+			require.True(t, handle(n))
+		}
+		for n := range window {
+			require.False(t, handle(n+1), "the newest %d events are deduplicated", window)
+		}
+		require.True(t, handle(0), "an event outside the window is handled again")
+	},
+
 	"KeepsAllWhenProcessedMaxIsNegative": func(t *testing.T, b *bundle) {
 		store := b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = -1 })
 		o := newOrder("o-1")
