@@ -1,15 +1,13 @@
 package monitor
 
 import (
-	"math"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // timelineStep is the template data for one step of an execution's history. A step is a document whose fields
@@ -35,16 +33,19 @@ func (m *monitor) timelineSteps(r *pageRequest, inspection *mongostore.Inspectio
 }
 
 func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspection, raw bson.Raw, committed time.Time) timelineStep {
-	s := timelineStep{At: r.newTimeView(committed)}
 	var nested bson.D
 	elements, _ := raw.Elements() // malformed elements are not shown
-	for _, e := range elements {
+	timeIndex, stepTime := -1, committed
+	if committed.IsZero() {
+		timeIndex, stepTime = admin.FindStepTime(elements)
+	}
+	s := timelineStep{At: r.newTimeView(stepTime)}
+	for i, e := range elements {
 		name, value := e.Key(), e.Value()
-		switch at := parseStepTime(name, value); {
+		switch at := admin.ParseStepTime(e); {
 		case name == "index":
 			s.Index = formatScalar(value)
-		case !at.IsZero() && !s.At.IsSet():
-			s.At = r.newTimeView(at)
+		case i == timeIndex:
 		case !at.IsZero() && at.Sub(committed).Abs() < time.Second: // it would only repeat the time of the commit
 		case !at.IsZero():
 			s.Fields = append(s.Fields, namedValue{name, r.newTimeView(at).Exact()})
@@ -62,25 +63,6 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownEntryStepOrHeaderBytes)
 	}
 	return s
-}
-
-// parseStepTime returns the time in a field of a history step, or the zero time if the field is not a
-// timestamp. A timestamp has a name such as "time" or "ts", and holds a BSON date or Unix seconds.
-func parseStepTime(name string, v bson.RawValue) time.Time {
-	if !slices.Contains([]string{"timestamp", "time", "at", "ts"}, strings.ToLower(name)) {
-		return time.Time{}
-	}
-	if t, ok := v.TimeOK(); ok {
-		return t
-	}
-	// The Python library harel stores timestamps as Unix seconds.
-	const minSeconds, maxSeconds = 1e9, 1e11 // accepts seconds from 2001 on, and rejects milliseconds
-	seconds, ok := v.AsFloat64OK()
-	if !ok || seconds < minSeconds || seconds > maxSeconds {
-		return time.Time{}
-	}
-	whole, part := math.Modf(seconds)
-	return time.Unix(int64(whole), int64(part*1e9)).UTC()
 }
 
 func isDocumentOrArray(v bson.RawValue) bool {

@@ -3,12 +3,12 @@ package main
 import (
 	"context"
 	"flag"
-	"slices"
 	"strings"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -64,12 +64,12 @@ func (x *executionBackend) printTrace(ctx context.Context, id string, steps []bs
 // number, its commit time, and then its fields. If the commit time is unknown, a time among the fields takes its place.
 func (a *app) printTraceStep(step bson.Raw, committedAt time.Time) {
 	elements, _ := step.Elements() // a malformed step yields the elements that could be parsed
-	timeIndex := slices.IndexFunc(elements, func(e bson.RawElement) bool { return !parseStepTime(e).IsZero() })
+	timeIndex, ownTime := admin.FindStepTime(elements)
 	at := strings.Repeat(" ", len(time.DateTime)+1)
 	if !committedAt.IsZero() {
 		at, timeIndex = formatTime(committedAt), -1
 	} else if timeIndex >= 0 {
-		at = formatTime(parseStepTime(elements[timeIndex]))
+		at = formatTime(ownTime)
 	}
 	index, _ := rawbson.WholeNumber(step.Lookup("index"))
 	a.printf("%5d  %s", index, at)
@@ -101,24 +101,4 @@ func formatBSONValue(v bson.RawValue) string {
 		return err.Error()
 	}
 	return string(text[len(`{"":`) : len(text)-1])
-}
-
-// parseStepTime returns the time that one field of a trace step holds, or the zero time. A BSON date is
-// always accepted. A number is accepted only if the field has a name such as "timestamp". The number is read
-// as a Unix time in seconds, milliseconds, microseconds or nanoseconds.
-func parseStepTime(e bson.RawElement) time.Time {
-	if ms, ok := e.Value().DateTimeOK(); ok {
-		return time.UnixMilli(ms)
-	}
-	n, ok := e.Value().AsFloat64OK()
-	if !ok || !slices.Contains([]string{"at", "ts", "time", "timestamp", "when"}, e.Key()) {
-		return time.Time{}
-	}
-	const minSeconds, maxSeconds = 1e9, 1e10 // Unix seconds from 2001 to 2286
-	for _, unit := range []float64{1, 1e3, 1e6, 1e9} {
-		if s := n / unit; s >= minSeconds && s < maxSeconds {
-			return time.UnixMicro(int64(s * 1e6))
-		}
-	}
-	return time.Time{}
 }
