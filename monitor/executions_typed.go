@@ -217,16 +217,16 @@ func (m *monitor) findPageOfPastedID(r *pageRequest, typed string) (string, erro
 	}
 	hasOutbox := m.requireOutboxStoreReady(r.ctx) == nil
 	for _, text := range readingsOf(typed) {
-		if id := executionIDOfEntryID(text); id != "" {
+		if hasOutbox && strings.Contains(text, ":") { // first, because a delivery ID can look like an entry ID
+			// An error of the outbox is ignored, because the search is mainly for executions.
+			if d, _ := m.outboxStore.Delivery(r.ctx, text); d != nil {
+				return pageURL("delivery", "id", text), nil
+			}
+		}
+		if id := admin.ExecutionIDOfEntryID(text); id != "" {
 			summary, err := m.readSummary(r, id)
 			if summary != nil || err != nil {
 				return pageURL("execution", "id", id), err
-			}
-		}
-		if hasOutbox && strings.Contains(text, ":") {
-			// The search is for executions, so it does not fail with the outbox.
-			if d, _ := m.outboxStore.Delivery(r.ctx, text); d != nil {
-				return pageURL("delivery", "id", text), nil
 			}
 		}
 	}

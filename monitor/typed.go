@@ -79,23 +79,3 @@ type filterHint struct{ Text, Suggestion, URL string }
 
 // maxNamesForHints limits the statuses, definitions or handlers that are read for a hint. Each costs a query.
 const maxNamesForHints = 100
-
-// executionIDOfEntryID returns the execution that an ID from Entry.EntryID names, or "" if it is no such ID.
-func executionIDOfEntryID(entryID string) string {
-	kind, rest, _ := strings.Cut(entryID, ":")
-	parts := strings.Split(rest, ":")
-	last, err := strconv.ParseUint(parts[len(parts)-1], 10, 63)
-	suffixes := uint64(0)
-	switch {
-	case (kind == "outbox" || kind == "spawn") && err == nil:
-		suffixes = 1
-	case kind == "timeout" && err == nil: // the path, with that many colons, the time and the count
-		suffixes = last + 3
-	case kind == "timeout":
-		suffixes = 2
-	}
-	if suffixes == 0 || suffixes >= uint64(len(parts)) {
-		return ""
-	}
-	return strings.Join(parts[:uint64(len(parts))-suffixes], ":")
-}

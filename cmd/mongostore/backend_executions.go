@@ -6,8 +6,6 @@ import (
 	"errors"
 	"iter"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -142,7 +140,7 @@ type entryCache map[string]map[string]pendingOrDeadEntry
 
 // find returns the entry with the given ID. It calls read to get the entries of the execution that the ID names.
 func (c *entryCache) find(id string, read func(owner string) ([]pendingOrDeadEntry, error)) (e pendingOrDeadEntry, found bool, err error) {
-	owner := executionIDFromEntryID(id)
+	owner := admin.ExecutionIDOfEntryID(id)
 	byID, cached := (*c)[owner]
 	if !cached && owner != "" {
 		all, err := read(owner)
@@ -218,23 +216,6 @@ func pendingEntries(inspection *mongostore.Inspection) (all []pendingOrDeadEntry
 
 func notFoundError(noun, id, listArgs string) error {
 	return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "run `mongostore " + listArgs + "` to list the IDs"}
-}
-
-// executionIDFromEntryID extracts the execution ID from an entry ID, or returns "" if id is not an entry ID.
-func executionIDFromEntryID(id string) string {
-	kind, rest, _ := strings.Cut(id, ":")
-	parts := strings.Split(rest, ":")
-	suffixParts := 1 // an event or spawn ID ends with a sequence number
-	if kind == "timeout" {
-		suffixParts = 2 // a timer ID normally ends with ":PATH:FIRE_TIME"
-		if colons, err := strconv.Atoi(parts[len(parts)-1]); err == nil && colons > 0 {
-			suffixParts = 3 + colons // a final integer is never a FIRE_TIME: the ID ends with ":PATH:FIRE_TIME:N", and PATH has N colons
-		}
-	}
-	if suffixParts >= len(parts) {
-		return ""
-	}
-	return strings.Join(parts[:len(parts)-suffixParts], ":")
 }
 
 func (x *executionBackend) requeue(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -54,7 +55,7 @@ func showCommand(*flag.FlagSet) commandFunc {
 // inspectByExecutionOrEntryID inspects an execution, given its own ID or the ID of one of its entries.
 func (x *executionBackend) inspectByExecutionOrEntryID(ctx context.Context, id string) (*mongostore.Inspection, error) {
 	inspection, err := x.Inspect(ctx, id)
-	if owner := executionIDFromEntryID(id); owner != "" && errors.Is(err, mongostore.ErrNotFound) {
+	if owner := admin.ExecutionIDOfEntryID(id); owner != "" && errors.Is(err, mongostore.ErrNotFound) {
 		return x.Inspect(ctx, owner)
 	}
 	return inspection, err

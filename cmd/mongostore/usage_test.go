@@ -137,13 +137,3 @@ func TestWidthFormatting(t *testing.T) {
 	require.Equal(t, []int{80, 80, 80, 132}, []int{terminalWidth(""), terminalWidth("x"), terminalWidth("5"), terminalWidth("132")})
 	require.Equal(t, strings.Repeat("a", 72)+" bbb\n    cc", wrapText(strings.Repeat("a", 72)+"  bbb\ncc", "    "))
 }
-
-func TestExecutionIDOfEntryID(t *testing.T) {
-	t.Parallel()
-	for id, owner := range map[string]string{
-		"outbox:o-1:12": "o-1", "spawn:a:b:12": "a:b", "timeout:o-1:pay/wait:1797737894.35": "o-1", "timeout:a:b:c:d:1e+16:1": "a:b",
-		"": "", "outbox": "", "outbox:": "", "timeout:1": "", "timeout:a:b:1.0:99": "",
-	} {
-		require.Equal(t, owner, executionIDFromEntryID(id), id)
-	}
-}

@@ -69,16 +69,3 @@ func ForBus(bus *outbox.Bus) *Deliveries {
 	store, queries := deliveryQueryProvider.OfRunner(bus)
 	return &Deliveries{store, queries}
 }
-
-// ExecutionIDOf returns the ID of the execution that holds an entry.
-func ExecutionIDOf(e mongostore.Entry) string {
-	switch e := e.(type) {
-	case mongostore.OutboxEntry:
-		return e.ExecutionID
-	case mongostore.SpawnEntry:
-		return e.ParentID
-	case mongostore.Timer:
-		return e.ExecutionID
-	}
-	return ""
-}

@@ -1,0 +1,38 @@
+package admin
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/execstore/mongostore"
+)
+
+// ExecutionIDOf returns the ID of the execution that holds an entry.
+func ExecutionIDOf(e mongostore.Entry) string {
+	switch e := e.(type) {
+	case mongostore.OutboxEntry:
+		return e.ExecutionID
+	case mongostore.SpawnEntry:
+		return e.ParentID
+	case mongostore.Timer:
+		return e.ExecutionID
+	}
+	return ""
+}
+
+// ExecutionIDOfEntryID extracts the execution ID from an entry ID, or returns "" if id is not an entry ID.
+func ExecutionIDOfEntryID(id string) string {
+	kind, rest, _ := strings.Cut(id, ":")
+	parts := strings.Split(rest, ":")
+	suffixParts := 1 // an event or spawn ID ends with a sequence number
+	if kind == "timeout" {
+		suffixParts = 2 // a timer ID normally ends with ":PATH:FIRE_TIME"
+		if colons, err := strconv.Atoi(parts[len(parts)-1]); err == nil && colons > 0 {
+			suffixParts = 3 + min(colons, len(parts)) // it ends with ":PATH:FIRE_TIME:N" if PATH has N colons; see Timer.EntryID
+		}
+	}
+	if suffixParts >= len(parts) {
+		return ""
+	}
+	return strings.Join(parts[:len(parts)-suffixParts], ":")
+}
