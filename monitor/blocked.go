@@ -2,7 +2,7 @@ package monitor
 
 import (
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // blockedDescendants are the children, grandchildren and so on that may keep an execution waiting.
@@ -32,17 +32,18 @@ func (m *monitor) readBlockedDescendants(r *pageRequest, id string) (b blockedDe
 }
 
 func describeBlockage(d *mongostore.Inspection) (problem, cause string) {
+	why := admin.BlockageOf(d)
 	switch {
-	case len(d.Dead) > 0:
-		problem, cause = "has a dead letter", d.Dead[0].Cause
-	case d.Stuck != nil:
-		problem, cause = "is stuck", causeOfStuck(*d.Stuck)
-	case d.Summary.Status == runformat.Retrying:
+	case why.Dead != nil:
+		problem, cause = "has a dead letter", why.Dead.Cause
+	case why.Stuck != nil:
+		problem, cause = "is stuck", causeOfStuck(*why.Stuck)
+	case why.IsRetrying:
 		problem, cause = "is retrying", d.Summary.Outcome
 	default:
 		return "is paused", ""
 	}
-	if !d.Summary.PausedAt.IsZero() {
+	if why.IsPaused {
 		problem = "is paused and " + problem
 	}
 	return problem, cause

@@ -25,20 +25,20 @@ var descendantProblems = map[string]string{
 }
 
 func (a *app) newBlockedDescendant(in *mongostore.Inspection) blockedDescendant {
-	s := in.Summary
+	s, why := in.Summary, admin.BlockageOf(in)
 	b := blockedDescendant{ID: s.ID, Parent: s.ParentID, Problem: "failing", Fix: a.commandFor("retry", s.ID)}
-	if in.Stuck != nil {
-		e := entryFromStuckReport(*in.Stuck)
+	if why.Stuck != nil {
+		e := entryFromStuckReport(*why.Stuck)
 		b.Entry, b.Error = e.ID, e.Error
-	} else if a.useFlow && s.Status == runformat.Retrying {
+	} else if why.IsRetrying {
 		b.Error = s.Outcome
 	}
 	switch {
-	case !s.PausedAt.IsZero():
+	case why.IsPaused:
 		b.Problem, b.Fix = "paused", a.commandFor("resume", s.ID)
-	case len(in.Dead) > 0:
-		b.Problem, b.Entry, b.Error, b.Fix = "dead", in.Dead[0].Entry.EntryID(), in.Dead[0].Cause, a.commandForDeadLetters("requeue", s.ID)
-	case in.Stuck != nil && !in.Stuck.RunningSince.IsZero():
+	case why.Dead != nil:
+		b.Problem, b.Entry, b.Error, b.Fix = "dead", why.Dead.Entry.EntryID(), why.Dead.Cause, a.commandForDeadLetters("requeue", s.ID)
+	case why.Stuck != nil && !why.Stuck.RunningSince.IsZero():
 		b.Problem, b.Fix = "long_running", a.commandFor("interrupt", s.ID)
 	}
 	return b

@@ -52,3 +52,19 @@ func (e *Executions) BlockedDescendants(ctx context.Context, id string, limit in
 	}
 	return e.FindBlockedDescendants(ctx, id, blockedStatus, limit)
 }
+
+// Blockage holds all conditions that keep an execution from making progress. Several can hold at once.
+type Blockage struct {
+	Dead                 *mongostore.DeadLetter // the first one
+	Stuck                *mongostore.Stuck
+	IsPaused, IsRetrying bool
+}
+
+// BlockageOf explains a result of BlockedDescendants.
+func BlockageOf(in *mongostore.Inspection) Blockage {
+	b := Blockage{Stuck: in.Stuck, IsPaused: !in.Summary.PausedAt.IsZero(), IsRetrying: in.Summary.Status == runformat.Retrying}
+	if len(in.Dead) > 0 {
+		b.Dead = &in.Dead[0]
+	}
+	return b
+}

@@ -1,0 +1,27 @@
+package admin_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+)
+
+func TestBlockageHasEveryConditionThatHolds(t *testing.T) {
+	stuck, dead := &mongostore.Stuck{LastError: "down"}, []mongostore.DeadLetter{{Cause: "first"}, {Cause: "second"}}
+	paused, retrying := mongostore.Summary{PausedAt: time.Unix(1, 0)}, mongostore.Summary{Status: "RETRYING"}
+	for _, c := range []struct {
+		in   mongostore.Inspection
+		want admin.Blockage
+	}{
+		{},
+		{mongostore.Inspection{Summary: paused}, admin.Blockage{IsPaused: true}},
+		{mongostore.Inspection{Summary: retrying}, admin.Blockage{IsRetrying: true}},
+		{mongostore.Inspection{Summary: paused, Stuck: stuck, Dead: dead}, admin.Blockage{IsPaused: true, Stuck: stuck, Dead: &dead[0]}},
+	} {
+		require.Equal(t, c.want, admin.BlockageOf(&c.in))
+	}
+}
