@@ -87,7 +87,7 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	data := &runPage{
 		executionPage: execution, Snapshot: s, ParentIsHere: s.Parent.Queue == m.runs.name, UnreadSignals: d.UnreadSignals, HidesValues: m.runs.hasCustomCodec,
 		Input: m.newRunValueView(execution, Input, bytesOf(s.Input)), Result: m.newRunValueView(execution, Step, bytesOf(s.Result)),
-		CanResume: hasFailedWork(execution.Inspection), SignalKey: rand.Text(),
+		CanResume: admin.HasFailedWork(execution.Inspection), SignalKey: rand.Text(),
 	}
 	data.setPendingCalls(r, d.Pending)
 	data.RejectedSignals = d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]

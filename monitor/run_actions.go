@@ -79,7 +79,7 @@ func (m *monitor) cancelRun(r *pageRequest, selected []string) (string, error) {
 
 func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
-		if !hasFailedWork(run) && !isFinished(run) { // for a finished run, Resume explains why it cannot be reopened
+		if !admin.HasFailedWork(run) && !isFinished(run) { // for a finished run, Resume explains why it cannot be reopened
 			return "nothing failed", nil
 		}
 		err := m.runs.engine.Resume(r.ctx, run.Summary.ID)
@@ -88,11 +88,6 @@ func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 		}
 		return "resumed", err
 	})
-}
-
-// hasFailedWork reports whether Engine.Resume has anything to retry.
-func hasFailedWork(run *mongostore.Inspection) bool {
-	return len(run.Dead) > 0 || run.Summary.Status == runformat.Retrying || admin.EndedWithFailedCall(run.Data)
 }
 
 func isFinished(e *mongostore.Inspection) bool { return !e.Summary.FinishedAt.IsZero() }

@@ -108,7 +108,7 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	switch {
 	case s.Err != nil:
 		return nil, s.Err
-	case len(in.Dead) > 0 || s.Status == runformat.Retrying || admin.EndedWithFailedCall(in.Data):
+	case admin.HasFailedWork(in):
 		return x.resumeRun(s.ID), nil
 	case s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")

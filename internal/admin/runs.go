@@ -11,6 +11,11 @@ import (
 
 var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
 
+// HasFailedWork reports whether flow.Engine.Resume has anything to retry.
+func HasFailedWork(run *mongostore.Inspection) bool {
+	return len(run.Dead) > 0 || run.Summary.Status == runformat.Retrying || EndedWithFailedCall(run.Data)
+}
+
 // EndedWithFailedCall reports whether a run is FAILED with the error of a step or child that flow.Engine.Resume can
 // retry. Resume also checks the run's relatives.
 func EndedWithFailedCall(snapshot []byte) bool {

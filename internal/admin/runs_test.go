@@ -25,3 +25,19 @@ func TestBlockageHasEveryConditionThatHolds(t *testing.T) {
 		require.Equal(t, c.want, admin.BlockageOf(&c.in))
 	}
 }
+
+func TestHasFailedWork(t *testing.T) {
+	for snapshot, want := range map[string]bool{
+		`{"status":"FAILED","failed_steps":["ship"]}`:                                            true,
+		`{"generation":1,"failed_steps":["ship"]}`:                                               true,
+		`{"status":"FAILED","outcome":"a","failure":{"calls":[{"child":"c"}],"outcome":"a"}}`:    true,
+		`{"status":"FAILED","outcome":"b","failure":{"calls":[{"child":"c"}],"outcome":"a"}}`:    false,
+		`{"status":"CANCELLED","outcome":"a","failure":{"calls":[{"child":"c"}],"outcome":"a"}}`: false,
+		`{"status":"FAILED"}`: false,
+		`not JSON`:            false,
+	} {
+		require.Equal(t, want, admin.HasFailedWork(&mongostore.Inspection{Data: []byte(snapshot)}), snapshot)
+	}
+	require.True(t, admin.HasFailedWork(&mongostore.Inspection{Dead: []mongostore.DeadLetter{{}}}))
+	require.True(t, admin.HasFailedWork(&mongostore.Inspection{Summary: mongostore.Summary{Status: "RETRYING"}}))
+}
