@@ -3,6 +3,7 @@ package monitor
 import (
 	"fmt"
 
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -55,7 +56,7 @@ func (m *monitor) deadLetterDeliveries(r *pageRequest, selected []string) (strin
 		if d == nil {
 			d = &outbox.Delivery{ID: id} // Bury reports that it is not pending
 		}
-		if err := m.outboxStore.Bury(r.ctx, d, operatorCause(d.LastError)); err != nil {
+		if err := m.outboxStore.Bury(r.ctx, d, admin.ManualCause(givenUp, d.LastError)); err != nil {
 			return "", err
 		}
 	}

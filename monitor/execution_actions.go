@@ -53,7 +53,7 @@ func (m *monitor) deadLetterEntry(ctx context.Context, e mongostore.Entry) (wasP
 	if s := stored.Stuck; s != nil && s.Entry.EntryID() == e.EntryID() {
 		lastError, e = s.LastError, withAttempt(e, s.Attempts)
 	}
-	return true, m.executionStore.Bury(ctx, e, operatorCause(lastError))
+	return true, m.executionStore.Bury(ctx, e, admin.ManualCause(givenUp, lastError))
 }
 
 func isPending(stored *mongostore.Inspection, entryID string) bool {
@@ -80,17 +80,8 @@ func withAttempt(e mongostore.Entry, attempt int) mongostore.Entry {
 	return e
 }
 
-// operatorCause returns the cause to store when an operator dead-letters an entry or a delivery.
-func operatorCause(lastError string) error {
-	const givenUp = "given up by an operator"
-	switch {
-	case lastError == "":
-		return errors.New(givenUp)
-	case strings.HasPrefix(lastError, givenUp): // a requeued delivery keeps its cause as its last error
-		return errors.New(lastError)
-	}
-	return errors.New(givenUp + ": " + lastError)
-}
+// givenUp begins the cause of an entry or a delivery that an operator dead-letters.
+const givenUp = "given up by an operator"
 
 func (m *monitor) describeDiscardEntries(r *pageRequest, selected []string) (*confirmationPage, error) {
 	letters, err := m.readLettersToDiscard(r, selected)

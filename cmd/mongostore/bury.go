@@ -2,10 +2,11 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"strings"
 	"sync/atomic"
+
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 const buriedByHand = "buried by hand"
@@ -30,7 +31,10 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 			commandName: "bury", affectedCount: int64(len(found)), singularNoun: "entry", pluralNoun: "entries", effectDescription: "be dead-lettered", doneCount: &done,
 			perform: func(ctx context.Context) (int64, error) {
 				for _, e := range found {
-					if err := store.moveToDeadLetters(ctx, e, errors.New(burialCause(*cause, e.Error))); err != nil {
+					if *cause != buriedByHand {
+						e.Error = "" // a cause from the user replaces the last error
+					}
+					if err := store.moveToDeadLetters(ctx, e, admin.ManualCause(*cause, e.Error)); err != nil {
 						return done.Load(), err
 					}
 					done.Add(1)
@@ -39,17 +43,6 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 			},
 		})
 	}
-}
-
-// burialCause returns the cause to record. By default, both "by hand" and the last error select the dead letter.
-func burialCause(given, lastError string) string {
-	switch {
-	case given != buriedByHand || lastError == "":
-		return given
-	case strings.HasPrefix(lastError, buriedByHand): // requeued, and not attempted since
-		return lastError
-	}
-	return buriedByHand + ": " + lastError
 }
 
 func isNotFound(err error) bool { return toExitError(err).exitCode == exitNotFound }

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"errors"
 	"strconv"
 	"strings"
 
@@ -35,4 +36,16 @@ func ExecutionIDOfEntryID(id string) string {
 		return ""
 	}
 	return strings.Join(parts[:len(parts)-suffixParts], ":")
+}
+
+// ManualCause returns the cause to store when an operator dead-letters an entry or a delivery. It has both prefix and
+// the handler's last error, so that a search for either finds the dead letter.
+func ManualCause(prefix, lastError string) error {
+	switch {
+	case lastError == "":
+		return errors.New(prefix)
+	case strings.HasPrefix(lastError, prefix): // a requeued delivery keeps its cause as its last error
+		return errors.New(lastError)
+	}
+	return errors.New(prefix + ": " + lastError)
 }

@@ -33,3 +33,11 @@ func TestEntryIDLeadsToItsExecution(t *testing.T) {
 		}
 	}
 }
+
+func TestManualCause(t *testing.T) {
+	for lastError, want := range map[string]string{
+		"": "by hand", "503": "by hand: 503", "by hand": "by hand", "by hand: 503": "by hand: 503", "not by hand": "by hand: not by hand",
+	} {
+		require.EqualError(t, admin.ManualCause("by hand", lastError), want)
+	}
+}
