@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/causes"
 )
 
@@ -79,7 +80,7 @@ func (l causeListing[T]) interpretFilter(r *pageRequest, window []T) causeFilter
 	text, _, _ := firstMatching(readingsOf(r.query.Get("cause")), func(text string) (bool, error) {
 		return slices.ContainsFunc(window, func(item T) bool { return causes.Matches(l.causeOf(item), text) }), nil
 	})
-	if strings.TrimFunc(text, isSpaceOrInvisible) == "" {
+	if admin.TrimInvisible(text) == "" {
 		return causeFilter{}
 	}
 	return causeFilter{text: text}

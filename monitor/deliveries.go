@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -106,7 +107,7 @@ func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) 
 		return invalidRequestError("The list of deliveries takes one status.")
 	}
 	f := &data.Filter
-	f.Status = cmp.Or(findIgnoringCase(deliveryStatuses, r.query.Get("status")), strings.TrimFunc(r.query.Get("status"), isSpaceOrInvisible))
+	f.Status = cmp.Or(findIgnoringCase(deliveryStatuses, r.query.Get("status")), admin.TrimInvisible(r.query.Get("status")))
 	for _, field := range []struct {
 		param string
 		value *string

@@ -144,7 +144,7 @@ func splitList(list string) []string {
 	}
 	items := strings.SplitN(list, ",", maxListItems)
 	for i := range items {
-		items[i] = strings.TrimFunc(items[i], isSpaceOrInvisible)
+		items[i] = admin.TrimInvisible(items[i])
 	}
 	return slices.DeleteFunc(items, func(item string) bool { return item == "" })
 }
@@ -152,7 +152,7 @@ func splitList(list string) []string {
 func (in *filterInterpreter) interpretLabels() error {
 	in.filter.Labels = map[string]string{}
 	for _, typed := range in.r.query["label"] {
-		if strings.TrimFunc(typed, isSpaceOrInvisible) == "" {
+		if admin.TrimInvisible(typed) == "" {
 			continue
 		}
 		labels, found, err := firstMatching(readingsOfLabels(typed), func(labels map[string]string) (bool, error) {

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // The bounds of the query parameter "refresh", and the value that the pages offer, in seconds.
@@ -31,7 +33,7 @@ func parseAutoRefresh(query url.Values) (autoRefresh, error) {
 	urlWith := func(seconds int) string {
 		return strings.TrimSuffix(fmt.Sprintf("?refresh=%d&%s", seconds, rest.Encode()), "&")
 	}
-	typed := strings.ToLower(removeRunes(query.Get("refresh"), isSpaceOrInvisible))
+	typed := strings.ToLower(removeRunes(query.Get("refresh"), admin.IsSpaceOrInvisible))
 	if typed == "" || typed == "0" || typed == "off" {
 		return autoRefresh{ToggleURL: urlWith(defaultRefreshSeconds)}, nil
 	}

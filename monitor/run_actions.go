@@ -19,7 +19,7 @@ import (
 
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
-		typedName, payload, formKey := r.form.Get("name"), strings.TrimFunc(r.form.Get("payload"), isSpaceOrInvisible), r.form.Get("key")
+		typedName, payload, formKey := r.form.Get("name"), admin.TrimInvisible(r.form.Get("payload")), r.form.Get("key")
 		if formKey == "" {
 			return "", invalidFormError("The form has no deduplication key.")
 		}
@@ -108,7 +108,7 @@ func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirm
 func (m *monitor) terminateRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		reason := "terminated by an operator"
-		if typed := strings.TrimFunc(r.form.Get("reason"), isSpaceOrInvisible); typed != "" {
+		if typed := admin.TrimInvisible(r.form.Get("reason")); typed != "" {
 			reason += ": " + typed
 		}
 		return "terminated", m.runs.engine.Terminate(r.ctx, run.Summary.ID, reason)

@@ -1,22 +1,24 @@
 package monitor
 
 import (
+	"cmp"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode"
+
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // readingsOf returns the values that the text of a form field may stand for, most literal first. The first is
 // the value that the monitor's own links and forms encode. A caller takes the first reading that matches stored
 // data, because a stored name may itself contain spaces or quotes.
 func readingsOf(typed string) []string {
-	trimmed := strings.TrimFunc(typed, isSpaceOrInvisible)
-	bare := unquote(trimmed)
+	trimmed := admin.TrimInvisible(typed)
+	bare := admin.Unquote(trimmed)
 	var readings []string
 	for _, reading := range []string{
-		unescapeFilterValue(typed), typed, trimmed, bare, strings.TrimFunc(bare, isSpaceOrInvisible),
-		removeRunes(bare, isInvisible), removeRunes(bare, isSpaceOrInvisible), // a terminal may have wrapped the line
+		unescapeFilterValue(typed), typed, trimmed, bare, admin.TrimInvisible(bare),
+		removeRunes(bare, admin.IsInvisible), removeRunes(bare, admin.IsSpaceOrInvisible), // a terminal may have wrapped the line
+		cmp.Or(admin.StripPasted(typed), typed), // an empty reading would match everything
 	} {
 		if !slices.Contains(readings, reading) {
 			readings = append(readings, reading)
@@ -25,33 +27,12 @@ func readingsOf(typed string) []string {
 	return readings
 }
 
-// isInvisible reports whether r is a control or format character, such as a line break or a zero-width space.
-func isInvisible(r rune) bool { return unicode.In(r, unicode.Cc, unicode.Cf) }
-
-func isSpaceOrInvisible(r rune) bool { return unicode.IsSpace(r) || isInvisible(r) }
-
 func removeRunes(s string, unwanted func(rune) bool) string {
 	return strings.Join(strings.FieldsFunc(s, unwanted), "")
 }
 
 // tidy removes the spaces and quotes around typed text.
-func tidy(s string) string { return unquote(strings.TrimFunc(s, isSpaceOrInvisible)) }
-
-// unquote removes the quotes that a shell command, a log line or a chat program puts around a name.
-func unquote(s string) string {
-	if strings.HasPrefix(s, `"`) {
-		if text, err := strconv.Unquote(s); err == nil {
-			return text
-		}
-	}
-	for _, q := range [][2]string{{"'", "'"}, {`"`, `"`}, {"`", "`"}, {"“", "”"}, {"‘", "’"}} {
-		inner, opens := strings.CutPrefix(s, q[0])
-		if inner, closes := strings.CutSuffix(inner, q[1]); opens && closes {
-			return strings.ReplaceAll(inner, `'\''`, "'")
-		}
-	}
-	return s
-}
+func tidy(s string) string { return admin.Unquote(admin.TrimInvisible(s)) }
 
 // firstMatching returns the first candidate for which matches is true, and whether there is one. Otherwise it
 // returns the first candidate.

@@ -32,7 +32,7 @@ func (a *app) connect(ctx context.Context) error {
 	if a.client != nil {
 		return nil
 	}
-	if a.uri = trimInvisible(a.uri); a.uri == "" {
+	if a.uri = admin.TrimInvisible(a.uri); a.uri == "" {
 		return usageErrorf("no connection string: set MONGOSTORE_URI, MONGODB_URI or -uri; see `mongostore help`")
 	}
 	if _, given := a.line.given["uri"]; given {

@@ -77,7 +77,7 @@ func (a *app) hintByProbing(problem, value string, exists func(string) (bool, er
 	if value == "" {
 		return
 	}
-	stripped := stripPasted(value)
+	stripped := admin.StripPasted(value)
 	for _, variant := range uniqueIDs([]string{value, stripped, strings.ToLower(stripped), strings.ToUpper(stripped)}) {
 		switch found, err := exists(variant); {
 		case variant == "" || errors.Is(err, mongostore.ErrInvalid):
@@ -105,7 +105,7 @@ func sample[T any](items iter.Seq2[T, error]) (first []T) {
 // explainCause suggests the spelling of a stored cause that differs from -cause in case, spaces or quotes.
 func (a *app) explainCause(ctx context.Context, store backend) {
 	typed := a.line.filter("cause")
-	wanted := strings.Join(strings.Fields(strings.ToLower(stripPasted(typed))), " ")
+	wanted := strings.Join(strings.Fields(strings.ToLower(admin.StripPasted(typed))), " ")
 	if wanted == "" {
 		return
 	}
@@ -171,7 +171,7 @@ func countedNames(counts []admin.NameCount, _ error) (names []string) {
 func (x *executionBackend) explainStatuses(ctx context.Context) {
 	var stored []string
 	for _, status := range x.unlistedStatuses {
-		if trimInvisible(status) == "" || !x.hasNoMatch(ctx, mongostore.ListOptions{Statuses: []string{status}}) {
+		if admin.TrimInvisible(status) == "" || !x.hasNoMatch(ctx, mongostore.ListOptions{Statuses: []string{status}}) {
 			continue
 		}
 		if stored == nil {
@@ -202,10 +202,10 @@ func (x *executionBackend) nearestLabel(ctx context.Context, key, value string) 
 			valuesByKey[k] = append(valuesByKey[k], v)
 		}
 	}
-	if key = stripPasted(key); valuesByKey[key] == nil {
+	if key = admin.StripPasted(key); valuesByKey[key] == nil {
 		key = cmp.Or(nearestName(key, slices.Sorted(maps.Keys(valuesByKey))), key)
 	}
-	value = stripPasted(value)
+	value = admin.StripPasted(value)
 	for _, v := range uniqueIDs([]string{value, strings.ToLower(value), strings.ToUpper(value), cmp.Or(nearestName(value, valuesByKey[key]), value)}) {
 		if found, _ := x.hasMatch(ctx, mongostore.ListOptions{Labels: map[string]string{key: v}}); found {
 			return key + "=" + v

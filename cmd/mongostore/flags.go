@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // commandLine parses the flags and arguments of one run. It accepts the syntax of package flag, with flags
@@ -207,9 +209,9 @@ func (c *commandLine) rejectTypographicDash(word string) error {
 
 func (c *commandLine) suspectPastedText(subject, text string) {
 	switch {
-	case strings.Trim(text, typographicQuotes) != text:
+	case strings.Trim(text, admin.TypographicQuotes) != text:
 		c.suspect("%s has typographic quotes, which the shell does not remove; use ' instead", subject)
-	case trimInvisible(text) != text:
+	case admin.TrimInvisible(text) != text:
 		c.suspect("%s starts or ends with a space or an invisible character", subject)
 	}
 }

@@ -90,7 +90,7 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 func (x *executionBackend) resolveStatuses(ctx context.Context, values []string) (statuses []string, err error) {
 	for _, value := range values {
 		parts := strings.Split(value, ",")
-		if len(parts) == 1 && trimInvisible(value) == value || trimInvisible(value) == "" {
+		if len(parts) == 1 && admin.TrimInvisible(value) == value || admin.TrimInvisible(value) == "" {
 			statuses = append(statuses, value)
 			continue
 		}
@@ -100,7 +100,7 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 		case stored:
 			parts = []string{value}
 		case len(parts) == 1:
-			parts = []string{trimInvisible(value)}
+			parts = []string{admin.TrimInvisible(value)}
 		default:
 			if parts, err = x.resolveStatuses(ctx, parts); err != nil {
 				return nil, err

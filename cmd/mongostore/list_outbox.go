@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -45,7 +46,7 @@ func parseDeliveryStatuses(values []string) (statuses []string, err error) {
 	known := []string{"waiting", "pending", "processing", "completed", "dead"}
 	for _, value := range values {
 		for part := range strings.SplitSeq(value, ",") {
-			status := strings.ToLower(trimInvisible(part))
+			status := strings.ToLower(admin.TrimInvisible(part))
 			if !slices.Contains(known, status) {
 				return nil, usageErrorf("with -outbox, -status must be waiting, pending, processing, completed or dead%s", didYouMean(nearestName(status, known)))
 			}

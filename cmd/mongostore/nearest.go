@@ -1,24 +1,23 @@
 package main
 
-import "strings"
+import (
+	"strings"
 
-// stripPasted removes the spaces and quotes that may surround pasted text.
-func stripPasted(text string) string {
-	return trimInvisible(strings.Trim(trimInvisible(text), typographicQuotes+`'"`))
-}
+	"github.com/execstore/mongostore/internal/admin"
+)
 
 // nearestName returns the name that the user most likely meant by text, or "" if none is close. It allows for case,
 // surrounding spaces and quotes, a small typo, and a missing end.
 func nearestName(text string, names []string) (nearest string) {
 	const maxLength = 200 // the cost of editDistance is quadratic
-	typed := []rune(strings.ToLower(stripPasted(text)))
+	typed := []rune(strings.ToLower(admin.StripPasted(text)))
 	if len(typed) == 0 || len(typed) > maxLength {
 		return ""
 	}
 	allowed := min(len(typed)/3, 2)
 	best := allowed + 2
 	for _, name := range names {
-		lower := strings.ToLower(trimInvisible(name))
+		lower := strings.ToLower(admin.TrimInvisible(name))
 		distance := editDistance(typed, []rune(truncate(lower, 2*maxLength)))
 		if distance > allowed {
 			if len(typed) < 3 || !strings.HasPrefix(lower, string(typed)) {

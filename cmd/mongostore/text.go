@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
 )
 
@@ -28,13 +27,6 @@ func escapeLine(text string) string {
 func escapeRune(r rune) string {
 	quoted := strconv.QuoteRune(r)
 	return quoted[1 : len(quoted)-1]
-}
-
-const typographicQuotes = "‘’‚“”„«»"
-
-// trimInvisible removes the white space, byte order marks and zero-width spaces that surround pasted text.
-func trimInvisible(text string) string {
-	return strings.TrimFunc(text, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' })
 }
 
 // truncate shortens text to at most maxRunes characters, ending in "..." if it was cut.
