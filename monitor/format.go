@@ -8,6 +8,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // pageURL returns the URL of a page. pairs holds query parameters as alternating names and values; empty
@@ -88,13 +90,7 @@ func truncateBytes(s string, maxBytes int) string {
 	return s[:maxBytes]
 }
 
-// pluralize returns n with the words that agree with it, as in "1 run is".
-func pluralize(n int, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return strconv.Itoa(n) + " " + many
-}
+var pluralize = admin.Pluralize[int]
 
 // formatCount formats an integer of any type, and shows values above maxDisplayedCount as "1,000+".
 func formatCount(n any) string {

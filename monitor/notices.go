@@ -48,8 +48,6 @@ func (m *monitor) noticeFor(done string) notice {
 		return notice{}
 	case count == 0:
 		return notice{"Nothing was changed. " + parts.whyNone, false}
-	case count == 1:
-		return notice{"1 " + parts.one + " " + parts.outcome, true}
 	}
-	return notice{strconv.Itoa(count) + " " + parts.many + " " + parts.outcome, true}
+	return notice{pluralize(count, parts.one, parts.many) + " " + parts.outcome, true}
 }

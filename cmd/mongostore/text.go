@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // Stored text may contain newlines and terminal control sequences, so it must pass through escapeLine or
@@ -80,9 +82,4 @@ func (a *app) formatAge(t time.Time) string {
 	return formatDuration(a.now().Sub(t))
 }
 
-func pluralize[N int | int64](n N, singular, plural string) string {
-	if n == 1 {
-		return "1 " + singular
-	}
-	return strconv.FormatInt(int64(n), 10) + " " + plural
-}
+func pluralize[N int | int64](n N, one, many string) string { return admin.Pluralize(n, one, many) }

@@ -38,3 +38,11 @@ const TypographicQuotes = "‘’‚“”„«»"
 func StripPasted(text string) string {
 	return TrimInvisible(strings.Trim(Unquote(TrimInvisible(text)), TypographicQuotes+`'"`))
 }
+
+// Pluralize returns n with the words that agree with it, as in "1 run is".
+func Pluralize[N int | int64](n N, singular, plural string) string {
+	if n == 1 {
+		return "1 " + singular
+	}
+	return strconv.FormatInt(int64(n), 10) + " " + plural
+}

@@ -31,3 +31,9 @@ func TestUnquoteRemovesOnlyAPair(t *testing.T) {
 		require.Equal(t, want, admin.Unquote(text), text)
 	}
 }
+
+func TestPluralize(t *testing.T) {
+	for n, want := range map[int64]string{0: "0 runs are", 1: "1 run is", 2: "2 runs are", 1 << 40: "1099511627776 runs are"} {
+		require.Equal(t, want, admin.Pluralize(n, "run is", "runs are"))
+	}
+}
