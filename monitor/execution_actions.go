@@ -46,7 +46,7 @@ func (m *monitor) deadLetterEntry(ctx context.Context, e mongostore.Entry) (wasP
 	if errors.Is(err, mongostore.ErrNotFound) {
 		return false, nil
 	}
-	if err != nil || !isPending(stored, e.EntryID()) {
+	if err != nil || !containsEntry(admin.PendingEntries(stored), e.EntryID()) {
 		return false, err
 	}
 	lastError := ""
@@ -56,12 +56,8 @@ func (m *monitor) deadLetterEntry(ctx context.Context, e mongostore.Entry) (wasP
 	return true, m.executionStore.Bury(ctx, e, admin.ManualCause(givenUp, lastError))
 }
 
-func isPending(stored *mongostore.Inspection, entryID string) bool {
-	return containsEntry(stored.Outbox, entryID) || containsEntry(stored.Spawns, entryID) || containsEntry(stored.Timers, entryID)
-}
-
-func containsEntry[E mongostore.Entry](entries []E, entryID string) bool {
-	return slices.ContainsFunc(entries, func(e E) bool { return e.EntryID() == entryID })
+func containsEntry(entries []mongostore.Entry, entryID string) bool {
+	return slices.ContainsFunc(entries, func(e mongostore.Entry) bool { return e.EntryID() == entryID })
 }
 
 // withAttempt sets the number of attempts that Bury stores.

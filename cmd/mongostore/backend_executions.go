@@ -38,14 +38,14 @@ func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 }
 
 func newEntry(source mongostore.Entry, attempts int) pendingOrDeadEntry {
-	e := pendingOrDeadEntry{ID: source.EntryID(), Attempts: attempts, storeEntry: source}
+	e := pendingOrDeadEntry{ID: source.EntryID(), Execution: admin.ExecutionIDOf(source), Attempts: attempts, storeEntry: source}
 	switch source := source.(type) {
 	case mongostore.OutboxEntry:
-		e.Kind, e.Execution, e.Target = "event", source.ExecutionID, source.TargetID
+		e.Kind, e.Target = "event", source.TargetID
 	case mongostore.SpawnEntry:
-		e.Kind, e.Execution, e.Target = "child", source.ParentID, source.ChildID
+		e.Kind, e.Target = "child", source.ChildID
 	case mongostore.Timer:
-		e.Kind, e.Execution, e.Target, e.DueAt = "timer", source.ExecutionID, source.Path, source.FireAt
+		e.Kind, e.Target, e.DueAt = "timer", source.Path, source.FireAt
 	}
 	return e
 }
@@ -196,13 +196,7 @@ func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (pen
 // pendingEntries returns an execution's undelivered entries in delivery order. Attempts and errors are known
 // only for the entry that the execution is stuck on, if any.
 func pendingEntries(inspection *mongostore.Inspection) (all []pendingOrDeadEntry) {
-	for _, e := range inspection.Spawns {
-		all = append(all, newEntry(e, 0))
-	}
-	for _, e := range inspection.Outbox {
-		all = append(all, newEntry(e, 0))
-	}
-	for _, e := range inspection.Timers {
+	for _, e := range admin.PendingEntries(inspection) {
 		all = append(all, newEntry(e, 0))
 	}
 	if inspection.Stuck != nil && !inspection.Stuck.EntryGone {

@@ -49,3 +49,17 @@ func ManualCause(prefix, lastError string) error {
 	}
 	return errors.New(prefix + ": " + lastError)
 }
+
+// PendingEntries returns an execution's undelivered entries in delivery order.
+func PendingEntries(in *mongostore.Inspection) (all []mongostore.Entry) {
+	for _, e := range in.Spawns {
+		all = append(all, e)
+	}
+	for _, e := range in.Outbox {
+		all = append(all, e)
+	}
+	for _, e := range in.Timers {
+		all = append(all, e)
+	}
+	return all
+}

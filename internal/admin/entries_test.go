@@ -41,3 +41,11 @@ func TestManualCause(t *testing.T) {
 		require.EqualError(t, admin.ManualCause("by hand", lastError), want)
 	}
 }
+
+func TestPendingEntriesAreInDeliveryOrder(t *testing.T) {
+	in := &mongostore.Inspection{
+		Timers: []mongostore.Timer{{Path: "t"}}, Outbox: []mongostore.OutboxEntry{{Seq: 1}, {Seq: 2}}, Spawns: []mongostore.SpawnEntry{{Seq: 3}},
+	}
+	require.Equal(t, []mongostore.Entry{in.Spawns[0], in.Outbox[0], in.Outbox[1], in.Timers[0]}, admin.PendingEntries(in))
+	require.Empty(t, admin.PendingEntries(&mongostore.Inspection{}))
+}
