@@ -54,10 +54,8 @@ func (r *pageRequest) newDeliveryRows(items []outbox.Delivery) (rows []deliveryR
 	return rows
 }
 
-var deliveryStatuses = []string{"pending", "processing", "waiting", "dead", "completed"}
-
 func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
-	data := &deliveriesPage{Statuses: deliveryStatuses}
+	data := &deliveriesPage{Statuses: admin.DeliveryStatuses}
 	err := m.interpretDeliveryFilter(r, data)
 	if err != nil {
 		return loadedPage{}, err
@@ -65,7 +63,7 @@ func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 	read := func(cursor string, limit int) ([]outbox.Delivery, string, error) {
 		opts := data.Filter
 		opts.Cursor, opts.Limit = cursor, limit
-		return unpackDeliveryPage(m.outboxStore.Rows(r.ctx, opts))
+		return admin.UnpackPage(m.outboxStore.Rows(r.ctx, opts))
 	}
 	var items []outbox.Delivery
 	if data.Filter.Status == "dead" {
@@ -84,13 +82,6 @@ func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Deliveries", templateData: data}, err
 }
 
-func unpackDeliveryPage(page *outbox.Page, err error) ([]outbox.Delivery, string, error) {
-	if err != nil {
-		return nil, "", err
-	}
-	return page.Items, page.Next, nil
-}
-
 func causeOfDelivery(d outbox.Delivery) string {
 	switch {
 	case d.LastError != "" || d.Status == "dead":
@@ -107,7 +98,7 @@ func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) 
 		return invalidRequestError("The list of deliveries takes one status.")
 	}
 	f := &data.Filter
-	f.Status = cmp.Or(findIgnoringCase(deliveryStatuses, r.query.Get("status")), admin.TrimInvisible(r.query.Get("status")))
+	f.Status = cmp.Or(findIgnoringCase(admin.DeliveryStatuses, r.query.Get("status")), admin.TrimInvisible(r.query.Get("status")))
 	for _, field := range []struct {
 		param string
 		value *string
@@ -117,11 +108,11 @@ func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) 
 			if *field.value = reading; reading == "" || len(readings) == 1 {
 				return true, nil
 			}
-			page, err := m.outboxStore.Rows(r.ctx, outbox.ListOptions{Handler: f.Handler, Key: f.Key, Type: f.Type, Limit: 1})
+			found, err := m.outboxStore.HasMatch(r.ctx, outbox.ListOptions{Handler: f.Handler, Key: f.Key, Type: f.Type})
 			if errors.Is(err, mongostore.ErrInvalid) { // if no other reading matches, the listing reports it
 				return false, nil
 			}
-			return err == nil && len(page.Items) > 0, err
+			return found, err
 		})
 		if err != nil {
 			return err
@@ -132,7 +123,7 @@ func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) 
 
 // hintAtHandler explains an empty listing if the filter's handler is in the wrong case.
 func (m *monitor) hintAtHandler(r *pageRequest, data *deliveriesPage) error {
-	known, err := m.outboxStore.Handlers(r.ctx, "", maxNamesForHints)
+	known, err := m.outboxStore.Handlers(r.ctx, "", admin.MaxHintNames)
 	if err != nil || slices.Contains(known, data.Filter.Handler) {
 		return err
 	}

@@ -47,11 +47,11 @@ func countFilterValues(query url.Values) int {
 }
 
 func (in *filterInterpreter) matches(f executionFilter) (bool, error) {
-	page, err := in.m.executionStore.List(in.r.ctx, f.listOptions(1, ""))
+	found, err := in.m.executionStore.HasMatch(in.r.ctx, f.listOptions(1, ""))
 	if errors.Is(err, mongostore.ErrInvalid) { // if no other reading matches, the listing reports it
 		return false, nil
 	}
-	return err == nil && len(page.Items) > 0, err
+	return found, err
 }
 
 // interpretText returns the first reading of typed that matches an execution when used as the given parameter.
@@ -87,9 +87,9 @@ func (in *filterInterpreter) interpretDefinition() (err error) {
 	if in.filter.Definition, found, err = in.interpretText("definition", typed); found || err != nil {
 		return err
 	}
-	known, err := in.m.executionStore.Definitions(in.r.ctx, maxNamesForHints)
+	known, err := admin.NamesOf(in.m.executionStore.Definitions(in.r.ctx, admin.MaxHintNames))
 	hint := in.hint("No execution has the definition “%s”.", in.filter.Definition)
-	if name := findIgnoringCase(namesOf(known), typed); name != "" {
+	if name := findIgnoringCase(known, typed); name != "" {
 		hint.Suggestion, hint.URL = name, in.filter.With("definition", name)
 	} else if strings.Contains(typed, ",") {
 		hint.Text += " The filter takes one definition."
@@ -121,10 +121,10 @@ func (in *filterInterpreter) interpretStatuses() error {
 	if len(unknown) == 0 {
 		return nil
 	}
-	known, err := in.m.executionStore.Statuses(in.r.ctx, maxNamesForHints, 0)
+	known, err := admin.NamesOf(in.m.executionStore.Statuses(in.r.ctx, admin.MaxHintNames, 0))
 	for _, status := range unknown {
 		hint := in.hint("No execution has the status “%s”.", status)
-		if name := findIgnoringCase(namesOf(known), status); name != "" {
+		if name := findIgnoringCase(known, status); name != "" {
 			corrected := in.filter
 			corrected.Statuses = sortedSet(append(slices.DeleteFunc(slices.Clone(statuses), func(s string) bool { return s == status }), name))
 			hint.Suggestion, hint.URL = name, corrected.listingURL()
@@ -224,18 +224,11 @@ func (m *monitor) findPageOfPastedID(r *pageRequest, typed string) (string, erro
 			}
 		}
 		if id := admin.ExecutionIDOfEntryID(text); id != "" {
-			summary, err := m.readSummary(r, id)
+			summary, err := m.executionStore.FindSummary(r.ctx, id)
 			if summary != nil || err != nil {
 				return pageURL("execution", "id", id), err
 			}
 		}
 	}
 	return "", nil
-}
-
-func namesOf(counts []admin.NameCount) (names []string) {
-	for _, c := range counts {
-		names = append(names, c.Name)
-	}
-	return names
 }

@@ -79,7 +79,7 @@ func (m *monitor) loadOutbox(r *pageRequest) (loadedPage, error) {
 func (m *monitor) loadFailingDeliveries(r *pageRequest) (loadedPage, error) {
 	listing := causeListing[outbox.Delivery]{
 		read: func(cursor string, limit int) ([]outbox.Delivery, string, error) {
-			return unpackDeliveryPage(m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: limit, Cursor: cursor}))
+			return admin.UnpackPage(m.outboxStore.StuckRows(r.ctx, outbox.StuckOptions{Limit: limit, Cursor: cursor}))
 		},
 		causeOf: causeOfDelivery, params: []string{"page", "failing"},
 	}

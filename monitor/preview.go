@@ -3,7 +3,6 @@ package monitor
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"unicode/utf8"
 
 	"github.com/execstore/mongostore"
@@ -25,7 +24,7 @@ func (m *monitor) previewPayload(r *pageRequest, kind Kind, executionID string, 
 	// Options.Payload may redact by definition, which listings of entries lack. Without it, nothing is shown.
 	definition, known := r.definitions[executionID]
 	if !known {
-		summary, err := m.readSummary(r, executionID)
+		summary, err := m.executionStore.FindSummary(r.ctx, executionID)
 		if err != nil || summary == nil || summary.Err != nil {
 			return ""
 		}
@@ -42,18 +41,6 @@ func (r *pageRequest) rememberDefinition(s *mongostore.Summary) string {
 		r.definitions[s.ID] = s.DefinitionID
 	}
 	return s.DefinitionID
-}
-
-// readSummary returns nil if no execution has the ID. Unlike Inspect, it does not fetch the execution's data.
-func (m *monitor) readSummary(r *pageRequest, id string) (*mongostore.Summary, error) {
-	page, err := m.executionStore.List(r.ctx, mongostore.ListOptions{IDPrefix: id, Limit: 1})
-	switch {
-	case errors.Is(err, mongostore.ErrInvalid):
-		return nil, nil
-	case err != nil || len(page.Items) == 0 || page.Items[0].ID != id:
-		return nil, err
-	}
-	return &page.Items[0], nil
 }
 
 func previewText(text []byte) string {

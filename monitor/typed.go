@@ -57,6 +57,3 @@ func findIgnoringCase(names []string, typed string) string {
 
 // filterHint explains why a filter matches nothing. If there is a Suggestion, URL applies it.
 type filterHint struct{ Text, Suggestion, URL string }
-
-// maxNamesForHints limits the statuses, definitions or handlers that are read for a hint. Each costs a query.
-const maxNamesForHints = 100

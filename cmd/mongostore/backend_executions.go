@@ -16,7 +16,7 @@ import (
 )
 
 type executionBackend struct {
-	*mongostore.Store
+	*admin.Executions
 	app    *app
 	engine *flow.Engine // nil unless Store holds a queue of workflow runs
 
@@ -227,7 +227,7 @@ func (x *executionBackend) moveToDeadLetters(ctx context.Context, e pendingOrDea
 func (x *executionBackend) countPurgeable(ctx context.Context, filter purgeFilter) (int64, error) {
 	opts := filter.toPurgeOptions()
 	opts.Batch = 50_000 // large batches save round trips to the server
-	return admin.ForStore(x.Store).CountPurgeable(ctx, opts)
+	return x.CountPurgeable(ctx, opts)
 }
 
 func (x *executionBackend) purge(ctx context.Context, filter purgeFilter) (int64, error) {

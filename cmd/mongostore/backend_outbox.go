@@ -46,20 +46,13 @@ func entryFromDelivery(d outbox.Delivery) pendingOrDeadEntry {
 func (d *outboxBackend) listEntries(ctx context.Context, opts outbox.ListOptions) iter.Seq2[pendingOrDeadEntry, error] {
 	return entriesFromAllPages(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
 		opts.Cursor = cursor
-		return pageItemsAndCursor(d.List(ctx, opts))
+		return admin.UnpackPage(d.List(ctx, opts))
 	})
-}
-
-func pageItemsAndCursor(page *outbox.Page, err error) ([]outbox.Delivery, string, error) {
-	if err != nil {
-		return nil, "", err
-	}
-	return page.Items, page.Next, nil
 }
 
 func (d *outboxBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error] {
 	return entriesFromAllPages(entryFromDelivery, func(cursor string) ([]outbox.Delivery, string, error) {
-		return pageItemsAndCursor(d.Stuck(ctx, outbox.StuckOptions{Cursor: cursor}))
+		return admin.UnpackPage(d.Stuck(ctx, outbox.StuckOptions{Cursor: cursor}))
 	})
 }
 

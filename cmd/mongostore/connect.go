@@ -191,13 +191,13 @@ func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error
 	store, err := mongostore.New(a.client, cfg)
 	a.executionStore = store
 	if err != nil || !a.useFlow {
-		return &executionBackend{Store: store, app: a}, err
+		return &executionBackend{Executions: admin.ForStore(store), app: a}, err
 	}
 	engine, err := flow.New(store, flow.Options{Queue: a.queueName})
 	if err != nil {
 		return nil, err
 	}
-	return &executionBackend{Store: engine.Store(), app: a, engine: engine}, nil
+	return &executionBackend{Executions: admin.ForStore(engine.Store()), app: a, engine: engine}, nil
 }
 
 func (a *app) newOutboxBackend() (*outboxBackend, error) {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 )
 
 func discardCommand(flags *flag.FlagSet) commandFunc {
@@ -57,7 +56,7 @@ func (r runBackend) rejectNeededDeadLetters(ctx context.Context, letters []pendi
 			return err
 		}
 		problem, resume := "cannot discard "+shellQuoteID(e.ID)+", because ", "use "+a.suggest("resume", e.Execution)
-		switch waiting, isParent, err := admin.ForStore(r.Store).RunThatNeedsEntriesOf(ctx, run); {
+		switch waiting, isParent, err := r.RunThatNeedsEntriesOf(ctx, run); {
 		case err != nil:
 			return err
 		case isParent:

@@ -9,7 +9,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/indexes"
 )
@@ -44,7 +43,7 @@ func (x *doctorRun) splitByDefinition(ctx context.Context, store *executionBacke
 		return workSplit{}, err
 	}
 	split := workSplit{worker: "relay", noun: "definition", nameSource: "RelayConfig.Definitions"}
-	stored, err := admin.ForStore(store.Store).Definitions(ctx, maxWorkGroups)
+	stored, err := store.Definitions(ctx, maxWorkGroups)
 	if err != nil {
 		return split, err
 	}

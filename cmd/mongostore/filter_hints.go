@@ -18,10 +18,7 @@ import (
 // Filters match exactly, because stored text may have any form. The hints in this file say on stderr which filter
 // matched nothing, and what the user may have meant. They never change the result, and are left out on any error.
 
-const (
-	maxHintNames   = 100  // distinct statuses, definitions or handlers; each costs a query
-	maxHintSamples = 1000 // rows read to find a label, an event type or a cause
-)
+const maxHintSamples = 1000 // rows read to find a label, an event type or a cause
 
 // filterExplainer is a store that can give hints about the filters of the command line.
 type filterExplainer interface {
@@ -136,17 +133,18 @@ func (x *executionBackend) explainFilters(ctx context.Context, foundNothing bool
 		return
 	}
 	if id := a.line.filter("definition"); id != "" && x.hasNoMatch(ctx, mongostore.ListOptions{DefinitionID: id}) {
-		a.hintAmong("no execution has the definition", id, countedNames(admin.ForStore(x.Store).Definitions(ctx, maxHintNames)))
+		stored, _ := admin.NamesOf(x.Definitions(ctx, admin.MaxHintNames))
+		a.hintAmong("no execution has the definition", id, stored)
 	}
 	a.hintByProbing("no execution has the parent", a.line.filter("parent"), func(id string) (bool, error) {
-		return x.hasMatch(ctx, mongostore.ListOptions{ParentID: id})
+		return x.HasMatch(ctx, mongostore.ListOptions{ParentID: id})
 	})
 	a.hintByProbing("no ID begins with", a.line.filter("begins"), func(prefix string) (bool, error) {
-		return x.hasMatch(ctx, mongostore.ListOptions{IDPrefix: prefix})
+		return x.HasMatch(ctx, mongostore.ListOptions{IDPrefix: prefix})
 	})
 	a.hintByProbing("no execution has the ID", a.line.filter("execution"), func(id string) (bool, error) {
-		page, err := x.List(ctx, mongostore.ListOptions{IDPrefix: id, Limit: 1}) // an ID sorts before those that extend it
-		return err == nil && len(page.Items) > 0 && page.Items[0].ID == id, err
+		summary, err := x.FindSummary(ctx, id)
+		return summary != nil, err
 	})
 	if a.line.filter("label") != "" {
 		labels, _ := a.line.flags.Lookup("label").Value.(labelFlags)
@@ -156,16 +154,8 @@ func (x *executionBackend) explainFilters(ctx context.Context, foundNothing bool
 }
 
 func (x *executionBackend) hasNoMatch(ctx context.Context, opts mongostore.ListOptions) bool {
-	found, err := x.hasMatch(ctx, opts)
+	found, err := x.HasMatch(ctx, opts)
 	return err == nil && !found
-}
-
-// countedNames returns the names of a query's result. After an error, they may be incomplete.
-func countedNames(counts []admin.NameCount, _ error) (names []string) {
-	for _, c := range counts {
-		names = append(names, c.Name)
-	}
-	return names
 }
 
 func (x *executionBackend) explainStatuses(ctx context.Context) {
@@ -175,7 +165,7 @@ func (x *executionBackend) explainStatuses(ctx context.Context) {
 			continue
 		}
 		if stored == nil {
-			stored = countedNames(admin.ForStore(x.Store).Statuses(ctx, maxHintNames, 0))
+			stored, _ = admin.NamesOf(x.Statuses(ctx, admin.MaxHintNames, 0))
 		}
 		x.app.hintAmong("no execution has the status", status, stored)
 	}
@@ -207,7 +197,7 @@ func (x *executionBackend) nearestLabel(ctx context.Context, key, value string) 
 	}
 	value = admin.StripPasted(value)
 	for _, v := range uniqueIDs([]string{value, strings.ToLower(value), strings.ToUpper(value), cmp.Or(nearestName(value, valuesByKey[key]), value)}) {
-		if found, _ := x.hasMatch(ctx, mongostore.ListOptions{Labels: map[string]string{key: v}}); found {
+		if found, _ := x.HasMatch(ctx, mongostore.ListOptions{Labels: map[string]string{key: v}}); found {
 			return key + "=" + v
 		}
 	}
@@ -220,13 +210,13 @@ func (d *outboxBackend) explainFilters(ctx context.Context, foundNothing bool) {
 		return
 	}
 	if name := a.line.filter("handler"); name != "" {
-		if found, err := d.hasMatch(ctx, outbox.ListOptions{Handler: name}); err == nil && !found {
-			stored, _ := d.Handlers(ctx, "", maxHintNames)
+		if found, err := d.HasMatch(ctx, outbox.ListOptions{Handler: name}); err == nil && !found {
+			stored, _ := d.Handlers(ctx, "", admin.MaxHintNames)
 			a.hintAmong("no delivery has the handler", name, stored)
 		}
 	}
 	a.hintByProbing("no delivery has the key", a.line.filter("key"), func(key string) (bool, error) {
-		return d.hasMatch(ctx, outbox.ListOptions{Key: key})
+		return d.HasMatch(ctx, outbox.ListOptions{Key: key})
 	})
 	if name := a.line.filter("type"); name != "" {
 		var types []string // only of a sample, because the type has no index
@@ -238,10 +228,4 @@ func (d *outboxBackend) explainFilters(ctx context.Context, foundNothing bool) {
 		}
 	}
 	a.explainCause(ctx, d)
-}
-
-func (d *outboxBackend) hasMatch(ctx context.Context, opts outbox.ListOptions) (bool, error) {
-	opts.Limit = 1
-	page, err := d.List(ctx, opts)
-	return err == nil && len(page.Items) > 0, err
 }

@@ -94,7 +94,7 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 			statuses = append(statuses, value)
 			continue
 		}
-		switch stored, err := x.hasMatch(ctx, mongostore.ListOptions{Statuses: []string{value}}); {
+		switch stored, err := x.HasMatch(ctx, mongostore.ListOptions{Statuses: []string{value}}); {
 		case err != nil:
 			return nil, err
 		case stored:
@@ -112,19 +112,13 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 	return slices.Compact(statuses), nil
 }
 
-func (x *executionBackend) hasMatch(ctx context.Context, opts mongostore.ListOptions) (bool, error) {
-	opts.Limit = 1
-	page, err := x.List(ctx, opts)
-	return err == nil && len(page.Items) > 0, err
-}
-
 // recentlyFinished yields the finished executions that match opts, the most recent first. No index has both that
 // order and the filters, so it reads the others too.
 func (x *executionBackend) recentlyFinished(ctx context.Context, opts mongostore.ListOptions) iter.Seq2[mongostore.Summary, error] {
 	return func(yield func(mongostore.Summary, error) bool) {
 		const pageSize = 500
 		for cursor, more := "", true; more; more = cursor != "" {
-			page, err := admin.ForStore(x.Store).RecentlyFinished(ctx, cursor, pageSize)
+			page, err := x.RecentlyFinished(ctx, cursor, pageSize)
 			if err != nil {
 				yield(mongostore.Summary{}, err)
 				return

@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -177,7 +178,7 @@ func TestDeleteKeepsAnExecutionThatHasChanged(t *testing.T) {
 	require.NoError(t, err)
 	in, err := s.store.Inspect(t.Context(), "a")
 	require.NoError(t, err)
-	change, err := (&executionBackend{Store: s.store, app: &app{}}).planDelete(in)
+	change, err := (&executionBackend{Executions: admin.ForStore(s.store), app: &app{}}).planDelete(in)
 	require.NoError(t, err)
 	_, err = s.store.Commit(t.Context(), o, changesEmittingTo("mailer"))
 	require.NoError(t, err)

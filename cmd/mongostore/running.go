@@ -3,15 +3,13 @@ package main
 import (
 	"context"
 	"time"
-
-	"github.com/execstore/mongostore/internal/admin"
 )
 
 // maxRunningRows limits stats -running, whose queries read a bounded number of documents.
 const maxRunningRows = 1000
 
 func (x *executionBackend) inProgress(ctx context.Context) (all []pendingOrDeadEntry, complete bool, err error) {
-	leased, complete, err := admin.ForStore(x.Store).InProgress(ctx, maxRunningRows)
+	leased, complete, err := x.InProgress(ctx, maxRunningRows)
 	for _, l := range leased {
 		e := pendingOrDeadEntry{ID: l.Summary.ID, Kind: "execution", Execution: l.Summary.ID, Attempts: l.Attempt}
 		if l.Entry != nil {

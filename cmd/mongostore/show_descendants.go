@@ -47,7 +47,7 @@ func (a *app) newBlockedDescendant(in *mongostore.Inspection) blockedDescendant 
 // addBlockedDescendants adds the blocked descendants, and gives the first as the reason why the execution waits,
 // unless it has a reason of its own.
 func (d *executionDetails) addBlockedDescendants(ctx context.Context, x *executionBackend) error {
-	found, complete, err := admin.ForStore(x.Store).BlockedDescendants(ctx, d.ID, maxBlockedDescendants)
+	found, complete, err := x.BlockedDescendants(ctx, d.ID, maxBlockedDescendants)
 	if err != nil {
 		return err
 	}
