@@ -9,7 +9,6 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -21,8 +20,6 @@ type runQueue struct {
 	hasCustomCodec bool
 }
 
-var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
-
 // openRunQueue returns nil unless store is the result of flow.Engine.Store.
 func openRunQueue(store *admin.Executions) *runQueue {
 	if store == nil {
@@ -32,8 +29,7 @@ func openRunQueue(store *admin.Executions) *runQueue {
 	if origin == nil {
 		return nil
 	}
-	defaultCodec := flowSupportOf(store.Store).Config().Codec // a store of runs has no other
-	q := &runQueue{name: name, hasCustomCodec: flowSupportOf(origin).Config().Codec != defaultCodec}
+	q := &runQueue{name: name, hasCustomCodec: store.HasCustomCodec()}
 	q.engine, q.err = flow.New(origin, flow.Options{Queue: name})
 	return q
 }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/outbox"
@@ -91,7 +91,7 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 						return 0, err
 					}
 				}
-				err := perform(hook.KeepStoredSettings(ctx))
+				err := perform(admin.KeepStoredSettings(ctx))
 				switch {
 				case errors.Is(err, mongostore.ErrInvalid): // the flags are valid, so the cause is an existing collection
 					return 0, &exitError{exitProblemFound, err.Error(), ""}

@@ -1,8 +1,11 @@
 // Package admin gives the monitor, the command-line tool and mongostoretest extra queries on the stores, such
 // as a list of the statuses in use. The stores do not export these queries, to keep the public API small.
+// The package also holds the rules that the monitor and the tool share. Wording and layout stay in those programs.
 package admin
 
 import (
+	"context"
+
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/outbox"
@@ -69,3 +72,6 @@ func ForBus(bus *outbox.Bus) *Deliveries {
 	store, queries := deliveryQueryProvider.OfRunner(bus)
 	return &Deliveries{store, queries}
 }
+
+// KeepStoredSettings returns a ctx with which Setup and Shard do not record the store's Config.
+func KeepStoredSettings(ctx context.Context) context.Context { return hook.KeepStoredSettings(ctx) }

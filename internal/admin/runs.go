@@ -73,3 +73,10 @@ func BlockageOf(in *mongostore.Inspection) Blockage {
 	}
 	return b
 }
+
+// HasCustomCodec reports whether the values in a queue's runs are encoded by a codec of the application. e must be
+// the store of a queue, which itself always has the default codec.
+func (e *Executions) HasCustomCodec() bool {
+	origin, _ := e.Origin()
+	return flowSupportOf(origin).Config().Codec != flowSupportOf(e.Store).Config().Codec
+}
