@@ -17,10 +17,10 @@ import (
 // app holds the global flags and the MongoDB connection of one run of the program.
 type app struct {
 	processEnvironment
-	uri, dbName, collectionPrefix, outboxPrefix string
+	uri, dbName, outboxPrefix, queueName string
 
-	// configPrefix is the application's Config.Prefix. If a queue is selected, collectionPrefix extends it.
-	configPrefix, queueName string
+	configPrefix string // the application's Config.Prefix
+	names        collectionNames
 
 	usesDefaultDB    bool // true if no database was named by -db, MONGOSTORE_DB or the URI
 	useOutbox        bool // operate on the outbox store instead of the execution store
@@ -112,7 +112,7 @@ func (a *app) readEnvironment() {
 		a.uriSource = "MONGODB_URI"
 	}
 	a.uri, a.dbName = a.getenv(a.uriSource), a.getenv("MONGOSTORE_DB")
-	a.collectionPrefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
+	a.configPrefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
 	a.queueName = a.getenv("MONGOSTORE_QUEUE")
 }
 
@@ -162,7 +162,7 @@ func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
 	flags.StringVar(&a.uri, "uri", a.uri, "")
 	flags.StringVar(&a.dbName, "db", a.dbName, "")
-	flags.StringVar(&a.collectionPrefix, "prefix", a.collectionPrefix, "")
+	flags.StringVar(&a.configPrefix, "prefix", a.configPrefix, "")
 	flags.StringVar(&a.outboxPrefix, "outbox-prefix", a.outboxPrefix, "")
 	flags.BoolVar(&a.useOutbox, "outbox", a.useOutbox, "")
 	flags.BoolVar(&a.jsonOutput, "json", a.jsonOutput, "")

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -10,11 +11,37 @@ import (
 
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/notify"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // This file finds collections and indexes with the role of docs/reference.md, which has neither listCollections
 // nor listIndexes.
+
+// collectionNames holds the collections of the outbox, and those of the execution store or the selected queue.
+type collectionNames struct {
+	prefix                                           string // Config.Prefix, followed by that of the selected queue
+	executions, counters, checkpoints, notifications string
+	deliveries, events, keys, outboxNotifications    string
+}
+
+// selectStore selects the queue a.queueName if useFlow is true, and otherwise the execution store. It sets a.names.
+func (a *app) selectStore(useFlow bool) {
+	a.useFlow, a.outboxPrefix = useFlow, cmp.Or(a.outboxPrefix, "outbox_")
+	p, o := a.configPrefix, a.outboxPrefix
+	if useFlow {
+		p += runformat.QueuePrefix(a.queueName)
+	}
+	a.names = collectionNames{
+		prefix: p, executions: p + "executions", counters: p + "counters", checkpoints: p + "checkpoints", notifications: p + notify.Collection,
+		deliveries: o + "deliveries", events: o + "events", keys: o + "keys", outboxNotifications: o + notify.Collection,
+	}
+}
+
+func (a *app) collection(name string) *mongo.Collection {
+	return a.client.Database(a.dbName).Collection(name)
+}
 
 // listCollectionNames lists the collections that match filter. If the user may not list all, it lists those on
 // which the user has a privilege, and isPartial is true.

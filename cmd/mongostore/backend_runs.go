@@ -35,8 +35,7 @@ func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
 func (r runBackend) countRetrying(ctx context.Context) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	runs := r.app.client.Database(r.app.dbName).Collection(r.app.collectionPrefix + "executions")
-	return runs.CountDocuments(ctx, bson.D{{Key: "status", Value: runformat.Retrying}})
+	return r.app.collection(r.app.names.executions).CountDocuments(ctx, bson.D{{Key: "status", Value: runformat.Retrying}})
 }
 
 // stuckEntries yields the stuck entries, and then the RETRYING runs by ID.

@@ -26,8 +26,7 @@ const (
 	driverAppName          = "mongostore command" // identifies this client in the server log
 )
 
-// connect creates the client and sets the default database and outbox prefix. It waits for a server only
-// in verifyAmbiguousHost.
+// connect creates the client and sets the default database. It waits for a server only in verifyAmbiguousHost.
 func (a *app) connect(ctx context.Context) error {
 	if a.client != nil {
 		return nil
@@ -52,7 +51,6 @@ func (a *app) connect(ctx context.Context) error {
 	a.dbName = cmp.Or(a.dbName, mongox.URIDatabase(a.uri))
 	a.usesDefaultDB = a.dbName == ""
 	a.dbName = cmp.Or(a.dbName, "harel")
-	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
 	if a.line.isEmpty("db") {
 		a.warnings = append(a.warnings, "-db is empty, so the database is "+a.dbName)
 	}
@@ -146,7 +144,7 @@ func (a *app) connectAndValidateNames(ctx context.Context) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	_, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.collectionPrefix})
+	_, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.names.prefix})
 	return err
 }
 
@@ -154,7 +152,7 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	if err := a.connectAndValidateNames(ctx); err != nil {
 		return nil, err
 	}
-	if err := a.verifyCollectionExists(ctx, a.collectionPrefix+"executions", indexes.Executions); err != nil {
+	if err := a.verifyCollectionExists(ctx, a.names.executions, indexes.Executions); err != nil {
 		return nil, err
 	}
 	store, err := a.newExecutionBackend(ctx)
@@ -170,7 +168,7 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 	}
 	store, err := a.newOutboxBackend()
 	if err == nil {
-		err = a.verifyCollectionExists(ctx, a.outboxPrefix+"deliveries", indexes.Deliveries)
+		err = a.verifyCollectionExists(ctx, a.names.deliveries, indexes.Deliveries)
 	}
 	if err == nil {
 		a.openedStore = store
@@ -181,9 +179,8 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 // newExecutionBackend opens the execution store with the settings saved by the application's Store.Setup. If a
 // queue is selected, it opens the queue's store, with the settings saved by Engine.Setup.
 func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error) {
-	db := a.client.Database(a.dbName)
 	cfg := mongostore.Config{Database: a.dbName, Prefix: a.configPrefix, OpTimeout: operationTimeout, OnDamaged: a.warnDamagedDocument}
-	stored, err := readSettings(ctx, db.Collection(a.collectionPrefix+"counters"))
+	stored, err := readSettings(ctx, a.collection(a.names.counters))
 	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return nil, err // do not fall back to defaults: they may differ from the application's settings
 	}
@@ -205,8 +202,7 @@ func (a *app) newOutboxBackend() (*outboxBackend, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &outboxBackend{Deliveries: admin.ForOutbox(store), app: a,
-		deliveriesColl: a.client.Database(a.dbName).Collection(a.outboxPrefix + "deliveries")}, nil
+	return &outboxBackend{Deliveries: admin.ForOutbox(store), app: a, deliveriesColl: a.collection(a.names.deliveries)}, nil
 }
 
 func (a *app) warnDamagedDocument(damage *mongostore.DamagedError) { a.logf("%s", toExitError(damage)) }
@@ -221,7 +217,7 @@ func (a *app) verifyCollectionExists(ctx context.Context, name string, wantIndex
 	if a.readsSecondary.Load() {
 		a.logf("the server is a secondary, so the results may be out of date: remove directConnection, or connect to the primary")
 	}
-	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(name), wantIndexes)
+	state, err := indexes.Inspect(ctx, a.collection(name), wantIndexes)
 	switch {
 	case mongox.IsRejection(err): // the user lacks the listIndexes privilege
 		return a.verifyCollectionIsNotAbsent(ctx, name)

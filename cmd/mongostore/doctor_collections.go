@@ -8,7 +8,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/notify"
 )
 
 const grantAdvice = "grant the privileges in docs/reference.md"
@@ -44,9 +43,9 @@ func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
 // selectedCollection returns the main collection of the store that the flags select.
 func (x *doctorRun) selectedCollection() string {
 	if x.useOutbox {
-		return x.outboxPrefix + "deliveries"
+		return x.names.deliveries
 	}
-	return x.collectionPrefix + "executions"
+	return x.names.executions
 }
 
 // readCollections sets x.collections, x.forbidden and x.knowsOnlyNames.
@@ -64,7 +63,7 @@ func (x *doctorRun) readCollections(ctx context.Context) error {
 	if err != nil && !mongox.IsRejection(err) { // the server rejects a user without any privilege in the database
 		return err
 	}
-	for _, name := range []string{x.collectionPrefix + "executions", x.outboxPrefix + "deliveries", x.collectionPrefix + notify.Collection, x.outboxPrefix + notify.Collection} {
+	for _, name := range []string{x.names.executions, x.names.deliveries, x.names.notifications, x.names.outboxNotifications} {
 		if slices.Contains(names, name) {
 			continue
 		}
@@ -86,21 +85,21 @@ func (x *doctorRun) readCollections(ctx context.Context) error {
 // because an application may use only the other store.
 func (x *doctorRun) notePrefixWithoutStore() {
 	const problem = " does not exist, so that store was not checked"
-	if name := x.collectionPrefix + "executions"; x.configPrefix != "" && !x.hasExecutionsCollection() && !x.forbidden[name] {
+	if name := x.names.executions; x.configPrefix != "" && !x.hasExecutionsCollection() && !x.forbidden[name] {
 		x.addFinding(severityNote, name+problem, "check -prefix and MONGOSTORE_PREFIX")
 	}
-	if name := x.outboxPrefix + "deliveries"; x.outboxPrefix != "outbox_" && !x.useFlow && !x.hasOutbox() && !x.forbidden[name] {
+	if name := x.names.deliveries; x.outboxPrefix != "outbox_" && !x.useFlow && !x.hasOutbox() && !x.forbidden[name] {
 		x.addFinding(severityNote, name+problem, "check -outbox-prefix and MONGOSTORE_OUTBOX_PREFIX")
 	}
 }
 
 func (x *doctorRun) hasExecutionsCollection() bool {
-	return x.collections[x.collectionPrefix+"executions"] != nil
+	return x.collections[x.names.executions] != nil
 }
 
 // hasOutbox reports whether there is an outbox to check. A queue is checked on its own.
 func (x *doctorRun) hasOutbox() bool {
-	return !x.useFlow && x.collections[x.outboxPrefix+"deliveries"] != nil
+	return !x.useFlow && x.collections[x.names.deliveries] != nil
 }
 
 // seesNoStore reports whether the user may not read the selected store, and no other store takes its place.
@@ -111,13 +110,13 @@ func (x *doctorRun) seesNoStore() bool {
 // requiredCollections returns the collections on which an application needs privileges.
 func (x *doctorRun) requiredCollections() (names []string) {
 	if x.hasExecutionsCollection() || x.seesNoStore() && !x.useOutbox {
-		names = append(names, x.collectionPrefix+"executions", x.collectionPrefix+"counters")
+		names = append(names, x.names.executions, x.names.counters)
 	}
 	if x.useFlow {
-		names = append(names, x.collectionPrefix+"checkpoints")
+		names = append(names, x.names.checkpoints)
 	}
 	if x.hasOutbox() || x.seesNoStore() && x.useOutbox {
-		names = append(names, x.outboxPrefix+"deliveries", x.outboxPrefix+"events", x.outboxPrefix+"keys")
+		names = append(names, x.names.deliveries, x.names.events, x.names.keys)
 	}
 	return names
 }
@@ -125,7 +124,7 @@ func (x *doctorRun) requiredCollections() (names []string) {
 // ofExecutions restricts a check to a database with the execution store or the selected queue.
 func ofExecutions(check doctorCheck) doctorCheck {
 	return func(ctx context.Context, x *doctorRun) error {
-		return x.runIfPresent(ctx, x.collectionPrefix+"executions", check)
+		return x.runIfPresent(ctx, x.names.executions, check)
 	}
 }
 
@@ -135,7 +134,7 @@ func ofOutbox(check doctorCheck) doctorCheck {
 		if x.useFlow {
 			return errNotApplicable
 		}
-		return x.runIfPresent(ctx, x.outboxPrefix+"deliveries", check)
+		return x.runIfPresent(ctx, x.names.deliveries, check)
 	}
 }
 

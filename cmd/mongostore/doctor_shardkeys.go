@@ -23,16 +23,16 @@ type shardableCollection struct {
 // If a queue is selected, it returns only those of the queue.
 func (x *doctorRun) shardableCollections() []shardableCollection {
 	executions := []shardableCollection{
-		{name: x.collectionPrefix + "executions", rule: shardkey.ByID},
-		{name: x.collectionPrefix + "counters", rule: shardkey.ByID, isSmall: true},
+		{name: x.names.executions, rule: shardkey.ByID},
+		{name: x.names.counters, rule: shardkey.ByID, isSmall: true},
 	}
 	if x.useFlow {
-		return append(executions, shardableCollection{name: x.collectionPrefix + "checkpoints", rule: shardkey.ByRun})
+		return append(executions, shardableCollection{name: x.names.checkpoints, rule: shardkey.ByRun})
 	}
 	outbox := []shardableCollection{
-		{name: x.outboxPrefix + "deliveries", rule: shardkey.ByOrderingKey, isOutbox: true},
-		{name: x.outboxPrefix + "events", rule: shardkey.ByID, isOutbox: true},
-		{name: x.outboxPrefix + "keys", rule: shardkey.ByID, isOutbox: true},
+		{name: x.names.deliveries, rule: shardkey.ByOrderingKey, isOutbox: true},
+		{name: x.names.events, rule: shardkey.ByID, isOutbox: true},
+		{name: x.names.keys, rule: shardkey.ByID, isOutbox: true},
 	}
 	if x.useOutbox {
 		return append(outbox, executions...)

@@ -13,15 +13,14 @@ import (
 
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/notify"
 )
 
 func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
-	others := []string{"counters"}
+	others := []string{x.names.counters}
 	if x.useFlow {
-		others = append(others, "checkpoints")
+		others = append(others, x.names.checkpoints)
 	}
-	return x.checkIndexesAndCollectionOptions(ctx, x.collectionPrefix, "executions", indexes.Executions, others...)
+	return x.checkCollections(ctx, x.names.executions, x.names.notifications, indexes.Executions, others...)
 }
 
 func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
@@ -33,34 +32,35 @@ func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
 		x.addFinding(severityBad, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough")
 		return nil
 	}
-	return x.checkIndexesAndCollectionOptions(ctx, x.outboxPrefix, "deliveries", indexes.Deliveries, "events", "keys")
+	return x.checkCollections(ctx, x.names.deliveries, x.names.outboxNotifications, indexes.Deliveries, x.names.events, x.names.keys)
 }
 
-// checkIndexesAndCollectionOptions reports problems with one store's collections: missing or wrong indexes, an unusable
+// checkCollections reports problems with one store's collections: missing or wrong indexes, an unusable
 // notification collection, or a collation (which can make different IDs compare as equal).
-func (x *doctorRun) checkIndexesAndCollectionOptions(ctx context.Context, prefix, indexedCollection string, wantIndexes []indexes.Spec, otherCollections ...string) error {
-	for _, name := range append(otherCollections, indexedCollection) {
-		if spec := x.collections[prefix+name]; spec != nil && indexes.HasCollation(spec.Options) {
-			x.addFinding(severityBad, x.dbName+"."+prefix+name+" has a collation, so different IDs may compare as equal",
+func (x *doctorRun) checkCollections(ctx context.Context, main, notifications string, want []indexes.Spec, others ...string) error {
+	for _, name := range append(others, main) {
+		if spec := x.collections[name]; spec != nil && indexes.HasCollation(spec.Options) {
+			x.addFinding(severityBad, x.dbName+"."+name+" has a collation, so different IDs may compare as equal",
 				"stop the application and copy the documents into a collection without a collation")
 		}
 	}
-	state, err := x.inspectIndexes(ctx, x.database.Collection(prefix+indexedCollection), wantIndexes)
+	state, err := x.inspectIndexes(ctx, x.database.Collection(main), want)
 	if err != nil {
 		return err
 	}
-	setup := x.setupCommandFor(indexedCollection == "deliveries", "")
-	callSetup := "run " + setup
+	setup := x.setupCommandFor(main == x.names.deliveries, "")
+	callSetup, fullName := "run "+setup, x.dbName+"."+main
 	switch {
-	case len(state.Missing) == len(wantIndexes):
-		x.addFinding(severityBad, "Setup was never called for "+x.dbName+"."+prefix+indexedCollection+", so claims and listings scan the collection", callSetup)
+	case len(state.Missing) == len(want):
+		x.addFinding(severityBad, "Setup was never called for "+fullName+", so claims and listings scan the collection", callSetup)
 	case len(state.Missing) > 0:
-		x.addFinding(severityBad, x.dbName+"."+prefix+indexedCollection+" is missing index "+strings.Join(state.Missing, ", ")+", so some queries scan the collection", callSetup)
+		missing := strings.Join(state.Missing, ", ")
+		x.addFinding(severityBad, fullName+" is missing index "+missing+", so some queries scan the collection", callSetup)
 	}
 	for _, wrong := range state.Mismatches {
-		x.addFinding(severityBad, "the index "+wrong.Error()+", so Setup fails", dropIndexAdvice(prefix+indexedCollection, wrong)+", then run "+setup)
+		x.addFinding(severityBad, "the index "+wrong.Error()+", so Setup fails", dropIndexAdvice(main, wrong)+", then run "+setup)
 	}
-	x.checkNotificationCollection(prefix+notify.Collection, callSetup)
+	x.checkNotificationCollection(notifications, callSetup)
 	return nil
 }
 
@@ -123,7 +123,7 @@ func dropIndexAdvice(collection string, wrong *indexes.MismatchError) string {
 
 // checkApplicationSettings reports conflicting settings between processes, and an unsafe write concern.
 func checkApplicationSettings(ctx context.Context, x *doctorRun) error {
-	counters := x.database.Collection(x.collectionPrefix + "counters")
+	counters := x.database.Collection(x.names.counters)
 	if x.settings, x.settingsErr = readSettings(ctx, counters); x.settingsErr != nil {
 		return x.settingsErr
 	}
@@ -167,10 +167,10 @@ func (s *storedSettings) canLoseCommitsOnFailover() bool {
 func checkClockSkewBetweenProcesses(ctx context.Context, x *doctorRun) error {
 	outcome := errNotApplicable
 	for _, store := range []struct {
-		prefix string
-		exists bool
-	}{{x.collectionPrefix, x.hasExecutionsCollection()}, {x.outboxPrefix, x.hasOutbox()}} {
-		name := store.prefix + notify.Collection
+		notifications string
+		exists        bool
+	}{{x.names.notifications, x.hasExecutionsCollection()}, {x.names.outboxNotifications, x.hasOutbox()}} {
+		name := store.notifications
 		if store.exists && x.forbidden[name] {
 			x.skipForbidden(name)
 		}

@@ -37,7 +37,7 @@ type workSplit struct {
 type workSplitReader func(context.Context) (workSplit, error)
 
 func (x *doctorRun) splitByDefinition(ctx context.Context, store *executionBackend) (workSplit, error) {
-	coll := x.database.Collection(x.collectionPrefix + "executions")
+	coll := x.database.Collection(x.names.executions)
 	// Relays cannot select definitions without this index.
 	if has, err := hasIndexWithKeys(ctx, coll, indexes.Spec{Keys: document.DefinitionDueIndex, PartialField: "due_at"}); !has {
 		return workSplit{}, err

@@ -143,7 +143,7 @@ func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
 func (x *doctorRun) findIDAmongOldestExecutions(ctx context.Context, indexFilter bson.D, sortField string, filter bson.D) (id string, err error) {
 	const maxScanned = 1000
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
-	cursor, err := x.database.Collection(x.collectionPrefix+"executions").Aggregate(ctx, mongo.Pipeline{
+	cursor, err := x.database.Collection(x.names.executions).Aggregate(ctx, mongo.Pipeline{
 		stage("$match", indexFilter), stage("$sort", bson.D{{Key: sortField, Value: 1}}), stage("$limit", maxScanned),
 		stage("$match", filter), stage("$limit", 1), stage("$project", bson.D{{Key: "_id", Value: 1}}),
 	})

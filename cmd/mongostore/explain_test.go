@@ -47,7 +47,8 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 
 	var sent mongotest.Commands
 	client := mongotest.Connect(t, s.uri, options.Client().SetMonitor(sent.Monitor()))
-	a := &app{processEnvironment: processEnvironment{now: time.Now}, dbName: s.db.Name(), outboxPrefix: "outbox_", client: client}
+	a := &app{processEnvironment: processEnvironment{now: time.Now}, dbName: s.db.Name(), client: client}
+	a.selectStore(false)
 	x, err := a.newExecutionBackend(t.Context())
 	require.NoError(t, err)
 	d, err := a.newOutboxBackend()

@@ -99,9 +99,8 @@ func (a *app) newMonitor(ctx context.Context, opts monitor.Options) (http.Handle
 // newMonitorOfBothStores leaves out a store that is absent, or that is forbidden while the other is not. x is nil
 // if the execution store is absent. The result is nil if there is nothing to show.
 func (a *app) newMonitorOfBothStores(ctx context.Context, x *executionBackend, opts monitor.Options) (http.Handler, error) {
-	executionsName, deliveriesName := a.collectionPrefix+"executions", a.outboxPrefix+"deliveries"
-	executions, executionsErr := a.probeCollection(ctx, executionsName)
-	deliveries, err := a.probeCollection(ctx, deliveriesName)
+	executions, executionsErr := a.probeCollection(ctx, a.names.executions)
+	deliveries, err := a.probeCollection(ctx, a.names.deliveries)
 	if err = cmp.Or(executionsErr, err); err != nil {
 		return nil, err
 	}
@@ -120,9 +119,9 @@ func (a *app) newMonitorOfBothStores(ctx context.Context, x *executionBackend, o
 	case store == nil && opts.Outbox == nil:
 		return nil, nil
 	case executions == collectionForbidden && opts.Outbox != nil:
-		return a.noteUnreadableStore(monitor.New(nil, opts), executionsName), nil
+		return a.noteUnreadableStore(monitor.New(nil, opts), a.names.executions), nil
 	case deliveries == collectionForbidden:
-		return a.noteUnreadableStore(monitor.New(store, opts), deliveriesName), nil
+		return a.noteUnreadableStore(monitor.New(store, opts), a.names.deliveries), nil
 	}
 	return monitor.New(store, opts), nil
 }

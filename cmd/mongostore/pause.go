@@ -66,17 +66,13 @@ func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
 		err = nil
 	}
 	if err == nil && !found && a.queueHasRun(ctx, a.queueName, ids[0]) {
-		a.switchToQueue(a.queueName)
+		a.selectStore(true)
 	}
 	return err
 }
 
-func (a *app) switchToQueue(name string) {
-	a.useFlow, a.queueName, a.collectionPrefix = true, name, a.configPrefix+runformat.QueuePrefix(name)
-}
-
 func (a *app) hasAnyExecution(ctx context.Context, ids []string) (bool, error) {
-	executions := a.client.Database(a.dbName).Collection(a.configPrefix + "executions")
+	executions := a.collection(a.names.executions)
 	for batch := range slices.Chunk(ids, 100) {
 		filter := bson.D{{Key: "_id", Value: bson.D{{Key: "$in", Value: batch}}}}
 		if err := executions.FindOne(ctx, filter, options.FindOne().SetProjection(document.OnlyID)).Err(); !errors.Is(err, mongo.ErrNoDocuments) {

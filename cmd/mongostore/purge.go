@@ -35,9 +35,9 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		singular, plural, collection := "finished execution", "finished executions", a.collectionPrefix+"executions"
+		singular, plural, collection := "finished execution", "finished executions", a.names.executions
 		if a.useOutbox {
-			singular, plural, collection = p.deliveryStatusToPurge()+" delivery", p.deliveryStatusToPurge()+" deliveries", a.outboxPrefix+"deliveries"
+			singular, plural, collection = p.deliveryStatusToPurge()+" delivery", p.deliveryStatusToPurge()+" deliveries", a.names.deliveries
 		} else if a.useFlow {
 			singular, plural = "finished run", "finished runs"
 		}

@@ -26,23 +26,18 @@ func (a *app) defineQueueFlags(flags *flag.FlagSet) {
 
 var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
 
-// selectQueue points collectionPrefix at the queue that the flags select, if any.
+// selectQueue selects the queue that the flags name, if any.
 func (a *app) selectQueue(cmd *subcommand) error {
-	a.configPrefix = a.collectionPrefix
 	switch {
 	case cmd.changesRun() && a.useOutbox:
 		return usageErrorf("%s cannot be used with -outbox", cmd.name)
-	case cmd.changesRun():
-		a.useFlow = true
-	case !a.useFlow:
-		return nil
-	case a.useOutbox:
+	case a.useFlow && a.useOutbox:
 		return usageErrorf("-flow and -queue cannot be used with -outbox")
 	}
-	if !validQueueName.MatchString(a.queueName) {
+	a.selectStore(a.useFlow || cmd.changesRun())
+	if a.useFlow && !validQueueName.MatchString(a.queueName) {
 		return usageErrorf("-queue or MONGOSTORE_QUEUE must have only ASCII letters and digits")
 	}
-	a.collectionPrefix += runformat.QueuePrefix(a.queueName)
 	return nil
 }
 
@@ -96,6 +91,6 @@ func (a *app) executionNotFoundError(ctx context.Context, id string) error {
 }
 
 func (a *app) queueHasRun(ctx context.Context, queue, id string) bool {
-	runs := a.client.Database(a.dbName).Collection(a.configPrefix + runformat.QueuePrefix(queue) + "executions")
+	runs := a.collection(a.configPrefix + runformat.QueuePrefix(queue) + "executions")
 	return runs.FindOne(ctx, bson.D{{Key: "_id", Value: id}}, options.FindOne().SetProjection(document.OnlyID)).Err() == nil
 }

@@ -168,7 +168,9 @@ func TestDoctorChecksShardKeyOfCheckpoints(t *testing.T) {
 		severityBad:  {shardkey.Hashed("_id"), "until then, Setup fails"},
 	} {
 		keys := map[string]shardkey.Key{"flow_executions": shardkey.Hashed("_id"), "flow_checkpoints": c.key}
-		x := &doctorRun{app: &app{processEnvironment: processEnvironment{getenv: func(string) string { return "" }}, dbName: "shop", collectionPrefix: "flow_", useFlow: true}, cluster: &shardkey.Cluster{Keys: keys}}
+		a := &app{processEnvironment: processEnvironment{getenv: func(string) string { return "" }}, dbName: "shop"}
+		a.selectStore(true)
+		x := &doctorRun{app: a, cluster: &shardkey.Cluster{Keys: keys}}
 		require.NoError(t, checkShardKeys(t.Context(), x))
 		require.Len(t, x.findings, 2)
 		require.Equal(t, level, x.findings[1].Level)

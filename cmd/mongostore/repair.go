@@ -36,7 +36,7 @@ func repairCommand(flags *flag.FlagSet) commandFunc {
 // checkSettingsAreKnown fails if the user may not read the application's settings, from which a repair derives
 // when an execution is due and whether it has finished.
 func (a *app) checkSettingsAreKnown(ctx context.Context) error {
-	stored, err := readSettings(ctx, a.client.Database(a.dbName).Collection(a.collectionPrefix+"counters"))
+	stored, err := readSettings(ctx, a.collection(a.names.counters))
 	if err == nil && stored == nil && !a.useFlow {
 		a.logf("the application has not recorded its settings, so the defaults apply: relays deliver every kind of entry, and DONE, CANCELLED and FAILED are the finished statuses")
 	}
@@ -65,12 +65,12 @@ func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, er
 func (a *app) repairAll(ctx context.Context) error {
 	countCtx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	n, err := a.client.Database(a.dbName).Collection(a.collectionPrefix + "executions").EstimatedDocumentCount(countCtx)
+	n, err := a.collection(a.names.executions).EstimatedDocumentCount(countCtx)
 	if err != nil {
 		return err
 	}
 	damaged := 0
-	store, err := a.newStoreWithPrefix(ctx, a.collectionPrefix, func(damage *mongostore.DamagedError) {
+	store, err := a.newStoreWithPrefix(ctx, a.names.prefix, func(damage *mongostore.DamagedError) {
 		damaged++
 		a.warnDamagedDocument(damage)
 	})

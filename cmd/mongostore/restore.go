@@ -53,7 +53,7 @@ func afterRestoreCommand(*flag.FlagSet) commandFunc {
 // openAllStores opens the execution store, if it exists, and every queue with the selected Config.Prefix. It
 // ignores -flow and -queue, so that no store is forgotten.
 func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err error) {
-	a.useFlow, a.collectionPrefix = false, a.configPrefix
+	a.selectStore(false)
 	if err := a.connectAndValidateNames(ctx); err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err er
 		stores = append(stores, restoredStore{store, prefix + "counters"})
 	}
 	if len(stores) == 0 {
-		return nil, a.missingCollectionError(ctx, a.configPrefix+"executions")
+		return nil, a.missingCollectionError(ctx, a.names.executions)
 	}
 	return stores, nil
 }

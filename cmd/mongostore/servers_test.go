@@ -95,7 +95,7 @@ func TestTimeoutIsNotTreatedAsEmptyResult(t *testing.T) {
 	})
 	t.Run("of doctor's topology", func(t *testing.T) {
 		x := &doctorRun{app: &app{client: client}, database: s.db}
-		x.outboxPrefix = "outbox_"
+		x.selectStore(false)
 		require.NoError(t, checkDatabaseHasStore(t.Context(), x))
 		ctx, expire := mongotest.ManualDeadline(t)
 		expire()

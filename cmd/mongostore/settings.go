@@ -66,7 +66,7 @@ func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 
 // newStoreWithPrefix opens the store or queue with the given collection prefix, with the application's settings.
 func (a *app) newStoreWithPrefix(ctx context.Context, prefix string, onDamaged func(*mongostore.DamagedError)) (*mongostore.Store, error) {
-	stored, err := readSettings(ctx, a.client.Database(a.dbName).Collection(prefix+"counters"))
+	stored, err := readSettings(ctx, a.collection(prefix+"counters"))
 	if err != nil {
 		return nil, err
 	}

@@ -114,15 +114,16 @@ func (a *app) planSetup(ctx context.Context, opts setupOptions) (setupPlan, erro
 		if err != nil {
 			return setupPlan{}, err
 		}
-		return setupPlan{collection: a.outboxPrefix + "deliveries", indexes: indexes.Deliveries, setUp: d.Setup, shard: d.Shard}, nil
+		return setupPlan{collection: a.names.deliveries, indexes: indexes.Deliveries, setUp: d.Setup, shard: d.Shard}, nil
 	}
 	store, err := mongostore.New(a.client, mongostore.Config{Database: a.dbName, Prefix: a.configPrefix, OpTimeout: operationTimeout, ClaimByDefinition: opts.claimByDefinition})
 	if err != nil {
 		return setupPlan{}, err
 	}
-	plan := setupPlan{collection: a.collectionPrefix + "executions", indexes: indexes.Executions, setUp: store.Setup, shard: func(ctx context.Context) error {
+	plan := setupPlan{collection: a.names.executions, indexes: indexes.Executions, setUp: store.Setup}
+	plan.shard = func(ctx context.Context) error {
 		return store.Shard(ctx, mongostore.ShardOptions{SplitAt: opts.splitAt})
-	}}
+	}
 	if a.useFlow {
 		engine, err := flow.New(store, flow.Options{Queue: a.queueName})
 		if err != nil {
@@ -146,7 +147,7 @@ func (a *app) previewSetup(ctx context.Context, plan setupPlan, shard bool) erro
 	case a.useOutbox && server.Standalone:
 		return outbox.ErrNoTransactions
 	}
-	state, err := indexes.Inspect(ctx, a.client.Database(a.dbName).Collection(plan.collection), plan.indexes)
+	state, err := indexes.Inspect(ctx, a.collection(plan.collection), plan.indexes)
 	name := a.dbName + "." + plan.collection
 	switch {
 	case err != nil:

@@ -7,7 +7,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/notify"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -16,11 +15,10 @@ import (
 func (a *app) findUncappedBell(ctx context.Context) (*mongo.Collection, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	prefix := a.collectionPrefix
+	bell := a.collection(a.names.notifications)
 	if a.useOutbox {
-		prefix = a.outboxPrefix
+		bell = a.collection(a.names.outboxNotifications)
 	}
-	bell := a.client.Database(a.dbName).Collection(prefix + notify.Collection)
 	specs, err := bell.Database().ListCollectionSpecifications(ctx, rawbson.Op("name", bell.Name()))
 	if err != nil || len(specs) == 0 || specs[0].Type != "collection" {
 		return nil, err
