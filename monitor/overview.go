@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"slices"
-	"time"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
@@ -21,7 +20,7 @@ type overviewPage struct {
 	Stats         mongostore.Stats
 	StatsComplete bool // false if Stats covers only the first maxDisplayedCount pending executions
 	Oldest        timeView
-	Overdue       bool // the oldest entry has been due for over a minute
+	Overdue       bool // the oldest entry has been due for over admin.OverdueAfter
 	Retrying      int  // runs
 	Stuck         stuckTable
 	InProgress    inProgressPage
@@ -77,7 +76,7 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 }
 
 func isOverdue(due timeView) bool {
-	return due.IsSet() && due.requestTime.Sub(due.shownTime) > time.Minute
+	return due.IsSet() && due.requestTime.Sub(due.shownTime) > admin.OverdueAfter
 }
 
 // countWithRest returns the number of items on a page, plus 1 if there is a next page.

@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/indexes"
 )
@@ -50,7 +51,7 @@ func (x *doctorRun) splitByDefinition(ctx context.Context, store *executionBacke
 	for _, definition := range stored {
 		split.storedNames = append(split.storedNames, definition.Name)
 	}
-	now, limit := document.Seconds(x.now()), document.Seconds(x.now().Add(-overdueThreshold))
+	now, limit := document.Seconds(x.now()), document.Seconds(x.now().Add(-admin.OverdueAfter))
 	isLeased := allOf(hasType("$lease.token", "string"), bson.M{"$gt": bson.A{"$lease.until", now}})
 	isOverdue := allOf(bson.M{"$lte": bson.A{"$due_at", limit}}, bson.M{"$lte": bson.A{"$lease.until", limit}}, hasType("$paused_at", "missing"))
 	split.groups, err = readWorkGroups(ctx, coll, bson.M{"due_at": bson.M{"$exists": true}}, "$definition_id", isLeased, isOverdue)
@@ -64,7 +65,7 @@ func (x *doctorRun) splitByHandler(ctx context.Context, store *outboxBackend) (s
 	}
 	active := bson.M{"handler": bson.M{"$gte": bson.MinKey{}}, "due_at": bson.M{"$exists": true}} // the first condition selects the index
 	isLeased := allOf(bson.M{"$eq": bson.A{"$status", "processing"}}, bson.M{"$gt": bson.A{"$due_at", x.now()}})
-	isOverdue := bson.M{"$lte": bson.A{"$due_at", x.now().Add(-overdueThreshold)}}
+	isOverdue := bson.M{"$lte": bson.A{"$due_at", x.now().Add(-admin.OverdueAfter)}}
 	split.groups, err = readWorkGroups(ctx, store.deliveriesColl, active, "$handler", isLeased, isOverdue)
 	return split, err
 }

@@ -2,18 +2,15 @@ package main
 
 import (
 	"context"
-	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
-
-// overdueThreshold is how late a delivery must be for doctor to report it. A few seconds are normal.
-const overdueThreshold = time.Minute
 
 // backlogHints holds the parts of a fix that depend on the store.
 type backlogHints struct {
@@ -53,7 +50,7 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, readSplit w
 	if err != nil {
 		return err
 	}
-	if overdue := x.now().Sub(s.oldestDueAt); !s.oldestDueAt.IsZero() && overdue >= overdueThreshold {
+	if overdue := x.now().Sub(s.oldestDueAt); !s.oldestDueAt.IsZero() && overdue >= admin.OverdueAfter {
 		var split workSplit
 		split, err = readSplit(ctx) // after an error, the overdue work is still reported
 		x.reportOverdueWork(overdue, s.countByName("leased")+s.countByName("processing") > 0, split, hints)
@@ -114,7 +111,7 @@ func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
 		return nil
 	}
 	exists := func(want bool) bson.D { return bson.D{{Key: "$exists", Value: want}} }
-	overdue := bson.D{{Key: "$lt", Value: document.Seconds(x.now().Add(-overdueThreshold))}}
+	overdue := bson.D{{Key: "$lt", Value: document.Seconds(x.now().Add(-admin.OverdueAfter))}}
 	for _, kind := range []struct {
 		field, indexedField string
 		filter              any
