@@ -77,14 +77,10 @@ func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Executions", templateData: data}, err
 }
 
-// sortedSet sorts values and removes duplicates and empty strings. It returns nil if nothing is left.
-func sortedSet(values []string) (set []string) {
-	for _, v := range slices.Compact(slices.Sorted(slices.Values(values))) {
-		if v != "" {
-			set = append(set, v)
-		}
-	}
-	return set
+// sortedSet returns values in sorted order, without duplicates and empty strings. It returns nil if nothing is left.
+func sortedSet(values []string) []string {
+	values = slices.DeleteFunc(slices.Clone(values), func(v string) bool { return v == "" })
+	return slices.Compact(slices.Sorted(slices.Values(values)))
 }
 
 // listingURL returns the URL of the executions page with this filter. extra holds further query parameters as
@@ -122,20 +118,11 @@ func (f executionFilter) copyWith(param, value string) executionFilter {
 	return f
 }
 
-func (f executionFilter) copyWithLabel(label, value string) executionFilter {
-	labels := map[string]string{label: value}
-	for name, value := range f.Labels {
-		if name != label {
-			labels[name] = value
-		}
-	}
-	f.Labels = labels
-	return f
-}
-
 // WithLabel returns the URL of the listing with one more label filter.
 func (f executionFilter) WithLabel(name, value string) string {
-	return f.copyWithLabel(name, value).listingURL()
+	f.Labels = maps.Collect(maps.All(f.Labels)) // unlike maps.Clone, never nil
+	f.Labels[name] = value
+	return f.listingURL()
 }
 
 // ActiveLabels returns the filter's labels, each with a link that removes the label from the filter.

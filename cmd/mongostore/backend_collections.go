@@ -117,3 +117,11 @@ func hasIndexWithKeys(ctx context.Context, coll *mongo.Collection, spec indexes.
 		return false, err
 	}
 }
+
+// selectedCollection returns the main collection of the store that the flags select.
+func (a *app) selectedCollection() string {
+	if a.useOutbox {
+		return a.names.deliveries
+	}
+	return a.names.executions
+}

@@ -106,13 +106,13 @@ func (x *executionBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOr
 }
 
 func (x *executionBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[pendingOrDeadEntry, error] {
-	return filter.filterByCause(entriesFromAllPages(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
+	return filterByCause(entriesFromAllPages(entryFromDeadLetter, func(cursor string) ([]mongostore.DeadLetter, string, error) {
 		page, err := x.DeadLetters(ctx, mongostore.DeadLetterOptions{ExecutionID: filter.executionID, Cursor: cursor})
 		if err != nil {
 			return nil, "", err
 		}
 		return page.Items, page.Next, nil
-	}))
+	}), filter.causeSubstring)
 }
 
 // entriesFromAllPages iterates over all pages that fetchPage returns, and converts each item to an entry.
@@ -213,11 +213,14 @@ func notFoundError(noun, id, listArgs string) error {
 }
 
 func (x *executionBackend) requeue(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {
-	entries := make([]mongostore.Entry, len(batch))
-	for i, e := range batch {
-		entries[i] = e.storeEntry
+	return x.Requeue(ctx, storeEntriesOf(batch)...)
+}
+
+func storeEntriesOf(batch []pendingOrDeadEntry) (entries []mongostore.Entry) {
+	for _, e := range batch {
+		entries = append(entries, e.storeEntry)
 	}
-	return x.Requeue(ctx, entries...)
+	return entries
 }
 
 func (x *executionBackend) moveToDeadLetters(ctx context.Context, e pendingOrDeadEntry, cause error) error {

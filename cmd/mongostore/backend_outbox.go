@@ -57,7 +57,7 @@ func (d *outboxBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDea
 }
 
 func (d *outboxBackend) deadLetters(ctx context.Context, filter deadLetterFilter) iter.Seq2[pendingOrDeadEntry, error] {
-	return filter.filterByCause(d.listEntries(ctx, outbox.ListOptions{Status: "dead", Handler: filter.handlerName}))
+	return filterByCause(d.listEntries(ctx, outbox.ListOptions{Status: "dead", Handler: filter.handlerName}), filter.causeSubstring)
 }
 
 func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error) {
@@ -88,11 +88,14 @@ func (d *outboxBackend) findDelivery(ctx context.Context, id string) (pendingOrD
 }
 
 func (d *outboxBackend) requeue(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {
-	ids := make([]string, len(batch))
-	for i, e := range batch {
-		ids[i] = e.ID
+	return d.Requeue(ctx, idsOf(batch)...)
+}
+
+func idsOf(batch []pendingOrDeadEntry) (ids []string) {
+	for _, e := range batch {
+		ids = append(ids, e.ID)
 	}
-	return d.Requeue(ctx, ids...)
+	return ids
 }
 
 func (d *outboxBackend) moveToDeadLetters(ctx context.Context, e pendingOrDeadEntry, cause error) error {

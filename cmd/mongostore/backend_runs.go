@@ -14,7 +14,7 @@ import (
 // and waits for a timer. So stats and stuck report those runs in addition.
 type runBackend struct{ *executionBackend }
 
-// backend returns x, extended for runs if x holds a queue.
+// backend returns x, or its runBackend if x holds a queue.
 func (x *executionBackend) backend() backend {
 	if x.engine != nil {
 		return runBackend{x}

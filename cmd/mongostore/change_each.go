@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 
 	"github.com/execstore/mongostore"
@@ -121,12 +122,7 @@ func (x *executionBackend) changeEach(ctx context.Context, ids []string, command
 }
 
 func hasEntry(in *mongostore.Inspection, id string) bool {
-	for _, e := range append(pendingEntries(in), deadEntries(in)...) {
-		if e.ID == id {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(idsOf(append(pendingEntries(in), deadEntries(in)...)), id)
 }
 
 func deadEntries(in *mongostore.Inspection) (all []pendingOrDeadEntry) {

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"flag"
-	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -15,10 +14,6 @@ func (s *deadLetterFilter) addFlags(flags *flag.FlagSet) {
 	flags.StringVar(&s.causeSubstring, "cause", "", "only dead letters whose cause contains `TEXT`")
 	flags.StringVar(&s.executionID, "execution", "", "only dead letters of execution `ID`")
 	flags.StringVar(&s.handlerName, "handler", "", "with -outbox: only dead letters of handler `NAME`")
-}
-
-func (s deadLetterFilter) filterByCause(all iter.Seq2[pendingOrDeadEntry, error]) iter.Seq2[pendingOrDeadEntry, error] {
-	return filterByCause(all, s.causeSubstring)
 }
 
 func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-
-	"github.com/execstore/mongostore"
 )
 
 func discardCommand(flags *flag.FlagSet) commandFunc {
@@ -32,19 +30,11 @@ func discardCommand(flags *flag.FlagSet) commandFunc {
 }
 
 func (x *executionBackend) discard(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {
-	entries := make([]mongostore.Entry, len(batch))
-	for i, e := range batch {
-		entries[i] = e.storeEntry
-	}
-	return x.Discard(ctx, entries...)
+	return x.Discard(ctx, storeEntriesOf(batch)...)
 }
 
 func (d *outboxBackend) discard(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {
-	ids := make([]string, len(batch))
-	for i, e := range batch {
-		ids[i] = e.ID
-	}
-	return d.Discard(ctx, ids...)
+	return d.Discard(ctx, idsOf(batch)...)
 }
 
 // rejectNeededDeadLetters fails if a run would wait forever without one of the dead letters.

@@ -40,14 +40,6 @@ func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
 	return nil // the next check names the missing privileges
 }
 
-// selectedCollection returns the main collection of the store that the flags select.
-func (x *doctorRun) selectedCollection() string {
-	if x.useOutbox {
-		return x.names.deliveries
-	}
-	return x.names.executions
-}
-
 // readCollections sets x.collections, x.forbidden and x.knowsOnlyNames.
 func (x *doctorRun) readCollections(ctx context.Context) error {
 	x.collections, x.forbidden = map[string]*mongo.CollectionSpecification{}, map[string]bool{}

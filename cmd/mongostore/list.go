@@ -58,14 +58,9 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		emptyMessage := "no execution matches"
-		if a.useOutbox {
-			emptyMessage = "no delivery matches"
-		} else if a.useFlow {
-			emptyMessage = "no run matches"
-		}
+		noun, _ := a.itemNouns()
 		t := a.newTableWriter(store.listColumns())
 		defer func() { _ = t.Flush() }() // the command ignores write errors in all text output
-		return printItems(a, *limit, emptyMessage, store.listRows(ctx, f), func(r listRow) { t.addRow(r.tableCells(a)) })
+		return printItems(a, *limit, "no "+noun+" matches", store.listRows(ctx, f), func(r listRow) { t.addRow(r.tableCells(a)) })
 	}
 }

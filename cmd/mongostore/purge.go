@@ -35,18 +35,18 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		singular, plural, collection := "finished execution", "finished executions", a.names.executions
+		singular, plural := a.itemNouns()
+		state := "finished "
 		if a.useOutbox {
-			singular, plural, collection = p.deliveryStatusToPurge()+" delivery", p.deliveryStatusToPurge()+" deliveries", a.names.deliveries
-		} else if a.useFlow {
-			singular, plural = "finished run", "finished runs"
+			state = p.deliveryStatusToPurge() + " "
 		}
+		singular, plural = state+singular, state+plural
 		age := now.Sub(cutoff)
 		if age > time.Second {
 			age = age.Truncate(time.Second) // the age of a date has the clock's nanoseconds
 		}
 		a.logf("selecting %s older than %s (finished before %s)", plural, spellDuration(age), formatTime(cutoff))
-		a.deleteCounter.collectionName = collection
+		a.deleteCounter.collectionName = a.selectedCollection()
 		return a.applyChange(ctx, plannedChange{
 			commandName: "purge", affectedCount: n, singularNoun: singular, pluralNoun: plural, effectDescription: "be deleted permanently", doneCount: &a.deleteCounter.deletedCount,
 			cutoff: cutoff.UTC(), perform: func(ctx context.Context) (int64, error) { return store.purge(ctx, p) },
