@@ -15,7 +15,7 @@ type formAction struct {
 	checkStoreReady func(*monitor, context.Context) error
 	// perform returns a summary such as "requeued 3", from which the next page builds its notice.
 	perform func(m *monitor, r *pageRequest, selected []string) (done string, err error)
-	// describe is set only for a permanent action. It says what perform would do, and changes nothing.
+	// describe is set only for a permanent action. It returns the confirmation page, and changes nothing.
 	describe func(m *monitor, r *pageRequest, selected []string) (*confirmationPage, error)
 }
 
@@ -130,8 +130,8 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 	return nil
 }
 
-// parseActionForm returns the name of a form's action, and its rows. A button submits only one field, so the
-// buttons for all rows name their action in "all". Earlier releases sent "do" as well.
+// parseActionForm returns the name of a form's action, and its rows. A button submits only one field, so a button
+// that acts on all rows names its action in the field "all". Earlier releases sent "do" as well.
 func parseActionForm(form url.Values) (name string, selected []string) {
 	if form.Has("all") {
 		return cmp.Or(form.Get("do"), form.Get("all")), form["shown"]

@@ -5,8 +5,8 @@ import (
 )
 
 const (
-	maxInProgressRows = 200 // leases change too fast for paging
-	maxPausedRows     = 500 // the most that the store finds
+	maxInProgressRows = 200 // the list has one page, because leases change too fast for paging
+	maxPausedRows     = 500 // the store's query returns no more
 )
 
 // inProgressPage lists the work that handlers hold, oldest first.

@@ -43,7 +43,7 @@ type causeGroup struct {
 // causeFilter selects failures by cause. The zero value selects all.
 type causeFilter struct {
 	text    string
-	isGroup bool // text is a whole group, as in the summary's links; otherwise it is any part of an error
+	isGroup bool // if true, text is a result of groupOf, as in the summary's links; if false, any part of an error
 }
 
 // load returns one page of the items that match the query parameter "group" or "cause".
@@ -63,8 +63,8 @@ func (l causeListing[T]) load(r *pageRequest) (rows []T, summary *causeSummary, 
 		shown = l.rowsThatFit(rows[:shown])
 	}
 	if shown < len(rows) {
-		// Only the store can make the cursor of the last row. The rows come from the same read as that cursor, so
-		// that the next page skips nothing if the listing has changed.
+		// Only the store can make a cursor, so read again up to the last row shown. The rows come from that read
+		// too, so that the next page skips nothing if the listing has changed.
 		if window, next, err = l.read(after, positions[shown-1]+1); err != nil {
 			return nil, nil, pager, err
 		}

@@ -38,7 +38,7 @@ func (p *executionPage) NeedsWaitReason() bool {
 	}
 }
 
-// CanPause reports whether a pause would hold anything back, now or after a commit.
+// CanPause reports whether a pause would delay any entry, either a pending one or one of a later commit.
 func (p *executionPage) CanPause() bool {
 	return p.Summary.Version > 0 && !p.Paused.IsSet() && (len(p.Pending) > 0 || !p.Finished.IsSet())
 }

@@ -162,8 +162,8 @@ func (m *monitor) resumeExecutions(r *pageRequest, selected []string) (string, e
 	return changeExecutions(r, selected, "resumed", m.executionStore.Resume)
 }
 
-// changeExecutions counts the selected executions that change has changed. One that was deleted since the list
-// was shown does not keep the others from being changed.
+// changeExecutions counts the selected executions that change has changed. An execution that was deleted since
+// the list was shown does not keep the others from being changed.
 func changeExecutions(r *pageRequest, selected []string, verb string, change func(context.Context, string) (bool, error)) (string, error) {
 	count := 0
 	for _, id := range selectedIDs(selected) {

@@ -26,7 +26,7 @@ func (m *monitor) interpretExecutionFilter(r *pageRequest) (executionFilter, []f
 		return executionFilter{}, nil, invalidRequestError(fmt.Sprintf("A filter takes at most %d statuses and labels.", maxFilterValues))
 	}
 	in := &filterInterpreter{m: m, r: r}
-	in.filter.Definition = unescapeFilterValue(r.query.Get("definition")) // for the links in hints about statuses
+	in.filter.Definition = unescapeFilterValue(r.query.Get("definition")) // set early, because the links in hints about statuses need it
 	for _, interpret := range []func() error{in.interpretIDs, in.interpretLabels, in.interpretStatuses, in.interpretDefinition} {
 		if err := interpret(); err != nil {
 			return in.filter, nil, err

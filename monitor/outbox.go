@@ -8,7 +8,7 @@ import (
 type handlerTable struct {
 	Rows []handlerRow
 	Next string // cursor for the next page; empty on the last page
-	Dead int    // of all handlers, up to maxDisplayedCount+1
+	Dead int    // the dead letters of all handlers, up to maxDisplayedCount+1
 }
 
 type handlerRow struct {

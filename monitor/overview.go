@@ -21,7 +21,7 @@ type overviewPage struct {
 	StatsComplete bool // false if Stats covers only the first maxDisplayedCount pending executions
 	Oldest        timeView
 	Overdue       bool // the oldest entry has been due for over admin.OverdueAfter
-	Retrying      int  // runs
+	Retrying      int  // the number of RETRYING runs
 	Stuck         stuckTable
 	InProgress    inProgressPage
 	Paused        pausedTable
@@ -115,8 +115,8 @@ func (m *monitor) readExecutionCounts(r *pageRequest, data *overviewPage) (err e
 	return nil
 }
 
-// readExecutionActivity also raises the counts of leased and paused executions, which need not be among those
-// that Stats covers.
+// readExecutionActivity reads the leased, paused and finished executions. It also corrects the first two counts in
+// data.Stats, which covers only some of the executions.
 func (m *monitor) readExecutionActivity(r *pageRequest, data *overviewPage) error {
 	leasedCount, pausedCount, err := m.executionStore.CountActive(r.ctx)
 	if err != nil {
@@ -164,7 +164,7 @@ func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err err
 	return nil
 }
 
-// findOverdueDeliveries also checks the handlers that the table leaves out, and says so if there are too many.
+// findOverdueDeliveries also checks the handlers that the table leaves out. If it cannot check all, it sets UncheckedHandlers.
 func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) error {
 	const maxCheckedHandlers = 50 // each needs two queries
 	overdue := finding{"Deliveries are overdue", pageURL("outbox")}

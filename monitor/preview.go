@@ -21,7 +21,7 @@ func (m *monitor) previewPayload(r *pageRequest, kind Kind, executionID string, 
 		}
 		return previewText(data)
 	}
-	// Options.Payload may redact by definition, which listings of entries lack. Without it, nothing is shown.
+	// Options.Payload may redact by definition ID, which a listing of entries lacks. If the ID is unknown, show nothing.
 	definition, known := r.definitions[executionID]
 	if !known {
 		summary, err := m.executionStore.FindSummary(r.ctx, executionID)

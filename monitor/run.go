@@ -15,8 +15,8 @@ import (
 // runQueue is the queue of package flow whose runs the execution store holds.
 type runQueue struct {
 	name           string
-	engine         *flow.Engine // only describes and controls runs
-	err            error        // of flow.New
+	engine         *flow.Engine // describes and controls runs, but never executes them
+	err            error        // the error of flow.New
 	hasCustomCodec bool
 }
 
@@ -50,7 +50,7 @@ type runPage struct {
 	HidesValues     bool                  // the values of steps are encoded by a custom codec
 	CanResume       bool
 	SignalNames     []string // of the signals that the run waits for
-	SignalKey       string   // makes a form that is submitted twice send one signal
+	SignalKey       string   // deduplicates the signal if the form is submitted twice
 }
 
 type pendingCallRow struct {
@@ -90,7 +90,7 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	if data.Chart, err = m.newStepChart(r, execution, d); err != nil {
 		return page, err
 	}
-	// The snapshot keeps a consumed signal until the next commit. The count says whether it has any.
+	// The snapshot keeps a consumed signal until the next commit. Its signals are all unread only if the counts agree.
 	if d.UnreadSignals == len(s.Signals) {
 		for _, signal := range s.Signals[:min(len(s.Signals), rowsPerPreviewTable)] {
 			data.Signals = append(data.Signals, unreadSignalRow{signal.Name, m.newRunValueView(execution, Step, bytesOf(signal.Payload))})
@@ -136,7 +136,7 @@ func (p *executionPage) newPendingCallRow(r *pageRequest, call flow.Pending) pen
 type callName struct {
 	Type      string // step, sleep, signal, start or child
 	Name      string // as the workflow passed it
-	Note      string // tells calls with one name apart
+	Note      string // distinguishes calls that have the same name
 	IsChild   bool
 	IsMissing bool // the child is known not to be in this queue
 }

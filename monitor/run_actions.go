@@ -31,7 +31,7 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		// A form that was edited before it is submitted again is another signal.
+		// The key covers the content, so that a form that is edited and submitted again sends another signal.
 		key := fmt.Sprintf("monitor %x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", formKey, typedName, payload)))
 		return "signalled", m.runs.engine.Signal(r.ctx, run.Summary.ID, name, json.RawMessage(payload), key)
 	})

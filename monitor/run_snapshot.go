@@ -49,7 +49,7 @@ func expandRunValue(fields map[string]json.RawMessage, name string) {
 	case json.Unmarshal(fields[name], &v) != nil:
 	case json.Valid(jsonTextOf(v)):
 		fields[name] = jsonTextOf(v)
-	case v.Binary != nil: // in base64, it would slip past Options.Payload
+	case v.Binary != nil: // Options.Payload could not redact it in base64
 		fields[name] = fmt.Appendf(nil, `"%d bytes, encoded by Config.Codec"`, len(v.Binary))
 	}
 }

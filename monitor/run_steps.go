@@ -61,7 +61,7 @@ func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 	return calls
 }
 
-// childCallOf returns the name of the call that waits for the child which the named call starts, or "".
+// childCallOf maps the call "start ID" to the call "child ID", which waits for that child. For other calls it returns "".
 func childCallOf(name string) string {
 	if id, ok := strings.CutPrefix(name, "start "); ok {
 		return "child " + id

@@ -19,7 +19,7 @@ type timeAxis struct {
 	Labels []axisLabel // the lengths of the breaks
 
 	times     []time.Time // each start and end, ascending
-	positions []percent   // of times
+	positions []percent   // the position of each element of times
 }
 
 // percent is a position or a length on the axis. It prints as an SVG length, because the content security policy
@@ -48,7 +48,7 @@ func (l axisLabel) Anchor() string {
 
 const (
 	minBreakLength = 10 * time.Second
-	minBreakRatio  = 10 // of a shortened gap to all shorter gaps together
+	minBreakRatio  = 10 // a gap is shortened if it is this many times as long as all shorter gaps together
 
 	maxBreakWidth   percent = 22
 	maxBreaksWidth  percent = 50 // of all breaks together
@@ -166,7 +166,7 @@ func (a *timeAxis) bar(p period) axisRange {
 	return axisRange{max(min(position(p.start), 100-width), 0), width}
 }
 
-// formatElapsed is a finer formatDuration, such as "5 ms", "1.2 s" or "48 h".
+// formatElapsed formats d in one unit, down to milliseconds, such as "5 ms", "1.2 s" or "48 h".
 func formatElapsed(d time.Duration) string {
 	unit, name := time.Millisecond, "ms"
 	switch {

@@ -8,8 +8,8 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// readingsOf returns the values that the text of a form field may stand for, most literal first. The first is
-// the value that the monitor's own links and forms encode. A caller takes the first reading that matches stored
+// readingsOf returns the values that the text of a form field may stand for, most literal first. The first decodes
+// the text as the monitor's own links and forms encode it. A caller takes the first reading that matches stored
 // data, because a stored name may itself contain spaces or quotes.
 func readingsOf(typed string) []string {
 	trimmed := admin.TrimInvisible(typed)

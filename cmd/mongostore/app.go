@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// app holds the global flags and the MongoDB connection of one run of the program.
+// app holds the global flags and the MongoDB connection of one invocation of the program.
 type app struct {
 	processEnvironment
 	uri, dbName, outboxPrefix, queueName string
@@ -29,10 +29,10 @@ type app struct {
 	changesConfirmed bool // -yes: apply changes instead of doing a dry run
 	showsVersion     bool
 
-	commands     []subcommand // subcommands; a subcommand cannot refer to that table, which refers to it
+	commands     []subcommand // the table subcommands; a direct reference from a subcommand would be an initialization cycle
 	line         commandLine
 	uriSource    string   // the flag or variable that set uri
-	warnings     []string // about the command line; printed on connecting, so that a usage error stays one line
+	warnings     []string // warnings about the command line wait until connect, so that a usage error stays one line
 	foundNothing bool     // a listing was empty
 
 	client         *mongo.Client
@@ -74,7 +74,7 @@ var toolSubcommands = []subcommand{
 	{"completion", "bash|zsh|fish", 1, 1, "print a script that completes commands and flags in a shell", completionCommand},
 }
 
-// changesData reports whether the subcommand is a dry run without -yes.
+// changesData reports whether the subcommand changes data. Without -yes, such a subcommand is a dry run.
 func (c *subcommand) changesData() bool {
 	return slices.ContainsFunc(remedySubcommands, func(r subcommand) bool { return r.name == c.name })
 }

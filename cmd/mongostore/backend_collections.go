@@ -16,8 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file finds collections and indexes with the role of docs/reference.md, which has neither listCollections
-// nor listIndexes.
+// This file names and finds collections and indexes. It must work for a user with the role in docs/reference.md,
+// which allows neither listCollections nor listIndexes.
 
 // collectionNames holds the collections of the outbox, and those of the execution store or the selected queue.
 type collectionNames struct {
@@ -61,8 +61,8 @@ const (
 	collectionForbidden // the user may not read it, so it may or may not exist
 )
 
-// probeCollection finds out whether a collection exists. It assumes so if the user may read the collection, but
-// the server rejects every listing.
+// probeCollection finds out whether a collection exists. If the server rejects every listing, it assumes that a
+// collection exists if the user may read it.
 func (a *app) probeCollection(ctx context.Context, name string) (collectionState, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
@@ -87,7 +87,7 @@ func (a *app) probeCollection(ctx context.Context, name string) (collectionState
 	return collectionAbsent, nil
 }
 
-// verifyCollectionIsNotAbsent keeps a missing store from passing for an empty one. It accepts a forbidden
+// verifyCollectionIsNotAbsent fails for a missing store, which would otherwise look empty. It accepts a forbidden
 // collection, because the next query reports the missing privilege.
 func (a *app) verifyCollectionIsNotAbsent(ctx context.Context, name string) error {
 	state, err := a.probeCollection(ctx, name)

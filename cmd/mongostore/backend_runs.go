@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// runBackend is the backend of a queue of workflow runs. A failing step is not a failing entry: its run is RETRYING,
-// and waits for a timer. So stats and stuck report those runs in addition.
+// runBackend is the backend of a queue of workflow runs. A run with a failing step has no failing entry: it is RETRYING,
+// and waits for a timer. The subcommands stats and stuck therefore report such runs separately.
 type runBackend struct{ *executionBackend }
 
 // backend returns x, or its runBackend if x holds a queue.

@@ -14,7 +14,7 @@ import (
 )
 
 // filterByCause yields the entries whose error matches the value of a -cause flag. The value may be pasted from
-// the command's output, so it may be a group, contain escapes or end in "...".
+// the command's output, so it may be a causes.Group, contain escapes or end in "...".
 func filterByCause(all iter.Seq2[pendingOrDeadEntry, error], cause string) iter.Seq2[pendingOrDeadEntry, error] {
 	pattern := cmp.Or(strings.TrimSuffix(cause, "..."), cause) // "..." alone must not select everything
 	matches := func(text string) bool {
@@ -38,7 +38,7 @@ func addCausesFlag(flags *flag.FlagSet) *bool {
 
 // errorCauseCount is the number of failing or dead-lettered entries whose error texts belong together.
 type errorCauseCount struct {
-	Cause   string    `json:"cause"` // the text if all are equal, and otherwise their group; either is a value for -cause
+	Cause   string    `json:"cause"` // the error text, or its causes.Group if the texts differ; -cause accepts either
 	Count   int       `json:"count"`
 	Last    time.Time `json:"last,omitzero"`     // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
 	Example string    `json:"example,omitempty"` // one of the texts, if they differ

@@ -15,10 +15,10 @@ type itemChange func(ctx context.Context) error
 // skipError says why one item is left unchanged. Unlike other errors, it does not stop the changes of other items.
 type skipError struct{ exitError }
 
-// needsNoChange is for an item that is already as the user wants it. The command still succeeds.
+// needsNoChange returns the skipError for an item that is already as the user wants it. The command still succeeds.
 func needsNoChange(reason, hint string) error { return &skipError{exitError{exitOK, reason, hint}} }
 
-// cannotChange is for an item whose state rules the change out.
+// cannotChange returns the skipError for an item whose state rules the change out. The command then fails.
 func cannotChange(reason, hint string) error {
 	return &skipError{exitError{exitProblemFound, reason, hint}}
 }

@@ -58,7 +58,7 @@ func completionCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// fill completes a script. separator joins the alternatives of a case, and caseFormat formats the name, flags and
+// fill inserts the words into a script. separator joins the alternatives of a case, and caseFormat formats the name, flags and
 // arguments of one subcommand.
 func (t *completionTable) fill(script, separator, caseFormat string) string {
 	var cases strings.Builder

@@ -101,8 +101,8 @@ func (a *app) openBackend(ctx context.Context) (backend, error) {
 	return x.backend(), nil
 }
 
-// checkStoreSelection handles flags that may select another store than the user intends. An empty value usually
-// comes from an unset variable.
+// checkStoreSelection rejects or warns of flags that may select another store than the user intends. An empty value
+// usually comes from an unset variable.
 func (a *app) checkStoreSelection() error {
 	cmd, line := a.line.cmd, &a.line
 	if cmd.name != "doctor" && cmd.name != "monitor" { // these open both stores

@@ -17,7 +17,7 @@ import (
 // runChange is a change of workflow runs.
 type runChange struct {
 	commandName, effectDescription string // as in plannedChange
-	// check returns a skipError for a run that needs no change or rejects it. It lets a dry run fail as the change would.
+	// check returns a skipError if the run needs no change or would reject it. A preview thus fails as the change would.
 	check   func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error
 	perform func(ctx context.Context, e *flow.Engine, id string) error
 }
@@ -131,7 +131,7 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	}
 }
 
-// validateSignal rejects the arguments that Engine.Signal would, so that a dry run does too.
+// validateSignal rejects the arguments that Engine.Signal would reject, so that a preview rejects them too.
 func validateSignal(name, key string, payload []byte) error {
 	const maxBytes = 1024
 	switch {

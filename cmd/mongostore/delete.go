@@ -19,7 +19,7 @@ func deleteCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// rejectEntryIDs keeps the ID of an entry from standing for its whole execution.
+// rejectEntryIDs makes plan fail for the ID of an entry, which would otherwise select the whole execution.
 func rejectEntryIDs(ids []string, plan executionPlanner) executionPlanner {
 	named := make(map[string]bool, len(ids))
 	for _, id := range ids {

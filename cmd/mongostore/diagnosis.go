@@ -20,7 +20,7 @@ const (
 // serverDiagnosis says why the driver cannot use one server.
 type serverDiagnosis struct {
 	state, fix string
-	isTLS      bool // the server is running, so this is the cause even if other members answer
+	isTLS      bool // a certificate was rejected; that is the cause to report, even if other members answer
 }
 
 // serverSelectionExitError explains why the driver could not select any server of the topology.
@@ -66,7 +66,7 @@ func diagnoseServer(s description.Server, servers description.Topology) serverDi
 		return serverDiagnosis{state: "is not yet a member of a replica set", fix: "run rs.initiate() on it"}
 	case s.Kind != 0:
 		return serverDiagnosis{state: "is a " + s.Kind.String(), fix: addressFix}
-	case servers.Kind == description.TopologyKindSingle && servers.SetName != "": // the driver reports both alike
+	case servers.Kind == description.TopologyKindSingle && servers.SetName != "": // the driver cannot tell these two cases apart
 		return serverDiagnosis{state: "does not answer or is not a member of replica set " + servers.SetName, fix: "check replicaSet and the address in the connection string"}
 	}
 	return serverDiagnosis{state: "is not responding", fix: addressFix}

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 )
 
-// closedError is the error of a connection that the server has closed. A server gives no reason if only one side
-// uses TLS or a client certificate is missing, and the driver reports all three alike.
+// closedError is the error of a connection that the server has closed. The server gives no reason if only it uses TLS,
+// only the client does, or a client certificate is missing. The driver reports these three cases alike.
 type closedError struct {
 	error
 	usesTLS, hasAnswered bool

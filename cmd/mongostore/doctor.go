@@ -61,8 +61,8 @@ type doctorRun struct {
 	*app
 	database            *mongo.Database
 	collections         map[string]*mongo.CollectionSpecification // by name
-	knowsOnlyNames      bool                                      // the user may not list collections, so collections lacks the options and the forbidden ones
-	forbidden           map[string]bool                           // the collections that the user may not read, and that may not exist
+	knowsOnlyNames      bool                                      // listing is forbidden, so collections has only readable names, no options
+	forbidden           map[string]bool                           // collections that the user cannot read; they might not exist
 	settings            *storedSettings
 	settingsErr         error // the cause if the settings could not be read
 	isRouter            bool
@@ -138,7 +138,7 @@ func (x *doctorRun) runCheck(ctx context.Context, name string, check doctorCheck
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case errors.Is(err, errNotApplicable):
-	case mongox.HasCode(err, mongox.CodeUnauthorized) && !x.skipRemainingChecks: // a note must not end the run with exit code 0
+	case mongox.HasCode(err, mongox.CodeUnauthorized) && !x.skipRemainingChecks: // if doctor stops here, it must not exit with 0
 		x.skipCheck(toExitError(err).problem, readRoleAdvice)
 	case err != nil:
 		f := toExitError(err)

@@ -73,8 +73,8 @@ func (x *doctorRun) readCollections(ctx context.Context) error {
 	return nil
 }
 
-// notePrefixWithoutStore reports a prefix that selects nothing. Otherwise a missing store is not worth a note,
-// because an application may use only the other store.
+// notePrefixWithoutStore reports a missing store if the user has given a prefix for it. Without a prefix, a missing
+// store is not worth a note, because an application may use only the other store.
 func (x *doctorRun) notePrefixWithoutStore() {
 	const problem = " does not exist, so that store was not checked"
 	if name := x.names.executions; x.configPrefix != "" && !x.hasExecutionsCollection() && !x.forbidden[name] {

@@ -119,7 +119,7 @@ func (x *doctorRun) countByShard(ctx context.Context, collection string) (shardC
 	return counts, err
 }
 
-// isSkewed reports whether one of several shards has over 90% of too many documents for that to be chance.
+// isSkewed reports whether one of several shards has over 90% of the documents. With few documents, that may be chance.
 func (c shardCounts) isSkewed() bool {
 	const minDocuments = 100
 	var total, largest int64

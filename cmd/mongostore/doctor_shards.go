@@ -27,7 +27,7 @@ func checkShardsAvailable(ctx context.Context, x *doctorRun) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	broadcast := make(chan error, 1) // also reaches the shards without a probe
+	broadcast := make(chan error, 1) // dbStats also reaches the shards that have no probe
 	go func() { broadcast <- x.database.RunCommand(ctx, bson.D{{Key: "dbStats", Value: 1}}).Err() }()
 	silent, probeErr := x.probeShards(func(p shardkey.Probe) error {
 		coll := x.database.Collection(p.Collection, options.Collection().SetReadPreference(readpref.Primary()))
@@ -48,7 +48,7 @@ func checkShardsAvailable(ctx context.Context, x *doctorRun) error {
 	return nil
 }
 
-// readCluster sets x.cluster if the user may read the catalog. Otherwise it reports what that means.
+// readCluster sets x.cluster if the user may read the catalog. Otherwise it adds a finding.
 func (x *doctorRun) readCluster(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

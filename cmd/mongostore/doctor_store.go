@@ -145,7 +145,7 @@ func checkApplicationSettings(ctx context.Context, x *doctorRun) error {
 	return err
 }
 
-// explainMissingSettings leaves the check out if no application has stored its settings.
+// explainMissingSettings reports malformed settings. If no application has stored any, it leaves the check out.
 func (x *doctorRun) explainMissingSettings(ctx context.Context, counters *mongo.Collection) error {
 	err := counters.FindOne(ctx, bson.D{{Key: "_id", Value: "settings"}}).Err()
 	if errors.Is(err, mongo.ErrNoDocuments) {
@@ -217,7 +217,7 @@ func (x *doctorRun) readClockSkew(ctx context.Context, collection string) (skew 
 
 func reportProcessClockSkew(x *doctorRun, skew time.Duration) {
 	severity, what := severityBad, fmt.Sprintf("the clocks of two processes were %s apart within the last hour", skew)
-	if x.isRouter { // a router holds notifications while the primary shard is away, and then stores them in any order
+	if x.isRouter { // a router holds notifications while the primary shard is unavailable, and then stores them in any order
 		severity, what = severityNote, what+", or a shard outage delayed their notifications"
 	}
 	x.addFinding(severity, what, clockSkewAdvice)

@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/indexes"
 )
 
-// Workers do not store which definitions or handlers they serve. This file infers it from their leases: more
-// workers do not help overdue work of a kind that no worker holds.
+// Workers do not store which definitions or handlers they serve, so this file infers it from their leases. If no
+// worker holds any work of an overdue kind, adding more of the same workers will not help.
 
 // maxWorkGroups limits the definitions or handlers that doctor compares.
 const maxWorkGroups = 200
@@ -31,7 +31,7 @@ type workGroup struct {
 // workers that take any work.
 type workSplit struct {
 	groups                   []workGroup
-	storedNames              []string // also those without pending work
+	storedNames              []string // all names in the store, even those without pending work
 	worker, noun, nameSource string
 }
 
@@ -107,7 +107,7 @@ func (s workSplit) hasServedBacklog() bool {
 	return slices.ContainsFunc(s.groups, func(g workGroup) bool { return g.Overdue > 0 && g.Leased > 0 })
 }
 
-// describe names the unserved groups, and the first similar name that has no such problem.
+// describe names the unserved groups. It also points out the first similar name that is not unserved.
 func (s workSplit) describe(unserved []string) string {
 	quoted, hint := make([]string, len(unserved)), ""
 	others := slices.DeleteFunc(slices.Clone(s.storedNames), func(name string) bool { return slices.Contains(unserved, name) })

@@ -25,8 +25,8 @@ type filterExplainer interface {
 	explainFilters(ctx context.Context, foundNothing bool)
 }
 
-// explainFailure follows a subcommand that returned err. If the subcommand failed or found nothing, it points out
-// the input that may be the reason. It returns err, possibly with a longer message.
+// explainFailure is called with the result of each subcommand. If the subcommand failed or found nothing, it points
+// out the input that may be the reason. It returns err, possibly with a longer message.
 func (a *app) explainFailure(ctx context.Context, err error) error {
 	code := exitOK
 	if err != nil {
@@ -69,7 +69,7 @@ func (a *app) hintAmong(problem, value string, stored []string) {
 	a.logf("%s %s%s", problem, shellQuoteID(value), hint)
 }
 
-// hintByProbing is for fields with too many values to list. If value does not exist, it tries other spellings.
+// hintByProbing replaces hintAmong if there are too many values to list. If value does not exist, it tries other spellings.
 func (a *app) hintByProbing(problem, value string, exists func(string) (bool, error)) {
 	if value == "" {
 		return
@@ -128,7 +128,7 @@ func (a *app) explainCause(ctx context.Context, store backend) {
 
 func (x *executionBackend) explainFilters(ctx context.Context, foundNothing bool) {
 	a := x.app
-	x.explainStatuses(ctx) // even if other statuses of the list have matched
+	x.explainStatuses(ctx) // one status of a list may match nothing although others have matched
 	if !foundNothing {
 		return
 	}

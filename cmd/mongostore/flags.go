@@ -13,7 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// commandLine parses the flags and arguments of one run. It accepts the syntax of package flag, with flags
+// commandLine parses the flags and arguments of the program. It accepts the syntax of package flag, with flags
 // anywhere before "--". Unlike that package, it drops no filter silently, and its errors never quote a value,
 // which may be a connection string.
 type commandLine struct {

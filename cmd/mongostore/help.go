@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// overviewTemplate, with the groups of commands, must fit on an 80x24 terminal. Its examples are in the order of a
-// typical diagnosis.
+// overviewTemplate must fit on an 80x24 terminal after the groups of commands are inserted. Its examples are in the
+// order of a typical diagnosis.
 const overviewTemplate = `mongostore inspects and repairs the MongoDB data of the mongostore Go library.
   export MONGOSTORE_URI=mongodb://localhost:27017 MONGOSTORE_DB=shop
   mongostore doctor        check for problems and suggest fixes

@@ -85,8 +85,8 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 	}
 }
 
-// resolveStatuses splits the values of -status at commas, and removes the spaces around each status. It leaves
-// text alone that is a stored status.
+// resolveStatuses splits the values of -status at commas, and removes the spaces around each status. A value that
+// equals a stored status is kept as it is.
 func (x *executionBackend) resolveStatuses(ctx context.Context, values []string) (statuses []string, err error) {
 	for _, value := range values {
 		parts := strings.Split(value, ",")
@@ -113,7 +113,7 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 }
 
 // recentlyFinished yields the finished executions that match opts, the most recent first. No index has both that
-// order and the filters, so it reads the others too.
+// order and the filters, so it reads all finished executions and filters them itself.
 func (x *executionBackend) recentlyFinished(ctx context.Context, opts mongostore.ListOptions) iter.Seq2[mongostore.Summary, error] {
 	return func(yield func(mongostore.Summary, error) bool) {
 		const pageSize = 500

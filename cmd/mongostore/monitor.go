@@ -96,7 +96,7 @@ func (a *app) newMonitor(ctx context.Context, opts monitor.Options) (http.Handle
 	return pages, nil
 }
 
-// newMonitorOfBothStores leaves out a store that is absent, or that is forbidden while the other is not. x is nil
+// newMonitorOfBothStores leaves out an absent store, and an unreadable store if the other one is readable. x is nil
 // if the execution store is absent. The result is nil if there is nothing to show.
 func (a *app) newMonitorOfBothStores(ctx context.Context, x *executionBackend, opts monitor.Options) (http.Handler, error) {
 	executions, executionsErr := a.probeCollection(ctx, a.names.executions)

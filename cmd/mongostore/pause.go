@@ -51,7 +51,7 @@ func resumeCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// selectQueueIfOnlyRuns acts as -flow if the first ID is that of a run, and no ID is that of an execution.
+// selectQueueIfOnlyRuns selects the queue, as -flow does, if the first ID names a run and no ID names an execution.
 func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
 	if a.useFlow || !validQueueName.MatchString(a.queueName) {
 		return nil
@@ -98,7 +98,7 @@ func (x *executionBackend) planResume(in *mongostore.Inspection) (itemChange, er
 	return nil, needsNoChange(notPaused, "")
 }
 
-// planResumeRun plans Engine.Resume, and rejects the runs that it would reject.
+// planResumeRun plans a call of Engine.Resume. It rejects the runs that Engine.Resume would reject.
 func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange, error) {
 	s, name := in.Summary, x.app.nameItem(in.Summary.ID)
 	switch {

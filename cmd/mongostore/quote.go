@@ -20,9 +20,9 @@ func shellQuoteID(id string) string {
 
 var (
 	shellSafePattern = regexp.MustCompile(`^[\w./:@%+=,-]+$`)
-	// zsh expands =ls, with magic_equal_subst also after = and :, and fish expands %self.
+	// zsh expands =ls at the start of a word, and with magic_equal_subst also after = and :. fish expands %self.
 	expandedPattern = regexp.MustCompile(`^[=%]|[=:]=`)
-	// fish reads \\ and \' as escapes inside single quotes. A backquote would end those around a suggested command.
+	// fish reads \\ and \' as escapes inside single quotes. A backquote would end the backquotes around a suggested command.
 	unsafeInQuotesPattern = regexp.MustCompile(`\\([\\']|$)|` + "`")
 )
 
@@ -57,8 +57,8 @@ func printfFormat(text string) string {
 	return b.String()
 }
 
-// A shell drops NUL and final newlines from the output of printf, which would select another ID. These substitutes
-// are invalid in UTF-8, so no ID contains them.
+// A shell drops NUL and final newlines from the output of printf, so the result would be another ID. These
+// substitutes take their place. They are invalid in UTF-8, so no ID contains them.
 const (
 	protectedNUL          = "\xc0\x80"
 	protectedFinalNewline = "\n\xff"

@@ -33,7 +33,7 @@ func repairCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// checkSettingsAreKnown fails if the user may not read the application's settings, from which a repair derives
+// checkSettingsAreKnown fails if the user may not read the application's settings. A repair needs them to derive
 // when an execution is due and whether it has finished.
 func (a *app) checkSettingsAreKnown(ctx context.Context) error {
 	stored, err := readSettings(ctx, a.collection(a.names.counters))

@@ -45,7 +45,7 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 			paused++
 		case e.Kind != "run" && (e.LeasedUntil.After(a.now()) || !e.DueAt.After(a.now())):
 			active++
-		case e.Error == texts.Interrupted: // the wait gives the old handler time to stop
+		case e.Error == texts.Interrupted: // its backoff gives the interrupted handler time to stop
 			seen[e.Execution] = true
 			interrupted++
 		case e.Execution == "" || !seen[e.Execution]: // a run can be both stuck and RETRYING
@@ -98,7 +98,7 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 		return nil, cannotChange(a.nameItem(id)+" is paused", "use "+a.suggest("resume", id))
 	case in.LeasedUntil.After(now):
 		return nil, a.alreadyInProgress(id)
-	case hasDueEntry: // only the store can tell whether it is delayed
+	case hasDueEntry: // only the store can tell whether the entry is in a backoff
 		if in.Stuck != nil && in.Stuck.RetryAt.After(now) {
 			a.warnIfInterrupted(id, in.Stuck.LastError)
 		}

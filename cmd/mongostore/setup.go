@@ -46,10 +46,10 @@ func (p *splitPoints) Set(id string) error {
 
 // setupPlan describes the setup of the selected store.
 type setupPlan struct {
-	collection   string // the one with the indexes
+	collection   string // the store's main collection, which has the indexes
 	indexes      []indexes.Spec
 	setUp, shard func(context.Context) error
-	uncappedBell *mongo.Collection // to drop first; may be nil
+	uncappedBell *mongo.Collection // a notification collection that must be dropped first, or nil
 }
 
 func setupCommand(flags *flag.FlagSet) commandFunc {
@@ -134,7 +134,7 @@ func (a *app) planSetup(ctx context.Context, opts setupOptions) (setupPlan, erro
 	return plan, nil
 }
 
-// previewSetup says what is missing. It lets a dry run fail for the wrong kind of server or a conflicting index.
+// previewSetup logs the missing parts. It fails for the wrong kind of server or a conflicting index, even without -yes.
 func (a *app) previewSetup(ctx context.Context, plan setupPlan, shard bool) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()

@@ -44,8 +44,8 @@ func (a *app) newBlockedDescendant(in *mongostore.Inspection) blockedDescendant 
 	return b
 }
 
-// addBlockedDescendants adds the blocked descendants, and gives the first as the reason why the execution waits,
-// unless it has a reason of its own.
+// addBlockedDescendants adds the blocked descendants to d. If the execution has no reason of its own to wait, the
+// first of them becomes the reason.
 func (d *executionDetails) addBlockedDescendants(ctx context.Context, x *executionBackend) error {
 	found, complete, err := x.BlockedDescendants(ctx, d.ID, maxBlockedDescendants)
 	if err != nil {

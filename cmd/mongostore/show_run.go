@@ -66,7 +66,7 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	return nil
 }
 
-// runWaitReason is waitReason in terms of workflows.
+// runWaitReason explains why a workflow run is waiting. It takes the place of waitReason for runs.
 func (d executionDetails) runWaitReason(a *app) string {
 	switch now := a.now(); {
 	case len(d.Dead) > 0:

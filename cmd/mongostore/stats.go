@@ -99,7 +99,7 @@ func (a *app) printStatsLine(s storeStats, lineIndex int) error {
 		fmt.Fprintf(&line, "  %*v", max(minWidth, len(name)), value)
 	}
 	for _, c := range s.counts {
-		if c.name != "completed" && c.name != "long_running" && c.name != "paused" { // the first two would not fit
+		if c.name != "completed" && c.name != "long_running" && c.name != "paused" { // two would not fit; paused comes last
 			addColumn(c.name, minWidth, c.value)
 		}
 	}

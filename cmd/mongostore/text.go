@@ -49,7 +49,7 @@ func (a *app) fitToTerminalWidth(text string, indent int) string {
 	return truncate(escapeLine(text[:min(len(text), maxRuneBytes*a.terminalColumns)]), a.terminalColumns-indent)
 }
 
-// wordPattern matches a word, a command in backquotes or a quoted ID. A pasted line break would end the command.
+// wordPattern matches a word, a command in backquotes or a quoted ID. These stay on one line, to be pasted into a shell.
 var wordPattern = regexp.MustCompile(`(?:'(?:[^']|'\\'')*'\B|"\$\(printf '[^']*'\)"|` + "`[^`]*`" + `|\S)\S*`)
 
 // wrapText wraps text between words at 80 columns, and indents all lines but the first.

@@ -32,7 +32,7 @@ func hasSplitPassword(uri string) bool {
 }
 
 // verifyAmbiguousHost pings the server if the connection string has a second @, in the database name or in an
-// option. That is valid, but if no server answers, then the host may be part of a password, so the error omits it.
+// option. That is valid. But if no server answers, the host may be part of a password, so the error omits the host.
 func (a *app) verifyAmbiguousHost(ctx context.Context) error {
 	if strings.Count(a.uri, "@") < 2 {
 		return nil

@@ -24,8 +24,8 @@ func EndedWithFailedCall(snapshot []byte) bool {
 }
 
 // RunThatNeedsEntriesOf returns the ID of the workflow run that would wait forever if the entries of run were
-// discarded, or "" if there is none. Only its own entry wakes an unfinished run, and the entry of a finished
-// child gives the parent its result. e must be the store of a queue. isParent tells the two cases apart.
+// discarded, or "" if there is none. That is run itself if it is unfinished, because only its own entry wakes it. It is
+// the parent (isParent) if run is a finished child, whose entry carries the result. e must be the store of a queue.
 func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.Inspection) (id string, isParent bool, err error) {
 	switch {
 	case run.Summary.FinishedAt.IsZero():
