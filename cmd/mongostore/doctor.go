@@ -16,7 +16,7 @@ import (
 
 // doctorCheck passes if it reports no finding and returns no error. A check that has examined nothing must
 // therefore call skipCheck or return errNotApplicable.
-type doctorCheck func(context.Context, *doctorRun) error
+type doctorCheck func(context.Context, *checkup) error
 
 // doctorChecks lists the doctor subcommand's checks in the order they run. Scripts depend on the names.
 var doctorChecks = []struct {
@@ -49,7 +49,7 @@ var errNotApplicable = errors.New("the check does not apply")
 
 // routerOnly restricts a check to sharded clusters.
 func routerOnly(check doctorCheck) doctorCheck {
-	return func(ctx context.Context, x *doctorRun) error {
+	return func(ctx context.Context, x *checkup) error {
 		if !x.isRouter {
 			return errNotApplicable
 		}
@@ -57,7 +57,8 @@ func routerOnly(check doctorCheck) doctorCheck {
 	}
 }
 
-type doctorRun struct {
+// checkup is the state of the doctor subcommand while it runs its checks.
+type checkup struct {
 	*app
 	database            *mongo.Database
 	collections         map[string]*mongo.CollectionSpecification // by name
@@ -89,21 +90,21 @@ const (
 	severityBad  severity = "bad"
 )
 
-func (x *doctorRun) addFinding(level severity, problem, fix string) {
+func (x *checkup) addFinding(level severity, problem, fix string) {
 	x.findings = append(x.findings, finding{Check: x.currentCheckName, Level: level, Problem: redactURIs(problem), Fix: redactURIs(fix)})
 }
 
 // noteUnchecked reports that all or part of the current check was not made.
-func (x *doctorRun) noteUnchecked(problem, fix string) {
+func (x *checkup) noteUnchecked(problem, fix string) {
 	x.addFinding(severityNote, problem, fix)
 	x.findings[len(x.findings)-1].Skipped = true
 }
 
-func (x *doctorRun) skipCheck(reason, fix string) { x.noteUnchecked("check skipped: "+reason, fix) }
+func (x *checkup) skipCheck(reason, fix string) { x.noteUnchecked("check skipped: "+reason, fix) }
 
 func doctorCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, _ []string) error {
-		x := &doctorRun{app: a, currentCheckName: "server"}
+		x := &checkup{app: a, currentCheckName: "server"}
 		if err := a.connect(ctx); err != nil {
 			f := toExitError(err)
 			if f.exitCode != exitServerError {
@@ -127,7 +128,7 @@ func doctorCommand(*flag.FlagSet) commandFunc {
 
 // runCheck runs one check. If the check returns an error, runCheck records the error as a finding. runCheck
 // itself returns an error only if ctx is done.
-func (x *doctorRun) runCheck(ctx context.Context, name string, check doctorCheck) error {
+func (x *checkup) runCheck(ctx context.Context, name string, check doctorCheck) error {
 	const checkTimeout = 15 * time.Second
 	checkCtx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -150,7 +151,7 @@ func (x *doctorRun) runCheck(ctx context.Context, name string, check doctorCheck
 }
 
 // printReport prints the findings, problems first, and returns an error if any finding has severityBad.
-func (x *doctorRun) printReport() error {
+func (x *checkup) printReport() error {
 	problems := 0
 	for _, f := range x.findings {
 		if f.Level == severityBad {
@@ -174,7 +175,7 @@ func (x *doctorRun) printReport() error {
 	return nil
 }
 
-func (x *doctorRun) printFindings(level severity, label string) {
+func (x *checkup) printFindings(level severity, label string) {
 	const indent = "      "
 	for _, f := range mergeEqualFindings(x.findings) {
 		if f.Level != level || f.Problem == "" {
@@ -200,7 +201,7 @@ func mergeEqualFindings(findings []finding) (merged []finding) {
 	return merged
 }
 
-func (x *doctorRun) printPassedChecks() {
+func (x *checkup) printPassedChecks() {
 	var names []string
 	for _, f := range x.findings {
 		if f.Level == severityOK && f.Problem == "" {

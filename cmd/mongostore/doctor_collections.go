@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -13,7 +15,7 @@ import (
 const grantAdvice = "grant the privileges in docs/reference.md"
 
 // checkDatabaseHasStore lists the collections, and skips the remaining checks if the user sees no store.
-func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
+func checkDatabaseHasStore(ctx context.Context, x *checkup) error {
 	if err := x.readCollections(ctx); err != nil {
 		x.skipRemainingChecks = true
 		return err
@@ -41,7 +43,7 @@ func checkDatabaseHasStore(ctx context.Context, x *doctorRun) error {
 }
 
 // readCollections sets x.collections, x.forbidden and x.knowsOnlyNames.
-func (x *doctorRun) readCollections(ctx context.Context) error {
+func (x *checkup) readCollections(ctx context.Context) error {
 	x.collections, x.forbidden = map[string]*mongo.CollectionSpecification{}, map[string]bool{}
 	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
 	for i := range found {
@@ -75,7 +77,7 @@ func (x *doctorRun) readCollections(ctx context.Context) error {
 
 // notePrefixWithoutStore reports a missing store if the user has given a prefix for it. Without a prefix, a missing
 // store is not worth a note, because an application may use only the other store.
-func (x *doctorRun) notePrefixWithoutStore() {
+func (x *checkup) notePrefixWithoutStore() {
 	const problem = " does not exist, so that store was not checked"
 	if name := x.names.executions; x.configPrefix != "" && !x.hasExecutionsCollection() && !x.forbidden[name] {
 		x.addFinding(severityNote, name+problem, "check -prefix and MONGOSTORE_PREFIX")
@@ -85,22 +87,22 @@ func (x *doctorRun) notePrefixWithoutStore() {
 	}
 }
 
-func (x *doctorRun) hasExecutionsCollection() bool {
+func (x *checkup) hasExecutionsCollection() bool {
 	return x.collections[x.names.executions] != nil
 }
 
 // hasOutbox reports whether there is an outbox to check. A queue is checked on its own.
-func (x *doctorRun) hasOutbox() bool {
+func (x *checkup) hasOutbox() bool {
 	return !x.useFlow && x.collections[x.names.deliveries] != nil
 }
 
 // seesNoStore reports whether the user may not read the selected store, and no other store takes its place.
-func (x *doctorRun) seesNoStore() bool {
+func (x *checkup) seesNoStore() bool {
 	return x.forbidden[x.selectedCollection()] && !x.hasOutbox()
 }
 
 // requiredCollections returns the collections on which an application needs privileges.
-func (x *doctorRun) requiredCollections() (names []string) {
+func (x *checkup) requiredCollections() (names []string) {
 	if x.hasExecutionsCollection() || x.seesNoStore() && !x.useOutbox {
 		names = append(names, x.names.executions, x.names.counters)
 	}
@@ -115,14 +117,14 @@ func (x *doctorRun) requiredCollections() (names []string) {
 
 // ofExecutions restricts a check to a database with the execution store or the selected queue.
 func ofExecutions(check doctorCheck) doctorCheck {
-	return func(ctx context.Context, x *doctorRun) error {
+	return func(ctx context.Context, x *checkup) error {
 		return x.runIfPresent(ctx, x.names.executions, check)
 	}
 }
 
 // ofOutbox restricts a check to a database with an outbox, and leaves it out if a queue is selected.
 func ofOutbox(check doctorCheck) doctorCheck {
-	return func(ctx context.Context, x *doctorRun) error {
+	return func(ctx context.Context, x *checkup) error {
 		if x.useFlow {
 			return errNotApplicable
 		}
@@ -130,7 +132,7 @@ func ofOutbox(check doctorCheck) doctorCheck {
 	}
 }
 
-func (x *doctorRun) runIfPresent(ctx context.Context, collection string, check doctorCheck) error {
+func (x *checkup) runIfPresent(ctx context.Context, collection string, check doctorCheck) error {
 	switch {
 	case x.forbidden[collection]:
 		x.skipForbidden(collection)
@@ -141,6 +143,20 @@ func (x *doctorRun) runIfPresent(ctx context.Context, collection string, check d
 	return check(ctx, x)
 }
 
-func (x *doctorRun) skipForbidden(collection string) {
+func (x *checkup) skipForbidden(collection string) {
 	x.skipCheck("this user may not read "+x.dbName+"."+collection, "if the application uses that collection, "+grantAdvice)
+}
+
+// noteUncheckedQueues names the queues of workflow runs, which doctor checks only if one is selected.
+func noteUncheckedQueues(_ context.Context, x *checkup) error {
+	queues := x.queuesAmong(slices.Collect(maps.Keys(x.collections)))
+	if x.useFlow || len(queues) == 0 {
+		return errNotApplicable
+	}
+	var commands []string
+	for _, queue := range queues {
+		commands = append(commands, "`mongostore doctor "+x.queueFlag(queue)+"`")
+	}
+	x.noteUnchecked("the database also has workflow runs, which were not checked", "run "+strings.Join(commands, " and "))
+	return nil
 }

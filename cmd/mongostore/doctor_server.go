@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func checkPrimaryReachable(ctx context.Context, x *doctorRun) error {
+func checkPrimaryReachable(ctx context.Context, x *checkup) error {
 	err := x.client.Ping(ctx, readpref.Primary())
 	if err == nil {
 		var server mongox.ServerInfo
@@ -28,11 +28,11 @@ func checkPrimaryReachable(ctx context.Context, x *doctorRun) error {
 	return err
 }
 
-func (x *doctorRun) runAdminCommand(ctx context.Context, command string, fields ...bson.E) (bson.Raw, error) {
+func (x *checkup) runAdminCommand(ctx context.Context, command string, fields ...bson.E) (bson.Raw, error) {
 	return x.client.Database("admin").RunCommand(ctx, append(bson.D{{Key: command, Value: 1}}, fields...)).Raw()
 }
 
-func checkServerVersion(ctx context.Context, x *doctorRun) error {
+func checkServerVersion(ctx context.Context, x *checkup) error {
 	info, err := x.runAdminCommand(ctx, "buildInfo")
 	if err != nil {
 		return err
@@ -54,7 +54,7 @@ const maxClockSkew = 7500 * time.Millisecond
 
 const clockSkewAdvice = "synchronize all machines with NTP: leases depend on the clocks, so two relays may process one execution at once"
 
-func checkLocalClock(ctx context.Context, x *doctorRun) error {
+func checkLocalClock(ctx context.Context, x *checkup) error {
 	sentAt := x.now()
 	reply, err := x.runAdminCommand(ctx, "hello")
 	if err != nil {
@@ -81,7 +81,7 @@ type login struct {
 	Privileges []privilege `bson:"authenticatedUserPrivileges"`
 }
 
-func (x *doctorRun) readLogin(ctx context.Context) (login, error) {
+func (x *checkup) readLogin(ctx context.Context) (login, error) {
 	var status struct {
 		Login login `bson:"authInfo"`
 	}
@@ -92,7 +92,7 @@ func (x *doctorRun) readLogin(ctx context.Context) (login, error) {
 	return status.Login, err
 }
 
-func checkPrivileges(ctx context.Context, x *doctorRun) error {
+func checkPrivileges(ctx context.Context, x *checkup) error {
 	x.skipRemainingChecks = x.seesNoStore()
 	user, err := x.readLogin(ctx)
 	if err != nil || len(user.Users) == 0 {
@@ -138,7 +138,7 @@ func (p privilege) allows(db, coll, action string) bool {
 const probeTimeout = 5 * time.Second
 
 // checkMajorityWrites sends a no-op update to test whether a majority of the replica set acknowledges writes.
-func checkMajorityWrites(ctx context.Context, x *doctorRun) error {
+func checkMajorityWrites(ctx context.Context, x *checkup) error {
 	check := checkMajorityOfReplicaSet
 	if x.isRouter {
 		check = checkMajorityOfEachShard
@@ -151,7 +151,7 @@ func checkMajorityWrites(ctx context.Context, x *doctorRun) error {
 	return err
 }
 
-func checkMajorityOfReplicaSet(ctx context.Context, x *doctorRun) error {
+func checkMajorityOfReplicaSet(ctx context.Context, x *checkup) error {
 	unreachable := x.unreachableMembers(ctx)
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -174,7 +174,7 @@ func checkMajorityOfReplicaSet(ctx context.Context, x *doctorRun) error {
 }
 
 // unreachableMembers returns the replica set members that replSetGetStatus reports as unhealthy.
-func (x *doctorRun) unreachableMembers(ctx context.Context) (names []string) {
+func (x *checkup) unreachableMembers(ctx context.Context) (names []string) {
 	status, err := x.runAdminCommand(ctx, "replSetGetStatus")
 	if err != nil {
 		return nil // a missing privilege, or not a replica set; the write decides the check

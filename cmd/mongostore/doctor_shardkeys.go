@@ -21,7 +21,7 @@ type shardableCollection struct {
 
 // shardableCollections returns the collections of both stores, those of the selected store first.
 // If a queue is selected, it returns only those of the queue.
-func (x *doctorRun) shardableCollections() []shardableCollection {
+func (x *checkup) shardableCollections() []shardableCollection {
 	executions := []shardableCollection{
 		{name: x.names.executions, rule: shardkey.ByID},
 		{name: x.names.counters, rule: shardkey.ByID, isSmall: true},
@@ -41,14 +41,14 @@ func (x *doctorRun) shardableCollections() []shardableCollection {
 }
 
 // skipWithoutCatalog reports whether the catalog is unavailable, and if so notes that the check was skipped.
-func (x *doctorRun) skipWithoutCatalog() bool {
+func (x *checkup) skipWithoutCatalog() bool {
 	if x.cluster == nil {
 		x.skipCheck("cannot read the config database", catalogAdvice)
 	}
 	return x.cluster == nil
 }
 
-func checkShardKeys(_ context.Context, x *doctorRun) error {
+func checkShardKeys(_ context.Context, x *checkup) error {
 	if x.skipWithoutCatalog() {
 		return nil
 	}
@@ -70,7 +70,7 @@ func checkShardKeys(_ context.Context, x *doctorRun) error {
 }
 
 // checkDistribution reports how many documents of each sharded collection are on each shard.
-func checkDistribution(ctx context.Context, x *doctorRun) error {
+func checkDistribution(ctx context.Context, x *checkup) error {
 	if x.skipWithoutCatalog() {
 		return nil
 	}
@@ -99,7 +99,7 @@ func checkDistribution(ctx context.Context, x *doctorRun) error {
 type shardCounts map[string]int64
 
 // countByShard reads the shards' statistics, so it scans nothing, and includes orphaned documents.
-func (x *doctorRun) countByShard(ctx context.Context, collection string) (shardCounts, error) {
+func (x *checkup) countByShard(ctx context.Context, collection string) (shardCounts, error) {
 	cursor, err := x.database.Collection(collection).Aggregate(ctx, bson.A{bson.M{"$collStats": bson.M{"count": bson.M{}}}})
 	if err != nil {
 		return nil, err

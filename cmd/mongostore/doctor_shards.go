@@ -21,7 +21,7 @@ const catalogAdvice = "connect as a user who also has the read role on the confi
 
 // checkShardsAvailable asks all shards, and skips the remaining checks if one does not answer. It asks through
 // the router, because the shards may not accept this machine or this user.
-func checkShardsAvailable(ctx context.Context, x *doctorRun) error {
+func checkShardsAvailable(ctx context.Context, x *checkup) error {
 	if err := x.readCluster(ctx); err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func checkShardsAvailable(ctx context.Context, x *doctorRun) error {
 }
 
 // readCluster sets x.cluster if the user may read the catalog. Otherwise it adds a finding.
-func (x *doctorRun) readCluster(ctx context.Context) (err error) {
+func (x *checkup) readCluster(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var names []string
@@ -70,14 +70,14 @@ func (x *doctorRun) readCluster(ctx context.Context) (err error) {
 	return nil
 }
 
-func (x *doctorRun) reportUnavailable(shard string) {
+func (x *checkup) reportUnavailable(shard string) {
 	x.skipRemainingChecks = true
 	x.addFinding(severityBad, shard+" did not answer within 5 s, so calls that need it fail or hang; the remaining checks were skipped",
 		"start or resume its members, and check that it has a primary that the routers can reach; sh.status() lists the members")
 }
 
 // describeUnprobedShard names an unavailable shard as exactly as possible, given that all probes were answered.
-func (x *doctorRun) describeUnprobedShard() string {
+func (x *checkup) describeUnprobedShard() string {
 	var candidates []string
 	if x.cluster != nil {
 		candidates = slices.DeleteFunc(slices.Clone(x.cluster.Shards), x.cluster.HasProbe)
@@ -90,7 +90,7 @@ func (x *doctorRun) describeUnprobedShard() string {
 
 // probeShards calls send for all probes at once. It returns the shards that did not answer, and the first other
 // error.
-func (x *doctorRun) probeShards(send func(shardkey.Probe) error) (silent []string, err error) {
+func (x *checkup) probeShards(send func(shardkey.Probe) error) (silent []string, err error) {
 	if x.cluster == nil {
 		return nil, nil
 	}
@@ -119,7 +119,7 @@ func isShardUnavailable(err error) bool {
 }
 
 // checkMajorityOfEachShard sends a no-op update to each shard, because each has its own majority.
-func checkMajorityOfEachShard(ctx context.Context, x *doctorRun) error {
+func checkMajorityOfEachShard(ctx context.Context, x *checkup) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	update := bson.D{{Key: "$set", Value: bson.D{{Key: "version", Value: 0}}}}
@@ -147,7 +147,7 @@ func checkMajorityOfEachShard(ctx context.Context, x *doctorRun) error {
 	return err
 }
 
-func (x *doctorRun) reportNoMajority(shard string) {
+func (x *checkup) reportNoMajority(shard string) {
 	x.addFinding(severityBad, "a majority of "+shard+" did not acknowledge a write within 5 s, so every commit on it hangs",
 		"start its unreachable members, and check the replication lag of the others")
 }

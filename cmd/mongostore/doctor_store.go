@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
+func checkExecutionSetup(ctx context.Context, x *checkup) error {
 	others := []string{x.names.counters}
 	if x.useFlow {
 		others = append(others, x.names.checkpoints)
@@ -23,7 +23,7 @@ func checkExecutionSetup(ctx context.Context, x *doctorRun) error {
 	return x.checkCollections(ctx, x.names.executions, x.names.notifications, indexes.Executions, others...)
 }
 
-func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
+func checkOutboxSetup(ctx context.Context, x *checkup) error {
 	standalone, err := mongox.IsStandalone(ctx, x.client)
 	if err != nil {
 		return err
@@ -37,7 +37,7 @@ func checkOutboxSetup(ctx context.Context, x *doctorRun) error {
 
 // checkCollections reports problems with one store's collections: missing or wrong indexes, an unusable
 // notification collection, or a collation (which can make different IDs compare as equal).
-func (x *doctorRun) checkCollections(ctx context.Context, main, notifications string, want []indexes.Spec, others ...string) error {
+func (x *checkup) checkCollections(ctx context.Context, main, notifications string, want []indexes.Spec, others ...string) error {
 	for _, name := range append(others, main) {
 		if spec := x.collections[name]; spec != nil && indexes.HasCollation(spec.Options) {
 			x.addFinding(severityBad, x.dbName+"."+name+" has a collation, so different IDs may compare as equal",
@@ -65,7 +65,7 @@ func (x *doctorRun) checkCollections(ctx context.Context, main, notifications st
 }
 
 // inspectIndexes finds only the missing indexes if the user may not list them. It notes what that leaves unchecked.
-func (x *doctorRun) inspectIndexes(ctx context.Context, coll *mongo.Collection, specs []indexes.Spec) (indexes.State, error) {
+func (x *checkup) inspectIndexes(ctx context.Context, coll *mongo.Collection, specs []indexes.Spec) (indexes.State, error) {
 	state, err := indexes.Inspect(ctx, coll, specs)
 	isForbidden := mongox.HasCode(err, mongox.CodeUnauthorized)
 	if isForbidden {
@@ -90,7 +90,7 @@ func findMissingIndexKeys(ctx context.Context, coll *mongo.Collection, specs []i
 	return missing, nil
 }
 
-func (x *doctorRun) checkNotificationCollection(name, callSetup string) {
+func (x *checkup) checkNotificationCollection(name, callSetup string) {
 	const effect = ", so processes cannot notify each other and poll every second"
 	switch spec := x.collections[name]; {
 	case x.forbidden[name]:
@@ -105,14 +105,14 @@ func (x *doctorRun) checkNotificationCollection(name, callSetup string) {
 }
 
 // setupCommandFor returns the quoted command that sets up the outbox, or else the selected queue or execution store.
-func (x *doctorRun) setupCommandFor(isOutbox bool, flags string) string {
+func (x *checkup) setupCommandFor(isOutbox bool, flags string) string {
 	if isOutbox {
 		return "`mongostore " + x.withOutbox("setup") + flags + " -yes`"
 	}
 	return "`mongostore " + x.withQueue("setup") + flags + " -yes`"
 }
 
-func (x *doctorRun) repairAllCommand() string {
+func (x *checkup) repairAllCommand() string {
 	return "`mongostore " + x.withQueue("repair") + " -all -yes`"
 }
 
@@ -122,7 +122,7 @@ func dropIndexAdvice(collection string, wrong *indexes.MismatchError) string {
 }
 
 // checkApplicationSettings reports conflicting settings between processes, and an unsafe write concern.
-func checkApplicationSettings(ctx context.Context, x *doctorRun) error {
+func checkApplicationSettings(ctx context.Context, x *checkup) error {
 	counters := x.database.Collection(x.names.counters)
 	if x.settings, x.settingsErr = readSettings(ctx, counters); x.settingsErr != nil {
 		return x.settingsErr
@@ -146,7 +146,7 @@ func checkApplicationSettings(ctx context.Context, x *doctorRun) error {
 }
 
 // explainMissingSettings reports malformed settings. If no application has stored any, it leaves the check out.
-func (x *doctorRun) explainMissingSettings(ctx context.Context, counters *mongo.Collection) error {
+func (x *checkup) explainMissingSettings(ctx context.Context, counters *mongo.Collection) error {
 	err := counters.FindOne(ctx, bson.D{{Key: "_id", Value: "settings"}}).Err()
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return errNotApplicable
@@ -164,7 +164,7 @@ func (s *storedSettings) canLoseCommitsOnFailover() bool {
 // checkClockSkewBetweenProcesses detects clock skew between the application's processes. The processes wake each other by
 // inserting notifications into a capped collection, which keeps them in order of arrival. Each notification's
 // ObjectID holds the sender's time. If that time goes backwards between notifications, the clocks differ.
-func checkClockSkewBetweenProcesses(ctx context.Context, x *doctorRun) error {
+func checkClockSkewBetweenProcesses(ctx context.Context, x *checkup) error {
 	outcome := errNotApplicable
 	for _, store := range []struct {
 		notifications string
@@ -190,7 +190,7 @@ func checkClockSkewBetweenProcesses(ctx context.Context, x *doctorRun) error {
 }
 
 // readClockSkew returns how far the time of the notifications in a collection goes backwards.
-func (x *doctorRun) readClockSkew(ctx context.Context, collection string) (skew time.Duration, err error) {
+func (x *checkup) readClockSkew(ctx context.Context, collection string) (skew time.Duration, err error) {
 	cursor, err := x.database.Collection(collection).Find(ctx, bson.D{}, options.Find().SetProjection(bson.D{{Key: "_id", Value: 1}}))
 	if err != nil {
 		return 0, err
@@ -215,7 +215,7 @@ func (x *doctorRun) readClockSkew(ctx context.Context, collection string) (skew 
 	return skew, nil
 }
 
-func reportProcessClockSkew(x *doctorRun, skew time.Duration) {
+func reportProcessClockSkew(x *checkup, skew time.Duration) {
 	severity, what := severityBad, fmt.Sprintf("the clocks of two processes were %s apart within the last hour", skew)
 	if x.isRouter { // a router holds notifications while the primary shard is unavailable, and then stores them in any order
 		severity, what = severityNote, what+", or a shard outage delayed their notifications"

@@ -37,7 +37,7 @@ type workSplit struct {
 
 type workSplitReader func(context.Context) (workSplit, error)
 
-func (x *doctorRun) splitByDefinition(ctx context.Context, store *executionBackend) (workSplit, error) {
+func (x *checkup) splitByDefinition(ctx context.Context, store *executionBackend) (workSplit, error) {
 	coll := x.database.Collection(x.names.executions)
 	// Relays cannot select definitions without this index.
 	if has, err := hasIndexWithKeys(ctx, coll, indexes.Spec{Keys: document.DefinitionDueIndex, PartialField: "due_at"}); !has {
@@ -58,7 +58,7 @@ func (x *doctorRun) splitByDefinition(ctx context.Context, store *executionBacke
 	return split, err
 }
 
-func (x *doctorRun) splitByHandler(ctx context.Context, store *outboxBackend) (split workSplit, err error) {
+func (x *checkup) splitByHandler(ctx context.Context, store *outboxBackend) (split workSplit, err error) {
 	split = workSplit{worker: "bus", noun: "handler", nameSource: "the subscriptions"}
 	if split.storedNames, err = store.Handlers(ctx, "", maxWorkGroups); err != nil {
 		return split, err
@@ -125,7 +125,7 @@ func (s workSplit) describe(unserved []string) string {
 }
 
 // reportOverdueWork reports work that has been due for too long, with its likely cause.
-func (x *doctorRun) reportOverdueWork(overdue time.Duration, hasLeases bool, split workSplit, hints backlogHints) {
+func (x *checkup) reportOverdueWork(overdue time.Duration, hasLeases bool, split workSplit, hints backlogHints) {
 	problem, unserved := "work has been due for "+formatDuration(overdue), split.unservedNames()
 	if !hasLeases {
 		if problem += " and is not being processed"; len(unserved) > 0 {

@@ -18,7 +18,7 @@ type backlogHints struct {
 	worker    string // the thing to check if no worker is active
 }
 
-func checkExecutionBacklog(ctx context.Context, x *doctorRun) error {
+func checkExecutionBacklog(ctx context.Context, x *checkup) error {
 	store, err := x.app.newExecutionBackend(ctx)
 	if err != nil {
 		return err
@@ -31,7 +31,7 @@ func checkExecutionBacklog(ctx context.Context, x *doctorRun) error {
 	return x.checkBacklog(ctx, store, byDefinition, backlogHints{x.withQueue(""), "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition"})
 }
 
-func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
+func checkOutboxBacklog(ctx context.Context, x *checkup) error {
 	store, err := x.newOutboxBackend()
 	if err != nil {
 		return err
@@ -41,7 +41,7 @@ func checkOutboxBacklog(ctx context.Context, x *doctorRun) error {
 }
 
 // checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix.
-func (x *doctorRun) checkBacklog(ctx context.Context, store backend, readSplit workSplitReader, hints backlogHints) error {
+func (x *checkup) checkBacklog(ctx context.Context, store backend, readSplit workSplitReader, hints backlogHints) error {
 	s, err := store.readStats(ctx)
 	if mongox.HasCode(err, mongox.CodeUnauthorized) { // the store exists, so exit code 0 would imply that its work is healthy
 		x.addFinding(severityBad, "cannot read the work of this store: "+toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
@@ -60,7 +60,7 @@ func (x *doctorRun) checkBacklog(ctx context.Context, store backend, readSplit w
 }
 
 // reportCounts reports the counts that call for an action.
-func (x *doctorRun) reportCounts(s storeStats, storeFlag string) {
+func (x *checkup) reportCounts(s storeStats, storeFlag string) {
 	if n := s.countByName("long_running"); n > 0 && x.useFlow {
 		x.addFinding(severityBad, pluralize(n, "run has", "runs have")+" been executing for longer than flow.Options.StuckAfter and may be hung",
 			"run `mongostore stuck"+storeFlag+"` to find the run, take a goroutine dump of the process, then run `mongostore interrupt"+storeFlag+" ID -yes`, or restart the process if the step ignores its context. "+
@@ -105,7 +105,7 @@ func (s storeStats) countByName(name string) int64 {
 // checkEntriesInvisibleToRelays finds pending entries that no relay will deliver. Relays find work by an
 // execution's due_at field. The Python library harel never writes that field, and a process with different
 // Config.RelayKinds may omit it. Only the oldest entries are read, because undelivered ones end up there.
-func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
+func checkEntriesInvisibleToRelays(ctx context.Context, x *checkup) error {
 	if x.settingsErr != nil {
 		x.skipCheck("the application's settings could not be read", "see the check settings")
 		return nil
@@ -122,7 +122,8 @@ func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
 		// The timer_at field records when an execution's earliest timer is due, but it may stay set after the
 		// timers are cancelled. The filter must therefore also check that the timers field is not empty.
 		nonEmpty := bson.D{{Key: "$nin", Value: bson.A{bson.D{}, bson.A{}, nil}}}
-		id, err := x.findIDAmongOldestExecutions(ctx, bson.D{{Key: kind.indexedField, Value: kind.filter}}, kind.indexedField, bson.D{{Key: "due_at", Value: exists(false)}, {Key: kind.field, Value: nonEmpty}})
+		invisible := bson.D{{Key: "due_at", Value: exists(false)}, {Key: kind.field, Value: nonEmpty}}
+		id, err := x.findAmongOldest(ctx, bson.D{{Key: kind.indexedField, Value: kind.filter}}, kind.indexedField, invisible)
 		if err != nil {
 			return err
 		}
@@ -135,9 +136,9 @@ func checkEntriesInvisibleToRelays(ctx context.Context, x *doctorRun) error {
 	return nil
 }
 
-// findIDAmongOldestExecutions returns the ID of an execution that matches filter, or "". To stay cheap, it examines only
+// findAmongOldest returns the ID of an execution that matches filter, or "". To stay cheap, it examines only
 // 1,000 executions: those that match indexFilter and have the lowest values of sortField.
-func (x *doctorRun) findIDAmongOldestExecutions(ctx context.Context, indexFilter bson.D, sortField string, filter bson.D) (id string, err error) {
+func (x *checkup) findAmongOldest(ctx context.Context, indexFilter bson.D, sortField string, filter bson.D) (id string, err error) {
 	const maxScanned = 1000
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
 	cursor, err := x.database.Collection(x.names.executions).Aggregate(ctx, mongo.Pipeline{

@@ -53,7 +53,7 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 	require.NoError(t, err)
 	d, err := a.newOutboxBackend()
 	require.NoError(t, err)
-	doctor := &doctorRun{app: a, database: client.Database(a.dbName)}
+	doctor := &checkup{app: a, database: client.Database(a.dbName)}
 	ctx, before := t.Context(), purgeFilter{finishedBefore: time.Now()}
 	for _, q := range []struct {
 		name    string

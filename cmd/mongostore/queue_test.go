@@ -170,7 +170,7 @@ func TestDoctorChecksShardKeyOfCheckpoints(t *testing.T) {
 		keys := map[string]shardkey.Key{"flow_executions": shardkey.Hashed("_id"), "flow_checkpoints": c.key}
 		a := &app{processEnvironment: processEnvironment{getenv: func(string) string { return "" }}, dbName: "shop"}
 		a.selectStore(true)
-		x := &doctorRun{app: a, cluster: &shardkey.Cluster{Keys: keys}}
+		x := &checkup{app: a, cluster: &shardkey.Cluster{Keys: keys}}
 		require.NoError(t, checkShardKeys(t.Context(), x))
 		require.Len(t, x.findings, 2)
 		require.Equal(t, level, x.findings[1].Level)

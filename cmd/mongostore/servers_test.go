@@ -94,7 +94,7 @@ func TestTimeoutIsNotTreatedAsEmptyResult(t *testing.T) {
 		}
 	})
 	t.Run("of doctor's topology", func(t *testing.T) {
-		x := &doctorRun{app: &app{client: client}, database: s.db}
+		x := &checkup{app: &app{client: client}, database: s.db}
 		x.selectStore(false)
 		require.NoError(t, checkDatabaseHasStore(t.Context(), x))
 		ctx, expire := mongotest.ManualDeadline(t)

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"unicode/utf8"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
@@ -16,6 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -46,10 +48,10 @@ func (p *splitPoints) Set(id string) error {
 
 // setupPlan describes the setup of the selected store.
 type setupPlan struct {
-	collection   string // the store's main collection, which has the indexes
-	indexes      []indexes.Spec
-	setUp, shard func(context.Context) error
-	uncappedBell *mongo.Collection // a notification collection that must be dropped first, or nil
+	collection            string // the store's main collection, which has the indexes
+	indexes               []indexes.Spec
+	setUp, shard          func(context.Context) error
+	uncappedNotifications *mongo.Collection // a notification collection that must be dropped first, or nil
 }
 
 func setupCommand(flags *flag.FlagSet) commandFunc {
@@ -71,7 +73,7 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 			err = a.previewSetup(ctx, plan, opts.shard)
 		}
 		if err == nil {
-			plan.uncappedBell, err = a.findUncappedBell(ctx)
+			plan.uncappedNotifications, err = a.findUncappedNotifications(ctx)
 		}
 		if err != nil {
 			return err
@@ -86,8 +88,8 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 		return a.applyChange(ctx, plannedChange{
 			commandName: "setup", affectedCount: 1, singularNoun: "store", pluralNoun: "stores", effectDescription: effect, doneCount: new(atomic.Int64),
 			perform: func(ctx context.Context) (int64, error) {
-				if plan.uncappedBell != nil {
-					if err := plan.uncappedBell.Drop(ctx); err != nil {
+				if plan.uncappedNotifications != nil {
+					if err := plan.uncappedNotifications.Drop(ctx); err != nil {
 						return 0, err
 					}
 				}
@@ -164,4 +166,33 @@ func (a *app) previewSetup(ctx context.Context, plan setupPlan, shard bool) erro
 		a.logf("%s already has the required indexes", name)
 	}
 	return nil
+}
+
+// findUncappedNotifications returns the selected store's notification collection if it must be replaced, or else nil.
+// A restore can leave it uncapped. A collection with other documents belongs to the application, and is kept.
+func (a *app) findUncappedNotifications(ctx context.Context) (*mongo.Collection, error) {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	coll := a.collection(a.names.notifications)
+	if a.useOutbox {
+		coll = a.collection(a.names.outboxNotifications)
+	}
+	specs, err := coll.Database().ListCollectionSpecifications(ctx, rawbson.Op("name", coll.Name()))
+	if err != nil || len(specs) == 0 || specs[0].Type != "collection" {
+		return nil, err
+	}
+	if capped, _ := specs[0].Options.Lookup("capped").BooleanOK(); capped {
+		return nil, nil
+	}
+	fields := bson.M{"_id": bson.M{}, "due": bson.M{"bsonType": "number"}, "quiet_ms": bson.M{}}
+	notification := bson.M{"required": bson.A{"due"}, "additionalProperties": false, "properties": fields}
+	err = coll.FindOne(ctx, rawbson.Op("$nor", bson.A{rawbson.Op("$jsonSchema", notification)})).Err()
+	if errors.Is(err, mongo.ErrNoDocuments) {
+		a.logf("%s.%s is not capped; setup replaces it", a.dbName, coll.Name())
+		return coll, nil
+	}
+	if err == nil {
+		a.logf("%s.%s holds other data than notifications; setup keeps it, and processes poll", a.dbName, coll.Name())
+	}
+	return nil, err
 }
