@@ -25,7 +25,7 @@ type definition struct {
 }
 
 // Register adds a workflow to e under a name, which each run stores. fn may be nil in a process that only starts
-// runs. If an engine lacks a run's workflow, the run is retried, at most every 10 s, until another engine takes it.
+// runs. If an engine lacks a run's workflow, the run is retried at intervals of up to 10 s until another engine takes it.
 //
 // Register panics if name is invalid or taken, or if Run or Drain is in progress.
 func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, error)) *Workflow[In, Out] {
