@@ -113,23 +113,22 @@ var topics = map[string]func(*testing.T, *harness){
 	"History": exerciseHistory,
 }
 
-// clientIndependent lists the topics that create their own clients or only test large inputs. They are not
-// run again with other client options.
-var clientIndependent = []string{
-	"ClientOptions", "Access", "Size", "Batches", "RelayProcesses",
-	"Outcome", "OutcomeUnknown", "OutcomeOtherCalls", "OutcomeDriverRetries", "OutcomeLossyNetwork",
+// clientDependent lists the topics that run again through a client with unusual options.
+var clientDependent = []string{
+	"Trace", "Carried", "Header", "Lossless", "Values", "GoTypes", "List", "Inspect", "Stats", "Setup", // encode or decode values
+	"Adopt", "Foreign", // read data that other programs wrote
+	"Commit", "FirstCommit", "Conflict", "Load", "Update", "Acks", "Counters", "Leases", "Transactions", // depend on retryable writes
 }
 
-// standaloneOnly lists the topics that do not run on a replica set, because they depend on neither replication
-// nor the client's options.
+// standaloneOnly lists the topics that do not run on a replica set, because they do not depend on replication.
 var standaloneOnly = []string{"FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions"}
 
 // replicaSetOnly lists the topics that need transactions or retryable writes.
 var replicaSetOnly = []string{"Transactions", "OutcomeDriverRetries"}
 
-// TestContract runs the topics on a standalone, on a replica set, and on a replica set through a client with
-// every encoding option set and retryable writes off. With -short each topic runs once. If the environment
-// names a sharded cluster, the topics run only there; see sharded_test.go.
+// TestContract runs the topics on a standalone and on a replica set. It repeats some through a client with every
+// encoding option set and retryable writes off. With -short each topic runs once. If the environment names a
+// sharded cluster, the topics run only there; see sharded_test.go.
 func TestContract(t *testing.T) {
 	t.Parallel()
 	if mongotest.WantsSharded() {
@@ -145,7 +144,7 @@ func TestContract(t *testing.T) {
 	}
 	t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, topicsExcept(standaloneOnly)) })
 	t.Run("ReplicaSetForeignClient", func(t *testing.T) {
-		runTopics(t, mongotest.ReplicaSet, topicsExcept(slices.Concat(clientIndependent, standaloneOnly)), mongotest.EveryClientOption(), options.Client().SetRetryWrites(false))
+		runTopics(t, mongotest.ReplicaSet, clientDependent, mongotest.EveryClientOption(), options.Client().SetRetryWrites(false))
 	})
 }
 
