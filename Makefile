@@ -57,6 +57,12 @@ ROLE_SKIPS_FLOW    = TestTransactionKeepsOnlyWrites|TestDatabaseErrorIsNeverRetu
 DRIVER_CONTRACT = Commit|Conflict|Load|Claims|Transactions|Outcome
 DRIVER_TESTS    = TestAppend|TestTransactionalHandlers|TestWorkflowContinuesOnAnotherEngine|TestLostReply.*
 
+# The tests of test/core: those whose commands, query plans or server errors can differ between MongoDB versions.
+CORE_CONTRACT = Commit|Load|Claims|Timers
+CORE_STORE    = TestNothingIsAcknowledged|TestWriteConcernMatchesTopology|TestWriteWhenHelloIsLost|WriteOnlyUser|TestWorkflowContinues
+CORE_OUTBOX   = ^(TestAppend|TestClaim|TestFinish|TestTransaction|TestTransactionalHandlers|TestServerErrorsInATransaction)$$
+CORE_FLOW     = TestCheckpointQueryCost|TestTransactionKeepsOnly|TestSignalsBeforeDuring|TestWaitTimesOut|TestChildOutlives
+
 # Non-empty if PKGS or -run selects a subset of the tests; the other modules are then skipped.
 NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
 
@@ -116,6 +122,12 @@ test/all: ## run the full suite under the race detector; needs Python, and Chrom
 	@$(WITHMONGO) -memory -- $(TEST) all -timeout 40m -parallel $(PARALLEL_RACE) $(RACE) $(TESTFLAGS) $(or $(PKGS),$$(printf '%s\n' $(ALL_PKGS) | grep -v /tests/faults))
 	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser)
 
+.PHONY: test/core
+test/core: ## run the tests of the stores and flow that depend most on the server's version; CI runs them on MongoDB 8
+	@$(TOOLS)
+	@$(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) -run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
+		$(TESTFLAGS) ./tests/store ./outbox ./flow ./tests/commands ./internal/mongox
+
 .PHONY: test/sharded test/sharded/quick
 test/sharded test/sharded/quick: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
 test/sharded: ## run the store contract, the outbox and flow suites and the tests of shard failures on sharded clusters
@@ -160,8 +172,8 @@ test/driver: ## run core tests with the newest driver, which go mod tidy selects
 	@$(TOOLS) && cp go.mod .bin/driver.mod && cp go.sum .bin/driver.sum
 	@$(GO) get -modfile .bin/driver.mod go.mongodb.org/mongo-driver/v2/mongo@latest
 	@echo "mongostore: testing with $$($(GO) list -modfile .bin/driver.mod -m go.mongodb.org/mongo-driver/v2)"
-	@$(WITHMONGO) -memory -- sh -c "$(TEST) driver-internals -modfile .bin/driver.mod -short -vet off ./internal/mongox ./internal/codec && \
-		$(TEST) driver -modfile .bin/driver.mod -short -vet off -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./flow"
+	@$(WITHMONGO) -memory -- sh -c "$(TEST) driver-internals -modfile .bin/driver.mod -short ./internal/mongox ./internal/codec && \
+		$(TEST) driver -modfile .bin/driver.mod -short -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./flow"
 
 .PHONY: test/slowest
 test/slowest: ## list the 20 slowest tests of the last quick suite
@@ -262,5 +274,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint build cover test/all test/large test/install test/driver test/sharded/quick test/faults fuzz demo demo/shop demo/agent ## run the CI checks, except the MongoDB 8 and Docker passes
+verify: fmt/check vet lint cover test/all test/large test/install test/driver test/sharded/quick test/faults demo demo/agent ## run the CI checks on one MongoDB version, without Docker
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench
