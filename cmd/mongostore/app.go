@@ -11,7 +11,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 )
 
 // app holds the global flags and the MongoDB connection of one invocation of the program.
@@ -218,7 +217,7 @@ func (a *app) checkEmptyFilters() (err error) {
 	a.line.flags.Visit(func(f *flag.Flag) {
 		switch value := a.line.given[f.Name]; {
 		case !isFilter(f):
-		case rejects && admin.TrimInvisible(value) == "":
+		case rejects && trimBlank(value) == "":
 			err = usageErrorf("-%s must not be empty", f.Name)
 		case value == "":
 			a.warnings = append(a.warnings, "-"+f.Name+" is empty, so it is ignored")

@@ -12,8 +12,6 @@ import (
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
-
-	"github.com/execstore/mongostore/internal/admin"
 )
 
 const (
@@ -90,11 +88,11 @@ func parseIDs(data []byte) (ids []string, err error) {
 	number := 0
 	for line := range strings.Lines(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)) {
 		number++
+		if line = trimBlank(line); line == "" {
+			continue
+		}
 		if !utf8.ValidString(line) || strings.Contains(line, "\x00") {
 			return nil, usageErrorf("line %d of standard input is not text in UTF-8, or in UTF-16 with a byte order mark", number)
-		}
-		if line = admin.TrimInvisible(line); line == "" {
-			continue
 		}
 		id, ok := parseIDLine(line)
 		switch {

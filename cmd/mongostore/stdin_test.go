@@ -24,6 +24,15 @@ func encodeUTF16(order binary.AppendByteOrder, text string) string {
 	return string(data)
 }
 
+// Trimming such a character would apply the command to another execution.
+func TestParseIDsKeepsInvisibleCharactersOfAnID(t *testing.T) {
+	t.Parallel()
+	want := []string{"order-1\u200e", "\u200dorder-1", "🏴\U000e0067\U000e007f"}
+	ids, err := parseIDs([]byte(strings.Join(want, "\n")))
+	require.NoError(t, err)
+	require.Equal(t, want, ids)
+}
+
 func TestParseIDs(t *testing.T) {
 	t.Parallel()
 	want := []string{"o-1", "a b", "it's", " x ", "a\nb'\\\u202eé", "😀", `say "hi"`, "-", strings.Repeat("long ", 20_000)}

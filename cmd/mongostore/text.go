@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/execstore/mongostore/internal/admin"
@@ -29,6 +30,12 @@ func escapeLine(text string) string {
 func escapeRune(r rune) string {
 	quoted := strconv.QuoteRune(r)
 	return quoted[1 : len(quoted)-1]
+}
+
+// trimBlank removes white space, byte order marks and zero-width spaces around text that is used without a lookup.
+// Unlike admin.TrimInvisible it keeps other invisible characters, because an ID can end with one, as some emoji do.
+func trimBlank(text string) string {
+	return strings.TrimFunc(text, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' })
 }
 
 // truncate shortens text to at most maxRunes characters, ending in "..." if it was cut.
