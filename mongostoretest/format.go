@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 // This file formats stored data for failure messages.
@@ -115,7 +116,7 @@ func formatExecution(inspection *mongostore.Inspection) string {
 	if json.Indent(&snapshot, inspection.Data, "  ", "  ") == nil {
 		fmt.Fprintf(&b, "\n  %s", &snapshot)
 	}
-	for _, e := range pendingEntries(inspection) {
+	for _, e := range admin.PendingEntries(inspection) {
 		fmt.Fprintf(&b, "\n  pending %s", formatEntry(e))
 	}
 	if s := inspection.Stuck; s != nil {
@@ -143,20 +144,6 @@ func formatStuckReason(s *mongostore.Stuck) string {
 
 func formatDeadLetter(dead mongostore.DeadLetter) string {
 	return fmt.Sprintf("%s, after %d attempts: %s", formatEntry(dead.Entry), dead.Attempts, joinLines(dead.Cause))
-}
-
-// pendingEntries returns an execution's undelivered spawns, events and timers, in delivery order.
-func pendingEntries(inspection *mongostore.Inspection) (all []mongostore.Entry) {
-	for _, e := range inspection.Spawns {
-		all = append(all, e)
-	}
-	for _, e := range inspection.Outbox {
-		all = append(all, e)
-	}
-	for _, e := range inspection.Timers {
-		all = append(all, e)
-	}
-	return all
 }
 
 func formatAttemptCount(n int) string {

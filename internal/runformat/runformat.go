@@ -91,7 +91,7 @@ type CallState struct {
 type ParentLink struct {
 	Queue      string        `json:"queue,omitempty"`
 	Generation bson.ObjectID `json:"generation"`
-	Seq        int           `json:"seq"` // for the parent's checkpoint, as is StartedAt
+	Seq        int           `json:"seq"` // Seq and StartedAt go into the parent's checkpoint of the child
 	StartedAt  time.Time     `json:"started_at"`
 	Resumes    int           `json:"resumes,omitempty"` // how often the parent has resumed this child
 }
@@ -121,10 +121,10 @@ type FailedCall struct {
 }
 
 // Failure lists the calls that Resume would retry, for a run that has a parent or a failed child. It is separate
-// from FailedSteps, because an earlier release would reopen such a run alone.
+// from FailedSteps, because an earlier release would resume such a run without its parent or children.
 type Failure struct {
 	Calls []FailedCall `json:"calls"`
-	// Outcome is the run's error. An earlier release keeps this record even if it gives the run another outcome.
+	// Outcome is the run's error. If the run's outcome differs, an earlier release has changed it, and Calls is outdated.
 	Outcome string `json:"outcome"`
 }
 
