@@ -1,7 +1,6 @@
 package monitor
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -18,7 +17,6 @@ func readingsOf(typed string) []string {
 	for _, reading := range []string{
 		unescapeFilterValue(typed), typed, trimmed, bare, admin.TrimInvisible(bare),
 		removeRunes(bare, admin.IsInvisible), removeRunes(bare, admin.IsSpaceOrInvisible), // a terminal may have wrapped the line
-		cmp.Or(admin.StripPasted(typed), typed), // an empty reading would match everything
 	} {
 		if !slices.Contains(readings, reading) {
 			readings = append(readings, reading)

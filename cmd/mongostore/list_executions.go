@@ -99,9 +99,12 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 			return nil, err
 		case stored:
 			parts = []string{value}
-		case len(parts) == 1:
+		case len(parts) == 1 && trimBlank(value) == value:
 			parts = []string{admin.TrimInvisible(value)}
 		default:
+			if len(parts) == 1 {
+				parts[0] = trimBlank(value) // a stored status can end with another invisible character
+			}
 			if parts, err = x.resolveStatuses(ctx, parts); err != nil {
 				return nil, err
 			}

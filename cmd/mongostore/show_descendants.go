@@ -30,7 +30,7 @@ func (a *app) newBlockedDescendant(in *mongostore.Inspection) blockedDescendant 
 	if why.Stuck != nil {
 		e := entryFromStuckReport(*why.Stuck)
 		b.Entry, b.Error = e.ID, e.Error
-	} else if why.IsRetrying {
+	} else if a.useFlow && why.IsRetrying {
 		b.Error = s.Outcome
 	}
 	switch {

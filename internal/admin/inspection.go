@@ -97,7 +97,7 @@ func FindStepTime(fields []bson.RawElement) (index int, at time.Time) {
 		if stamp := ParseStepTime(field); !stamp.IsZero() {
 			return i, stamp
 		}
-		if date, ok := field.Value().TimeOK(); ok && index < 0 {
+		if date, ok := field.Value().TimeOK(); ok && !date.IsZero() && index < 0 {
 			index, at = i, date
 		}
 	}

@@ -86,6 +86,7 @@ func TestFindStepTimePrefersATimestampToAnotherDate(t *testing.T) {
 		want  time.Time
 	}{
 		{bson.D{text}, -1, time.Time{}}, {bson.D{text, date, date}, 1, time.Unix(2e9, 0)}, {bson.D{text, date, stamp}, 2, time.Unix(1e9, 0)},
+		{bson.D{{Key: "unset", Value: time.Time{}}, date}, 1, time.Unix(2e9, 0)},
 	} {
 		index, at := admin.FindStepTime(fieldsOf(t, c.step))
 		require.Equal(t, c.index, index)
