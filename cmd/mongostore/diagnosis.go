@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -60,7 +61,7 @@ func diagnoseServer(s description.Server, servers description.Topology) serverDi
 			fix += "; if the members' own names do not resolve here, as in Docker, add directConnection=true"
 		}
 		return serverDiagnosis{state: "cannot be resolved: " + dnsErr.Err, fix: fix}
-	case s.LastError != nil:
+	case s.LastError != nil && !errors.Is(s.LastError, context.Canceled): // a cancelled check has no result
 		return diagnoseConnectionError(s.LastError)
 	case s.Kind == description.ServerKindRSGhost:
 		return serverDiagnosis{state: "is not yet a member of a replica set", fix: "run rs.initiate() on it"}

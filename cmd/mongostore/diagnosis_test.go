@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"net"
 	"os"
 	"path/filepath"
@@ -82,6 +83,12 @@ func TestWrongOptionsForAServerAreDiagnosed(t *testing.T) {
 
 	s := &fixture{uri: "mongodb://ann:" + secret + "%07@" + addr + "/?directConnection=true&authMechanism=SCRAM-SHA-256"}
 	require.NotContains(t, s.requireRun(t, "stats", exitUsage, "the password has a character").err, "0007")
+}
+
+func TestCancelledServerCheckIsNotADiagnosis(t *testing.T) {
+	t.Parallel()
+	server := description.Server{Addr: "db1:27017", LastError: topology.ConnectionError{Wrapped: context.Canceled}}
+	require.Equal(t, "is not responding", diagnoseServer(server, description.Topology{}).state)
 }
 
 func TestUnavailableMembersAreDiagnosed(t *testing.T) {
