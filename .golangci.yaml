@@ -38,6 +38,7 @@ linters:
           files:
             - $all
             - "!$test"
+            - "!**/internal/testenv/containers/**"
             - "!**/internal/testenv/mongotest/**"
             - "!**/internal/testenv/withmongo/**"
             - "!**/bench/**"
@@ -48,7 +49,9 @@ linters:
             - pkg: github.com/anishathalye/porcupine
               desc: test-only dependency in a package that users build
             - pkg: github.com/execstore/mongostore/internal/testenv/mongotest
-              desc: imports testify and testcontainers-go; use internal/testenv/mongod instead
+              desc: imports testify; use internal/testenv/mongod instead
+            - pkg: github.com/execstore/mongostore/internal/testenv/containers
+              desc: imports testcontainers-go; use internal/testenv/mongod instead
             - pkg: github.com/testcontainers
               desc: test-only dependency in a package that users build
     errcheck:

@@ -7,10 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/containers"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func TestMain(m *testing.M) { mongotest.Main(m) }
+func TestMain(m *testing.M) {
+	mongotest.UseDocker(containers.Source)
+	mongotest.Main(m)
+}
 
 // TestStore follows one order through a commit, a conflict, a load and the delivery of its
 // events. Read it first; the full contract is in tests/store.

@@ -28,7 +28,7 @@ func openServer(t *testing.T, topology Topology, opts OpenOptions) *Server {
 }
 
 // allSources is ForUsers with the download enabled by default.
-var allSources = Sources{FromURI, FromPath, fromDockerCommand, FromConda, FromDownload}
+var allSources = Sources{FromURI, FromPath, FromDockerCommand, FromConda, FromDownload}
 
 func TestAllowedSources(t *testing.T) {
 	for value, want := range map[string][]string{

@@ -27,7 +27,7 @@ var (
 	FromConda    = processSource("conda", func(ctx context.Context) (string, error) { return installOnce(ctx, installFromConda) })
 	FromDownload = processSource("download", func(ctx context.Context) (string, error) { return installOnce(ctx, installFromArchive) })
 
-	fromDockerCommand = Source{Name: "docker", Open: openDocker}
+	FromDockerCommand = Source{Name: "docker", Open: openDocker}
 )
 
 // Sources is a list of sources that are tried in order. EnvServer restricts the list.
@@ -37,7 +37,7 @@ type Sources []Source
 func ForUsers() Sources {
 	download := FromDownload
 	download.optIn = true // an upgrade must not make users' tests contact a new host
-	return Sources{FromURI, FromPath, fromDockerCommand, FromConda, download}
+	return Sources{FromURI, FromPath, FromDockerCommand, FromConda, download}
 }
 
 // UnavailableError reports why a source cannot be used on this machine.

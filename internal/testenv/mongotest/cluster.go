@@ -83,7 +83,7 @@ func RequireMongod(tb testing.TB) string {
 	return binary
 }
 
-var findBinary = sync.OnceValues(func() (string, error) { return sources.Binary(context.Background()) })
+var findBinary = sync.OnceValues(func() (string, error) { return sources().Binary(context.Background()) })
 
 func (c *Cluster) processes() []*mongod.Process {
 	processes := make([]*mongod.Process, len(c.nodes))

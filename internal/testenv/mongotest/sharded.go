@@ -32,7 +32,7 @@ type ShardedCluster struct {
 	routers []*Node
 }
 
-var findShardedBinary = sync.OnceValues(func() (string, error) { return sources.ShardedBinary(context.Background()) })
+var findShardedBinary = sync.OnceValues(func() (string, error) { return sources().ShardedBinary(context.Background()) })
 
 // StartSharded starts a private sharded cluster with its balancer stopped. Like [Start], it skips the test if
 // there is no local mongod, or no mongos beside it.

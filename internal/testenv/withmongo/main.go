@@ -20,6 +20,7 @@ import (
 	"os/signal"
 	"sync"
 
+	"github.com/execstore/mongostore/internal/testenv/containers"
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
@@ -35,6 +36,7 @@ type server struct {
 }
 
 func run() int {
+	mongotest.UseDocker(containers.Source)
 	only := flag.String("only", "", "start one server only: standalone, replicaset or sharded")
 	cacheGB := flag.Float64("cache", 1, "WiredTiger cache size of each server in GB; must be large enough for the tests' 16 MiB documents")
 	memory := flag.Bool("memory", false, "keep the data in memory if there is space, which is faster; the data survives a server crash but not a reboot")

@@ -1,4 +1,6 @@
-package mongotest
+// Package containers starts test servers with testcontainers-go. It is separate from package mongotest, because
+// that library is slow to link, and most test programs get their servers from withmongo.
+package containers
 
 import (
 	"context"
@@ -17,6 +19,9 @@ import (
 )
 
 func init() { log.SetDefault(log.NewNoopLogger()) } // package mongod already logs each server
+
+// Source starts servers in Docker. Pass it to mongotest.UseDocker.
+var Source = mongod.Source{Name: "docker", Open: openTestcontainer}
 
 // openTestcontainer starts a server with testcontainers-go, if a Docker engine is reachable.
 func openTestcontainer(ctx context.Context, topology mongod.Topology, opts mongod.OpenOptions) (*mongod.Server, error) {
