@@ -4,7 +4,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -22,15 +21,16 @@ func TestAPI(t *testing.T) {
 	)
 	forEachRelease(t, "executions.json", func(t *testing.T, dir string) {
 		source := extractRelease(t, filepath.Base(dir))
+		for _, private := range []string{"cmd", "docs", "examples", "scripts", "tests"} { // not API, and slow to compile
+			require.NoError(t, os.RemoveAll(filepath.Join(source, private)))
+		}
 		apidiff := runInDir(t, filepath.Join(moduleRoot, "tools"), "go", "tool", "-n", "apidiff")
 		exported := exportAPI(t, apidiff, source, t.TempDir())
 		once.Do(func() { current = exportAPI(t, apidiff, moduleRoot, currentDir) })
 		for path, released := range exported {
 			require.Contains(t, current, path)
 			for change := range strings.Lines(runInDir(t, moduleRoot, apidiff, "-m", "-incompatible", released, current[path])) {
-				if !notPublic.MatchString(change) {
-					t.Errorf("%s %s", path, change)
-				}
+				t.Errorf("%s %s", path, change)
 			}
 		}
 	})
@@ -50,9 +50,6 @@ func exportAPI(t *testing.T, apidiff, root, dir string) map[string]string {
 	}
 	return files
 }
-
-// notPublic matches an apidiff line about a package that is outside internal/ but is not public API.
-var notPublic = regexp.MustCompile(`^- (\./|package github.com/execstore/mongostore/)(cmd|docs|examples|scripts|tests)\b`)
 
 // runInDir runs a command in dir and returns its standard output. It fails the test if the command fails.
 func runInDir(t *testing.T, dir, name string, args ...string) string {

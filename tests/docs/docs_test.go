@@ -66,14 +66,18 @@ func TestLinksResolve(t *testing.T) {
 	}
 }
 
-var heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
+var (
+	heading = regexp.MustCompile(`^#+ (.*)`)
+	punctuation = regexp.MustCompile(`[^\p{L}\p{N} -]`)
+)
 
 // anchors returns the link anchors of a page's headings.
 func anchors(text string) []string {
 	var names []string
-	for _, m := range heading.FindAllStringSubmatch(text, -1) {
-		name := regexp.MustCompile(`[^\p{L}\p{N} -]`).ReplaceAllString(strings.ToLower(m[1]), "")
-		names = append(names, strings.ReplaceAll(name, " ", "-"))
+	for line := range strings.Lines(text) {
+		if m := heading.FindStringSubmatch(line); m != nil {
+			names = append(names, strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-"))
+		}
 	}
 	return names
 }

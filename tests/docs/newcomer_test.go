@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -141,8 +142,13 @@ func goModCommands(t *testing.T) []string {
 	return commands
 }
 
+// goCommandMu lets one go command fill the build cache for the others. Concurrent ones would each compile the driver.
+var goCommandMu sync.Mutex
+
 func goCommand(t *testing.T, dir string, server *mongotest.Server, args ...string) {
 	t.Helper()
+	goCommandMu.Lock()
+	defer goCommandMu.Unlock()
 	cmd := exec.CommandContext(t.Context(), "go", args...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongod.EnvURI+"="+server.URI())

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 )
 
 // ErrNoHistory is returned if the commit is unavailable because the source tree is a shallow clone or not a
@@ -43,9 +44,14 @@ func Source(ctx context.Context, commit, dir string, packages ...string) error {
 	return os.Remove(archive)
 }
 
+// buildMu lets one build fill the cache for the others. Concurrent ones would each compile the library.
+var buildMu sync.Mutex
+
 // Build compiles a main package of the module in dir, using only the module cache. It passes no build flags,
 // because those would compile the standard library and the driver again.
 func Build(ctx context.Context, dir, pkg, program string) error {
+	buildMu.Lock()
+	defer buildMu.Unlock()
 	cmd := exec.CommandContext(ctx, "go", "build", "-o", program, "./"+pkg)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "GOPROXY=off", "GOWORK=off")
