@@ -82,6 +82,8 @@ linters:
       lines: 60
       statements: -1 # the line limit is sufficient
       ignore-comments: true
+    lll: # make lint applies this linter only to new lines
+      line-length: 140
     nolintlint:
       require-explanation: true
       require-specific: true

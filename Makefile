@@ -32,6 +32,9 @@ MODULES   = . otelmongostore tests/browser bench bench/peers
 GOLANGCI  = $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 GOFILES   = $(shell git ls-files '*.go')
 
+# The limit on line length applies to the lines that were written after this commit.
+LINE_LIMIT_SINCE = d315a74
+
 # The race detector needs cgo (a C compiler) and one of these architectures.
 RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm64 ppc64le s390x,$(shell $(GO) env GOARCH))),-race)
 
@@ -271,7 +274,8 @@ vet: ## run go vet
 
 .PHONY: lint
 lint: ## run golangci-lint (the first run compiles it, which takes minutes)
-	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./...) || exit; done
+	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./... && \
+		$(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) --enable-only lll --new-from-rev $(LINE_LIMIT_SINCE) ./...) || exit; done
 
 .PHONY: verify
 verify: fmt/check vet lint cover test/all test/large test/install test/driver test/sharded/quick test/faults demo demo/agent ## run the CI checks on one MongoDB version, without Docker

@@ -198,8 +198,9 @@ func (q adminQueries) StuckRows(ctx context.Context, after string, limit int) (r
 }
 
 // DeadLetterRows is like DeadLetters, without payloads.
-func (q adminQueries) DeadLetterRows(ctx context.Context, executionID, cursor string, limit int) (rows []DeadLetter, next string, err error) {
-	page, err := q.readDeadLetterPage(ctx, DeadLetterOptions{ExecutionID: executionID, Cursor: cursor, Limit: limit}, document.DeadLettersWithoutPayloads)
+func (q adminQueries) DeadLetterRows(ctx context.Context, executionID, cursor string, limit int) (_ []DeadLetter, next string, _ error) {
+	opts := DeadLetterOptions{ExecutionID: executionID, Cursor: cursor, Limit: limit}
+	page, err := q.readDeadLetterPage(ctx, opts, document.DeadLettersWithoutPayloads)
 	if err != nil {
 		return nil, "", err
 	}

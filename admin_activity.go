@@ -190,7 +190,8 @@ func (q adminQueries) findDescendants(ctx context.Context, id string) (docs []bs
 	family := map[string]bool{id: true}
 	adopt := func(found []bson.Raw) (added []string) {
 		for _, doc := range found {
-			if child := rawbson.String(doc.Lookup("_id")); family[rawbson.String(doc.Lookup("parent_id"))] && !family[child] { // parent_id can form a cycle
+			child := rawbson.String(doc.Lookup("_id"))
+			if family[rawbson.String(doc.Lookup("parent_id"))] && !family[child] { // parent_id can form a cycle
 				docs, added, family[child] = append(docs, doc), append(added, child), true
 			}
 		}

@@ -317,7 +317,8 @@ func TestInterruptedSessionIsNeverReused(t *testing.T) {
 	t.Parallel()
 	c := newBatchFixture(t, mongotest.ReplicaSet(t), "insert", batch.Config{SlotTimeout: time.Hour, MinBatchTimeout: 10 * time.Millisecond})
 	abort := c.insertInTransaction("locked")
-	locked, after := c.startCommit(t.Context(), newNoted("locked", ""), oneEvent, 1), c.startCommit(t.Context(), newNoted("after", ""), oneEvent, 2)
+	locked := c.startCommit(t.Context(), newNoted("locked", ""), oneEvent, 1)
+	after := c.startCommit(t.Context(), newNoted("after", ""), oneEvent, 2)
 	targets := make(chan bson.Raw, 1000)
 	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if m.Command != "killSessions" || c.proxy.Seen("insert") < 2 {

@@ -65,7 +65,8 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if err != nil {
 		return nil, err
 	}
-	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip), queuePosition: &s.claims.position, isExhaustive: true}
+	limit := min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip)
+	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: limit, queuePosition: &s.claims.position, isExhaustive: true}
 	if opts.DefinitionID != "" {
 		c.params.Definitions, c.queuePosition = []string{opts.DefinitionID}, new(claimQueuePosition) // each definition has its own queue
 	}

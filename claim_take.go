@@ -168,7 +168,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	}
 	switch {
 	case len(rest) == 0:
-	case mongo.IsTimeout(cause) && s.claims.timeoutForLockWaitAndWrite() >= 2*timeout: // the server has become slower, which explains the timeout, so retry the whole batch
+	case mongo.IsTimeout(cause) && s.claims.timeoutForLockWaitAndWrite() >= 2*timeout: // a slower server explains the timeout
 		more, err = s.leaseExecutionsIfStillDue(ctx, rest, params)
 	case mongo.IsTimeout(cause):
 		more, err = s.claimIfOneIsLocked(ctx, rest, params)

@@ -239,7 +239,8 @@ func (c *sequenceCounters) raiseCounter(ctx context.Context, kind document.Kind,
 	defer cancel()
 	now := time.Now()
 	update := document.TakeBlockUpdate(minSize, maxSize, now.Add(-maxClockSkew).UnixMicro(), now.UnixMicro())
-	doc, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, options.FindOneAndUpdate().SetReturnDocument(options.After))
+	opts := options.FindOneAndUpdate().SetReturnDocument(options.After)
+	doc, err := c.store.counters.FindOneAndUpdate(ctx, document.ByID(kind.Name()), update, opts)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return sequence.Block{}, err
 	}

@@ -176,7 +176,8 @@ func makeCursor(form uint8, text string, filter []byte) string {
 
 // hostileTexts are strings with special meaning to a server, a shell or a decoder.
 var hostileTexts = []string{
-	"", "x-1", `{"$ne":null}`, "$where", "a.b", "$set", "a\x00b", "＄ne", "．", "＼", "\xff", "\xed\xa0\x80", strings.Repeat("x", 5000), `"`, `{"a":{"$gt":""}}`, "\U0010ffff",
+	"", "x-1", `{"$ne":null}`, "$where", "a.b", "$set", "a\x00b", "＄ne", "．", "＼", "\xff", "\xed\xa0\x80",
+	strings.Repeat("x", 5000), `"`, `{"a":{"$gt":""}}`, "\U0010ffff",
 }
 
 // newListingStore returns a store with three executions that have dead letters, and a recorder of its

@@ -240,7 +240,9 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 	var finishUpdates []leaseFinishUpdate
 	for _, l := range leases {
 		keys := storedKeysOfEntries(l.entries())
-		finishUpdates = append(finishUpdates, leaseFinishUpdate{ackedKeys: keys, newLeaseExpr: document.NoLease, acksAllEntries: canCompleteWithoutUpdatePipeline(l, keys)})
+		finishUpdates = append(finishUpdates, leaseFinishUpdate{
+			ackedKeys: keys, newLeaseExpr: document.NoLease, acksAllEntries: canCompleteWithoutUpdatePipeline(l, keys),
+		})
 	}
 	sent.Reset()
 	lost, err := s.finishLeases(t.Context(), leases, finishUpdates, s.now())

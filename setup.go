@@ -243,5 +243,6 @@ func (s *Store) requiredIndexes() []indexes.Spec {
 	if !s.cfg.ClaimByDefinition {
 		return indexes.Executions
 	}
-	return append(slices.Clip(indexes.Executions), indexes.Spec{Name: "definition_due_at", Keys: document.DefinitionDueIndex, PartialField: "due_at"})
+	byDefinition := indexes.Spec{Name: "definition_due_at", Keys: document.DefinitionDueIndex, PartialField: "due_at"}
+	return append(slices.Clip(indexes.Executions), byDefinition)
 }

@@ -76,7 +76,7 @@ func isEntryPending(ctx context.Context, store *mongostore.Store, e mongostore.E
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(admin.PendingEntries(inspection), func(pending mongostore.Entry) bool { return pending.EntryID() == e.EntryID() }), nil
+	return slices.ContainsFunc(admin.PendingEntries(inspection), func(p mongostore.Entry) bool { return p.EntryID() == e.EntryID() }), nil
 }
 
 // idempotencyChecker calls handlers twice, and fails the test if the second call fails or changes any data.

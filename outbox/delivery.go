@@ -99,8 +99,9 @@ type storedDelivery struct {
 func decodeDelivery(doc bson.Raw) storedDelivery {
 	d := storedDelivery{
 		id: rawbson.String(doc.Lookup("_id")), handlerID: rawbson.String(doc.Lookup("handler")), eventID: rawbson.String(doc.Lookup("event_id")),
-		eventType: rawbson.String(doc.Lookup("type")), orderingKey: rawbson.String(doc.Lookup("key")), status: rawbson.String(doc.Lookup("status")),
-		leaseToken: rawbson.String(doc.Lookup("token")), lastError: rawbson.String(doc.Lookup("last_error")), keyQueueName: rawbson.String(doc.Lookup("active_lane")),
+		eventType: rawbson.String(doc.Lookup("type")), orderingKey: rawbson.String(doc.Lookup("key")),
+		status: rawbson.String(doc.Lookup("status")), leaseToken: rawbson.String(doc.Lookup("token")),
+		lastError: rawbson.String(doc.Lookup("last_error")), keyQueueName: rawbson.String(doc.Lookup("active_lane")),
 		availableAt: asTime(doc.Lookup("available_at")), dueAt: asTime(doc.Lookup("due_at")), rawID: doc.Lookup("_id"), ref: refOf(doc),
 	}
 	var hasSequence, hasAttempts bool

@@ -154,7 +154,8 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 		_, err := q.findPrevious(ctx, d)
 		return err
 	})
-	return rawbson.String(previous.Lookup("active_lane")) == d.keyQueueName || rawbson.String(previous.Lookup("waiting_lane")) == d.keyQueueName, err
+	active, waiting := rawbson.String(previous.Lookup("active_lane")), rawbson.String(previous.Lookup("waiting_lane"))
+	return active == d.keyQueueName || waiting == d.keyQueueName, err
 }
 
 // findPrevious returns the delivery just before d with the same handler and key, or nil. Without the hint, the query

@@ -60,7 +60,8 @@ func (q *routerQueries) fillKeyQueues(ctx context.Context, names []string, snaps
 		return err
 	}
 	for _, doc := range waiting {
-		snapshots[rawbson.String(doc.Lookup("waiting_lane"))].setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
+		queue := snapshots[rawbson.String(doc.Lookup("waiting_lane"))]
+		queue.setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
 	}
 	for _, doc := range active {
 		addActiveDelivery(snapshots, doc)

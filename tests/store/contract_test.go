@@ -115,7 +115,7 @@ var topics = map[string]func(*testing.T, *harness){
 
 // clientDependent lists the topics that run again through a client with unusual options.
 var clientDependent = []string{
-	"Trace", "Carried", "Header", "Lossless", "Values", "GoTypes", "List", "Inspect", "Stats", "Setup", "DeadLetters", // encode or decode values
+	"Trace", "Carried", "Header", "Lossless", "Values", "GoTypes", "List", "Inspect", "Stats", "Setup", "DeadLetters", // convert values
 	"Adopt", "Foreign", "Damaged", "Repair", // read data that other programs wrote
 	"Commit", "FirstCommit", "Conflict", "Load", "Update", "Acks", "Counters", "Leases", "Transactions", // depend on retryable writes
 }
