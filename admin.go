@@ -57,8 +57,7 @@ func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 		if lease := document.LeaseOf(doc); lease.HasUntil {
 			next = max(next, lease.Until)
 		}
-		id, _ := doc.Lookup("_id").StringValueOK()
-		all = append(all, hook.Pending{ID: id, Next: document.Time(next)})
+		all = append(all, hook.Pending{ID: rawbson.String(doc.Lookup("_id")), Next: document.Time(next)})
 	}
 	slices.SortFunc(all, func(a, b hook.Pending) int { return cmp.Or(a.Next.Compare(b.Next), cmp.Compare(a.ID, b.ID)) })
 	return all, nil
@@ -143,8 +142,7 @@ func (q adminQueries) nextIndexedValue(ctx context.Context, field, last string) 
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return "", nil
 	}
-	value, _ := doc.Lookup(field).StringValueOK()
-	return value, err
+	return rawbson.String(doc.Lookup(field)), err
 }
 
 func (q adminQueries) countExecutionsUpTo(ctx context.Context, filter bson.D, limit int) (int, error) {

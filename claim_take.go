@@ -16,6 +16,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -336,8 +337,7 @@ func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, ca
 func (s *Store) decodeLeases(ctx context.Context, docs []bson.Raw, ids []string, now float64) (leases []*Lease) {
 	byID := make(map[string]bson.Raw, len(docs))
 	for _, doc := range docs {
-		id, _ := doc.Lookup("_id").StringValueOK()
-		byID[id] = doc
+		byID[rawbson.String(doc.Lookup("_id"))] = doc
 	}
 	for _, id := range ids {
 		doc, ok := byID[id]

@@ -212,8 +212,7 @@ func (s *Store) readDeadLetterPage(ctx context.Context, opts DeadLetterOptions, 
 				}
 				page.Items, last = append(page.Items, l.letter), l.cursor
 			}
-			id, _ := doc.Lookup("_id").StringValueOK()
-			last = deadLetterCursor{ID: id, At: last.At, Key: last.Key, Done: true}
+			last = deadLetterCursor{ID: rawbson.String(doc.Lookup("_id")), At: last.At, Key: last.Key, Done: true}
 		}
 		if len(docs) < batch {
 			return page, nil

@@ -348,8 +348,7 @@ func (s *Store) extendLeaseBatch(ctx context.Context, leases []*Lease, until flo
 	}
 	tokenByID := make(map[string]string, len(docs))
 	for _, doc := range docs {
-		id, _ := doc.Lookup("_id").StringValueOK()
-		tokenByID[id] = document.LeaseOf(doc).Token
+		tokenByID[rawbson.String(doc.Lookup("_id"))] = document.LeaseOf(doc).Token
 	}
 	for _, l := range leases {
 		if tokenByID[l.ExecutionID] != l.Token {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 type leaseFinishUpdate struct {
@@ -133,8 +134,7 @@ func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[s
 			return nil, err
 		}
 		for _, doc := range docs {
-			id, _ := doc.Lookup("_id").StringValueOK()
-			byID[id] = doc
+			byID[rawbson.String(doc.Lookup("_id"))] = doc
 		}
 	}
 	return byID, nil

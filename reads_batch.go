@@ -92,8 +92,7 @@ func (l loadSender) findAll(ctx context.Context, requests []loadRequest) (docByI
 	docs, truncated, err := rawbson.FirstBatch(ctx, cursor)
 	docByID = make(map[string]bson.Raw, len(docs))
 	for _, doc := range docs {
-		id, _ := doc.Lookup("_id").StringValueOK()
-		docByID[id] = doc
+		docByID[rawbson.String(doc.Lookup("_id"))] = doc
 	}
 	return docByID, truncated, err
 }

@@ -8,6 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
@@ -41,8 +42,7 @@ func transactionSession(m *proxy.Message) string {
 }
 
 func collectionOf(m *proxy.Message) string {
-	name, _ := m.Request.Lookup(m.Command).StringValueOK()
-	return name
+	return rawbson.String(m.Request.Lookup(m.Command))
 }
 
 // describeWrite returns a text such as "update executions: order-1, order-2".

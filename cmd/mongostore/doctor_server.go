@@ -15,6 +15,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 func checkPrimaryReachable(ctx context.Context, x *checkup) error {
@@ -184,8 +185,7 @@ func (x *checkup) unreachableMembers(ctx context.Context) (names []string) {
 	for _, m := range values {
 		member, _ := m.DocumentOK()
 		if health, ok := member.Lookup("health").AsFloat64OK(); ok && health == 0 {
-			name, _ := member.Lookup("name").StringValueOK()
-			names = append(names, name)
+			names = append(names, rawbson.String(member.Lookup("name")))
 		}
 	}
 	return names

@@ -54,8 +54,7 @@ func highestRecordedVersion(doc bson.Raw) int64 {
 	var snapshot struct {
 		Version int64 `json:"version"`
 	}
-	text, _ := doc.Lookup("data").StringValueOK()
-	_ = json.Unmarshal([]byte(text), &snapshot) // an unreadable snapshot records no version
+	_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup("data"))), &snapshot) // an unreadable snapshot records no version
 	version := int64(1)
 	if snapshot.Version < CountLimit {
 		version = max(snapshot.Version, 1)

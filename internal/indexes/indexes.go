@@ -233,6 +233,5 @@ func (want Spec) isLegacySparseIndex(index bson.Raw) bool {
 }
 
 func indexName(index bson.Raw) string {
-	name, _ := index.Lookup("name").StringValueOK()
-	return name
+	return rawbson.String(index.Lookup("name"))
 }

@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/sharding"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -34,8 +35,7 @@ func Hello(ctx context.Context, client *mongo.Client) (ServerInfo, error) {
 }
 
 func parseHelloReply(reply bson.Raw) ServerInfo {
-	msg, _ := reply.Lookup("msg").StringValueOK()
-	router := msg == "isdbgrid"
+	router := rawbson.String(reply.Lookup("msg")) == "isdbgrid"
 	ghostMember, _ := reply.Lookup("isreplicaset").BooleanOK() // the replica set is not initiated, or its config is not loaded yet
 	_, sessions := reply.Lookup("logicalSessionTimeoutMinutes").AsInt64OK()
 	return ServerInfo{

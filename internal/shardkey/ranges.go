@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 const codeExceededTimeLimit = 262
@@ -36,8 +37,7 @@ func (l Layout) split(ctx context.Context, boundaries []string) error {
 
 // start returns the lowest value of a chunk of a ranged key, or "" for the first chunk.
 func (c chunk) start() string {
-	start, _ := c.Min.Index(0).Value().StringValueOK()
-	return start
+	return rawbson.String(c.Min.Index(0).Value())
 }
 
 func (l Layout) splitAt(ctx context.Context, point bson.D) error {
