@@ -43,6 +43,9 @@ RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm
 PARALLEL      = $$(( 4 + $$(getconf _NPROCESSORS_ONLN) ))
 PARALLEL_RACE = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
 
+# The number of test programs that run at once. The extra ones use the time in which others only wait for a timeout.
+PROGRAMS = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
+
 # The slowest packages start first, so that none is left running alone at the end.
 ALL_PKGS = $$($(GO) list -e ./tests/store ./outbox ./flow ./... | grep -v /tests/sharded)
 
@@ -115,7 +118,7 @@ shell: ## open a shell with a temporary standalone server and replica set
 test: ## run the quick suite: every package, and each contract topic once
 	@echo "mongostore: running the quick suite, which skips the slowest tests; the first result takes a minute or more"
 	@$(TOOLS)
-	@$(WITHMONGO) -memory -- $(TEST) quick -short -timeout 20m -parallel $(PARALLEL) $(COVERFLAGS) $(TESTFLAGS) $(or $(PKGS),$(ALL_PKGS))
+	@$(WITHMONGO) -memory -- $(TEST) quick -short -timeout 20m -p $(PROGRAMS) -parallel $(PARALLEL) $(COVERFLAGS) $(TESTFLAGS) $(or $(PKGS),$(ALL_PKGS))
 	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel RACE=)
 
 .PHONY: test/all
