@@ -90,7 +90,7 @@ func TestInvalidRunIDIsRejectedBeforeAnyCommand(t *testing.T) {
 }
 
 func TestMissingRunIsNotFoundAndNotCreated(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		for name, call := range callsByRunID(e, flow.Register[int, int](e, "job", nil)) {
 			require.ErrorIs(t, call(f.ctx(), "missing"), mongostore.ErrNotFound, name)
@@ -138,7 +138,7 @@ func TestOversizedInputAndSignalAreRejectedBeforeAnyCommand(t *testing.T) {
 }
 
 func TestOversizedResultFailsStepAndRunWithoutRetry(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := verbatimEngine(f)
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, _ []byte) ([]byte, error) {
 			_, _ = flow.Step(c, "large", func(context.Context) ([]byte, error) { return make([]byte, 15<<20+1), nil })
@@ -188,7 +188,7 @@ func TestCallsOtherThanStartSignalAndDescribeRejectTransaction(t *testing.T) {
 }
 
 func TestInvalidArgumentInWorkflowBlocksRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		child := flow.Register[float64, int](f.engine(flow.Options{}), "child", nil)
 		foreign := flow.Register[int, int](f.engineOn(f.client, mongostore.Config{Prefix: "other_"}, flow.Options{}), "child", nil)
 		nothing, each := failTimes(0), func(*flow.Context, int, int) error { return nil }
@@ -219,7 +219,7 @@ func TestInvalidArgumentInWorkflowBlocksRun(t *testing.T) {
 }
 
 func TestContinueAsNewWithWrongInputBlocksRunAndKeepsCheckpoints(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			new(stepLog).do(c, "first")
 			return 0, flow.ContinueAsNew("not a number")
@@ -244,7 +244,7 @@ func TestRegisterPanicsForInvalidOrTakenName(t *testing.T) {
 }
 
 func TestRunningEngineRejectsRegisterRunAndDrain(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, funcOfOneStep(failTimes(0)))
 		stop := f.run(e)
 		result(f, run)

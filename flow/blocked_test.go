@@ -50,7 +50,7 @@ func requireEachBugBlocks(f *fixture, bugs map[string]blockingBug) *flow.Engine 
 }
 
 func TestBugBlocksRunUntilDeployFixesIt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const misuse = "a Context was used inside a step, in another branch or concurrently"
 		bugs := map[string]blockingBug{
 			"panic":  {"panic: nil map", func(*flow.Context) { panic("nil map") }},
@@ -87,7 +87,7 @@ func TestBugBlocksRunUntilDeployFixesIt(t *testing.T) {
 
 // A checkpoint would hide the skipped work from the deploy that fixes the bug.
 func TestStepWhoseGoroutineUsesContextGetsNoCheckpoint(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		useInGoroutine := func(c *flow.Context) func(context.Context) error {
 			return func(context.Context) error {
 				var wg sync.WaitGroup
@@ -105,7 +105,7 @@ func TestStepWhoseGoroutineUsesContextGetsNoCheckpoint(t *testing.T) {
 }
 
 func TestReturnWhileGoroutineUsesContextBlocksRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var leaked sync.WaitGroup
 		inStep, release := make(chan struct{}), make(chan struct{})
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
@@ -122,7 +122,7 @@ func TestReturnWhileGoroutineUsesContextBlocksRun(t *testing.T) {
 }
 
 func TestWorkflowWithoutFunctionOrWithOtherInputBlocksRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		starter := f.engine(flow.Options{})
 		start(f, flow.Register[string, int](starter, "job", nil), "run", "text")
 		f.drain(starter)
@@ -134,7 +134,7 @@ func TestWorkflowWithoutFunctionOrWithOtherInputBlocksRun(t *testing.T) {
 }
 
 func TestBackoffOfBlockedRunDoublesUpToMinuteAndRestartsAfterFix(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		isBroken := true
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			if isBroken {
@@ -159,7 +159,7 @@ func TestBackoffOfBlockedRunDoublesUpToMinuteAndRestartsAfterFix(t *testing.T) {
 }
 
 func TestBadDeployKeepsDeadlinesAndAttempts(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		flaky := failTimes(9)
 		good, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			return 0, flow.Parallel(c,
@@ -187,7 +187,7 @@ func TestBadDeployKeepsDeadlinesAndAttempts(t *testing.T) {
 }
 
 func TestBlockedRunIsNotWokenByExpiredDeadline(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) { return flow.WaitForSignal[int](c, "approval", time.Millisecond) })
 		f.drain(e)
 		f.clock.RunFor(t, 2*time.Second, deployFunc(f, func(*flow.Context) (int, error) { panic("bad deploy") }))

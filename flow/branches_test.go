@@ -85,7 +85,7 @@ func TestWaitingBranchContinuesWhileASiblingWorks(t *testing.T) {
 }
 
 func TestTimeoutInRealTimeFiresWhileASiblingWorks(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		work, _, finish := newGate(f)
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{})
@@ -100,7 +100,7 @@ func TestTimeoutInRealTimeFiresWhileASiblingWorks(t *testing.T) {
 }
 
 func TestPauseAndLabelsTakeEffectInsideForEach(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var isLast atomic.Bool
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{})
 		e.SetTimeSlice(100 * time.Millisecond)

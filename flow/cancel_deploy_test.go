@@ -133,7 +133,7 @@ func TestCancelAfterADeployLetsTheFunctionLearnOfEveryStoredResult(t *testing.T)
 }
 
 func TestCancelEndsAnAddedSleepAtWhichTheRunAlreadyWaits(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		order := steps.order(sleepFor("pack", time.Minute), waitFor("shipped"))
 		f.drain(startCall(f, order))
@@ -148,7 +148,7 @@ func TestCancelEndsAnAddedSleepAtWhichTheRunAlreadyWaits(t *testing.T) {
 }
 
 func TestAddedWaitAheadOfTheChargeBlocksACancelledRunUntilItsSignal(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		order := steps.order(waitFor("shipped"))
 		f.drain(startCall(f, order))
@@ -165,7 +165,7 @@ func TestAddedWaitAheadOfTheChargeBlocksACancelledRunUntilItsSignal(t *testing.T
 }
 
 func TestDeployDuringACompensationDoesNotCutItShort(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		order := inOrder(steps.step("charge"), func(c *flow.Context) error {
 			return errors.Join(awaitBareSignal(c, "shipped"), flow.Sleep(c, "before the refund", time.Hour), steps.do(c, "refund"))
@@ -221,7 +221,7 @@ func TestCancelGetsPastManyAddedChecksToTheRefund(t *testing.T) {
 }
 
 func TestDoubtAboutARemovedStepEndsAtTheRunsOwnWait(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		nap := sleepFor("nap", time.Hour)
 		f.drain(startCall(f, inOrder(steps.step("removed"), nap)))
@@ -238,7 +238,7 @@ func TestDoubtAboutARemovedStepEndsAtTheRunsOwnWait(t *testing.T) {
 }
 
 func TestCancelledLoopRefundsEveryChargeInAnyOrder(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var charges, refunds stepJournal
 		items, isShuffled := []string{"a", "b", "c", "d"}, false
 		e := startCall(f, func(c *flow.Context) (err error) {
@@ -270,7 +270,7 @@ func TestCancelledLoopRefundsEveryChargeInAnyOrder(t *testing.T) {
 }
 
 func TestDryRunDoesNotOverlapTheFunction(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var mu sync.Mutex
 		var steps stepJournal
 		withLock := func(fn call) call {

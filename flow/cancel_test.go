@@ -63,7 +63,7 @@ func cancelAndAge(f *fixture, e *flow.Engine, id string) func() {
 }
 
 func TestCancelEndsOneCallAndLetsTheFunctionCompensate(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		run := start(f, registerProcedure(e, "order", func(c *flow.Context) error {
@@ -91,7 +91,7 @@ func TestCancelEndsOneCallAndLetsTheFunctionCompensate(t *testing.T) {
 }
 
 func TestCancelReachesEachOpenBranchButNotTheirCaller(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		undoAfter := func(name string) func(*flow.Context) error {
@@ -117,7 +117,7 @@ func TestCancelReachesEachOpenBranchButNotTheirCaller(t *testing.T) {
 }
 
 func TestCancelComesAfterUnreadSignals(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		start(f, registerProcedure(e, "inbox", func(c *flow.Context) (err error) {
 			for err == nil {
@@ -137,7 +137,7 @@ func TestCancelComesAfterUnreadSignals(t *testing.T) {
 }
 
 func TestCancelNeitherInterruptsTheLastStepNorChangesTheOutcome(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "order", func(c *flow.Context, _ int) (string, error) {
 			return flow.Step(c, "ship", func(ctx context.Context) (string, error) {
@@ -153,7 +153,7 @@ func TestCancelNeitherInterruptsTheLastStepNorChangesTheOutcome(t *testing.T) {
 }
 
 func TestCancelDuringAStepEndsTheNextCall(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		child := registerProcedure(e, "child", func(c *flow.Context) error { return steps.do(c, "child") })
@@ -180,7 +180,7 @@ func TestCancelDuringAStepEndsTheNextCall(t *testing.T) {
 }
 
 func TestCancelThatAnActivationMissesStillEndsItsWait(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		start(f, registerProcedure(e, "order", func(c *flow.Context) error {
@@ -194,7 +194,7 @@ func TestCancelThatAnActivationMissesStillEndsItsWait(t *testing.T) {
 }
 
 func TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		inBranch := func(c *flow.Context, fn func(*flow.Context) error) error { return flow.Parallel(c, fn) }
 		inline := func(c *flow.Context, fn func(*flow.Context) error) error { return fn(c) }
 		for id, call := range map[string][2]func(*flow.Context, func(*flow.Context) error) error{
@@ -224,7 +224,7 @@ func TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun(t *testing.T) {
 }
 
 func TestCancelEndsTheRetriesOfAFirstStep(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var attempts stepJournal
 		e := f.engine(flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return time.Second }}})
 		order := registerProcedure(e, "order", func(c *flow.Context) error {
@@ -257,7 +257,7 @@ func TestCancelEndsTheRetriesOfAFirstStep(t *testing.T) {
 }
 
 func TestTerminateStopsARunBeforeItsNextStep(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		order := registerProcedure(e, "order", func(c *flow.Context) error {
@@ -283,7 +283,7 @@ func TestTerminateStopsARunBeforeItsNextStep(t *testing.T) {
 }
 
 func TestTerminateWinsAgainstAFunctionThatReturns(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		start(f, registerProcedure(e, "order", func(c *flow.Context) error {

@@ -16,7 +16,7 @@ import (
 )
 
 func TestRunsCancelledBeforeAnyEngineStartsHaveNoEffect(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var effects effectLog
 		e := f.engine(flow.Options{})
 		w := registerProcedure(e, "mail", func(c *flow.Context) error {
@@ -37,7 +37,7 @@ func TestRunsCancelledBeforeAnyEngineStartsHaveNoEffect(t *testing.T) {
 }
 
 func TestCancelReachesAStepThatNoEngineCanHaveBegun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		stopping, shutDown := context.WithCancel(f.ctx())
 		defer shutDown()
@@ -158,7 +158,7 @@ func TestCancelDoesNotHideAStepThatAShutdownCutOff(t *testing.T) {
 }
 
 func TestCancelledRunStoresItsErrorOnce(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			err := flow.ForEach(c, make([]int, 21), 21, func(c *flow.Context, i, _ int) error {
 				if i == 20 {

@@ -37,7 +37,7 @@ func registerWaitingChild(e *flow.Engine) *flow.Workflow[int, int] {
 }
 
 func TestChildThatDoesNotEndDoneIsAStepError(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		parent := registerParentOf(e, registerWaitingChild(e))
 		for message, end := range map[string]func(id string) error{
@@ -61,7 +61,7 @@ func TestChildThatDoesNotEndDoneIsAStepError(t *testing.T) {
 }
 
 func TestChildIDOfAnotherRunIsAStepError(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		child := registerWaitingChild(e)
 		parent := registerParentOf(e, child)
@@ -86,7 +86,7 @@ func TestChildIDOfAnotherRunIsAStepError(t *testing.T) {
 }
 
 func TestChildOutlivesItsParent(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		parent := registerParentOf(e, registerWaitingChild(e))
 		ids := []string{"cancelled", "terminated", "deleted", "replaced"}
@@ -118,7 +118,7 @@ func TestChildOutlivesItsParent(t *testing.T) {
 }
 
 func TestChildThatFinishesWhileItsParentRunsIsNotMissed(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e, other := f.engine(flow.Options{Workers: 1}), f.engine(flow.Options{})
 		child := flow.Register(e, "child", func(_ *flow.Context, n int) (int, error) { return 2 * n, nil })
@@ -149,7 +149,7 @@ func TestChildThatFinishesWhileItsParentRunsIsNotMissed(t *testing.T) {
 }
 
 func TestChildIsStartedOnceIfItsParentCrashesBeforeTheCheckpoint(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		for _, id := range []string{"waiting", "deleted"} {
 			var steps stepJournal
 			deploy := func(e *flow.Engine) *flow.Workflow[string, *flow.StepError] {
@@ -186,7 +186,7 @@ func TestChildIsStartedOnceIfItsParentCrashesBeforeTheCheckpoint(t *testing.T) {
 }
 
 func TestChildThatIsTerminatedInAStepNotifiesItsParent(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, registerParentOf(e, registerProcedure(e, "child", func(c *flow.Context) error {
 			return new(stepJournal).do(c, "work", func() { assert.NoError(t, e.Terminate(f.ctx(), "c", "too slow")) })
@@ -199,7 +199,7 @@ func TestChildThatIsTerminatedInAStepNotifiesItsParent(t *testing.T) {
 }
 
 func TestChildNotifiesItsParentOnlyAfterItsLastGeneration(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		child := flow.Register(e, "child", func(_ *flow.Context, n int) (int, error) {
 			if n < 3 {
@@ -216,7 +216,7 @@ func TestChildNotifiesItsParentOnlyAfterItsLastGeneration(t *testing.T) {
 }
 
 func TestChildRunsInItsOwnQueue(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		render := func(_ *flow.Context, n int) (int, error) { return 2 * n, nil }
 		parents, gpu := f.engine(flow.Options{}), f.engine(flow.Options{Queue: "gpu"})
 		flow.Register(gpu, "render", render)
@@ -243,7 +243,7 @@ func TestChildRunsInItsOwnQueue(t *testing.T) {
 }
 
 func TestInvalidChildBlocksItsParent(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		child := flow.Register[any, int](e, "child", nil)
 		foreign := flow.Register[any, int](f.engineOn(f.client, mongostore.Config{Prefix: "other_"}, flow.Options{}), "child", nil)
@@ -291,7 +291,7 @@ func TestManyChildrenWithLargeResultsFinishOnOneWorker(t *testing.T) {
 }
 
 func TestParentRecordsTheStartOfAChildThatNotifiedFirst(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		parents, children := f.engine(flow.Options{}), f.engine(flow.Options{Queue: "children"})
 		child := flow.Register(children, "child", func(_ *flow.Context, n int) (int, error) { return 2 * n, nil })
 		run := start(f, flow.Register(parents, "parent", func(c *flow.Context, n int) (int, error) { return flow.RunChild(c, child, "c", n) }), "p", 21)

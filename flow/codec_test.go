@@ -88,7 +88,7 @@ func rawDatabaseContents(f *fixture) string {
 }
 
 func TestEncryptingCodecLeavesNoPayloadReadable(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := engineWithCodec(f, newSealingCodec(t, 1))
 		child := flow.Register(e, "child", func(_ *flow.Context, in string) (string, error) { return in + " child", nil })
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in string) (string, error) {
@@ -124,7 +124,7 @@ func TestEncryptingCodecLeavesNoPayloadReadable(t *testing.T) {
 }
 
 func TestEngineWithoutKeyBlocksRunButCanControlIt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		fn := func(c *flow.Context) ([]string, error) { return collectSignals(c, 2) }
 		e := engineWithCodec(f, newSealingCodec(t, 1))
 		run := start(f, registerFunc(e, fn), "run", 0)
@@ -144,7 +144,7 @@ func TestEngineWithoutKeyBlocksRunButCanControlIt(t *testing.T) {
 }
 
 func TestCodecNeedNotProduceJSON(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		type values map[[2]int]complex128 // JSON has neither such keys nor such values
 		e := engineWithCodec(f, gobCodec{})
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in values) (values, error) {
@@ -165,7 +165,7 @@ func TestCodecNeedNotProduceJSON(t *testing.T) {
 
 // Retrying would repeat the effect of a step that has succeeded, without end.
 func TestStepResultOnWhichCodecPanicsIsFinalError(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := engineWithCodec(f, gobCodec{})
 		start(f, registerFunc(e, func(c *flow.Context) (int, error) {
 			_, err := flow.Step(c, "find", func(context.Context) (*string, error) { return nil, nil }) // gob panics on a nil pointer
@@ -178,7 +178,7 @@ func TestStepResultOnWhichCodecPanicsIsFinalError(t *testing.T) {
 }
 
 func TestValueThatEncodesToNoBytesIsStillValue(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := verbatimEngine(f)
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in []byte) ([]byte, error) {
 			_, _ = flow.Step(c, "step", func(context.Context) ([]byte, error) { return in, nil })
@@ -194,7 +194,7 @@ func TestValueThatEncodesToNoBytesIsStillValue(t *testing.T) {
 }
 
 func TestJSONPayloadsKeepEveryDigitAndCharacter(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		raw := json.RawMessage(`{"$set":{"a.b":18446744073709551617},"text":"<\u0000\ud800é","n":1.10,"n":1e999}`)
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in json.RawMessage) (json.RawMessage, error) {
@@ -209,7 +209,7 @@ func TestJSONPayloadsKeepEveryDigitAndCharacter(t *testing.T) {
 
 // An error would make the function compensate for a step that has succeeded.
 func TestNilRawMessageIsStoredAsNull(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) (json.RawMessage, error) {
 			return flow.Step(c, "empty body", func(context.Context) (json.RawMessage, error) { return nil, nil })
 		})

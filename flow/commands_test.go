@@ -68,7 +68,7 @@ func cutCommandsTo(proxy *mongotest.Proxy, target string) {
 }
 
 func TestCommandsOfALoneRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, rec := engineWithRecorder(f, flow.Options{})
 		five := registerProcedure(e, "five", func(c *flow.Context) (err error) {
 			for i := range 5 {
@@ -101,7 +101,7 @@ func TestCommandsOfALoneRun(t *testing.T) {
 }
 
 func TestLateStepsCostAsLittleAsEarlyOnes(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		count, value := mongotest.Scale(1000, 200), strings.Repeat("x", 1000)
 		e, rec := engineWithRecorder(f, flow.Options{LeaseFor: time.Hour}) // renewals would count as writes of the run
 		start(f, registerProcedure(e, "long", func(c *flow.Context) error {
@@ -128,7 +128,7 @@ func TestLateStepsCostAsLittleAsEarlyOnes(t *testing.T) {
 }
 
 func TestConcurrentStepsShareInsertsUnlessTheyAreLarge(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, rec := engineWithRecorder(f, flow.Options{})
 		sizes := slices.Repeat([]int{100_000, 1, 1, 1, 1, 1, 1, 1, 1, 1}, 10)
 		wide := registerProcedure(e, "wide", func(c *flow.Context) error {

@@ -16,7 +16,7 @@ import (
 )
 
 func TestContinueAsNewStartsOverWithoutCheckpoints(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		keys := map[string]int{}
 		e := f.engine(flow.Options{})
 		began := f.clock.Now()
@@ -54,7 +54,7 @@ func registerSignalCollector(e *flow.Engine, afterSignal func(n int)) *flow.Work
 }
 
 func TestContinueAsNewKeepsSignalsInFlightAcrossACrashBeforeItsCleanup(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: 24 * time.Hour})
 		send := func(n int) { assert.NoError(t, e.Signal(f.ctx(), "r", "n", n, fmt.Sprint(n))) }
 		var crashed *freezingProcess
@@ -84,7 +84,7 @@ func TestContinueAsNewKeepsSignalsInFlightAcrossACrashBeforeItsCleanup(t *testin
 
 // The relay delivers the new generation's event under the same lease, and has a cached copy of the run.
 func TestActivationSeesChangesSinceThePreviousOneUnderItsLease(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		sender := f.engine(flow.Options{})
 		afterCommit := sync.OnceFunc(func() { assert.NoError(t, sender.Signal(f.ctx(), "r", "s", "in time", "")) })
 		e := f.engineOn(clientWithCommandHook(f, "delete flow_checkpoints", afterCommit), mongostore.Config{Clock: f.clock}, flow.Options{Workers: 1})
@@ -101,7 +101,7 @@ func TestActivationSeesChangesSinceThePreviousOneUnderItsLease(t *testing.T) {
 }
 
 func TestContinueAsNewKeepsOnlyAnUndeliveredCancel(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		w := flow.Register(e, "w", func(c *flow.Context, isFirst bool) (int, error) {
@@ -125,7 +125,7 @@ func TestContinueAsNewKeepsOnlyAnUndeliveredCancel(t *testing.T) {
 }
 
 func TestContinueAsNewWithAnInvalidInputBlocksTheRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		for id, in := range map[string]any{"wrong type": "text", "not encodable": make(chan int)} {
 			start(f, registerProcedure(e, id, func(c *flow.Context) error {

@@ -69,7 +69,7 @@ func (p *freezingProcess) drainUntilFrozen(steps int) bool {
 }
 
 func TestCrashesWithProgressNeverDeadLetterARun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		count := mongotest.Scale(30, 14)
 		var steps stepJournal
 		var want []string
@@ -109,7 +109,7 @@ func crashUntilDeadLettered(f *fixture, id string) (crashes int) {
 }
 
 func TestResumeContinuesARunThatTenCrashesDeadLettered(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		require.InDelta(t, 11, crashUntilDeadLettered(f, "r"), 1, "a relay may need two more crashes to find the cause")
 		var steps stepJournal
 		e := f.engine(flow.Options{})
@@ -128,7 +128,7 @@ func TestResumeContinuesARunThatTenCrashesDeadLettered(t *testing.T) {
 }
 
 func TestTerminateLetsADeadLetteredRunExpire(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		crashUntilDeadLettered(f, "r")
 		e := f.engine(flow.Options{Retention: time.Hour})
 		require.NotEmpty(t, f.describe(e, "r").DeadLetter)

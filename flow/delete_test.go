@@ -13,7 +13,7 @@ import (
 )
 
 func TestDeleteRemovesOnlyAFinishedRunAndItsCheckpoints(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerStepThenSleep(e, new(stepJournal))
 		start(f, w, "r", time.Hour)
@@ -33,7 +33,7 @@ func TestDeleteRemovesOnlyAFinishedRunAndItsCheckpoints(t *testing.T) {
 }
 
 func TestDeleteWaitsUntilAChildHasNotifiedItsParent(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		start(f, registerParentOf(e, registerWaitingChild(e)), "r", "c")
 		f.drain(e)
@@ -48,7 +48,7 @@ func TestDeleteWaitsUntilAChildHasNotifiedItsParent(t *testing.T) {
 }
 
 func TestIDIsReusableAfterACrashInDelete(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var keys stepJournal
 		e := f.engine(flow.Options{Retention: time.Hour})
 		w := registerProcedure(e, "w", func(c *flow.Context) error {
@@ -79,7 +79,7 @@ func TestIDIsReusableAfterACrashInDelete(t *testing.T) {
 
 // The new run has the same ID and version as the run that the old activation loaded.
 func TestActivationOfADeletedRunCannotFinishItsSuccessor(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		deploy := func(e *flow.Engine, during func()) *flow.Workflow[string, string] {
 			return flow.Register(e, "w", func(c *flow.Context, in string) (string, error) {
 				return flow.Step(c, "echo", func(context.Context) (string, error) { during(); return in, nil })

@@ -61,7 +61,7 @@ func snapshotFields(f *fixture, e *flow.Engine, id string) (fields map[string]an
 }
 
 func TestDeployMayAddRemoveReorderAndRenameSteps(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		version := func(names ...string) func(*flow.Context) (int, error) {
 			return func(c *flow.Context) (int, error) {
@@ -81,7 +81,7 @@ func TestDeployMayAddRemoveReorderAndRenameSteps(t *testing.T) {
 }
 
 func TestCheckpointThatNoLongerDecodesBlocksUntilRollback(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		original := func(c *flow.Context) (string, error) {
 			receipt, _ := flow.Step(c, "charge", func(context.Context) (string, error) {
@@ -113,7 +113,7 @@ func TestCheckpointThatNoLongerDecodesBlocksUntilRollback(t *testing.T) {
 }
 
 func TestOldBinaryLeavesUnknownWorkflowToNewBinary(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		updated, run := startFunc(f, func(*flow.Context) (string, error) { return "done", nil })
 
 		f.clock.RunFor(t, (1+2+4+8+25*10)*time.Second, f.engine(flow.Options{}))
@@ -128,7 +128,7 @@ func TestOldBinaryLeavesUnknownWorkflowToNewBinary(t *testing.T) {
 }
 
 func TestSnapshotFieldsOfLaterReleaseSurviveEveryCommit(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			return 0, flow.Parallel(c,
 				func(c *flow.Context) error { return flow.Sleep(c, "short", time.Minute) },

@@ -30,7 +30,7 @@ func requireRunFailed[Out any](f *fixture, e *flow.Engine, run *flow.Handle[Out]
 }
 
 func TestStepReturnsDecodedValueOnFirstExecutionAndOnReplay(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		type quote struct {
 			Amount any
 			Cached string `json:"-"`
@@ -48,7 +48,7 @@ func TestStepReturnsDecodedValueOnFirstExecutionAndOnReplay(t *testing.T) {
 }
 
 func TestStepReturnsOnlyErrorTextOnFirstExecutionAndOnReplay(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		causes := []struct {
 			err     error
 			message string
@@ -80,7 +80,7 @@ func TestStepReturnsOnlyErrorTextOnFirstExecutionAndOnReplay(t *testing.T) {
 }
 
 func TestErrorOfFunctionFailsRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(*flow.Context) (int, error) { return 7, errors.New("out of\x00stock") })
 		f.drain(e)
 
@@ -92,7 +92,7 @@ func TestErrorOfFunctionFailsRun(t *testing.T) {
 }
 
 func TestSuspensionIsNotAnErrorAndRunsDeferredFunctions(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		e, run := startFunc(f, func(c *flow.Context) (string, error) {
 			defer func() { executed = append(executed, fmt.Sprint("deferred, recovered ", recover())) }()
@@ -113,7 +113,7 @@ func TestSuspensionIsNotAnErrorAndRunsDeferredFunctions(t *testing.T) {
 }
 
 func TestFunctionHasNoEffectAfterSuspension(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		deferred := map[string]func(*flow.Context, *error){
 			"step":   func(c *flow.Context, _ *error) { executed.do(c, "refund"); executed = append(executed, "went on") },
@@ -141,7 +141,7 @@ func TestFunctionHasNoEffectAfterSuspension(t *testing.T) {
 }
 
 func TestDatabaseErrorIsNeverReturnedByCall(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		validateCheckpoints := func(validator bson.M) {
 			command := bson.D{{Key: "collMod", Value: "flow_checkpoints"}, {Key: "validator", Value: validator}}
 			require.NoError(t, f.client.Database(f.db).RunCommand(f.ctx(), command).Err())
@@ -164,7 +164,7 @@ func TestDatabaseErrorIsNeverReturnedByCall(t *testing.T) {
 }
 
 func TestStepResultThatCannotBeEncodedIsFinalError(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		values := []any{math.NaN(), make(chan int), json.RawMessage("{")}
 		var errs []error
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
@@ -187,7 +187,7 @@ func TestStepResultThatCannotBeEncodedIsFinalError(t *testing.T) {
 }
 
 func TestRunResultThatCannotBeEncodedFailsRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(*flow.Context) (float64, error) { return math.Inf(1), nil })
 		f.drain(e)
 
@@ -210,7 +210,7 @@ func TestRunResultThatDoesNotFitDocumentFailsRun(t *testing.T) {
 }
 
 func TestResultThatDoesNotDecodeIsDamaged(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		e, _ := startFunc(f, func(c *flow.Context) (string, error) {
 			executed.do(c, "without value")

@@ -30,7 +30,7 @@ type checkpointQueries struct {
 }
 
 func TestCheckpointQueryCostIsProportionalToResult(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.client, f.db = f.server.Database(t)
 		e, rec := engineWithRecorder(f, flow.Options{Retention: 24 * time.Hour})
 		if f.server.IsSharded() {

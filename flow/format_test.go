@@ -52,7 +52,7 @@ func (f *fixture) insertStoredRuns() {
 }
 
 func TestStoredRunsContinue(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.insertStoredRuns()
 		var attempts []flow.StepInfo
 		e := f.engine(flow.Options{Interceptor: func(ctx context.Context, step flow.StepInfo, next func(context.Context) error) error {
@@ -81,7 +81,7 @@ func TestStoredRunsContinue(t *testing.T) {
 }
 
 func TestDescribeReportsDamagedRunsAndCheckpoints(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.insertStoredRuns()
 		db := f.client.Database(f.db)
 		_, err := db.Collection("flow_checkpoints").UpdateMany(t.Context(), bson.M{"kind": "error"}, bson.M{"$set": bson.M{"kind": "unknown"}})

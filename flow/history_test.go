@@ -89,7 +89,7 @@ func TestCacheOfCheckpointsStaysWithinItsBound(t *testing.T) {
 }
 
 func TestQueriesOfAnActivationReadOnlyItsOwnRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.client, f.db = f.server.Database(t)
 		e, rec := engineWithRecorder(f, flow.Options{})
 		e.SetTimeSlice(100 * time.Millisecond)

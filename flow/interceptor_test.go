@@ -53,7 +53,7 @@ func TestInterceptorWrapsEachAttemptButNoReplay(t *testing.T) {
 }
 
 func TestInterceptorGetsValuesCarriedFromStart(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		carry := func(ctx context.Context) map[string]string {
 			trace, _ := ctx.Value(interceptorKey{}).(string)
 			return map[string]string{"trace": trace}
@@ -83,7 +83,7 @@ func TestInterceptorGetsValuesCarriedFromStart(t *testing.T) {
 }
 
 func TestStepKeepsIdempotencyKeyIfInterceptorReplacesContext(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var key string
 		runIntercepted(f, func(_ context.Context, _ flow.StepInfo, next func(context.Context) error) error {
 			return next(t.Context())
@@ -94,7 +94,7 @@ func TestStepKeepsIdempotencyKeyIfInterceptorReplacesContext(t *testing.T) {
 }
 
 func TestInterceptorMayWrapErrorAndMakeItPermanent(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := runIntercepted(f, func(ctx context.Context, _ flow.StepInfo, next func(context.Context) error) error {
 			return mongostore.Permanent(fmt.Errorf("gateway: %w", next(ctx)))
 		}, failTimes(1))
@@ -104,7 +104,7 @@ func TestInterceptorMayWrapErrorAndMakeItPermanent(t *testing.T) {
 }
 
 func TestInterceptorCannotTurnFailureIntoSuccess(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := runIntercepted(f, func(ctx context.Context, _ flow.StepInfo, next func(context.Context) error) error {
 			_ = next(ctx)
 			return nil
@@ -115,7 +115,7 @@ func TestInterceptorCannotTurnFailureIntoSuccess(t *testing.T) {
 }
 
 func TestInterceptorCannotRepeatStepOrTurnSuccessIntoFailure(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var secondErr error
 		calls := 0
 		e := runIntercepted(f, func(ctx context.Context, _ flow.StepInfo, next func(context.Context) error) error {
@@ -131,7 +131,7 @@ func TestInterceptorCannotRepeatStepOrTurnSuccessIntoFailure(t *testing.T) {
 }
 
 func TestInterceptorThatSkipsNextFailsAttempt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := runIntercepted(f, func(context.Context, flow.StepInfo, func(context.Context) error) error { return nil }, failTimes(0))
 
 		require.Contains(t, requireOnlyCheckpoint(f, e, "error", 2).Error, "did not call next")
@@ -139,7 +139,7 @@ func TestInterceptorThatSkipsNextFailsAttempt(t *testing.T) {
 }
 
 func TestPanicThatInterceptorRecoversIsNeverTheLastAttempt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := runIntercepted(f, func(ctx context.Context, _ flow.StepInfo, next func(context.Context) error) error {
 			defer func() { _ = recover() }()
 			return next(ctx)
@@ -151,7 +151,7 @@ func TestPanicThatInterceptorRecoversIsNeverTheLastAttempt(t *testing.T) {
 }
 
 func TestPanicInInterceptorIsNeverTheLastAttempt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := runIntercepted(f, func(context.Context, flow.StepInfo, func(context.Context) error) error { panic("nil tracer") }, failTimes(0))
 
 		f.requireStatus(e, "run", "RETRYING")

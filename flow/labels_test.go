@@ -33,7 +33,7 @@ func numberedLabels(n int) map[string]string {
 }
 
 func TestLabelsAreStoredAtStartAtSuspensionAndAtFinish(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerFunc(e, func(c *flow.Context) (int, error) {
 			c.SetLabel("stage", "packing")
@@ -60,7 +60,7 @@ func TestLabelsAreStoredAtStartAtSuspensionAndAtFinish(t *testing.T) {
 }
 
 func TestLabelsOfBranchesSurviveContinueAsNewAndTerminate(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, want := f.engine(flow.Options{}), numberedLabels(63)
 		want[strings.Repeat("$.", 128)] = strings.Repeat("é", 512) // all three limits
 		start(f, flow.Register(e, "job", func(c *flow.Context, keys []string) (int, error) {
@@ -79,7 +79,7 @@ func TestLabelsOfBranchesSurviveContinueAsNewAndTerminate(t *testing.T) {
 }
 
 func TestBlockedReplayDoesNotSetLabelsBack(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			c.SetLabel("stage", "new")
 			c.SetLabel("stage", "packing")
@@ -97,7 +97,7 @@ func TestBlockedReplayDoesNotSetLabelsBack(t *testing.T) {
 }
 
 func TestLabelBeyondLimitsBlocksRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		set := func(labels map[string]string) func(*flow.Context) {
 			return func(c *flow.Context) {
 				for key, value := range labels {

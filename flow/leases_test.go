@@ -19,7 +19,7 @@ import (
 )
 
 func TestLostLeaseEndsTheStepsContextButKeepsItsResult(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		deploy := func(e *flow.Engine, charge func(context.Context) (string, error)) *flow.Workflow[int, string] {
 			return flow.Register(e, "w", func(c *flow.Context, _ int) (string, error) {
@@ -50,7 +50,7 @@ func TestLostLeaseEndsTheStepsContextButKeepsItsResult(t *testing.T) {
 }
 
 func TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var seen stepJournal
 		old, current := newFreezingProcess(f), f.engine(flow.Options{})
 		start(f, registerProcedure(old.Engine, "w", func(c *flow.Context) error {
@@ -91,7 +91,7 @@ func outlastLeases(ctx context.Context, f *fixture, rival *flow.Engine, id strin
 }
 
 func TestStepThatOutlastsEightLeasesIsBegunOnce(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		// Renewals run in real time, so a slow machine loses a short lease and needs a longer one.
 		for lease, wasRenewed := 200*time.Millisecond, false; !wasRenewed; lease *= 2 {
 			require.Less(t, lease, time.Minute, "no lease was renewed")
@@ -114,7 +114,7 @@ func TestStepThatOutlastsEightLeasesIsBegunOnce(t *testing.T) {
 }
 
 func TestLostReplyOfACheckpointDoesNotRepeatItsStep(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		var replies atomic.Int32
 		e, proxy := engineBehindProxy(f, flow.Options{})
@@ -137,7 +137,7 @@ func TestLostReplyOfACheckpointDoesNotRepeatItsStep(t *testing.T) {
 }
 
 func TestLostReplyOfABatchOfCheckpointsRepeatsNoStep(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var batches atomic.Int32
 		e, proxy := engineBehindProxy(f, flow.Options{})
 		proxy.OnReply(func(m *mongotest.Message) mongotest.Action {

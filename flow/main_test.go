@@ -25,21 +25,16 @@ type fixture struct {
 	clock  *mongostoretest.Clock
 }
 
-// onEachServer runs test in parallel on a standalone and a replica set. The quick suite uses only the replica set,
-// and make test/sharded only the sharded cluster.
-func onEachServer(t *testing.T, test func(t *testing.T, f *fixture)) {
+// onAnyServer runs test in parallel. The quick suite uses a standalone, the full suite a replica set, and
+// make test/sharded the sharded cluster.
+func onAnyServer(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
-	if testing.Short() || mongotest.WantsSharded() {
+	if !testing.Short() || mongotest.WantsSharded() {
 		withTransactions(t, test)
 		return
 	}
 	t.Parallel()
-	for name, server := range map[string]func(testing.TB) *mongotest.Server{"Standalone": mongotest.Standalone, "ReplicaSet": mongotest.ReplicaSet} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, newFixture(t, server(t)))
-		})
-	}
+	test(t, newFixture(t, mongotest.Standalone(t)))
 }
 
 // withTransactions runs test in parallel on a replica set, or under make test/sharded on the sharded cluster.

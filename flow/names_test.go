@@ -15,7 +15,7 @@ import (
 )
 
 func TestCheckpointsAreMatchedByNameInAnyOrder(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		items, calls := []string{"a", "b", "c"}, 0
 		e, run := startFunc(f, func(c *flow.Context) (map[string]string, error) {
 			slices.Reverse(items) // like a map, whose order differs on each replay
@@ -33,7 +33,7 @@ func TestCheckpointsAreMatchedByNameInAnyOrder(t *testing.T) {
 }
 
 func TestNameUsedTwiceBlocksOnFirstExecutionAndOnReplay(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			executed.do(c, "send", "send", "later")
@@ -47,7 +47,7 @@ func TestNameUsedTwiceBlocksOnFirstExecutionAndOnReplay(t *testing.T) {
 }
 
 func TestEachKindOfCallHasItsOwnNames(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			executed.do(c, "x", "sleep x")
@@ -65,7 +65,7 @@ func TestEachKindOfCallHasItsOwnNames(t *testing.T) {
 }
 
 func TestAnyValidTextWorksAsIDNameAndKey(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		for _, text := range []string{"$gt", "a.b", `{"$ne": null}\`, " <é\U0010FFFF\n\u2028", strings.Repeat("é", 512)} {
 			var executed stepLog
 			e := f.engine(flow.Options{})
@@ -88,7 +88,7 @@ func TestAnyValidTextWorksAsIDNameAndKey(t *testing.T) {
 }
 
 func TestStartIsIdempotentAndFirstInputWins(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, calls := f.engine(flow.Options{}), 0
 		echo := flow.Register(e, "echo", func(_ *flow.Context, in string) (string, error) { calls++; return in, nil })
 		other := flow.Register[string, string](e, "other", nil)
@@ -110,7 +110,7 @@ func TestStartIsIdempotentAndFirstInputWins(t *testing.T) {
 }
 
 func TestIdempotencyKeyIdentifiesStepRunAndGeneration(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, keys := f.engine(flow.Options{Workers: 1}), map[string]int{}
 		failOnce := func(ctx context.Context) error {
 			key := flow.IdempotencyKey(ctx)
@@ -141,7 +141,7 @@ func TestIdempotencyKeyIdentifiesStepRunAndGeneration(t *testing.T) {
 
 // A release that derived other keys would repeat the effects of the steps that an upgrade interrupts.
 func TestIdempotencyKeyIsTheSameInEveryRelease(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) (string, error) {
 			return flow.Step(c, "charge", func(ctx context.Context) (string, error) { return flow.IdempotencyKey(ctx), nil })
 		})

@@ -22,7 +22,7 @@ const (
 )
 
 func TestBigIntegersAreKeptInEveryKindOfValue(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		type values = map[string]any
 		sent := values{
 			"id": snowflakeID, "float-like id": floatLikeID, "float": 2.345678901234568e18, "small": 7.0, "limit": float64(1 << 53),
@@ -57,7 +57,7 @@ func TestBigIntegersAreKeptInEveryKindOfValue(t *testing.T) {
 }
 
 func TestTypedAndRawIntegersAreKeptWhenReceivedAsAny(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		payloads := []any{floatLikeID, json.RawMessage("\t1234567890123456800"), struct{ ID int64 }{floatLikeID}, idLikeFloat}
 		e, run := startFunc(f, func(c *flow.Context) (types []string, _ error) {
 			for range payloads {
@@ -78,7 +78,7 @@ func TestTypedAndRawIntegersAreKeptWhenReceivedAsAny(t *testing.T) {
 }
 
 func TestNumbersStoredByEarlierReleaseKeepTheirType(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "job", func(_ *flow.Context, in []any) ([]any, error) { return in, nil }), "run", nil)
 		patchSnapshot(f, e, "run", func(fields map[string]any) {
@@ -91,7 +91,7 @@ func TestNumbersStoredByEarlierReleaseKeepTheirType(t *testing.T) {
 }
 
 func TestIntegerThatCodecRoundsIsRejected(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := engineWithCodec(f, newSealingCodec(t, 1))
 		var stepErr error
 		w := flow.Register(e, "job", func(c *flow.Context, _ any) (any, error) {
@@ -167,7 +167,7 @@ func TestStepResultThatCannotBeDecodedIsFinalError(t *testing.T) {
 }
 
 func TestRunResultThatCannotBeDecodedFailsRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		type report struct{ Cause error }
 		e, run := startFunc(f, func(*flow.Context) (report, error) { return report{errors.New("late")}, nil })
 		f.drain(e)

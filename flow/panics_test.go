@@ -10,7 +10,7 @@ import (
 )
 
 func TestDeferredCompensationDoesNotRunAfterPanic(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var parcels map[string]bool // nil until the fix
 		e := f.engine(flow.Options{})
 		order := flow.Register(e, "order", func(c *flow.Context, id string) (shipped bool, err error) {

@@ -38,7 +38,7 @@ func newRendezvous(f *fixture, n int) (arrive func(), complete <-chan struct{}) 
 }
 
 func TestParallelWaitsForAllBranchesAndJoinsTheirErrorsInOrder(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		meet, _ := newRendezvous(f, 2)
 		e := f.engine(flow.Options{})
@@ -66,7 +66,7 @@ func TestParallelWaitsForAllBranchesAndJoinsTheirErrorsInOrder(t *testing.T) {
 }
 
 func TestWaitsForOneSignalAreCountedAcrossSuccessiveBranches(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (got []int, _ error) {
 			receive := func(c *flow.Context) error {
@@ -89,7 +89,7 @@ func TestWaitsForOneSignalAreCountedAcrossSuccessiveBranches(t *testing.T) {
 }
 
 func TestForEachGivesEachBranchEveryNthItemUntilItsFirstError(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var branches [3]stepJournal
 		meet, _ := newRendezvous(f, len(branches))
 		e := f.engine(flow.Options{})
@@ -115,7 +115,7 @@ func TestForEachGivesEachBranchEveryNthItemUntilItsFirstError(t *testing.T) {
 }
 
 func TestForEachAcceptsFewerItemsThanItsLimit(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
@@ -130,7 +130,7 @@ func TestForEachAcceptsFewerItemsThanItsLimit(t *testing.T) {
 }
 
 func TestBugInABranchBlocksTheRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		for cause, call := range map[string]func(*flow.Context) error{

@@ -12,7 +12,7 @@ import (
 )
 
 func TestPauseHoldsARunBeforeItsNextStep(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			_, _ = flow.Step(c, "hold", func(ctx context.Context) (bool, error) {
@@ -36,7 +36,7 @@ func TestPauseHoldsARunBeforeItsNextStep(t *testing.T) {
 }
 
 func TestPausedRunCanBeTerminatedAndOutlastsTheRetention(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour})
 		w := flow.Register(e, "w", func(*flow.Context, int) (int, error) { return 7, nil })
 		run := start(f, w, "run", 0)

@@ -20,7 +20,7 @@ import (
 )
 
 func TestResultInsideAStepIsInvalid(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Workers: 1})
 		inner := registerShortJob(e)
 		var resultErr error
@@ -43,7 +43,7 @@ func TestResultInsideAStepIsInvalid(t *testing.T) {
 }
 
 func TestResultErrors(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		failing := registerProcedure(e, "failing", func(*flow.Context) error { return errors.New("no stock") })
 		failed := start(f, failing, "failed", 0)
@@ -75,7 +75,7 @@ func (c unpollableContext) Deadline() (time.Time, bool) {
 }
 
 func TestResultNeedsNoReadIfItsEngineFinishesTheRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "w", func(_ *flow.Context, n int) (int, error) { return 2 * n, nil }), "r", 21)
 		var waiters sync.WaitGroup
@@ -95,7 +95,7 @@ func TestResultNeedsNoReadIfItsEngineFinishesTheRun(t *testing.T) {
 }
 
 func TestResultPollsLessOftenTheLongerItWaits(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		ctx, cancel := context.WithCancel(f.ctx())
 		defer cancel()
 		var polls atomic.Int32
@@ -117,7 +117,7 @@ func TestResultPollsLessOftenTheLongerItWaits(t *testing.T) {
 }
 
 func TestResultsOfAnotherEngineArePolledInBatches(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		worker := f.engine(flow.Options{})
 		echo := flow.Register(worker, "echo", func(_ *flow.Context, n int) (int, error) { return n, nil })
 		front, rec := engineWithRecorder(f, flow.Options{})

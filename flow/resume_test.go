@@ -22,7 +22,7 @@ func declineStep(c *flow.Context, name string) error {
 }
 
 func TestResumeEndsBackoffButNoWait(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		flaky := failTimes(1)
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			return 0, flow.Parallel(c,
@@ -45,7 +45,7 @@ func TestResumeEndsBackoffButNoWait(t *testing.T) {
 }
 
 func TestResumeDuringActivationEndsBackoff(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		operator, flaky := f.engine(flow.Options{}), failTimes(1)
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			return 0, flow.Parallel(c,
@@ -65,7 +65,7 @@ func TestResumeDuringActivationEndsBackoff(t *testing.T) {
 }
 
 func TestResumeRetriesBlockedRunNow(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(failTimes(0)))
 		f.drain(f.engine(flow.Options{}))
 		requireBlockedBy(f, e, "run", "not registered")
@@ -77,7 +77,7 @@ func TestResumeRetriesBlockedRunNow(t *testing.T) {
 }
 
 func TestResumeRequeuesDeadLetter(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(failTimes(0)))
 		relay, err := e.Store().NewRelay(mongostore.Handlers{
 			Outbox: func(context.Context, mongostore.OutboxEntry) error {
@@ -98,7 +98,7 @@ func TestResumeRequeuesDeadLetter(t *testing.T) {
 }
 
 func TestResumeRetriesFailedStepWithSameKeyAndNewAttempts(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		keys, flaky := map[string]int{}, failTimes(4)
 		e, run := startFunc(f, func(c *flow.Context) (string, error) {
@@ -134,7 +134,7 @@ func TestResumeRetriesFailedStepWithSameKeyAndNewAttempts(t *testing.T) {
 }
 
 func TestResumeRetriesFailedStepOfEachBranchButNoHandledFailure(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		steps := []func(context.Context) error{failTimes(1), failTimes(0), failTimes(1)}
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			_ = declineStep(c, "optional")
@@ -177,7 +177,7 @@ func unresumableFuncs(child *flow.Workflow[int, int]) map[string]func(*flow.Cont
 }
 
 func TestResumeRefusesRunThatDidNotEndWithFailedStep(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		funcs := unresumableFuncs(flow.Register(e, "child", func(c *flow.Context, _ int) (int, error) {
 			return 0, errors.Join(declineStep(c, "charge"), flow.Do(c, "refund", failTimes(0)))
@@ -198,7 +198,7 @@ func TestResumeRefusesRunThatDidNotEndWithFailedStep(t *testing.T) {
 }
 
 func TestResumeRefusesRunThatWasTerminatedAfterResume(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) { return 0, declineStep(c, "charge") })
 		f.drain(e)
 		require.NoError(t, e.Resume(t.Context(), "run"))

@@ -104,7 +104,7 @@ func TestIdleHourCostsAsLittleWithOldRunsAsOnTheFirstDay(t *testing.T) {
 		isPaused         bool
 	}{"Sleeping": {sleep: 1000 * day}, "KeptForever": {retention: -1}, "Paused": {isPaused: true}} {
 		t.Run(name, func(t *testing.T) {
-			onEachServer(t, func(t *testing.T, f *fixture) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
 				runs, opts := mongotest.Scale(2000, 100), flow.Options{Retention: c.retention}
 				startAgingRuns(f, runs, c.sleep, c.isPaused)
 				e := newMeteredEngine(f, opts)

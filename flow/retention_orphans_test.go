@@ -20,7 +20,7 @@ import (
 const fullScanInterval = 7 * 24 * time.Hour
 
 func TestPurgeOfAQueueDeletesTheCheckpointsAtOnce(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerStepThenSleep(e, new(stepJournal))
 		for i := range 3 {
@@ -46,7 +46,7 @@ func TestPurgeOfAQueueDeletesTheCheckpointsAtOnce(t *testing.T) {
 }
 
 func TestPurgeKeepsTheCheckpointsOfARunThatChangesMeanwhile(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerStepThenSleep(e, new(stepJournal))
 		start(f, w, "kept", 0)
@@ -67,7 +67,7 @@ func TestPurgeKeepsTheCheckpointsOfARunThatChangesMeanwhile(t *testing.T) {
 }
 
 func TestNoDamagedSnapshotLosesCheckpointsOrStopsTheCleanup(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		snapshots := map[string]any{
 			"number": 7, "binary": []byte("{}"), "null": nil, "no generation": "{}", "wrong type": `{"generation":7}`, "not UTF-8": "{\xff",
 			"split character": `{"generation":"` + strings.Repeat("é", 11) + `€"}`, "bad first byte": `{"generation":"` + strings.Repeat("\x80", 24) + `"}`,
@@ -107,7 +107,7 @@ func TestFullScanFindsOrphansBehindTheMark(t *testing.T) {
 	// An engine that only restarts must not postpone the full scan, and one with a longer Retention must not narrow it.
 	for name, opts := range map[string]flow.Options{"SameRetention": {Retention: time.Hour}, "LongerRetention": {}} {
 		t.Run(name, func(t *testing.T) {
-			onEachServer(t, func(t *testing.T, f *fixture) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
 				e, began := f.engine(flow.Options{Retention: time.Hour}), f.clock.Now()
 				start(f, registerStepThenSleep(e, new(stepJournal)), "live", 1000*time.Hour)
 				f.drain(e)
@@ -145,7 +145,7 @@ func TestFailedDeleteOfCheckpointsBehindTheMarkIsRetriedWithinAnHour(t *testing.
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onEachServer(t, func(t *testing.T, f *fixture) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
 				e, proxy := engineBehindProxy(f, flow.Options{Retention: time.Hour})
 				start(f, flow.Register(e, "w", func(c *flow.Context, isContinued bool) (int, error) {
 					if !isContinued && new(stepJournal).do(c, "work") == nil && awaitBareSignal(c, "continue") == nil {
@@ -170,7 +170,7 @@ func TestFailedDeleteOfCheckpointsBehindTheMarkIsRetriedWithinAnHour(t *testing.
 }
 
 func TestMarkDoesNotPassARunThatCouldNotBeLoaded(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, proxy := engineBehindProxy(f, flow.Options{Retention: time.Hour})
 		start(f, registerStepThenSleep(e, new(stepJournal)), "r", 1000*time.Hour)
 		f.drain(e)
@@ -197,7 +197,7 @@ func TestMarkDoesNotPassARunThatCouldNotBeLoaded(t *testing.T) {
 }
 
 func TestDamagedOrFutureScanRecordIsReplaced(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		now, opts := f.clock.Now(), flow.Options{Retention: time.Hour}
 		old, future := now.Add(-2*time.Hour), now.AddDate(1, 0, 0)
 		for _, record := range []bson.M{

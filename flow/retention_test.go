@@ -40,7 +40,7 @@ func registerStepThenSleep(e *flow.Engine, steps *stepJournal) *flow.Workflow[ti
 }
 
 func TestRetentionDeletesOnlyRunsThatFinishedLongAgo(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const day = 24 * time.Hour
 		var steps stepJournal
 		e := f.engine(flow.Options{})
@@ -69,7 +69,7 @@ func TestRetentionDeletesOnlyRunsThatFinishedLongAgo(t *testing.T) {
 }
 
 func TestRetentionAppliesWhileTheEngineRuns(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour, PollEvery: 20 * time.Millisecond})
 		run := start(f, registerStepThenSleep(e, new(stepJournal)), "r", 0)
 		f.run(e)
@@ -84,7 +84,7 @@ func TestRetentionAppliesWhileTheEngineRuns(t *testing.T) {
 }
 
 func TestNegativeRetentionKeepsRunsForever(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		for _, retention := range []time.Duration{-1, 1<<63 - 1} {
 			e, id := f.engine(flow.Options{Retention: retention}), retention.String()
 			start(f, registerStepThenSleep(e, new(stepJournal)), id, 0)
@@ -98,7 +98,7 @@ func TestNegativeRetentionKeepsRunsForever(t *testing.T) {
 }
 
 func TestRetentionKeepsAChildThatHasYetToNotify(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour})
 		run := start(f, registerParentOf(e, registerProcedure(e, "child", func(c *flow.Context) error {
 			return errors.Join(new(stepJournal).do(c, "work"), awaitBareSignal(c, "never"))
@@ -118,7 +118,7 @@ func TestRetentionKeepsAChildThatHasYetToNotify(t *testing.T) {
 }
 
 func TestRunIsDeletedBeforeItsCheckpoints(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runsLeft []int64
 		client := clientWithCommandHook(f, "delete flow_checkpoints", func() {
 			n, err := f.client.Database(f.db).Collection("flow_executions").CountDocuments(f.ctx(), bson.M{})
@@ -140,7 +140,7 @@ func TestRunIsDeletedBeforeItsCheckpoints(t *testing.T) {
 }
 
 func TestRetentionKeepsTheCheckpointsOfAnUnreadableRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour})
 		w := registerStepThenSleep(e, new(stepJournal))
 		start(f, w, "damaged", 1000*time.Hour)
@@ -171,7 +171,7 @@ func insertOrphanedCheckpoints(f *fixture, id string, began time.Time, count int
 }
 
 func TestRetentionFindsOrphanedCheckpointsBeyondTheFirstPage(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour})
 		start(f, registerStepThenSleep(e, new(stepJournal)), "live", 1000*time.Hour)
 		f.drain(e)

@@ -48,7 +48,7 @@ func requireOnlyCheckpoint(f *fixture, e *flow.Engine, kind string, attempts int
 }
 
 func TestStepRetriesWithoutLimitAndWithBoundedBackoffByDefault(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const failures = 14
 		var times []time.Time
 		step := failTimes(failures)
@@ -68,7 +68,7 @@ func TestStepRetriesWithoutLimitAndWithBoundedBackoffByDefault(t *testing.T) {
 }
 
 func TestAttemptsAreCountedAcrossEngines(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		began := f.clock.Now()
 		backoff := func(attempt int) time.Duration { return time.Duration(attempt) * time.Hour }
 		fn := funcOfOneStep(failTimes(9), flow.StepOptions{MaxAttempts: 3, Backoff: backoff})
@@ -86,7 +86,7 @@ func TestAttemptsAreCountedAcrossEngines(t *testing.T) {
 }
 
 func TestStepOptionsOverrideDefaultsOfEngineFieldByField(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Step: flow.StepOptions{MaxAttempts: 2, Timeout: time.Hour, Backoff: constantBackoff(time.Minute)}})
 		hasDeadline := map[string]bool{}
 		call := func(name string, opts flow.StepOptions) func(*flow.Context) {
@@ -118,7 +118,7 @@ func TestStepOptionsOverrideDefaultsOfEngineFieldByField(t *testing.T) {
 }
 
 func TestRetryAfterSetsDelayAndPermanentEndsRetries(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		errs := []error{
 			fmt.Errorf("call: %w", mongostore.RetryAfter(5*time.Hour, errors.New("rate limited"))),
 			fmt.Errorf("call: %w", mongostore.Permanent(errors.New("declined"))),
@@ -134,7 +134,7 @@ func TestRetryAfterSetsDelayAndPermanentEndsRetries(t *testing.T) {
 }
 
 func TestPanicInStepIsFailedAttemptButNeverTheLast(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		calls := 0
 		e, _ := startFunc(f, funcOfOneStep(func(context.Context) error {
 			switch calls++; calls {
@@ -158,7 +158,7 @@ func TestPanicInStepIsFailedAttemptButNeverTheLast(t *testing.T) {
 }
 
 func TestErrorAfterStepTimeoutCountsAsAttempt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(func(ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()
@@ -170,7 +170,7 @@ func TestErrorAfterStepTimeoutCountsAsAttempt(t *testing.T) {
 }
 
 func TestResultAfterStepTimeoutIsAwaitedAndKept(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) (string, error) {
 			return flow.Step(c, "call", func(ctx context.Context) (string, error) {
 				<-ctx.Done()
@@ -184,7 +184,7 @@ func TestResultAfterStepTimeoutIsAwaitedAndKept(t *testing.T) {
 }
 
 func TestErrorAfterShutdownIsNotAnAttempt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		ctx, shutDown := context.WithCancel(f.ctx())
 		once := flow.StepOptions{MaxAttempts: 1}
 		old, _ := startFunc(f, funcOfOneStep(func(context.Context) error {
@@ -199,7 +199,7 @@ func TestErrorAfterShutdownIsNotAnAttempt(t *testing.T) {
 }
 
 func TestErrorAfterLostLeaseIsNotAnAttempt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		once := flow.StepOptions{MaxAttempts: 1}
 		inStep, entered := context.WithCancel(f.ctx())
 		ended, end := context.WithCancel(f.ctx())
@@ -229,7 +229,7 @@ func TestErrorAfterLostLeaseIsNotAnAttempt(t *testing.T) {
 }
 
 func TestShortBackoffIsWaitedInMemoryAndLongBackoffOnTimer(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		delays := []time.Duration{time.Millisecond, 20 * time.Millisecond, time.Hour}
 		backoff := func(attempt int) time.Duration { return delays[attempt-1] }
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: backoff}})
@@ -247,7 +247,7 @@ func TestShortBackoffIsWaitedInMemoryAndLongBackoffOnTimer(t *testing.T) {
 
 func TestLongBackoffIsWaitedInMemoryWhileAnotherBranchWorks(t *testing.T) {
 	mongotest.SkipIfShort(t, "waits for over a second")
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: constantBackoff(1200 * time.Millisecond)}})
 		retried, markRetried := context.WithCancel(f.ctx())
 		flaky := failTimes(1)
@@ -266,7 +266,7 @@ func TestLongBackoffIsWaitedInMemoryWhileAnotherBranchWorks(t *testing.T) {
 }
 
 func TestEveryBackoffUsesTimerWithCustomClock(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(failTimes(1), flow.StepOptions{Backoff: constantBackoff(time.Millisecond)}))
 		f.drain(e)
 		f.requireStatus(e, "run", "RETRYING")
@@ -277,7 +277,7 @@ func TestEveryBackoffUsesTimerWithCustomClock(t *testing.T) {
 }
 
 func TestBackoffOutlastsWakeForAnotherBranch(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		flaky := failTimes(1)
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			return 0, flow.Parallel(c,

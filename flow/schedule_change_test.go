@@ -38,7 +38,7 @@ func runUntilInput(f *fixture, runs *stepJournal, day int) {
 }
 
 func TestChangedScheduleSkipsItsEarlierTimes(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.clock.RunFor(t, untilDay(f, time.March, 20), engineWithSchedule(f, &runs, monthlyOn(1)))
 		want := []string{"report@2024-02-01T00:00:00Z", "report@2024-03-01T00:00:00Z"}
@@ -53,7 +53,7 @@ func TestChangedScheduleSkipsItsEarlierTimes(t *testing.T) {
 }
 
 func TestChangedScheduleRunsTheTimeThatTheOldOneMissed(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.drain(engineWithSchedule(f, &runs, monthlyOn(1)))
 		f.clock.Advance(untilDay(f, time.February, 20))
@@ -65,7 +65,7 @@ func TestChangedScheduleRunsTheTimeThatTheOldOneMissed(t *testing.T) {
 }
 
 func TestChangedScheduleIsDetectedAfterAShutdownBetweenTwoTimes(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.drain(engineWithSchedule(f, &runs, monthlyOn(1)))
 		f.clock.Advance(untilDay(f, time.February, 1))
@@ -79,7 +79,7 @@ func TestChangedScheduleIsDetectedAfterAShutdownBetweenTwoTimes(t *testing.T) {
 }
 
 func TestChangedScheduleIsDetectedWhileBlocked(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		broken := addSchedule(f, f.engine(flow.Options{}), &runs, monthlyOn(1), func(time.Time) time.Time { panic("bug") })
 		f.clock.RunFor(t, untilDay(f, time.February, 1)+5*time.Second, broken)
@@ -93,7 +93,7 @@ func TestChangedScheduleIsDetectedWhileBlocked(t *testing.T) {
 }
 
 func TestChangedScheduleRunsNothingAtOnceInARollingDeploy(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		old, current := engineWithSchedule(f, &runs, monthlyOn(1)), engineWithSchedule(f, &runs, monthlyOn(5))
 		f.clock.RunFor(t, untilDay(f, time.January, 20), old)
@@ -110,7 +110,7 @@ func TestChangedScheduleRunsNothingAtOnceInARollingDeploy(t *testing.T) {
 }
 
 func TestScheduleWithJitterLosesNoTimeInARestart(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		var calls atomic.Int64
 		daily := func(delay time.Duration) func(time.Time) time.Time {

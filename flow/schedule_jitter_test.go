@@ -26,7 +26,7 @@ func hoursOf(t *testing.T, runIDs []string) (hours []int) {
 }
 
 func TestScheduleWithJitterLosesNoTimeIfItsBusyEngineStops(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		next := withJitter(time.Hour, 20*time.Minute)
 		busy := addSchedule(f, f.engine(oneWorker), new(stepJournal), next, scheduledTime)
 		addWitness(busy)
@@ -48,7 +48,7 @@ func TestScheduleWithJitterLosesNoTimeIfItsBusyEngineStops(t *testing.T) {
 }
 
 func TestChangeToAScheduleWithJitterAppliesFromTheDeploy(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.drain(engineWithSchedule(f, new(stepJournal), monthlyOn(5)))
 		f.clock.Advance(150 * time.Minute)
 
@@ -60,7 +60,7 @@ func TestChangeToAScheduleWithJitterAppliesFromTheDeploy(t *testing.T) {
 }
 
 func TestScheduleWithJitterDoesNotCatchUpOnAPauseAfterARestart(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		busy := addSchedule(f, f.engine(oneWorker), new(stepJournal), withJitter(time.Hour, 5*time.Minute), scheduledTime)
 		addWitness(busy)
 		stop := runBusy(f, busy)
@@ -84,7 +84,7 @@ func TestScheduleWithJitterDoesNotCatchUpOnAPauseAfterARestart(t *testing.T) {
 
 // Two short intervals end before the long one that was planned, although the schedule has not changed.
 func TestScheduleWithRandomIntervalsRunsTheLatestMissedTime(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.drain(engineWithSchedule(f, new(stepJournal), withJitter(time.Second, 80*time.Minute)))
 		f.clock.Advance(6*time.Hour - time.Minute)
 
@@ -96,7 +96,7 @@ func TestScheduleWithRandomIntervalsRunsTheLatestMissedTime(t *testing.T) {
 }
 
 func TestScheduleWithJitterKeepsATimeJustBeforeItsBusyEngineStops(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		busy := addSchedule(f, f.engine(oneWorker), new(stepJournal), withJitter(time.Hour, 20*time.Minute), scheduledTime)
 		addWitness(busy)
 		stop := runBusy(f, busy)

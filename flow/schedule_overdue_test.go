@@ -92,7 +92,7 @@ func TestScheduleRunsEachTimeThatPassedDuringDrain(t *testing.T) {
 }
 
 func TestScheduleSkipsOnlyTheTimesThatCannotStart(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := addSchedule(f, f.engine(oneWorker), &runs, scheduleEvery(time.Hour), func(at time.Time) time.Time {
 			switch at.Hour() {
@@ -116,7 +116,7 @@ func TestScheduleSkipsOnlyTheTimesThatCannotStart(t *testing.T) {
 }
 
 func TestScheduleLosesNoTimeIfItsBusyEngineStops(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		busy := addSchedule(f, f.engine(oneWorker), &runs, scheduleEvery(time.Hour), scheduledTime)
 		stop := runBusy(f, busy)
@@ -133,7 +133,7 @@ func TestScheduleLosesNoTimeIfItsBusyEngineStops(t *testing.T) {
 }
 
 func TestScheduleDoesNotRestartADeletedRunOfABusyEngine(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		busy := addSchedule(f, f.engine(oneWorker), &runs, scheduleEvery(time.Hour), scheduledTime)
 		stop := runBusy(f, busy)
@@ -181,7 +181,7 @@ func TestBusyEngineStartsNoRunsOfAStoppedOrChangedSchedule(t *testing.T) {
 }
 
 func TestScheduleRunsOnlyTheLatestTimeOfAPause(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := addSchedule(f, f.engine(oneWorker), &runs, scheduleEvery(time.Hour), scheduledTime)
 		addWitness(e)
@@ -202,7 +202,7 @@ func TestScheduleRunsOnlyTheLatestTimeOfAPause(t *testing.T) {
 }
 
 func TestBusyEngineSurvivesPanicsOfASchedule(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var isBroken atomic.Bool
 		next := func(last time.Time) time.Time {
 			if isBroken.Load() {

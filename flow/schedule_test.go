@@ -34,7 +34,7 @@ func scheduleEvery(d time.Duration) func(time.Time) time.Time {
 }
 
 func TestScheduleRunsOncePerTimeAndSkipsMissedTimes(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		first, second := engineWithSchedule(f, &runs, scheduleEvery(time.Hour)), engineWithSchedule(f, &runs, scheduleEvery(time.Hour))
 		var want []string
@@ -55,7 +55,7 @@ func TestScheduleRunsOncePerTimeAndSkipsMissedTimes(t *testing.T) {
 }
 
 func TestScheduleDoesNotDriftAcrossRestarts(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		for range 15 {
 			f.drain(engineWithSchedule(f, &runs, func(last time.Time) time.Time { return last.AddDate(0, 0, 7) }))
@@ -66,7 +66,7 @@ func TestScheduleDoesNotDriftAcrossRestarts(t *testing.T) {
 }
 
 func TestScheduleIsWokenOnlyByAnEnginesFirstDrain(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.drain(engineWithSchedule(f, &runs, scheduleEvery(time.Hour)))
 
@@ -83,7 +83,7 @@ func TestScheduleIsWokenOnlyByAnEnginesFirstDrain(t *testing.T) {
 }
 
 func TestScheduleIsStartedByRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := engineWithSchedule(f, &runs, scheduleEvery(time.Hour))
 		f.run(e)
@@ -96,7 +96,7 @@ func TestScheduleIsStartedByRun(t *testing.T) {
 }
 
 func TestScheduleStartsOneRunIfItsEngineCrashesAfterTheStart(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := engineWithSchedule(f, &runs, scheduleEvery(24*time.Hour))
 		f.drain(e)
@@ -118,7 +118,7 @@ func TestScheduleStartsOneRunIfItsEngineCrashesAfterTheStart(t *testing.T) {
 }
 
 func TestScheduleIsBlockedWhileNextDoesNotAdvance(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		for _, next := range []func(time.Time) time.Time{
 			func(last time.Time) time.Time { return last },
@@ -136,7 +136,7 @@ func TestScheduleIsBlockedWhileNextDoesNotAdvance(t *testing.T) {
 }
 
 func TestScheduleIsRemovedByTerminateAndDelete(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := engineWithSchedule(f, &runs, scheduleEvery(time.Hour))
 		f.drain(e)
@@ -156,7 +156,7 @@ func TestScheduleIsRemovedByTerminateAndDelete(t *testing.T) {
 }
 
 func TestScheduleSkipsATimeWhoseIDAnotherWorkflowHas(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := engineWithSchedule(f, &runs, scheduleEvery(time.Minute))
 		start(f, registerProcedure(e, "other", func(*flow.Context) error { return nil }), "report@2024-01-01T00:01:00Z", 0)
@@ -170,7 +170,7 @@ func TestScheduleSkipsATimeWhoseIDAnotherWorkflowHas(t *testing.T) {
 }
 
 func TestSchedulePanicsOnInvalidArguments(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		w := flow.Register[time.Time, int](f.engine(flow.Options{}), "w", nil)
 		next := scheduleEvery(time.Hour)
 		w.Schedule("taken", next, next)

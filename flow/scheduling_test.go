@@ -34,7 +34,7 @@ func registerShortJob(e *flow.Engine) *flow.Workflow[int, int] {
 
 // The clock stands still, so a run that the busy engine keeps leased never begins.
 func TestBusyEngineLeavesLongRunsToAnIdleOne(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		opts := flow.Options{Workers: 4, LeaseFor: time.Hour, PollEvery: 20 * time.Millisecond}
 		busy, idle := f.engine(opts), f.engine(opts)
@@ -59,7 +59,7 @@ func TestBusyEngineLeavesLongRunsToAnIdleOne(t *testing.T) {
 }
 
 func TestRunsSuspectedOfCrashesDoNotHoldUpNewRuns(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		for range 2 {
 			p := newFreezingProcess(f)
 			long := registerProcedure(p.Engine, "long", func(c *flow.Context) error { return new(stepJournal).do(c, "work", p.freeze) })

@@ -14,7 +14,7 @@ import (
 )
 
 func TestShutdownLetsAStepFinishAndYieldsBeforeTheNextCall(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		ctx, shutDown := context.WithCancel(f.ctx())
 		defer shutDown()
@@ -44,7 +44,7 @@ func TestShutdownLetsAStepFinishAndYieldsBeforeTheNextCall(t *testing.T) {
 
 // The shutdown also resets the event's attempt count, so the next activation looks like the run's first.
 func TestShutdownNeitherCancelsNorFailsARun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		deploy := func(slow func(context.Context) error) (*flow.Engine, *flow.Workflow[int, int]) {
 			e := f.engine(flow.Options{StopTimeout: time.Millisecond, Step: flow.StepOptions{MaxAttempts: 1}})
@@ -89,7 +89,7 @@ func TestShutdownNeitherCancelsNorFailsARun(t *testing.T) {
 
 // A program often closes its connections as soon as its ctx ends, long before the ctx of a step does.
 func TestStepErrorDuringAShutdownIsNotAnAttempt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		ctx, shutDown := context.WithCancel(f.ctx())
 		defer shutDown()
 		e := f.engine(flow.Options{StopTimeout: mongotest.Timeout, Step: flow.StepOptions{MaxAttempts: 1}})

@@ -38,7 +38,7 @@ func sendItems(f *fixture, e *flow.Engine, items ...string) {
 }
 
 func TestSignalsBeforeDuringAndAfterStepArriveInOrderAndOnce(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		sender := f.engine(flow.Options{})
 		e, run := startFunc(f, func(c *flow.Context) ([]string, error) {
 			_ = flow.Do(c, "first", func(ctx context.Context) error { return sender.Signal(ctx, "run", "item", "during", "") })
@@ -60,7 +60,7 @@ func TestSignalsBeforeDuringAndAfterStepArriveInOrderAndOnce(t *testing.T) {
 }
 
 func TestUnreadSignalsGoBeforeCancellation(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) ([]string, error) { return collectSignals(c, 9) })
 		f.drain(e)
 		sendItems(f, e, "before Cancel")
@@ -73,7 +73,7 @@ func TestUnreadSignalsGoBeforeCancellation(t *testing.T) {
 }
 
 func TestUnreadSignalGoesBeforeTimeout(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) (string, error) { return flow.WaitForSignal[string](c, "item", time.Hour) })
 		f.drain(e)
 		sendItems(f, e, "in time")
@@ -86,7 +86,7 @@ func TestUnreadSignalGoesBeforeTimeout(t *testing.T) {
 }
 
 func TestSignalWakesRunOnlyIfItWaitsForThatName(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		replays := 0
 		e, run := startFunc(f, func(c *flow.Context) ([]string, error) {
 			replays++
@@ -109,7 +109,7 @@ func TestSignalWakesRunOnlyIfItWaitsForThatName(t *testing.T) {
 }
 
 func TestSignalJustBeforeSuspensionIsNotLost(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		sender := f.engine(flow.Options{})
 		send := sync.OnceFunc(func() { assert.NoError(t, sender.Signal(t.Context(), "run", "item", "racing", "")) })
 		e, run := startFunc(f, func(c *flow.Context) ([]string, error) {
@@ -124,7 +124,7 @@ func TestSignalJustBeforeSuspensionIsNotLost(t *testing.T) {
 }
 
 func TestSignalThatCrashedProcessConsumedIsNotTakenAgain(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) ([]string, error) { return collectSignals(c, 2) })
 		sendItems(f, e, "first", "second")
 		resumeOld := stallLeaseHolder(f, mongostoretest.NewClock(f.clock.Now()), func(c *flow.Context) ([]string, error) {
@@ -145,7 +145,7 @@ func TestSignalThatCrashedProcessConsumedIsNotTakenAgain(t *testing.T) {
 }
 
 func TestConcurrentSendersLoseNoSignal(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const senders, each = 3, 5
 		e, run := startFunc(f, func(c *flow.Context) ([]string, error) { return collectSignals(c, senders*each) })
 		f.run(e)
@@ -174,7 +174,7 @@ func TestConcurrentSendersLoseNoSignal(t *testing.T) {
 }
 
 func TestThreeTimeoutsAndNullPayloadAreTheSameOnReplay(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var replays [][]error
 		e, run := startFunc(f, func(c *flow.Context) (payload *string, _ error) {
 			var errs []error
@@ -197,7 +197,7 @@ func TestThreeTimeoutsAndNullPayloadAreTheSameOnReplay(t *testing.T) {
 }
 
 func TestTwoBranchesWaitingForOneNameBlockRun(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		wait := func(c *flow.Context) error { _, err := collectSignals(c, 1); return err }
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) { return 0, flow.Parallel(c, wait, wait) })
 		f.drain(e)
@@ -207,7 +207,7 @@ func TestTwoBranchesWaitingForOneNameBlockRun(t *testing.T) {
 }
 
 func TestWaitsForOneNameContinueIntoBranchAndAfterIt(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) (all []string, _ error) {
 			wait := func(c *flow.Context) error {
 				items, err := collectSignals(c, 1)
@@ -226,7 +226,7 @@ func TestWaitsForOneNameContinueIntoBranchAndAfterIt(t *testing.T) {
 }
 
 func TestSignalKeyDeduplicatesEvenAfterRunHasFinished(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, ProcessedMax: 1}, flow.Options{}) // does not apply to runs
 		run := start(f, registerFunc(e, func(c *flow.Context) ([]string, error) { return collectSignals(c, 3) }), "run", 0)
 		for i, key := range []string{"a", "a", "b", "a", "c"} {
@@ -243,7 +243,7 @@ func TestSignalKeyDeduplicatesEvenAfterRunHasFinished(t *testing.T) {
 }
 
 func TestSignalKeyIsRememberedAmongLatest1000(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(failTimes(0)))
 		var keys []string
 		for i := range 999 {
@@ -262,7 +262,7 @@ func TestSignalKeyIsRememberedAmongLatest1000(t *testing.T) {
 }
 
 func TestAtMost1000SignalsAreUnread(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) ([]string, error) { return collectSignals(c, 2) })
 		patchSnapshot(f, e, "run", func(fields map[string]any) { // 999 calls of Signal take seconds
 			var signals []any

@@ -20,7 +20,7 @@ func waitForNumber(timeout time.Duration) func(*flow.Context) (int, error) {
 }
 
 func TestWaitPassesOverASignalThatDoesNotDecode(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerFunc(e, waitForNumber(time.Hour))
 		for _, id := range []string{"good signal", "timeout", "cancel", "deploy"} {
@@ -70,7 +70,7 @@ func TestSignalThatDoesNotDecodeStaysVisibleAndMakesSpace(t *testing.T) {
 }
 
 func TestLateSignalLosesWhetherOrNotAnEngineRan(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerFunc(e, func(c *flow.Context) ([]any, error) {
 			_, first := waitForNumber(15 * time.Minute)(c)
@@ -122,7 +122,7 @@ func (j *stepJournal) Write(line []byte) (int, error) {
 }
 
 func TestRunThatFinishesWithUnreadSignalsLogsAWarning(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var log stepJournal
 		e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Logger: slog.New(slog.NewTextHandler(&log, nil))}, flow.Options{})
 		w := registerFunc(e, waitForNumber(0))
@@ -143,7 +143,7 @@ func TestRunThatFinishesWithUnreadSignalsLogsAWarning(t *testing.T) {
 }
 
 func TestWaitWithoutTimeoutTakesASignalOnceADeployHasFixedItsType(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerFunc(e, waitForNumber(0))
 		fixed := deployFunc(f, func(c *flow.Context) (int, error) {

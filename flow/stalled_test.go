@@ -129,7 +129,7 @@ func TestNoStepRepeatsIfARunIsDeletedBeforeItsCheckpointsAreRead(t *testing.T) {
 }
 
 func TestInterruptedEngineBeginsNoStepThatItsSuccessorHasStored(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		stall, isStalled, wake := newGate(f)
 		hold, isHeld, release := newGate(f)

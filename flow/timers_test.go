@@ -19,7 +19,7 @@ import (
 )
 
 func TestWaitTimesOutAfterExactly48Hours(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		began := f.clock.Now()
 		e, run := startFunc(f, func(c *flow.Context) (bool, error) {
 			_, err := flow.WaitForSignal[int](c, "approval", 48*time.Hour)
@@ -39,7 +39,7 @@ func TestWaitTimesOutAfterExactly48Hours(t *testing.T) {
 }
 
 func TestWaitsAtExtremeDeadlines(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		waitFor := func(timeout time.Duration) func(*flow.Context) error {
 			return func(c *flow.Context) error { _, err := flow.WaitForSignal[int](c, "x", timeout); return err }
 		}
@@ -76,7 +76,7 @@ func TestWaitsAtExtremeDeadlines(t *testing.T) {
 }
 
 func TestDeadlineIsFixedWhenCallIsFirstReached(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		version := func(d time.Duration) func(*flow.Context) (int, error) {
 			return func(c *flow.Context) (int, error) {
 				_ = flow.Sleep(c, "first", time.Hour)
@@ -104,7 +104,7 @@ func TestDeadlineIsFixedWhenCallIsFirstReached(t *testing.T) {
 }
 
 func TestTimerArmedAgainForSameTimeFiresAgain(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(failTimes(3), flow.StepOptions{Backoff: constantBackoff(0)}))
 		f.drain(e)
 
@@ -114,7 +114,7 @@ func TestTimerArmedAgainForSameTimeFiresAgain(t *testing.T) {
 }
 
 func TestDeadlineBetweenMicrosecondsWakesRunOnce(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var reached []time.Time
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			if reached = append(reached, f.clock.Now()); len(reached) > 3 {
@@ -132,7 +132,7 @@ func TestDeadlineBetweenMicrosecondsWakesRunOnce(t *testing.T) {
 }
 
 func TestTimelySignalIsSeenBehindStepThatDeployAdded(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		wait := func(c *flow.Context) (string, error) { return flow.WaitForSignal[string](c, "approval", time.Hour) }
 		old, run := startFunc(f, func(c *flow.Context) (int, error) {
 			return 0, flow.Parallel(c,
@@ -190,7 +190,7 @@ func recordApproval(seen *[]string, clock *mongostoretest.Clock, deadline time.T
 }
 
 func TestOldLeaseHolderPastDeadlineSeesSignalThatNewHolderTook(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var seenByOld, seenByNew []string
 		deadline := f.clock.Now().Add(time.Minute)
 		e, _ := startFunc(f, recordApproval(&seenByNew, f.clock, deadline))
@@ -210,7 +210,7 @@ func TestOldLeaseHolderPastDeadlineSeesSignalThatNewHolderTook(t *testing.T) {
 }
 
 func TestOldLeaseHolderBeforeDeadlineSeesTimeoutOfNewHolder(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var seenByOld, seenByNew []string
 		deadline, oldClock := f.clock.Now().Add(time.Minute), mongostoretest.NewClock(f.clock.Now())
 		e, _ := startFunc(f, recordApproval(&seenByNew, f.clock, deadline))
@@ -230,7 +230,7 @@ func TestOldLeaseHolderBeforeDeadlineSeesTimeoutOfNewHolder(t *testing.T) {
 }
 
 func TestRelayOfUserAndEngineOnOneStoreSeeOnlyTheirOwnTimers(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		store, err := mongostore.New(f.client, mongostore.Config{Database: f.db, Clock: f.clock, RelayKinds: mongostore.KindOutbox | mongostore.KindTimer})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })

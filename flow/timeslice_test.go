@@ -18,7 +18,7 @@ import (
 )
 
 func TestLongSeriesOfStepsStoresItsLabelsOnTheWay(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const slice = 200 * time.Millisecond
 		e := f.engine(flow.Options{})
 		e.SetTimeSlice(slice)
@@ -42,7 +42,7 @@ func TestLongSeriesOfStepsStoresItsLabelsOnTheWay(t *testing.T) {
 }
 
 func TestBranchesThatOnlyRetryGiveUpTheirWorker(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Workers: 1, Step: flow.StepOptions{Backoff: func(int) time.Duration { return 20 * time.Millisecond }}})
 		e.SetTimeSlice(100 * time.Millisecond)
 		w := flow.Register(e, "fan out", func(c *flow.Context, _ int) (int, error) {
@@ -157,7 +157,7 @@ func TestBugBlocksARunWhosePendingCallsDoNotFit(t *testing.T) {
 }
 
 func TestRunWhoseReplayOutlastsTheTimeSliceStillFinishes(t *testing.T) {
-	onEachServer(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		e.SetTimeSlice(0)
 		activations := 0

@@ -115,7 +115,6 @@ func TestMutants(t *testing.T) {
 func runMutant(t *testing.T, pkg, test, rule, length string) (out string, took time.Duration, err error) {
 	t.Helper()
 	tests := mutation.Build(t, pkg, rule, "mutants")
-	tests.Short = pkg == "flow" // one server is enough
 	ctx, cancel := context.WithTimeout(t.Context(), mutantTimeout+30*time.Second)
 	defer cancel()
 	env := []string{mongotest.EnvReport + "=", "MONGOSTORE_TEST_DURATION=" + length}

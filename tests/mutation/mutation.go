@@ -25,7 +25,6 @@ type Edit struct {
 
 // Tests are the compiled tests of a package.
 type Tests struct {
-	Short          bool // run them with -short
 	binary, folder string
 }
 
@@ -51,7 +50,7 @@ func Build(t testing.TB, pkg, rule string, tags ...string) Tests {
 // Run runs one test or subtest in a child process, with env added to the environment.
 func (ts Tests) Run(ctx context.Context, test string, env ...string) (output string, err error) {
 	only := "^" + strings.ReplaceAll(test, "/", "$/^") + "$"
-	cmd := exec.CommandContext(ctx, ts.binary, "-test.v", "-test.short="+strconv.FormatBool(ts.Short), "-test.run", only)
+	cmd := exec.CommandContext(ctx, ts.binary, "-test.v", "-test.run", only)
 	cmd.Dir = ts.folder
 	cmd.Env = append(os.Environ(), env...)
 	out, err := cmd.CombinedOutput()

@@ -123,10 +123,18 @@ var clientDependent = []string{
 // standaloneOnly lists the topics that do not run on a replica set, because they do not depend on replication.
 var standaloneOnly = []string{"FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions"}
 
+// anyTopology lists the topics whose code is the same on a standalone and on a replica set. The quick suite runs them
+// on a standalone, and the full suite on a replica set.
+var anyTopology = []string{
+	"Header", "Lossless", "Values", "GoTypes", "BadInput", "Size", "Paths", "Carried", "TraceTimes", "Config", "Adopt", "Foreign",
+	"List", "Labels", "Inspect", "Stats", "Damaged", "DamagedFields", "Repair",
+	"Handlers", "TimersPass", "DeadLetters", "Stuck", "Discard", "Pause", "Rearm", "BuryInFlight",
+}
+
 // replicaSetOnly lists the topics that need transactions or retryable writes.
 var replicaSetOnly = []string{"Transactions", "OutcomeDriverRetries"}
 
-// TestContract runs the topics on a standalone and on a replica set. It repeats some through a client with every
+// TestContract runs the topics on a standalone, on a replica set, or on both. It repeats some through a client with every
 // encoding option set and retryable writes off. With -short each topic runs once. If the environment names a
 // sharded cluster, the topics run only there; see sharded_test.go.
 func TestContract(t *testing.T) {
@@ -136,7 +144,7 @@ func TestContract(t *testing.T) {
 		return
 	}
 	t.Run("Standalone", func(t *testing.T) {
-		runTopics(t, mongotest.Standalone, topicsExcept(replicaSetOnly))
+		runTopics(t, mongotest.Standalone, topicsExcept(slices.Concat(replicaSetOnly, mongotest.Scale(anyTopology, nil))))
 	})
 	if testing.Short() {
 		t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, replicaSetOnly) })
