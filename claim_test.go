@@ -36,7 +36,7 @@ func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	}
 	var docs []any
 	for _, doc := range []bson.D{plain, plain[:3], all} {
-		for _, variant := range fuzzdocs.Variants(doc) {
+		for _, variant := range mongotest.Sample(fuzzdocs.Variants(doc)) {
 			with := bson.D{{Key: "_id", Value: fmt.Sprintf("x-%05d", len(docs))}, {Key: "due_at", Value: 1.0}}
 			for e := range rawbson.Elements(variant) {
 				with = append(with, bson.E{Key: e.Key(), Value: e.Value()})

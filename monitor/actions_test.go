@@ -56,7 +56,7 @@ func TestActions(t *testing.T) {
 	pages := http.StripPrefix("/ops", monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true}))
 	before := s.CountDeadLetters(t)
 	letters := formValues(monitortest.Get(t, pages, "/ops/?page=dead").Body, "entry")
-	require.Len(t, letters, len(monitortest.OddNames))
+	require.Len(t, letters, len(monitortest.OddNames()))
 
 	done := post(t, pages, "/ops/?page=dead", url.Values{"do": {"requeue"}, "entry": letters[:1]})
 	require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
@@ -65,10 +65,10 @@ func TestActions(t *testing.T) {
 	require.Equal(t, before-1, s.CountDeadLetters(t))
 
 	done = post(t, pages, "/ops/?page=dead", url.Values{"do": {"requeue"}, "shown": letters, "all": {"yes"}})
-	require.Equal(t, "?done=requeued+19&page=dead", done.Header.Get("Location"))
+	require.Equal(t, fmt.Sprintf("?done=requeued+%d&page=dead", len(letters)-1), done.Header.Get("Location"))
 	require.Zero(t, s.CountDeadLetters(t))
 
-	for i, name := range monitortest.OddNames {
+	for i, name := range monitortest.OddNames() {
 		address := "/ops/?page=execution&id=" + url.QueryEscape(name)
 		body := monitortest.Get(t, pages, address).Body
 		for _, button := range []string{"Retry now", "Pause"} {
@@ -81,14 +81,14 @@ func TestActions(t *testing.T) {
 	}
 
 	deliveries := formValues(monitortest.Get(t, pages, "/ops/?page=deliveries&status=dead").Body, "entry")
-	require.Len(t, deliveries, len(monitortest.OddNames))
+	require.Len(t, deliveries, len(monitortest.OddNames()))
 	done = post(t, pages, "/ops/?page=deliveries&status=dead", url.Values{"do": {"requeue deliveries"}, "entry": deliveries})
 	require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
 	left, err := s.Outbox.List(t.Context(), outbox.ListOptions{Status: "dead"})
 	require.NoError(t, err)
 	require.Empty(t, left.Items)
 
-	pending, err := s.Outbox.List(t.Context(), outbox.ListOptions{Status: "pending", Limit: len(monitortest.OddNames)})
+	pending, err := s.Outbox.List(t.Context(), outbox.ListOptions{Status: "pending", Limit: len(monitortest.OddNames())})
 	require.NoError(t, err)
 	for _, d := range pending.Items {
 		address := "/ops/?page=delivery&id=" + url.QueryEscape(d.ID)

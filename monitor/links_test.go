@@ -39,7 +39,7 @@ func TestEveryLinkLeadsToAPage(t *testing.T) {
 		require.NoError(t, err)
 		shown[u.Query().Get("page")+" "+u.Query().Get("id")] = true
 	}
-	for _, name := range monitortest.OddNames {
+	for _, name := range monitortest.OddNames() {
 		require.Contains(t, shown, "execution "+name)
 		require.Contains(t, shown, "execution "+name+"-child")
 	}
@@ -55,7 +55,7 @@ func TestFiltersAcceptOddNames(t *testing.T) {
 	s := monitortest.NewShop(t)
 	s.FillOddNames(t)
 	pages := monitor.New(s.Store, monitor.Options{})
-	for _, name := range monitortest.OddNames {
+	for _, name := range monitortest.OddNames() {
 		list := monitortest.Get(t, pages, "/?page=execution&id="+url.QueryEscape(name))
 		require.Equal(t, http.StatusOK, list.Code)
 		links := regexp.MustCompile(`href="(\?(?:definition|label|parent)=[^"]*page=executions[^"]*)"`).FindAllStringSubmatch(list.Body, -1)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -142,6 +143,7 @@ func TestLongNames(t *testing.T) {
 			require.ErrorIs(t, b.store.Complete(t.Context(), &outbox.Delivery{ID: id, Token: "t"}), mongostore.ErrInvalid)
 		},
 		"ThousandsOfLongNamesAreSplitAcrossCommands": func(t *testing.T, b *bundle) {
+			mongotest.SkipIfShort(t, "stores thousands of long names")
 			const n = 2200
 			s, sent := b.monitoredStore(t)
 			all := make([]outbox.Message, 0, n)

@@ -8,11 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
-// OddNames are strings that break HTML, URLs, HTTP headers or terminals unless they are escaped.
-var OddNames = []string{
+// OddNames returns strings that break HTML, URLs, HTTP headers or terminals unless they are escaped.
+func OddNames() []string { return mongotest.Sample(oddNames) }
+
+var oddNames = []string{
 	`<script>document.title="broken in"</script>`, `"><img src=x onerror=alert(1)>`, `a/b/../c?d=e&f#g`, `'single' "double"`,
 	"two\nlines", "two\r\nSet-Cookie: a=b", `{{.Title}}`, "100%", "%41%0A%25", "a=b", "a+b c", " a space at both ends ", "javascript:alert(1)",
 	"\x1b[31mred", "\u202egnp.exe", "größe 量 🧵", strings.Repeat("long", 600), "\\n", "<!-- ", "--></style>",
@@ -21,7 +24,7 @@ var OddNames = []string{
 // FillOddNames stores each of OddNames in every field that holds application text.
 func (s *Shop) FillOddNames(t testing.TB) {
 	t.Helper()
-	for _, name := range OddNames {
+	for _, name := range OddNames() {
 		short := name[:min(len(name), 1000)] // fits the length limit of a label
 		parent := &Order{Header: mongostore.Header{ID: name, DefinitionID: name, Status: name, Outcome: name, ActivePath: name}, Customer: short, Owner: short}
 		s.Commit(t, parent, mongostore.Changes{

@@ -114,7 +114,7 @@ func (r *Runs) FillOrder(t testing.TB) {
 func (r *Runs) FillOddNames(t testing.TB) (ids []string) {
 	t.Helper()
 	child := flow.Register(r.Engine, "odd child", func(_ *flow.Context, name string) (string, error) { return name, nil })
-	for _, name := range OddNames {
+	for _, name := range OddNames() {
 		name = name[:min(len(name), 1000)]
 		w := flow.Register(r.Engine, name, func(c *flow.Context, name string) (any, error) {
 			_ = r.Step(c, name, 0, nil, mongostore.Permanent(errors.New(name)))

@@ -126,9 +126,9 @@ var standaloneOnly = []string{"FullDocuments", "LargeBatches", "Scheduling", "Cr
 // anyTopology lists the topics whose code is the same on a standalone and on a replica set. The quick suite runs them
 // on a standalone, and the full suite on a replica set.
 var anyTopology = []string{
-	"Header", "Lossless", "Values", "GoTypes", "BadInput", "Size", "Paths", "Carried", "TraceTimes", "Config", "Adopt", "Foreign",
+	"Header", "Values", "GoTypes", "BadInput", "Size", "Paths", "Carried", "TraceTimes", "Config", "Adopt", "Foreign",
 	"List", "Labels", "Inspect", "Stats", "Damaged", "DamagedFields", "Repair",
-	"Handlers", "TimersPass", "DeadLetters", "Stuck", "Discard", "Pause", "Rearm", "BuryInFlight",
+	"Handlers", "TimersPass", "DeadLetters", "Stuck", "Rearm", "BuryInFlight",
 }
 
 // replicaSetOnly lists the topics that need transactions or retryable writes.

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseFirstCommit checks that the first commit creates a complete document, even over a trace stub.
@@ -145,7 +146,7 @@ var firstCommitTests = tests{
 			},
 		}
 		for set := range 1 << len(parts) {
-			if bits.OnesCount(uint(set)) > 3 { // three suffice: operators conflict in pairs, and acks plus emits force a pipeline
+			if bits.OnesCount(uint(set)) > mongotest.Scale(3, 2) { // three suffice: operators conflict in pairs, and acks plus emits force a pipeline
 				continue
 			}
 			var shapes []string

@@ -24,3 +24,11 @@ func SkipIfShort(tb testing.TB, reason string) {
 		tb.Skip("-short: the test " + reason)
 	}
 }
+
+// Sample returns every fifth of many similar inputs under -short, and otherwise all of them.
+func Sample[T any](all []T) (some []T) {
+	for i := 0; i < len(all); i += Scale(1, 5) {
+		some = append(some, all[i])
+	}
+	return some
+}
