@@ -33,7 +33,7 @@ func exampleEngineWithDatabase() (e *flow.Engine, db *mongo.Database, done func(
 
 // exampleDatabase reuses the databases of the tests, because creating the indexes takes longer than an example.
 func exampleDatabase(tb testing.TB) *mongo.Database {
-	client, name := mongotest.ReplicaSet(tb).IndexedDatabase(passingTB{tb}, "flow", func(client *mongo.Client, name string) {
+	client, name := mongotest.ReplicaSet(tb).IndexedDatabase(tb, "flow", func(client *mongo.Client, name string) {
 		exampleCheck(newExampleEngine(tb, client.Database(name), nil).Setup(tb.Context()))
 	})
 	return client.Database(name)
@@ -47,8 +47,3 @@ func newExampleEngine(tb testing.TB, db *mongo.Database, clock mongostore.Clock)
 	exampleCheck(err)
 	return e
 }
-
-// passingTB tells IndexedDatabase that the database can be reused. An example that fails panics instead.
-type passingTB struct{ testing.TB }
-
-func (passingTB) Failed() bool { return false }

@@ -31,3 +31,5 @@ func (tb *exampleTB) Logf(string, ...any)       {}
 func (tb *exampleTB) Errorf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
 func (tb *exampleTB) Fatal(a ...any)            { panic(fmt.Sprint(a...)) }
 func (tb *exampleTB) FailNow()                  { panic("failed") }
+func (tb *exampleTB) Fatalf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
+func (tb *exampleTB) Failed() bool              { return false }
