@@ -25,7 +25,7 @@ func FuzzStoreToleratesAnyStoredDocument(f *testing.F) {
 	require.NoError(f, err)
 	f.Add(uint16(0), uint16(0), []byte(nil))
 	for i, doc := range fuzzdocs.Variants(validDocument("x")) {
-		if i%100 == 0 {
+		if i%mongotest.Scale(100, 500) == 0 {
 			f.Add(uint16(i), uint16(i*7), []byte(nil))
 			f.Add(uint16(0), uint16(0), []byte(doc))
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -33,7 +34,7 @@ func (b *bundle) completeAll(t testing.TB, handler string) {
 // a worker. The delivery must then satisfy check. Other keys must not be blocked, nor its own key unless
 // blocks is true.
 func (b *bundle) checkDamagedField(t *testing.T, field string, check func(doc bson.Raw) bool, blocks bool) {
-	for i, value := range append([]any{"\x00none"}, wrongTypeValues...) {
+	for i, value := range mongotest.Sample(append([]any{"\x00none"}, wrongTypeValues...)) {
 		h := fmt.Sprintf("%s%d", field, i)
 		name := fmt.Sprintf("%s: %v", field, value)
 		b.append(t, msg(h+"-1", "k", h), msg(h+"-2", "k", h), msg(h+"-3", "other", h))
