@@ -67,7 +67,7 @@ func TestLinksResolve(t *testing.T) {
 }
 
 var (
-	heading = regexp.MustCompile(`^#+ (.*)`)
+	heading     = regexp.MustCompile(`^#+ (.*)`)
 	punctuation = regexp.MustCompile(`[^\p{L}\p{N} -]`)
 )
 
