@@ -156,8 +156,8 @@ func (s *Store) awaitClaimDurable(ctx context.Context, ids ...string) error {
 }
 
 // awaitWritesDurable waits until earlier writes to the executions are as durable as Config.WriteConcern requires.
-// Only a sharded cluster needs the IDs. It also measures the server's write latency, using a no-op write that no
-// transaction can block.
+// It sends a no-op write that no transaction can block, and records that write's latency. Only a sharded cluster
+// needs the IDs.
 func (s *Store) awaitWritesDurable(ctx context.Context, ids ...string) error {
 	filters := make([]bson.D, len(ids))
 	for i, id := range ids {

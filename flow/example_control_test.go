@@ -19,7 +19,9 @@ func ExampleEngine_Cancel() {
 	order := flow.Register(e, "order", func(c *flow.Context, cents int) (string, error) {
 		charge := func(context.Context) error { fmt.Println("charging", cents); return nil }
 		refund := func(context.Context) error { fmt.Println("refunding", cents); return nil }
-		payment := flow.StepOptions{IgnoreCancel: true} // a cancellation must not leave a payment half done
+		// With IgnoreCancel, a charge that has begun is retried until its outcome is known, and the refund
+		// runs although the run is cancelled.
+		payment := flow.StepOptions{IgnoreCancel: true}
 		if err := flow.Do(c, "charge", charge, payment); err != nil {
 			return "", err
 		}

@@ -51,8 +51,9 @@ func (c *Context) noteIfStopped(s *step) {
 
 const maxBackoffInMemory = time.Second
 
-// awaitBackoff waits for a change or until the given time. During a short backoff the branch counts as working, so the run is
-// not suspended. A longer one parks the branch. So does any backoff with a custom clock, which need not advance by itself.
+// awaitBackoff waits until the given time, or until changed is ready. During a short backoff the branch counts as
+// working, so the run is not suspended. A longer backoff parks the branch. With a custom clock every backoff does,
+// because a test may advance that clock only after the run is suspended.
 func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time) {
 	a := c.activation
 	a.setPending(s.checkpointName, s.state)

@@ -93,7 +93,8 @@ func ExampleClock_RunFor_flow() {
 	// Output: flow: run "order-1" of workflow "order" failed: flow: timeout
 }
 
-// RunUntilIdle skips the backoffs of a failing handler, until nothing is pending.
+// RunUntilIdle skips the backoffs of a failing handler, until nothing is pending. It also fires every timer, such
+// as the timeout of a wait for a signal. Use RunFor to stop before that.
 func ExampleClock_RunUntilIdle() {
 	t, done := exampleT() // a test uses its *testing.T
 	defer done()

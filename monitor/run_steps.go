@@ -41,7 +41,8 @@ type runCall struct {
 	pending    *flow.Pending
 }
 
-// callsInStartOrder leaves out the successful start of a child, because the child's own bar begins there.
+// callsInStartOrder returns the calls to draw on a run's time axis. It leaves out the call that started a child
+// successfully, because the child has a row of its own.
 func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 	names := map[string]bool{}
 	for i, cp := range d.Checkpoints {

@@ -80,7 +80,7 @@ func ParseStepTime(field bson.RawElement) time.Time {
 	}
 	n, _ := field.Value().AsFloat64OK()
 	for _, perSecond := range []float64{1, 1e3, 1e6, 1e9} {
-		// The range is from 2001 to 2286, or to 5138 for seconds. The Python library harel stores seconds.
+		// Only the years 2001 to 2286 are accepted, so that one unit fits. Seconds can go on to 5138 without ambiguity.
 		if s := n / perSecond; s >= 1e9 && (s < 1e10 || n <= 1e11) {
 			return time.UnixMicro(int64(math.Round(s * 1e6)))
 		}

@@ -93,8 +93,8 @@ func rowsAndColumns[T any](items []T) [][]T {
 	return append(slices.Collect(slices.Chunk(items, width)), columns...)
 }
 
-// renewRemainingAlone sends one command for each lease that is not yet renewed. A slow command soon stops counting
-// toward maxConcurrentCalls, so that all commands start within startWithin even if some hang.
+// renewRemainingAlone sends one command for each lease that is not yet renewed. All commands start within startWithin,
+// even if some hang: a command that outlasts its share of that time no longer counts toward wait.MaxConcurrentCalls.
 func (r *splitRenewal[T]) renewRemainingAlone(ctx context.Context, startWithin time.Duration) {
 	leases := r.remaining()
 	rounds := (len(leases) + wait.MaxConcurrentCalls - 1) / wait.MaxConcurrentCalls

@@ -146,7 +146,7 @@ var firstCommitTests = tests{
 			},
 		}
 		for set := range 1 << len(parts) {
-			if bits.OnesCount(uint(set)) > mongotest.Scale(3, 2) { // three suffice: operators conflict in pairs, and acks plus emits force a pipeline
+			if bits.OnesCount(uint(set)) > mongotest.Scale(3, 2) { // operators conflict in pairs, and acks plus emits force a pipeline
 				continue
 			}
 			var shapes []string
