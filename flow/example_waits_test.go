@@ -57,7 +57,7 @@ func ExampleWaitForSignal() {
 	second, err := expense.Start(ctx, "expense-2", 9900)
 	exampleCheck(err)
 	exampleCheck(e.Signal(ctx, "expense-1", "approved", "grace", "")) // without a key, a repeated call sends a second signal
-	_, err = e.Drain(ctx) // a service calls e.Run instead
+	_, err = e.Drain(ctx)                                             // a service calls e.Run instead
 	exampleCheck(err)
 	clock.Advance(72 * time.Hour)
 	_, err = e.Drain(ctx)
