@@ -43,7 +43,7 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	// Another caller may have dead-lettered the entry during its delivery. That dead letter has an in_flight
 	// tag, which lets the holder's ack delete it. The holder has now given up too, so remove the tag.
 	if params.ByHolder {
-		permanent := op("$unsetField", bson.D{e("field", "in_flight"), e("input", "$$this")})
+		permanent := withoutField("in_flight", "$$this")
 		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isSubdocumentExpr("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
 	}
 	if !k.Leased {

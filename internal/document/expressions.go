@@ -60,3 +60,8 @@ func orEmptyArray(path string) bson.D { return cond(op("$isArray", path), path, 
 func toInt32OrInt64Expr(n any) bson.D {
 	return op("$convert", bson.D{e("input", n), e("to", "int"), e("onError", op("$toLong", n))})
 }
+
+// withoutField does what $unsetField does. MongoDB 6.0 rejects that operator under the strict Stable API.
+func withoutField(field string, doc any) bson.D {
+	return op("$setField", bson.D{e("field", literal(field)), e("input", doc), e("value", removeField)})
+}

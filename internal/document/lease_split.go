@@ -135,9 +135,6 @@ func subdocumentIfPresentExpr(path string) bson.D {
 	return cond(isSubdocumentExpr(path), path, removeField)
 }
 func mergeObjects(documents ...any) bson.D { return op("$mergeObjects", bson.A(documents)) }
-func withoutField(field string, doc any) bson.D {
-	return op("$unsetField", bson.D{e("field", field), e("input", doc)})
-}
 
 // IsSplit reports whether a document's lease tracks the backoffs of events and timers separately.
 func IsSplit(doc bson.Raw) bool {

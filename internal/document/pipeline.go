@@ -129,7 +129,7 @@ func (r *Rules) fieldsToRemoveInPipeline(c *Commit) (unset, timerNamesWithDollar
 func unsetDollarPrefixedTimersStage(names []string) bson.D {
 	rest := any("$timers")
 	for _, name := range names {
-		rest = op("$unsetField", bson.D{e("field", literal(name)), e("input", rest)})
+		rest = withoutField(name, rest)
 	}
 	return op("$set", op("timers", cond(compare(op("$type", "$timers"), "$eq", "object"), rest, "$timers")))
 }
