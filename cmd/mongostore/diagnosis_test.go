@@ -116,8 +116,8 @@ func TestInvalidConnectionStringIsExplainedWithoutThePassword(t *testing.T) {
 		login + "/?tlsCAFile=/absent/ca.pem":                             `cannot read the tlsCAFile "/absent/ca.pem": no such file`,
 		login + "/?appName=a@b&tlsCertificateKeyFile=/absent/me.pem":     `cannot read the tlsCertificateKeyFile "/absent/me.pem"`,
 		login + "/?tlsCAFile=/absent?tlsCertificateKeyFilePassword=PW":   "cannot read the tlsCAFile",
-		login + "/?tlsCAFile=" + empty:                                   "does not contain any valid certificates",
-		login + "/?tlsCertificateKeyFile=" + empty:                       "failed to find CERTIFICATE",
+		login + "/?tlsCAFile=EMPTY":                                      "does not contain any valid certificates",
+		login + "/?tlsCertificateKeyFile=EMPTY":                          "failed to find CERTIFICATE",
 		login + "/?tls=yes":                                              "invalid value for tls",
 		login + "/?tls=true?tlsCertificateKeyFilePassword=PW":            "invalid value for tls",
 		login + "/?readPreference=x,tlsCertificateKeyFilePassword=PW":    "invalid value for readPreference",
@@ -144,7 +144,7 @@ func TestInvalidConnectionStringIsExplainedWithoutThePassword(t *testing.T) {
 	} {
 		t.Run(uri, func(t *testing.T) {
 			t.Parallel()
-			s := &fixture{uri: strings.NewReplacer("PW", secret, "HOST", addr).Replace(uri)}
+			s := &fixture{uri: strings.NewReplacer("EMPTY", empty, "PW", secret, "HOST", addr).Replace(uri)}
 			r := s.requireRun(t, "stats", exitUsage, "MONGOSTORE_URI ", want)
 			require.NotContains(t, r.err, secret[:2])
 		})
