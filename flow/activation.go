@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"sync"
 	"time"
 
@@ -86,8 +85,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	a := e.newActivation(ctx)
 	e.executing.Store(event.ExecutionID, a)
 	defer e.executing.CompareAndDelete(event.ExecutionID, a)
-	a.event, a.initial, a.view.readAt, a.view.readAtSystemTime = event, new(run), e.now(), time.Now()
-	if err := e.runs.Load(ctx, event.ExecutionID, a.initial); err != nil { // Update could use a cached, outdated snapshot
+	if err := a.loadRun(event); err != nil {
 		return err
 	}
 	if a.initial.Status != runformat.Running {
@@ -115,28 +113,6 @@ func (q *queue) dropEvent(ctx context.Context, r *run, event mongostore.OutboxEn
 	r.setCleanVersion(r.isClean())
 	_, err := q.runs.Commit(ctx, r, mongostore.Changes{Acks: []mongostore.Entry{event}})
 	return err
-}
-
-// loadState reads the checkpoints and restores the state of the calls. It reads them even on the event's first attempt,
-// because earlier releases reset the attempt count during a shutdown.
-func (a *activation) loadState() (err error) {
-	if a.history, err = a.checkpoints.readHistory(a.ctx, a.id, a.histories.take(a.id)); err != nil {
-		return err
-	}
-	// A run is deleted before its checkpoints. So if the run still exists, the read above has missed no checkpoint.
-	if isNew := a.initial.Version == 1 && a.beganClean && a.history.count() == 0; !isNew {
-		if _, err := a.refresh(); err != nil {
-			return err
-		}
-	}
-	a.calls, a.labels = map[string]callState{}, maps.Clone(a.initial.Labels)
-	for name, call := range a.initial.Calls {
-		if call.Pending = false; a.history.get(name) == nil {
-			a.calls[name] = call
-		}
-	}
-	a.position, a.lastSeq = newPosition(a.calls, a.history.count()), a.history.lastSeq
-	return nil
 }
 
 // execute calls the run's function in a new goroutine, and waits until it has returned or stopped.

@@ -65,7 +65,7 @@ var flowEdits = []Edit{
 		New: "if false && state.HasChanged {",
 	},
 	{
-		Rule: "flow: an activation does not recheck its run after reading the checkpoints", File: "flow/activation.go",
+		Rule: "flow: an activation does not recheck its run after reading the checkpoints", File: "flow/activation_load.go",
 		Old: "; !isNew {",
 		New: "; false && !isNew {",
 	},

@@ -1,0 +1,36 @@
+package flow
+
+import (
+	"maps"
+	"time"
+
+	"github.com/execstore/mongostore"
+)
+
+// loadRun sets the activation's event and its initial run.
+func (a *activation) loadRun(event mongostore.OutboxEntry) error {
+	a.event, a.initial, a.view.readAt, a.view.readAtSystemTime = event, new(run), a.now(), time.Now()
+	return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // Update could use a cached, outdated snapshot
+}
+
+// loadState reads the checkpoints and restores the state of the calls. It reads them even on the event's first attempt,
+// because earlier releases reset the attempt count during a shutdown.
+func (a *activation) loadState() (err error) {
+	if a.history, err = a.checkpoints.readHistory(a.ctx, a.id, a.histories.take(a.id)); err != nil {
+		return err
+	}
+	// A run is deleted before its checkpoints. So if the run still exists, the read above has missed no checkpoint.
+	if isNew := a.initial.Version == 1 && a.beganClean && a.history.count() == 0; !isNew {
+		if _, err := a.refresh(); err != nil {
+			return err
+		}
+	}
+	a.calls, a.labels = map[string]callState{}, maps.Clone(a.initial.Labels)
+	for name, call := range a.initial.Calls {
+		if call.Pending = false; a.history.get(name) == nil {
+			a.calls[name] = call
+		}
+	}
+	a.position, a.lastSeq = newPosition(a.calls, a.history.count()), a.history.lastSeq
+	return nil
+}
