@@ -31,6 +31,8 @@ type activation struct {
 	windDown    func()
 	dry         *dryRun // nil unless this activation is a dry run
 
+	pipeline pipeline
+
 	view               runView
 	hasResetCrashCount bool // guarded by view.mu
 
@@ -101,7 +103,10 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	stopWatching := a.watch()
 	o := a.execute()
 	stopWatching()
-	err := a.commit(o)
+	err := a.closePipeline()
+	if err == nil {
+		err = a.commit(o)
+	}
 	if err != nil && ctx.Err() != nil { // count this delivery, so that the next activation does not begin clean
 		return mongostore.RetryAfter(0, err)
 	}
@@ -214,7 +219,7 @@ func (a *activation) stamp(cp *checkpoint, since time.Time) *checkpoint {
 	return cp
 }
 
-// recordStored records that a call, which had no checkpoint when the replay reached it, now has a durable one.
+// recordStored records that a call, which had no checkpoint when the replay reached it, now has a durable or queued one.
 func (a *activation) recordStored(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()

@@ -54,7 +54,7 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 		a.windDown()
 		c.yield()
 	case try.result != nil:
-		return c.store(try.result)
+		return c.storeOutcome(try.step, try.result)
 	case try.failure != nil:
 		c.stopIf(try.failure)
 	case try.hasUnusableResult:
@@ -82,7 +82,8 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	s.state.MustFinish = s.IgnoreCancel
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
 	if panicked := try.unreturnedCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
-		return c.store(a.stamp(&checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number}, s.state.Since))
+		cp := &checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number}
+		return c.storeOutcome(s, a.stamp(cp, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
 	a.log.Info("flow: step failed and will be retried", "run", a.id.run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)

@@ -24,6 +24,7 @@ type checkpointStore struct {
 	withOpTimeout func(context.Context) (context.Context, context.CancelFunc)
 	usesMajority  bool
 	inserts       *batch.Group[bson.Raw, bool]
+	series        *batch.Group[[]bson.Raw, struct{}]
 	reads         *batch.Group[generationID, []bson.Raw]
 	storedCount   atomic.Int64
 }
@@ -32,6 +33,7 @@ func newCheckpointStore(runs support) *checkpointStore {
 	s := &checkpointStore{coll: runs.Checkpoints(), withOpTimeout: runs.WithOpTimeout, usesMajority: runs.Config().WriteConcern.W == "majority"}
 	isSharded := func() bool { return s.coll.KnownRouting().IsSharded() }
 	s.inserts = batch.New(batch.Inserts{Coll: s.coll, MayRepeat: true}, batch.Config{WithTimeout: s.withOpTimeout, IsSharded: isSharded, PrefersLargeBatches: true})
+	s.series = batch.New(batch.OrderedInserts{Coll: s.coll}, batch.Config{WithTimeout: s.withOpTimeout, PrefersLargeBatches: true})
 	s.reads = batch.New(checkpointReader{s}, batch.Config{WithTimeout: s.withOpTimeout, IsSharded: isSharded, ReadOnly: true, PrefersLargeBatches: true})
 	return s
 }
@@ -83,6 +85,41 @@ func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name st
 		return doc, err
 	}
 	return s.coll.FindOneAndUpdate(opCtx, g.filterByName(name), noChange)
+}
+
+// insertInOrder stores a series of checkpoints durably, each only after those before it. It stops with errResultReplaced at a
+// name that another process has taken.
+func (s *checkpointStore) insertInOrder(ctx context.Context, g generationID, series []*checkpoint) error {
+	if s.tryInsertInOrder(ctx, g, series) == nil {
+		s.storedCount.Add(1)
+		return nil
+	}
+	// Any prefix may be stored, or may still arrive. insert recognizes those checkpoints, and retries the others.
+	for _, cp := range series {
+		if stored, err := s.insert(ctx, g, cp); err != nil {
+			return err
+		} else if stored != cp {
+			return fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.name, g.run, errResultReplaced)
+		}
+	}
+	return nil
+}
+
+// tryInsertInOrder sends one command. Behind a router, runs do not share it: the router would visit their shards one after the
+// other, and continue after a write concern error. The checkpoints of one run are on one shard, which gets them in one command.
+func (s *checkpointStore) tryInsertInOrder(ctx context.Context, g generationID, series []*checkpoint) error {
+	docs, size := make([]bson.Raw, len(series)), 0
+	for i, cp := range series {
+		docs[i] = cp.marshal(g)
+		size += len(docs[i])
+	}
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	if size > maxBatchedCheckpointBytes || s.coll.KnownRouting().IsSharded() {
+		return s.coll.InsertOrdered(ctx, docs)
+	}
+	_, err := s.series.Do(ctx, docs)
+	return err
 }
 
 var noChange = rawbson.Op("$unset", rawbson.Op("no_such_field", ""))

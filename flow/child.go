@@ -24,6 +24,7 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	if w == nil || w.engine.cfg.Database != a.cfg.Database || w.engine.cfg.Prefix != a.cfg.Prefix {
 		c.blockIfInvalid("RunChild", invalid("w", "must be a workflow whose engine uses the same store"))
 	}
+	c.awaitQueued()
 	call, started := failedCall{Child: id, Queue: w.engine.name}, c.replay(startPrefix+id)
 	if started != nil && started.kind != kindResult && started.kind != kindSkipped {
 		return valueOf[Out](c, started, c.errorOf(started, id))

@@ -22,6 +22,8 @@ type Context struct {
 	ignoresCancel bool // the current call is a step with IgnoreCancel
 	inCall        atomic.Bool
 	stopped       atomic.Bool
+
+	repeatableSteps int // the steps with MayRepeatAfterCrash that the branch has executed in this activation
 }
 
 // branchState is what a new branch inherits from the branch that calls Parallel, and hands back when it returns.
@@ -169,6 +171,7 @@ func (c *Context) replayLatest(checkpointName func(string, int) string, call str
 
 // store inserts the checkpoint of the current call and returns it. If another process was first, it returns that checkpoint.
 func (c *Context) store(cp *checkpoint) *checkpoint {
+	c.awaitQueued()
 	ctx, cancel := c.activation.writeContext()
 	defer cancel()
 	stored, err := c.activation.checkpoints.insert(ctx, c.activation.id, cp)

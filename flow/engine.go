@@ -66,6 +66,7 @@ type Engine struct {
 	schedules   []*schedule            // constant while isActive
 
 	timeSlice        time.Duration
+	pipelineDelay    time.Duration
 	extraWriteTime   time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp          atomic.Bool
 	startedSchedules int // the number of schedules that maintain has started
@@ -108,7 +109,10 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 		return nil, err
 	}
 	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}, timeSlice: defaultTimeSlice}
-	e.histories.maxBytes = defaultHistoryCacheBytes
+	e.histories.maxBytes, e.pipelineDelay = defaultHistoryCacheBytes, defaultPipelineDelay
+	if root.HasCustomClock() {
+		e.pipelineDelay = customClockPipelineDelay
+	}
 	if e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database}); err != nil {
 		return nil, err
 	}

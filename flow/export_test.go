@@ -1,9 +1,26 @@
 package flow
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // SetTimeSlice replaces the minute after which an activation ends early.
 func (e *Engine) SetTimeSlice(d time.Duration) { e.timeSlice = d }
+
+// SetPipelineDelay replaces the time after which queued checkpoints are sent although no call waits for them.
+func (e *Engine) SetPipelineDelay(d time.Duration) { e.pipelineDelay = d }
+
+// InsertResult stores a step's result, given as JSON, without an activation.
+func (e *Engine) InsertResult(ctx context.Context, id, step, result string) error {
+	var r run
+	if err := e.runs.Load(ctx, id, &r); err != nil {
+		return err
+	}
+	cp := &checkpoint{name: stepCheckpointName(step, 0), kind: kindResult, data: payload{JSON: result}, attempts: 1, at: e.now()}
+	_, err := e.checkpoints.insert(ctx, r.generationID(), cp)
+	return err
+}
 
 // WaitForSlowWrites keeps a shutdown from ending the write of an outcome on a busy machine.
 func (e *Engine) WaitForSlowWrites() { e.extraWriteTime = time.Minute }

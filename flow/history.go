@@ -7,7 +7,8 @@ import (
 	"sync"
 )
 
-// history holds checkpoints of one generation that are known to be durable. It is safe for concurrent use.
+// history holds checkpoints of one generation that are known to be durable. During an activation it also holds those
+// in the pipeline, so it may be cached only after the activation's commit. It is safe for concurrent use.
 type history struct {
 	id generationID
 

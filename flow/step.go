@@ -24,13 +24,26 @@ type StepOptions struct {
 	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip
 	// the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt may have had an effect.
 	IgnoreCancel bool
+	// MayRepeatAfterCrash lets the step return its result before the checkpoint is stored, so that consecutive steps share one
+	// write. After a crash, a lost lease or a database outage, this step and the later steps with this option may then execute
+	// again, possibly with other results, although those later steps have already seen the first results. Set it only on steps
+	// for which that is harmless, such as reads, computations, and idempotent writes whose arguments cannot change.
+	//
+	// Nothing else acts on a result that is not stored. The run waits for its checkpoints before a step without the option, a
+	// Transaction, a child or a wait, in any branch, and before it stores labels, suspends or finishes. A step's final error and a
+	// result over 64 KiB are stored before the step returns. A step also waits if 100 checkpoints or 1 MiB are not yet stored.
+	//
+	// In Options.Step, the option applies to every Step and Do, and a step cannot turn it off. Transaction ignores it.
+	MayRepeatAfterCrash bool
 }
 
 func (o StepOptions) withDefaults(defaults StepOptions) StepOptions {
 	if o.Backoff == nil {
 		o.Backoff = defaults.Backoff
 	}
-	return StepOptions{cmp.Or(o.MaxAttempts, defaults.MaxAttempts), cmp.Or(o.Timeout, defaults.Timeout), o.Backoff, o.IgnoreCancel || defaults.IgnoreCancel}
+	o.MaxAttempts, o.Timeout = cmp.Or(o.MaxAttempts, defaults.MaxAttempts), cmp.Or(o.Timeout, defaults.Timeout)
+	o.IgnoreCancel, o.MayRepeatAfterCrash = o.IgnoreCancel || defaults.IgnoreCancel, o.MayRepeatAfterCrash || defaults.MayRepeatAfterCrash
+	return o
 }
 
 // StepInfo describes an attempt to Options.Interceptor.
@@ -131,6 +144,7 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	}
 	c.blockIfInvalid("step", cmp.Or(validateName("name", s.name), err))
 	s.StepOptions = own.withDefaults(a.opts.Step)
+	s.MayRepeatAfterCrash = s.MayRepeatAfterCrash && !s.isTransaction
 	c.ignoresCancel = s.IgnoreCancel
 	var cp *checkpoint
 	if s.checkpointName, cp = c.replayLatest(stepCheckpointName, s.name, a.initial.Resumes[s.name]); cp == nil {

@@ -69,6 +69,7 @@ func (c *Context) await(w waitCall) *checkpoint {
 	if cp := c.replay(w.name); cp != nil {
 		return cp
 	}
+	c.awaitQueued()
 	a := c.activation
 	state, isNew := a.callStateOrNew(w.name)
 	if state.Signal = w.signal; isNew && !w.deadline.IsZero() {

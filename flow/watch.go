@@ -111,6 +111,9 @@ func (a *activation) saveUnless(isStored func(*run) bool) error {
 			a.applyProgress(&r)
 			r.Labels, resetsCrashCount = maps.Clone(a.labels), a.madeProgress && a.event.Attempt > 1
 		})
+		if err := a.storeQueued(); err != nil { // only now, because other branches may have added to r until it was copied
+			return err
+		}
 		err := a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount)
 		if err == nil {
 			a.view.latest, a.hasResetCrashCount = &r, a.hasResetCrashCount || resetsCrashCount

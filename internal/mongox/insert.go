@@ -37,6 +37,14 @@ func (c *DurableCollection) InsertUnordered(ctx context.Context, docs []bson.Raw
 	return c.write(ctx, func(ctx context.Context, coll *mongo.Collection) error { return insertUnordered(ctx, coll, docs) })
 }
 
+// InsertOrdered calls [mongo.Collection.InsertMany], ordered and with the durable write concern.
+func (c *DurableCollection) InsertOrdered(ctx context.Context, docs []bson.Raw) error {
+	return c.write(ctx, func(ctx context.Context, coll *mongo.Collection) error {
+		_, err := coll.InsertMany(ctx, docs)
+		return err
+	})
+}
+
 func insertUnordered(ctx context.Context, coll *mongo.Collection, docs []bson.Raw) error {
 	_, err := coll.InsertMany(ctx, docs, options.InsertMany().SetOrdered(false))
 	return err

@@ -42,6 +42,7 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"flow: Delete removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
 	{"flow: retention removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
 	{"flow: the loser of a duplicate insert keeps its own result", "flow", "TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit"},
+	{"flow: a step begins before the queued checkpoints are stored", "flow", "TestNothingActsOnAResultThatCannotBeStored"},
 	{"flow: Transaction does not check its run", "tests/flowmodel", modelTest},
 	{"flow: an activation does not recheck its run after reading the checkpoints", "tests/flowmodel", modelTest},
 	{"flow: a cancelled run executes its first step", "tests/flowmodel", modelTest},

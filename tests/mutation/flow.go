@@ -57,6 +57,11 @@ var flowEdits = []Edit{
 		Old: "return parseCheckpoint(g, stored)",
 		New: "return cp, nil",
 	},
+	{
+		Rule: "flow: a step begins before the queued checkpoints are stored", File: "flow/retry.go",
+		Old: "if !s.MayRepeatAfterCrash {",
+		New: "if false {",
+	},
 
 	// Each of these reverts the fix of a fault that an earlier release had.
 	{

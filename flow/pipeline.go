@@ -1,0 +1,151 @@
+package flow
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/execstore/mongostore"
+)
+
+// pipeline is an activation's queue of checkpoints whose steps have already returned; see StepOptions.MayRepeatAfterCrash.
+// It has at most one insert in flight, and sends nothing after a failure, so the stored checkpoints are a prefix of the queued ones.
+type pipeline struct {
+	sending sync.Mutex // held during an insert
+
+	mu          sync.Mutex
+	queued      []*checkpoint // oldest first; includes those in flight
+	queuedBytes int
+	storedCount int
+	timer       *time.Timer // sends the checkpoints that are not in flight; nil if there are none
+	isClosed    bool
+	err         error // why the queued checkpoints were dropped
+}
+
+// A step waits for a queue that has reached one of these limits.
+const (
+	maxQueuedCheckpoints = 100
+	maxQueuedBytes       = 1 << 20
+)
+
+// A queue is sent this long after its first checkpoint, unless a call waits for it earlier. Fast steps thus share one insert.
+// With a custom clock, the longer delay makes the writes of a test repeatable, and its crashes lose as much as real ones can.
+const (
+	defaultPipelineDelay     = time.Millisecond
+	customClockPipelineDelay = time.Second
+)
+
+var errResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
+
+// storeOutcome stores the checkpoint of a step and returns it, as store does. If the step allows that, it only queues the checkpoint.
+func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
+	if !s.MayRepeatAfterCrash {
+		return c.store(cp)
+	}
+	a, stored := c.activation, cp
+	if cp.kind == kindResult && payloadSize(cp.data) <= maxBatchedCheckpointBytes {
+		c.stopIf(a.enqueue(cp))
+		a.recordStored(cp)
+	} else {
+		stored = c.store(cp)
+	}
+	// A crashed process did not need this checkpoint to begin the next step. It can have been a full queue ahead.
+	c.repeatableSteps++
+	c.mayCancelStep = stored == cp && (a.beganClean || c.repeatableSteps > maxQueuedCheckpoints)
+	return stored
+}
+
+// enqueue adds cp to the queue, and first waits if the queue is full.
+func (a *activation) enqueue(cp *checkpoint) error {
+	for {
+		if isFull, err := a.tryEnqueue(cp); !isFull {
+			return err
+		}
+		if err := a.storeQueued(); err != nil {
+			return err
+		}
+	}
+}
+
+func (a *activation) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
+	p := &a.pipeline
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.err != nil:
+		return false, p.err
+	case p.isClosed:
+		return false, errors.New("flow: a step returned after its activation had ended")
+	case len(p.queued) >= maxQueuedCheckpoints, p.queuedBytes >= maxQueuedBytes:
+		return true, nil
+	}
+	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+payloadSize(cp.data)
+	if p.timer == nil {
+		p.timer = time.AfterFunc(a.pipelineDelay, func() { _ = a.storeQueued() }) // an error fails the activation
+	}
+	return false, nil
+}
+
+// awaitQueued is storeQueued, but stops the branch after an error.
+func (c *Context) awaitQueued() { c.stopIf(c.activation.storeQueued()) }
+
+// storeQueued returns once the checkpoints that were queued before the call are durable. After an error the activation
+// has failed, and must store nothing more: its state may depend on results that are lost.
+func (a *activation) storeQueued() error {
+	p := &a.pipeline
+	p.mu.Lock()
+	isEmpty, wantedCount, err := len(p.queued) == 0, p.storedCount+len(p.queued), p.err
+	p.mu.Unlock()
+	if isEmpty {
+		return err
+	}
+	p.sending.Lock()
+	defer p.sending.Unlock()
+	series, err := p.beginInsert(wantedCount)
+	if len(series) == 0 {
+		return err
+	}
+	ctx, cancel := a.writeContext()
+	defer cancel()
+	if err = a.checkpoints.insertInOrder(ctx, a.id, series); errors.Is(err, errResultReplaced) {
+		err = mongostore.RetryAfter(0, err) // the next activation replays the stored result
+	}
+	if p.endInsert(series, err); err != nil {
+		a.fail(err)
+	}
+	return err
+}
+
+// beginInsert returns the checkpoints to insert, or none if wantedCount are stored or the queue has failed.
+func (p *pipeline) beginInsert(wantedCount int) ([]*checkpoint, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.err != nil || p.storedCount >= wantedCount {
+		return nil, p.err
+	}
+	p.timer.Stop()
+	p.timer = nil
+	return p.queued, nil
+}
+
+func (p *pipeline) endInsert(series []*checkpoint, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err != nil {
+		p.queued, p.err = nil, err
+		return
+	}
+	for _, cp := range series {
+		p.queuedBytes -= payloadSize(cp.data)
+	}
+	p.queued, p.storedCount = slices.Delete(p.queued, 0, len(series)), p.storedCount+len(series)
+}
+
+// closePipeline is the last storeQueued of an activation. A goroutine that the function has leaked can queue nothing after it.
+func (a *activation) closePipeline() error {
+	a.pipeline.mu.Lock()
+	a.pipeline.isClosed = true
+	a.pipeline.mu.Unlock()
+	return a.storeQueued()
+}
