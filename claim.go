@@ -75,9 +75,9 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 }
 
 type claimRequest struct {
-	params      document.ClaimParams
-	maxLeases   int
-	idleWorkers int // relays only: the number of workers that can start on a lease immediately
+	params         document.ClaimParams
+	maxLeases      int
+	reserveWorkers func(n int) bool // relays only: reports whether workers can start on n leases immediately
 	// Relays only: maxLeases is raised to this value if the claim times out on a locked document. Every claim
 	// risks such a delay while documents are locked, so fewer, larger claims are faster.
 	raisedMaxLeasesIfDocLocked int
@@ -226,7 +226,8 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	}
 	if err == nil {
 		params := c.params
-		params.Queued = params.Relay && (len(pending) > c.idleWorkers || slices.ContainsFunc(pending, claimableExecution.previousHolderMayHaveCrashed))
+		params.Queued = params.Relay &&
+			(!c.reserveWorkers(len(pending)) || slices.ContainsFunc(pending, claimableExecution.previousHolderMayHaveCrashed))
 		p.leases, err = s.leaseClaimableExecutions(ctx, pending, params)
 	}
 	if p.writeTimedOut = isClaimInterrupted(err) && mongo.IsTimeout(err); p.writeTimedOut {

@@ -77,10 +77,10 @@ func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 	require.NoError(t, err)
 	s.claims.lockedExecutions.recordClaimResult([]string{"o"}, nil)
 
-	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1, FirstAttempts: true})
+	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), oneFirstAttempt)
 	require.NoError(t, err)
 	require.Empty(t, leases)
-	leases, _, err = relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1})
+	leases, _, err = relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1, Reserve: oneFirstAttempt.Reserve})
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
 }
@@ -103,8 +103,11 @@ func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	_, err = s.Commit(t.Context(), exe, Changes{Timers: []TimerOp{{Path: "late", FireAt: fixedClock.Now()}}})
 	require.NoError(t, err)
 
-	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1, Idle: 1, FirstAttempts: true})
+	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), oneFirstAttempt)
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
 	require.Len(t, leases[0].Timers, 1)
 }
+
+// oneFirstAttempt is the demand of a relay with one idle worker that prefers new work.
+var oneFirstAttempt = runner.Demand{Limit: 1, FirstAttempts: true, Reserve: func(int) bool { return true }}

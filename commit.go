@@ -76,6 +76,7 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 	h, contents, inTransaction := c.header, c.contents, c.inTransaction
 	scope := s.leaseScopeFor(ctx, h.ID)
 	contents.Acks.CoversAllPending = scope.acksAllEvents(contents.Acks)
+	contents.Acks.MayEndLease = scope.mayEndLease(contents)
 	start := time.Now()
 	a, err := s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
 	if errors.Is(err, ErrTooLarge) && !inTransaction && contents.Trace != nil {
@@ -93,7 +94,7 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 		return CommitResult{}, err
 	}
 	h.recordAppliedCommit(a)
-	woke := s.wakeRelaysAfterCommit(a, inTransaction)
+	woke := !a.isHandedOver && s.wakeRelaysAfterCommit(a, inTransaction)
 	if !inTransaction { // the lease caches the committed state to save a read, but not if a transaction could still undo it
 		scope.recordCommit(h, a, woke, time.Since(start))
 	}
@@ -112,7 +113,7 @@ func (s *Store) prepareAndApplyCommit(ctx context.Context, h *Header, contents *
 	case inTransaction:
 		err = s.applyCommitInTransaction(ctx, h, a)
 	default:
-		err = s.applyCommit(ctx, h, a)
+		err = s.applyCommitAndHandOver(ctx, h, a)
 	}
 	return a, wrapDriverError("commit", h.ID, err)
 }
@@ -123,7 +124,14 @@ type commitAttempt struct {
 	sendUnbatched        bool // this is a resend, which must not share a command with other commits
 	insertWasProcessed   bool // the server has processed the commit's insert, but the result was lost
 	resendOutcomeUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
+	isConfirmedByReply   bool // the server's reply to the latest send has shown that this send was applied
+
+	offeredToken string // token of the lease that the first send has tried to take, if any
+	isHandedOver bool   // a relay has the commit's events and their lease
 }
+
+// dropShortcuts makes the commit's next send independent of the stored entries and lease.
+func (a *commitAttempt) dropShortcuts() { a.MayReplaceEvents, a.NewLease = false, nil }
 
 // prepareCommitAttempt assigns a commit its ID and sequence numbers. If the caller is repeating a commit
 // whose outcome is unknown, the earlier ID and numbers are reused, so that it is applied at most once.
@@ -180,13 +188,12 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) error {
 	const maxSends = 4
 	var sendErr error
+	// If the commit acks all pending events, overwriting the stored list is cheaper than editing it.
+	a.MayReplaceEvents = a.Acks.CoversAllPending
 	for try := range maxSends {
 		// The commit's trace step needs the next free number, which concurrent AppendTrace calls can keep
 		// taking first. So on the last try, let the server assign the number.
 		a.ServerTraceIndex = a.Trace != nil && try == maxSends-1 && a.Mode != document.ModeInsert
-		// If the commit acks all pending events, overwriting the stored list is cheaper than editing it. That
-		// is unsafe after a failed try, because another writer may have added events.
-		a.MayReplaceEvents = a.Acks.CoversAllPending && try == 0
 		var matched bool
 		matched, sendErr = s.sendCommit(ctx, a)
 		if errors.Is(sendErr, batch.ErrRejected) {
@@ -194,8 +201,13 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 			a.sendUnbatched = true // if a second batch matched nothing, the commit would wrongly appear to have failed
 			matched, sendErr = s.sendCommit(ctx, a)
 		}
-		if matched {
+		if a.isConfirmedByReply = matched; matched {
 			return nil
+		}
+		hadLease := a.NewLease != nil
+		if hadLease && (isDocumentFull(sendErr) || errors.Is(sendErr, ErrTooLarge)) { // the commit may fit without the lease
+			a.dropShortcuts()
+			continue
 		}
 		if s.isCommitOutcomeUncertain(h, sendErr) {
 			return s.resolveUnknownOutcome(ctx, h, a, sendErr)
@@ -216,6 +228,9 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		}
 		if status != writeNeedsResend {
 			return err
+		}
+		if a.dropShortcuts(); hadLease { // another writer may have added events or taken the lease
+			a.Base.BusyAt = a.Now
 		}
 	}
 	if sendErr != nil {

@@ -26,7 +26,8 @@ import (
 func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitAttempt, cause error) error {
 	var firstBatch *batch.PendingError[bool] // not nil if the commit was sent in a batch whose reply may still arrive
 	errors.As(cause, &firstBatch)
-	a.sendUnbatched, a.MayReplaceEvents = true, false // a resend is not batched, and must not overwrite events that were added meanwhile
+	a.sendUnbatched = true
+	a.dropShortcuts() // another writer may have added events or taken the lease meanwhile
 	wasUncertain := h.commitsWithUnknownOutcome() != nil
 	h.rememberUnknownOutcomeCommit(a)
 	resolveCtx, cancel := s.withOutcomeTimeout(ctx)

@@ -77,7 +77,7 @@ func (f flowSupport) Queue(name string) (*Store, error) {
 		return nil, err
 	}
 	queue.documentRules.CountsEveryAttempt = true // only a step that no engine has begun may be cancelled
-	queue.minClaimInterval, queue.finishesAwaitBursts = queueClaimInterval, true
+	queue.minClaimInterval, queue.finishesAwaitBursts, queue.handlersEndWithAck = queueClaimInterval, true, true
 	queue.initBatchers(batch.Config{PrefersLargeBatches: true})
 	if f.queues.byName == nil {
 		f.queues.byName = map[string]*Store{}
@@ -191,6 +191,17 @@ func (f flowSupport) CheckRun(ctx context.Context, run any) (hook.RunState, erro
 	}
 	_, isPaused := document.PausedSince(doc)
 	return hook.RunState{HasChanged: !h.cachedDocumentState().Describes(doc), IsPaused: isPaused, LeaseToken: document.LeaseOf(doc).Token}, nil
+}
+
+// LoadHandedOver fills run from the commit that took the lease which the handler with this ctx holds. ok is false if a claim
+// took the lease. The run is as current as a read that began at the returned times.
+func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run any) (byConfigClock, bySystemClock time.Time, ok bool) {
+	sc := f.leaseScopeFor(ctx, id)
+	if sc == nil || sc.lease.handover == nil || sc.lease.numEntries() > 1 { // an earlier handler may have committed
+		return time.Time{}, time.Time{}, false
+	}
+	offer := sc.lease.handover
+	return offer.sentAt, offer.sentAtSystemTime, offer.execution.decodeInto(run.(Execution))
 }
 
 // CommitUnderLease commits the snapshot of a run and acks nothing. Returns ErrLeaseLost unless token holds the lease.

@@ -44,7 +44,8 @@ type Lease struct {
 	wasClaimedIndividually   bool  // the execution was claimed on its own, so no other document has this lease token
 	executionVersion         int64 // version of the execution when it was read
 
-	storedTimers bson.Raw // the timers field, which the filters of the claim and the completion expect to be unchanged
+	handover     *handover // nil unless a commit of this process has taken the lease
+	storedTimers bson.Raw  // the timers field, which the filters of the claim and the completion expect to be unchanged
 
 	failingSince             time.Time // when the first entry's handler began returning errors; zero if it has not
 	stuckSince               time.Time // when the first entry's first attempt failed or expired; zero if unknown

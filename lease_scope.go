@@ -25,14 +25,15 @@ type leaseScope struct {
 	leaseReuses  int     // how many times the relay has continued with new entries under this lease
 	startedAt    float64 // when a worker started on the lease, in Unix seconds by Config.Clock
 
-	mu                       sync.Mutex
-	executionAfterLastCommit *cachedExecution // the execution after the last commit; nil if unknown
-	eventsAfterLastCommit    []OutboxEntry    // events that the last commit left pending; nil if there are none, or if other entries may be pending too
-	lastCommitVersion        int64            // version of the last commit under this lease; 0 if there was none
-	definitionID             string           // definition ID after the last commit
-	relayWakeupCount         int              // number of commits under this lease that woke the relay
-	hasArmedTimer            bool             // a commit under this lease has armed a timer
-	removedEntryKeys         []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
+	mu                               sync.Mutex
+	executionAfterLastCommit         *cachedExecution // the execution after the last commit; nil if unknown
+	eventsAfterLastCommit            []OutboxEntry    // events that the last commit left pending; nil if there are none, or if other entries may be pending too
+	lastCommitVersion                int64            // version of the last commit under this lease; 0 if there was none
+	definitionID                     string           // definition ID after the last commit
+	relayWakeupCount                 int              // number of commits under this lease that woke the relay
+	hasArmedTimer                    bool             // a commit under this lease has armed a timer
+	hasEndedLease, mayHaveEndedLease bool             // a commit has also removed the lease, or may have
+	removedEntryKeys                 []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
 }
 
 const (
@@ -43,6 +44,32 @@ const (
 type cachedExecution struct {
 	header                                      Header
 	cachedAtSystemTime, cachedAtConfigClockTime time.Time // Config.Clock is recorded too, because a test may move or stop it
+}
+
+func (s *Store) newCachedExecution(h Header) *cachedExecution {
+	return &cachedExecution{header: h, cachedAtSystemTime: time.Now(), cachedAtConfigClockTime: s.cfg.Clock.Now()}
+}
+
+// unlessStale returns c, or nil if Update cannot use the result of a commit that took the given time.
+func (c *cachedExecution) unlessStale(took time.Duration) *cachedExecution {
+	if c.header.cache.storedSnapshotJSON == nil || took > maxCommitLatencyToCacheResult {
+		return nil
+	}
+	return c
+}
+
+// decodeInto fills exe as Load would, and reports whether it could.
+func (c *cachedExecution) decodeInto(exe Execution) bool {
+	h, err := headerOf(exe)
+	if err != nil {
+		return false
+	}
+	codec.ZeroExceptLocks(reflect.ValueOf(exe).Elem())
+	if err := decodeJSONSnapshot(c.header.cache.storedSnapshotJSON.text, exe); err != nil {
+		return false
+	}
+	*h = c.header
+	return true
 }
 
 func (c *cachedExecution) isFresh(clock Clock) bool {
@@ -128,6 +155,19 @@ func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	return !slices.ContainsFunc(sc.lease.Outbox, func(e OutboxEntry) bool { return !slices.Contains(acks.Seqs[document.Outbox], e.Seq) })
 }
 
+// mayEndLease reports whether a commit may also remove the lease, because it is the last act of the lease's last handler.
+func (sc *leaseScope) mayEndLease(c *document.Contents) bool {
+	addsNothing := len(c.Emits)+len(c.Spawns)+len(c.Timers) == 0
+	return c.Acks.CoversAllPending && addsNothing && sc.store.handlersEndWithAck && sc.lease.numEntries() == 1
+}
+
+// leaseEndedByCommit reports whether a handler's commit has removed the lease, and else whether it may have.
+func (sc *leaseScope) leaseEndedByCommit() (surely, possibly bool) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.hasEndedLease, sc.mayHaveEndedLease
+}
+
 // recordCommit caches a handler's commit, so that the next Update and the relay can skip a read.
 func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, took time.Duration) {
 	if sc == nil {
@@ -135,11 +175,10 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.executionAfterLastCommit, sc.eventsAfterLastCommit = nil, nil
+	sc.executionAfterLastCommit, sc.eventsAfterLastCommit = sc.store.newCachedExecution(*h).unlessStale(took), nil
 	sc.lastCommitVersion, sc.definitionID = h.Version, h.DefinitionID
-	if h.cache.storedSnapshotJSON != nil && took <= maxCommitLatencyToCacheResult {
-		sc.executionAfterLastCommit = &cachedExecution{header: *h, cachedAtSystemTime: time.Now(), cachedAtConfigClockTime: sc.store.cfg.Clock.Now()}
-	}
+	sc.hasEndedLease = sc.hasEndedLease || a.isConfirmedByReply && a.EndsLease()
+	sc.mayHaveEndedLease = sc.mayHaveEndedLease || !a.isConfirmedByReply && a.Acks.MayEndLease
 	for _, k := range a.Acks.Keys {
 		if k.Kind == document.Timers {
 			sc.removedEntryKeys = append(sc.removedEntryKeys, k)
@@ -153,35 +192,21 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	if !a.ReplacesEvents() || hasTimers || len(a.Spawns) > 0 || len(a.Emits) > document.MaxLeaseEntries {
 		return
 	}
-	for i, e := range a.Emits {
-		entry := OutboxEntry{ExecutionID: a.ID, TargetID: e.Target, Seq: a.FirstSeq[document.Outbox] + int64(i), Event: e.Event, metadataJSON: a.Carried}
-		if !e.IsJSON {
-			entry.codec = sc.store.cfg.Codec
-		}
-		sc.eventsAfterLastCommit = append(sc.eventsAfterLastCommit, entry)
-	}
+	sc.eventsAfterLastCommit = sc.store.emittedEvents(a)
 }
 
-// tryLoadCachedExecution fills exe from a handler's last commit instead of the database, and reports whether it
+// tryLoadCachedExecution fills exe from the last commit instead of the database, and reports whether it
 // could. Each cached commit is used only once. Stale data is safe: if another writer has committed since, the
 // next commit fails with a conflict.
 func (sc *leaseScope) tryLoadCachedExecution(exe Execution) bool {
-	h, err := headerOf(exe)
-	if sc == nil || err != nil {
+	if sc == nil {
 		return false
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	cached := sc.executionAfterLastCommit
-	if sc.executionAfterLastCommit = nil; !cached.isFresh(sc.store.cfg.Clock) {
-		return false
-	}
-	codec.ZeroExceptLocks(reflect.ValueOf(exe).Elem())
-	if err := decodeJSONSnapshot(cached.header.cache.storedSnapshotJSON.text, exe); err != nil {
-		return false
-	}
-	*h = cached.header
-	return true
+	sc.executionAfterLastCommit = nil
+	return cached.isFresh(sc.store.cfg.Clock) && cached.decodeInto(exe)
 }
 
 // copyLeaseWithCommittedEvents lets the relay deliver the events of a handler's last commit without a read. It
@@ -196,6 +221,7 @@ func (sc *leaseScope) copyLeaseWithCommittedEvents(wakeups int) (next *Lease, ca
 	}
 	l := *sc.lease
 	l.Outbox, l.Attempt, l.executionVersion, l.DefinitionID = sc.eventsAfterLastCommit, 1, sc.lastCommitVersion, sc.definitionID
+	l.handover = nil
 	l.setEntryTokensAndAttempts()
 	return &l, sc.executionAfterLastCommit
 }

@@ -71,6 +71,10 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 		r.scheduleRetry(sc, *p.deadLetterThatDidNotFit, p.deliveredUnackedKeys)
 		return
 	}
+	if isEnded, _ := sc.leaseEndedByCommit(); isEnded {
+		sc.schedulerJob.Done()
+		return
+	}
 	if next := r.reuseLeaseForNewEntries(sc, p.deliveredUnackedKeys); next != nil {
 		r.deliverLease(next)
 		return
@@ -285,7 +289,8 @@ func (r *Relay) tryWriteElseAbandonLease(sc *leaseScope, write func(context.Cont
 // completeLease finishes a lease whose entries have all been delivered or dead-lettered.
 func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	l := sc.lease
-	leavesNothing := canCompleteWithoutUpdatePipeline(l, handled) && !sc.hasHandlerArmedTimer()
+	_, mayBeEnded := sc.leaseEndedByCommit() // a miss of the update that acks all is checked, instead of reported as a lost lease
+	leavesNothing := mayBeEnded || canCompleteWithoutUpdatePipeline(l, handled) && !sc.hasHandlerArmedTimer()
 	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: leavesNothing}, func() {
 		if l.hasMoreDueEntries {
 			r.runner.Wake(l.ExecutionID)

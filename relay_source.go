@@ -17,7 +17,10 @@ func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
 }
 
 func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
-	c := &claimRequest{maxLeases: d.Limit, idleWorkers: d.Idle, firstAttemptsOnly: d.FirstAttempts, queuePosition: &r.queuePositions.all, isExhaustive: d.Exhaustive}
+	c := &claimRequest{
+		maxLeases: d.Limit, reserveWorkers: d.Reserve, firstAttemptsOnly: d.FirstAttempts,
+		queuePosition: &r.queuePositions.all, isExhaustive: d.Exhaustive,
+	}
 	c.raisedMaxLeasesIfDocLocked = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
 	if d.FirstAttempts {
 		c.queuePosition = &r.queuePositions.firstAttempts
@@ -40,7 +43,7 @@ func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Dema
 	if err != nil {
 		return nil, err
 	}
-	params.Queued = d.Idle == 0
+	params.Queued = !d.Reserve(1)
 	l, err := r.store.claimExecution(withoutSession(ctx), id, params)
 	if err != nil || l == nil {
 		return nil, wrapDriverError("claim", id, err)
@@ -63,7 +66,12 @@ func (r relayLeaseSource) ProbeServer(ctx context.Context) error { return r.stor
 func (r relayLeaseSource) IsSharded() bool { return r.store.isSharded() }
 
 func (r relayLeaseSource) Work(job *runner.Job, l *Lease) {
-	r.deliverLease(&leaseScope{store: r.store, schedulerJob: job, lease: l, startedAt: r.store.now()})
+	sc := &leaseScope{store: r.store, schedulerJob: job, lease: l, startedAt: r.store.now()}
+	if l.handover != nil {
+		sc.executionAfterLastCommit = l.handover.executionForUpdate()
+		r.reportClaimed(l) // here, because the committer must not run RelayConfig.Observe
+	}
+	r.deliverLease(sc)
 }
 
 // Release frees the leases asynchronously, so that one locked execution does not delay the others.

@@ -57,6 +57,7 @@ type Store struct {
 	// These fields are set only in a store that holds one queue of package flow's runs.
 	purgeHook           atomic.Pointer[hook.PurgeHook]
 	minClaimInterval    time.Duration // a relay's claims start at least this far apart
+	handlersEndWithAck  bool          // a handler does no more work after the commit that acks its event, so that commit may end the lease
 	finishesAwaitBursts bool          // a relay waits briefly for more leases to finish in the same command
 }
 

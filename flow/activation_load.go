@@ -9,15 +9,25 @@ import (
 
 // loadRun sets the activation's event and its initial run.
 func (a *activation) loadRun(event mongostore.OutboxEntry) error {
-	a.event, a.initial, a.view.readAt, a.view.readAtSystemTime = event, new(run), a.now(), time.Now()
-	return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // Update could use a cached, outdated snapshot
+	a.event, a.initial = event, new(run)
+	v, isHandedOver := &a.view, false
+	if v.readAt, v.readAtSystemTime, isHandedOver = a.leases.LoadHandedOver(a.ctx, event.ExecutionID, a.initial); !isHandedOver {
+		v.readAt, v.readAtSystemTime = a.now(), time.Now()
+		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // Update could use a cached snapshot of unknown age
+	}
+	if a.initial.Version == 1 { // the run was created with this lease, so it has no checkpoints
+		a.history = &history{id: a.initial.generationID()}
+	}
+	return nil
 }
 
 // loadState reads the checkpoints and restores the state of the calls. It reads them even on the event's first attempt,
 // because earlier releases reset the attempt count during a shutdown.
 func (a *activation) loadState() (err error) {
-	if a.history, err = a.checkpoints.readHistory(a.ctx, a.id, a.histories.take(a.id)); err != nil {
-		return err
+	if a.history == nil {
+		if a.history, err = a.checkpoints.readHistory(a.ctx, a.id, a.histories.take(a.id)); err != nil {
+			return err
+		}
 	}
 	// A run is deleted before its checkpoints. So if the run still exists, the read above has missed no checkpoint.
 	if isNew := a.initial.Version == 1 && a.beganClean && a.history.count() == 0; !isNew {

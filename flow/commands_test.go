@@ -67,7 +67,7 @@ func cutCommandsTo(proxy *mongotest.Proxy, target string) {
 	})
 }
 
-func TestCommandsOfALoneRun(t *testing.T) {
+func TestCommandsOfAClaimedRun(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, rec := engineWithRecorder(f, flow.Options{})
 		five := registerProcedure(e, "five", func(c *flow.Context) (err error) {
@@ -80,7 +80,7 @@ func TestCommandsOfALoneRun(t *testing.T) {
 			[]string{"insert flow_executions", "update flow_executions"}, // start and claim
 			[]string{"find flow_executions", "find flow_checkpoints"},
 			slices.Repeat([]string{"insert flow_checkpoints"}, 5),
-			[]string{"update flow_executions", "update flow_executions"}, // commit and end of the lease
+			[]string{"update flow_executions"}, // the commit, which ends the lease
 		)
 		var got []string
 		// The first run also pays for the setup, and a run that takes over a second is read again.

@@ -59,6 +59,7 @@ type Acks struct {
 	Ambiguous        bool   // a timer is acked twice with different fire times; only reading the document shows which ack applies
 	Token            string // lease token that must still be stored; empty if no lease is required
 	CoversAllPending bool   // the commit acks every entry that was pending when the lease was taken, and all of them are events
+	MayEndLease      bool   // the commit also adds no entry, and the lease's holder has nothing more to do
 
 	Unrecorded bool // remove the entries but do not note the acks in the lease, as that could exceed the 16 MiB document limit
 }
@@ -133,6 +134,7 @@ type Commit struct {
 	MayReplaceEvents   bool  // if the commit acks every stored event, it may overwrite the outbox array with its new events
 	RemovesDeadLetters bool  // the update also deletes the dead letters of acked entries; set if the document has dead letters
 	AckedTimers        []AckedTimer
+	NewLease           *NewLease // nil unless the commit takes the lease
 
 	docHasTraceStepCounter bool
 	rangeHasChanged        bool // FirstSeq may come from a range that the execution no longer owns
@@ -186,6 +188,7 @@ func (c *Commit) Seqs(kind Kind) []int64 {
 // StateAfter returns the state of the document once the commit has been applied.
 func (c *Commit) StateAfter() KnownState {
 	k := KnownState{Version: c.OldVersion + 1, CommitID: c.CommitID, Stored: c.Promoted, StoredIsCurrent: true, Labels: c.labelsAfterCommit(), TraceNext: c.Base.TraceNext}
+	k.BusyAt = c.Base.BusyAt
 	switch {
 	case c.ServerTraceIndex:
 		k.TraceNext = UnknownTrace

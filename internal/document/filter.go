@@ -33,8 +33,13 @@ func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 	if c.Acks.Token != "" {
 		dst = bsoncore.AppendStringElement(dst, "lease.token", c.Acks.Token)
 	}
-	if c.ReplacesEvents() {
+	switch {
+	case c.ReplacesEvents():
 		dst = r.appendNoUnackedEntriesCondition(dst, c)
+	case c.EndsLease():
+		dst = c.appendNothingLeftConditions(r.appendNoUnackedEntriesCondition(dst, c))
+	case c.NewLease != nil:
+		dst = r.appendIdleConditions(dst, c.Now)
 	}
 	if c.needsPipelineUpdate() {
 		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(c.fieldTypeCheckExpr()))
@@ -134,10 +139,7 @@ func (r *Rules) appendNoUnackedEntriesCondition(dst []byte, c *Commit) []byte {
 	if r.Relayed.Has(Spawns) {
 		conditions = append(conditions, noPendingEntriesFilter(Spawns))
 	}
-	for _, condition := range conditions {
-		dst = bsoncore.AppendDocumentElement(dst, condition.Key, bsoncore.Document(rawbson.MustMarshal(condition.Value.(bson.D))))
-	}
-	return dst
+	return appendConditions(dst, conditions)
 }
 
 // appendCommitID appends id, or null if id is zero. In a filter, null also matches an absent field.

@@ -23,6 +23,7 @@ type KnownState struct {
 	TraceNext       int64       // position for the next step in the trace; may also be AbsentTrace or UnknownTrace
 	SeqHigh         [2]int64    // highest sequence number used, indexed by Kind
 	SeqRanges       [2]SeqRange // unused sequence numbers that the execution owns, indexed by Kind
+	BusyAt          float64     // when the execution was last seen with a lease or due work; 0 if it was not
 }
 
 // Special values of KnownState.TraceNext.
@@ -34,7 +35,7 @@ const (
 var loadProjection = bson.D{
 	e("data", 1), e("version", 1), e("commits", 1),
 	e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
-	e("labels", 1), e("trace_next", 1), e("seq_hi", 1),
+	e("labels", 1), e("trace_next", 1), e("seq_hi", 1), e("due_at", 1), e("lease", 1),
 }
 
 var encodedLoadProjection = rawbson.MustMarshal(loadProjection)

@@ -65,6 +65,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 	if c.ReplacesEvents() {
 		dst = rawbson.AppendArray(dst, "outbox", c.appendOutboxEvents)
 	}
+	dst = c.appendNewLease(dst)
 	if c.Mode == ModeFillStub {
 		dst = c.appendEmptyDefaultFields(dst)
 		if r.FinalStatuses[c.Promoted.Status] {
@@ -228,6 +229,11 @@ func (r *Rules) appendUnsetFields(dst []byte, c *Commit) []byte {
 	if c.DropsTraceTimes {
 		dst = bsoncore.AppendStringElement(dst, traceTimesField, "")
 	}
+	if c.EndsLease() {
+		for _, field := range scheduleFields {
+			dst = bsoncore.AppendStringElement(dst, field, "")
+		}
+	}
 	if r.CountsEveryAttempt && c.restartsAttemptCount() {
 		for _, field := range attemptHistoryFields {
 			dst = bsoncore.AppendStringElement(dst, field, "")
@@ -237,7 +243,9 @@ func (r *Rules) appendUnsetFields(dst []byte, c *Commit) []byte {
 }
 
 // restartsAttemptCount reports whether the commit acks the entry being delivered, or records progress on it.
-func (c *Commit) restartsAttemptCount() bool { return c.Acks.Token != "" && !c.Acks.Unrecorded }
+func (c *Commit) restartsAttemptCount() bool {
+	return c.Acks.Token != "" && !c.Acks.Unrecorded && !c.EndsLease()
+}
 
 // attemptHistoryFields are the lease fields that identify the entry being delivered and describe its earlier attempts.
 var attemptHistoryFields = []string{"lease.head", "lease.deaths", "lease.excused", "lease.since", "lease.stuck", "lease.cause"}
@@ -285,8 +293,12 @@ func (r *Rules) DueAt(c *Commit) (at float64, ok bool) {
 		at, ok = c.EarliestTimer()
 	}
 	dueNow := len(c.Emits) > 0 && r.Relayed.Has(Outbox) || len(c.Spawns) > 0 && r.Relayed.Has(Spawns)
-	if dueNow && (!ok || c.Now < at) {
-		return c.Now, true
+	eventsDueAt := c.Now
+	if c.NewLease != nil { // other relays need not scan past the execution
+		eventsDueAt = c.NewLease.Until
+	}
+	if dueNow && (!ok || eventsDueAt < at) {
+		return eventsDueAt, true
 	}
 	return at, ok
 }
@@ -367,5 +379,5 @@ func (r *Rules) appendFieldsPythonLibraryLacks(dst []byte, c *Commit) []byte {
 			return dst
 		})
 	}
-	return r.appendDueTimerAndFinishTimes(c.appendLabels(dst), c)
+	return r.appendDueTimerAndFinishTimes(c.appendNewLease(c.appendLabels(dst)), c)
 }

@@ -82,11 +82,12 @@ func (st *activeRunner[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, is
 		d.FirstAttempts = false
 		st.popDueTimeToNotifyPeersOf(sent)
 		leases, err := st.source.ClaimOne(st.inFlightWriteCtx, ids[0], d)
-		st.enqueueLeases(leases, d, sent)
+		st.enqueueClaim(leases, d, sent)
 		return len(leases), err
 	}
 	for {
 		n, more, err := st.claimAndEnqueue(d)
+		st.setCaughtUp(err == nil && !more)
 		if claimed += n; err != nil || !more {
 			return claimed, err
 		}
@@ -128,7 +129,7 @@ func (st *activeRunner[T]) claimAndEnqueue(d Demand) (claimed int, more bool, er
 	sent := time.Now()
 	unnotifiedDueAt := st.popDueTimeToNotifyPeersOf(sent)
 	leases, more, err := st.source.Claim(st.inFlightWriteCtx, d)
-	st.enqueueLeases(leases, d, sent)
+	st.enqueueClaim(leases, d, sent)
 	if more = more || d.FirstAttempts; more && !unnotifiedDueAt.IsZero() {
 		st.NotifyIfDelayed(unnotifiedDueAt)
 	}
@@ -144,9 +145,10 @@ func (st *activeRunner[T]) awaitWorkerCapacity(ctx context.Context) (d Demand, o
 		st.mu.Lock()
 		d = st.policy.computeAmountToClaim(time.Now())
 		st.mu.Unlock()
-		if d.Limit > 0 {
+		if d.Reserve = st.reserveForClaim; d.Limit > 0 {
 			return d, true
 		}
+		st.setCaughtUp(false)
 		select {
 		case <-st.workerCapacityChanged:
 		case <-ctx.Done():

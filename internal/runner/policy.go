@@ -18,9 +18,11 @@ type Item struct {
 // Demand specifies how much work a claim should take.
 type Demand struct {
 	Limit         int  // maximum number of leases
-	Idle          int  // number of idle workers; this many leases can start immediately
 	FirstAttempts bool // claim only work that has never been attempted
 	Exhaustive    bool // a claim that finds nothing ends Drain, so it must not skip an unavailable shard
+
+	// Reserve keeps workers free for the n leases that the claim is about to take, and reports whether all can start at once.
+	Reserve func(n int) (startsAtOnce bool)
 }
 
 const (
@@ -56,6 +58,7 @@ type schedulingPolicy[T any] struct {
 	taskAwaitingFinalAttempt *leaseTask[T]   // may have crashed the process; waits to make its last attempt alone
 	running                  []*leaseTask[T]
 	heldLeaseCount           int // number of leases that are queued, running, or being finished or released
+	reservations             workerReservations
 
 	forecast         throughputForecast
 	prefetchLimit    int // maximum leases to claim in advance; reset to 0 when a lease waits too long for a worker
@@ -80,7 +83,8 @@ func (p *schedulingPolicy[T]) computeAmountToClaim(now time.Time) Demand {
 		return Demand{}
 	}
 	batch := p.currentClaimSize
-	idle, prefetch, queued := p.workerCount-len(p.running), p.desiredQueueLength(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
+	idle := max(p.workerCount-len(p.running)-p.reservations.unavailableToClaims(now), 0)
+	prefetch, queued := p.desiredQueueLength(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
 	if idle > 0 {
 		// A worker is idle, so any queued tasks are being held back because they may crash the process.
 		// Ignore them, so that other work is claimed for the idle worker.
@@ -91,7 +95,7 @@ func (p *schedulingPolicy[T]) computeAmountToClaim(now time.Time) Demand {
 		return Demand{}
 	}
 	p.adjustCountOfLeasesForRetries(now, 0)
-	return Demand{Limit: limit, Idle: idle, FirstAttempts: p.retriesOverHalfOfWorkersDuration > 0 && !now.Before(p.newWorkOnlyClaimsBackoffUntil)}
+	return Demand{Limit: limit, FirstAttempts: p.retriesOverHalfOfWorkersDuration > 0 && !now.Before(p.newWorkOnlyClaimsBackoffUntil)}
 }
 
 // desiredQueueLength returns how many leases to keep queued so that no worker runs out of work, up to limit.

@@ -82,7 +82,7 @@ type Runner[T comparable] struct {
 	cfg    Config
 
 	mu                             sync.Mutex
-	running                        bool
+	active                         *activeRunner[T] // nil unless Run or Drain is in progress
 	heldLeases                     map[T]*heldLease[T]
 	heldLeasesByID                 map[string]*heldLease[T]
 	idsFromWakeCalls               []string      // IDs passed to Wake, at most maxWakeRequestIDs
@@ -120,7 +120,7 @@ type activeRunner[T comparable] struct {
 	*Runner[T]
 	*shutdownContexts
 	policy                 *schedulingPolicy[*heldLease[T]]
-	activeLeasesAndWorkers sync.WaitGroup // counts held leases and worker goroutines
+	activeLeasesAndWorkers sync.WaitGroup // counts held leases, reservations and worker goroutines
 	dispatchTimer          *time.Timer    // calls dispatchLeases at nextDispatchAt
 	nextDispatchAt         time.Time
 	writeLatency           atomic.Int64  // duration of the latest claim or renewal, in nanoseconds
@@ -154,15 +154,15 @@ func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdow
 }
 
 func (r *Runner[T]) run(ctx context.Context, claimWork func(*activeRunner[T]) error) error {
-	if !r.trySetRunning() {
-		return ErrRunning
-	}
-	defer r.clearRunning()
 	stop, unwatch := newShutdownContexts(ctx, r.cfg.StopTimeout)
 	defer unwatch()
 	st := &activeRunner[T]{
 		Runner: r, shutdownContexts: stop, policy: newSchedulingPolicy[*heldLease[T]](r.cfg), earlyRenewalSignal: make(chan struct{}, 1),
 	}
+	if !r.trySetActive(st) {
+		return ErrRunning
+	}
+	defer r.clearActive()
 	st.dispatchTimer = time.AfterFunc(time.Hour, st.dispatchLeases)
 	defer st.dispatchTimer.Stop()
 	defer context.AfterFunc(ctx, st.dispatchLeases)() // release queued leases as soon as ctx ends, even if claimWork is waiting for the server
@@ -173,26 +173,27 @@ func (r *Runner[T]) run(ctx context.Context, claimWork func(*activeRunner[T]) er
 	background.Go(func() { st.watchLongRunningAttempts(renewCtx) })
 
 	err := claimWork(st)
+	st.setCaughtUp(false) // no reservation may begin during the wait
 	st.activeLeasesAndWorkers.Wait()
 	stopRenewing()
 	background.Wait()
 	return err
 }
 
-func (r *Runner[T]) trySetRunning() bool {
+func (r *Runner[T]) trySetActive(st *activeRunner[T]) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.running {
+	if r.active != nil {
 		return false
 	}
-	r.running, r.idsFromWakeCalls, r.earliestDueTimeToNotifyPeersOf = true, nil, time.Time{}
+	r.active, r.idsFromWakeCalls, r.earliestDueTimeToNotifyPeersOf = st, nil, time.Time{}
 	return true
 }
 
-func (r *Runner[T]) clearRunning() {
+func (r *Runner[T]) clearActive() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.running = false
+	r.active = nil
 }
 
 func trySignal(c chan struct{}) {

@@ -13,7 +13,7 @@ const maxWakeRequestIDs = 64
 func (r *Runner[T]) Wake(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.running {
+	if r.active == nil {
 		return
 	}
 	if h := r.heldLeasesByID[id]; h != nil && id != "" {
@@ -64,7 +64,11 @@ func (r *Runner[T]) Holds(id string) bool {
 }
 
 // Busy reports whether new work would have to wait for a worker.
-func (r *Runner[T]) Busy() bool { return r.numHeldLeases() >= r.cfg.Workers }
+func (r *Runner[T]) Busy() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.active != nil && len(r.heldLeases)+r.active.policy.reservations.forWrites >= r.cfg.Workers
+}
 
 func (r *Runner[T]) numHeldLeases() int {
 	r.mu.Lock()

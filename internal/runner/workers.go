@@ -31,6 +31,12 @@ func (st *activeRunner[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLea
 	return h
 }
 
+// enqueueClaim queues the result of a claim, and ends its reservation.
+func (st *activeRunner[T]) enqueueClaim(leases []T, d Demand, sentAt time.Time) {
+	st.enqueueLeases(leases, d, sentAt)
+	st.reserveForClaim(0)
+}
+
 func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.Time) {
 	tasks := make([]*leaseTask[*heldLease[T]], len(leases))
 	for i, l := range leases {

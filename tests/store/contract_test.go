@@ -14,7 +14,7 @@
 //   - numeric types written by other languages: foreign_test.go
 //   - version conflicts: conflict_test.go
 //   - invalid arguments: badinput_test.go, or gotypes_test.go for Go types
-//   - waking a relay: wakeup_test.go
+//   - waking a relay: wakeup_test.go, or handover_test.go for a commit that takes the lease
 //   - otherwise the topic named after the method or field, such as timers_test.go
 //
 // Each test gets a [bundle] with its own database and store. Other shared helpers are in
@@ -69,6 +69,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"HandlerTimeout": exerciseHandlerTimeout,
 	"Definitions":    exerciseDefinitions,
 	"Wakeup":         exerciseWakeup,
+	"Handover":       exerciseHandover,
 	"Handlers":       exerciseHandlers,
 	"Steps":          exerciseSteps,
 	"Outage":         exerciseOutage,

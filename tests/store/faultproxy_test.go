@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -17,9 +18,10 @@ import (
 // proxiedBundle is a bundle with a second store that connects through a fault-injecting proxy.
 type proxiedBundle struct {
 	*bundle
-	proxy  *mongotest.Proxy
-	store  *mongostore.Store // connects through the proxy
-	direct *mongostore.Store // bypasses the proxy
+	proxy         *mongotest.Proxy
+	proxiedClient *mongo.Client
+	store         *mongostore.Store // connects through the proxy
+	direct        *mongostore.Store // bypasses the proxy
 }
 
 // withProxy adds a proxied store with driver retries disabled. On a replica set, retries would hide how the
@@ -33,13 +35,14 @@ func (b *bundle) withProxy(t *testing.T, changes ...func(*mongostore.Config)) *p
 func (b *bundle) withProxyOptions(t *testing.T, opts *options.ClientOptions, changes ...func(*mongostore.Config)) *proxiedBundle {
 	t.Helper()
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
-	store := b.newStoreOn(t, b.server.Client(t, b.through(t, proxy), opts), func(c *mongostore.Config) {
+	client := b.server.Client(t, b.through(t, proxy), opts)
+	store := b.newStoreOn(t, client, func(c *mongostore.Config) {
 		c.OutcomeTimeout = 20 * time.Second // a loaded machine is slow to reply
 		for _, change := range changes {
 			change(c)
 		}
 	})
-	return &proxiedBundle{bundle: b, proxy: proxy, store: store, direct: b.store}
+	return &proxiedBundle{bundle: b, proxy: proxy, proxiedClient: client, store: store, direct: b.store}
 }
 
 // shortOutcomeTimeout makes a commit stop resolving its outcome soon after its context ends.

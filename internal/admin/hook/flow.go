@@ -2,6 +2,7 @@ package hook
 
 import (
 	"context"
+	"time"
 
 	"github.com/execstore/mongostore/internal/mongox"
 )
@@ -36,6 +37,7 @@ type PurgeHook interface {
 // RunLeases lets package flow follow and commit a run while it holds the run's lease. Each run is a
 // mongostore.Execution. The methods are documented on their implementations, in flow_support.go of package mongostore.
 type RunLeases interface {
+	LoadHandedOver(ctx context.Context, id string, run any) (byConfigClock, bySystemClock time.Time, ok bool)
 	CheckRun(ctx context.Context, run any) (RunState, error)
 	CommitUnderLease(ctx context.Context, run any, token string, restartsAttemptCount bool) error
 }

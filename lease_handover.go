@@ -1,0 +1,117 @@
+package mongostore
+
+import (
+	"context"
+	"crypto/rand"
+	"time"
+
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// If a relay of the store has a free worker, a commit takes the lease on the events that it emits. It then hands the
+// events and the snapshot over in memory, which saves a claim and a read.
+
+// handover is a commit's offer of work to a relay.
+type handover struct {
+	worker           *runner.Reservation[*Lease]
+	sentAt           time.Time // when the commit was first sent, by Config.Clock
+	sentAtSystemTime time.Time
+	execution        *cachedExecution // as committed
+}
+
+// applyCommitAndHandOver is like applyCommit, but also takes the lease if it can, and sets a.isHandedOver.
+func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commitAttempt) error {
+	offer := s.offerHandover(h, a)
+	if offer != nil {
+		defer offer.worker.End()
+	}
+	err := s.applyCommit(ctx, h, a)
+	switch {
+	case a.offeredToken == "":
+	case err != nil:
+		if h.commitsWithUnknownOutcome() != nil {
+			s.claims.trackTimedOutClaim(a.offeredToken, a.ID)
+		}
+	case !a.isConfirmedByReply: // the applied send may be the one with the lease
+		s.releaseUnusedLease(ctx, a)
+	case a.NewLease != nil:
+		if a.isHandedOver = offer.worker.HandOver(s.newHandedOverLease(*h, a, offer)); !a.isHandedOver {
+			s.releaseUnusedLease(ctx, a)
+		}
+	}
+	a.NewLease = nil // without a handover, the events are due now
+	return err
+}
+
+// offerHandover reserves a worker and adds a lease to the commit. It returns nil if the commit should not take the lease.
+func (s *Store) offerHandover(h *Header, a *commitAttempt) *handover {
+	a.NewLease = nil // a repeated commit may still have that of its first send
+	relays := s.relays.all()
+	if len(relays) == 0 || h.commitsWithUnknownOutcome() != nil || !s.documentRules.MayTakeLease(&a.Commit) {
+		return nil
+	}
+	for _, r := range relays {
+		if r.runner.Holds(a.ID) {
+			return nil
+		}
+	}
+	for _, r := range relays {
+		if !r.idRange().Contains(a.ID) || !r.servesDefinition(a.Promoted.DefinitionID) {
+			continue
+		}
+		if worker := r.runner.Reserve(); worker != nil {
+			offer := &handover{worker: worker, sentAt: s.cfg.Clock.Now(), sentAtSystemTime: time.Now()}
+			a.offeredToken = rand.Text()
+			a.NewLease = &document.NewLease{Token: a.offeredToken, Until: document.Seconds(offer.sentAt) + r.cfg.LeaseFor.Seconds()}
+			return offer
+		}
+	}
+	return nil
+}
+
+// newHandedOverLease returns the lease that an applied commit has taken. h is the header from before the commit.
+func (s *Store) newHandedOverLease(h Header, a *commitAttempt, offer *handover) *Lease {
+	h.recordAppliedCommit(a)
+	offer.execution = s.newCachedExecution(h)
+	_, armsTimer := a.EarliestTimer()
+	l := &Lease{
+		ExecutionID: a.ID, Token: a.NewLease.Token, DefinitionID: a.Promoted.DefinitionID, Until: document.Time(a.NewLease.Until), Attempt: 1,
+		Outbox: s.emittedEvents(a), executionVersion: h.Version, handover: offer, wasClaimedIndividually: true, handlerNotYetStarted: true,
+		hadNoTimersAtClaim: a.Mode == document.ModeInsert && !armsTimer || !s.documentRules.Relayed.Has(document.Timers),
+	}
+	l.setEntryTokensAndAttempts()
+	return l
+}
+
+// emittedEvents returns the events of an applied commit, as a claim would read them.
+func (s *Store) emittedEvents(a *commitAttempt) (events []OutboxEntry) {
+	for i, e := range a.Emits {
+		seq := a.FirstSeq[document.Outbox] + int64(i)
+		entry := OutboxEntry{ExecutionID: a.ID, TargetID: e.Target, Seq: seq, Event: e.Event, metadataJSON: a.Carried}
+		if !e.IsJSON {
+			entry.codec = s.cfg.Codec
+		}
+		events = append(events, entry)
+	}
+	return events
+}
+
+// releaseUnusedLease releases a lease that an applied commit may have taken, but that no worker will get. The commit has
+// succeeded, so a failure only leaves the release to a later claim.
+func (s *Store) releaseUnusedLease(ctx context.Context, a *commitAttempt) {
+	ctx, stopDetaching := wait.Detach(ctx)
+	defer stopDetaching()
+	ctx, cancel := context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
+	defer cancel()
+	l, now := &Lease{ExecutionID: a.ID, Token: a.offeredToken}, s.now()
+	if _, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{newReleaseUpdate(s.documentRulesForFinishingLease(l), now, nil)}, now); err != nil {
+		s.claims.trackTimedOutClaim(l.Token, a.ID)
+	}
+}
+
+// executionForUpdate returns the committed execution if Update may use it, and nil otherwise.
+func (o *handover) executionForUpdate() *cachedExecution {
+	return o.execution.unlessStale(o.execution.cachedAtSystemTime.Sub(o.sentAtSystemTime))
+}
