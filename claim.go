@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/backlog"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -236,14 +237,19 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	return p, err
 }
 
-func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due document.DueRange) (docs []bson.Raw, err error) {
-	query := document.DueQuery(s.now(), c.params.Definitions, due)
-	if c.mustWaitForAllShards() {
-		return s.findExecutionDocs(ctx, query)
+func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due document.DueRange) ([]bson.Raw, error) {
+	find := func(ctx context.Context, query document.Query) ([]bson.Raw, error) {
+		if c.mustWaitForAllShards() {
+			return s.findExecutionDocs(ctx, query)
+		}
+		docs, partial, err := s.pollExecutionDocs(ctx, query)
+		c.skippedShard = c.skippedShard || partial
+		return docs, err
 	}
-	docs, partial, err := s.pollExecutionDocs(ctx, query)
-	c.skippedShard = c.skippedShard || partial
-	return docs, err
+	if s.isSharded() { // every shard would read the IDs ahead, within the short timeout of a poll
+		return find(ctx, document.DueQuery(s.now(), c.params.Definitions, due))
+	}
+	return c.queuePosition.backlog.Read(ctx, find, s.now(), c.params.Definitions, due)
 }
 
 // claimableExecution is an execution that a claim has found due but not leased yet, with its due entries.
@@ -351,6 +357,7 @@ type claimQueuePosition struct {
 	nextRange                  document.DueRange
 	lastReadOfQueueStartAt     float64 // when the claimer last read the head of the queue, in Unix seconds by Config.Clock
 	estimatedTotalPagesInQueue int     // estimated length of the queue, up to maxQueuePagesToSkip; 0 if unknown
+	backlog                    backlog.Reader
 }
 
 // nextPage returns the range of due executions to read next. It restarts at the longest-due executions if

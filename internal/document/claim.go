@@ -54,6 +54,11 @@ type DueRange struct {
 	Limit         int
 }
 
+// IsHead reports whether the range starts with the execution that has been due longest, and excludes none by ID.
+func (r DueRange) IsHead() bool {
+	return r.From == 0 && r.Skip == 0 && !r.Backwards && len(r.Except) == 0
+}
+
 // DefinitionDueIndex is the key pattern of the index for claims that are limited to certain definitions.
 var DefinitionDueIndex = ascendingSort("definition_id", "due_at")
 
@@ -74,10 +79,15 @@ func dueIndexHint(definitions []string, ids IDRange) any {
 // skips the execution. Otherwise it is returned, so that the caller can postpone due_at and spare later
 // scans.
 func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
-	bounds, order := bson.D{e("$lte", now)}, 1
 	if dueRange.From > 0 {
-		bounds = append(bounds, e("$gte", dueRange.From))
+		return boundedDueQuery(now, definitions, dueRange, e("$gte", dueRange.From))
 	}
+	return boundedDueQuery(now, definitions, dueRange)
+}
+
+// boundedDueQuery is DueQuery with the given conditions on due_at in place of dueRange.From.
+func boundedDueQuery(now float64, definitions []string, dueRange DueRange, conditions ...bson.E) Query {
+	bounds, order := append(bson.D{e("$lte", now)}, conditions...), 1
 	if dueRange.Backwards {
 		order = -1
 	}
@@ -90,6 +100,31 @@ func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
 		Filter: filter, Fields: claimCandidateProjection, Sort: op("due_at", order), Hint: dueIndexHint(definitions, dueRange.IDs),
 		Skip: dueRange.Skip, Limit: dueRange.Limit,
 	}
+}
+
+// TiedQueries splits the DueQuery for the head of the queue into parts, if many executions there have the same due_at.
+type TiedQueries struct {
+	Now, DueAt  float64
+	Definitions []string
+	Page        DueRange
+}
+
+// Earlier returns the query for the executions that are due before DueAt.
+func (t TiedQueries) Earlier() Query {
+	return boundedDueQuery(t.Now, t.Definitions, t.Page, e("$lt", t.DueAt))
+}
+
+// IDs returns the query for the IDs of the first limit executions that are due at DueAt.
+func (t TiedQueries) IDs(limit int) Query {
+	t.Page.Limit = limit
+	return boundedDueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt)).WithFields(OnlyID)
+}
+
+// ByID returns the query for those results of IDs that still match. Its results are unordered.
+func (t TiedQueries) ByID(ids []bson.RawValue) Query {
+	t.Page.IDs = IDRange{} // the IDs are already in the range
+	q := boundedDueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt))
+	return Query{Filter: append(AnyID(ids), q.Filter...), Fields: q.Fields, Hint: ascendingSort("_id")}
 }
 
 // FastClaim returns the filter and update that lease executions at half the cost of ClaimUpdate, because the
