@@ -30,6 +30,7 @@ var doctorChecks = []struct {
 	{"database", checkDatabaseHasStore},
 	{"rights", checkPrivileges},
 	{"majority", checkMajorityWrites},
+	{"reads", routerOnly(checkLinearizableReads)},
 	{"shard-keys", routerOnly(checkShardKeys)},
 	{"distribution", routerOnly(checkDistribution)},
 	{"setup", ofExecutions(checkExecutionSetup)},

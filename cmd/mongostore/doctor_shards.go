@@ -118,6 +118,9 @@ func isShardUnavailable(err error) bool {
 	return mongo.IsTimeout(err) || mongox.HasCode(err, unavailableCodes...)
 }
 
+// matchNothingOnAllShards reaches all shards if the key is hashed, because it is a range. No ID is a boolean.
+var matchNothingOnAllShards = bson.D{{Key: "_id", Value: bson.D{{Key: "$gte", Value: false}, {Key: "$lte", Value: true}}}}
+
 // checkMajorityOfEachShard sends a no-op update to each shard, because each has its own majority.
 func checkMajorityOfEachShard(ctx context.Context, x *checkup) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -125,9 +128,7 @@ func checkMajorityOfEachShard(ctx context.Context, x *checkup) error {
 	update := bson.D{{Key: "$set", Value: bson.D{{Key: "version", Value: 0}}}}
 	majority := options.Collection().SetWriteConcern(writeconcern.Majority())
 	if x.cluster == nil {
-		// No ID is a boolean. A range of IDs reaches all shards if the key is hashed.
-		matchNothing := bson.D{{Key: "_id", Value: bson.D{{Key: "$gte", Value: false}, {Key: "$lte", Value: true}}}}
-		switch _, err := x.database.Collection(x.requiredCollections()[0], majority).UpdateMany(ctx, matchNothing, update); {
+		switch _, err := x.database.Collection(x.requiredCollections()[0], majority).UpdateMany(ctx, matchNothingOnAllShards, update); {
 		case isShardUnavailable(err):
 			x.reportNoMajority("a shard")
 		case err != nil:

@@ -21,6 +21,7 @@ func TestDocumentedRole(t *testing.T) {
 		"DoctorFindsMissingIndexes":   testDoctorFindsMissingIndexes,
 		"DoctorListsSkippedChecks":    testDoctorListsSkippedChecks,
 		"DoctorFailsIfItSeesNothing":  testDoctorFailsIfItSeesNothing,
+		"DoctorTimesReads":            testDoctorTimesReads,
 		"MonitorShowsTheOutbox":       testMonitorShowsTheOutbox,
 		"MonitorNamesUnreadableStore": testMonitorNamesUnreadableStore,
 		"MissingStoreIsReported":      testMissingStoreIsReported,

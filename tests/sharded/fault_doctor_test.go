@@ -82,6 +82,7 @@ func testDoctorReportsLayout(t *testing.T, doctor doctorProgram) {
 	require.Contains(t, report["shard-keys ok"], `executions is sharded by {_id: "hashed"}`)
 	require.Contains(t, report, "shards ok")
 	require.Contains(t, report, "majority ok")
+	require.NotEmpty(t, report["reads ok"]+report["reads note"], "the level depends on the machine's speed")
 
 	db := doctorDatabase(t, cluster, nil)
 	require.Contains(t, doctor.run(t, cluster, db, 0)["shard-keys note"], "single shard: executions\n")

@@ -98,7 +98,11 @@ func (c *ShardedCluster) startRouting(ctx context.Context, cfg ShardedConfig, ro
 
 func (c *ShardedCluster) startShard(ctx context.Context, cfg ShardedConfig, i int) (err error) {
 	// By default a chunk cannot return to a shard for 15 minutes, until its orphans are deleted.
-	args := append([]string{"--shardsvr", "--setParameter", "orphanCleanupDelaySecs=0"}, cfg.ShardArgs...)
+	args := []string{"--shardsvr", "--setParameter", "orphanCleanupDelaySecs=0"}
+	if cfg.Members == 1 { // without a secondary, a linearizable read waits for the periodic flush of the journal
+		args = append(args, "--setParameter", "journalCommitInterval=10")
+	}
+	args = append(args, cfg.ShardArgs...)
 	c.shards[i], err = startSet(ctx, cfg.Members, Config{
 		Binary: cfg.Binary, ReplicaSet: ShardName(i), CacheGB: cfg.CacheGB, ParentDir: cfg.ParentDir, Args: args,
 	})

@@ -1,0 +1,79 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+
+	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// maxLinearizableReadDelay is half of MongoDB's default journalCommitInterval.
+const maxLinearizableReadDelay = 50 * time.Millisecond
+
+const journalIntervalAdvice = "if the shard has one member, start it with --setParameter journalCommitInterval=10; " +
+	"otherwise check the latency between its members"
+
+// checkLinearizableReads finds shards on which loads are slow. On an idle shard of one member, a linearizable read waits
+// for the periodic flush of the journal. The check times such reads, because reading the setting needs a cluster
+// privilege. It reports only notes, because slow reads break no guarantee.
+func checkLinearizableReads(ctx context.Context, x *checkup) error {
+	probes := []shardkey.Probe{{Collection: x.requiredCollections()[0], Filter: matchNothingOnAllShards}}
+	if x.cluster != nil && len(x.cluster.Probes) > 0 {
+		probes = x.cluster.Probes
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	delays, errs := make([]time.Duration, len(probes)), make([]error, len(probes))
+	wait.RunConcurrently(len(probes), func(i int) { delays[i], errs[i] = x.measureLinearizableReadDelay(ctx, probes[i]) })
+	for i, p := range probes {
+		shard := "a shard"
+		if p.Shard != "" {
+			shard = "shard " + p.Shard
+		}
+		switch {
+		case errs[i] != nil:
+			failure := toExitError(errs[i])
+			x.skipCheck("a read on "+shard+" failed: "+failure.problem, failure.suggestedFix)
+		case delays[i] > maxLinearizableReadDelay:
+			problem := fmt.Sprintf("a linearizable read on %s waits %d ms, which slows loads and workflows", shard, delays[i].Milliseconds())
+			x.addFinding(severityNote, problem, journalIntervalAdvice)
+		}
+	}
+	return nil
+}
+
+// measureLinearizableReadDelay returns how much longer the fastest linearizable read takes than the fastest local one,
+// so that neither a slow network nor one stall causes a finding.
+func (x *checkup) measureLinearizableReadDelay(ctx context.Context, p shardkey.Probe) (time.Duration, error) {
+	local, err := x.timeFastestRead(ctx, p, readconcern.Local())
+	if err != nil {
+		return 0, err
+	}
+	linearizable, err := x.timeFastestRead(ctx, p, readconcern.Linearizable())
+	return linearizable - local, err
+}
+
+// timeFastestRead ignores its first read, which may begin just before a flush of the journal. Each later one begins
+// just after a flush, and so waits for the whole interval.
+func (x *checkup) timeFastestRead(ctx context.Context, p shardkey.Probe, level *readconcern.ReadConcern) (time.Duration, error) {
+	const reads = 4
+	coll := x.database.Collection(p.Collection, options.Collection().SetReadPreference(readpref.Primary()).SetReadConcern(level))
+	fastest := time.Duration(math.MaxInt64)
+	for i := range reads {
+		start := x.now()
+		if _, err := coll.Find(ctx, p.Filter); err != nil { // nothing matches, so no cursor stays open
+			return 0, err
+		}
+		if i > 0 {
+			fastest = min(fastest, x.now().Sub(start))
+		}
+	}
+	return fastest, nil
+}
