@@ -73,7 +73,7 @@ CORE_FLOW     = TestCheckpointQueryCost|TestTransactionKeepsOnly|TestSignalsBefo
 NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
 
 # Benchmarks use local mongod processes, even if Docker is available.
-bench bench/peers bench/peers/slow: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
+bench bench/peers bench/peers/members bench/peers/slow: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
 
 .DEFAULT_GOAL := help
 .PHONY: help
@@ -245,11 +245,16 @@ bench: ## benchmark on a replica set and write bench/results.json; BENCH_BASE=re
 bench/peers: ## benchmark against river and DBOS for Go on PostgreSQL and write bench/peers/results.json; takes BENCH_BASE and BENCH_SHORT too
 	@echo "mongostore: building the benchmark (the first build takes minutes)"
 	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
-	@cd bench/peers && ../../$(WITHMONGO) -cache 4 -- ../../.bin/peers
+	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 4 -- ../../.bin/peers
+
+.PHONY: bench/peers/members
+bench/peers/members: ## benchmark lone workflows and latency on three members that are 1 ms apart, and write the results and table
+	@mkdir -p .bin && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
+	@cd bench/peers && ../../.bin/peers members
 
 .PHONY: bench/peers/slow
 bench/peers/slow: ## benchmark slow handlers in four processes against river and write the results and table; BENCH_ROUNDS=1 runs one round and writes nothing
-	@$(TOOLS) && GO='$(GO)' BENCH_BASE= scripts/build-bench bench/peers .bin/peers
+	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
 	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 2 -- ../../.bin/peers slow
 
 .PHONY: bench/pages

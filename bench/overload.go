@@ -29,7 +29,10 @@ type openService = func(ctx context.Context, db *mongo.Database, o overload.Obse
 
 // flowServices maps the prefix of a revision's series to its service. It lacks a base revision whose package flow
 // is not in the build.
-var flowServices = map[string]openService{"": flowload.OpenService}
+var flowServices = map[string]openService{"": flowload.Open}
+
+//nolint:unused // called by a file that scripts/build-bench generates
+func registerBaseFlow(open openService) { flowServices[basePrefix] = open }
 
 // servicesOf returns a service of package workload for each revision.
 func servicesOf(open func(library, context.Context, overload.Observer) (overload.Service, error)) map[string]openService {

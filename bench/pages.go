@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -66,55 +65,4 @@ func resultTable(results []result, rows []row) string {
 		table.Row(line[:len(columns)]...)
 	}
 	return table.String() + "\nMeasured on " + strings.Join(environments, "; some rows on ") + ".\n"
-}
-
-// peerResults holds the fields of peers/results.json that the README shows.
-type peerResults struct {
-	Rows []struct {
-		Name    string
-		Medians map[string]float64 // by peer
-	}
-	Slow struct {
-		Rows []struct {
-			Name, Label string
-			Engines     map[string]struct {
-				Seconds float64 `json:"total_seconds"`
-			}
-		}
-	}
-}
-
-// headlineTable compares commits with raw driver calls, jobs with river and workflows with DBOS, all with default settings.
-func headlineTable(results []result, peers peerResults) string {
-	table := markdown.NewTable("", "mongostore", "compared with")
-	for _, line := range []struct{ name, label, baseline string }{
-		{"commit/latency/plain", "commit latency, 1 KB of state", "a raw update, no secondary indexes"},
-		{"commit/latency/full", "… with an event, a child, a timer and a trace step", "the same"},
-		{"commit/throughput/full", "… throughput of 64 callers", "the same, unbatched"},
-	} {
-		if i := indexOfResult(results, line.name); i >= 0 {
-			r := results[i]
-			table.Row(line.label, formatValue(r.Measured)+" "+r.Unit, formatValue(r.Baseline)+" "+r.Unit+": "+line.baseline)
-		}
-	}
-	peerLines := map[string]struct{ label, unit, peer string }{
-		"enqueue":         {"enqueueing, 32 callers", " jobs/s", "river"},
-		"drain":           {"delivery to no-op handlers", " jobs/s", "river"},
-		"chain":           {"workflows of five chained steps", " workflows/s", "river"},
-		"flow/concurrent": {"workflows of five steps with package `flow`, 32 callers", " workflows/s", "DBOS"},
-		"flow/single":     {"… one caller", " workflows/s", "DBOS"},
-		"latency/remote":  {"latency from enqueue to a handler in another process", " µs", "river"},
-	}
-	for _, r := range peers.Rows {
-		if line, ok := peerLines[r.Name]; ok {
-			table.Row(line.label, formatValue(r.Medians["default"])+line.unit, formatValue(r.Medians[line.peer])+line.unit+": "+line.peer)
-		}
-	}
-	for _, r := range peers.Slow.Rows {
-		if r.Name == "slow/uniform" {
-			table.Row(r.Label+" in 4 processes", fmt.Sprintf("%.2f s", r.Engines["mongostore"].Seconds), fmt.Sprintf("%.2f s: river", r.Engines["river"].Seconds))
-		}
-	}
-	return table.String() + "\nMedians. mongostore has its default settings on a replica set of one; river (tuned) and DBOS for Go use PostgreSQL. " +
-		"Client and server share one machine. [Performance](docs/performance.md) has the method, and names the versions and commits that were measured.\n"
 }

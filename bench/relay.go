@@ -45,20 +45,20 @@ func startProbe(ctx context.Context, db *mongo.Database) (p *probe, err error) {
 	return p, nil
 }
 
-// deliveryLatency records the median time from the return of Commit to the start of the handler. The pause
-// before each commit lets the relay become idle.
+// deliveryLatency records the median time from the call of Commit to the start of the handler, which can precede
+// Commit's return. The pause before each commit lets the relay become idle.
 func (p *probe) deliveryLatency(name string, store *workload.Store, events int, pause time.Duration) variant {
 	return func(ctx context.Context, got samples) error {
 		var took []float64
 		for range events {
 			time.Sleep(pause)
+			called := time.Now()
 			if err := store.Create(ctx, sample.NewID(), sample.Shape{Event: true}); err != nil {
 				return err
 			}
-			committed := time.Now()
 			select {
 			case started := <-p.started:
-				took = append(took, harness.Micros(max(started.Sub(committed), 0)))
+				took = append(took, harness.Micros(started.Sub(called)))
 			case <-ctx.Done():
 				return ctx.Err()
 			case <-time.After(deliveryTimeout):

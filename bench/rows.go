@@ -82,8 +82,8 @@ func commitBenchmarks() []benchmark {
 func relayBenchmarks() []benchmark {
 	return []benchmark{
 		{run: measureDeliveryLatency, rows: []row{
-			newRow("relay/latency/local", "commit to handler, same `Store`", "µs", "local", "raw plain", "raw update", 1.7),
-			newRow("relay/latency/remote", "commit to handler, second `Store`", "µs", "remote", "raw plain", "raw update", 0)}},
+			newRow("relay/latency/local", "call of `Commit` to handler, same `Store`", "µs", "local", "raw plain", "raw update", 3.8),
+			newRow("relay/latency/remote", "call of `Commit` to handler, second `Store`", "µs", "remote", "raw plain", "raw update", 0)}},
 		{run: measureCancelledTimers, rows: []row{
 			newRow("relay/cancelled", "… behind 1,000,000 cancelled timers", "µs", "remote", "limit", "fixed limit", 1)}},
 		{run: relayCommandsOf(smallEvent), rows: []row{

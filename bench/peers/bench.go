@@ -12,43 +12,21 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-// noopBench runs the rows with no-op handlers. Each round measures every row once per peer. The order of the
+// noopBench runs rows with no-op handlers. Each round measures every row once per peer. The order of the
 // peers alternates, so that noise affects all peers alike.
 type noopBench struct {
-	short, publish bool
-	prefix         string
-	rounds         int
-	peers          []peer
+	short  bool
+	rounds int
+	groups []rowGroup
+	peers  []peer
 }
 
-// openPeer is a peer with its database for one round.
+// openPeer is a peer during one group of rows. The other fields are zero if the group has no settings.
 type openPeer struct {
 	peer
-	engine jobs.Engine
-	uri    string
-}
-
-// rowSpec is a workload that is measured for each peer.
-type rowSpec struct {
-	name       string
-	jobs       int    // jobs per round
-	requiredBy string // the row that consumes this row's jobs, or has it as its baseline
-	run        func(ctx context.Context, s openPeer, m *meter) error
-}
-
-var noopRows = []rowSpec{
-	{"enqueue", 10_000, "drain", func(ctx context.Context, s openPeer, m *meter) error {
-		return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.jobs, s.engine.Enqueue) })
-	}},
-	{"drain", 10_000, "", func(ctx context.Context, s openPeer, m *meter) error { return s.engine.Drain(ctx, m) }},
-	{"chain", 600, "", func(ctx context.Context, s openPeer, m *meter) error { return s.engine.RunChains(ctx, m) }},
-	{stepsRow, 600, flowConcurrentRow, func(ctx context.Context, s openPeer, m *meter) error { return s.engine.RunSteps(ctx, m) }},
-	{flowConcurrentRow, 2000, "", workflowRow(jobs.Concurrency)},
-	{flowSingleRow, 200, "", workflowRow(1)},
-	{"latency/local", 15, "", localLatency},
-	{"latency/remote", 15, "", remoteLatency},
-	{"outbox/publish", 10_000, "outbox/drain", func(ctx context.Context, s openPeer, m *meter) error { return s.engine.Publish(ctx, m) }},
-	{"outbox/drain", 10_000, "", func(ctx context.Context, s openPeer, m *meter) error { return s.engine.DrainPublished(ctx, m) }},
+	engine   jobs.Engine
+	uri      string
+	settings jobs.Settings
 }
 
 const (
@@ -56,107 +34,123 @@ const (
 	rowTimeout = 5 * time.Minute
 )
 
-// jobsFor returns the size of a peer's workload, or 0 to skip it. Slow workloads get fewer jobs, to keep the
-// run short; all published values are per job.
-func (r rowSpec) jobsFor(peer string) int {
-	switch {
-	case strings.HasPrefix(r.name, "latency"):
-		if strings.HasSuffix(peer, beforeSuffix) {
-			return 0
-		}
-	case isFlowRow(r.name):
-		if peer == riverName || strings.HasSuffix(peer, beforeSuffix) {
-			return 0
-		}
-	case peer == dbosName:
-		return r.jobs / 3
-	case strings.HasPrefix(r.name, "outbox") && peer != riverName:
-		return r.jobs / 5
-	}
-	return r.jobs
-}
-
 // samples holds the results of all rounds, by row and then by peer.
 type samples map[string]map[string][]sample
 
+// measureNoop measures the rows and peers that the environment selects.
+func measureNoop(ctx context.Context, groups []rowGroup, peers []peer) (*NoopResults, error) {
+	b, err := noopBenchFromEnv(groups, peers)
+	if err != nil {
+		return nil, err
+	}
+	versions, err := versionsOf(ctx, b.peers)
+	if err != nil {
+		return nil, err
+	}
+	var got samples
+	if err := withCPUProfile(func() (err error) { got, err = b.run(ctx); return err }); err != nil {
+		return nil, err
+	}
+	return &NoopResults{newEnvironment(versions, b.rounds), got.results(b.groups)}, nil
+}
+
 func (b *noopBench) run(ctx context.Context) (samples, error) {
-	const smokeJobs, warmUpDivisor = 10, 4
+	const smokeJobs, warmUpDivisor = 3, 8
 	size := func(n int) int { return n }
 	if b.short {
 		size = func(n int) int { return min(n, smokeJobs) }
-	} else if err := b.runRound(ctx, samples{}, func(n int) int { return n / warmUpDivisor }); err != nil {
+	} else if err := b.runRound(ctx, "the warm-up round", samples{}, func(n int) int { return n / warmUpDivisor }); err != nil {
 		return nil, err
 	}
 	all := samples{}
 	for round := range b.rounds {
-		start := time.Now()
 		slices.Reverse(b.peers)
-		if err := b.runRound(ctx, all, size); err != nil {
+		if err := b.runRound(ctx, fmt.Sprintf("round %d of %d", round+1, b.rounds), all, size); err != nil {
 			return nil, err
 		}
-		fmt.Printf("round %d of %d took %s\n", round+1, b.rounds, time.Since(start).Round(time.Second))
 	}
 	return all, nil
 }
 
-// runRound creates a fresh database for each peer and measures all selected rows.
-func (b *noopBench) runRound(ctx context.Context, all samples, size func(int) int) error {
-	opened, err := b.openPeers(ctx)
+func (b *noopBench) runRound(ctx context.Context, name string, all samples, size func(int) int) error {
+	start := time.Now()
+	for _, g := range b.groups {
+		if err := b.runGroup(ctx, g, all, size); err != nil {
+			return err
+		}
+	}
+	fmt.Printf("%s took %s\n", name, time.Since(start).Round(time.Second))
+	return nil
+}
+
+func (b *noopBench) runGroup(ctx context.Context, g rowGroup, all samples, size func(int) int) error {
+	opened, err := g.openPeers(ctx, b.peers)
 	defer func() {
-		for _, s := range opened {
-			s.engine.Close()
+		for _, p := range opened {
+			if p.engine != nil {
+				p.engine.Close()
+			}
 		}
 	}()
 	if err != nil {
 		return err
 	}
-	for _, r := range noopRows {
-		for _, s := range opened {
-			m := &meter{jobs: size(r.jobsFor(s.name)), server: s.server}
-			if m.jobs == 0 || !b.isSelected(r) {
+	for _, r := range g.rows {
+		for _, p := range opened {
+			m := &meter{jobs: size(r.jobs.of(p.name)), server: p.server}
+			if m.jobs == 0 {
 				continue
 			}
-			if err := r.measure(ctx, s, m); err != nil {
-				return fmt.Errorf("%s of %s: %w", r.name, s.name, err)
+			if err := r.measure(ctx, p, m); err != nil {
+				return fmt.Errorf("%s of %s: %w", r.name, p.name, err)
 			}
-			all.add(r.name, s.name, m.result)
+			all.add(r.name, p.name, m.result)
 		}
 	}
 	return nil
 }
 
-func (r rowSpec) measure(ctx context.Context, s openPeer, m *meter) (err error) {
+func (r rowSpec) measure(ctx context.Context, p openPeer, m *meter) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, rowTimeout)
 	defer cancel()
 	runtime.GC() // do not charge this peer for the previous peer's garbage
-	pprof.Do(ctx, pprof.Labels("row", r.name, "peer", s.name), func(ctx context.Context) { err = r.run(ctx, s, m) })
+	pprof.Do(ctx, pprof.Labels("row", r.name, "peer", p.name), func(ctx context.Context) { err = r.run(ctx, p, m) })
 	return err
 }
 
-func (b *noopBench) openPeers(ctx context.Context) (opened []openPeer, err error) {
-	for _, p := range b.peers {
-		s := openPeer{peer: p}
-		if s.uri, err = p.server.recreateDatabase(ctx, "peers_"+strings.ToLower(p.name)); err != nil {
-			return opened, err
+// openPeers returns the peers that take part in the group. If the group has settings, each gets an engine on a
+// fresh database.
+func (g rowGroup) openPeers(ctx context.Context, peers []peer) (opened []openPeer, err error) {
+	for _, candidate := range peers {
+		p := openPeer{peer: candidate}
+		if !slices.ContainsFunc(g.rows, func(r rowSpec) bool { return r.jobs.of(p.name) > 0 }) {
+			continue
 		}
-		if s.engine, err = openEngine(ctx, p.name, s.uri); err != nil {
-			return opened, fmt.Errorf("open %s: %w", p.name, err)
+		if g.settings != nil {
+			p.settings = *g.settings
+			if p.uri, err = p.recreateDatabase(ctx, "jobs"); err != nil {
+				return opened, err
+			}
+			if p.engine, err = engineOpeners[p.name](ctx, p.uri, p.settings); err != nil {
+				return opened, fmt.Errorf("open %s: %w", p.name, err)
+			}
 		}
-		opened = append(opened, s)
+		opened = append(opened, p)
 	}
 	return opened, nil
 }
 
-// isSelected reports whether BENCH selects the row, or the row that requires it.
-func (b *noopBench) isSelected(r rowSpec) bool {
-	return strings.HasPrefix(r.name, b.prefix) || strings.HasPrefix(r.requiredBy, b.prefix)
+// recreateDatabase returns the URI of an empty database for the peer's workloads of one kind.
+func (p peer) recreateDatabase(ctx context.Context, kind string) (string, error) {
+	return p.server.recreateDatabase(ctx, "peers_"+kind+"_"+strings.ToLower(p.name))
 }
 
 func (all samples) add(row, peer string, got sample) {
+	if got == (sample{}) { // the peer does not support this row
+		return
+	}
 	if all[row] == nil {
 		all[row] = map[string][]sample{}
 	}
-	if got != (sample{}) { // an empty sample means that the peer does not support this row
-		all[row][peer] = append(all[row][peer], got)
-	}
+	all[row][peer] = append(all[row][peer], got)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-// dbosEngine runs DBOS for Go with default settings, except that its queue is polled as often as river's.
+// dbosEngine runs DBOS for Go with default settings, except that its queue is polled as often as tuned river's.
 type dbosEngine struct {
 	uri     string
 	pool    *pgxpool.Pool // for counting unfinished workflows
@@ -24,7 +24,7 @@ const dbosQueue = "jobs"
 // discardLogger silences DBOS, which logs its own shutdown as an error.
 var discardLogger = slog.New(slog.DiscardHandler)
 
-func openDBOS(ctx context.Context, uri string) (jobs.Engine, error) {
+func openDBOS(ctx context.Context, uri string, settings jobs.Settings) (jobs.Engine, error) {
 	pool, err := pgxpool.New(ctx, uri)
 	if err != nil {
 		return nil, err
@@ -36,7 +36,9 @@ func openDBOS(ctx context.Context, uri string) (jobs.Engine, error) {
 	if d.client, err = dbos.NewClient(ctx, dbos.ClientConfig{DatabaseURL: uri, AppName: appName, Logger: discardLogger}); err != nil {
 		return nil, err
 	}
-	_, err = dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(20*time.Millisecond))
+	if settings.IsTuned { // no row uses the queue with other settings
+		_, err = dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(20*time.Millisecond))
+	}
 	return d, err
 }
 
@@ -120,8 +122,8 @@ func (d *dbosEngine) waitUntilFinished(ctx context.Context) error {
 	return nil
 }
 
-// RunChains is the same as RunSteps, because DBOS stores a step's result before it starts the next step.
-func (d *dbosEngine) RunChains(ctx context.Context, m jobs.Meter) error { return d.RunSteps(ctx, m) }
+// RunChains measures nothing, because DBOS links the steps of a workflow without its queue.
+func (d *dbosEngine) RunChains(context.Context, jobs.Meter) error { return nil }
 
 func (d *dbosEngine) RunSteps(ctx context.Context, m jobs.Meter) error {
 	running, err := d.newRuntime(ctx, func() {})

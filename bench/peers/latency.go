@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/bench/internal/harness"
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // Latency is measured from the start of the enqueue call to the start of the handler, so it includes the
@@ -26,7 +28,7 @@ func localLatency(ctx context.Context, s openPeer, m *meter) error {
 		return err
 	}
 	defer w.Stop()
-	return m.measureLatency(ctx, w.Submit, func() (time.Time, error) {
+	return m.measureLatency(ctx, idlePause, w.Submit, func() (time.Time, error) {
 		select {
 		case at := <-starts:
 			return at, nil
@@ -42,19 +44,31 @@ func remoteLatency(ctx context.Context, s openPeer, m *meter) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(m.measureLatency(ctx, s.engine.Enqueue, child.readStartTime), child.stop())
+	return errors.Join(m.measureLatency(ctx, idlePause, s.engine.Enqueue, child.readStartTime), child.stop())
 }
 
-// measureLatency enqueues jobs one at a time and records their median latency.
-func (m *meter) measureLatency(ctx context.Context, write func(context.Context) error, started func() (time.Time, error)) error {
+// idlePause lets an engine become idle. It exceeds river's default FetchCooldown of 100 ms, within which a job would
+// wait for the next poll. The jitter avoids synchronising with poll intervals.
+func idlePause() { time.Sleep(110*time.Millisecond + rand.N(20*time.Millisecond)) }
+
+func noPause() {}
+
+// endFunc waits for the end of a measured job and returns its time.
+type endFunc = func() (time.Time, error)
+
+// now ends a measurement when its call returns.
+func now() (time.Time, error) { return time.Now(), nil }
+
+// measureLatency calls write once per job, and records the median time from that call to the time that ended returns.
+func (m *meter) measureLatency(ctx context.Context, pause func(), write func(context.Context) error, ended endFunc) error {
 	took := make([]float64, m.jobs)
 	for i := range took {
-		time.Sleep(50*time.Millisecond + rand.N(100*time.Millisecond)) // the jitter avoids synchronising with poll intervals
+		pause()
 		begin := time.Now()
 		if err := write(ctx); err != nil {
 			return err
 		}
-		at, err := started()
+		at, err := ended()
 		if err != nil {
 			return err
 		}
@@ -64,10 +78,11 @@ func (m *meter) measureLatency(ctx context.Context, write func(context.Context) 
 	return nil
 }
 
-// These environment variables pass the peer's name and database URI to a child process.
+// These environment variables pass the peer's name, database URI and settings to a child process.
 const (
 	envChild    = "MONGOSTORE_PEERS_CHILD"
 	envChildURI = "MONGOSTORE_PEERS_URI"
+	envSettings = "MONGOSTORE_PEERS_SETTINGS" // JSON
 )
 
 // childProcess is a copy of this program that runs jobs and prints the start time of each.
@@ -78,7 +93,11 @@ type childProcess struct {
 }
 
 func startChild(ctx context.Context, s openPeer) (*childProcess, error) {
-	cmd, in, out, err := startSelf(ctx, envChild+"="+s.name, envChildURI+"="+s.uri)
+	settings, err := json.Marshal(s.settings)
+	if err != nil {
+		return nil, err
+	}
+	cmd, in, out, err := startSelf(ctx, envChild+"="+s.name, envChildURI+"="+s.uri, envSettings+"="+string(settings))
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +122,11 @@ func (c *childProcess) stop() error {
 }
 
 func runChild(ctx context.Context, name string) error {
-	engine, err := openEngine(ctx, name, os.Getenv(envChildURI))
+	var settings jobs.Settings
+	if err := json.Unmarshal([]byte(os.Getenv(envSettings)), &settings); err != nil {
+		return fmt.Errorf("%s: %w", envSettings, err)
+	}
+	engine, err := engineOpeners[name](ctx, os.Getenv(envChildURI), settings)
 	if err != nil {
 		return err
 	}

@@ -1,11 +1,13 @@
 // Peers compares mongostore with river and DBOS for Go, which store their jobs in PostgreSQL.
 // See ../README.md.
 //
-//	peers         run the rows with no-op handlers, and write results.json
-//	peers slow    run the rows with slow handlers, and write their results and table
-//	peers pages   write the tables of docs/performance.md from results.json
+//	peers           measure the rows with no-op handlers
+//	peers members   measure some of those rows on three members that are 1 ms apart
+//	peers slow      measure the rows with slow handlers
+//	peers pages     write the tables of docs/performance.md from results.json
 //
-// `make bench/peers` and `make bench/peers/slow` build the program and start the MongoDB servers.
+// The first three commands also write their section of results.json, and the tables. The make targets of the same
+// names build the program and run it.
 package main
 
 import (
@@ -37,23 +39,20 @@ func run(ctx context.Context) error {
 	switch command := strings.Join(os.Args[1:], " "); command {
 	case "":
 		return runNoop(ctx)
+	case "members":
+		return runMembers(ctx)
 	case "slow":
 		return runSlow(ctx)
 	case "pages":
 		return writePage()
 	default:
-		return fmt.Errorf("unknown command %q: want slow or pages", command)
+		return fmt.Errorf("unknown command %q: want members, slow or pages", command)
 	}
 }
 
 // runNoop measures the rows whose handlers do nothing.
 func runNoop(ctx context.Context) error {
-	standalone, err := openMongo("MONGOSTORE_TEST_URI", "bench/peers")
-	if err != nil {
-		return err
-	}
-	defer standalone.close()
-	replicaSet, err := openMongo("MONGOSTORE_TEST_RS_URI", "bench/peers")
+	replicaSet, err := openReplicaSet("bench/peers")
 	if err != nil {
 		return err
 	}
@@ -63,27 +62,10 @@ func runNoop(ctx context.Context) error {
 		return err
 	}
 	defer postgres.stop()
-	b, err := noopBenchFromEnv(standalone, replicaSet, postgres)
+	results, err := measureNoop(ctx, noopGroups(), append(mongostorePeers(replicaSet), peer{riverName, postgres}, peer{dbosName, postgres}))
 	if err != nil {
 		return err
 	}
-	var got samples
-	if err := withCPUProfile(func() (err error) { got, err = b.run(ctx); return err }); err != nil {
-		return err
-	}
-	results, err := resultsOf(ctx, got, replicaSet, postgres)
-	if err != nil {
-		return err
-	}
-	fmt.Print("\n", results.markdown())
-	if results.hasFlowRows() {
-		fmt.Print("\n", results.flowMarkdown())
-	}
-	if !b.publish {
-		return nil
-	}
-	if old, err := readResults(); err == nil {
-		results.Slow = old.Slow
-	}
-	return results.write()
+	results.print(noopTables...)
+	return publish(func(all *Results) { all.NoopResults = *results })
 }

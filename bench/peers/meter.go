@@ -13,6 +13,8 @@ type meter struct {
 	jobs   int
 	server server
 	result sample
+
+	commands commandCounter // used by the workloads that monitor their client
 }
 
 // sample holds the cost per job in one round.
@@ -21,6 +23,8 @@ type sample struct {
 	CPU      float64 // µs of client and server CPU time
 	LogBytes float64 // bytes written to the journal or write-ahead log
 	Commands float64 // requests that MongoDB received; 0 for PostgreSQL
+
+	CommandsWithoutPolls float64 // 0 unless the workload monitors its client
 }
 
 func (m *meter) Jobs() int { return m.jobs }
@@ -31,7 +35,7 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 	if err != nil {
 		return err
 	}
-	start := time.Now()
+	start, commandsBefore := time.Now(), m.commands.Load()
 	if err := run(); err != nil {
 		return err
 	}
@@ -41,6 +45,8 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 		Time: m.microsPerJob(took), CPU: m.microsPerJob(after.cpu - before.cpu),
 		LogBytes: float64(after.logBytes-before.logBytes) / float64(m.jobs),
 		Commands: float64(after.commands-before.commands) / float64(m.jobs),
+
+		CommandsWithoutPolls: float64(m.commands.Load()-commandsBefore) / float64(m.jobs),
 	}
 	return err
 }

@@ -10,20 +10,26 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-// mongoServer is a connection to a MongoDB server that was started externally.
+// mongoServer is a connection to a MongoDB server.
 type mongoServer struct {
 	uri    string
 	client *mongo.Client
 }
 
-// openMongo connects to the URI in the variable env. target is the make target to suggest if env is not set.
-func openMongo(env, target string) (*mongoServer, error) {
-	uri := os.Getenv(env)
+// openReplicaSet connects to the server that the make target has started.
+func openReplicaSet(target string) (*mongoServer, error) {
+	uri := os.Getenv(mongod.EnvRSURI)
 	if uri == "" {
-		return nil, fmt.Errorf("%s is not set: run `make %s`, which starts a server", env, target)
+		return nil, fmt.Errorf("%s is not set: run `make %s`, which starts a server", mongod.EnvRSURI, target)
 	}
+	return connectMongo(uri)
+}
+
+func connectMongo(uri string) (*mongoServer, error) {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
 	return &mongoServer{uri, client}, err
 }

@@ -9,9 +9,11 @@ import (
 	"strings"
 )
 
-// isCompleteRun reports whether no variable narrows or slows the run. Only a complete run replaces published figures.
-func isCompleteRun() bool {
-	return os.Getenv("BENCH")+os.Getenv("BENCH_SHORT")+os.Getenv("BENCH_ROUNDS")+os.Getenv("BENCH_PEERS")+os.Getenv("BENCH_CPUPROFILE") == ""
+// shouldWriteResults reports whether the results replace the published figures. That requires all rows and peers at
+// full size, and either the usual number of rounds or BENCH_WRITE.
+func shouldWriteResults() bool {
+	return os.Getenv("BENCH")+os.Getenv("BENCH_SHORT")+os.Getenv("BENCH_PEERS")+os.Getenv("BENCH_CPUPROFILE") == "" &&
+		(os.Getenv("BENCH_ROUNDS") == "" || os.Getenv("BENCH_WRITE") != "")
 }
 
 func roundsFromEnv(usual int) (int, error) {
@@ -26,25 +28,57 @@ func roundsFromEnv(usual int) (int, error) {
 	return rounds, nil
 }
 
-func noopBenchFromEnv(standalone, replicaSet, postgres server) (b *noopBench, err error) {
-	b = &noopBench{short: os.Getenv("BENCH_SHORT") != "", prefix: os.Getenv("BENCH"), publish: isCompleteRun()}
-	if !slices.ContainsFunc(noopRows, b.isSelected) {
-		return nil, fmt.Errorf("no row starts with BENCH=%q", b.prefix)
-	}
+// noopBenchFromEnv returns a benchmark of the rows and peers that the environment selects.
+func noopBenchFromEnv(groups []rowGroup, peers []peer) (b *noopBench, err error) {
+	b = &noopBench{short: os.Getenv("BENCH_SHORT") != ""}
 	if b.rounds, err = roundsFromEnv(noopRounds); err != nil {
 		return nil, err
 	}
-	servers := map[string]server{defaultName: replicaSet, riverName: postgres, tunedName: standalone, dbosName: postgres}
-	for name := range strings.SplitSeq(cmp.Or(os.Getenv("BENCH_PEERS"), "default,river,tuned,DBOS"), ",") {
-		on := servers[name]
-		if on == nil {
-			return nil, fmt.Errorf("BENCH_PEERS has the unknown or repeated name %q: want default, tuned, river or DBOS", name)
-		}
-		delete(servers, name)
-		b.peers = append(b.peers, peer{name, on})
-		if baseRevision != "" && on != postgres {
-			b.peers = append(b.peers, peer{name + beforeSuffix, on})
-		}
+	if groups, b.peers, err = selectPeers(groups, peers, os.Getenv("BENCH_PEERS")); err != nil {
+		return nil, err
+	}
+	if b.groups = selectRows(groups, os.Getenv("BENCH")); len(b.groups) == 0 {
+		return nil, fmt.Errorf("no row of the selected peers starts with BENCH=%q", os.Getenv("BENCH"))
 	}
 	return b, nil
+}
+
+// selectPeers applies the value of BENCH_PEERS. A name for mongostore also selects the other peers' settings. Without
+// such a name, the other peers run with all settings.
+func selectPeers(groups []rowGroup, peers []peer, list string) ([]rowGroup, []peer, error) {
+	if list == "" {
+		return groups, peers, nil
+	}
+	names := strings.Split(list, ",")
+	for _, name := range names {
+		switch name {
+		case defaultSelector, equalSelector, tunedSelector:
+			names = append(names, mongostoreName, baseName)
+		case riverName, dbosName:
+		default:
+			return nil, nil, fmt.Errorf("BENCH_PEERS has the unknown name %q: want default, equal, tuned, river or DBOS", name)
+		}
+	}
+	if slices.Contains(names, mongostoreName) {
+		groups = slices.DeleteFunc(groups, func(g rowGroup) bool { return !slices.Contains(names, g.selector) })
+	}
+	return groups, slices.DeleteFunc(peers, func(p peer) bool { return !slices.Contains(names, p.name) }), nil
+}
+
+// selectRows keeps the rows whose names have the prefix, and the rows that these need directly.
+func selectRows(groups []rowGroup, prefix string) (selected []rowGroup) {
+	wanted := map[string]bool{}
+	for _, g := range groups {
+		for _, r := range g.rows {
+			if strings.HasPrefix(r.name, prefix) {
+				wanted[r.name], wanted[r.needs] = true, true
+			}
+		}
+	}
+	for _, g := range groups {
+		if g.rows = slices.DeleteFunc(g.rows, func(r rowSpec) bool { return !wanted[r.name] }); len(g.rows) > 0 {
+			selected = append(selected, g)
+		}
+	}
+	return selected
 }

@@ -2,36 +2,13 @@ package main
 
 import (
 	"fmt"
-	"strings"
+	"slices"
 
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 const performancePage = "../../docs/performance.md"
-
-// tableRows maps the row names of results.json to their labels in the docs, and to the minimum ratio of
-// their rate to river's.
-var tableRows = []struct {
-	name, label string
-	target      float64
-}{
-	{"enqueue", "enqueue, jobs/s", 3},
-	{"enqueue/cpu", "… CPU per job, µs", 0},
-	{"enqueue/logged", "… log bytes per job", 0},
-	{"drain", "drain, jobs/s", 1},
-	{"drain/cpu", "… CPU per job, µs", 0},
-	{"drain/logged", "… log bytes per job", 0},
-	{"chain", "five chained steps, workflows/s", 2},
-	{"chain/cpu", "… CPU per workflow, µs", 0},
-	{"steps", "five steps in one function, workflows/s", 0},
-	{"latency/local", "latency from enqueue to handler, same process, µs", 0},
-	{"latency/remote", "… another process, µs", 0},
-	{"outbox/publish", "outbox: publish in a transaction, events/s", 0},
-	{"outbox/drain", "outbox: drain, events/s", 0},
-}
-
-// slowBlock names the markers around the table of the rows with slow handlers.
-const slowBlock = "peers-slow"
 
 // writePage regenerates the tables of docs/performance.md from results.json.
 func writePage() error {
@@ -39,50 +16,106 @@ func writePage() error {
 	if err != nil {
 		return err
 	}
-	if err := markdown.WriteBlock(performancePage, flowBlock, results.flowMarkdown()); err != nil {
-		return err
+	blocks := map[string]string{
+		"peers-environment": results.describe(),
+		"peers-slow":        results.Slow.markdown(),
+		membersTable.block:  membersTable.markdown(results.Members.Rows) + "\n" + results.Members.describe(),
 	}
-	if err := markdown.WriteBlock(performancePage, "peers", results.markdown()); err != nil || results.Slow == nil {
-		return err
+	for _, t := range noopTables {
+		blocks[t.block] = t.markdown(results.Rows)
 	}
-	return markdown.WriteBlock(performancePage, slowBlock, results.Slow.markdown())
-}
-
-func (r *Results) markdown() string {
-	if len(r.Rows) == 0 {
-		return "Not measured yet.\n"
-	}
-	t := markdown.NewTable("", defaultName, tunedName, riverName, dbosName, "default ÷ river", "tuned ÷ river", "target")
-	for _, shown := range tableRows {
-		for _, row := range r.Rows {
-			if row.Name != shown.name {
-				continue
-			}
-			target := ""
-			if shown.target != 0 {
-				target = fmt.Sprint("≥ ", shown.target)
-			}
-			t.Row(shown.label, row.formatMedian(defaultName), row.formatMedian(tunedName), row.formatMedian(riverName), row.formatMedian(dbosName),
-				row.formatRatio(defaultName, shown.target), row.formatRatio(tunedName, shown.target), target)
+	for name, text := range blocks {
+		if err := markdown.WriteBlock(performancePage, name, text); err != nil {
+			return err
 		}
 	}
-	text := t.String() + "\n" + r.environment()
-	if r.Base != "" {
-		text += " \"Before\" is mongostore " + r.Base + "."
-	}
-	return text + "\n"
+	return nil
 }
 
-func (r *Results) environment() string {
-	return fmt.Sprintf("Measured on %d cores with %s.", r.Cores, strings.Join(r.Versions, ", "))
+// print shows the tables that have results.
+func (r *NoopResults) print(tables ...table) {
+	for _, t := range tables {
+		if text := t.markdown(r.Rows); text != notMeasured {
+			fmt.Printf("\n%s\n\n%s", t.title, text)
+		}
+	}
+	fmt.Print("\n", r.describe())
 }
 
-// formatRatio returns a peer's ratio to river, followed by that of the base revision if it was measured.
-func (r Result) formatRatio(peer string, target float64) string {
-	ratio, ok := r.Ratios[peer]
-	text := ratio.String() + missedIf(ok && ratio.Median < target)
-	if before, ok := r.Ratios[peer+beforeSuffix]; ok {
-		text += fmt.Sprintf("; before %.2f", before.Median)
+const notMeasured = "Not measured.\n"
+
+// markdown omits the lines and columns that have no values.
+func (t table) markdown(results []Result) string {
+	headings := []string{""}
+	for _, c := range t.columns {
+		headings = append(headings, c.heading)
 	}
-	return text
+	headings = append(headings, t.columns[0].heading+" ÷ "+t.columns[1].heading, "target")
+	var lines [][]string
+	for _, l := range t.lines {
+		if i := slices.IndexFunc(results, func(r Result) bool { return r.Name == l.result }); i >= 0 {
+			lines = append(lines, t.formatCells(l, results[i]))
+		}
+	}
+	if len(lines) == 0 {
+		return notMeasured
+	}
+	return formatTable(headings, lines)
+}
+
+func (t table) formatCells(l line, r Result) []string {
+	cells := []string{l.label}
+	for _, c := range t.columns {
+		text := ""
+		if v, ok := r.Medians[c.peer]; ok {
+			text = harness.FormatNumber(v)
+		}
+		cells = append(cells, text)
+	}
+	ratio := r.Ratios[t.columns[1].peer]
+	if r.Unit == commandsUnit {
+		return append(cells, ratio.format(2), l.target.format(r.Medians[mongostoreName], " "+commandsUnit))
+	}
+	return append(cells, ratio.format(2), l.target.format(ratio.Median, ""))
+}
+
+// formatTable omits empty columns.
+func formatTable(headings []string, lines [][]string) string {
+	var shown []int
+	var shownHeadings []string
+	for i, heading := range headings {
+		if slices.ContainsFunc(lines, func(cells []string) bool { return cells[i] != "" }) {
+			shown, shownHeadings = append(shown, i), append(shownHeadings, heading)
+		}
+	}
+	t := markdown.NewTable(shownHeadings...)
+	for _, cells := range lines {
+		var row []any
+		for _, i := range shown {
+			row = append(row, cells[i])
+		}
+		t.Row(row...)
+	}
+	return t.String()
+}
+
+// target is an upper or a lower limit. The zero value is no target.
+type target struct{ min, max float64 }
+
+// format returns the target and whether v misses it. It returns "" if v is 0, which means not measured.
+func (t target) format(v float64, unit string) string {
+	switch {
+	case v != 0 && t.min != 0:
+		return fmt.Sprint("≥ ", t.min, unit, missedIf(v < t.min))
+	case v != 0 && t.max != 0:
+		return fmt.Sprint("≤ ", t.max, unit, missedIf(v > t.max))
+	}
+	return ""
+}
+
+func missedIf(missed bool) string {
+	if missed {
+		return " **missed**"
+	}
+	return ""
 }

@@ -2,8 +2,9 @@ package main
 
 import (
 	"context"
-	"strings"
 	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 	"github.com/execstore/mongostore/bench/peers/internal/workload"
@@ -11,13 +12,10 @@ import (
 
 // The names of the peers.
 const (
-	mongostoreName = "mongostore" // in the rows with slow handlers
-	defaultName    = "default"    // mongostore with default settings, on a replica set
-	tunedName      = "tuned"      // mongostore on a standalone, with tuned settings except in the rows of package flow
+	mongostoreName = "mongostore"
+	baseName       = "base" // mongostore at the revision BENCH_BASE
 	riverName      = "river"
 	dbosName       = "DBOS"
-
-	beforeSuffix = "_before" // follows defaultName or tunedName for the base revision
 )
 
 // peer is an engine under comparison and its database server.
@@ -26,10 +24,21 @@ type peer struct {
 	server server
 }
 
+// mongostorePeers returns mongostore, and its base revision if the program contains one.
+func mongostorePeers(on *mongoServer) []peer {
+	if baseRevision == "" {
+		return []peer{{mongostoreName, on}}
+	}
+	return []peer{{mongostoreName, on}, {baseName, on}}
+}
+
 // server is a database server that can report its cumulative resource usage.
 type server interface {
 	recreateDatabase(ctx context.Context, database string) (uri string, err error) // drops and recreates the database
 	usage(ctx context.Context) (usage, error)
+	version(ctx context.Context) (string, error)
+	// openRawWriter returns a function that durably inserts one payload into a table or collection of its own.
+	openRawWriter(ctx context.Context, uri string) (write func(context.Context) error, disconnect func(), err error)
 }
 
 type usage struct {
@@ -38,26 +47,23 @@ type usage struct {
 	commands int64 // requests received from all clients; only MongoDB reports them
 }
 
-type mongostoreOpener = func(ctx context.Context, uri string, tuned bool) (jobs.Engine, error)
+type (
+	engineOpener = func(ctx context.Context, uri string, settings jobs.Settings) (jobs.Engine, error)
+	flowOpener   = func(ctx context.Context, db *mongo.Database) (jobs.Flow, error)
+)
 
 var (
 	commit       = "unknown" // set by scripts/build-bench
 	baseRevision string      // empty without BENCH_BASE
-	openBase     mongostoreOpener
+	openBaseFlow flowOpener  // nil unless the base revision has package flow
+
+	engineOpeners = map[string]engineOpener{mongostoreName: workload.Open, riverName: openRiver, dbosName: openDBOS}
 )
 
 //nolint:unused // called by a file that scripts/build-bench generates
-func registerBase(revision string, open mongostoreOpener) { baseRevision, openBase = revision, open }
-
-func openEngine(ctx context.Context, name, uri string) (jobs.Engine, error) {
-	switch settings, isBase := strings.CutSuffix(name, beforeSuffix); {
-	case name == riverName:
-		return openRiver(ctx, uri)
-	case name == dbosName:
-		return openDBOS(ctx, uri)
-	case isBase:
-		return openBase(ctx, uri, settings == tunedName)
-	default:
-		return workload.Open(ctx, uri, settings == tunedName)
-	}
+func registerBase(revision string, open engineOpener) {
+	baseRevision, engineOpeners[baseName] = revision, open
 }
+
+//nolint:unused // called by a file that scripts/build-bench generates
+func registerBaseFlow(open flowOpener) { openBaseFlow = open }

@@ -5,50 +5,29 @@ import (
 	"time"
 
 	"github.com/riverqueue/river"
-	"github.com/riverqueue/river/riverdriver/riverpgxv5"
 
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-// river fetches only as many jobs as it has free workers, so its defaults (100 ms between fetches, one poll
-// per second) would leave workers idle. These are the lowest values that river accepts.
-const (
-	riverFetchCooldown     = river.FetchCooldownMin
-	riverFetchPollInterval = river.FetchPollIntervalMin
-)
+var _ jobs.Queue = (*riverEngine)(nil)
 
-type riverQueue struct{ *riverEngine }
-
-func openRiverQueue(ctx context.Context, uri string) (queue, error) {
-	r, err := connectRiver(ctx, uri)
-	return riverQueue{r}, err
-}
-
-// fill relies on river running jobs with the same scheduled time in the order of their IDs.
-func (q riverQueue) close() { q.Close() }
-
-func (q riverQueue) fill(ctx context.Context, backlog []sleepJob) error {
+// Fill relies on river running jobs with the same scheduled time in the order of their IDs.
+func (r *riverEngine) Fill(ctx context.Context, backlog []jobs.SleepJob) error {
 	params := make([]river.InsertManyParams, len(backlog))
 	for i, job := range backlog {
 		params[i].Args = job
 	}
-	_, err := q.inserter.InsertMany(ctx, params)
+	_, err := r.inserter.InsertMany(ctx, params)
 	return err
 }
 
-func (q riverQueue) work(ctx context.Context, handle func(sleepJob)) error {
+func (r *riverEngine) Work(ctx context.Context, handle func(jobs.SleepJob)) error {
 	workers := river.NewWorkers()
-	river.AddWorker(workers, river.WorkFunc(func(_ context.Context, job *river.Job[sleepJob]) error {
+	river.AddWorker(workers, river.WorkFunc(func(_ context.Context, job *river.Job[jobs.SleepJob]) error {
 		handle(job.Args)
 		return nil
 	}))
-	client, err := river.NewClient(riverpgxv5.New(q.pool), &river.Config{
-		FetchCooldown:     riverFetchCooldown,
-		FetchPollInterval: riverFetchPollInterval,
-		Logger:            jobs.ErrorLogger,
-		Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workersPerProcess}},
-		Workers:           workers,
-	})
+	client, err := r.newClient(workers)
 	if err != nil {
 		return err
 	}
@@ -63,7 +42,7 @@ func (q riverQueue) work(ctx context.Context, handle func(sleepJob)) error {
 	return client.Stop(stopping)
 }
 
-func (q riverQueue) countUnfinished(ctx context.Context) (n int, err error) {
-	err = q.pool.QueryRow(ctx, "SELECT count(*) FROM river_job WHERE state <> 'completed'").Scan(&n)
+func (r *riverEngine) CountUnfinished(ctx context.Context) (n int, err error) {
+	err = r.pool.QueryRow(ctx, "SELECT count(*) FROM river_job WHERE state <> 'completed'").Scan(&n)
 	return n, err
 }

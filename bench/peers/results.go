@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -13,25 +14,45 @@ import (
 	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
-// Results is the content of results.json.
+// Results is the content of results.json. Each make target measures and replaces one section.
 type Results struct {
-	Versions []string     `json:"versions"`
-	Base     string       `json:"base,omitempty"` // revision of the peers whose names end in beforeSuffix
-	Cores    int          `json:"cores"`
-	Rows     []Result     `json:"rows"`
-	Slow     *SlowResults `json:"slow,omitempty"`
+	NoopResults
+	Members NoopResults `json:"members"`
+	Slow    SlowResults `json:"slow"`
 }
 
-// Result is one metric of a row: each peer's median, and the ratio of each mongostore peer to river.
+// Environment describes how a section was measured.
+type Environment struct {
+	Versions []string `json:"versions"`
+	Base     string   `json:"base,omitempty"` // revision of the peer baseName
+	Cores    int      `json:"cores"`
+	Rounds   int      `json:"rounds"`
+}
+
+func newEnvironment(versions []string, rounds int) Environment {
+	return Environment{versions, baseRevision, runtime.NumCPU(), rounds}
+}
+
+func (e Environment) describe() string {
+	text := fmt.Sprintf("Measured on %d cores with %s", e.Cores, strings.Join(e.Versions, ", "))
+	if e.Base != "" {
+		text += ", base revision " + e.Base
+	}
+	return fmt.Sprintf("%s. Rounds: %d.\n", text, e.Rounds)
+}
+
+// NoopResults holds rows with no-op handlers.
+type NoopResults struct {
+	Environment
+	Rows []Result `json:"rows"`
+}
+
+// Result is one metric of a row.
 type Result struct {
 	Name    string             `json:"name"` // such as drain/cpu
 	Unit    string             `json:"unit"`
-	Medians map[string]float64 `json:"medians"`
-	Ratios  map[string]Ratio   `json:"ratios_to_river"`
-
-	// Only the rows of package flow have these.
-	RatiosToDBOS  map[string]Ratio `json:"ratios_to_dbos,omitempty"`
-	RatiosToSteps map[string]Ratio `json:"ratios_to_steps,omitempty"` // to the same peer in the row "steps"
+	Medians map[string]float64 `json:"medians"`          // by peer
+	Ratios  map[string]Ratio   `json:"ratios,omitempty"` // of mongostore to each other peer
 }
 
 // Ratio is the median and range, over the rounds, of mongostore's value divided by another.
@@ -41,147 +62,139 @@ type Ratio struct {
 	Max    float64 `json:"max"`
 }
 
-// metric derives one published value from a sample.
+// metric derives one published value from a sample. A value of 0 means that it was not measured.
 type metric struct {
 	name, unit string
 	value      func(sample) float64
 }
 
-const commandsMetric = "/commands"
+const commandsUnit = "commands"
 
-// metricsOf returns the metrics of a row. Latency rows have only a time.
-func metricsOf(row string) []metric {
-	if strings.HasPrefix(row, "latency") {
+func (r rowSpec) metrics() []metric {
+	if r.isLatency {
 		return []metric{{"", "µs", func(s sample) float64 { return s.Time }}}
 	}
-	metrics := []metric{
+	return []metric{
 		{"", "per second", func(s sample) float64 { return 1e6 / s.Time }},
 		{"/cpu", "µs of CPU", func(s sample) float64 { return s.CPU }},
 		{"/logged", "bytes logged", func(s sample) float64 { return s.LogBytes }},
+		{"/commands", commandsUnit, func(s sample) float64 { return s.Commands }},
+		{"/commands/nopolls", commandsUnit, func(s sample) float64 { return s.CommandsWithoutPolls }},
 	}
-	if row == stepsRow || isFlowRow(row) {
-		metrics = append(metrics, metric{commandsMetric, "commands", func(s sample) float64 { return s.Commands }})
-	}
-	return metrics
 }
 
-func resultsOf(ctx context.Context, all samples, mongo *mongoServer, postgres *postgresServer) (*Results, error) {
-	servers, err := serverVersions(ctx, mongo, postgres)
-	if err != nil {
-		return nil, err
-	}
-	return &Results{Versions: append(clientVersions(riverName, dbosName), servers...), Base: baseRevision, Cores: runtime.NumCPU(), Rows: all.results()}, nil
-}
-
-func (all samples) results() (rows []Result) {
-	for _, row := range noopRows {
-		for _, g := range metricsOf(row.name) {
-			if all[row.name] != nil {
-				rows = append(rows, all.resultOf(row.name, g))
+func (all samples) results(groups []rowGroup) (results []Result) {
+	for _, g := range groups {
+		for _, row := range g.rows {
+			if all[row.name] == nil {
+				continue
+			}
+			byPeer := maps.Clone(all[row.name])
+			for name, peer := range row.baselines {
+				byPeer[name] = all[row.needs][peer]
+			}
+			for _, m := range row.metrics() {
+				if r := m.summarize(row.name, byPeer); len(r.Medians) > 0 {
+					results = append(results, r)
+				}
 			}
 		}
 	}
-	return rows
+	return results
 }
 
-func (all samples) resultOf(row string, g metric) Result {
-	r := Result{
-		Name: row + g.name, Unit: g.unit, Medians: map[string]float64{},
-		Ratios: map[string]Ratio{}, RatiosToDBOS: map[string]Ratio{}, RatiosToSteps: map[string]Ratio{},
-	}
-	for peer, got := range all[row] {
-		onPostgres := peer == riverName || peer == dbosName
-		if onPostgres && g.name == commandsMetric {
+func (m metric) summarize(row string, byPeer map[string][]sample) Result {
+	r := Result{Name: row + m.name, Unit: m.unit, Medians: map[string]float64{}, Ratios: map[string]Ratio{}}
+	ours := m.values(byPeer[mongostoreName])
+	for peer, got := range byPeer {
+		values := m.values(got)
+		if values == nil {
 			continue
 		}
-		var values []float64
-		for _, s := range got {
-			values = append(values, g.value(s))
-		}
-		if r.Medians[peer] = roundSignificant(harness.Median(values)); onPostgres {
-			continue
-		}
-		compare := func(ratios map[string]Ratio, baseline []sample) {
-			if baseline != nil {
-				ratios[peer] = g.ratio(got, baseline)
-			}
-		}
-		compare(r.Ratios, all[row][riverName])
-		if isFlowRow(row) && g.name != commandsMetric {
-			compare(r.RatiosToDBOS, all[row][dbosName])
-		}
-		if row == flowConcurrentRow {
-			compare(r.RatiosToSteps, all[stepsRow][peer])
+		r.Medians[peer] = roundSignificant(harness.Median(values))
+		if peer != mongostoreName && ours != nil {
+			r.Ratios[peer] = ratioOf(ours, values, roundSignificant)
 		}
 	}
 	return r
 }
 
-// ratio divides the values of the same round.
-func (g metric) ratio(got, baseline []sample) Ratio {
-	var ratios []float64
-	for round, s := range got {
-		ratios = append(ratios, g.value(s)/g.value(baseline[round]))
+// values returns the metric's value in each round, or nil if a round has none.
+func (m metric) values(rounds []sample) (values []float64) {
+	for _, s := range rounds {
+		if m.value(s) == 0 {
+			return nil
+		}
+		values = append(values, m.value(s))
 	}
-	return summarizeRatios(ratios, roundSignificant)
+	return values
 }
 
-func summarizeRatios(ratios []float64, round func(float64) float64) Ratio {
+// ratioOf divides the values of the same round.
+func ratioOf(dividends, divisors []float64, round func(float64) float64) Ratio {
+	var ratios []float64
+	for i, v := range dividends {
+		ratios = append(ratios, v/divisors[i])
+	}
 	return Ratio{round(harness.Median(ratios)), round(slices.Min(ratios)), round(slices.Max(ratios))}
 }
 
 // roundSignificant rounds to three significant digits; further digits would be noise.
 func roundSignificant(v float64) float64 { return harness.Round(v, 3) }
 
+// format omits a range that has only one value.
+func (r Ratio) format(decimals int) string {
+	switch {
+	case r == Ratio{}:
+		return ""
+	case r.Min == r.Max:
+		return fmt.Sprintf("%.*f", decimals, r.Median)
+	}
+	return fmt.Sprintf("%.*f (%.*f to %.*f)", decimals, r.Median, decimals, r.Min, decimals, r.Max)
+}
+
 var modulePaths = map[string]string{riverName: "github.com/riverqueue/river", dbosName: "github.com/dbos-inc/dbos-transact-golang"}
 
-// clientVersions returns the versions of Go, of mongostore and of the named engines.
-func clientVersions(engines ...string) []string {
-	all := []string{"Go " + strings.TrimPrefix(runtime.Version(), "go"), mongostoreName + " " + commit}
+// versionsOf returns the versions of Go, of the peers and of their servers.
+func versionsOf(ctx context.Context, peers []peer) ([]string, error) {
+	clients := []string{"Go " + strings.TrimPrefix(runtime.Version(), "go"), mongostoreName + " " + commit}
+	var servers []string
 	info, _ := debug.ReadBuildInfo()
-	for _, engine := range engines {
+	for _, p := range peers {
 		for _, m := range info.Deps {
-			if m.Path == modulePaths[engine] {
-				all = append(all, engine+" "+strings.TrimPrefix(m.Version, "v"))
+			if m.Path == modulePaths[p.name] {
+				clients = append(clients, p.name+" "+strings.TrimPrefix(m.Version, "v"))
 			}
 		}
+		version, err := p.server.version(ctx)
+		if err != nil {
+			return nil, err
+		}
+		servers = append(servers, version)
 	}
-	return all
-}
-
-func serverVersions(ctx context.Context, mongo *mongoServer, postgres *postgresServer) ([]string, error) {
-	mongoVersion, err := mongo.version(ctx)
-	if err != nil {
-		return nil, err
-	}
-	postgresVersion, err := postgres.version(ctx)
-	return []string{mongoVersion, postgresVersion}, err
-}
-
-// formatMedian returns a peer's median, or "" if the peer does not support the row.
-func (r Result) formatMedian(peer string) string {
-	v, ok := r.Medians[peer]
-	if !ok {
-		return ""
-	}
-	return harness.FormatNumber(v)
-}
-
-func (r Ratio) String() string {
-	if r == (Ratio{}) {
-		return ""
-	}
-	return fmt.Sprintf("%.2f (%.2f to %.2f)", r.Median, r.Min, r.Max)
+	return append(clients, slices.Compact(servers)...), nil
 }
 
 const resultsFile = "results.json"
 
-func (r *Results) write() error {
-	text, err := json.MarshalIndent(r, "", "  ")
+// publish changes one section of results.json and regenerates the tables, if shouldWriteResults allows it.
+func publish(change func(*Results)) error {
+	if !shouldWriteResults() {
+		return nil
+	}
+	all, err := readResults()
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(resultsFile, append(text, '\n'), 0o644)
+	change(all)
+	text, err := json.MarshalIndent(all, "", "  ")
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(resultsFile, append(text, '\n'), 0o644); err != nil {
+		return err
+	}
+	return writePage()
 }
 
 func readResults() (*Results, error) {

@@ -13,9 +13,10 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-// riverEngine runs river with the settings of river's own benchmark.
+// riverEngine runs river.
 type riverEngine struct {
 	pool     *pgxpool.Pool
+	settings jobs.Settings
 	inserter *river.Client[pgx.Tx]
 }
 
@@ -26,14 +27,12 @@ type riverJob struct {
 
 func (riverJob) Kind() string { return "job" }
 
-func openRiver(ctx context.Context, uri string) (jobs.Engine, error) { return connectRiver(ctx, uri) }
-
-func connectRiver(ctx context.Context, uri string) (*riverEngine, error) {
+func openRiver(ctx context.Context, uri string, settings jobs.Settings) (jobs.Engine, error) {
 	pool, err := pgxpool.New(ctx, uri)
 	if err != nil {
 		return nil, err
 	}
-	r := &riverEngine{pool: pool}
+	r := &riverEngine{pool: pool, settings: settings}
 	migrator, err := rivermigrate.New(riverpgxv5.New(pool), &rivermigrate.Config{Logger: jobs.ErrorLogger})
 	if err != nil {
 		return nil, err
@@ -41,8 +40,26 @@ func connectRiver(ctx context.Context, uri string) (*riverEngine, error) {
 	if _, err := migrator.Migrate(ctx, rivermigrate.DirectionUp, nil); err != nil {
 		return nil, err
 	}
-	r.inserter, err = river.NewClient(riverpgxv5.New(pool), &river.Config{Logger: jobs.ErrorLogger})
+	r.inserter, err = r.newClient(nil)
 	return r, err
+}
+
+// newClient returns a client with the engine's settings. Without workers, it only inserts jobs. Such a client needs
+// the settings too, because it notifies workers at most once per FetchCooldown.
+func (r *riverEngine) newClient(workers *river.Workers) (*river.Client[pgx.Tx], error) {
+	config := &river.Config{Logger: jobs.ErrorLogger, Workers: workers}
+	maxWorkers := 100 // river has no default, and its documentation uses this value
+	switch {
+	case r.settings.IsTuned: // as in river's own benchmark
+		maxWorkers, config.FetchCooldown, config.FetchPollInterval = 2_000, 2*time.Millisecond, 20*time.Millisecond
+	case r.settings.Workers != 0:
+		// river fetches only as many jobs as it has free workers, so its default intervals would leave workers idle.
+		maxWorkers, config.FetchCooldown, config.FetchPollInterval = r.settings.Workers, river.FetchCooldownMin, river.FetchPollIntervalMin
+	}
+	if workers != nil {
+		config.Queues = map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: maxWorkers}}
+	}
+	return river.NewClient(riverpgxv5.New(r.pool), config)
 }
 
 func (r *riverEngine) Close() { r.pool.Close() }
@@ -88,9 +105,12 @@ func (r *riverEngine) DrainPublished(ctx context.Context, m jobs.Meter) error {
 	return r.Drain(ctx, m)
 }
 
-// RunChains has each job insert the job for the next step.
+// RunChains has each job insert the job for the next step. It ends when the last handler starts, because river
+// reports completions only with a delay, which would distort a short measurement.
 func (r *riverEngine) RunChains(ctx context.Context, m jobs.Meter) error {
-	client, finished, err := r.newWorkerClient(m.Jobs()*jobs.StepsPerWorkflow, func() {})
+	steps := m.Jobs() * jobs.StepsPerWorkflow
+	started := make(chan struct{}, steps)
+	client, _, err := r.newWorkerClient(steps, func() { started <- struct{}{} })
 	if err != nil {
 		return err
 	}
@@ -102,7 +122,7 @@ func (r *riverEngine) RunChains(ctx context.Context, m jobs.Meter) error {
 		if err := jobs.RunConcurrently(ctx, m.Jobs(), func(ctx context.Context) error { return r.insert(ctx, jobs.StepsPerWorkflow-1) }); err != nil {
 			return err
 		}
-		return jobs.ReceiveN(ctx, m.Jobs()*jobs.StepsPerWorkflow, finished)
+		return jobs.ReceiveN(ctx, steps, started)
 	})
 }
 
@@ -131,13 +151,7 @@ func (r *riverEngine) newWorkerClient(n int, started func()) (*river.Client[pgx.
 		}
 		return r.insert(ctx, job.Args.Left-1)
 	}))
-	client, err := river.NewClient(riverpgxv5.New(r.pool), &river.Config{
-		FetchCooldown:     2 * time.Millisecond,
-		FetchPollInterval: 20 * time.Millisecond,
-		Logger:            jobs.ErrorLogger,
-		Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: 2_000}},
-		Workers:           workers,
-	})
+	client, err := r.newClient(workers)
 	if err != nil {
 		return nil, nil, err
 	}

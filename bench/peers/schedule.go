@@ -14,8 +14,9 @@ type handlerSpan struct {
 
 // schedule records how the worker processes ran one backlog.
 type schedule struct {
-	joins []time.Duration // time of each process's start signal
-	spans []handlerSpan
+	joins       []time.Duration // time of each process's start signal
+	commitEvery time.Duration   // as in scenario
+	spans       []handlerSpan
 }
 
 // score compares a schedule with the ideal schedule.
@@ -32,7 +33,7 @@ func (s schedule) score(jobs []time.Duration, workers int) (score, error) {
 		return score{}, fmt.Errorf("%d of %d jobs ran", len(first), len(jobs))
 	}
 	got := score{
-		ideal:       idealTotal(jobs, s.joins, workers),
+		ideal:       idealTotal(jobs, s.joins, workers, s.commitEvery),
 		utilisation: utilisation(first, s.joins, workers),
 		duplicates:  len(s.spans) - len(first),
 	}
@@ -69,12 +70,12 @@ func utilisation(runs map[int]handlerSpan, joins []time.Duration, workers int) f
 }
 
 // idealTotal simulates a FIFO list schedule without overhead: each job in turn goes to the
-// worker that is free first.
-func idealTotal(jobs, joins []time.Duration, workers int) (total time.Duration) {
+// worker that is free first. Job i arrives at i*commitEvery.
+func idealTotal(jobs, joins []time.Duration, workers int, commitEvery time.Duration) (total time.Duration) {
 	freeAt := slices.Repeat(joins, workers)
-	for _, job := range jobs {
+	for i, job := range jobs {
 		next := slices.Index(freeAt, slices.Min(freeAt))
-		freeAt[next] += job
+		freeAt[next] = max(freeAt[next], time.Duration(i)*commitEvery) + job
 		total = max(total, freeAt[next])
 	}
 	return total

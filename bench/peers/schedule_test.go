@@ -18,9 +18,15 @@ func TestIdealTotal(t *testing.T) {
 		{"late process", []time.Duration{4, 4, 4}, []time.Duration{0, 1}, 1, 8},
 		{"process joins after the end", []time.Duration{1, 1}, []time.Duration{0, 9}, 1, 2},
 	} {
-		if got := idealTotal(tc.jobs, tc.joins, tc.workers); got != tc.want {
+		if got := idealTotal(tc.jobs, tc.joins, tc.workers, 0); got != tc.want {
 			t.Errorf("%s: got %d, want %d", tc.name, got, tc.want)
 		}
+	}
+}
+
+func TestIdealTotalWaitsForCommits(t *testing.T) {
+	if got := idealTotal([]time.Duration{4, 4, 4}, []time.Duration{0}, 2, 3); got != 10 {
+		t.Errorf("got %d, want 10", got)
 	}
 }
 

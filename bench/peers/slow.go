@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 )
@@ -15,7 +14,6 @@ const slowRounds = 3
 type slowPlan struct {
 	scenarios []scenario
 	rounds    int
-	publish   bool // only a complete run replaces the published figures
 }
 
 func slowPlanFromEnv() (slowPlan, error) {
@@ -24,7 +22,7 @@ func slowPlanFromEnv() (slowPlan, error) {
 	if err != nil {
 		return slowPlan{}, err
 	}
-	plan := slowPlan{rounds: rounds, publish: isCompleteRun()}
+	plan := slowPlan{rounds: rounds}
 	for _, s := range scenarios {
 		if short {
 			s = s.shortened()
@@ -39,13 +37,13 @@ func slowPlanFromEnv() (slowPlan, error) {
 	return plan, nil
 }
 
-// runSlow compares mongostore on a replica set with river in the scenarios with slow handlers.
+// runSlow compares mongostore on a replica set with river and the base revision in the scenarios with slow handlers.
 func runSlow(ctx context.Context) error {
 	plan, err := slowPlanFromEnv()
 	if err != nil {
 		return err
 	}
-	mongo, err := openMongo("MONGOSTORE_TEST_RS_URI", "bench/peers/slow")
+	mongo, err := openReplicaSet("bench/peers/slow")
 	if err != nil {
 		return err
 	}
@@ -55,26 +53,24 @@ func runSlow(ctx context.Context) error {
 		return err
 	}
 	defer postgres.stop()
-	results := &SlowResults{Cores: runtime.NumCPU(), Rounds: plan.rounds}
-	if results.Versions, err = serverVersions(ctx, mongo, postgres); err != nil {
+	peers := append(mongostorePeers(mongo), peer{riverName, postgres})
+	versions, err := versionsOf(ctx, peers)
+	if err != nil {
 		return err
 	}
-	results.Versions = append(clientVersions("river"), results.Versions...)
+	results := SlowResults{Environment: newEnvironment(versions, plan.rounds)}
 	for _, s := range plan.scenarios {
-		scores, err := runRounds(ctx, s, []peer{{mongostoreName, mongo}, {riverName, postgres}}, plan.rounds)
+		scores, err := runRounds(ctx, s, peers, plan.rounds)
 		if err != nil {
 			return err
 		}
 		results.Rows = append(results.Rows, slowResultOf(s, scores))
 	}
 	fmt.Print("\n", results.markdown())
-	if !plan.publish {
-		return nil
-	}
-	return results.publish()
+	return publish(func(all *Results) { all.Slow = results })
 }
 
-// runRounds returns the scores by engine. The order alternates, so that drift affects both alike.
+// runRounds returns the scores by engine. The order alternates, so that drift affects all alike.
 func runRounds(ctx context.Context, s scenario, peers []peer, rounds int) (map[string][]score, error) {
 	scores := map[string][]score{}
 	for round := range rounds {
@@ -83,7 +79,7 @@ func runRounds(ctx context.Context, s scenario, peers []peer, rounds int) (map[s
 			if err != nil {
 				return nil, fmt.Errorf("%s of %s: %w", s.name, p.name, err)
 			}
-			fmt.Printf("%-12s round %d  %-10s  total %6.3f s  ideal %6.3f s  utilisation %5.1f %%  duplicates %d\n",
+			fmt.Printf("%-14s round %d  %-10s  total %6.3f s  ideal %6.3f s  utilisation %5.1f %%  duplicates %d\n",
 				s.name, round+1, p.name, got.total.Seconds(), got.ideal.Seconds(), 100*got.utilisation, got.duplicates)
 			scores[p.name] = append(scores[p.name], got)
 		}

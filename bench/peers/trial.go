@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,22 +19,25 @@ const trialTimeout = 2 * time.Minute
 func runTrial(ctx context.Context, p peer, s scenario) (score, error) {
 	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 	defer cancel()
-	uri, err := p.server.recreateDatabase(ctx, "peers_slow_"+strings.ToLower(p.name))
+	uri, err := p.recreateDatabase(ctx, "slow")
 	if err != nil {
 		return score{}, err
 	}
-	q, err := queueOpeners[p.name](ctx, uri)
+	q, err := openQueue(ctx, p.name, uri)
 	if err != nil {
 		return score{}, err
 	}
-	defer q.close()
-	if err := q.fill(ctx, sleepJobs(s.jobs)); err != nil {
-		return score{}, err
-	}
-	if err := expectUnfinished(ctx, q, len(s.jobs)); err != nil {
-		return score{}, err
+	defer q.Close()
+	if s.commitEvery == 0 {
+		if err := q.Fill(ctx, jobs.SleepJobs(s.jobs)); err != nil {
+			return score{}, err
+		}
+		if err := expectUnfinished(ctx, q, len(s.jobs)); err != nil {
+			return score{}, err
+		}
 	}
 	worked, err := workBacklog(ctx, p.name, uri, s)
+	worked.commitEvery = s.commitEvery
 	got, incomplete := worked.score(s.jobs, workersPerProcess)
 	if err := errors.Join(err, incomplete); err != nil {
 		return score{}, err
@@ -43,8 +45,17 @@ func runTrial(ctx context.Context, p peer, s scenario) (score, error) {
 	return got, expectUnfinished(ctx, q, 0)
 }
 
-func expectUnfinished(ctx context.Context, q queue, want int) error {
-	n, err := q.countUnfinished(ctx)
+// openQueue opens mongostore, its base revision or river.
+func openQueue(ctx context.Context, name, uri string) (jobs.Queue, error) {
+	engine, err := engineOpeners[name](ctx, uri, jobs.Settings{Workers: workersPerProcess})
+	if err != nil {
+		return nil, err
+	}
+	return engine.(jobs.Queue), nil
+}
+
+func expectUnfinished(ctx context.Context, q jobs.Queue, want int) error {
+	n, err := q.CountUnfinished(ctx)
 	if err == nil && n != want {
 		return fmt.Errorf("the database has %d unfinished jobs, want %d", n, want)
 	}
@@ -67,7 +78,7 @@ func workBacklog(ctx context.Context, engine, uri string, s scenario) (schedule,
 			group.Go(func() error { return p.collect(log.record) })
 			all = append(all, p)
 		}
-		if joins, err = startProcesses(all, s.joinAfter); err != nil {
+		if joins, err = startProcesses(all, s); err != nil {
 			return err
 		}
 		return jobs.ReceiveN(ctx, 1, log.complete)
@@ -76,14 +87,18 @@ func workBacklog(ctx context.Context, engine, uri string, s scenario) (schedule,
 	return log.schedule(joins), err
 }
 
-// startProcesses starts the first process at once and the others after a delay.
-func startProcesses(all []*workerProcess, delay time.Duration) (joins []time.Time, err error) {
+// startProcesses starts the first process at once and the others after the scenario's delay.
+func startProcesses(all []*workerProcess, s scenario) (joins []time.Time, err error) {
 	for i, p := range all {
+		var plan commitPlan
+		if i == 0 && s.commitEvery != 0 {
+			plan = commitPlan{s.jobs, s.commitEvery}
+		}
 		if i == 1 {
-			time.Sleep(delay)
+			time.Sleep(s.joinAfter)
 		}
 		joins = append(joins, time.Now())
-		if err := p.start(); err != nil {
+		if err := p.start(plan); err != nil {
 			return nil, err
 		}
 	}

@@ -10,10 +10,14 @@ import (
 	"os"
 	"os/exec"
 	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // A worker process is a copy of this program. It connects and prints readyLine, starts its workers after
-// reading a line, prints a handlerRun for each job, and stops when its input is closed.
+// reading a commitPlan, prints a handlerRun for each job, and stops when its input is closed.
 const (
 	envWorker = "MONGOSTORE_PEERS_WORKER" // the name of the engine
 	readyLine = "ready\n"
@@ -25,28 +29,42 @@ type handlerRun struct {
 	Start, End time.Time
 }
 
+// commitPlan lists the jobs that a worker process commits through its own engine while its workers run.
+type commitPlan struct {
+	Jobs  []time.Duration
+	Every time.Duration
+}
+
 // runWorkerProcess is the main function of a worker process.
 func runWorkerProcess(ctx context.Context, engine string) error {
-	q, err := queueOpeners[engine](ctx, os.Getenv(envChildURI))
+	q, err := openQueue(ctx, engine, os.Getenv(envChildURI))
 	if err != nil {
 		return err
 	}
-	defer q.close()
+	defer q.Close()
 	fmt.Print(readyLine)
-	in := bufio.NewReader(os.Stdin)
-	if _, err := in.ReadString('\n'); err != nil {
+	var plan commitPlan
+	if err := json.NewDecoder(os.Stdin).Decode(&plan); err != nil {
 		return fmt.Errorf("wait for the start signal: %w", err)
 	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {
-		_, _ = io.Copy(io.Discard, in)
+		_, _ = io.Copy(io.Discard, os.Stdin)
 		stop()
 	}()
-	return q.work(ctx, sleepAndReport)
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return q.Work(ctx, sleepAndReport) })
+	start := time.Now()
+	for i, job := range jobs.SleepJobs(plan.Jobs) {
+		time.Sleep(time.Until(start.Add(time.Duration(i) * plan.Every)))
+		// A slow commit must not delay the next. The job can finish, and the process be stopped, before Fill returns.
+		group.Go(func() error { return q.Fill(context.WithoutCancel(ctx), []jobs.SleepJob{job}) })
+	}
+	return group.Wait()
 }
 
-func sleepAndReport(job sleepJob) {
+func sleepAndReport(job jobs.SleepJob) {
 	start := time.Now()
 	time.Sleep(job.Sleep)
 	// Each line is a single write, so concurrent handlers do not interleave. The write fails only if the
@@ -75,10 +93,7 @@ func spawnWorkerProcess(ctx context.Context, engine, uri string) (*workerProcess
 	return &workerProcess{cmd, in, out}, nil
 }
 
-func (p *workerProcess) start() error {
-	_, err := io.WriteString(p.in, "\n")
-	return err
-}
+func (p *workerProcess) start(plan commitPlan) error { return json.NewEncoder(p.in).Encode(plan) }
 
 func (p *workerProcess) stop() { _ = p.in.Close() }
 

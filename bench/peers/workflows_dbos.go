@@ -5,6 +5,8 @@ import (
 
 	"github.com/dbos-inc/dbos-transact-golang/dbos"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // dbosWorkflows runs DBOS for Go with default settings and without a queue.
@@ -13,20 +15,30 @@ type dbosWorkflows struct {
 	running dbos.Context
 }
 
-func startDBOSWorkflows(ctx context.Context, uri string) (workflowEngine, error) {
+// withDBOSWorkflows calls use with a running engine on a fresh database.
+func withDBOSWorkflows(ctx context.Context, p peer, use func(jobs.Workflows) error) error {
+	uri, err := p.recreateDatabase(ctx, "flow")
+	if err != nil {
+		return err
+	}
 	if err := dbos.Migrate(ctx, uri, dbos.WithMigrateLogger(discardLogger)); err != nil {
-		return nil, err
+		return err
 	}
 	running, err := (&dbosEngine{uri: uri}).newRuntime(ctx, func() {})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return &dbosWorkflows{uri, running}, dbos.Launch(running)
+	d := &dbosWorkflows{uri, running}
+	defer d.Stop()
+	if err := dbos.Launch(running); err != nil {
+		return err
+	}
+	return use(d)
 }
 
-func (d *dbosWorkflows) runWorkflow(context.Context) (int, error) { return runFiveSteps(d.running) }
+func (d *dbosWorkflows) RunWorkflow(context.Context) (int, error) { return runFiveSteps(d.running) }
 
-func (d *dbosWorkflows) countStored(ctx context.Context) (workflows, checkpoints int64, err error) {
+func (d *dbosWorkflows) CountStored(ctx context.Context) (workflows, checkpoints int64, err error) {
 	pool, err := pgxpool.New(ctx, d.uri)
 	if err != nil {
 		return 0, 0, err
@@ -38,4 +50,4 @@ func (d *dbosWorkflows) countStored(ctx context.Context) (workflows, checkpoints
 	return workflows, checkpoints, err
 }
 
-func (d *dbosWorkflows) stop() { stopDBOS(d.running) }
+func (d *dbosWorkflows) Stop() { stopDBOS(d.running) }

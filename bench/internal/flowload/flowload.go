@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-// OpenService returns a service whose job is a run of overload.MaxSteps steps.
-func OpenService(ctx context.Context, db *mongo.Database, o overload.Observer) (overload.Service, error) {
+// Open returns a service whose job is a run of overload.MaxSteps steps.
+func Open(ctx context.Context, db *mongo.Database, o overload.Observer) (overload.Service, error) {
 	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Logger: overload.NewLostLeaseLogger(o)})
 	if err != nil {
 		return overload.Service{}, err

@@ -30,6 +30,12 @@ type Engine interface {
 	Close()
 }
 
+// Settings selects an engine's configuration. The zero value selects its defaults.
+type Settings struct {
+	Workers int  // if not 0, the number of workers, in a comparison with equal workers
+	IsTuned bool // the engine's own configuration for throughput
+}
+
 // Meter measures one workload.
 type Meter interface {
 	// Jobs returns the size of the workload.

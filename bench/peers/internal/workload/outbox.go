@@ -29,12 +29,8 @@ func (o *engine) openBus(ctx context.Context) (*outbox.Store, *outbox.Bus, error
 	return store, bus, outbox.Subscribe(bus, "worker", handle, outbox.SubscribeOptions{})
 }
 
-// Publish uses no key, because river's jobs are not ordered either. It measures nothing for the tuned engine,
-// whose standalone server has no transactions.
+// Publish uses no key, because river's jobs are not ordered either.
 func (o *engine) Publish(ctx context.Context, m jobs.Meter) error {
-	if o.tuned {
-		return nil
-	}
 	store, bus, err := o.openBus(ctx)
 	if err != nil {
 		return err
@@ -48,9 +44,6 @@ func (o *engine) Publish(ctx context.Context, m jobs.Meter) error {
 }
 
 func (o *engine) DrainPublished(ctx context.Context, m jobs.Meter) error {
-	if o.tuned {
-		return nil
-	}
 	_, bus, err := o.openBus(ctx)
 	if err != nil {
 		return err

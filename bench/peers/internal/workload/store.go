@@ -20,7 +20,6 @@ type engine struct {
 	db          *mongo.Database
 	store       *mongostore.Store
 	relayConfig mongostore.RelayConfig
-	tuned       bool
 }
 
 // workflow is an execution of five steps.
@@ -29,28 +28,46 @@ type workflow struct {
 	Done int `json:"done"`
 }
 
-// Open returns an engine with tuned settings, or with the zero Config and RelayConfig.
-func Open(ctx context.Context, uri string, tuned bool) (jobs.Engine, error) {
-	parsed, err := connstring.ParseAndValidate(uri)
+// The tuned settings. docs/guide.md recommends them for throughput.
+const (
+	tunedSeqBlock = 1000
+	tunedWorkers  = 200
+)
+
+// Open returns an engine, which is also a jobs.Queue.
+func Open(ctx context.Context, uri string, settings jobs.Settings) (jobs.Engine, error) {
+	db, err := Connect(uri)
 	if err != nil {
 		return nil, err
 	}
-	client, err := mongo.Connect(options.Client().ApplyURI(uri).SetMaxPoolSize(jobs.Concurrency))
-	if err != nil {
-		return nil, err
+	o := &engine{db: db, relayConfig: mongostore.RelayConfig{Workers: settings.Workers}}
+	config := mongostore.Config{Database: db.Name()}
+	if settings.IsTuned {
+		config.SeqBlock, o.relayConfig.Workers = tunedSeqBlock, tunedWorkers
 	}
-	o, config := &engine{db: client.Database(parsed.Database), tuned: tuned}, mongostore.Config{Database: parsed.Database}
-	if tuned {
-		config.RelayKinds, config.SeqBlock = mongostore.KindOutbox, 1000
-		o.relayConfig = mongostore.RelayConfig{Workers: 200, Batch: 200}
-	}
-	if o.store, err = mongostore.New(client, config); err != nil {
+	if o.store, err = mongostore.New(db.Client(), config); err != nil {
 		return nil, err
 	}
 	return o, o.store.Setup(ctx)
 }
 
-func (o *engine) Close() { _ = o.db.Client().Disconnect(context.Background()) }
+// Connect returns the database that uri names, on a new client.
+func Connect(uri string, opts ...*options.ClientOptions) (*mongo.Database, error) {
+	parsed, err := connstring.ParseAndValidate(uri)
+	if err != nil {
+		return nil, err
+	}
+	client, err := mongo.Connect(append(opts, options.Client().ApplyURI(uri).SetMaxPoolSize(jobs.Concurrency))...)
+	if err != nil {
+		return nil, err
+	}
+	return client.Database(parsed.Database), nil
+}
+
+// Disconnect closes the client that Connect created.
+func Disconnect(db *mongo.Database) { _ = db.Client().Disconnect(context.Background()) }
+
+func (o *engine) Close() { Disconnect(o.db) }
 
 func newWorkflow() *workflow {
 	return &workflow{Header: mongostore.Header{ID: rand.Text(), DefinitionID: "ship", Status: "RUNNING"}}
@@ -136,12 +153,12 @@ func (o *engine) StartWorker(ctx context.Context, started func()) (*jobs.Worker,
 }
 
 func (o *engine) newRelay(handle outboxHandler) (*mongostore.Relay, error) {
-	handlers := mongostore.Handlers{Outbox: handle}
-	if !o.tuned { // the zero Config requires these handlers, although no job uses them
-		handlers.Spawn = func(context.Context, mongostore.SpawnEntry) error { return nil }
-		handlers.Timer = func(context.Context, mongostore.Timer) error { return nil }
-	}
-	return o.store.NewRelay(handlers, o.relayConfig)
+	return o.store.NewRelay(mongostore.Handlers{
+		Outbox: handle,
+		// The default RelayKinds requires these handlers, although no job uses them.
+		Spawn: func(context.Context, mongostore.SpawnEntry) error { return nil },
+		Timer: func(context.Context, mongostore.Timer) error { return nil },
+	}, o.relayConfig)
 }
 
 func (o *engine) startRelay(ctx context.Context, handle outboxHandler) (stop func(), err error) {

@@ -1,0 +1,40 @@
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestEnvironmentSelectsRowsAndPeers(t *testing.T) {
+	for _, tc := range []struct{ rows, peers, want string }{
+		{"chain", "", "chain chain/equal/4 chain/equal/100 chain/tuned mongostore base river DBOS"},
+		{"drain", "tuned,river", "enqueue/tuned drain/tuned mongostore base river"},
+		{"chain/equal", "river", "chain/equal/4 chain/equal/100 river"},
+		{"flow/single/pipelined", "default", "flow/single flow/single/pipelined mongostore base"},
+		{"flow/", "tuned", `no row of the selected peers starts with BENCH="flow/"`},
+		{"", "base", `BENCH_PEERS has the unknown name "base": want default, equal, tuned, river or DBOS`},
+	} {
+		t.Setenv("BENCH", tc.rows)
+		t.Setenv("BENCH_PEERS", tc.peers)
+		if got := describeSelection(); got != tc.want {
+			t.Errorf("BENCH=%s BENCH_PEERS=%s: got %q, want %q", tc.rows, tc.peers, got, tc.want)
+		}
+	}
+}
+
+func describeSelection() string {
+	b, err := noopBenchFromEnv(noopGroups(), []peer{{name: mongostoreName}, {name: baseName}, {name: riverName}, {name: dbosName}})
+	if err != nil {
+		return err.Error()
+	}
+	var names []string
+	for _, g := range b.groups {
+		for _, r := range g.rows {
+			names = append(names, r.name)
+		}
+	}
+	for _, p := range b.peers {
+		names = append(names, p.name)
+	}
+	return strings.Join(names, " ")
+}

@@ -1,0 +1,104 @@
+package main
+
+// table lays out results in the docs.
+type table struct {
+	block, title string   // the name of its markers in the docs, and its heading in the terminal
+	columns      []column // the ratio is that of the first column to the second
+	lines        []line
+}
+
+type column struct{ peer, heading string }
+
+// line shows one Result. The target applies to its ratio, or to mongostore's value if that counts commands.
+type line struct {
+	result, label string
+	target        target
+}
+
+var (
+	jobColumns  = []column{{mongostoreName, mongostoreName}, {riverName, riverName}, {dbosName, dbosName}}
+	baseColumns = []column{{mongostoreName, mongostoreName}, {baseName, "base revision"}}
+)
+
+var noopTables = []table{
+	{"peers-write", "One raw write", []column{{mongostoreName, "MongoDB"}, {riverName, "PostgreSQL"}}, rawWriteLines},
+	{"peers-default", "Default settings", jobColumns, []line{
+		{result: "enqueue", label: "enqueue, jobs/s"},
+		{result: "enqueue/cpu", label: "… CPU per job, µs"},
+		{result: "enqueue/logged", label: "… log bytes per job"},
+		{result: "drain", label: "drain, jobs/s"},
+		{result: "drain/cpu", label: "… CPU per job, µs"},
+		{result: "drain/logged", label: "… log bytes per job"},
+		{result: "chain", label: "five chained steps, workflows/s"},
+		{result: "chain/cpu", label: "… CPU per workflow, µs"},
+		{result: stepsRow, label: "five steps in one function, workflows/s"},
+		{result: "latency/local", label: "enqueue to handler, same process, µs"},
+		{result: "latency/remote", label: "enqueue to handler, another process, µs"},
+		{result: "outbox/publish", label: "outbox: publish in a transaction, events/s"},
+		{result: "outbox/drain", label: "outbox: drain, events/s"},
+	}},
+	{"peers-equal", "Equal workers", jobColumns, []line{
+		{result: "drain/equal/4", label: "equal workers, 4 each: drain, jobs/s"},
+		{result: "chain/equal/4", label: "… five chained steps, workflows/s"},
+		{result: "drain/equal/100", label: "equal workers, 100 each: drain, jobs/s"},
+		{result: "chain/equal/100", label: "… five chained steps, workflows/s"},
+	}},
+	{"peers-tuned", "Tuned settings", jobColumns, []line{
+		{"enqueue/tuned", "enqueue, jobs/s", target{min: 1}},
+		{result: "enqueue/tuned/cpu", label: "… CPU per job, µs"},
+		{result: "drain/tuned", label: "drain, jobs/s"},
+		{result: "drain/tuned/cpu", label: "… CPU per job, µs"},
+		{"chain/tuned", "five chained steps, workflows/s", target{min: 1}},
+		{result: "chain/tuned/cpu", label: "… CPU per workflow, µs"},
+		{"latency/local/tuned", "enqueue to handler, same process, µs", target{max: 1}},
+		{"latency/remote/tuned", "enqueue to handler, another process, µs", target{max: 1}},
+	}},
+	{"peers-flow", "Workflows", []column{{mongostoreName, "flow"}, {dbosName, dbosName}}, []line{
+		{"flow/concurrent", "32 callers, workflows/s", target{min: 2}},
+		{result: "flow/concurrent/cpu", label: "… CPU per workflow, µs"},
+		{"flow/concurrent/commands", "… commands per workflow", target{max: 4.5}},
+		{"flow/concurrent/pipelined", "32 callers, pipelined, workflows/s", target{min: 3}},
+		{result: "flow/concurrent/pipelined/cpu", label: "… CPU per workflow, µs"},
+		{result: "flow/concurrent/pipelined/commands", label: "… commands per workflow"},
+		{result: "flow/single", label: "one caller, workflows/s"},
+		{result: "flow/single/cpu", label: "… CPU per workflow, µs"},
+		{result: "flow/single/commands", label: "… commands per workflow"},
+		{"flow/single/commands/nopolls", "… commands per workflow, without polls", target{max: 7}},
+		{result: "flow/single/pipelined", label: "one caller, pipelined, workflows/s"},
+		{result: "flow/single/pipelined/cpu", label: "… CPU per workflow, µs"},
+		{result: "flow/single/pipelined/commands/nopolls", label: "… commands per workflow, without polls"},
+		{result: "flow/signal", label: "`Signal` to result, µs"},
+	}},
+	{"peers-flow-cost", "Cost of package flow", []column{{mongostoreName, "flow"}, {stepsRow, "plain commits"}}, []line{
+		{"flow/concurrent/cpu", "32 callers: CPU per workflow, µs", target{max: 1.25}},
+	}},
+	{"peers-base", "Base revision", baseColumns, []line{
+		{result: "flow/single", label: "`flow`, one caller, workflows/s"},
+		{result: "flow/single/commands/nopolls", label: "… commands per workflow, without polls"},
+		{result: "flow/single/pipelined", label: "`flow`, one caller, pipelined, workflows/s"},
+		{result: "flow/concurrent", label: "`flow`, 32 callers, workflows/s"},
+		{result: "flow/concurrent/pipelined", label: "`flow`, 32 callers, pipelined, workflows/s"},
+		{result: "flow/signal", label: "`Signal` to result, µs"},
+		{result: "latency/local", label: "enqueue to handler, same process, µs"},
+		{result: "latency/remote", label: "enqueue to handler, another process, µs"},
+		{result: "enqueue", label: "enqueue, jobs/s"},
+		{result: "drain", label: "drain, jobs/s"},
+		{result: "chain", label: "five chained steps, workflows/s"},
+		{result: stepsRow, label: "five steps in one function, workflows/s"},
+		{result: "outbox/publish", label: "outbox: publish in a transaction, events/s"},
+		{result: "outbox/drain", label: "outbox: drain, events/s"},
+	}},
+}
+
+var rawWriteLines = []line{
+	{result: "write/busy", label: "one raw write, back to back, µs"},
+	{result: "write/idle", label: "one raw write, after a pause, µs"},
+}
+
+var membersTable = table{"peers-members", "Three members", baseColumns, append(rawWriteLines, []line{
+	{result: "flow/single", label: "`flow`, one caller, workflows/s"},
+	{result: "flow/single/pipelined", label: "`flow`, one caller, pipelined, workflows/s"},
+	{result: "flow/signal", label: "`Signal` to result, µs"},
+	{result: "latency/local", label: "enqueue to handler, same process, µs"},
+	{result: "latency/remote", label: "enqueue to handler, another process, µs"},
+}...)}
