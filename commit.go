@@ -22,6 +22,9 @@ import (
 // Each emitted event gets a sequence number above those of the execution's earlier events; spawns are
 // numbered likewise. Entries are delivered in that order. CommitResult holds the numbers.
 //
+// If a relay of this Store is running and has a free worker, the update may also take the lease for it. A handler can
+// then start before Commit returns, but never before the commit is durable.
+//
 // If the reply is lost, Commit queries the server for the outcome, for at least Config.OutcomeTimeout even if
 // ctx has ended. After any error the Version in memory is unchanged, and repeating the call with the same
 // value and changes applies the commit at most once. If the value's encoding is not deterministic, the
@@ -229,9 +232,10 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		if status != writeNeedsResend {
 			return err
 		}
-		if a.dropShortcuts(); hadLease { // another writer may have added events or taken the lease
-			a.Base.BusyAt = a.Now
+		if hadLease {
+			s.busyExecutions.record(a.ID, true, a.Now)
 		}
+		a.dropShortcuts() // another writer may have added events or taken the lease
 	}
 	if sendErr != nil {
 		return sendErr // for example a duplicate key in a user-defined unique index

@@ -3,6 +3,9 @@ package mongostore
 import (
 	"context"
 	"crypto/rand"
+	"hash/maphash"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/execstore/mongostore/internal/document"
@@ -52,10 +55,8 @@ func (s *Store) offerHandover(h *Header, a *commitAttempt) *handover {
 	if len(relays) == 0 || h.commitsWithUnknownOutcome() != nil || !s.documentRules.MayTakeLease(&a.Commit) {
 		return nil
 	}
-	for _, r := range relays {
-		if r.runner.Holds(a.ID) {
-			return nil
-		}
+	if s.busyExecutions.contains(a.ID, a.Now) || slices.ContainsFunc(relays, func(r *Relay) bool { return r.runner.Holds(a.ID) }) {
+		return nil
 	}
 	for _, r := range relays {
 		if !r.idRange().Contains(a.ID) || !r.servesDefinition(a.Promoted.DefinitionID) {
@@ -114,4 +115,36 @@ func (s *Store) releaseUnusedLease(ctx context.Context, a *commitAttempt) {
 // executionForUpdate returns the committed execution if Update may use it, and nil otherwise.
 func (o *handover) executionForUpdate() *cachedExecution {
 	return o.execution.unlessStale(o.execution.cachedAtSystemTime.Sub(o.sentAtSystemTime))
+}
+
+// busyExecutions remembers for a second which executions were seen with a lease or due work. A commit that tries to take
+// their lease in vain costs three commands. It may forget an execution early. The zero value is ready to use.
+type busyExecutions struct {
+	mu    sync.Mutex
+	slots [512]struct {
+		idHash uint64
+		until  float64 // Unix seconds by Config.Clock
+	}
+}
+
+var executionIDSeed = maphash.MakeSeed()
+
+func (b *busyExecutions) record(id string, isBusy bool, now float64) {
+	hash := maphash.String(executionIDSeed, id)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch slot := &b.slots[hash%uint64(len(b.slots))]; {
+	case isBusy:
+		slot.idHash, slot.until = hash, now+1
+	case slot.idHash == hash:
+		slot.idHash = 0
+	}
+}
+
+func (b *busyExecutions) contains(id string, now float64) bool {
+	hash := maphash.String(executionIDSeed, id)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	slot := b.slots[hash%uint64(len(b.slots))]
+	return slot.idHash == hash && now < slot.until
 }

@@ -136,8 +136,9 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 	if p := k.Stored; k.StoredIsCurrent {
 		h.DefinitionID, h.ParentID, h.Status, h.Outcome, h.ActivePath = p.DefinitionID, p.ParentID, p.Status, p.Outcome, p.ActivePath
 	}
-	if document.IsBusy(doc, s.now) {
-		k.BusyAt = s.now()
+	if len(s.relays.all()) > 0 {
+		now := s.now()
+		s.busyExecutions.record(id, document.IsBusy(doc, now), now)
 	}
 	if s.usesJSON {
 		k.storedSnapshotJSON = &snapshotText{data}

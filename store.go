@@ -49,6 +49,7 @@ type Store struct {
 	notifier            *notify.Notifier         // wakes relays in other processes
 	entriesPerDocByKind [3]entriesPerDocEstimate // sizes the queries of PendingOutbox, PendingSpawns and DueTimers; indexed by document.Kind
 	claims              claimState
+	busyExecutions      busyExecutions
 	crashSuspects       runner.Suspects // executions whose handler may have crashed a process; shared by the store's relays
 	rateLimitedLog      *slog.Logger    // for warnings that could occur on every commit
 	queues              queueStores     // the stores that package flow has derived from this one

@@ -34,8 +34,8 @@ type UpdateOptions struct {
 // Capture such dependencies in the closure, or set those fields at the start of fn.
 //
 // Inside a relay's handler, Update may skip the read and use a cached copy of the previous handler commit to
-// this execution. It does so only if opts.EventID is empty, and that commit took at most 50 ms and is at most
-// 5 ms old. If another writer has committed since, fn runs again on the stored state.
+// this execution, or of the commit that took the lease. It does so only if opts.EventID is empty, and that commit took
+// at most 50 ms and is at most 5 ms old. If another writer has committed since, fn runs again on the stored state.
 //
 // If ctx carries an open transaction, Update tries once and returns any conflict.
 //

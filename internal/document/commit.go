@@ -188,7 +188,6 @@ func (c *Commit) Seqs(kind Kind) []int64 {
 // StateAfter returns the state of the document once the commit has been applied.
 func (c *Commit) StateAfter() KnownState {
 	k := KnownState{Version: c.OldVersion + 1, CommitID: c.CommitID, Stored: c.Promoted, StoredIsCurrent: true, Labels: c.labelsAfterCommit(), TraceNext: c.Base.TraceNext}
-	k.BusyAt = c.Base.BusyAt
 	switch {
 	case c.ServerTraceIndex:
 		k.TraceNext = UnknownTrace

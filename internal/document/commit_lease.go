@@ -16,24 +16,19 @@ type NewLease struct {
 	Until float64
 }
 
-// retryLeaseAfterSeconds is how long commits take no lease after the execution was found busy. A commit that tries in
-// vain costs three commands.
-const retryLeaseAfterSeconds = 1
-
-// MayTakeLease reports whether a lease could cover all due work of the commit, and the execution is probably idle.
+// MayTakeLease reports whether a lease could cover all due work of the commit.
 func (r *Rules) MayTakeLease(c *Commit) bool {
 	if len(c.Emits) == 0 || len(c.Emits) > MaxFastPathEntries || !r.Relayed.Has(Outbox) || len(c.Spawns) > 0 {
 		return false
 	}
 	timer, isArmed := c.EarliestTimer()
-	wasBusy := c.Base.BusyAt != 0 && c.Now-c.Base.BusyAt < retryLeaseAfterSeconds
-	return !wasBusy && (!isArmed || timer > c.Now) && len(c.Acks.Keys) == 0 && c.Acks.Token == ""
+	return (!isArmed || timer > c.Now) && len(c.Acks.Keys) == 0 && c.Acks.Token == ""
 }
 
-// IsBusy reports whether doc, as projected by LoadFields, has a lease, a backoff or due work. It may call now.
-func IsBusy(doc bson.Raw, now func() float64) bool {
+// IsBusy reports whether doc, as projected by LoadFields, has a lease, a backoff, a pause or due work.
+func IsBusy(doc bson.Raw, now float64) bool {
 	due, isPending := ReadSeconds(doc.Lookup("due_at"))
-	return isPending && (due <= now() || due == PausedDueAt || !rawbson.IsMissing(doc.Lookup("lease")))
+	return isPending && (due <= now || due == PausedDueAt || !rawbson.IsMissing(doc.Lookup("lease")))
 }
 
 // appendNewLease appends the lease that the commit takes, if any. The lease is marked as queued, because the process may

@@ -23,7 +23,6 @@ type KnownState struct {
 	TraceNext       int64       // position for the next step in the trace; may also be AbsentTrace or UnknownTrace
 	SeqHigh         [2]int64    // highest sequence number used, indexed by Kind
 	SeqRanges       [2]SeqRange // unused sequence numbers that the execution owns, indexed by Kind
-	BusyAt          float64     // when the execution was last seen with a lease or due work; 0 if it was not
 }
 
 // Special values of KnownState.TraceNext.
@@ -40,8 +39,8 @@ var loadProjection = bson.D{
 
 var encodedLoadProjection = rawbson.MustMarshal(loadProjection)
 
-// LoadFields returns the projection for Load: the snapshot and the KnownState fields, but no arrays that can
-// grow. If eventID is not empty, HasProcessed can tell from the result whether that event was processed.
+// LoadFields returns the projection for Load: the snapshot, the KnownState fields and those of IsBusy, but no
+// arrays that can grow. If eventID is not empty, HasProcessed can tell from the result whether that event was processed.
 func LoadFields(eventID string) any {
 	if eventID == "" {
 		return encodedLoadProjection

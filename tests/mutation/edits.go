@@ -35,6 +35,21 @@ var outboxEdits = []Edit{
 
 var rootEdits = []Edit{
 	{
+		Rule: "a commit that takes the lease counts as a started attempt", File: "internal/document/commit_lease.go",
+		Old: `dst = bsoncore.AppendBooleanElement(dst, "queued", true)`,
+		New: "",
+	},
+	{
+		Rule: "a commit takes the lease ahead of older events", File: "internal/document/filter.go",
+		Old: "dst = r.appendIdleConditions(dst, c.Now)",
+		New: "",
+	},
+	{
+		Rule: "flow: the last commit ends the lease of a paused run", File: "internal/document/commit_lease.go",
+		Old: `e("dead.in_flight", op("$ne", c.Acks.Token)), notPausedFilter})`,
+		New: `e("dead.in_flight", op("$ne", c.Acks.Token))})`,
+	},
+	{
 		Rule: "commit does not compare the version", File: "internal/document/filter.go",
 		Old: `dst = rawbson.AppendInt(dst, "version", c.OldVersion)`,
 		New: "",

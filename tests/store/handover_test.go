@@ -221,8 +221,12 @@ var handoverTests = tests{
 		require.NoError(t, b.store.AckOutbox(t.Context(), other.Outbox[0]))
 		f := startHandoverFixture(t, b, mongostore.RelayConfig{}, nil)
 		f.commitLocally(t, o, emit("a"))
-		f.requireNoHandover(t, o, emit("b"))                // the value remembers the miss
-		f.requireNoHandover(t, b.load(t, "o-1"), emit("c")) // Load sees the lease
+		f.requireNoHandover(t, o, emit("b")) // the store remembers the miss
+		b.clock.Advance(2 * time.Second)
+		var loaded order
+		require.NoError(t, f.store.Load(t.Context(), "o-1", &loaded))
+		require.Equal(t, o, &loaded, "the lease must leave no trace in a loaded value")
+		f.requireNoHandover(t, &loaded, emit("c")) // Load has seen the lease
 		require.NoError(t, b.store.Complete(t.Context(), other))
 		for _, event := range []string{"a", "b", "c"} {
 			f.requireNext(t, event, false)

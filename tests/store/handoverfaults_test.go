@@ -35,7 +35,7 @@ func (f *handoverFixture) commitWithHeldReply(t *testing.T) (finish func()) {
 		done <- err
 	}()
 	mongotest.Receive(t, applied)
-	require.True(t, f.doc(t, "o-1").Lookup("lease", "queued").Boolean())
+	require.NotZero(t, f.doc(t, "o-1").Lookup("lease", "token").Type)
 	finish = sync.OnceFunc(func() {
 		close(release)
 		require.NoError(t, mongotest.Receive(t, done))
