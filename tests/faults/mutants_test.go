@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -23,6 +24,9 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"commit does not compare the commit ID", "tests/faults", "TestStaleCommitMissesRecreatedExecution"},
 	{"ack does not check the lease token", "tests/faults", "TestLeaseInvariants"},
 	{"claim does not check which leases it won", "tests/faults", "TestLeaseInvariants"},
+	{"a commit that takes the lease counts as a started attempt", "tests/store", handoverTests + "CrashBeforeTheHandlerCostsNoAttempt"},
+	{"a commit takes the lease ahead of older events", "tests/store", handoverTests + "OlderEventIsNotOvertaken"},
+	{"flow: the last commit ends the lease of a paused run", "flow", "TestLastCommitKeepsAPause"},
 	{"claim returns entries from a stale read", "tests/store", "TestContract/Standalone/Claims/NeverReturnsEntriesFromStaleRead"},
 	{"concurrent commits share sequence numbers", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
 	{"reserved sequence numbers ignore other writers", ".", "TestSeqReserveIsUsedWithoutContention"},
@@ -56,6 +60,8 @@ var mutants = []struct{ rule, pkg, test string }{
 
 const propertyTest, modelTest = "TestPropertyOrderAndNothingLost", "TestModel"
 
+const handoverTests = "TestContract/Standalone/Handover/"
+
 // mutantTimeout is how long a test has to catch a mutant.
 const mutantTimeout = time.Minute
 
@@ -70,8 +76,8 @@ type mutantRecord struct {
 // caught matches test failures that indicate a bug in a store rather than a problem with the machine.
 var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misreported)\b|history is not linearizable|which is not in the stored history|violated after|a later commit gets higher sequence numbers|delivered twice|the key is blocked`)
 
-// failedAssertion replaces caught for package flow, whose tests are deterministic. It matches a failed comparison,
-// but not the unexpected error or the timeout that a problem with the machine would cause.
+// failedAssertion replaces caught for the deterministic tests of package flow and of handovers. It matches a failed
+// comparison, but not the unexpected error or the timeout that a problem with the machine would cause.
 var failedAssertion = regexp.MustCompile(`Error:\s+(Not equal|Should |Expected error with|An error is expected|.* should have \d+ item)`)
 
 // TestMutants checks that each injected bug is caught in time, and that the same tests find no violation in
@@ -95,7 +101,7 @@ func TestMutants(t *testing.T) {
 	for _, m := range mutants {
 		t.Run(m.rule, func(t *testing.T) {
 			length, symptom := "5s", caught
-			if m.pkg == "flow" {
+			if m.pkg == "flow" || strings.HasPrefix(m.test, handoverTests) {
 				symptom = failedAssertion
 			}
 			if m.test == propertyTest {
