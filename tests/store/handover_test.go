@@ -301,6 +301,7 @@ var handoverTests = tests{
 		defer f.holdPolls(t)()
 		f.commitLocally(t, newOrder("o-1"), emit("a"+padding))
 		require.Zero(t, b.doc(t, "o-1").Lookup("lease").Type)
+		require.NoError(t, b.store.Delete(t.Context(), "o-1", 1))
 	},
 }
 
