@@ -17,8 +17,8 @@ import (
 // maxLinearizableReadDelay is half of MongoDB's default journalCommitInterval.
 const maxLinearizableReadDelay = 50 * time.Millisecond
 
-const journalIntervalAdvice = "if the shard has one member, start it with --setParameter journalCommitInterval=10; " +
-	"otherwise check the latency between its members"
+const journalIntervalAdvice = "if the shard has one member, start it with --journalCommitInterval 10 " +
+	"(storage.journal.commitIntervalMs); otherwise check the latency between its members"
 
 // checkLinearizableReads finds shards on which loads are slow. On an idle shard of one member, a linearizable read waits
 // for the periodic flush of the journal. The check times such reads, because reading the setting needs a cluster

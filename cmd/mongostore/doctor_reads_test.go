@@ -64,7 +64,7 @@ func TestDoctorNotesSlowLinearizableReads(t *testing.T) {
 			}
 			require.Equal(t, severityNote, got.Level)
 			require.Contains(t, got.Problem, c.want)
-			require.Contains(t, got.Fix, "journalCommitInterval=10")
+			require.Contains(t, got.Fix, "--journalCommitInterval 10")
 		})
 	}
 }

@@ -83,6 +83,10 @@ func testDoctorReportsLayout(t *testing.T, doctor doctorProgram) {
 	require.Contains(t, report, "shards ok")
 	require.Contains(t, report, "majority ok")
 	require.NotEmpty(t, report["reads ok"]+report["reads note"], "the level depends on the machine's speed")
+	interval, err := cluster.Shard(0).Node(0).Client().Database("admin").
+		RunCommand(t.Context(), bson.D{{Key: "getParameter", Value: 1}, {Key: "journalCommitInterval", Value: 1}}).Raw()
+	require.NoError(t, err)
+	require.EqualValues(t, 10, interval.Lookup("journalCommitInterval").AsInt64(), "the option that doctor advises must take effect")
 
 	db := doctorDatabase(t, cluster, nil)
 	require.Contains(t, doctor.run(t, cluster, db, 0)["shard-keys note"], "single shard: executions\n")

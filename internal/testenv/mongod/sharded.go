@@ -100,7 +100,7 @@ func (c *ShardedCluster) startShard(ctx context.Context, cfg ShardedConfig, i in
 	// By default a chunk cannot return to a shard for 15 minutes, until its orphans are deleted.
 	args := []string{"--shardsvr", "--setParameter", "orphanCleanupDelaySecs=0"}
 	if cfg.Members == 1 { // without a secondary, a linearizable read waits for the periodic flush of the journal
-		args = append(args, "--setParameter", "journalCommitInterval=10")
+		args = append(args, "--journalCommitInterval", "10")
 	}
 	args = append(args, cfg.ShardArgs...)
 	c.shards[i], err = startSet(ctx, cfg.Members, Config{
