@@ -22,7 +22,7 @@ func writePage() error {
 		membersTable.block:  membersTable.markdown(results.Members.Rows) + "\n" + results.Members.describe(),
 	}
 	for _, t := range noopTables {
-		blocks[t.block] = t.markdown(results.Rows)
+		blocks[t.block] = results.markdown(t)
 	}
 	for name, text := range blocks {
 		if err := markdown.WriteBlock(performancePage, name, text); err != nil {
@@ -35,7 +35,7 @@ func writePage() error {
 // print shows the tables that have results.
 func (r *NoopResults) print(tables ...table) {
 	for _, t := range tables {
-		if text := t.markdown(r.Rows); text != notMeasured {
+		if text := r.markdown(t); text != notMeasured {
 			fmt.Printf("\n%s\n\n%s", t.title, text)
 		}
 	}
@@ -43,6 +43,13 @@ func (r *NoopResults) print(tables ...table) {
 }
 
 const notMeasured = "Not measured.\n"
+
+func (r *NoopResults) markdown(t table) string {
+	if t.block == baseBlock && r.Base == "" { // the table would only repeat values of the other tables
+		return notMeasured
+	}
+	return t.markdown(r.Rows)
+}
 
 // markdown omits the lines and columns that have no values.
 func (t table) markdown(results []Result) string {

@@ -20,6 +20,8 @@ var (
 	baseColumns = []column{{mongostoreName, mongostoreName}, {baseName, "base revision"}}
 )
 
+const baseBlock = "peers-base"
+
 var noopTables = []table{
 	{"peers-write", "One raw write", []column{{mongostoreName, "MongoDB"}, {riverName, "PostgreSQL"}}, rawWriteLines},
 	{"peers-default", "Default settings", jobColumns, []line{
@@ -72,7 +74,7 @@ var noopTables = []table{
 	{"peers-flow-cost", "Cost of package flow", []column{{mongostoreName, "flow"}, {stepsRow, "plain commits"}}, []line{
 		{"flow/concurrent/cpu", "32 callers: CPU per workflow, µs", target{max: 1.25}},
 	}},
-	{"peers-base", "Base revision", baseColumns, []line{
+	{baseBlock, "Base revision", baseColumns, []line{
 		{result: "flow/single", label: "`flow`, one caller, workflows/s"},
 		{result: "flow/single/commands/nopolls", label: "… commands per workflow, without polls"},
 		{result: "flow/single/pipelined", label: "`flow`, one caller, pipelined, workflows/s"},
