@@ -178,8 +178,8 @@ func TestReplacedResultAffectsOnlyItsOwnRun(t *testing.T) {
 		const runs = 12
 		var calls atomic.Int32
 		meet, _ := newRendezvous(f, runs)
-		e := withHeldQueue(f.engine(flow.Options{Step: mayRepeat}))
-		w := flow.Register(e, "w", func(c *flow.Context, isReplaced bool) (string, error) {
+		e, rec := engineWithRecorder(f, flow.Options{Step: mayRepeat})
+		w := flow.Register(withHeldQueue(e), "w", func(c *flow.Context, isReplaced bool) (string, error) {
 			a, errA := flow.Step(c, "a", func(context.Context) (string, error) {
 				if isReplaced {
 					insertResultOf(f, c.RunID(), "a")
@@ -200,6 +200,9 @@ func TestReplacedResultAffectsOnlyItsOwnRun(t *testing.T) {
 			require.Len(t, f.checkpoints(e, fmt.Sprint(i)), 2)
 		}
 		require.EqualValues(t, runs+runs/4, calls.Load())
+		if f.server.IsSharded() {
+			require.Equal(t, 2, slices.Max(insertSizes(rec)), "behind a router, runs must not share an ordered insert")
+		}
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
@@ -34,10 +35,10 @@ type scenarioRun struct {
 	nextSender int
 }
 
-func startFleet(t *testing.T, oldProgram string) *fleet {
+func startFleet(t *testing.T, oldProgram string, step flow.StepOptions) *fleet {
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)
-	current, err := wf.NewProcess(client, database, "new")
+	current, err := wf.NewProcess(client, database, "new", step)
 	require.NoError(t, err)
 	require.NoError(t, current.Setup(t.Context()))
 	t.Cleanup(func() {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/tests/compat/release"
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
@@ -26,9 +27,13 @@ func TestMixedVersionsFlow(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			test(t, startFleet(t, program))
+			test(t, startFleet(t, program, flow.StepOptions{}))
 		})
 	}
+	t.Run("ConcurrentlyWithRepeatableSteps", func(t *testing.T) {
+		t.Parallel()
+		testFlowConcurrently(t, startFleet(t, program, flow.StepOptions{MayRepeatAfterCrash: true}))
+	})
 }
 
 // testFlowAlternately starts the scenarios before a turn of each version, so that each handover occurs in both directions.

@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -150,6 +151,9 @@ func (s *flowScenario) runRounds(serverKills int) bool {
 		first, end := firstRunOf(round), firstRunOf(round+1)
 		victim := (first + end) / 2
 		s.inputs[victim].HeldStep = []string{"slow", "apply", "flaky"}[round%3]
+		if round%4 == 3 {
+			s.holdWithQueuedCheckpoints(victim)
+		}
 		for i := first; i < end; i++ {
 			callers.Go(func() { s.startAndSignal(ctx, i, i == victim) })
 		}
@@ -164,8 +168,19 @@ func (s *flowScenario) runRounds(serverKills int) bool {
 			return false
 		}
 		inject(p, callID{flowRunID(victim), "step " + s.inputs[victim].HeldStep})
+		s.network.drops.Store(nil)
 	}
 	return s.awaitRuns(0, runs)
+}
+
+// holdWithQueuedCheckpoints holds a run in its last draw, and keeps the checkpoints of the earlier draws from the server.
+func (s *flowScenario) holdWithQueuedCheckpoints(i int) {
+	s.inputs[i].HeldStep = draws[len(draws)-1]
+	drops := func(m *mongotest.Message) bool {
+		request := string(m.Request)
+		return m.Command == "insert" && strings.Contains(request, flowRunID(i)) && strings.Contains(request, "step "+draws[0])
+	}
+	s.network.drops.Store(&drops)
 }
 
 func (s *flowScenario) killWorker(p *flowProcess, _ callID) {

@@ -52,6 +52,7 @@ type flowCheck struct {
 	effects    map[string][]string // the values of the inserted documents, by run
 	keyOwners  map[string]callID
 	violations int
+	lostQueues int // runs that have lost the checkpoints of several draws
 }
 
 func (s *flowScenario) check() {
@@ -77,6 +78,7 @@ func (s *flowScenario) check() {
 	assert.Positive(t, r.FailedAttempts, "failed attempts")
 	assert.Positive(t, r.DiscardedResults, "steps that succeeded twice")
 	assert.Positive(t, r.Replays, "replays")
+	assert.Positive(t, c.lostQueues, "crashes with several checkpoints queued")
 }
 
 // violate counts a violation, and reports the first few.
@@ -103,6 +105,7 @@ func (c *flowCheck) checkRun(id string, in flowInput) {
 			c.violate(&c.record.WrongSignals, "%s: %s consumed %q", id, name, stored[name])
 		}
 	}
+	c.checkDraws(id, stored)
 	if in.HasTransaction {
 		if c.record.Transactions++; !slices.Equal(c.effects[id], []string{stored["step apply"]}) {
 			c.violate(&c.record.WrongTransactions, "%s: the transaction returned %s, but inserted %v", id, stored["step apply"], c.effects[id])
@@ -111,6 +114,21 @@ func (c *flowCheck) checkRun(id string, in flowInput) {
 	if child := childID(id); in.HasChild {
 		if steps := c.checkCheckpoints(ctx, child, []string{"step flaky"}); steps["step flaky"] != stored["child "+child] {
 			c.violate(&c.record.WrongResults, "%s has the checkpoints %v, but its parent got %s", child, steps, stored["child "+child])
+		}
+	}
+}
+
+// checkDraws requires that each stored draw was computed from the stored draw before it.
+func (c *flowCheck) checkDraws(id string, stored flowResults) {
+	for i, name := range draws[1:] {
+		if !strings.HasPrefix(stored["step "+name], stored["step "+draws[i]]) {
+			c.violate(&c.record.WrongResults, "%s: %s stems from a result that is not stored: %v", id, name, stored)
+		}
+	}
+	for value := range c.journal.history(callID{id, "step " + draws[2]}).attempts {
+		if !strings.HasPrefix(value, stored["step "+draws[0]]) {
+			c.lostQueues++
+			return
 		}
 	}
 }

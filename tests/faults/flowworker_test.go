@@ -122,9 +122,15 @@ func (w *flowWorker) release(run string) *latch {
 
 // order is the workflow under test. flowInput.checkpointNames lists its calls.
 func (w *flowWorker) order(c *flow.Context, in flowInput) (flowResults, error) {
-	var errs [7]error
+	var errs [8]error
 	out := flowResults{}
-	out["step slow"], errs[0] = w.step(c, in, "slow", sleepSometimes)
+	errs[7] = w.drawAll(c, in, out)
+	out["step slow"], errs[0] = w.step(c, in, "slow", func(ctx context.Context, value string) error {
+		for _, name := range draws { // an ordinary step must see only stored results
+			emit(flowEvent{Kind: callReturned, Run: c.RunID(), Call: "step " + name, Value: out["step "+name]})
+		}
+		return sleepSometimes(ctx, value)
+	})
 	out["signal item#1"], errs[1] = awaitItem(c, "signal item#1")
 	out["step flaky"], errs[2] = w.step(c, in, "flaky", failSometimes)
 	out["step apply"], errs[3] = w.apply(c, in)
@@ -139,10 +145,29 @@ func (w *flowWorker) order(c *flow.Context, in flowInput) (flowResults, error) {
 
 func (in flowInput) checkpointNames(run string) []string {
 	names := []string{"step slow", "signal item#1", "step flaky", "step apply", "signal item#2", "step last"}
+	for _, name := range draws {
+		names = append(names, "step "+name)
+	}
 	if in.HasChild {
 		names = append(names, "step left", "step right", "start "+childID(run), "child "+childID(run))
 	}
 	return names
+}
+
+// draws are the steps with MayRepeatAfterCrash.
+var draws = []string{"draw 1", "draw 2", "draw 3"}
+
+// drawAll makes the draws. Each value begins with the one before it, so the checkpoints show whether they belong together.
+func (w *flowWorker) drawAll(c *flow.Context, in flowInput, out flowResults) (err error) {
+	var value string
+	for _, name := range draws {
+		attempt := w.attemptWithPrefix(value, c.RunID(), in, name, succeed)
+		if value, err = flow.Step(c, name, attempt, flow.StepOptions{MayRepeatAfterCrash: true}); err != nil {
+			return err
+		}
+		out["step "+name] = value
+	}
+	return nil
 }
 
 func childID(run string) string { return run + "/child" }
@@ -196,8 +221,12 @@ func (w *flowWorker) apply(c *flow.Context, in flowInput) (string, error) {
 
 // attempt returns the function of a step. Each call of it returns a different value.
 func (w *flowWorker) attempt(run string, in flowInput, name string, work stepWork) func(context.Context) (string, error) {
+	return w.attemptWithPrefix("", run, in, name, work)
+}
+
+func (w *flowWorker) attemptWithPrefix(prefix, run string, in flowInput, name string, work stepWork) func(context.Context) (string, error) {
 	return func(ctx context.Context) (string, error) {
-		value := cryptorand.Text()
+		value := prefix + cryptorand.Text()
 		report := func(kind string) {
 			emit(flowEvent{Kind: kind, Run: run, Call: "step " + name, Key: flow.IdempotencyKey(ctx), Value: value})
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,6 +25,8 @@ type lossyProxy struct {
 	rnd   *rand.Rand
 
 	batches *batchCoverage // if set before start, replies to its batches get more faults, and lost ones are counted
+
+	drops atomic.Pointer[func(*mongotest.Message) bool] // if not nil, selects further requests to drop
 }
 
 func newLossyProxy(t *testing.T, addr string, seed, stream uint64) *lossyProxy {
@@ -54,6 +57,9 @@ var (
 // start begins injecting faults at the given rates.
 func (l *lossyProxy) start(w faultRates) {
 	l.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if drops := l.drops.Load(); drops != nil && (*drops)(m) {
+			return mongotest.Drop
+		}
 		switch l.pick(w.cut, w.strand, w.drop, w.delay, w.twice) {
 		case 0:
 			return mongotest.Cut

@@ -6,5 +6,5 @@
 //
 // MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.
 // MONGOSTORE_TEST_SEED repeats the random choices, but not the order in which branches and workers run. Add
-// -run 'TestModel/^7$' to repeat only scenario 7.
+// -run 'TestModel$/^7$' to repeat only scenario 7.
 package flowmodel

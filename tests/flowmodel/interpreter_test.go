@@ -50,6 +50,7 @@ type execution struct {
 
 	mu      sync.Mutex
 	charges []string
+	queued  []int // the tokens of the results that may not be stored yet
 }
 
 // interpret is the function of every workflow.
@@ -159,15 +160,43 @@ func (x *execution) runStep(c *flow.Context, st *call) error {
 	}
 	reachedAt := x.scenario.clock.Now()
 	opts := flow.StepOptions{IgnoreCancel: st.ignoresCancel, Backoff: func(int) time.Duration { return retryDelay }}
-	r, err := run(c, st.name, func(ctx context.Context) (receipt, error) { return x.attemptStep(ctx, st, reachedAt) }, opts)
+	opts.MayRepeatAfterCrash = x.scenario.mayRepeat(st)
+	returnsEarly, earlier, wasAttempted := opts.MayRepeatAfterCrash && st.kind != kindTransaction, x.queuedResults(), false
+	r, err := run(c, st.name, func(ctx context.Context) (receipt, error) {
+		if wasAttempted = true; !returnsEarly {
+			x.scenario.journal.confirmResults(x, earlier)
+		}
+		return x.attemptStep(ctx, st, reachedAt)
+	}, opts)
 	x.noteDryRun(r.Token == 0, err)
-	x.scenario.journal.endStep(x, st, r.Token, err)
+	if err == nil && returnsEarly && wasAttempted {
+		x.addQueuedResult(r.Token)
+	} else {
+		x.scenario.journal.endStep(x, st, r.Token, err)
+	}
 	if err == nil && st.kind == kindCharge {
 		x.mu.Lock()
 		defer x.mu.Unlock()
 		x.charges = append(x.charges, st.name)
 	}
 	return err
+}
+
+// mayRepeat reports whether a step has MayRepeatAfterCrash. The last digit of its name decides, which takes no random number.
+func (s *scenario) mayRepeat(st *call) bool {
+	return s.hasRepeatableSteps && !strings.ContainsAny(st.name[len(st.name)-1:], "37")
+}
+
+func (x *execution) queuedResults() []int {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return slices.Clone(x.queued)
+}
+
+func (x *execution) addQueuedResult(token int) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.queued = append(x.queued, token)
 }
 
 // attemptStep is the function of every step.

@@ -254,7 +254,10 @@ func (j *journal) endSession(se *session) {
 		return
 	}
 	for _, a := range se.attemptsWithAnOutcome {
-		a.step.storedUntilResume = checkpointProof{j.nextPosition(), se}
+		// Another engine may have replaced a result that was queued during a stall. The later outcomes are then dropped.
+		if !se.hasStalled.Load() || len(a.execution.queuedResults()) == 0 {
+			a.step.storedUntilResume = checkpointProof{j.nextPosition(), se}
+		}
 	}
 }
 
@@ -286,6 +289,16 @@ func (j *journal) endStep(x *execution, c *call, token int, err error) {
 			j.reportIf(st.token != 0 && st.token != token, "a replay returned another result: %s", x.describe(c))
 			st.token = token
 		}
+	}
+}
+
+// confirmResults notes that results which x had only queued must now be stored, because x has begun an ordinary step.
+func (j *journal) confirmResults(x *execution, tokens []int) {
+	for _, token := range tokens {
+		j.mu.Lock()
+		c := j.attempts[token].call
+		j.mu.Unlock()
+		j.endStep(x, c, token, nil)
 	}
 }
 

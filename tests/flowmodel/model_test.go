@@ -22,13 +22,18 @@ const (
 	concurrentScenarios   = 4 // a scenario mostly waits for the server's journal
 )
 
-func TestModel(t *testing.T) {
+func TestModel(t *testing.T) { runScenarios(t, mongotest.Scale(24, 8), false) }
+
+// TestModelWithRepeatableSteps gives most steps MayRepeatAfterCrash, so a stalled engine often has checkpoints queued.
+func TestModelWithRepeatableSteps(t *testing.T) { runScenarios(t, mongotest.Scale(16, 2), true) }
+
+func runScenarios(t *testing.T, defaultCount int, hasRepeatableSteps bool) {
 	seed := uint64(defaultSeed)
 	if os.Getenv(envScenarios) != "" {
 		seed = uint64(rand.Uint32())
 	}
 	seed = mongotest.SeedOr(t, seed)
-	scenarios := uint64(mongotest.EnvInt(t, envScenarios, mongotest.Scale(24, 8)))
+	scenarios := uint64(mongotest.EnvInt(t, envScenarios, defaultCount))
 	t.Logf("%s=%d", envScenarios, scenarios)
 	server := mongotest.ReplicaSet(t)
 	var next atomic.Uint64
@@ -36,7 +41,11 @@ func TestModel(t *testing.T) {
 	for range concurrentScenarios {
 		lanes.Go(func() {
 			for i := next.Add(1) - 1; i < scenarios && !t.Failed(); i = next.Add(1) - 1 {
-				t.Run(strconv.FormatUint(i, 10), func(t *testing.T) { newScenario(t, server, seed, i).run() })
+				t.Run(strconv.FormatUint(i, 10), func(t *testing.T) {
+					s := newScenario(t, server, seed, i)
+					s.hasRepeatableSteps = hasRepeatableSteps
+					s.run()
+				})
 			}
 		})
 	}

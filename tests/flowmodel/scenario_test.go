@@ -35,6 +35,8 @@ type scenario struct {
 	program program
 	journal *journal
 
+	hasRepeatableSteps bool // see mayRepeat
+
 	operator  *flow.Engine // never executes runs
 	starter   *flow.Workflow[input, string]
 	processes []*process // the first never stalls
@@ -59,8 +61,8 @@ func newScenario(t *testing.T, server *mongotest.Server, seed, index uint64) *sc
 	s.ctx = ctx
 	t.Cleanup(func() { // runs after the engines have stopped
 		if t.Failed() {
-			t.Logf("to repeat: %s=%d %s=%d go test -run 'TestModel/^%d$' ./tests/flowmodel",
-				mongotest.EnvSeed, seed, envScenarios, index+1, index)
+			t.Logf("to repeat: %s=%d %s=%d go test -run '^%s$' ./tests/flowmodel",
+				mongotest.EnvSeed, seed, envScenarios, index+1, strings.ReplaceAll(t.Name(), "/", "$/^"))
 			t.Logf("program (%s):\n%soperations:\n%s", s.theme.name, s.program, strings.Join(s.journal.lines, "\n"))
 		}
 	})

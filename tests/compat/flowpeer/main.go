@@ -16,6 +16,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/tests/compat/workflows"
 )
 
@@ -36,7 +37,7 @@ func run(ctx context.Context, uri, database, name string) error {
 		return err
 	}
 	defer func() { _ = client.Disconnect(ctx) }() // the process is exiting
-	process, err := workflows.NewProcess(client, database, name)
+	process, err := workflows.NewProcess(client, database, name, flow.StepOptions{})
 	if err != nil {
 		return err
 	}

@@ -27,6 +27,8 @@ type Options struct {
 	Name string
 	// Backoff is the delay after a failed attempt.
 	Backoff time.Duration
+	// Step holds the other defaults of the steps.
+	Step flow.StepOptions
 	// TickEvery, if not zero, is the period of the schedule "tick".
 	TickEvery time.Duration
 	// HasBug makes the call Bug panic.
@@ -55,11 +57,12 @@ func New(client *mongo.Client, cfg mongostore.Config, opts Options) (*App, error
 		Engines: map[string]*flow.Engine{}, Effects: newEffects(client.Database(cfg.Database), cfg.Prefix),
 		opts: opts, store: store, scripts: map[string]*flow.Workflow[Script, string]{},
 	}
+	opts.Step.Backoff = func(int) time.Duration { return opts.Backoff }
 	for _, queue := range Queues {
 		// The timeouts are long, so that a slow machine does not make a live process repeat a step.
 		a.Engines[queue], err = flow.New(store, flow.Options{
 			Queue: queue, Workers: 4, LeaseFor: time.Minute, StopTimeout: time.Minute, PollEvery: 100 * time.Millisecond,
-			Step: flow.StepOptions{Backoff: func(int) time.Duration { return opts.Backoff }},
+			Step: opts.Step,
 		})
 		if err != nil {
 			return nil, err

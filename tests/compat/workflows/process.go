@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -40,9 +41,10 @@ type Process struct {
 }
 
 // NewProcess returns a Process whose engines are not running.
-func NewProcess(client *mongo.Client, database, name string) (*Process, error) {
+func NewProcess(client *mongo.Client, database, name string, step flow.StepOptions) (*Process, error) {
 	clock := mongostoretest.NewClock(Epoch)
-	app, err := New(client, mongostore.Config{Database: database, Clock: clock, OpTimeout: 2 * time.Minute}, Options{Name: name, Backoff: Moment, TickEvery: TickEvery})
+	opts := Options{Name: name, Backoff: Moment, Step: step, TickEvery: TickEvery}
+	app, err := New(client, mongostore.Config{Database: database, Clock: clock, OpTimeout: 2 * time.Minute}, opts)
 	return &Process{App: app, clock: clock}, err
 }
 
