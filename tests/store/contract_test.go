@@ -70,6 +70,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Definitions":    exerciseDefinitions,
 	"Wakeup":         exerciseWakeup,
 	"Handover":       exerciseHandover,
+	"HandoverModel":  exerciseHandoverModel,
 	"Handlers":       exerciseHandlers,
 	"Steps":          exerciseSteps,
 	"Outage":         exerciseOutage,
