@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -210,7 +211,7 @@ func parseGeneration(id string) int64 {
 func randomChanges(op string, rnd *rand.Rand) mongostore.Changes {
 	ch := mongostore.Changes{Processed: op, Emits: []mongostore.Emit{{Event: map[string]string{"op": op}}}}
 	ch.Emits = slices.Repeat(ch.Emits, eventCount(op))
-	if rnd.IntN(2) == 0 {
+	if rnd.IntN(2) == 0 && !strings.HasPrefix(op, handoverPrefix) { // a commit with a spawn takes no lease
 		ch.Spawns = []mongostore.Spawn{{ChildID: "c-" + op, RootPath: "A"}}
 	}
 	if rnd.IntN(2) == 0 {

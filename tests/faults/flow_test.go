@@ -79,6 +79,7 @@ func newFlowScenario(t *testing.T, topology string, runs int) *flowScenario {
 	t.Cleanup(s.servers[0].Kill) // skips the check for open cursors, which killed workers leave behind
 	s.direct = entry.Client(longSelectionTimeout, flowClientOptions())
 	s.network = newLossyProxy(t, entry.Addr(), mongotest.Seed(t), 0)
+	s.network.leases = newLeaseReplyLoss()
 	var err error
 	s.checker, err = newFlowEngine(s.direct)
 	require.NoError(t, err)
@@ -120,7 +121,7 @@ func (s *flowScenario) startServers(topology string) *mongotest.Node {
 func (s *flowScenario) run(serverKills int, rates faultRates) {
 	began := time.Now()
 	s.network.start(rates)
-	if s.runRounds(serverKills) {
+	if s.runRounds(serverKills) && s.runUntilLeasesWereHandedOver() {
 		s.network.stop()
 		s.awaitIdle()
 	}
@@ -206,15 +207,22 @@ func (s *flowScenario) killServer(p *flowProcess, held callID) {
 	s.record.ServerKills++
 }
 
-// startAndSignal starts a run and sends it two signals, each twice. Most runs suspend before a signal arrives.
+// startAndSignal starts a run and sends it two signals, each twice. Most runs suspend before a signal arrives. For
+// half of the runs, a worker makes each call first.
 func (s *flowScenario) startAndSignal(ctx context.Context, i int, atOnce bool) {
-	id := flowRunID(i)
+	id, usesWorkers := flowRunID(i), atOnce || i%2 == 0
+	if usesWorkers {
+		s.callThroughWorker(ctx, flowCall{Run: id, Input: s.inputs[i]})
+	}
 	s.retry(ctx, func() error { _, err := s.order.Start(ctx, id, s.inputs[i]); return err })
 	for n := 1; n <= 2; n++ {
 		if !atOnce {
 			wait.For(ctx, rand.N(time.Second))
 		}
 		payload := signalPayload(id, n)
+		if usesWorkers {
+			s.callThroughWorker(ctx, flowCall{Run: id, Signal: payload})
+		}
 		for range 2 {
 			s.retry(ctx, func() error { return s.caller.Signal(ctx, id, flowSignal, payload, payload) })
 		}

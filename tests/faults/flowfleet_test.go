@@ -24,6 +24,7 @@ type flowFleet struct {
 	processes [4]*flowProcess
 	held      chan *flowProcess // receives the process of each run's first held attempt
 	heldRuns  sync.Map
+	calls     chan flowCall // for any process
 }
 
 type flowProcess struct {
@@ -35,7 +36,7 @@ type flowProcess struct {
 
 func startFlowFleet(t *testing.T, uri string, journal *flowJournal) *flowFleet {
 	t.Helper()
-	f := &flowFleet{t: t, uri: uri, journal: journal, held: make(chan *flowProcess, 1)}
+	f := &flowFleet{t: t, uri: uri, journal: journal, held: make(chan *flowProcess, 1), calls: make(chan flowCall)}
 	t.Cleanup(f.killAll)
 	for slot := range f.processes {
 		f.start(slot)
@@ -54,6 +55,7 @@ func (f *flowFleet) start(slot int) {
 	require.NoError(f.t, cmd.Start())
 	f.processes[slot] = &flowProcess{slot: slot, cmd: cmd, stdin: stdin, closed: make(chan struct{})}
 	go f.readEvents(f.processes[slot], stdout)
+	go f.forwardCalls(f.processes[slot])
 }
 
 func (f *flowFleet) readEvents(p *flowProcess, stdout io.Reader) {

@@ -57,8 +57,19 @@ type flowEvent struct {
 	Key, Value      string
 }
 
+// flowCall is a line that asks a worker to start a run, or to send it a signal.
+type flowCall struct {
+	Run    string
+	Input  flowInput
+	Signal string // the payload and key; empty for a start
+}
+
+func (c flowCall) name() string { return "worker's call " + c.Signal }
+
 // flowWorker is the state of a worker process.
 type flowWorker struct {
+	engine   *flow.Engine
+	orders   *flow.Workflow[flowInput, flowResults]
 	effects  *mongo.Collection
 	child    *flow.Workflow[flowInput, string]
 	releases sync.Map // *latch by run ID
@@ -100,19 +111,33 @@ func runFlowWorker(uri string) error {
 	if err != nil {
 		return err
 	}
-	w := &flowWorker{effects: client.Database(flowDatabase).Collection(effectsCollection)}
+	w := &flowWorker{engine: engine, effects: client.Database(flowDatabase).Collection(effectsCollection)}
 	w.child = flow.Register(engine, "child", func(c *flow.Context, in flowInput) (string, error) { return w.step(c, in, "flaky", failSometimes) })
-	flow.Register(engine, flowWorkflow, w.order)
-	go w.readReleases()
+	w.orders = flow.Register(engine, flowWorkflow, w.order)
+	go w.readRequests()
 	return engine.Run(context.Background())
 }
 
-// readReleases reads the IDs of the runs whose held attempts may continue. It ends the process with the test's.
-func (w *flowWorker) readReleases() {
+// readRequests reads calls, and the IDs of the runs whose held attempts may continue. It ends the process with the test's.
+func (w *flowWorker) readRequests() {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		w.release(lines.Text()).open()
+		if call := new(flowCall); json.Unmarshal(lines.Bytes(), call) == nil {
+			go w.call(*call)
+		} else {
+			w.release(lines.Text()).open()
+		}
 	}
 	os.Exit(1)
+}
+
+// call ignores errors, because the test repeats each call.
+func (w *flowWorker) call(c flowCall) {
+	if c.Signal == "" {
+		_, _ = w.orders.Start(context.Background(), c.Run, c.Input)
+	} else {
+		_ = w.engine.Signal(context.Background(), c.Run, flowSignal, c.Signal, c.Signal)
+	}
+	emit(flowEvent{Kind: callReturned, Run: c.Run, Call: c.name()})
 }
 
 func (w *flowWorker) release(run string) *latch {

@@ -16,7 +16,7 @@ import (
 const minKills = 20
 
 // TestCommitsSurviveStandaloneKill repeatedly kills and restarts the server while 32 goroutines commit and
-// others create executions in bursts.
+// others create executions in bursts. Further commits take the lease for a relay.
 func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
@@ -36,6 +36,8 @@ func TestCommitsSurviveStandaloneKill(t *testing.T) {
 		workers.Go(func() { work.runWorker(ctx, t, store, w, rand.New(rand.NewPCG(seed, uint64(w)))) })
 	}
 	workers.Go(func() { work.runBursts(ctx, t, store, batches, 0, rand.New(rand.NewPCG(seed, 2000))) })
+	relayed := &faultRecord{Kind: r.Kind, Fault: r.Fault, Topology: r.Topology, Shared: true}
+	finishRelayed := startQuietWorkload(t, cluster.Client(longSelectionTimeout), "relay", relayed, cluster.Client(shortSelectionTimeout))
 	rnd := rand.New(rand.NewPCG(seed, 1000))
 	began := time.Now()
 	for n := 0; n < minKills || time.Since(began) < faultDuration(t); n++ {
@@ -54,4 +56,7 @@ func TestCommitsSurviveStandaloneKill(t *testing.T) {
 	work.check(t, cluster.Client().Database("faults"))
 	batches.check(t)
 	reportAndCheck(t, r)
+	finishRelayed()
+	relayed.Injected = r.Injected
+	reportAndCheck(t, relayed)
 }

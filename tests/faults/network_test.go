@@ -20,6 +20,8 @@ import (
 
 // lossyProxy randomly drops, delays, cuts off and duplicates messages.
 type lossyProxy struct {
+	leases *leaseReplyLoss // if set before start, more replies to commits that take or end a lease are lost
+
 	proxy *mongotest.Proxy
 	mu    sync.Mutex
 	rnd   *rand.Rand
@@ -77,6 +79,9 @@ func (l *lossyProxy) start(w faultRates) {
 		return mongotest.Pass
 	})
 	l.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if l.leases != nil && l.leases.loses(m, l.pick(300) == 0) {
+			return mongotest.Cut
+		}
 		if l.batches != nil {
 			if count := l.batches.countFor(m.Request); count != nil {
 				return l.disturbBatchReply(w, count)
@@ -192,7 +197,7 @@ func lossyClients(t *testing.T, cluster *mongotest.Cluster, seed uint64, n int, 
 	return clients, proxies
 }
 
-// TestWorkloadsOnLossyNetwork runs the commit and outbox workloads under random network faults, with and
+// TestWorkloadsOnLossyNetwork runs the commit, relay and outbox workloads under random network faults, with and
 // without retryable writes.
 func TestWorkloadsOnLossyNetwork(t *testing.T) {
 	t.Parallel()
@@ -206,6 +211,9 @@ func TestWorkloadsOnLossyNetwork(t *testing.T) {
 		for _, retries := range []bool{false, true} {
 			r := faultRecord{Kind: "network", Fault: fmt.Sprintf("messages dropped, cut off, delayed or duplicated; retryable writes %t", retries), Topology: topology.name}
 			finish = append(finish, startLossyCommits(ctx, t, cluster, seed, retries, r))
+			if topology.opts.ReplicaSet || !retries { // a standalone has no retryable writes
+				finish = append(finish, startLossyHandovers(t, cluster, seed, retries, r))
+			}
 			if topology.opts.ReplicaSet {
 				finish = append(finish, startLossyEvents(ctx, t, cluster, seed, retries, r))
 			}
@@ -248,6 +256,29 @@ func startLossyCommits(ctx context.Context, t *testing.T, cluster *mongotest.Clu
 		stopFaults(&r, proxies)
 		work.check(t, cluster.Client().Database(database))
 		batches.check(t)
+		reportAndCheck(t, &r)
+	}
+}
+
+func startLossyHandovers(t *testing.T, cluster *mongotest.Cluster, seed uint64, retries bool, r faultRecord) (finish func()) {
+	t.Helper()
+	clients, proxies := lossyClients(t, cluster, seed, 2, options.Client().SetRetryWrites(retries))
+	leases := newLeaseReplyLoss()
+	for _, l := range proxies {
+		l.leases = leases
+		l.start(moderateFaults)
+	}
+	finishWorkload := startQuietWorkload(t, cluster.Client(), fmt.Sprintf("relay_%t", retries), &r, clients...)
+	return func() {
+		hasLostReplies := func() bool { return leases.taking.Load() >= minLeaseRepliesLost }
+		require.Eventually(t, hasLostReplies, retryTimeout, 20*time.Millisecond, "too few commits took a lease")
+		for _, l := range proxies {
+			l.stop()
+			l.proxy.CutAll() // ends the wait for a dropped reply
+		}
+		finishWorkload()
+		t.Log(leases)
+		stopFaults(&r, proxies)
 		reportAndCheck(t, &r)
 	}
 }

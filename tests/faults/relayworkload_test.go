@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,6 +27,8 @@ type relayWorkload struct {
 	emits  *commitWorkload
 	record *faultRecord
 	slow   *slowHandlers
+
+	handovers atomic.Int64 // events that a quiet process has handled under the lease that their commit took
 
 	mu              sync.Mutex
 	firstDeliveries map[string][]int64    // sequence numbers by execution, in order of first delivery
@@ -93,13 +96,21 @@ func (r *relayWorkload) runRelay(ctx context.Context, t *testing.T, store *mongo
 }
 
 func (r *relayWorkload) newRelay(store *mongostore.Store, workers int) (*mongostore.Relay, error) {
-	return store.NewRelay(mongostore.Handlers{
+	return store.NewRelay(r.handlers(store), r.relayConfig(workers))
+}
+
+func (r *relayWorkload) handlers(store *mongostore.Store) mongostore.Handlers {
+	return mongostore.Handlers{
 		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error { return r.handle(ctx, store, e) },
 		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
 		Timer:  func(context.Context, mongostore.Timer) error { return errors.New("no timer is due") },
-	}, mongostore.RelayConfig{
+	}
+}
+
+func (r *relayWorkload) relayConfig(workers int) mongostore.RelayConfig {
+	return mongostore.RelayConfig{
 		Workers: workers, MaxAttempts: -1, LeaseFor: leaseTime, PollEvery: 100 * time.Millisecond, Backoff: shortBackoff, Observe: r.observe,
-	})
+	}
 }
 
 // shortBackoff does not grow, so that the final drain does not wait for entries that failed often.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -16,7 +17,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/wait"
 	"github.com/execstore/mongostore/outbox"
+	"github.com/execstore/mongostore/tests/store/leasewatch"
 )
 
 const (
@@ -44,6 +47,7 @@ type stopCase struct {
 	name          string
 	relay, bus    bool
 	transactional bool
+	commits       bool                                       // the relay's store commits until the outage begins
 	backlog       int                                        // executions or keys beyond the first
 	beforeRun     func(o *outage)                            // may be nil
 	handle        func(ctx context.Context, o *outage) error // may be nil
@@ -52,6 +56,7 @@ type stopCase struct {
 var stopCases = []stopCase{
 	{name: "Startup", relay: true, bus: true, beforeRun: (*outage).beginAtNextCommand},
 	{name: "Claim", relay: true, bus: true, beforeRun: (*outage).beginAtLeaseWrite},
+	{name: "CommitThatTakesALease", relay: true, commits: true, beforeRun: (*outage).beginAtHandover},
 	{name: "HandlersRunning", relay: true, bus: true, backlog: 20, handle: returnWhenCancelled(context.Canceled)},
 	{name: "HandlerSucceedsLate", relay: true, bus: true, handle: returnWhenCancelled(nil)},
 	{name: "Acknowledgement", relay: true, bus: true, handle: loseResult(nil)},
@@ -93,6 +98,9 @@ func stopAll(t *testing.T, cluster *mongotest.Cluster, fault, repair func()) {
 	runs := prepareOutages(t, cluster)
 	for _, o := range runs {
 		o.start(ctx)
+		if o.commits {
+			go o.commitUntilOutage(t.Context())
+		}
 	}
 	for _, o := range runs {
 		select {
@@ -153,11 +161,14 @@ type outage struct {
 	stopCase
 	proxy  *mongotest.Proxy
 	client *mongo.Client
+	store  *mongostore.Store // nil for a bus
 	run    func(context.Context) error
 	write  func(context.Context) error // performs the handler's write
 
 	begin func()
 	begun chan struct{}
+
+	committed chan commitOutcome // receives the last commit of commitUntilOutage
 
 	returned   chan struct{}
 	returnedAt time.Time
@@ -166,7 +177,7 @@ type outage struct {
 
 func newOutage(t *testing.T, cluster *mongotest.Cluster, kind string, c stopCase) *outage {
 	o := &outage{stopCase: c, proxy: mongotest.NewProxy(t, cluster.Node(0).Addr()), begun: make(chan struct{}), returned: make(chan struct{})}
-	o.name = kind + "/" + c.name
+	o.name, o.committed = kind+"/"+c.name, make(chan commitOutcome, 1)
 	o.client = mongotest.Connect(t, cluster.URI(), mongotest.Through(o.proxy), options.Client().SetServerSelectionTimeout(longTimeout).SetConnectTimeout(longTimeout))
 	o.begin = sync.OnceFunc(func() {
 		o.proxy.OnRequest(mongotest.Always(mongotest.Drop))
@@ -197,6 +208,42 @@ func (o *outage) end(t *testing.T) {
 	o.proxy.OnReply(nil)
 	o.proxy.CutAll()
 	assert.Eventually(t, func() bool { return o.client.Ping(t.Context(), nil) == nil }, mongotest.Timeout, 10*time.Millisecond, o.name)
+	if o.commits {
+		o.checkLastCommit(t)
+	}
+}
+
+type commitOutcome struct {
+	id  string
+	err error
+}
+
+// commitUntilOutage creates executions until one of those commits takes its lease. That commit outlasts Run.
+func (o *outage) commitUntilOutage(ctx context.Context) {
+	var last commitOutcome
+	for n := 0; last.err == nil && !isClosed(o.begun) && wait.For(ctx, 20*time.Millisecond); n++ {
+		last.id = fmt.Sprint("new-", n)
+		x := &counter{Header: mongostore.Header{ID: last.id}}
+		_, last.err = o.store.Commit(ctx, x, mongostore.Changes{Emits: []mongostore.Emit{{Event: n}}})
+	}
+	o.committed <- last
+}
+
+// checkLastCommit requires that the commit succeeds after the outage, and that its event can be claimed as untried.
+func (o *outage) checkLastCommit(t *testing.T) {
+	last, ok := mongotest.TryReceive(t, o.committed, o.name)
+	if !ok || !assert.NoError(t, last.err, o.name) {
+		return
+	}
+	assert.Eventually(t, func() bool {
+		leases, _ := o.store.Claim(t.Context(), mongostore.ClaimOptions{}) // a failed claim is repeated
+		i := slices.IndexFunc(leases, func(l *mongostore.Lease) bool { return l.ExecutionID == last.id })
+		return i >= 0 && assert.Equal(t, 1, leases[i].Attempt, o.name)
+	}, mongotest.Timeout, 10*time.Millisecond, "%s: the lease has outlasted the relay", o.name)
+}
+
+func (o *outage) beginAtHandover() {
+	o.beginAt(func(m *mongotest.Message) bool { return leasewatch.TakesLease(m.Request) })
 }
 
 func (o *outage) beginAtNextCommand() { o.beginAt(func(*mongotest.Message) bool { return true }) }
@@ -230,7 +277,7 @@ func (o *outage) withRelay(t *testing.T, direct *mongo.Client, database string) 
 		Timer:  func(context.Context, mongostore.Timer) error { return nil },
 	}, mongostore.RelayConfig{StopTimeout: stopTimeout, LeaseFor: longTimeout})
 	require.NoError(t, err)
-	o.run = relay.Run
+	o.store, o.run = store, relay.Run
 	o.write = func(ctx context.Context) error {
 		var x counter
 		_, err := store.Update(ctx, "x-0", &x, mongostore.UpdateOptions{}, func(*mongostore.Changes) error {

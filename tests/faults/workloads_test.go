@@ -139,6 +139,11 @@ func (c workloadConfig) startRelays(ctx context.Context, t *testing.T, w *worklo
 			w.workers.Go(func() { work.runHolder(ctx, s, c.random(200+i)) })
 		}
 	}
+	quiet := c.newExecutionStore(t, c.client(r.Store, 1), r.Store)
+	w.workers.Go(func() { work.runQuietProcess(ctx, t, quiet, c.checkClient.Database(r.Store), 0, c.seed) })
+	if c.kind != "small-pool" { // its relays may never catch up
+		w.awaits = append(w.awaits, work.awaitHandovers)
+	}
 	c.watchSlowPaths(w, "relay", work.slow, func(n slowCounts) bool { return min(n.slow, n.verySlow, n.released, n.releasedEarly) > 0 })
 	w.checks = append(w.checks, func(t *testing.T) { work.check(t, direct, c.checkClient.Database(r.Store)) })
 }

@@ -1,0 +1,58 @@
+//go:build unix
+
+package faults_test
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// callThroughWorker lets a worker make a call, which then hands the run to that worker's engine. The worker may be
+// paused or killed, so the caller must repeat the call.
+func (s *flowScenario) callThroughWorker(ctx context.Context, call flowCall) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	select {
+	case s.fleet.calls <- call:
+	case <-ctx.Done():
+	}
+	select {
+	case <-s.journal.firstReturn(callID{call.Run, call.name()}).opened:
+	case <-ctx.Done():
+	}
+}
+
+// forwardCalls passes calls to a process until it ends.
+func (f *flowFleet) forwardCalls(p *flowProcess) {
+	for {
+		select {
+		case call := <-f.calls:
+			_ = json.NewEncoder(p.stdin).Encode(call) // fails only if the process has been killed
+		case <-p.closed:
+			return
+		}
+	}
+}
+
+// runUntilLeasesWereHandedOver adds runs, one at a time, if the workers have been too busy to accept handovers.
+func (s *flowScenario) runUntilLeasesWereHandedOver() bool {
+	ctx, cancel := context.WithTimeout(s.t.Context(), retryTimeout)
+	defer cancel()
+	leases := s.network.leases
+	s.t.Log(leases)
+	for leases.Counts().HandedOver < minHandovers || min(leases.taking.Load(), leases.ending.Load()) < minLeaseRepliesLost {
+		if !assert.NoError(s.t, ctx.Err(), "too few commits took or ended a lease: %s", leases) {
+			return false
+		}
+		i := len(s.inputs)
+		s.inputs = append(s.inputs, flowInput{})
+		s.record.Runs++
+		if s.startAndSignal(s.t.Context(), i, true); !s.awaitRuns(i, i+1) {
+			return false
+		}
+	}
+	return true
+}
