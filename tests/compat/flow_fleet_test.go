@@ -9,11 +9,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
+	"github.com/execstore/mongostore/tests/store/leasewatch"
 )
 
 // version returns the name of the process whose turn has the number n.
@@ -27,6 +30,10 @@ type fleet struct {
 	current *wf.Process // in the test's process, so that the race detector covers it
 	now     time.Time
 	runs    []*scenarioRun
+
+	client   *mongo.Client // of the current code
+	watch    *leasewatch.Watch
+	database string
 }
 
 type scenarioRun struct {
@@ -37,7 +44,9 @@ type scenarioRun struct {
 
 func startFleet(t *testing.T, oldProgram string, step flow.StepOptions) *fleet {
 	server := mongotest.ReplicaSet(t)
-	client, database := server.Database(t)
+	_, database := server.Database(t)
+	watch := leasewatch.New()
+	client := server.Client(t, options.Client().SetMonitor(watch.Monitor()))
 	current, err := wf.NewProcess(client, database, "new", step)
 	require.NoError(t, err)
 	require.NoError(t, current.Setup(t.Context()))
@@ -46,6 +55,7 @@ func startFleet(t *testing.T, oldProgram string, step flow.StepOptions) *fleet {
 		require.NoError(t, current.Close(context.Background()))
 	})
 	f := &fleet{t: t, old: startPeer(t, server, database, oldProgram, "old"), current: current, now: wf.Epoch}
+	f.client, f.watch, f.database = client, watch, database
 	f.do("old", wf.Command{Verb: "drain"}) // starts the schedule at wf.Epoch
 	return f
 }

@@ -24,6 +24,7 @@ func TestMixedVersionsFlow(t *testing.T) {
 	require.NoError(t, release.Build(t.Context(), source, "tests/compat/flowpeer", program))
 	for name, test := range map[string]func(*testing.T, *fleet){
 		"Alternately": testFlowAlternately, "LongHistory": testFlowLongHistory, "Concurrently": testFlowConcurrently,
+		"CommitsTakeAndEndLeases": testFlowCommitsTakeAndEndLeases, "HandedOverLeaseExpires": testFlowTakesOverHandedOverRun,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -63,6 +63,10 @@ func testMixedVersions(t *testing.T, commit string) {
 		t.Parallel()
 		testOldReleaseRespectsPause(t, mongotest.Standalone(t), programs["old"])
 	})
+	t.Run("Handover", func(t *testing.T) {
+		t.Parallel()
+		testMixedHandovers(t, programs["old"])
+	})
 	t.Run("Outbox", func(t *testing.T) {
 		t.Parallel()
 		testMixedOutbox(t, mongotest.ReplicaSet(t), programs)
