@@ -13,10 +13,10 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/backlog"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/readahead"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -249,7 +249,7 @@ func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due docu
 	if s.isSharded() { // every shard would read the IDs ahead, within the short timeout of a poll
 		return find(ctx, document.DueQuery(s.now(), c.params.Definitions, due))
 	}
-	return c.queuePosition.backlog.Read(ctx, find, s.now(), c.params.Definitions, due)
+	return c.queuePosition.reader.Read(ctx, find, s.now(), c.params.Definitions, due)
 }
 
 // claimableExecution is an execution that a claim has found due but not leased yet, with its due entries.
@@ -357,7 +357,7 @@ type claimQueuePosition struct {
 	nextRange                  document.DueRange
 	lastReadOfQueueStartAt     float64 // when the claimer last read the head of the queue, in Unix seconds by Config.Clock
 	estimatedTotalPagesInQueue int     // estimated length of the queue, up to maxQueuePagesToSkip; 0 if unknown
-	backlog                    backlog.Reader
+	reader                     readahead.Reader
 }
 
 // nextPage returns the range of due executions to read next. It restarts at the longest-due executions if

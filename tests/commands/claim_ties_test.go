@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/backlog"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/readahead"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
@@ -41,11 +41,11 @@ func newTiesFixture(t *testing.T, unclaimed int) *tiesFixture {
 	cfg := mongostore.Config{Clock: &f.clock, ClaimByDefinition: true}
 	f.store = newRecordedStore(t, server, database, cfg, &f.sent)
 	f.rival = newRecordedStore(t, server, database, cfg, &mongotest.Commands{})
-	for i := range backlog.MinTies + 1 + unclaimed {
+	for i := range readahead.MinTies + 1 + unclaimed {
 		f.unclaimed = append(f.unclaimed, fmt.Sprintf("x-%04d", 9999-i))
 	}
 	f.insert(tiedDueAt, f.unclaimed...)
-	f.requireNextPages(backlog.MinTies / tiedPageSize)
+	f.requireNextPages(readahead.MinTies / tiedPageSize)
 	f.stopper = f.take(1)[0]
 	return f
 }
@@ -92,7 +92,7 @@ func TestClaimsOfEqualDueTimesScanTheHeadOnce(t *testing.T) {
 		keys += c.KeysExamined
 	}
 	const keysPerExecution = 5 // one for the ID, and up to two each for the read and the update by ID
-	require.LessOrEqual(t, keys, backlog.MinTies+(pages+1)*tiedPageSize*keysPerExecution)
+	require.LessOrEqual(t, keys, readahead.MinTies+(pages+1)*tiedPageSize*keysPerExecution)
 
 	require.Equal(t, []string{f.stopper}, f.claim(f.store, tiedPageSize))
 	f.sent.Reset()
@@ -117,7 +117,7 @@ func TestReadingAheadEndsIfTheClaimerSlowsDown(t *testing.T) {
 	t.Parallel()
 	f := newTiesFixture(t, 2*tiedPageSize)
 	f.requireNextPages(1)
-	f.clock.Advance((backlog.MaxAgeSeconds + 1) * time.Second)
+	f.clock.Advance((readahead.MaxAgeSeconds + 1) * time.Second)
 	require.Equal(t, []string{f.stopper}, f.claim(f.store, 1))
 }
 

@@ -1,4 +1,4 @@
-// Package backlog reads the head of the queue of due executions without rescanning deleted index keys.
+// Package readahead reads the head of the queue of due executions without rescanning deleted index keys.
 //
 // Each finished execution leaves a deleted key at the start of the due_at index. The server steps over every such key
 // until it rewrites the index page, at the latest at its next checkpoint, which is usually a minute away. A fast
@@ -10,7 +10,7 @@
 //
 // That query would also step over the deleted keys, because a scan ends only at a live key. The Reader therefore leaves
 // the first of the tied executions, the stopper, until the others have run out.
-package backlog
+package readahead
 
 import (
 	"context"
