@@ -111,3 +111,28 @@ func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 
 // oneFirstAttempt is the demand of a relay with one idle worker that prefers new work.
 var oneFirstAttempt = runner.Demand{Limit: 1, FirstAttempts: true, Reserve: func(int) bool { return true }}
+
+func TestStrayLeaseIsReleasedAfterAnOutageOfAnyLength(t *testing.T) {
+	t.Parallel()
+	client, database := mongotest.Standalone(t).Database(t)
+	s, err := New(client, Config{Database: database, Clock: fixedClock, OpTimeout: mongotest.Timeout})
+	require.NoError(t, err)
+	_, err = s.Commit(t.Context(), &struct{ Header }{Header{ID: "x"}}, Changes{Emits: []Emit{{Event: 1}}})
+	require.NoError(t, err)
+	claim := func() []*Lease {
+		s.claims.extendTimeoutForClaimRetry(true)
+		leases, err := s.Claim(t.Context(), ClaimOptions{})
+		require.NoError(t, err)
+		return leases
+	}
+	s.claims.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{{"x", claim()[0].Token}: time.Now().Add(-time.Hour)}
+
+	unavailable, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, err = s.releaseLeasesOfTimedOutClaims(unavailable)
+	require.Error(t, err)
+	leases := claim()
+	require.Len(t, leases, 1)
+	require.Equal(t, 1, leases[0].Attempt)
+	require.Empty(t, s.claims.timedOutClaims.all())
+}

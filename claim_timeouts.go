@@ -192,8 +192,8 @@ func (c *claimState) runWriteAndRecordLatency(ctx context.Context, write func(co
 	return err
 }
 
-// timedOutClaims remembers claims that timed out but that the server may still apply, so that the store can
-// release their leases. No worker would use such a lease. It would block the execution until it expired, and
+// timedOutClaims remembers claims, and commits with a lease, that timed out but that the server may still apply, so that
+// the store can release their leases. No worker would use such a lease. It would block the execution until it expired, and
 // the expiry would be mistaken for a worker's crash.
 type timedOutClaims struct {
 	mu           sync.Mutex
@@ -202,11 +202,22 @@ type timedOutClaims struct {
 
 type timedOutClaim struct{ executionID, leaseToken string }
 
-func (l *timedOutClaims) unexpiredClaims() map[timedOutClaim]time.Time {
+func (l *timedOutClaims) all() map[timedOutClaim]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.trackedUntil, func(_ timedOutClaim, at time.Time) bool { return time.Now().After(at) })
 	return maps.Clone(l.trackedUntil)
+}
+
+// forget drops the claims that could no longer arrive when a successful check began. Time alone must not drop a claim,
+// because an outage may have prevented every check.
+func (l *timedOutClaims) forget(checked map[timedOutClaim]time.Time, checkBeganAt time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for claim, until := range checked {
+		if checkBeganAt.After(until) {
+			delete(l.trackedUntil, claim)
+		}
+	}
 }
 
 func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
@@ -221,7 +232,8 @@ func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
 }
 
 func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
-	expected := s.claims.timedOutClaims.unexpiredClaims()
+	began, expected := time.Now(), s.claims.timedOutClaims.all()
+	var isPartial bool
 	var ids []string
 	for l := range expected {
 		ids = append(ids, l.executionID)
@@ -229,10 +241,11 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 	slices.Sort(ids)
 	var leases []*Lease
 	for _, batch := range mongox.SplitBatches(slices.Compact(ids), estimateIDBytes) {
-		docs, _, err := s.pollExecutionDocs(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.TokenOnly})
+		docs, partial, err := s.pollExecutionDocs(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.TokenOnly})
 		if err != nil {
 			return false, err
 		}
+		isPartial = isPartial || partial
 		for _, doc := range docs {
 			id, token := rawbson.String(doc.Lookup("_id")), document.LeaseOf(doc).Token
 			if _, late := expected[timedOutClaim{id, token}]; late {
@@ -245,6 +258,9 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 		// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
 		// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
 		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
+	}
+	if err == nil && !isPartial {
+		s.claims.timedOutClaims.forget(expected, began)
 	}
 	return len(leases) > 0, err
 }

@@ -243,7 +243,24 @@ func (r *Relay) Run(ctx context.Context) error {
 	defer unregister()
 	defer context.AfterFunc(ctx, unregister)() // commits must not wake a relay that is stopping
 	defer r.store.notifier.Listen(ctx, runner.StopLimit(r.cfg.StopTimeout), r.onNotification)()
+	defer r.releaseStrayLeasesAfter(ctx)()
 	return translateAlreadyRunningError(r.runner.Run(ctx))
+}
+
+// releaseStrayLeasesAfter returns a function for the end of Run. It releases the leases of writes whose outcome stayed
+// unknown, because no further claim will. It respects the time limit of a stop that begins when ctx ends.
+func (r *Relay) releaseStrayLeasesAfter(ctx context.Context) (release func()) {
+	limit, end := context.WithCancel(context.WithoutCancel(ctx))
+	unwatch := context.AfterFunc(ctx, func() { time.AfterFunc(runner.StopLimit(r.cfg.StopTimeout), end) })
+	return func() {
+		defer end()
+		defer unwatch()
+		limit, cancel := context.WithTimeout(limit, r.store.claims.timeoutForLockWaitAndWrite())
+		defer cancel()
+		if found, _ := r.store.releaseLeasesOfTimedOutClaims(limit); found { // after an error, the leases expire
+			r.store.notifier.Notify(r.store.now())
+		}
+	}
 }
 
 // Drain delivers entries until none is due by Config.Clock, and returns the number delivered. It is meant for

@@ -30,9 +30,9 @@ func (r *Runner[T]) Reserve() *Reservation[T] {
 }
 
 // HandOver passes the lease to the runner, which counts its time from Reserve. It returns false if Run has stopped
-// waiting. The caller must then release the lease.
+// waiting, or the lease is overdue for a renewal. The caller must then release the lease.
 func (res *Reservation[T]) HandOver(lease T) bool {
-	if !res.takeWait() {
+	if time.Since(res.reservedAt) > res.runner.renewInterval() || !res.takeWait() {
 		return false
 	}
 	defer res.runner.activeLeasesAndWorkers.Done()

@@ -91,7 +91,7 @@ func TestRunWaitsForAReservationWithinItsLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		src := newFakeSource(time.Millisecond)
-		r, stop := src.idleRunner(t, runner.Config{})
+		r, stop := src.idleRunner(t, runner.Config{LeaseFor: time.Hour})
 		timely, late := r.Reserve(), r.Reserve()
 		j := src.add(1, fakeJob{leased: true})[0]
 		time.AfterFunc(time.Second, func() { timely.HandOver(j); timely.End() })
@@ -112,5 +112,17 @@ func TestDrainAcceptsNoHandover(t *testing.T) {
 		src.onStart = func(*fakeJob, []*fakeJob) { require.Nil(t, r.Reserve()) }
 		require.NoError(t, r.Drain(context.Background()))
 		require.Equal(t, 1, src.copyOf(j).runs)
+	})
+}
+
+func TestLeaseOfASlowWriteIsRefused(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		src := newFakeSource(time.Millisecond)
+		r, _ := src.idleRunner(t, runner.Config{LeaseFor: 4 * time.Second})
+		slow := r.Reserve()
+		defer slow.End()
+		time.Sleep(2 * time.Second)
+		require.False(t, slow.HandOver(&fakeJob{}), "its job would be cancelled at once, and reported as lost")
 	})
 }

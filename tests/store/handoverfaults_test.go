@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -85,6 +86,22 @@ var handoverFaultTests = tests{
 		resume()
 		f.requireNext(t, "a", false)
 		f.finish(t, "o-1")
+	},
+
+	"UnknownOutcomeBeforeAStop": func(t *testing.T, b *bundle) {
+		b.cfg.OutcomeTimeout = time.Millisecond
+		f := startHandoverFixture(t, b, mongostore.RelayConfig{StopTimeout: mongotest.Timeout}, nil)
+		f.commitWithoutAnswer(t, newOrder("o-1"))
+		f.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Request.Lookup("filter", "due_at").Type != 0 { // no poll succeeds
+				return mongotest.Cut
+			}
+			return mongotest.Pass
+		})
+		admin.ForStore(f.store).ExtendClaimTimeout()
+		f.stop()
+		mongotest.Receive(t, f.ended)
+		f.requireUntried(t)
 	},
 
 	"UnknownOutcomeThatIsRepeatedAfterAStop": func(t *testing.T, b *bundle) {
