@@ -29,11 +29,8 @@ func (a *activation) loadState() (err error) {
 			return err
 		}
 	}
-	// A run is deleted before its checkpoints. So if the run still exists, the read above has missed no checkpoint.
 	if isNew := a.initial.Version == 1 && a.beganClean && a.history.count() == 0; !isNew {
-		if _, err := a.refresh(); err != nil {
-			return err
-		}
+		a.view.predatesHistory = true
 	}
 	a.calls, a.labels = map[string]callState{}, maps.Clone(a.initial.Labels)
 	for name, call := range a.initial.Calls {
@@ -43,4 +40,17 @@ func (a *activation) loadState() (err error) {
 	}
 	a.position, a.lastSeq = newPosition(a.calls, a.history.count()), a.history.lastSeq
 	return nil
+}
+
+// confirmHistory must precede every effect. A run is deleted before its checkpoints, so if the run still exists, loadState has
+// missed no checkpoint. An activation that only passes waits saves this read.
+func (c *Context) confirmHistory() {
+	v := &c.activation.view
+	var err error
+	v.mu.Lock()
+	if v.predatesHistory {
+		_, err = c.activation.refreshLocked()
+	}
+	v.mu.Unlock()
+	c.stopIf(err)
 }

@@ -62,6 +62,7 @@ func childCheckpointName(id string, resumes int) string {
 func (c *Context) startChild(q *queue, child *run) *checkpoint {
 	a := c.activation
 	cp := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}
+	c.confirmHistory()
 	for mayBegin := false; !mayBegin; {
 		changed := a.nextChange()
 		r := c.snapshot(time.Time{})
@@ -117,6 +118,7 @@ func (c *Context) awaitChild(name string, call failedCall, since time.Time) *che
 // or is gone. No notification may come then, because earlier releases drop results that arrive while the parent is FAILED.
 func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
 	a := c.activation
+	c.confirmHistory()
 	child, err := a.resumeChild(a.ctx, a.id, call, a.initial.ResumedChildren[call.Child])
 	c.stopIf(err)
 	switch {

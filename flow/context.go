@@ -22,8 +22,6 @@ type Context struct {
 	ignoresCancel bool // the current call is a step with IgnoreCancel
 	inCall        atomic.Bool
 	stopped       atomic.Bool
-
-	repeatableSteps int // the steps with MayRepeatAfterCrash that the branch has executed in this activation
 }
 
 // branchState is what a new branch inherits from the branch that calls Parallel, and hands back when it returns.

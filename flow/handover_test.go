@@ -104,11 +104,13 @@ func TestStartAndSignalNeedNoClaimAndNoCompletion(t *testing.T) {
 		isRead := func(target string) bool { return target == "find flow_executions" }
 		if time.Since(began) > time.Second { // a slow activation reads its run again
 			started = slices.DeleteFunc(started, isRead)
+			signalled = append(signalled[:1], slices.DeleteFunc(signalled[1:], isRead)...)
 		}
 		checkpoints := slices.Repeat([]string{"insert flow_checkpoints"}, 5)
 		require.Equal(t, slices.Concat([]string{"insert flow_executions"}, checkpoints, []string{"update flow_executions"}), started)
-		want := []string{"update flow_executions", "find flow_checkpoints", "insert flow_checkpoints", "update flow_executions"}
-		require.Equal(t, want, slices.DeleteFunc(signalled, isRead))
+		require.Equal(t, []string{
+			"find flow_executions", "update flow_executions", "find flow_checkpoints", "insert flow_checkpoints", "update flow_executions",
+		}, signalled)
 		for _, id := range []string{"started", "signalled"} {
 			f.requireStatus(e.Engine, id, "DONE")
 			e.requireNoLease(id)

@@ -40,20 +40,13 @@ var errResultReplaced = errors.New("another process has stored its own outcome, 
 
 // storeOutcome stores the checkpoint of a step and returns it, as store does. If the step allows that, it only queues the checkpoint.
 func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
-	if !s.MayRepeatAfterCrash {
+	if !s.MayRepeatAfterCrash || cp.kind != kindResult || payloadSize(cp.data) > maxBatchedCheckpointBytes {
 		return c.store(cp)
 	}
-	a, stored := c.activation, cp
-	if cp.kind == kindResult && payloadSize(cp.data) <= maxBatchedCheckpointBytes {
-		c.stopIf(a.enqueue(cp))
-		a.recordStored(cp)
-	} else {
-		stored = c.store(cp)
-	}
-	// A crashed process did not need this checkpoint to begin the next step. It can have been a full queue ahead.
-	c.repeatableSteps++
-	c.mayCancelStep = stored == cp && (a.beganClean || c.repeatableSteps > maxQueuedCheckpoints)
-	return stored
+	c.stopIf(c.activation.enqueue(cp))
+	c.activation.recordStored(cp)
+	c.mayCancelStep = true // cancelStep stores the queue first, and fails if another process was ahead
+	return cp
 }
 
 // enqueue adds cp to the queue, and first waits if the queue is full.

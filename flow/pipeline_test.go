@@ -347,44 +347,37 @@ func TestCrashRepeatsTheQueuedSteps(t *testing.T) {
 	})
 }
 
-func TestCancelSkipsNoStepThatACrashedProcessMayHaveBegun(t *testing.T) {
+func TestCancelAfterACrashEndsTheStepAfterTheFirstRepeatedOne(t *testing.T) {
+	for name, next := range map[string]func(*stepJournal) call{
+		"Repeatable": func(steps *stepJournal) call { return steps.repeatable("b") },
+		"Ordinary":   func(steps *stepJournal) call { return steps.step("b") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				var steps stepJournal
+				crashWithAQueue(f, new(stepJournal))
+				e := engineWith(f, inOrder(steps.repeatable("a"), next(&steps)))
+				require.NoError(t, e.Cancel(t.Context(), "r"))
+				f.drain(e)
+
+				require.Equal(t, []string{"a"}, steps.all())
+				require.Equal(t, append(resultsOf("a"), "step b: cancelled"), f.checkpoints(e, "r"))
+			})
+		})
+	}
+}
+
+func TestCancelRepeatsAnOrdinaryStepThatACrashedProcessBeganAfterItsQueue(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
-		crashWithAQueue(f, &steps)
-		e := engineWith(f, inOrder(steps.repeatables("abc"), steps.step("d"), steps.step("e")))
+		p := newFreezingProcess(f)
+		charge := func(c *flow.Context) error { return steps.do(c, "c", p.freeze) }
+		start(f, registerProcedure(withHeldQueue(p.Engine), "w", inOrder(steps.repeatables("ab"), charge)), "r", 0)
+		require.True(t, p.drainUntilFrozen(1))
+		e := engineWith(f, inOrder(steps.repeatables("ab"), steps.step("c"), steps.step("d")))
 		require.NoError(t, e.Cancel(t.Context(), "r"))
 		f.drain(e)
 
-		require.Equal(t, append(resultsOf("abcd"), "step e: cancelled"), f.checkpoints(e, "r"))
-	})
-}
-
-func TestBackoffAfterACrashDoesNotPermitCancellingLaterSteps(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		crashWithAQueue(f, &steps)
-		flaky, opts := failTimes(1), flow.StepOptions{MayRepeatAfterCrash: true, IgnoreCancel: true}
-		e := engineWith(f, inOrder(func(c *flow.Context) error { return flow.Do(c, "a", flaky, opts) }, steps.repeatables("bc")))
-		require.NoError(t, e.Cancel(t.Context(), "r"))
-		f.clock.RunUntilIdle(t, e)
-
-		require.Equal(t, resultsOf("abc"), f.checkpoints(e, "r"))
-	})
-}
-
-func TestCancelAfterACrashStopsALongSeriesOfRepeatableSteps(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		crashWithAQueue(f, new(stepJournal))
-		calls := make([]call, 300)
-		for i := range calls {
-			calls[i] = steps.repeatable(fmt.Sprint(i))
-		}
-		e := engineWith(f, inOrder(calls...))
-		require.NoError(t, e.Cancel(t.Context(), "r"))
-		f.drain(e)
-
-		f.requireStatus(e, "r", "CANCELLED")
-		require.True(t, slices.Contains(steps.all(), "100"), "the crashed process can have been a full queue ahead")
+		require.Equal(t, append(resultsOf("abc"), "step d: cancelled"), f.checkpoints(e, "r"))
 	})
 }

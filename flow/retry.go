@@ -5,6 +5,7 @@ import "time"
 // retryUntilStored attempts the step until it has a checkpoint, unless the branch stops first.
 func (c *Context) retryUntilStored(s *step) *checkpoint {
 	a := c.activation
+	c.confirmHistory()
 	if !s.MayRepeatAfterCrash {
 		c.awaitQueued()
 	}
@@ -49,10 +50,6 @@ func (c *Context) noteIfStopped(s *step) {
 	defer a.stateMu.Unlock()
 	call := a.calls[s.checkpointName]
 	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
-	if s.MayRepeatAfterCrash && !a.beganClean && call.Pending {
-		// The step may have succeeded in a crashed process, which then began later steps. See hasInterruptedRetry.
-		call.Interrupted, a.isInDoubt = true, true
-	}
 	a.calls[s.checkpointName] = call
 }
 

@@ -17,6 +17,7 @@ type runView struct {
 	latest           *run       // replaced, never changed
 	readAt           time.Time  // when the read began, by Config.Clock
 	readAtSystemTime time.Time
+	predatesHistory  bool // the read began before that of the checkpoints ended
 	isPaused         atomic.Bool
 }
 
@@ -52,7 +53,7 @@ func (a *activation) refreshLocked() (*run, error) {
 	if err != nil {
 		return nil, err
 	}
-	v.readAt, v.readAtSystemTime = now, began
+	v.readAt, v.readAtSystemTime, v.predatesHistory = now, began, false
 	if state.LeaseToken != a.event.Token || v.latest.isSuspended() { // another activation has taken over
 		a.windDown()
 	}
