@@ -168,7 +168,7 @@ func (h *handoverScenario) runThenDrain(ctx context.Context, se *session, called
 
 // hasWork reports whether a run is due or leased. A write during the query could hide such a run, and so counts as work.
 func (h *handoverScenario) hasWork(ctx context.Context) bool {
-	isDue := bson.M{"due_at": bson.M{"$lte": document.Seconds(h.clock.Now())}}
+	isDue := bson.M{"due_at": bson.M{"$lte": document.Seconds(h.clock.Now())}, "paused_at": nil}
 	filter, before := bson.M{"$or": bson.A{isDue, bson.M{"lease.token": bson.M{"$exists": true}}}}, h.writes.Load()
 	n, err := h.ledger.Database().Collection("flow_executions").CountDocuments(ctx, filter)
 	return err != nil || n > 0 || h.writes.Load() != before
