@@ -2,6 +2,7 @@ package mongostore
 
 import (
 	"errors"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -16,7 +17,7 @@ import (
 // interference is a change to the first execution of a backlog, by another process.
 type interference struct {
 	completion
-	form        string // of the statement that must notice the change
+	form        string // of the statement that must notice the change, in a large batch
 	wantPending int    // entries that the execution has left after its lease is completed
 }
 
@@ -43,7 +44,7 @@ func reuseSequenceNumber(b *backlog, first Entry) {
 	b.editFirst("$set", "outbox.0.seq", b.pending(1)[0].(OutboxEntry).Seq)
 }
 
-// recreateWithSecondTimer leaves the version unchanged, so only the timers show the change.
+// recreateWithSecondTimer leaves the version unchanged, so only the commit ID shows the change.
 func recreateWithSecondTimer(b *backlog, _ Entry) {
 	require.NoError(b.t, b.other.Delete(b.t.Context(), backlogID(0), 1))
 	_, err := b.other.Commit(b.t.Context(), &fuzzExecution{Header: Header{ID: backlogID(0)}}, singleTimer(1))
@@ -68,28 +69,28 @@ func swapForDeadLetter(b *backlog, first Entry) {
 // interferences returns the changes that both a claim and a completion must notice.
 func interferences() map[string]interference {
 	return map[string]interference{
-		"TimerCancelled":        {completion{changes: singleTimer, meddle: committing(cancelTimer("Wait"))}, byEntries, 0},
-		"TimerDeleted":          {completion{changes: singleTimer, meddle: removeEntry}, byEntries, 0},
-		"TimerBuried":           {completion{changes: singleTimer, meddle: buryEntry}, byEntries, 0},
-		"TimerPostponed":        {completion{changes: singleTimer, meddle: committing(arm("Wait", backlogStart.Add(time.Hour)))}, byEntries, 1},
-		"TimerOfOtherExecution": {completion{changes: singleTimer, meddle: committing(singleTimer(1))}, byEntries, 1},
+		"TimerCancelled":        {completion{changes: singleTimer, meddle: committing(cancelTimer("Wait"))}, byCommit, 0},
+		"TimerDeleted":          {completion{changes: singleTimer, meddle: removeEntry}, byCommit, 0},
+		"TimerBuried":           {completion{changes: singleTimer, meddle: buryEntry}, byCommit, 0},
+		"TimerPostponed":        {completion{changes: singleTimer, meddle: committing(arm("Wait", backlogStart.Add(time.Hour)))}, byCommit, 1},
+		"TimerOfOtherExecution": {completion{changes: singleTimer, meddle: committing(singleTimer(1))}, byCommit, 1},
 		"TimerRequeued":         {completion{changes: singleTimer, prepare: burySecondTimerInFirst, meddle: swapForDeadLetter}, byEntries, 1},
-		"NewEvent":              {completion{changes: singleTimer, meddle: committing(singleEvent(0))}, byEntries, 1},
-		"SequenceNumberReused":  {completion{changes: singleEvent, meddle: reuseSequenceNumber}, byEntries, 1},
+		"NewEvent":              {completion{changes: singleTimer, meddle: committing(singleEvent(0))}, byCommit, 1},
+		"SequenceNumberReused":  {completion{changes: singleEvent, meddle: reuseSequenceNumber}, byCommit, 1},
 	}
 }
 
 func TestClaimReturnsNoStaleEntry(t *testing.T) {
 	t.Parallel()
 	cases := interferences()
-	cases["EventAcked"] = interference{completion: completion{changes: singleEvent, meddle: removeEntry}, form: byEntries}
-	cases["ExecutionRecreated"] = interference{completion: completion{changes: singleTimer, meddle: recreateWithSecondTimer}, form: byEntries}
+	cases["EventAcked"] = interference{completion: completion{changes: singleEvent, meddle: removeEntry}, form: byCommit}
+	cases["ExecutionRecreated"] = interference{completion: completion{changes: singleTimer, meddle: recreateWithSecondTimer}, form: byCommit}
 	for name, c := range cases {
-		runOnBacklog(t, name, func(t *testing.T, b *backlog) {
+		forBothBatchSizes(t, name, func(t *testing.T, b *backlog) {
 			first := c.start(b)
 			b.afterRead = sync.OnceFunc(func() { c.meddle(b, first) })
 			leases := b.claim()
-			require.Equal(t, []string{c.form}, b.statementForms())
+			require.Equal(t, []string{b.form(c.form)}, b.statementForms())
 			require.NotContains(t, executionIDs(leases), backlogID(0))
 			require.Len(t, leases, b.size-1)
 			require.Empty(t, document.LeaseOf(b.doc(0)).Token)
@@ -108,17 +109,17 @@ func TestCompletionRemovesNoUndeliveredEntry(t *testing.T) {
 	t.Parallel()
 	newTimer := committing(arm("New", dueTime(0)))
 	cases := interferences()
-	cases["NewTimer"] = interference{completion{changes: singleTimer, meddle: newTimer}, byEntries, 1}
-	cases["NewTimerAfterEvent"] = interference{completion{changes: singleEvent, meddle: newTimer}, byEntries, 1}
-	cases["TimerAckedAndArmedAgain"] = interference{completion{changes: singleTimer, meddle: ackAndArmAgain}, byEntries, 1}
+	cases["NewTimer"] = interference{completion{changes: singleTimer, meddle: newTimer}, byCommit, 1}
+	cases["NewTimerAfterEvent"] = interference{completion{changes: singleEvent, meddle: newTimer}, byCommit, 1}
+	cases["TimerAckedAndArmedAgain"] = interference{completion{changes: singleTimer, meddle: ackAndArmAgain}, byCommit, 1}
 	cases["PipelineTimerAckedAndArmedAgain"] = interference{completion{changes: timerAndLaterTimer, meddle: ackAndArmAgain}, byIDOnly, 2}
 	cases["PipelineTimerOfOtherExecution"] = interference{completion{changes: timerAndLaterTimer, meddle: committing(singleTimer(1))}, byIDOnly, 2}
 	cases["PipelineTimerBuried"] = interference{completion{changes: timerAndLaterTimer, meddle: buryEntry}, byIDOnly, 1}
 	for name, c := range cases {
-		runOnBacklog(t, name, func(t *testing.T, b *backlog) {
+		forBothBatchSizes(t, name, func(t *testing.T, b *backlog) {
 			want := c.runWithPipelines(b)
 			forms, states := c.runWithRelay(b)
-			require.Equal(t, c.form, forms[0])
+			require.Equal(t, b.form(c.form), forms[0])
 			require.Equal(t, c.wantPending, states[0].numPending())
 			require.Empty(t, states[0].Dead, "an entry that was delivered must not stay as a dead letter")
 			require.Equal(t, want, states)
@@ -133,43 +134,44 @@ func (b *backlog) releaseAll() {
 	require.NoError(b.t, err)
 }
 
-func TestCommitWithoutEntriesDoesNotMakeAClaimMiss(t *testing.T) {
-	t.Parallel()
-	for name, changes := range map[string]func(int) Changes{"Event": singleEvent, "Timer": singleTimer} {
-		runOnBacklog(t, name, func(t *testing.T, b *backlog) {
-			b.fill(t.Context(), changes)
-			b.afterRead = func() { b.commitToFirst(Changes{}) }
-			require.Len(t, b.claim(), b.size)
-		})
-	}
-}
-
-// The first execution postpones a timer between every read and write of a claim.
+// The first execution gets a commit between every read and write of a claim.
 func TestBusyExecutionIsClaimedAfterMiss(t *testing.T) {
 	t.Parallel()
-	const nextHeadRead, afterPause = (maxSecondsBetweenQueueHeadReads + 1) * time.Second, (recentMissSeconds + 1) * time.Second
-	for name, betweenClaims := range map[string]time.Duration{"FrequentClaims": nextHeadRead, "RareClaims": afterPause} {
+	const nextHeadRead, afterPause = (maxSecondsBetweenQueueHeadReads + 1) * time.Second, (matchByCommitPauseSeconds + 1) * time.Second
+	noEntries := func(int) Changes { return Changes{} }
+	postponeLaterTimer := func(n int) Changes { return arm("Later", backlogStart.Add(time.Duration(n)*time.Hour)) }
+	for name, c := range map[string]struct {
+		size            int
+		changes, commit func(int) Changes
+		betweenClaims   time.Duration
+		wantForms       [3]string // of the miss, of the next claim, and after the pause
+	}{
+		"Event":               {largeBatch, singleEvent, noEntries, nextHeadRead, [3]string{byCommit, byEntries, byCommit}},
+		"Timer":               {largeBatch, singleTimer, noEntries, nextHeadRead, [3]string{byCommit, byEntries, byCommit}},
+		"RareClaims":          {largeBatch, singleTimer, noEntries, afterPause, [3]string{byCommit, byEntries, byCommit}},
+		"LaterTimerPostponed": {smallBatch, timerAndLaterTimer, postponeLaterTimer, nextHeadRead, [3]string{byEntries, byIDOnly, byEntries}},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b, commits := newBacklog(t, batchSize), 1
-			b.fill(t.Context(), timerAndLaterTimer)
+			b, commits := newBacklog(t, c.size), 1
+			b.fill(t.Context(), c.changes)
 			b.afterRead = func() {
 				commits++
-				b.commitToFirst(arm("Later", backlogStart.Add(time.Duration(commits)*time.Hour)))
+				b.commitToFirst(c.commit(commits))
 			}
 			require.NotContains(t, executionIDs(b.claim()), backlogID(0))
-			require.Equal(t, byEntries, b.statementForms()[0])
+			require.Equal(t, c.wantForms[0], b.statementForms()[0])
 
 			b.releaseAll()
-			b.advance(betweenClaims)
+			b.advance(c.betweenClaims)
 			require.Contains(t, executionIDs(b.claim()), backlogID(0))
-			require.Equal(t, byIDOnly, b.statementForms()[0])
+			require.Equal(t, c.wantForms[1], b.statementForms()[0])
 
 			b.releaseAll()
 			b.advance(afterPause)
 			b.afterRead = nil
 			require.Len(t, b.claim(), b.size)
-			require.Equal(t, byEntries, b.statementForms()[0])
+			require.Equal(t, c.wantForms[2], b.statementForms()[0])
 		})
 	}
 }
@@ -177,14 +179,13 @@ func TestBusyExecutionIsClaimedAfterMiss(t *testing.T) {
 // The statements must find their executions by _id, although many more are due.
 func TestBatchedClaimAndCompletionUseIDIndex(t *testing.T) {
 	t.Parallel()
-	const largeBatch = 16
 	b := newBacklogIn(t, 3*largeBatch, mongotest.Standalone(t).Database) // a reused database can have other plans
 	require.NoError(t, b.other.Setup(t.Context()))
 	for name, changes := range map[string]func(int) Changes{"event": singleEvent, "timer": singleTimer, "later timer": timerAndLaterTimer} {
 		_, err := b.executions.DeleteMany(t.Context(), bson.D{})
 		require.NoError(t, err)
 		b.fill(t.Context(), changes)
-		for _, size := range []int{batchSize, largeBatch} {
+		for _, size := range []int{smallBatch, largeBatch} {
 			claim, complete := b.captureClaimAndCompletion(size)
 			b.requireCostOfBatch(claim, size, name)
 			b.requireCostOfBatch(complete, size, name)
@@ -205,6 +206,7 @@ func (b *backlog) captureClaimAndCompletion(size int) (claim, complete bson.Raw)
 	_, err = b.store.finishLeases(b.t.Context(), leases, updates, b.store.now())
 	require.NoError(b.t, err)
 	require.Equal(b.t, []string{"find", "update", "update"}, b.sent.Names())
+	require.Equal(b.t, size == largeBatch && updates[0].acksAllEntries, slices.Equal(b.statementForms(), []string{byCommit, byCommit}))
 	return b.sent.Commands()[1].Body, b.sent.Commands()[2].Body
 }
 

@@ -46,10 +46,10 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	var withoutTimers, withTimers, slowPath []*Lease
 	order := make(map[string]int, len(candidates))
 	size := func(c claimableExecution) int {
-		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + len(c.storedTimers)
+		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + len(c.observed.Timers)
 	}
 	isLongLease := document.IsLongLease(s.now(), params.Until)
-	missedRecently := s.claims.fastClaimMisses.hasRecentMiss(s.now())
+	missedRecently := !s.claims.claimsMatchByCommit.isAllowed(s.now())
 	for i, c := range mongox.SplitBatches(candidates, size)[0] {
 		switch order[c.ExecutionID] = i; {
 		case !c.allEntriesRead || isLongLease || missedRecently && c.canStarveOnFastPath():
@@ -89,9 +89,9 @@ func executionIDs(leases []*Lease) []string {
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
-		var entries document.EntrySet
+		entries := document.EntrySet{MayMatchByCommit: s.claims.claimsMatchByCommit.isAllowed(now)}
 		for _, l := range read[from:to] {
-			entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.storedTimers)
+			entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.observed)
 		}
 		return s.documentRules.FastClaim(&entries, now, params, token)
 	})
@@ -99,7 +99,7 @@ func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, para
 		return s.readBackLeases(ctx, read, token, params, err)
 	}
 	if taken < len(read) {
-		s.claims.fastClaimMisses.recordMiss()
+		s.claims.claimsMatchByCommit.recordMiss()
 	}
 	if taken == 0 {
 		return nil, nil
@@ -368,33 +368,35 @@ func (s *Store) tryKeepLeaseWithoutMalformedEntries(ctx context.Context, l *Leas
 	return true
 }
 
-// recentMissSeconds is longer than the time for which a claimer may skip the head of the due executions. An
-// execution that FastClaim has missed is therefore tried again while the miss is still recent.
-const recentMissSeconds = 2 * maxSecondsBetweenQueueHeadReads
+// matchByCommitPauseSeconds is longer than the time for which a claimer may skip the head of the due executions. An
+// execution that the cheaper filter has missed is therefore tried again with the exact filter before the pause ends.
+const matchByCommitPauseSeconds = 2 * maxSecondsBetweenQueueHeadReads
 
-// fastClaimMisses remembers when FastClaim last failed to lease an execution. While that miss is recent, executions
-// that could starve take the slower path; see canStarveOnFastPath.
-type fastClaimMisses struct {
-	mu                    sync.Mutex
-	hasNewMiss, hasMissed bool
-	recentSince           float64 // Unix seconds by Config.Clock
+// matchByCommitPolicy decides when a write for many leases may use the cheaper filter of
+// document.EntrySet.MayMatchByCommit. That filter misses executions that receive frequent commits, and a miss
+// costs extra commands, so it is paused after each miss. The zero value allows the filter.
+type matchByCommitPolicy struct {
+	mu             sync.Mutex
+	hasNewMiss     bool
+	isPaused       bool
+	pauseStartedAt float64 // Unix seconds by Config.Clock
 }
 
-// hasRecentMiss counts the time from the first claim after a miss. If it counted from the miss, a claimer that
-// rarely claims would never take the slower path.
-func (m *fastClaimMisses) hasRecentMiss(now float64) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.hasNewMiss {
-		m.hasNewMiss, m.hasMissed, m.recentSince = false, true, now
+// isAllowed reports whether the next write may use the cheaper filter. A pause starts with the first write
+// after a miss. If it started with the miss, a claimer that rarely claims would never use the exact filter.
+func (p *matchByCommitPolicy) isAllowed(now float64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.hasNewMiss {
+		p.hasNewMiss, p.isPaused, p.pauseStartedAt = false, true, now
 	}
-	return m.hasMissed && math.Abs(now-m.recentSince) <= recentMissSeconds
+	return !p.isPaused || math.Abs(now-p.pauseStartedAt) > matchByCommitPauseSeconds
 }
 
-func (m *fastClaimMisses) recordMiss() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.hasNewMiss = true
+func (p *matchByCommitPolicy) recordMiss() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.hasNewMiss = true
 }
 
 // canStarveOnFastPath reports whether frequent commits could keep FastClaim from ever leasing a due entry. FastClaim

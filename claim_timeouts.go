@@ -20,7 +20,7 @@ import (
 
 // This file limits how long a claim's write waits, and cleans up after one that timed out.
 
-// claimState is what a Store remembers from one claim to the next.
+// claimState is what a Store remembers from one claim or completion to the next.
 type claimState struct {
 	opTimeout              time.Duration             // Config.OpTimeout
 	position               claimQueuePosition        // where Store.Claim resumes, unless it filters by definition
@@ -28,7 +28,8 @@ type claimState struct {
 	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
 	timedOutClaims         timedOutClaims
 	lockedExecutions       lockedExecutions
-	fastClaimMisses        fastClaimMisses
+
+	claimsMatchByCommit, completionsMatchByCommit matchByCommitPolicy
 }
 
 const (

@@ -21,9 +21,11 @@ import (
 )
 
 const (
-	batchSize = 3
+	smallBatch = 3
+	largeBatch = 16 // the fewest executions that are matched by commit ID
 
 	// The forms of an update statement, as statementForms reports them.
+	byCommit  = "by commit ID"
 	byEntries = "by entries"
 	byIDOnly  = "by ID only"
 )
@@ -86,12 +88,22 @@ func (b *backlog) monitor() *event.CommandMonitor {
 	return monitor
 }
 
-// runOnBacklog runs a parallel subtest on a new backlog.
-func runOnBacklog(t *testing.T, name string, test func(t *testing.T, b *backlog)) {
-	t.Run(name, func(t *testing.T) {
-		t.Parallel()
-		test(t, newBacklog(t, batchSize))
-	})
+// forBothBatchSizes runs test with a batch that is too small to match by commit ID, and with one that is not.
+func forBothBatchSizes(t *testing.T, name string, test func(t *testing.T, b *backlog)) {
+	for _, size := range []int{smallBatch, largeBatch} {
+		t.Run(fmt.Sprintf("%s/%d", name, size), func(t *testing.T) {
+			t.Parallel()
+			test(t, newBacklog(t, size))
+		})
+	}
+}
+
+// form returns the form of statement that this batch gets, if a large batch gets the given one.
+func (b *backlog) form(ifLarge string) string {
+	if ifLarge == byCommit && b.size < largeBatch {
+		return byEntries
+	}
+	return ifLarge
 }
 
 func backlogID(i int) string { return fmt.Sprintf("x-%02d", i) }
@@ -165,6 +177,8 @@ func (b *backlog) statementForms() (forms []string) {
 		statements, _ := updates.Values()
 		for _, statement := range statements {
 			switch filter := statement.Document().Lookup("q").Document(); {
+			case !filter.Lookup("$or", "0", "version").IsZero():
+				forms = append(forms, byCommit)
 			case !filter.Lookup("$expr").IsZero() || !filter.Lookup("outbox.0").IsZero():
 				forms = append(forms, byEntries)
 			default:
@@ -304,17 +318,17 @@ func TestClaimOfDueTimersTakesTwoCommands(t *testing.T) {
 		completion
 		form string
 	}{
-		"SameTime":      {completion{changes: func(int) Changes { return singleTimer(0) }}, byEntries},
-		"DistinctTimes": {completion{changes: singleTimer}, byEntries},
-		"OddPaths":      {completion{changes: oddPathTimer}, byEntries},
+		"SameTime":      {completion{changes: func(int) Changes { return singleTimer(0) }}, byCommit},
+		"DistinctTimes": {completion{changes: singleTimer}, byCommit},
+		"OddPaths":      {completion{changes: oddPathTimer}, byCommit},
 		"LaterTimer":    {completion{changes: timerAndLaterTimer}, byEntries},
 		"HarelName":     {completion{changes: singleTimer, prepare: storeAsHarel}, byEntries},
 	} {
-		runOnBacklog(t, name, func(t *testing.T, b *backlog) {
+		forBothBatchSizes(t, name, func(t *testing.T, b *backlog) {
 			c.start(b)
 			leases := b.claim()
 			require.Equal(t, []string{"find", "update"}, b.sent.Names())
-			require.Equal(t, []string{c.form}, b.statementForms())
+			require.Equal(t, []string{b.form(c.form)}, b.statementForms())
 			require.Len(t, leases, b.size)
 			for i := range b.size {
 				l := leases[slices.IndexFunc(leases, func(l *Lease) bool { return l.ExecutionID == backlogID(i) })]
@@ -340,18 +354,18 @@ func TestRelayCompletesTimersWithOneStatement(t *testing.T) {
 		form        string
 		wantPending int
 	}{
-		"SameTime":           {completion{changes: func(int) Changes { return singleTimer(0) }}, byEntries, 0},
-		"Carried":            {completion{changes: singleTimer, carried: metadata}, byEntries, 0},
-		"OddPaths":           {completion{changes: oddPathTimer}, byEntries, 0},
+		"SameTime":           {completion{changes: func(int) Changes { return singleTimer(0) }}, byCommit, 0},
+		"Carried":            {completion{changes: singleTimer, carried: metadata}, byCommit, 0},
+		"OddPaths":           {completion{changes: oddPathTimer}, byCommit, 0},
 		"HarelName":          {completion{changes: singleTimer, prepare: storeAsHarel}, byEntries, 0},
 		"LaterTimer":         {completion{changes: oddPathTimerAndLaterTimer, carried: metadata}, byIDOnly, 1},
 		"HandlerAcks":        {completion{changes: singleTimer, carried: metadata, handle: ack}, byEntries, 0},
 		"HandlerCommitsOnly": {completion{changes: singleTimer, handle: commitOnly}, byEntries, 0},
 	} {
-		runOnBacklog(t, name, func(t *testing.T, b *backlog) {
+		forBothBatchSizes(t, name, func(t *testing.T, b *backlog) {
 			want := c.runWithPipelines(b)
 			forms, states := c.runWithRelay(b)
-			require.Equal(t, []string{c.form}, forms)
+			require.Equal(t, []string{b.form(c.form)}, forms)
 			require.Equal(t, want, states)
 			for _, state := range states {
 				require.Equal(t, c.wantPending, state.numPending())
@@ -369,10 +383,10 @@ func TestTimerAttemptAfterExpiredLease(t *testing.T) {
 		"OtherTime": arm("Wait", dueTime(1)),
 		"OtherName": {Timers: append(cancelTimer("Wait").Timers, arm("Other", dueTime(0)).Timers...)},
 	} {
-		runOnBacklog(t, name, func(t *testing.T, b *backlog) {
+		forBothBatchSizes(t, name, func(t *testing.T, b *backlog) {
 			b.fill(t.Context(), singleTimer)
 			require.Len(t, b.claim(), b.size)
-			require.Equal(t, []string{byEntries}, b.statementForms())
+			require.Equal(t, []string{b.form(byCommit)}, b.statementForms())
 			b.commitToFirst(replacement)
 			b.advance(defaultLeaseDuration + time.Second)
 			leases := b.claim()

@@ -102,7 +102,7 @@ func runAllDecoders(t *testing.T, s *Store, doc bson.Raw) {
 		requireEncodes(t, wellFormed, document.BuryMalformed(m, "c", 7))
 	}
 	acked := new(document.EntrySet)
-	acked.Add("x", storedKeysOfEntries(l.entries()), l.storedTimers)
+	acked.Add("x", storedKeysOfEntries(l.entries()), l.observed)
 	filter, update := s.documentRules.AckAll(acked, []string{"t"})
 	requireEncodes(t, wellFormed, filter, update, s.documentRules.FinishLease(acked, document.NoLease, 7, false))
 	s.reportIfUnreadable(doc)

@@ -39,13 +39,13 @@ type Lease struct {
 
 	hasMoreDueEntries        bool  // the execution has more due entries than the lease carries
 	hadNoTimersAtClaim       bool  // at claim time the execution had no timer that a relay would deliver
-	hasAllTimers             bool  // Timers holds every timer that was stored at claim time, and storedTimers is set
+	hasAllTimers             bool  // Timers holds every timer that was stored at claim time, and observed.Timers is set
 	omitsOptionalLeaseFields bool  // optional lease fields were left out because the document is near 16 MiB
 	wasClaimedIndividually   bool  // the execution was claimed on its own, so no other document has this lease token
 	executionVersion         int64 // version of the execution when it was read
 
-	handover     *handover // nil unless a commit of this process has taken the lease
-	storedTimers bson.Raw  // the timers field, which the filters of the claim and the completion expect to be unchanged
+	handover *handover         // nil unless a commit of this process has taken the lease
+	observed document.Observed // the stored values that the filters of the claim and the completion expect to be unchanged
 
 	failingSince             time.Time // when the first entry's handler began returning errors; zero if it has not
 	stuckSince               time.Time // when the first entry's first attempt failed or expired; zero if unknown
@@ -77,7 +77,7 @@ func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work do
 	l = &Lease{
 		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),
 		hasMoreDueEntries: work.More, hasSeparateTimerBackoff: work.Split, hadNoTimersAtClaim: work.NoTimers || !s.documentRules.Relayed.Has(document.Timers),
-		hasAllTimers: work.AllTimersDue, storedTimers: work.StoredTimers,
+		hasAllTimers: work.AllTimersDue, observed: work.Observed,
 		consecutiveCrashes: stored.Crashes, previousLeaseExpired: stored.Crashed, handlerNotYetStarted: stored.Queued, claimsWithoutHandlerCall: stored.Excused,
 	}
 	l.DefinitionID, _ = rawbson.OptionalString(doc.Lookup("definition_id"))

@@ -45,6 +45,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	case err != nil && single && !writeMayHaveApplied(err) && !isDocumentFull(err):
 		return nil, err
 	}
+	s.claims.completionsMatchByCommit.recordMiss()
 	replyLost := err != nil
 	docs, err := s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
 	if err != nil {
@@ -179,10 +180,10 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 
 // buildFinishUpdate returns the filter and update that finish a group of leases, given by their indexes.
 func (s *Store) buildFinishUpdate(leases []*Lease, finishUpdates []leaseFinishUpdate, group []int, now float64) (filter bson.D, update any) {
-	var acked document.EntrySet
+	acked := document.EntrySet{MayMatchByCommit: s.claims.completionsMatchByCommit.isAllowed(now)}
 	var tokens []string
 	for _, i := range group {
-		acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys, leases[i].storedTimers)
+		acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys, leases[i].observed)
 		tokens = append(tokens, leases[i].Token)
 	}
 	tokens = slices.Compact(tokens)

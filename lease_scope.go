@@ -130,6 +130,12 @@ func (sc *leaseScope) leaseWithLatestDurableVersion() *Lease {
 	return &Lease{ExecutionID: sc.lease.ExecutionID, executionVersion: max(sc.lease.executionVersion, sc.lastCommitVersion)}
 }
 
+func (sc *leaseScope) hasHandlerCommitted() bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.lastCommitVersion != 0
+}
+
 func (sc *leaseScope) hasHandlerArmedTimer() bool {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()

@@ -289,6 +289,9 @@ func (r *Relay) tryWriteElseAbandonLease(sc *leaseScope, write func(context.Cont
 // completeLease finishes a lease whose entries have all been delivered or dead-lettered.
 func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	l := sc.lease
+	if sc.leaseReuses > 0 || sc.hasHandlerCommitted() {
+		l.observed.CommitID = document.CommitID{} // a commit has changed the version since the claim, so its commit ID no longer matches
+	}
 	_, mayBeEnded := sc.leaseEndedByCommit() // a miss of the update that acks all is checked, instead of reported as a lost lease
 	leavesNothing := mayBeEnded || canCompleteWithoutUpdatePipeline(l, handled) && !sc.hasHandlerArmedTimer()
 	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: leavesNothing}, func() {

@@ -31,19 +31,23 @@ func timerSizeInUpdate(name string) int {
 // Entries are grouped by execution, because they are not unique. Timers often have the same name and time,
 // and two executions can share a sequence number after the counters are restored from a backup.
 type EntrySet struct {
+	// MayMatchByCommit lets FastClaim and AckAll use a cheaper filter (see unchanged.go). That filter is stricter: it
+	// rejects an execution after any commit, even one that added no entries.
+	MayMatchByCommit bool
+
 	executionIDs []string
 	executions   []executionEntries
 	indexByID    map[string]int
 }
 
 type executionEntries struct {
-	keys         []Key
-	storedTimers bson.Raw
+	keys     []Key
+	observed Observed
 }
 
-// Add adds entries of the execution with the given ID. FastClaim and AckAll require Work.StoredTimers if the
+// Add adds entries of the execution with the given ID. FastClaim and AckAll require observed.Timers if the
 // set includes any timer.
-func (s *EntrySet) Add(id string, keys []Key, storedTimers bson.Raw) {
+func (s *EntrySet) Add(id string, keys []Key, observed Observed) {
 	if i, ok := s.indexByID[id]; ok {
 		s.executions[i].keys = slices.Concat(s.executions[i].keys, keys)
 		return
@@ -52,7 +56,7 @@ func (s *EntrySet) Add(id string, keys []Key, storedTimers bson.Raw) {
 		s.indexByID = map[string]int{}
 	}
 	s.indexByID[id] = len(s.executionIDs)
-	s.executionIDs, s.executions = append(s.executionIDs, id), append(s.executions, executionEntries{keys, storedTimers})
+	s.executionIDs, s.executions = append(s.executionIDs, id), append(s.executions, executionEntries{keys, observed})
 }
 
 // IDs returns the IDs of the executions in the set.
@@ -128,7 +132,7 @@ func (s *EntrySet) seqNumbersExpr(kind Kind) bson.D {
 // storedTimersExpr returns an expression for the document's timers field as the claim read it.
 func (s *EntrySet) storedTimersExpr() bson.D {
 	return s.perExecutionExpr(func(x executionEntries) bson.RawValue {
-		return bson.RawValue{Type: bson.TypeEmbeddedDocument, Value: x.storedTimers}
+		return bson.RawValue{Type: bson.TypeEmbeddedDocument, Value: x.observed.Timers}
 	})
 }
 
@@ -136,6 +140,9 @@ func (s *EntrySet) storedTimersExpr() bson.D {
 // set, by sequence number. With "$eq" they must be the same. With "$setIsSubset" the set may hold more. Entry
 // kinds that relays do not deliver are ignored. If the set includes timers, the timers field must be unchanged.
 func (r *Rules) pendingEntriesFilter(operator string, s *EntrySet) (conditions bson.D) {
+	if cheaper := r.uncommittedSinceFilter(s); cheaper != nil {
+		return cheaper
+	}
 	var all bson.A
 	for _, kind := range SequencedKinds {
 		if !r.Relayed.Has(kind) {

@@ -22,8 +22,7 @@ const (
 
 // claimCommonFields are the fields that a claim reads, other than the arrays of events and spawns.
 var claimCommonFields = bson.D{
-	e("version", 1), e("commits", 1), e("definition_id", 1), e("due_at", 1), e("paused_at", 1), e("lease", 1),
-	e("timers", 1), e("timers_carried", 1),
+	e("version", 1), e("commits", 1), e("definition_id", 1), e("due_at", 1), e("dead_at", 1), e("paused_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
 }
 
 // pendingEntriesProjection selects an execution's lease, timers, and first maxEntries events and spawns.
@@ -62,7 +61,7 @@ type Work struct {
 	More           bool          // further entries may be pending
 	NoTimers       bool          // the document has no timers, due or not
 	AllTimersDue   bool          // Timers is not empty, and holds every stored timer
-	StoredTimers   bson.Raw      // the timers field; nil if it exceeds MaxFastPathTimerBytes or no timer is due
+	Observed       Observed
 	Malformed      []MalformedEntry
 	Split          bool  // the lease covers only events or only timers, because a failure gave them different retry times
 	Passed         *Work // events and spawns that a due timer overtakes while they wait for a retry; usually nil
@@ -81,6 +80,7 @@ type MalformedEntry struct {
 // be delivered in that order, so that a child exists before it gets an event. At most MaxLeaseEntries of each
 // kind are returned. If any entries of one kind are left out, the later kinds are left out entirely.
 func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
+	w.Observed = observe(doc)
 	for _, target := range []struct {
 		kind Kind
 		to   *[]bson.RawValue
@@ -133,7 +133,7 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	slices.SortFunc(w.Timers, func(a, b StoredTimer) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), MaxLeaseEntries)]
 	if len(w.Timers) > 0 && len(armed) <= MaxFastPathTimerBytes {
-		w.StoredTimers, w.AllTimersDue = slices.Clone(armed), len(w.Timers) == stored
+		w.Observed.Timers, w.AllTimersDue = slices.Clone(armed), len(w.Timers) == stored
 	}
 	// Keep only as many timers as one MongoDB command can ack.
 	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return timerSizeInUpdate(t.Field) }); len(batches) > 1 {
