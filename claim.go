@@ -291,7 +291,8 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 		case stored.HasUntil && stored.Until > now, !pausedAt(doc).IsZero(), n+len(l.Timers)+len(malformed) == 0:
 			notDue = append(notDue, id)
 		default:
-			simple := len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries && (len(l.Timers) == 0 || l.observed.Timers != nil)
+			simple := len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries &&
+				(len(l.Timers) == 0 || l.observed.Timers != nil)
 			lease := doc.Lookup("lease")
 			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined counts as a lease, because MongoDB 8 does not match it with {lease: null}
 			claimable = append(claimable, claimableExecution{l, simple && free, len(malformed) > 0})

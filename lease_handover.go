@@ -107,7 +107,8 @@ func (s *Store) releaseUnusedLease(ctx context.Context, a *commitAttempt) {
 	ctx, cancel := context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
 	defer cancel()
 	l, now := &Lease{ExecutionID: a.ID, Token: a.offeredToken}, s.now()
-	if _, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{newReleaseUpdate(s.documentRulesForFinishingLease(l), now, nil)}, now); err != nil {
+	release := newReleaseUpdate(s.documentRulesForFinishingLease(l), now, nil)
+	if _, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{release}, now); err != nil {
 		s.claims.trackTimedOutClaim(l.Token, a.ID)
 	}
 }

@@ -25,15 +25,16 @@ type leaseScope struct {
 	leaseReuses  int     // how many times the relay has continued with new entries under this lease
 	startedAt    float64 // when a worker started on the lease, in Unix seconds by Config.Clock
 
-	mu                               sync.Mutex
-	executionAfterLastCommit         *cachedExecution // the execution after the last commit; nil if unknown
-	eventsAfterLastCommit            []OutboxEntry    // events that the last commit left pending; nil if there are none, or if other entries may be pending too
-	lastCommitVersion                int64            // version of the last commit under this lease; 0 if there was none
-	definitionID                     string           // definition ID after the last commit
-	relayWakeupCount                 int              // number of commits under this lease that woke the relay
-	hasArmedTimer                    bool             // a commit under this lease has armed a timer
-	hasEndedLease, mayHaveEndedLease bool             // a commit has also removed the lease, or may have
-	removedEntryKeys                 []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
+	mu                       sync.Mutex
+	executionAfterLastCommit *cachedExecution // the execution after the last commit; nil if unknown
+	eventsAfterLastCommit    []OutboxEntry    // events that the last commit left pending; nil if there are none, or if other entries may be pending too
+	lastCommitVersion        int64            // version of the last commit under this lease; 0 if there was none
+	definitionID             string           // definition ID after the last commit
+	relayWakeupCount         int              // number of commits under this lease that woke the relay
+	hasArmedTimer            bool             // a commit under this lease has armed a timer
+	hasEndedLease            bool             // a commit has also removed the lease
+	mayHaveEndedLease        bool             // a commit whose reply was lost may have done so
+	removedEntryKeys         []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
 }
 
 const (

@@ -10,7 +10,8 @@ import (
 // loadRun sets the activation's event and its initial run.
 func (a *activation) loadRun(event mongostore.OutboxEntry) error {
 	a.event, a.initial = event, new(run)
-	v, isHandedOver := &a.view, false
+	v := &a.view
+	var isHandedOver bool
 	if v.readAt, v.readAtSystemTime, isHandedOver = a.leases.LoadHandedOver(a.ctx, event.ExecutionID, a.initial); !isHandedOver {
 		v.readAt, v.readAtSystemTime = a.now(), time.Now()
 		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // Update could use a cached snapshot of unknown age

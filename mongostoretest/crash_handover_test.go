@@ -14,9 +14,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 	"github.com/execstore/mongostore/internal/wait"
-	"github.com/execstore/mongostore/tests/store/leasewatch"
 )
 
 // TestCrashAroundCommitsThatTakeOrEndALease lets its steps run an engine, because Drain accepts no handover.

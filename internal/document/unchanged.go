@@ -57,7 +57,8 @@ func (r *Rules) uncommittedSinceFilter(s *EntrySet) bson.D {
 	}
 	var versions bson.A
 	for _, version := range slices.Sorted(maps.Keys(byVersion)) {
-		versions = append(versions, bson.D{e("version", version), e("commits."+SlotKey(version), inFilter(byVersion[version], appendObservedCommitID))})
+		commitIDs := inFilter(byVersion[version], appendObservedCommitID)
+		versions = append(versions, bson.D{e("version", version), e("commits."+SlotKey(version), commitIDs)})
 	}
 	return append(r.holdsOneListedEntryFilter(s), e("$or", versions))
 }

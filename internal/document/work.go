@@ -22,7 +22,8 @@ const (
 
 // claimCommonFields are the fields that a claim reads, other than the arrays of events and spawns.
 var claimCommonFields = bson.D{
-	e("version", 1), e("commits", 1), e("definition_id", 1), e("due_at", 1), e("dead_at", 1), e("paused_at", 1), e("lease", 1), e("timers", 1), e("timers_carried", 1),
+	e("version", 1), e("commits", 1), e("definition_id", 1), e("due_at", 1), e("dead_at", 1), e("paused_at", 1), e("lease", 1),
+	e("timers", 1), e("timers_carried", 1),
 }
 
 // pendingEntriesProjection selects an execution's lease, timers, and first maxEntries events and spawns.

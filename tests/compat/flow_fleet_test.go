@@ -14,9 +14,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
-	"github.com/execstore/mongostore/tests/store/leasewatch"
 )
 
 // version returns the name of the process whose turn has the number n.

@@ -12,9 +12,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
-	"github.com/execstore/mongostore/tests/store/leasewatch"
 )
 
 // The commits of the peer program have a spawn, and so never take a lease. These tests use a relay of their own.

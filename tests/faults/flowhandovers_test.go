@@ -6,8 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"time"
-
-	"github.com/stretchr/testify/assert"
 )
 
 // callThroughWorker lets a worker make a call, which then hands the run to that worker's engine. The worker may be
@@ -44,7 +42,8 @@ func (s *flowScenario) runUntilLeasesWereHandedOver() bool {
 	leases := s.network.leases
 	s.t.Log(leases)
 	for leases.Counts().HandedOver < minHandovers || min(leases.taking.Load(), leases.ending.Load()) < minLeaseRepliesLost {
-		if !assert.NoError(s.t, ctx.Err(), "too few commits took or ended a lease: %s", leases) {
+		if ctx.Err() != nil {
+			s.t.Errorf("too few commits took or ended a lease: %s", leases)
 			return false
 		}
 		i := len(s.inputs)

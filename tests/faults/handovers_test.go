@@ -15,9 +15,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/wait"
-	"github.com/execstore/mongostore/tests/store/leasewatch"
 )
 
 // A commit takes the lease only if a relay of its Store has no backlog, and the relays of the relay workload are
@@ -46,7 +46,8 @@ func (r *relayWorkload) runQuietProcess(
 		return r.handle(ctx, store, e)
 	}
 	relay, err := store.NewRelay(handlers, cfg)
-	if !assert.NoError(t, err) {
+	if err != nil {
+		t.Errorf("relay: %v", err)
 		return
 	}
 	var committers sync.WaitGroup

@@ -16,10 +16,10 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/wait"
 	"github.com/execstore/mongostore/outbox"
-	"github.com/execstore/mongostore/tests/store/leasewatch"
 )
 
 const (
@@ -232,7 +232,8 @@ func (o *outage) commitUntilOutage(ctx context.Context) {
 // checkLastCommit requires that the commit succeeds after the outage, and that its event can be claimed as untried.
 func (o *outage) checkLastCommit(t *testing.T) {
 	last, ok := mongotest.TryReceive(t, o.committed, o.name)
-	if !ok || !assert.NoError(t, last.err, o.name) {
+	if !ok || last.err != nil {
+		t.Errorf("%s: the commit did not succeed: %v", o.name, last.err)
 		return
 	}
 	assert.Eventually(t, func() bool {

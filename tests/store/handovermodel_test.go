@@ -16,8 +16,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/tests/store/leasewatch"
 )
 
 func exerciseHandoverModel(t *testing.T, h *harness) {
@@ -326,7 +326,7 @@ func (m *handoverModel) enterHandler(e mongostore.Entry) (id, name string, block
 	defer m.mu.Unlock()
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
-		assert.NoError(m.t, e.Decode(&name))
+		assertNoError(m.t, e.Decode(&name))
 		id = e.ExecutionID
 		x := m.models[id]
 		x.delivered = append(x.delivered, name)
