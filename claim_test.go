@@ -134,5 +134,16 @@ func TestStrayLeaseIsReleasedAfterAnOutageOfAnyLength(t *testing.T) {
 	leases := claim()
 	require.Len(t, leases, 1)
 	require.Equal(t, 1, leases[0].Attempt)
-	require.Empty(t, s.claims.timedOutClaims.all())
+	require.Empty(t, s.claims.timedOutClaims.toCheck(false))
+}
+
+func TestOverdueClaimsAreBoundedAndWaitForAnUnavailableShard(t *testing.T) {
+	t.Parallel()
+	claims := timedOutClaims{trackedUntil: map[timedOutClaim]time.Time{{"recent", "t"}: time.Now().Add(time.Hour), {"overdue", "t"}: {}}}
+	require.Len(t, claims.toCheck(true), 1)
+	require.Len(t, claims.toCheck(false), 2)
+	for i := range maxOverdueClaims {
+		claims.trackedUntil[timedOutClaim{fmt.Sprint(i), "t"}] = time.Time{}
+	}
+	require.Len(t, claims.toCheck(false), 1)
 }

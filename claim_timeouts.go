@@ -203,9 +203,23 @@ type timedOutClaims struct {
 
 type timedOutClaim struct{ executionID, leaseToken string }
 
-func (l *timedOutClaims) all() map[timedOutClaim]time.Time {
+// maxOverdueClaims bounds the memory of claims that an outage keeps from being checked. Their leases then expire instead.
+const maxOverdueClaims = 1000
+
+// toCheck returns the tracked claims. While a shard is unavailable it omits the overdue ones, because checking them would
+// delay every claim for the whole outage.
+func (l *timedOutClaims) toCheck(isShardUnavailable bool) map[timedOutClaim]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	now := time.Now()
+	recent := maps.Clone(l.trackedUntil)
+	maps.DeleteFunc(recent, func(_ timedOutClaim, until time.Time) bool { return now.After(until) })
+	if len(l.trackedUntil)-len(recent) > maxOverdueClaims {
+		l.trackedUntil = maps.Clone(recent)
+	}
+	if isShardUnavailable {
+		return recent
+	}
 	return maps.Clone(l.trackedUntil)
 }
 
@@ -233,7 +247,7 @@ func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
 }
 
 func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
-	began, expected := time.Now(), s.claims.timedOutClaims.all()
+	began, expected := time.Now(), s.claims.timedOutClaims.toCheck(s.executions.KnownRouting().IsDegraded())
 	var isPartial bool
 	var ids []string
 	for l := range expected {

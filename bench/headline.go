@@ -32,9 +32,9 @@ type peerRatio struct{ Median float64 }
 var headlinePeerLines = []struct{ name, label, unit, peer string }{
 	{"enqueue", "enqueueing, 32 callers", " jobs/s", "river"},
 	{"enqueue/tuned", "… both tuned", " jobs/s", "river"},
-	{"drain", "delivery to no-op handlers", " jobs/s", "river"},
+	{"drain", "draining a backlog with no-op handlers", " jobs/s", "river"},
 	{"drain/tuned", "… both tuned", " jobs/s", "river"},
-	{"chain", "workflows of five chained steps", " workflows/s", "river"},
+	{"chain", "chains of five jobs, without `flow`", " workflows/s", "river"},
 	{"chain/equal/100", "… equal workers, 100 each", " workflows/s", "river"},
 	{"chain/tuned", "… both tuned", " workflows/s", "river"},
 	{"latency/local", "latency from enqueue to a handler in the same process", " µs", "river"},
@@ -45,8 +45,11 @@ var headlinePeerLines = []struct{ name, label, unit, peer string }{
 	{"flow/single/pipelined", "… one caller, pipelined", " workflows/s", "DBOS"},
 }
 
-const headlineNote = `Values and ratios are medians over the rounds. Unless stated, each engine has its default settings;
-river has 100 workers, and mongostore's relay 4. mongostore uses a replica set of one; river and DBOS for Go use PostgreSQL.
+const headlineNote = `Values and ratios are medians over the rounds. A ratio above 1 is better for rates, and worse for times.
+Unless stated, each engine has its default settings;
+river has 100 workers, and mongostore's relay 4; river's defaults limit it to 1,000 jobs/s. Tuned, they have 2,000 and 200 workers.
+Pipelined steps have MayRepeatAfterCrash, a weaker guarantee than that of DBOS.
+mongostore uses a replica set of one; river and DBOS for Go use PostgreSQL.
 Client and server share one machine.
 [Performance](docs/performance.md) has the method, and names the versions and commits that were measured.
 `
@@ -60,7 +63,7 @@ func headlineTable(results []result, peers peerResults) string {
 	for _, line := range []struct{ name, label, baseline string }{
 		{"commit/latency/plain", "commit latency, 1 KB of state", "a raw update, no secondary indexes"},
 		{"commit/latency/full", "… with an event, a child, a timer and a trace step", "the same"},
-		{"commit/throughput/full", "… throughput of 64 callers", "the same, unbatched"},
+		{"commit/throughput/full", "… throughput of such commits, 64 callers", "the same, unbatched"},
 	} {
 		if i := indexOfResult(results, line.name); i >= 0 {
 			r := results[i]

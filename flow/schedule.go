@@ -85,6 +85,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		return payload{}, err
 	}
 	// All effects are in this call. Starting a run is idempotent, so it needs no checkpoint.
+	c.confirmHistory()
 	reached, err := s.startDueRuns(a.ctx, first, kind, a.initial.BusyPeriods)
 	c.stopIf(err)
 	return continueSchedule(a, reached)
