@@ -22,7 +22,8 @@ func TestScheduleThatIsDeletedDuringItsReadStartsNoRun(t *testing.T) {
 				assert.NoError(t, errors.Join(operator.Terminate(f.ctx(), "schedule report", ""), operator.Delete(f.ctx(), "schedule report")))
 			}
 		})
-		e := addSchedule(f, f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{}), &runs, scheduleEvery(time.Minute), scheduledTime)
+		e := f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{})
+		addSchedule(f, e, &runs, scheduleEvery(time.Minute), scheduledTime)
 		f.drain(e)
 		f.clock.Advance(time.Minute)
 		isArmed.Store(true)
