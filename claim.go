@@ -276,6 +276,7 @@ func (c claimableExecution) previousHolderMayHaveCrashed() bool {
 func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) (claimable []claimableExecution, locked []string, err error) {
 	now := s.now()
 	var notDue []string
+	seen := make(map[string]bool, len(docs))
 	for _, doc := range docs {
 		id, ok := doc.Lookup("_id").StringValueOK()
 		if !ok || id == "" {
@@ -284,6 +285,10 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 			}
 			continue
 		}
+		if seen[id] { // a scan can return an execution twice if a write moves its due_at meanwhile
+			continue
+		}
+		seen[id] = true
 		stored := document.LeaseOf(doc)
 		l, malformed := s.decodeLease(id, doc, now)
 		n := len(l.Outbox) + len(l.Spawns)

@@ -116,9 +116,9 @@ func (o ClaimOptions) validate() error {
 // one. In this order, two concurrent claims cannot both miss each other's lease.
 type claimOperation struct {
 	*Store
-	opts                        ClaimOptions
-	claimedDeliveries           []*Delivery
-	keyQueuesWithLeasedDelivery map[string]bool // "handler:key" pairs for which this call has already leased a delivery
+	opts              ClaimOptions
+	claimedDeliveries []*Delivery
+	leasedGroups      map[string]bool // by exclusionGroup; a slow call's own leases can expire and appear on a later page
 
 	demand         claimDemand
 	poller         *poller
@@ -137,7 +137,7 @@ type claimPageResult struct {
 }
 
 func (c *claimOperation) run(ctx context.Context, p *poller) error {
-	c.poller, c.keyQueuesWithLeasedDelivery, c.unavailableErr = p, map[string]bool{}, nil
+	c.poller, c.leasedGroups, c.unavailableErr = p, map[string]bool{}, nil
 	err := c.claimDeliveriesPageByPage(ctx)
 	return cmp.Or(err, c.unavailableErr)
 }
@@ -313,8 +313,8 @@ func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates
 		if h.leaseToken != token || h.status != statusProcessing {
 			continue
 		}
+		c.leasedGroups[candidate.exclusionGroup()] = true
 		if h.keyQueueSnapshot != nil {
-			c.keyQueuesWithLeasedDelivery[candidate.keyQueueName] = true
 			h.blockedBy = cmp.Or(h.blockedBy, h.keyQueueSnapshot.blockReasonFor(h.storedDelivery, now))
 		}
 		if h.blockedBy == notBlocked {

@@ -152,6 +152,47 @@ var claimTests = tests{
 		b.complete(t, ds...)
 	},
 
+	"LeasesOnceWhatAScanReturnsTwice": func(t *testing.T, b *bundle) {
+		s, proxy := b.proxiedStoreNoRetries(t)
+		b.append(t, msg("e-1", "", "h"), msg("e-2", "", "h"), msg("e-3", "k", "g"), msg("e-4", "l", "g"))
+		proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Request.Lookup("sort", "due_at").IsZero() {
+				return mongotest.Pass
+			}
+			return mongotest.RepeatFirstDocument(m)
+		})
+		for _, want := range []string{"h:e-1", "g:e-3"} {
+			ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{want[:1]}})
+			require.NoError(t, err)
+			require.Equal(t, []string{want}, idsOf(ds))
+		}
+	},
+
+	"SlowClaimDoesNotTakeOverItsOwnLease": func(t *testing.T, b *bundle) {
+		b.append(t, msgs("e", "k", 2)...)
+		first := b.claimOne(t)
+		require.NoError(t, b.store.Bury(t.Context(), first, nil))
+		require.NoError(t, b.store.Extend(t.Context(), b.claimOne(t), time.Hour))
+		_, err := b.store.Requeue(t.Context(), first.ID) // due but blocked, so the claim reads a second page
+		require.NoError(t, err)
+		b.append(t, msg("free", ""))
+		s, proxy := b.proxiedStoreNoRetries(t)
+		outlastLease := sync.OnceFunc(func() { b.clock.Advance(time.Minute) })
+		proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if !m.Request.Lookup("updates", "0", "u", "$set", "token").IsZero() {
+				outlastLease()
+			}
+			return mongotest.Pass
+		})
+
+		ds, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, Limit: 2})
+
+		require.NoError(t, err)
+		require.Equal(t, []string{"h:free"}, idsOf(ds))
+		require.True(t, ds[0].Until.Before(b.clock.Now()), "the claim has outlasted the lease")
+		b.complete(t, ds...)
+	},
+
 	"RejectsAnOpenTransaction_IgnoresAnIdleSession": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e-1", ""))
 		ctx, session := b.begin(t)

@@ -113,10 +113,12 @@ func (c *claimOperation) readDuePage(ctx context.Context, when bson.D, skip, lim
 	return due[min(drop, len(due)):min(drop+limit, len(due))], nil
 }
 
+// exclusionGroup names the deliveries of which a claim leases at most one. A delivery without a key forms its own group.
+func (d storedDelivery) exclusionGroup() string { return cmp.Or(d.keyQueueName, "\x00"+d.id) }
+
 // filterClaimableDeliveries returns the due deliveries that are worth leasing: at most the earliest one per handler and
 // key. It dead-letters damaged deliveries.
 func (c *claimOperation) filterClaimableDeliveries(ctx context.Context, due []storedDelivery, now time.Time) ([]storedDelivery, error) {
-	groupOf := func(d storedDelivery) string { return cmp.Or(d.keyQueueName, "\x00"+d.id) } // a delivery without a key forms its own group
 	lowest := make(map[string]storedDelivery, len(due))
 	for _, d := range due {
 		if d.malformedReason != "" {
@@ -125,10 +127,11 @@ func (c *claimOperation) filterClaimableDeliveries(ctx context.Context, due []st
 			}
 			continue
 		}
-		first, exists := lowest[groupOf(d)]
+		group := d.exclusionGroup()
+		first, exists := lowest[group]
 		locked := d.status == statusProcessing && c.lockedDeliveries.shouldSkip(d.id)
-		if !locked && !c.keyQueuesWithLeasedDelivery[d.keyQueueName] && (!exists || d.sequence <= first.sequence) {
-			lowest[groupOf(d)] = d
+		if !locked && !c.leasedGroups[group] && (!exists || d.sequence <= first.sequence) {
+			lowest[group] = d
 		}
 	}
 	// A requeued delivery, or one whose lease expired, may have to wait for another with the same key. Omit
@@ -141,8 +144,12 @@ func (c *claimOperation) filterClaimableDeliveries(ctx context.Context, due []st
 	}
 	snapshots, err := c.readKeyQueues(ctx, keyQueuesToCheck)
 	return slices.DeleteFunc(due, func(d storedDelivery) bool {
+		if d.malformedReason != "" || lowest[d.exclusionGroup()].id != d.id {
+			return true
+		}
+		delete(lowest, d.exclusionGroup()) // a scan can return a delivery twice if a write moves its due_at meanwhile
 		v := snapshots[d.keyQueueName]
-		return d.malformedReason != "" || lowest[groupOf(d)].id != d.id || v != nil && v.blockReasonFor(d, now) != notBlocked
+		return v != nil && v.blockReasonFor(d, now) != notBlocked
 	}), err
 }
 

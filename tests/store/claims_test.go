@@ -61,6 +61,17 @@ var claimTests = tests{
 		require.Equal(t, 1, h.proxy.Replies().Cut)
 	},
 
+	"LeasesOnceWhatAScanReturnsTwice": func(t *testing.T, b *bundle) {
+		b.createWithTwoEvents(t, "o-1")
+		b.clock.Advance(time.Second)
+		b.createWithTwoEvents(t, "o-2")
+		h := b.withProxy(t)
+		h.proxy.OnReply(mongotest.RepeatFirstDocument)
+		leases, err := h.store.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: time.Hour}) // takes the path that reads the leases back
+		require.NoError(t, err)
+		require.Equal(t, []string{"o-1"}, leasedIDs(leases))
+	},
+
 	"NeverReturnsEntriesFromStaleRead": func(t *testing.T, b *bundle) {
 		o := b.createWithTwoEvents(t, "o")
 		h := b.withProxy(t)

@@ -62,3 +62,14 @@ func EveryNth(n int64, action Action, commands ...string) Hook {
 
 // Once is [proxy.Once].
 func Once(action Action, commands ...string) Hook { return proxy.Once(action, commands...) }
+
+// RepeatFirstDocument is a reply hook that overwrites the second result of a query with the first, if their sizes are equal.
+// It imitates an index scan that meets a document again, after a concurrent write has moved the document's key.
+func RepeatFirstDocument(m *Message) Action {
+	first, _ := m.Reply.Lookup("cursor", "firstBatch", "0").DocumentOK()
+	second, _ := m.Reply.Lookup("cursor", "firstBatch", "1").DocumentOK()
+	if len(first) == len(second) {
+		copy(second, first)
+	}
+	return Pass
+}
