@@ -145,5 +145,6 @@ func TestOverdueClaimsAreBoundedAndWaitForAnUnavailableShard(t *testing.T) {
 	for i := range maxOverdueClaims {
 		claims.trackedUntil[timedOutClaim{fmt.Sprint(i), "t"}] = time.Time{}
 	}
+	claims.dropOverdueIfTooMany()
 	require.Len(t, claims.toCheck(false), 1)
 }

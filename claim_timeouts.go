@@ -211,16 +211,24 @@ const maxOverdueClaims = 1000
 func (l *timedOutClaims) toCheck(isShardUnavailable bool) map[timedOutClaim]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	now := time.Now()
-	recent := maps.Clone(l.trackedUntil)
-	maps.DeleteFunc(recent, func(_ timedOutClaim, until time.Time) bool { return now.After(until) })
-	if len(l.trackedUntil)-len(recent) > maxOverdueClaims {
-		l.trackedUntil = maps.Clone(recent)
-	}
 	if isShardUnavailable {
-		return recent
+		return l.recentLocked()
 	}
 	return maps.Clone(l.trackedUntil)
+}
+
+func (l *timedOutClaims) dropOverdueIfTooMany() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if recent := l.recentLocked(); len(l.trackedUntil)-len(recent) > maxOverdueClaims {
+		l.trackedUntil = recent
+	}
+}
+
+func (l *timedOutClaims) recentLocked() map[timedOutClaim]time.Time {
+	now, recent := time.Now(), maps.Clone(l.trackedUntil)
+	maps.DeleteFunc(recent, func(_ timedOutClaim, until time.Time) bool { return now.After(until) })
+	return recent
 }
 
 // forget drops the claims that could no longer arrive when a successful check began. Time alone must not drop a claim,
@@ -247,6 +255,7 @@ func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
 }
 
 func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
+	s.claims.timedOutClaims.dropOverdueIfTooMany()
 	began, expected := time.Now(), s.claims.timedOutClaims.toCheck(s.executions.KnownRouting().IsDegraded())
 	var isPartial bool
 	var ids []string
