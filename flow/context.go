@@ -30,9 +30,15 @@ type branchState struct {
 	// mayCancelStep means that no process can have begun the branch's next step, because this activation began clean or wrote
 	// the preceding checkpoint itself. Cancelling a step that has begun could hide an effect that the function must undo.
 	mayCancelStep bool
-	signalWaits   map[string]int            // the number of waits so far, by signal name
-	lastFailures  map[*StepError]failedCall // failed calls after which the branch has made no other call
+	// mayBeBehind limits mayCancelStep to calls that wait for the queue. A crashed process may have begun the next step with
+	// MayRepeatAfterCrash, because it did not need the preceding checkpoint for that.
+	mayBeBehind     bool
+	repeatableSteps int                       // the number of steps with MayRepeatAfterCrash so far, including replayed ones
+	signalWaits     map[string]int            // the number of waits so far, by signal name
+	lastFailures    map[*StepError]failedCall // failed calls after which the branch has made no other call
 }
+
+func (s *branchState) isAheadOfOtherProcesses() bool { return s.mayCancelStep && !s.mayBeBehind }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
 func (c *Context) RunID() string { return c.activation.id.run }
@@ -170,6 +176,10 @@ func (c *Context) replayLatest(checkpointName func(string, int) string, call str
 // store inserts the checkpoint of the current call and returns it. If another process was first, it returns that checkpoint.
 func (c *Context) store(cp *checkpoint) *checkpoint {
 	c.awaitQueued()
+	return c.storeAheadOfQueue(cp)
+}
+
+func (c *Context) storeAheadOfQueue(cp *checkpoint) *checkpoint {
 	ctx, cancel := c.activation.writeContext()
 	defer cancel()
 	stored, err := c.activation.checkpoints.insert(ctx, c.activation.id, cp)

@@ -59,7 +59,8 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	c.activation.countCalls(-1)
 	defer c.activation.countCalls(1)
 	for i := range branches {
-		inherited := branchState{sawCancel: c.sawCancel, mayCancelStep: c.mayCancelStep, signalWaits: maps.Clone(c.signalWaits)}
+		inherited := c.branchState
+		inherited.signalWaits, inherited.lastFailures = maps.Clone(c.signalWaits), nil
 		branches[i] = &Context{activation: c.activation, branchState: inherited, path: slices.Concat(c.path, branchPath{{c.parallelCalls, i}})}
 		wg.Go(func() {
 			defer func() {
@@ -85,6 +86,8 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 // join merges the state of a returned branch into s. Only one branch can have waited for a given signal, because two
 // would have used the same checkpoint name. The higher count of waits is therefore the right one.
 func (s *branchState) join(branch branchState) {
+	s.mayBeBehind = !s.isAheadOfOtherProcesses() && !branch.isAheadOfOtherProcesses()
+	s.repeatableSteps = max(s.repeatableSteps, branch.repeatableSteps)
 	s.sawCancel, s.mayCancelStep = s.sawCancel || branch.sawCancel, s.mayCancelStep || branch.mayCancelStep
 	for name, waits := range branch.signalWaits {
 		s.signalWaits = withKey(s.signalWaits, name, max(s.signalWaits[name], waits))

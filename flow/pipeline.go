@@ -29,6 +29,10 @@ const (
 	maxQueuedBytes       = 1 << 20
 )
 
+// Of a branch's steps with MayRepeatAfterCrash, every tenth waits for the queue. A crashed process has stopped at the same
+// step, so the next process knows how far that one can have come. Releases that run together must agree on the number.
+const stepsPerBarrier = 10
+
 // A queue is sent this long after its first checkpoint, unless a call waits for it earlier. Fast steps thus share one insert.
 // With a custom clock, the longer delay makes the writes of a test repeatable, and its crashes lose as much as real ones can.
 const (
@@ -38,14 +42,33 @@ const (
 
 var errResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
 
+// prepareStep makes an ordinary step wait for the queue. For a step that may repeat, it decides whether Cancel may skip it.
+func (c *Context) prepareStep(s *step) {
+	if !s.MayRepeatAfterCrash {
+		c.awaitQueued()
+		return
+	}
+	c.mayBeBehind = !c.activation.beganClean && !c.isAheadOfOtherProcesses()
+	c.mayCancelStep = c.mayCancelStep && !c.mayBeBehind
+}
+
 // storeOutcome stores the checkpoint of a step and returns it, as store does. If the step allows that, it only queues the checkpoint.
 func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
-	if !s.MayRepeatAfterCrash || cp.kind != kindResult || payloadSize(cp.data) > maxBatchedCheckpointBytes {
-		return c.store(cp)
+	a := c.activation
+	switch {
+	case !s.MayRepeatAfterCrash: // what other branches have queued since the step began must not keep it from being stored
+		return c.storeAheadOfQueue(cp)
+	case cp.kind != kindResult, payloadSize(cp.data) > maxBatchedCheckpointBytes:
+		c.stopIf(a.storeQueued()) // not awaitQueued: another process may have had a result that it could queue
+		cp = c.storeAheadOfQueue(cp)
+	default:
+		c.stopIf(a.enqueue(cp))
+		a.recordStored(cp)
+		c.mayCancelStep = true // cancelStep stores the queue first, and fails if another process was ahead
 	}
-	c.stopIf(c.activation.enqueue(cp))
-	c.activation.recordStored(cp)
-	c.mayCancelStep = true // cancelStep stores the queue first, and fails if another process was ahead
+	if c.repeatableSteps%stepsPerBarrier == 0 {
+		c.awaitQueued()
+	}
 	return cp
 }
 
@@ -80,8 +103,12 @@ func (a *activation) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 	return false, nil
 }
 
-// awaitQueued is storeQueued, but stops the branch after an error.
-func (c *Context) awaitQueued() { c.stopIf(c.activation.storeQueued()) }
+// awaitQueued is storeQueued, but stops the branch after an error. It is for the points at which every process waits for
+// its queue, because no other process can then have passed this one with checkpoints of its own.
+func (c *Context) awaitQueued() {
+	c.stopIf(c.activation.storeQueued())
+	c.mayBeBehind = false
+}
 
 // storeQueued returns once the checkpoints that were queued before the call are durable. After an error the activation
 // has failed, and must store nothing more: its state may depend on results that are lost.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -79,8 +80,7 @@ func TestRepeatableStepsShareInsertsOfBoundedSize(t *testing.T) {
 		want         []int
 	}{
 		"five steps":    {5, 1, []int{5}},
-		"many steps":    {230, 1, []int{100, 100, 30}},
-		"many bytes":    {20, 60 << 10, []int{18, 2}},
+		"many steps":    {23, 1, []int{10, 10, 3}},
 		"large results": {2, 65 << 10, []int{1, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -96,6 +96,27 @@ func TestRepeatableStepsShareInsertsOfBoundedSize(t *testing.T) {
 
 				f.requireStatus(e, "r", "DONE")
 				require.Equal(t, tt.want, insertSizes(rec))
+			})
+		})
+	}
+}
+
+func TestBranchesWaitForAFullQueue(t *testing.T) {
+	for name, tt := range map[string]struct{ branches, bytes, want int }{"many steps": {230, 1, 100}, "many bytes": {20, 60 << 10, 18}} {
+		t.Run(name, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				e, rec := engineWithRecorder(f, flow.Options{Step: mayRepeat})
+				text := func(context.Context) (string, error) { return strings.Repeat("x", tt.bytes), nil }
+				start(f, registerProcedure(withHeldQueue(e), "w", func(c *flow.Context) error {
+					return flow.ForEach(c, make([]int, tt.branches), tt.branches, func(c *flow.Context, i, _ int) error {
+						_, err := flow.Step(c, fmt.Sprint(i), text)
+						return err
+					})
+				}), "r", 0)
+				f.drain(e)
+
+				f.requireStatus(e, "r", "DONE")
+				require.Equal(t, tt.want, slices.Max(insertSizes(rec)))
 			})
 		})
 	}
@@ -347,24 +368,71 @@ func TestCrashRepeatsTheQueuedSteps(t *testing.T) {
 	})
 }
 
-func TestCancelAfterACrashEndsTheStepAfterTheFirstRepeatedOne(t *testing.T) {
-	for name, next := range map[string]func(*stepJournal) call{
-		"Repeatable": func(steps *stepJournal) call { return steps.repeatable("b") },
-		"Ordinary":   func(steps *stepJournal) call { return steps.step("b") },
+func TestCancelAfterACrashEndsTheFirstStepThatNoProcessCanHaveBegun(t *testing.T) {
+	var steps stepJournal
+	flaky := func(c *flow.Context) error { // fails once per run
+		return flow.Do(c, "a", func(ctx context.Context) error {
+			if key := flow.IdempotencyKey(ctx); !slices.Contains(steps.all(), key) {
+				steps.add(key)
+				return errors.New("outage")
+			}
+			return nil
+		}, flow.StepOptions{MayRepeatAfterCrash: true, IgnoreCancel: true})
+	}
+	for name, tt := range map[string]struct {
+		fn                  call
+		finished, cancelled string
+	}{
+		"ordinary step":    {inOrder(steps.repeatables("abc"), steps.step("d")), "abc", "d"},
+		"long series":      {steps.repeatables("abcdefghijkl"), "abcdefghij", "k"},
+		"after a backoff":  {inOrder(flaky, steps.repeatables("bc"), steps.step("d")), "abc", "d"},
+		"into a branch":    {inOrder(steps.repeatable("a"), inParallel(steps.repeatables("bc")), steps.step("d")), "abc", "d"},
+		"out of branches":  {inOrder(inParallel(steps.repeatables("ab"), inOrder()), steps.repeatable("c"), steps.step("d")), "abc", "d"},
+		"series of groups": {inOrder(inParallel(steps.repeatables("abcde")), inParallel(steps.repeatables("fghijkl"))), "abcdefghij", "k"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
-				var steps stepJournal
 				crashWithAQueue(f, new(stepJournal))
-				e := engineWith(f, inOrder(steps.repeatable("a"), next(&steps)))
+				e := engineWith(f, tt.fn)
 				require.NoError(t, e.Cancel(t.Context(), "r"))
-				f.drain(e)
+				f.clock.RunUntilIdle(t, e)
 
-				require.Equal(t, []string{"a"}, steps.all())
-				require.Equal(t, append(resultsOf("a"), "step b: cancelled"), f.checkpoints(e, "r"))
+				require.Equal(t, append(resultsOf(tt.finished), "step "+tt.cancelled+": cancelled"), f.checkpoints(e, "r"))
 			})
 		})
 	}
+}
+
+func TestCancelIsPromptOnceTheRunHasCaughtUpWithACrashedProcess(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		crashWithAQueue(f, new(stepJournal))
+		e := withHeldQueue(f.engine(flow.Options{}))
+		cancelling := steps.repeatable("l", cancelAndAge(f, e, "r"))
+		registerProcedure(e, "w", inOrder(steps.repeatables("abcdefghijk"), cancelling, steps.repeatable("m")))
+		f.drain(e)
+
+		require.Equal(t, append(resultsOf("abcdefghijkl"), "step m: cancelled"), f.checkpoints(e, "r"))
+	})
+}
+
+func TestFailedQueueDoesNotRepeatAnOrdinaryStepOfAnotherBranch(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		isCharging, isQueued := make(chan struct{}), make(chan struct{})
+		begin, queued := sync.OnceFunc(func() { close(isCharging) }), sync.OnceFunc(func() { close(isQueued) })
+		charge := func(c *flow.Context) error { return steps.do(c, "charge", begin, func() { awaitClosed(f, isQueued) }) }
+		read := func(c *flow.Context) error {
+			defer queued()
+			return steps.repeatable("read", func() { awaitClosed(f, isCharging); insertResultOf(f, "r", "read") })(c)
+		}
+		e := engineWith(f, inParallel(charge, read))
+		start(f, flow.Register[int, int](f.engine(flow.Options{}), "w", nil), "r", 0)
+		f.clock.RunUntilIdle(t, e)
+
+		f.requireStatus(e, "r", "DONE")
+		require.ElementsMatch(t, []string{"charge", "read"}, steps.all())
+	})
 }
 
 func TestCancelRepeatsAnOrdinaryStepThatACrashedProcessBeganAfterItsQueue(t *testing.T) {

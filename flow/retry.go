@@ -6,9 +6,7 @@ import "time"
 func (c *Context) retryUntilStored(s *step) *checkpoint {
 	a := c.activation
 	c.confirmHistory()
-	if !s.MayRepeatAfterCrash {
-		c.awaitQueued()
-	}
+	c.prepareStep(s)
 	s.state, _ = a.callStateOrNew(s.checkpointName)
 	defer c.setRetrying(false)
 	defer c.noteIfStopped(s)
@@ -50,6 +48,9 @@ func (c *Context) noteIfStopped(s *step) {
 	defer a.stateMu.Unlock()
 	call := a.calls[s.checkpointName]
 	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
+	if c.mayBeBehind && call.Pending { // the step may have succeeded in a crashed process; see hasInterruptedRetry
+		call.Interrupted, a.isInDoubt = true, true
+	}
 	a.calls[s.checkpointName] = call
 }
 

@@ -27,12 +27,13 @@ type StepOptions struct {
 	// MayRepeatAfterCrash lets the step return its result before the checkpoint is stored, so that consecutive steps share one
 	// write. After a crash, a lost lease or a database outage, this step and the later steps with this option may then execute
 	// again, possibly with other results, although those later steps have already seen the first results. Set it only on steps
-	// for which that is harmless, such as reads, computations, and idempotent writes whose arguments cannot change. The step
-	// must also need no undoing: after a crash, the run does not know that it has executed, and Engine.Cancel may skip it.
+	// for which that is harmless, such as reads, computations, and idempotent writes whose arguments cannot change. The run
+	// knows only the repeated results, so do not set it on a step that needs undoing if an earlier step can fail when repeated.
 	//
 	// Nothing else acts on a result that is not stored. The run waits for its checkpoints before a step without the option, a
 	// Transaction, a child or a wait, in any branch, and before it stores labels, suspends or finishes. A step's final error and a
-	// result over 64 KiB are stored before the step returns. A step also waits if 100 checkpoints or 1 MiB are not yet stored.
+	// result over 64 KiB are stored before the step returns, and so is the result of every tenth such step of a branch. A step
+	// also waits if 100 checkpoints or 1 MiB are not yet stored.
 	//
 	// In Options.Step, the option applies to every Step and Do, and a step cannot turn it off. Transaction ignores it.
 	MayRepeatAfterCrash bool
@@ -145,7 +146,9 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	}
 	c.blockIfInvalid("step", cmp.Or(validateName("name", s.name), err))
 	s.StepOptions = own.withDefaults(a.opts.Step)
-	s.MayRepeatAfterCrash = s.MayRepeatAfterCrash && !s.isTransaction
+	if s.MayRepeatAfterCrash = s.MayRepeatAfterCrash && !s.isTransaction; s.MayRepeatAfterCrash {
+		c.repeatableSteps++
+	}
 	c.ignoresCancel = s.IgnoreCancel
 	var cp *checkpoint
 	if s.checkpointName, cp = c.replayLatest(stepCheckpointName, s.name, a.initial.Resumes[s.name]); cp == nil {

@@ -50,7 +50,7 @@ const defaultTimeBetweenSteps = time.Minute
 // A new process then finishes the work. The remaining steps and the end of the trial are postponed by the time that the
 // crashed process's leases take to expire. The test stops at the first App.Outcome that differs, and prints the write and
 // the differences. A transaction counts as one write, and so does a batch of concurrent writes. So do the
-// checkpoints of consecutive steps with flow.StepOptions.MayRepeatAfterCrash, if those steps take less than a second in total.
+// checkpoints of up to ten consecutive steps with flow.StepOptions.MayRepeatAfterCrash, if those steps take less than a second.
 //
 // app is called once per process, and must give client, database and clock to its stores. The writes of app itself, such
 // as those of Setup, cause no crash and must be idempotent. app must report failures to the t that it receives, which

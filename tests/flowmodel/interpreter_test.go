@@ -183,9 +183,8 @@ func (x *execution) runStep(c *flow.Context, st *call) error {
 }
 
 // mayRepeat reports whether a step has MayRepeatAfterCrash. The last digit of its name decides, which takes no random number.
-// A charge never has the option, because it needs undoing.
 func (s *scenario) mayRepeat(st *call) bool {
-	return s.hasRepeatableSteps && st.kind != kindCharge && !strings.ContainsAny(st.name[len(st.name)-1:], "37")
+	return s.hasRepeatableSteps && !strings.ContainsAny(st.name[len(st.name)-1:], "37")
 }
 
 func (x *execution) queuedResults() []int {

@@ -272,7 +272,7 @@ func (j *journal) endStep(x *execution, c *call, token int, err error) {
 	case errors.Is(err, flow.ErrCancelled):
 		j.reportIf(c.ignoresCancel, "a step with IgnoreCancel was cancelled: %s", x.describe(c))
 		hidesEffect := isCurrent && c.kind != kindTransaction && !x.record.hasSeenDeploy() && st.hasBegunWithoutFailure()
-		j.reportIf(hidesEffect && !x.scenario.mayRepeat(c), "a step was cancelled although an engine had begun it: %s", x.describe(c))
+		j.reportIf(hidesEffect, "a step was cancelled although an engine had begun it: %s", x.describe(c))
 	case err != nil:
 		if se.began > j.lastResume && st.storedUntilResume.position <= j.lastResume {
 			st.storedUntilResume = checkpointProof{j.nextPosition(), se}

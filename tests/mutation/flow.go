@@ -58,9 +58,9 @@ var flowEdits = []Edit{
 		New: "return cp, nil",
 	},
 	{
-		Rule: "flow: a step begins before the queued checkpoints are stored", File: "flow/retry.go",
-		Old: "if !s.MayRepeatAfterCrash {",
-		New: "if false {",
+		Rule: "flow: a step begins before the queued checkpoints are stored", File: "flow/pipeline.go",
+		Old: "c.awaitQueued()\n\t\treturn\n",
+		New: "return\n",
 	},
 
 	// Each of these reverts the fix of a fault that an earlier release had.
