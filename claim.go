@@ -95,6 +95,9 @@ func (c *claimRequest) mustWaitForAllShards() bool { return c.isExhaustive && c.
 // claimWithRetry claims due executions, and retries with a longer timeout if the server may be slow. Executions
 // that a transaction had locked recently, or whose shard is slow to answer, are tried only if no others are due.
 func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
+	if err := s.releaseStrayLeasesBeforeClaim(ctx); err != nil {
+		return nil, err
+	}
 	for range maxClaimAttempts {
 		locked := s.claims.lockedExecutions.recentlyLockedIDs()
 		leases, err = s.claimDueExecutions(ctx, c, locked)
@@ -104,11 +107,11 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 		if err != nil && !isClaimInterrupted(err) {
 			return leases, err
 		}
-		late, releaseErr := s.releaseLeasesOfTimedOutClaims(ctx)
+		late, releaseErr := s.releaseStrayLeases(ctx)
 		switch {
 		case len(leases) > 0:
 			return leases, nil
-		case releaseErr != nil:
+		case releaseErr != nil && !(late && mongo.IsTimeout(releaseErr)): // a late lease and a timeout mean a slow server
 			return nil, releaseErr
 		case late:
 			err = claimInterruptedError{context.DeadlineExceeded}

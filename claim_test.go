@@ -8,8 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -112,39 +114,83 @@ func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 // oneFirstAttempt is the demand of a relay with one idle worker that prefers new work.
 var oneFirstAttempt = runner.Demand{Limit: 1, FirstAttempts: true, Reserve: func(int) bool { return true }}
 
-func TestStrayLeaseIsReleasedAfterAnOutageOfAnyLength(t *testing.T) {
-	t.Parallel()
-	client, database := mongotest.Standalone(t).Database(t)
+// storeWithStrayLeases returns a store whose claim has leased n executions, but timed out long ago.
+func storeWithStrayLeases(t *testing.T, server *mongotest.Server, n int) *Store {
+	t.Helper()
+	client, database := server.Database(t)
 	s, err := New(client, Config{Database: database, Clock: fixedClock, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
-	_, err = s.Commit(t.Context(), &struct{ Header }{Header{ID: "x"}}, Changes{Emits: []Emit{{Event: 1}}})
-	require.NoError(t, err)
-	claim := func() []*Lease {
-		s.claims.extendTimeoutForClaimRetry(true)
-		leases, err := s.Claim(t.Context(), ClaimOptions{})
-		require.NoError(t, err)
-		return leases
+	mongotest.Concurrently(n, func(i int) { assert.NoError(t, commitEvent(t.Context(), s, fmt.Sprint("stray-", i))) })
+	s.claims.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{}
+	for _, l := range claimPatiently(t, s, n) {
+		s.claims.timedOutClaims.trackedUntil[timedOutClaim{l.ExecutionID, l.Token}] = time.Now().Add(-time.Hour)
 	}
-	s.claims.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{{"x", claim()[0].Token}: time.Now().Add(-time.Hour)}
+	require.Len(t, s.claims.timedOutClaims.trackedUntil, n)
+	return s
+}
 
-	unavailable, cancel := context.WithCancel(t.Context())
-	cancel()
-	_, err = s.releaseLeasesOfTimedOutClaims(unavailable)
-	require.Error(t, err)
-	leases := claim()
-	require.Len(t, leases, 1)
-	require.Equal(t, 1, leases[0].Attempt)
+func commitEvent(ctx context.Context, s *Store, id string) error {
+	_, err := s.Commit(ctx, &struct{ Header }{Header{ID: id}}, Changes{Emits: []Emit{{Event: 1}}})
+	return err
+}
+
+func claimPatiently(t *testing.T, s *Store, limit int) []*Lease {
+	t.Helper()
+	s.claims.extendTimeoutForClaimRetry(true)
+	leases, err := s.Claim(t.Context(), ClaimOptions{Limit: limit})
+	require.NoError(t, err)
+	return leases
+}
+
+func TestStrayLeaseIsReleasedAfterAnOutageOfAnyLength(t *testing.T) {
+	t.Parallel()
+	for _, outage := range []time.Duration{0, 25 * time.Second, time.Hour} {
+		s := storeWithStrayLeases(t, mongotest.Standalone(t), 3)
+		unavailable, cancel := context.WithCancel(t.Context())
+		cancel()
+		_, err := s.Claim(unavailable, ClaimOptions{})
+		require.Error(t, err)
+		s.cfg.Clock = mongotest.FixedClock(s.cfg.Clock.Now().Add(outage))
+
+		leases := claimPatiently(t, s, 10)
+
+		require.Len(t, leases, 3)
+		require.Equal(t, 1, leases[0].Attempt, "attempt after an outage of %s", outage)
+		require.Empty(t, s.claims.timedOutClaims.toCheck(false))
+	}
+}
+
+func TestLockedStrayLeaseDoesNotFailOrKeepDelayingClaims(t *testing.T) {
+	t.Parallel()
+	s := storeWithStrayLeases(t, mongotest.ReplicaSet(t), 1)
+	session, err := s.client.StartSession()
+	require.NoError(t, err)
+	defer session.EndSession(context.Background())
+	require.NoError(t, session.StartTransaction())
+	locking := mongo.NewSessionContext(t.Context(), session)
+	_, err = s.Update(locking, "stray-0", &struct{ Header }{}, UpdateOptions{}, func(*Changes) error { return nil })
+	require.NoError(t, err)
+	s.claims.writeLatencyNanos.Store(0)
+
+	leases, err := s.Claim(t.Context(), ClaimOptions{})
+
+	require.NoError(t, err)
+	require.Empty(t, leases)
 	require.Empty(t, s.claims.timedOutClaims.toCheck(false))
 }
 
 func TestOverdueClaimsAreBoundedAndWaitForAnUnavailableShard(t *testing.T) {
 	t.Parallel()
-	claims := timedOutClaims{trackedUntil: map[timedOutClaim]time.Time{{"recent", "t"}: time.Now().Add(time.Hour), {"overdue", "t"}: {}}}
+	state := claimState{opTimeout: time.Hour}
+	claims := &state.timedOutClaims
+	claims.trackedUntil = map[timedOutClaim]time.Time{{"overdue", "t"}: {}}
+	state.trackTimedOutClaim("t", "recent")
 	require.Len(t, claims.toCheck(true), 1)
 	require.Len(t, claims.toCheck(false), 2)
-	for i := range maxOverdueClaims {
+	for i := range maxTimedOutClaims {
 		claims.trackedUntil[timedOutClaim{fmt.Sprint(i), "t"}] = time.Time{}
 	}
-	claims.dropOverdueIfTooMany()
-	require.Len(t, claims.toCheck(false), 1)
+	state.trackTimedOutClaim("t", "newest")
+	require.Len(t, claims.toCheck(true), 2)
+	require.Len(t, claims.toCheck(false), maxTimedOutClaims)
 }

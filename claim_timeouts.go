@@ -3,6 +3,7 @@ package mongostore
 import (
 	"context"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -194,80 +195,114 @@ func (c *claimState) runWriteAndRecordLatency(ctx context.Context, write func(co
 }
 
 // timedOutClaims remembers claims, and commits with a lease, that timed out but that the server may still apply, so that
-// the store can release their leases. No worker would use such a lease. It would block the execution until it expired, and
-// the expiry would be mistaken for a worker's crash.
+// the store can release their leases. No worker would use such a stray lease. It would block the execution until it expired,
+// and the expiry would be mistaken for a worker's crash.
 type timedOutClaims struct {
 	mu           sync.Mutex
-	trackedUntil map[timedOutClaim]time.Time
+	trackedUntil map[timedOutClaim]time.Time // a claim is overdue after this time, and can no longer arrive
+	checkedAt    float64                     // Unix seconds by Config.Clock
 }
 
 type timedOutClaim struct{ executionID, leaseToken string }
 
-// maxOverdueClaims bounds the memory of claims that an outage keeps from being checked. Their leases then expire instead.
-const maxOverdueClaims = 1000
+// maxTimedOutClaims bounds the memory of claims that an outage keeps from being checked. The leases of the excess expire.
+const maxTimedOutClaims = 10_000
+
+func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
+	l, now := &c.timedOutClaims, time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.trackedUntil == nil {
+		l.trackedUntil = map[timedOutClaim]time.Time{}
+	}
+	for _, id := range ids {
+		l.trackedUntil[timedOutClaim{id, token}] = now.Add(2 * c.opTimeout)
+	}
+	if len(l.trackedUntil) > maxTimedOutClaims {
+		maps.DeleteFunc(l.trackedUntil, func(_ timedOutClaim, until time.Time) bool {
+			return len(l.trackedUntil) > maxTimedOutClaims && now.After(until)
+		})
+	}
+}
 
 // toCheck returns the tracked claims. While a shard is unavailable it omits the overdue ones, because checking them would
 // delay every claim for the whole outage.
 func (l *timedOutClaims) toCheck(isShardUnavailable bool) map[timedOutClaim]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if isShardUnavailable {
-		return l.recentLocked()
-	}
-	return maps.Clone(l.trackedUntil)
+	claims := maps.Clone(l.trackedUntil)
+	maps.DeleteFunc(claims, func(_ timedOutClaim, until time.Time) bool { return isShardUnavailable && time.Now().After(until) })
+	return claims
 }
 
-func (l *timedOutClaims) dropOverdueIfTooMany() {
+// lacksRecentCheck reports whether a stray lease may have been waiting for over a second.
+func (l *timedOutClaims) lacksRecentCheck(now float64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if recent := l.recentLocked(); len(l.trackedUntil)-len(recent) > maxOverdueClaims {
-		l.trackedUntil = recent
-	}
+	return len(l.trackedUntil) > 0 && math.Abs(now-l.checkedAt) > 1
 }
 
-func (l *timedOutClaims) recentLocked() map[timedOutClaim]time.Time {
-	now, recent := time.Now(), maps.Clone(l.trackedUntil)
-	maps.DeleteFunc(recent, func(_ timedOutClaim, until time.Time) bool { return now.After(until) })
-	return recent
-}
-
-// forget drops the claims that could no longer arrive when a successful check began. Time alone must not drop a claim,
-// because an outage may have prevented every check.
-func (l *timedOutClaims) forget(checked map[timedOutClaim]time.Time, checkBeganAt time.Time) {
+// recordCheck forgets the claims that were overdue when a check began. Time alone must not drop a claim, because an outage
+// may have prevented every check.
+func (l *timedOutClaims) recordCheck(checked map[timedOutClaim]time.Time, beganAt time.Time, now float64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.checkedAt = now
 	for claim, until := range checked {
-		if checkBeganAt.After(until) {
+		if beganAt.After(until) {
 			delete(l.trackedUntil, claim)
 		}
 	}
 }
 
-func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
-	c.timedOutClaims.mu.Lock()
-	defer c.timedOutClaims.mu.Unlock()
-	if c.timedOutClaims.trackedUntil == nil {
-		c.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{}
+// releaseStrayLeasesBeforeClaim keeps the first claim after an outage from taking over a stray lease that has expired
+// meanwhile, which would count as a crash.
+func (s *Store) releaseStrayLeasesBeforeClaim(ctx context.Context) error {
+	if !s.claims.timedOutClaims.lacksRecentCheck(s.now()) {
+		return nil
 	}
-	for _, id := range ids {
-		c.timedOutClaims.trackedUntil[timedOutClaim{id, token}] = time.Now().Add(2 * c.opTimeout)
+	if found, err := s.releaseStrayLeases(ctx); !found {
+		return err
 	}
+	return nil // a release that failed must not keep other executions from being claimed
 }
 
-func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, err error) {
-	s.claims.timedOutClaims.dropOverdueIfTooMany()
+// releaseStrayLeases releases the leases of timedOutClaims. It does not wait long for a locked document.
+func (s *Store) releaseStrayLeases(ctx context.Context) (found bool, err error) {
 	began, expected := time.Now(), s.claims.timedOutClaims.toCheck(s.executions.KnownRouting().IsDegraded())
-	var isPartial bool
+	if len(expected) == 0 {
+		return false, nil
+	}
+	leases, isPartial, err := s.findStrayLeases(ctx, expected)
+	if err != nil {
+		return false, err
+	}
+	if len(leases) > 0 {
+		writeCtx, cancel := context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
+		defer cancel()
+		// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
+		// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
+		now := s.now()
+		release := newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)
+		_, err = s.finishLeases(writeCtx, leases, slices.Repeat([]leaseFinishUpdate{release}, len(leases)), now)
+	}
+	mayBeLocked := mongo.IsTimeout(err) && ctx.Err() == nil // repeating that release forever would delay every claim
+	if !isPartial && (err == nil || mayBeLocked) {
+		s.claims.timedOutClaims.recordCheck(expected, began, s.now())
+	}
+	return len(leases) > 0, err
+}
+
+func (s *Store) findStrayLeases(ctx context.Context, expected map[timedOutClaim]time.Time) (leases []*Lease, isPartial bool, err error) {
 	var ids []string
 	for l := range expected {
 		ids = append(ids, l.executionID)
 	}
 	slices.Sort(ids)
-	var leases []*Lease
 	for _, batch := range mongox.SplitBatches(slices.Compact(ids), estimateIDBytes) {
 		docs, partial, err := s.pollExecutionDocs(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.TokenOnly})
 		if err != nil {
-			return false, err
+			return nil, false, err
 		}
 		isPartial = isPartial || partial
 		for _, doc := range docs {
@@ -277,14 +312,5 @@ func (s *Store) releaseLeasesOfTimedOutClaims(ctx context.Context) (found bool, 
 			}
 		}
 	}
-	if len(leases) > 0 {
-		now := s.now()
-		// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
-		// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
-		_, err = s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)}, len(leases)), now)
-	}
-	if err == nil && !isPartial {
-		s.claims.timedOutClaims.forget(expected, began)
-	}
-	return len(leases) > 0, err
+	return leases, isPartial, nil
 }

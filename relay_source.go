@@ -43,6 +43,9 @@ func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Dema
 	if err != nil {
 		return nil, err
 	}
+	if err := r.store.releaseStrayLeasesBeforeClaim(withoutSession(ctx)); err != nil {
+		return nil, wrapDriverError("claim", id, err)
+	}
 	params.Queued = !d.Reserve(1)
 	l, err := r.store.claimExecution(withoutSession(ctx), id, params)
 	if err != nil || l == nil {
