@@ -189,6 +189,9 @@ func runClaimer(p *process) {
 			continue
 		}
 		p.claims.Add(int64(len(ds)))
+		if ids := slices.Sorted(slices.Values(idsOf(ds))); len(slices.Compact(ids)) < len(ds) {
+			p.h.violate("one claim returned a delivery twice: %v", idsOf(ds))
+		}
 		holds := p.h.recordClaim(p.name, called, ds)
 		p.pause(0, 40*time.Millisecond)
 		for len(ds) > 0 && p.ctx.Err() == nil {
@@ -248,7 +251,7 @@ func (p *process) checkLeaseError(what string, err error, holds ...*heldClaim) {
 	if err == nil {
 		return
 	}
-	now := p.h.now()
+	now := p.h.at(time.Now()) // leases end by the wall clock
 	var lost *mongostore.LeaseLostError
 	switch {
 	case errors.As(err, &lost):
