@@ -17,7 +17,7 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 // run finishes normally. A second Cancel changes nothing.
 //
 // A running step is not interrupted, and a step that a crashed process may have begun is attempted again first. With
-// StepOptions.MayRepeatAfterCrash, that can be ten steps of a branch. If a deploy has changed the function, the cancellation
+// StepOptions.MayRepeatAfterCrash, that means up to ten steps of a branch. If a deploy has changed the function, the cancellation
 // waits until the replay has reached the stored results; see docs/design.md. Children are not cancelled with their parent.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.

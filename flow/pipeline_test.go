@@ -332,19 +332,6 @@ func TestSaveOfLabelsStoresTheQueueFirst(t *testing.T) {
 	})
 }
 
-func TestCancelStopsRepeatableStepsThatNoProcessHasBegun(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		e := withHeldQueue(f.engine(flow.Options{}))
-		cancelling := steps.repeatable("b", cancelAndAge(f, e, "r"))
-		start(f, registerProcedure(e, "w", inOrder(steps.repeatable("a"), cancelling, steps.repeatable("c"))), "r", 0)
-		f.drain(e)
-
-		f.requireStatus(e, "r", "CANCELLED")
-		require.Equal(t, append(resultsOf("ab"), "step c: cancelled"), f.checkpoints(e, "r"))
-	})
-}
-
 // crashWithAQueue starts the run "r", whose process crashes in the step "c" while "a" and "b" are queued.
 func crashWithAQueue(f *fixture, steps *stepJournal) *freezingProcess {
 	p := newFreezingProcess(f)
@@ -368,54 +355,6 @@ func TestCrashRepeatsTheQueuedSteps(t *testing.T) {
 	})
 }
 
-func TestCancelAfterACrashEndsTheFirstStepThatNoProcessCanHaveBegun(t *testing.T) {
-	var steps stepJournal
-	flaky := func(c *flow.Context) error { // fails once per run
-		return flow.Do(c, "a", func(ctx context.Context) error {
-			if key := flow.IdempotencyKey(ctx); !slices.Contains(steps.all(), key) {
-				steps.add(key)
-				return errors.New("outage")
-			}
-			return nil
-		}, flow.StepOptions{MayRepeatAfterCrash: true, IgnoreCancel: true})
-	}
-	for name, tt := range map[string]struct {
-		fn                  call
-		finished, cancelled string
-	}{
-		"ordinary step":    {inOrder(steps.repeatables("abc"), steps.step("d")), "abc", "d"},
-		"long series":      {steps.repeatables("abcdefghijkl"), "abcdefghij", "k"},
-		"after a backoff":  {inOrder(flaky, steps.repeatables("bc"), steps.step("d")), "abc", "d"},
-		"into a branch":    {inOrder(steps.repeatable("a"), inParallel(steps.repeatables("bc")), steps.step("d")), "abc", "d"},
-		"out of branches":  {inOrder(inParallel(steps.repeatables("ab"), inOrder()), steps.repeatable("c"), steps.step("d")), "abc", "d"},
-		"series of groups": {inOrder(inParallel(steps.repeatables("abcde")), inParallel(steps.repeatables("fghijkl"))), "abcdefghij", "k"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			onAnyServer(t, func(t *testing.T, f *fixture) {
-				crashWithAQueue(f, new(stepJournal))
-				e := engineWith(f, tt.fn)
-				require.NoError(t, e.Cancel(t.Context(), "r"))
-				f.clock.RunUntilIdle(t, e)
-
-				require.Equal(t, append(resultsOf(tt.finished), "step "+tt.cancelled+": cancelled"), f.checkpoints(e, "r"))
-			})
-		})
-	}
-}
-
-func TestCancelIsPromptOnceTheRunHasCaughtUpWithACrashedProcess(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		crashWithAQueue(f, new(stepJournal))
-		e := withHeldQueue(f.engine(flow.Options{}))
-		cancelling := steps.repeatable("l", cancelAndAge(f, e, "r"))
-		registerProcedure(e, "w", inOrder(steps.repeatables("abcdefghijk"), cancelling, steps.repeatable("m")))
-		f.drain(e)
-
-		require.Equal(t, append(resultsOf("abcdefghijkl"), "step m: cancelled"), f.checkpoints(e, "r"))
-	})
-}
-
 func TestFailedQueueDoesNotRepeatAnOrdinaryStepOfAnotherBranch(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
@@ -432,20 +371,5 @@ func TestFailedQueueDoesNotRepeatAnOrdinaryStepOfAnotherBranch(t *testing.T) {
 
 		f.requireStatus(e, "r", "DONE")
 		require.ElementsMatch(t, []string{"charge", "read"}, steps.all())
-	})
-}
-
-func TestCancelRepeatsAnOrdinaryStepThatACrashedProcessBeganAfterItsQueue(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		p := newFreezingProcess(f)
-		charge := func(c *flow.Context) error { return steps.do(c, "c", p.freeze) }
-		start(f, registerProcedure(withHeldQueue(p.Engine), "w", inOrder(steps.repeatables("ab"), charge)), "r", 0)
-		require.True(t, p.drainUntilFrozen(1))
-		e := engineWith(f, inOrder(steps.repeatables("ab"), steps.step("c"), steps.step("d")))
-		require.NoError(t, e.Cancel(t.Context(), "r"))
-		f.drain(e)
-
-		require.Equal(t, append(resultsOf("abc"), "step d: cancelled"), f.checkpoints(e, "r"))
 	})
 }

@@ -27,8 +27,8 @@ type StepOptions struct {
 	// MayRepeatAfterCrash lets the step return its result before the checkpoint is stored, so that consecutive steps share one
 	// write. After a crash, a lost lease or a database outage, this step and the later steps with this option may then execute
 	// again, possibly with other results, although those later steps have already seen the first results. Set it only on steps
-	// for which that is harmless, such as reads, computations, and idempotent writes whose arguments cannot change. The run
-	// knows only the repeated results, so do not set it on a step that needs undoing if an earlier step can fail when repeated.
+	// for which that is harmless, such as reads, computations, and idempotent writes whose arguments cannot change. Do not set
+	// it on a step that needs undoing: if a repeated step fails or leads to other calls, the run may not learn that it has executed.
 	//
 	// Nothing else acts on a result that is not stored. The run waits for its checkpoints before a step without the option, a
 	// Transaction, a child or a wait, in any branch, and before it stores labels, suspends or finishes. A step's final error and a

@@ -81,7 +81,7 @@ type CallState struct {
 	Signal      string    `json:"signal,omitempty"`
 	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
 	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
-	Interrupted bool      `json:"interrupted,omitempty"` // the step's latest attempt has no outcome
+	Interrupted bool      `json:"interrupted,omitempty"` // the step may have an attempt without a stored outcome
 	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
 	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCalls
 	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see position

@@ -47,6 +47,10 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"flow: retention removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
 	{"flow: the loser of a duplicate insert keeps its own result", "flow", "TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit"},
 	{"flow: a step begins before the queued checkpoints are stored", "flow", "TestNothingActsOnAResultThatCannotBeStored"},
+	{
+		"flow: a pipelined step that a crashed process may have begun is cancelled",
+		"flow", "TestCancelAfterACrashEndsTheFirstStepThatNoProcessCanHaveBegun",
+	},
 	{"flow: Transaction does not check its run", "tests/flowmodel", modelTest},
 	{"flow: an activation does not recheck its run after reading the checkpoints", "tests/flowmodel", modelTest},
 	{"flow: a cancelled run executes its first step", "tests/flowmodel", modelTest},

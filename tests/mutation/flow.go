@@ -62,6 +62,11 @@ var flowEdits = []Edit{
 		Old: "c.awaitQueued()\n\t\treturn\n",
 		New: "return\n",
 	},
+	{
+		Rule: "flow: a pipelined step that a crashed process may have begun is cancelled", File: "flow/pipeline.go",
+		Old: "c.mayCancelStep && !c.mayBeBehind",
+		New: "c.mayCancelStep || false",
+	},
 
 	// Each of these reverts the fix of a fault that an earlier release had.
 	{
