@@ -13,8 +13,8 @@ import (
 func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinished, r.ID, r.Status) }
 
 // Cancel asks a run to stop. One call in each branch that has not ended then returns ErrCancelled. Later calls work, so
-// that the function can undo its effects; see also StepOptions.IgnoreCancel. If the function makes no further call, the
-// run finishes normally. A second Cancel changes nothing.
+// that the function can undo its effects; see also StepOptions.IgnoreCancel. An executing run notices the request within
+// about a second. If the function makes no call after that, the run finishes normally. A second Cancel changes nothing.
 //
 // A running step is not interrupted, and a step that a crashed process may have begun is attempted again first. With
 // StepOptions.MayRepeatAfterCrash, that means up to ten steps of a branch. If a deploy has changed the function, the cancellation

@@ -26,8 +26,9 @@
 // it is woken. A shutdown, a lost lease and a database error end the function in the same way, so no call returns them as errors.
 // Deferred functions run each time, and also after a panic, but any calls that they then make to this package do nothing.
 //
-// If a run is cancelled after a deploy has changed its calls, the engine may also call the function in dry runs,
-// whose results it discards. Calls without a checkpoint then do nothing, and return a zero value, true or ErrCancelled.
+// If a run is cancelled, the engine may also call the function in dry runs, to find out whether a deploy has changed its
+// calls. It discards their results. Calls without a checkpoint then do nothing, and return a zero value, true or
+// ErrCancelled.
 //
 // A bug blocks a run instead of failing it. The run is retried until a deploy fixes the bug, and
 // [Engine.Describe] shows the cause. These are bugs: a panic in the function, a name that is used twice, an
