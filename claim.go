@@ -95,9 +95,6 @@ func (c *claimRequest) mustWaitForAllShards() bool { return c.isExhaustive && c.
 // claimWithRetry claims due executions, and retries with a longer timeout if the server may be slow. Executions
 // that a transaction had locked recently, or whose shard is slow to answer, are tried only if no others are due.
 func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*Lease, err error) {
-	if err := s.releaseStrayLeasesBeforeClaim(ctx); err != nil {
-		return nil, err
-	}
 	for range maxClaimAttempts {
 		locked := s.claims.lockedExecutions.recentlyLockedIDs()
 		leases, err = s.claimDueExecutions(ctx, c, locked)
@@ -107,11 +104,11 @@ func (s *Store) claimWithRetry(ctx context.Context, c *claimRequest) (leases []*
 		if err != nil && !isClaimInterrupted(err) {
 			return leases, err
 		}
-		late, releaseErr := s.releaseStrayLeases(ctx)
+		late, releaseErr := s.releaseStrayLeases(ctx, len(leases) > 0)
 		switch {
 		case len(leases) > 0:
 			return leases, nil
-		case releaseErr != nil && !(late && mongo.IsTimeout(releaseErr)): // a late lease and a timeout mean a slow server
+		case releaseErr != nil:
 			return nil, releaseErr
 		case late:
 			err = claimInterruptedError{context.DeadlineExceeded}
@@ -214,6 +211,7 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 		p.firstDueAt, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
 		p.lastDueAt, _ = document.ReadSeconds(docs[p.foundCount-1].Lookup("due_at"))
 	}
+	strays, docs := s.splitOffStrayLeases(docs)
 	var pending []claimableExecution
 	if err == nil {
 		pending, p.lockedExecutionIDs, err = s.selectClaimableExecutions(ctx, docs)
@@ -223,6 +221,11 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	pending = pending[:min(len(pending), c.maxLeases)]
 	p.attemptedLeaseCount = len(pending)
 	p.didRepairDocument = slices.ContainsFunc(pending, claimableExecution.isDamaged) || p.attemptedLeaseCount == 0 && slices.ContainsFunc(docs, document.IsSplit)
+	if err == nil && len(strays) > 0 {
+		if releaseErr := s.releaseStrayLeasesOfPage(ctx, strays, &p); len(pending) == 0 {
+			err = releaseErr
+		}
+	}
 
 	targets := make([]*Lease, len(pending))
 	for i, cand := range pending {

@@ -121,11 +121,11 @@ func storeWithStrayLeases(t *testing.T, server *mongotest.Server, n int) *Store 
 	s, err := New(client, Config{Database: database, Clock: fixedClock, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	mongotest.Concurrently(n, func(i int) { assert.NoError(t, commitEvent(t.Context(), s, fmt.Sprint("stray-", i))) })
-	s.claims.timedOutClaims.trackedUntil = map[timedOutClaim]time.Time{}
+	s.claims.timedOutClaims.tracked = map[timedOutClaim]claimTracking{}
 	for _, l := range claimPatiently(t, s, n) {
-		s.claims.timedOutClaims.trackedUntil[timedOutClaim{l.ExecutionID, l.Token}] = time.Now().Add(-time.Hour)
+		s.claims.timedOutClaims.tracked[timedOutClaim{l.ExecutionID, l.Token}] = claimTracking{overdueAt: time.Now().Add(-time.Hour)}
 	}
-	require.Len(t, s.claims.timedOutClaims.trackedUntil, n)
+	require.Len(t, s.claims.timedOutClaims.tracked, n)
 	return s
 }
 
@@ -156,13 +156,32 @@ func TestStrayLeaseIsReleasedAfterAnOutageOfAnyLength(t *testing.T) {
 
 		require.Len(t, leases, 3)
 		require.Equal(t, 1, leases[0].Attempt, "attempt after an outage of %s", outage)
-		require.Empty(t, s.claims.timedOutClaims.toCheck(false))
+		require.Empty(t, s.claims.timedOutClaims.tracked)
 	}
 }
 
-func TestLockedStrayLeaseDoesNotFailOrKeepDelayingClaims(t *testing.T) {
+func TestWakeUpDoesNotTakeOverAStrayLease(t *testing.T) {
 	t.Parallel()
-	s := storeWithStrayLeases(t, mongotest.ReplicaSet(t), 1)
+	s := storeWithStrayLeases(t, mongotest.Standalone(t), 1)
+	s.cfg.Clock = mongotest.FixedClock(s.cfg.Clock.Now().Add(time.Hour))
+	r, err := s.NewRelay(Handlers{
+		Outbox: func(context.Context, OutboxEntry) error { return nil },
+		Spawn:  func(context.Context, SpawnEntry) error { return nil },
+		Timer:  func(context.Context, Timer) error { return nil },
+	}, RelayConfig{})
+	require.NoError(t, err)
+	s.claims.extendTimeoutForClaimRetry(true)
+
+	leases, err := relayLeaseSource{r}.ClaimOne(t.Context(), "stray-0", runner.Demand{Limit: 1, Reserve: oneFirstAttempt.Reserve})
+
+	require.NoError(t, err)
+	require.Len(t, leases, 1)
+	require.Equal(t, 1, leases[0].Attempt)
+}
+
+func TestLockedStrayLeaseIsReleasedLaterAndDelaysOnlyOneClaim(t *testing.T) {
+	t.Parallel()
+	s := storeWithStrayLeases(t, mongotest.ReplicaSet(t), 3)
 	session, err := s.client.StartSession()
 	require.NoError(t, err)
 	defer session.EndSession(context.Background())
@@ -172,25 +191,29 @@ func TestLockedStrayLeaseDoesNotFailOrKeepDelayingClaims(t *testing.T) {
 	require.NoError(t, err)
 	s.claims.writeLatencyNanos.Store(0)
 
-	leases, err := s.Claim(t.Context(), ClaimOptions{})
-
+	_, err = s.releaseStrayLeases(t.Context(), true)
+	require.True(t, mongo.IsTimeout(err), "%v", err)
+	found, err := s.releaseStrayLeases(t.Context(), false)
 	require.NoError(t, err)
-	require.Empty(t, leases)
-	require.Empty(t, s.claims.timedOutClaims.toCheck(false))
+	require.False(t, found, "the release is postponed")
+
+	require.NoError(t, session.AbortTransaction(t.Context()))
+	s.cfg.Clock = mongotest.FixedClock(s.cfg.Clock.Now().Add(time.Hour))
+	attempts := map[string]int{}
+	for range 3 { // the release that timed out may still be applied during a claim
+		for _, l := range claimPatiently(t, s, 10) {
+			attempts[l.ExecutionID] = l.Attempt
+		}
+	}
+	require.Equal(t, map[string]int{"stray-0": 1, "stray-1": 1, "stray-2": 1}, attempts)
 }
 
-func TestOverdueClaimsAreBoundedAndWaitForAnUnavailableShard(t *testing.T) {
+func TestTimedOutClaimsAreBounded(t *testing.T) {
 	t.Parallel()
-	state := claimState{opTimeout: time.Hour}
-	claims := &state.timedOutClaims
-	claims.trackedUntil = map[timedOutClaim]time.Time{{"overdue", "t"}: {}}
-	state.trackTimedOutClaim("t", "recent")
-	require.Len(t, claims.toCheck(true), 1)
-	require.Len(t, claims.toCheck(false), 2)
-	for i := range maxTimedOutClaims {
-		claims.trackedUntil[timedOutClaim{fmt.Sprint(i), "t"}] = time.Time{}
+	var state claimState
+	for i := range maxTimedOutClaims + 10 {
+		state.trackTimedOutClaim("t", fmt.Sprint(i))
 	}
-	state.trackTimedOutClaim("t", "newest")
-	require.Len(t, claims.toCheck(true), 2)
-	require.Len(t, claims.toCheck(false), maxTimedOutClaims)
+	require.Len(t, state.timedOutClaims.tracked, maxTimedOutClaims)
+	require.True(t, state.timedOutClaims.containsExecution(fmt.Sprint(maxTimedOutClaims+9)))
 }

@@ -3,7 +3,6 @@ package mongostore
 import (
 	"context"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -198,105 +197,105 @@ func (c *claimState) runWriteAndRecordLatency(ctx context.Context, write func(co
 // the store can release their leases. No worker would use such a stray lease. It would block the execution until it expired,
 // and the expiry would be mistaken for a worker's crash.
 type timedOutClaims struct {
-	mu           sync.Mutex
-	trackedUntil map[timedOutClaim]time.Time // a claim is overdue after this time, and can no longer arrive
-	checkedAt    float64                     // Unix seconds by Config.Clock
+	mu      sync.Mutex
+	tracked map[timedOutClaim]claimTracking
 }
 
 type timedOutClaim struct{ executionID, leaseToken string }
+
+type claimTracking struct {
+	overdueAt time.Time // the claim can no longer arrive after this time
+	// The release has timed out, perhaps on a locked document. It is repeated only once a claim finds the execution due.
+	isPostponed bool
+}
 
 // maxTimedOutClaims bounds the memory of claims that an outage keeps from being checked. The leases of the excess expire.
 const maxTimedOutClaims = 10_000
 
 func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
-	l, now := &c.timedOutClaims, time.Now()
+	l := &c.timedOutClaims
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.trackedUntil == nil {
-		l.trackedUntil = map[timedOutClaim]time.Time{}
+	if l.tracked == nil {
+		l.tracked = map[timedOutClaim]claimTracking{}
+	}
+	for old := range l.tracked {
+		if len(l.tracked)+len(ids) <= maxTimedOutClaims {
+			break
+		}
+		delete(l.tracked, old)
 	}
 	for _, id := range ids {
-		l.trackedUntil[timedOutClaim{id, token}] = now.Add(2 * c.opTimeout)
-	}
-	if len(l.trackedUntil) > maxTimedOutClaims {
-		maps.DeleteFunc(l.trackedUntil, func(_ timedOutClaim, until time.Time) bool {
-			return len(l.trackedUntil) > maxTimedOutClaims && now.After(until)
-		})
+		l.tracked[timedOutClaim{id, token}] = claimTracking{overdueAt: time.Now().Add(2 * c.opTimeout)}
 	}
 }
 
-// toCheck returns the tracked claims. While a shard is unavailable it omits the overdue ones, because checking them would
-// delay every claim for the whole outage.
-func (l *timedOutClaims) toCheck(isShardUnavailable bool) map[timedOutClaim]time.Time {
+// matching returns the tracked claims for which keep returns true.
+func (l *timedOutClaims) matching(keep func(timedOutClaim, claimTracking) bool) (claims map[timedOutClaim]claimTracking) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	claims := maps.Clone(l.trackedUntil)
-	maps.DeleteFunc(claims, func(_ timedOutClaim, until time.Time) bool { return isShardUnavailable && time.Now().After(until) })
+	claims = maps.Clone(l.tracked)
+	maps.DeleteFunc(claims, func(c timedOutClaim, t claimTracking) bool { return !keep(c, t) })
 	return claims
 }
 
-// lacksRecentCheck reports whether a stray lease may have been waiting for over a second.
-func (l *timedOutClaims) lacksRecentCheck(now float64) bool {
+func (l *timedOutClaims) contains(claim timedOutClaim) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.trackedUntil) > 0 && math.Abs(now-l.checkedAt) > 1
+	_, ok := l.tracked[claim]
+	return ok
 }
 
-// recordCheck forgets the claims that were overdue when a check began. Time alone must not drop a claim, because an outage
-// may have prevented every check.
-func (l *timedOutClaims) recordCheck(checked map[timedOutClaim]time.Time, beganAt time.Time, now float64) {
+func (l *timedOutClaims) containsExecution(id string) bool {
+	return len(l.matching(func(c timedOutClaim, _ claimTracking) bool { return c.executionID == id })) > 0
+}
+
+func (l *timedOutClaims) forget(claims ...timedOutClaim) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.checkedAt = now
-	for claim, until := range checked {
-		if beganAt.After(until) {
-			delete(l.trackedUntil, claim)
+	for _, claim := range claims {
+		delete(l.tracked, claim)
+	}
+}
+
+func (l *timedOutClaims) postpone(claims []timedOutClaim) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, claim := range claims {
+		if _, ok := l.tracked[claim]; ok {
+			l.tracked[claim] = claimTracking{isPostponed: true}
 		}
 	}
 }
 
-// releaseStrayLeasesBeforeClaim keeps the first claim after an outage from taking over a stray lease that has expired
-// meanwhile, which would count as a crash.
-func (s *Store) releaseStrayLeasesBeforeClaim(ctx context.Context) error {
-	if !s.claims.timedOutClaims.lacksRecentCheck(s.now()) {
-		return nil
-	}
-	if found, err := s.releaseStrayLeases(ctx); !found {
-		return err
-	}
-	return nil // a release that failed must not keep other executions from being claimed
-}
-
-// releaseStrayLeases releases the leases of timedOutClaims. It does not wait long for a locked document.
-func (s *Store) releaseStrayLeases(ctx context.Context) (found bool, err error) {
-	began, expected := time.Now(), s.claims.timedOutClaims.toCheck(s.executions.KnownRouting().IsDegraded())
-	if len(expected) == 0 {
-		return false, nil
-	}
-	leases, isPartial, err := s.findStrayLeases(ctx, expected)
+// releaseStrayLeases looks for the leases of timedOutClaims, and releases them. Time alone does not end the search for one,
+// because an outage may have prevented every read. If isInAHurry is true, it does not wait long for a locked document.
+func (s *Store) releaseStrayLeases(ctx context.Context, isInAHurry bool) (found bool, err error) {
+	began, isShardUnavailable := time.Now(), s.executions.KnownRouting().IsDegraded()
+	expected := s.claims.timedOutClaims.matching(func(_ timedOutClaim, t claimTracking) bool {
+		return !t.isPostponed && (!isShardUnavailable || began.Before(t.overdueAt)) // or a dead shard would delay every claim
+	})
+	strays, isPartial, err := s.findStrayLeases(ctx, expected)
 	if err != nil {
 		return false, err
 	}
-	if len(leases) > 0 {
-		writeCtx, cancel := context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
-		defer cancel()
-		// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
-		// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
-		now := s.now()
-		release := newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)
-		_, err = s.finishLeases(writeCtx, leases, slices.Repeat([]leaseFinishUpdate{release}, len(leases)), now)
+	for _, claim := range strays {
+		delete(expected, claim)
 	}
-	mayBeLocked := mongo.IsTimeout(err) && ctx.Err() == nil // repeating that release forever would delay every claim
-	if !isPartial && (err == nil || mayBeLocked) {
-		s.claims.timedOutClaims.recordCheck(expected, began, s.now())
+	for claim, t := range expected {
+		if !isPartial && began.After(t.overdueAt) {
+			s.claims.timedOutClaims.forget(claim)
+		}
 	}
-	return len(leases) > 0, err
+	return len(strays) > 0, s.releaseByToken(ctx, strays, isInAHurry)
 }
 
-func (s *Store) findStrayLeases(ctx context.Context, expected map[timedOutClaim]time.Time) (leases []*Lease, isPartial bool, err error) {
+func (s *Store) findStrayLeases(
+	ctx context.Context, expected map[timedOutClaim]claimTracking,
+) (strays []timedOutClaim, isPartial bool, err error) {
 	var ids []string
-	for l := range expected {
-		ids = append(ids, l.executionID)
+	for claim := range expected {
+		ids = append(ids, claim.executionID)
 	}
 	slices.Sort(ids)
 	for _, batch := range mongox.SplitBatches(slices.Compact(ids), estimateIDBytes) {
@@ -304,13 +303,68 @@ func (s *Store) findStrayLeases(ctx context.Context, expected map[timedOutClaim]
 		if err != nil {
 			return nil, false, err
 		}
-		isPartial = isPartial || partial
-		for _, doc := range docs {
-			id, token := rawbson.String(doc.Lookup("_id")), document.LeaseOf(doc).Token
-			if _, late := expected[timedOutClaim{id, token}]; late {
-				leases = append(leases, &Lease{ExecutionID: id, Token: token})
-			}
-		}
+		found, _ := s.splitOffStrayLeases(docs)
+		strays, isPartial = append(strays, found...), isPartial || partial
 	}
-	return leases, isPartial, nil
+	return strays, isPartial, nil
+}
+
+// splitOffStrayLeases returns the stray leases in docs, and the other documents.
+func (s *Store) splitOffStrayLeases(docs []bson.Raw) (strays []timedOutClaim, others []bson.Raw) {
+	others = slices.DeleteFunc(docs, func(doc bson.Raw) bool {
+		token := document.LeaseOf(doc).Token
+		if token == "" {
+			return false
+		}
+		claim := timedOutClaim{rawbson.String(doc.Lookup("_id")), token}
+		isStray := s.claims.timedOutClaims.contains(claim)
+		if isStray {
+			strays = append(strays, claim)
+		}
+		return isStray
+	})
+	return strays, others
+}
+
+// releaseStrayLeasesOfPage releases the stray leases that a claim has found due, as after a long outage. Taking one over would
+// count as a crash. The released executions are claimed when the page is read again.
+func (s *Store) releaseStrayLeasesOfPage(ctx context.Context, strays []timedOutClaim, p *claimPageResult) error {
+	err := s.releaseByToken(ctx, strays, true)
+	switch {
+	case err == nil:
+		p.didRepairDocument, p.moreExecutionsDue = true, true
+	case mongo.IsTimeout(err):
+		for _, claim := range strays {
+			p.lockedExecutionIDs = append(p.lockedExecutionIDs, claim.executionID)
+		}
+		return claimInterruptedError{err}
+	}
+	return err
+}
+
+// releaseByToken releases stray leases that a read has found, and stops tracking them.
+func (s *Store) releaseByToken(ctx context.Context, strays []timedOutClaim, isInAHurry bool) error {
+	if len(strays) == 0 {
+		return nil
+	}
+	if isInAHurry {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
+		defer cancel()
+	}
+	leases, now := make([]*Lease, len(strays)), s.now()
+	for i, claim := range strays {
+		leases[i] = &Lease{ExecutionID: claim.executionID, Token: claim.leaseToken}
+	}
+	// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
+	// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
+	release := newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)
+	_, err := s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{release}, len(leases)), now)
+	switch {
+	case err == nil, isDocumentFull(err): // a claim can take over a lease in a full document
+		s.claims.timedOutClaims.forget(strays...)
+	case mongo.IsTimeout(err):
+		s.claims.timedOutClaims.postpone(strays)
+	}
+	return err
 }

@@ -39,12 +39,13 @@ func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []
 }
 
 func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Demand) ([]*Lease, error) {
+	if r.store.claims.timedOutClaims.containsExecution(id) { // only a claim that reads first can recognize a stray lease
+		leases, _, err := r.Claim(ctx, d)
+		return leases, err
+	}
 	params, err := r.claimParams()
 	if err != nil {
 		return nil, err
-	}
-	if err := r.store.releaseStrayLeasesBeforeClaim(withoutSession(ctx)); err != nil {
-		return nil, wrapDriverError("claim", id, err)
 	}
 	params.Queued = !d.Reserve(1)
 	l, err := r.store.claimExecution(withoutSession(ctx), id, params)

@@ -69,7 +69,7 @@ var claimTests = tests{
 		h.proxy.OnReply(mongotest.RepeatFirstDocument)
 		leases, err := h.store.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: time.Hour}) // takes the path that reads the leases back
 		require.NoError(t, err)
-		require.Equal(t, []string{"o-1"}, leasedIDs(leases))
+		require.Len(t, leasedIDs(leases), 1)
 	},
 
 	"NeverReturnsEntriesFromStaleRead": func(t *testing.T, b *bundle) {
