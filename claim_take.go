@@ -323,6 +323,7 @@ func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, ca
 	docs, err := s.readDurableLeasedDocuments(ctx, document.LeasedQuery([]string{id}, token))
 	switch {
 	case err != nil:
+		s.claims.trackTimedOutClaim(token, id)
 		return nil, err
 	case len(docs) > 0:
 		return docs[0], nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -179,7 +181,7 @@ func TestWakeUpDoesNotTakeOverAStrayLease(t *testing.T) {
 	require.Equal(t, 1, leases[0].Attempt)
 }
 
-func TestLockedStrayLeaseIsReleasedLaterAndDelaysOnlyOneClaim(t *testing.T) {
+func TestLockedStrayLeaseIsReleasedLater(t *testing.T) {
 	t.Parallel()
 	s := storeWithStrayLeases(t, mongotest.ReplicaSet(t), 3)
 	session, err := s.client.StartSession()
@@ -193,9 +195,10 @@ func TestLockedStrayLeaseIsReleasedLaterAndDelaysOnlyOneClaim(t *testing.T) {
 
 	_, err = s.releaseStrayLeases(t.Context(), true)
 	require.True(t, mongo.IsTimeout(err), "%v", err)
+	s.claims.timedOutClaims.endPostponements()
 	found, err := s.releaseStrayLeases(t.Context(), false)
-	require.NoError(t, err)
-	require.False(t, found, "the release is postponed")
+	require.NoError(t, err, "a repeated release must not fail a claim")
+	require.False(t, found)
 
 	require.NoError(t, session.AbortTransaction(t.Context()))
 	s.cfg.Clock = mongotest.FixedClock(s.cfg.Clock.Now().Add(time.Hour))
@@ -206,6 +209,37 @@ func TestLockedStrayLeaseIsReleasedLaterAndDelaysOnlyOneClaim(t *testing.T) {
 		}
 	}
 	require.Equal(t, map[string]int{"stray-0": 1, "stray-1": 1, "stray-2": 1}, attempts)
+}
+
+func TestPostponedReleaseIsRepeatedOrForgotten(t *testing.T) {
+	t.Parallel()
+	s := storeWithStrayLeases(t, mongotest.Standalone(t), 2)
+	claims := &s.claims.timedOutClaims
+	strays := slices.Collect(maps.Keys(claims.tracked))
+	claims.postpone(strays)
+	require.NoError(t, s.Release(t.Context(), &Lease{ExecutionID: strays[0].executionID, Token: strays[0].leaseToken}))
+
+	claims.endPostponements()
+
+	require.Len(t, append(claimPatiently(t, s, 10), claimPatiently(t, s, 10)...), 2)
+	require.Empty(t, claims.tracked)
+}
+
+func TestLeaseThatCannotBeReadBackIsTracked(t *testing.T) {
+	t.Parallel()
+	server := mongotest.Standalone(t)
+	_, database := server.Database(t)
+	proxy := mongotest.NewProxy(t, server.Addr(t))
+	client := server.Client(t, mongotest.Through(proxy), options.Client().SetRetryReads(false).SetRetryWrites(false))
+	s, err := New(client, Config{Database: database, Clock: fixedClock, OpTimeout: mongotest.Timeout})
+	require.NoError(t, err)
+	require.NoError(t, commitEvent(t.Context(), s, "x"))
+	proxy.OnReply(mongotest.Always(mongotest.Cut, "findAndModify", "find"))
+
+	_, err = s.claimExecution(t.Context(), "x", document.ClaimParams{Until: s.now() + 30})
+
+	require.Error(t, err)
+	require.True(t, s.claims.timedOutClaims.containsExecution("x"))
 }
 
 func TestTimedOutClaimsAreBounded(t *testing.T) {

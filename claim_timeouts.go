@@ -205,9 +205,11 @@ type timedOutClaim struct{ executionID, leaseToken string }
 
 type claimTracking struct {
 	overdueAt time.Time // the claim can no longer arrive after this time
-	// The release has timed out, perhaps on a locked document. It is repeated only once a claim finds the execution due.
-	isPostponed bool
+	retryAt   time.Time // zero unless a release has timed out, perhaps on a locked document
 }
+
+// strayReleaseBackoff keeps a locked document from delaying every claim.
+const strayReleaseBackoff = 5 * time.Second
 
 // maxTimedOutClaims bounds the memory of claims that an outage keeps from being checked. The leases of the excess expire.
 const maxTimedOutClaims = 10_000
@@ -231,11 +233,11 @@ func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
 }
 
 // matching returns the tracked claims for which keep returns true.
-func (l *timedOutClaims) matching(keep func(timedOutClaim, claimTracking) bool) (claims map[timedOutClaim]claimTracking) {
+func (l *timedOutClaims) matching(keep func(claimTracking) bool) (claims map[timedOutClaim]claimTracking) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	claims = maps.Clone(l.tracked)
-	maps.DeleteFunc(claims, func(c timedOutClaim, t claimTracking) bool { return !keep(c, t) })
+	maps.DeleteFunc(claims, func(_ timedOutClaim, t claimTracking) bool { return !keep(t) })
 	return claims
 }
 
@@ -247,7 +249,14 @@ func (l *timedOutClaims) contains(claim timedOutClaim) bool {
 }
 
 func (l *timedOutClaims) containsExecution(id string) bool {
-	return len(l.matching(func(c timedOutClaim, _ claimTracking) bool { return c.executionID == id })) > 0
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for claim := range l.tracked {
+		if claim.executionID == id {
+			return true
+		}
+	}
+	return false
 }
 
 func (l *timedOutClaims) forget(claims ...timedOutClaim) {
@@ -263,7 +272,17 @@ func (l *timedOutClaims) postpone(claims []timedOutClaim) {
 	defer l.mu.Unlock()
 	for _, claim := range claims {
 		if _, ok := l.tracked[claim]; ok {
-			l.tracked[claim] = claimTracking{isPostponed: true}
+			l.tracked[claim] = claimTracking{retryAt: time.Now().Add(strayReleaseBackoff)} // overdue, because it has arrived
+		}
+	}
+}
+
+func (l *timedOutClaims) endPostponements() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for claim, t := range l.tracked {
+		if !t.retryAt.IsZero() {
+			l.tracked[claim] = claimTracking{retryAt: time.Now()}
 		}
 	}
 }
@@ -272,14 +291,16 @@ func (l *timedOutClaims) postpone(claims []timedOutClaim) {
 // because an outage may have prevented every read. If isInAHurry is true, it does not wait long for a locked document.
 func (s *Store) releaseStrayLeases(ctx context.Context, isInAHurry bool) (found bool, err error) {
 	began, isShardUnavailable := time.Now(), s.executions.KnownRouting().IsDegraded()
-	expected := s.claims.timedOutClaims.matching(func(_ timedOutClaim, t claimTracking) bool {
-		return !t.isPostponed && (!isShardUnavailable || began.Before(t.overdueAt)) // or a dead shard would delay every claim
+	expected := s.claims.timedOutClaims.matching(func(t claimTracking) bool {
+		return !began.Before(t.retryAt) && (!isShardUnavailable || began.Before(t.overdueAt)) // or a dead shard would delay every claim
 	})
 	strays, isPartial, err := s.findStrayLeases(ctx, expected)
 	if err != nil {
 		return false, err
 	}
+	var isRepeat bool
 	for _, claim := range strays {
+		isRepeat = isRepeat || !expected[claim].retryAt.IsZero()
 		delete(expected, claim)
 	}
 	for claim, t := range expected {
@@ -287,7 +308,10 @@ func (s *Store) releaseStrayLeases(ctx context.Context, isInAHurry bool) (found 
 			s.claims.timedOutClaims.forget(claim)
 		}
 	}
-	return len(strays) > 0, s.releaseByToken(ctx, strays, isInAHurry)
+	if err = s.releaseByToken(ctx, strays, isInAHurry || isRepeat); isRepeat && mongo.IsTimeout(err) {
+		return false, nil // the document is still locked, which must not fail a claim
+	}
+	return len(strays) > 0, err
 }
 
 func (s *Store) findStrayLeases(

@@ -257,6 +257,7 @@ func (r *Relay) releaseStrayLeasesAfter(ctx context.Context) (release func()) {
 		defer unwatch()
 		limit, cancel := context.WithTimeout(limit, r.store.claims.timeoutForLockWaitAndWrite())
 		defer cancel()
+		r.store.claims.timedOutClaims.endPostponements()
 		if found, _ := r.store.releaseStrayLeases(limit, true); found { // after an error, the leases expire
 			r.store.notifier.Notify(r.store.now())
 		}
