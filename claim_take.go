@@ -334,7 +334,8 @@ func (s *Store) readBackLeasedDocument(ctx context.Context, id, token string, ca
 	return nil, cause
 }
 
-// decodeLeases builds the leases of claimed documents in the order of ids, and dead-letters malformed entries.
+// decodeLeases builds the leases of claimed documents in the order of ids, and dead-letters malformed entries. It releases
+// an execution that has been paused meanwhile.
 func (s *Store) decodeLeases(ctx context.Context, docs []bson.Raw, ids []string, now float64) (leases []*Lease) {
 	byID := make(map[string]bson.Raw, len(docs))
 	for _, doc := range docs {
@@ -346,7 +347,12 @@ func (s *Store) decodeLeases(ctx context.Context, docs []bson.Raw, ids []string,
 			continue
 		}
 		l, malformed := s.decodeLease(id, doc, now)
-		if len(malformed) == 0 || s.tryKeepLeaseWithoutMalformedEntries(ctx, l, malformed) {
+		switch {
+		case !pausedAt(doc).IsZero(): // since the claim's write, so doc may have entries that were committed during the pause
+			if s.Release(ctx, l) != nil {
+				s.claims.trackTimedOutClaim(l.Token, id)
+			}
+		case len(malformed) == 0 || s.tryKeepLeaseWithoutMalformedEntries(ctx, l, malformed):
 			leases = append(leases, l)
 		}
 	}

@@ -74,12 +74,12 @@ func LeasedQuery(ids []string, token string) Query {
 }
 
 // IntactLeaseQuery returns a query for an execution that is still leased with token, so that the holder can
-// deliver new entries without claiming it again. The query excludes an execution in which another caller
-// dead-lettered an entry under this lease. The holder must first ack that entry, which removes the dead
+// deliver new entries without claiming it again. The query excludes a paused execution, and one in which another
+// caller dead-lettered an entry under this lease. The holder must first ack that entry, which removes the dead
 // letter.
 func IntactLeaseQuery(id, token string) Query {
 	q := LeasedQuery([]string{id}, token)
-	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)))
+	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)), notPausedFilter)
 	return q
 }
 

@@ -2,6 +2,7 @@ package store_test
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"time"
 
@@ -84,6 +85,47 @@ var pauseTests = tests{
 		b.requireStats(t, mongostore.Stats{Paused: 1})
 		b.commit(t, o, emit("second"))
 		require.Zero(t, drain(t, newRelay(t, b.store, mongostore.RelayConfig{}, new(callLog).accept)))
+		requireChanges(t, true, b.store.Resume, "o")
+		require.Len(t, b.claimOnly(t).Outbox, 1)
+	},
+
+	"HoldsALaterEntryBackFromAClaimInProgress": func(t *testing.T, b *bundle) {
+		o := b.create(t, "o", emit("first"))
+		h := b.withProxy(t)
+		pauseAndCommit := sync.OnceFunc(func() {
+			requireChanges(t, true, b.store.Pause, "o")
+			b.commit(t, o, emit("second"))
+		})
+		h.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "find" && !m.Request.Lookup("filter", "lease.token").IsZero() {
+				pauseAndCommit()
+			}
+			return mongotest.Pass
+		})
+		leases, err := h.store.Claim(t.Context(), mongostore.ClaimOptions{LeaseFor: time.Hour}) // reads the entries after the write
+		require.NoError(t, err)
+		require.Empty(t, leases)
+		requireChanges(t, true, b.store.Resume, "o")
+		l := b.claimOnly(t)
+		require.Equal(t, []int{2, 1}, []int{len(l.Outbox), l.Attempt})
+	},
+
+	"HoldsALaterEntryBackFromALeaseInProgress": func(t *testing.T, b *bundle) {
+		b.create(t, "o", emit("first"))
+		r := newRelay(t, b.store, mongostore.RelayConfig{}, func(ctx context.Context, e mongostore.Entry) error {
+			if paused, err := b.store.Pause(ctx, "o"); err != nil || !paused {
+				return err
+			}
+			_, err := b.store.Commit(t.Context(), b.load(t, "o"), mongostore.Changes{Acks: []mongostore.Entry{e}, Emits: emit("second").Emits})
+			return err
+		})
+		stop, ended := startRelay(t, r)
+		require.Eventually(t, func() bool {
+			doc := b.doc(t, "o")
+			return !doc.Lookup("paused_at").IsZero() && doc.Lookup("lease", "token").IsZero()
+		}, mongotest.Timeout, time.Millisecond)
+		stop()
+		mongotest.Receive(t, ended)
 		requireChanges(t, true, b.store.Resume, "o")
 		require.Len(t, b.claimOnly(t).Outbox, 1)
 	},
