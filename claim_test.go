@@ -220,9 +220,12 @@ func TestPostponedReleaseIsRepeatedOrForgotten(t *testing.T) {
 	require.NoError(t, s.Release(t.Context(), &Lease{ExecutionID: strays[0].executionID, Token: strays[0].leaseToken}))
 
 	claims.endPostponements()
+	s.claims.extendTimeoutForClaimRetry(true)
+	_, err := s.releaseStrayLeases(t.Context(), false)
 
-	require.Len(t, append(claimPatiently(t, s, 10), claimPatiently(t, s, 10)...), 2)
+	require.NoError(t, err)
 	require.Empty(t, claims.tracked)
+	require.Len(t, claimPatiently(t, s, 10), 2)
 }
 
 func TestLeaseThatCannotBeReadBackIsTracked(t *testing.T) {
