@@ -66,9 +66,9 @@ func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 // Now returns the current time of Config.Clock.
 func (q adminQueries) Now() time.Time { return q.cfg.Clock.Now() }
 
-// ExtendClaimTimeout gives the next write of a claim all of Config.OpTimeout, instead of about a second. Tests that
-// count commands call it, because a claim that times out sends more of them.
-func (q adminQueries) ExtendClaimTimeout() { q.claims.extendTimeoutForClaimRetry(true) }
+// ExtendClaimTimeout gives each write that takes or releases leases all of Config.OpTimeout, instead of about a second.
+// Tests call it before they use the store, because a claim that times out sends more commands and returns fewer leases.
+func (q adminQueries) ExtendClaimTimeout() { q.claims.lockWait = q.cfg.OpTimeout }
 
 // MissingIndexes returns the names of the indexes that Setup would create, or nil if the check fails.
 func (q adminQueries) MissingIndexes(ctx context.Context) []string {

@@ -23,6 +23,7 @@ import (
 // claimState is what a Store remembers from one claim or completion to the next.
 type claimState struct {
 	opTimeout              time.Duration             // Config.OpTimeout
+	lockWait               time.Duration             // maxTransactionLockWait, unless a test has extended it
 	position               claimQueuePosition        // where Store.Claim resumes, unless it filters by definition
 	writeLatencyNanos      atomic.Int64              // duration of the latest write by a claim
 	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout
@@ -79,7 +80,7 @@ func (l *lockedExecutions) recordClaimResult(locked []string, claimed []*Lease) 
 const maxTransactionLockWait = time.Second
 
 func (c *claimState) timeoutForLockWaitAndWrite() time.Duration {
-	return min(c.opTimeout, maxTransactionLockWait+2*time.Duration(c.writeLatencyNanos.Load()))
+	return min(c.opTimeout, c.lockWait+2*time.Duration(c.writeLatencyNanos.Load()))
 }
 
 // extendTimeoutForClaimRetry gives the retry of a timed-out claim more time than the usual second or so. The retry

@@ -81,7 +81,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	journaled := mongox.NewDurableDatabase(db, cfg.WriteConcern)
 	s := &Store{
 		cfg: cfg, client: client, executions: journaled.Collection(cfg.Prefix + "executions"), counters: journaled.Collection(cfg.Prefix + "counters"),
-		documentRules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger), claims: claimState{opTimeout: cfg.OpTimeout},
+		documentRules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger),
+		claims: claimState{opTimeout: cfg.OpTimeout, lockWait: maxTransactionLockWait},
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
 	s.initBatchers(batch.Config{})

@@ -1,13 +1,11 @@
 package commands_test
 
 import (
-	"context"
 	"errors"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -57,11 +55,9 @@ func newStore(t testing.TB, client *mongo.Client, database string, cfg mongostor
 func newRecordedStore(t testing.TB, server *mongotest.Server, database string, cfg mongostore.Config, sent *mongotest.Commands, opts ...*options.ClientOptions) *mongostore.Store {
 	t.Helper()
 	cfg.Database, cfg.OpTimeout = database, mongotest.Timeout
-	var s *mongostore.Store
-	monitor := sent.Monitor()
-	monitor.Succeeded = func(context.Context, *event.CommandSucceededEvent) { admin.ForStore(s).ExtendClaimTimeout() }
-	s, err := mongostore.New(server.Client(t, append(opts, options.Client().SetMonitor(monitor))...), cfg)
+	s, err := mongostore.New(server.Client(t, append(opts, options.Client().SetMonitor(sent.Monitor()))...), cfg)
 	require.NoError(t, err)
+	admin.ForStore(s).ExtendClaimTimeout()
 	require.NoError(t, s.Setup(t.Context()))
 	return s
 }

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
@@ -78,6 +79,8 @@ type bundle struct {
 	executions     *mongo.Collection
 	counters       *mongo.Collection
 	skipInvariants bool // skips the final invariant check, for tests that write documents directly
+
+	hasDefaultClaimTimeout bool // see withDefaultClaimTimeout
 }
 
 // bundle returns a bundle on a new database on which Setup has not run.
@@ -133,12 +136,23 @@ func (h *harness) withOwnIndexes(t *testing.T) *bundle {
 	return b
 }
 
-// withLongOpTimeout wraps setup for tests that write megabytes, for which a busy server needs more than the
-// default OpTimeout.
+// withLongOpTimeout wraps setup for tests that write megabytes or hundreds of documents at once, for which a busy
+// server needs more than the default OpTimeout.
 func withLongOpTimeout(setup func(*testing.T) *bundle) func(*testing.T) *bundle {
 	return func(t *testing.T) *bundle {
 		b := setup(t)
 		b.cfg.OpTimeout = mongotest.Timeout
+		b.store = b.newStore(t, func(*mongostore.Config) {})
+		return b
+	}
+}
+
+// withDefaultClaimTimeout wraps setup for tests in which a claim must time out. The claims of other tests get all
+// of OpTimeout, because a claim that exceeds the default of about a second on a busy server returns fewer leases.
+func withDefaultClaimTimeout(setup func(*testing.T) *bundle) func(*testing.T) *bundle {
+	return func(t *testing.T) *bundle {
+		b := setup(t)
+		b.hasDefaultClaimTimeout = true
 		b.store = b.newStore(t, func(*mongostore.Config) {})
 		return b
 	}
@@ -157,6 +171,9 @@ func (b *bundle) newStoreOn(t *testing.T, client *mongo.Client, change func(*mon
 	change(&cfg)
 	store, err := mongostore.New(client, cfg)
 	require.NoError(t, err)
+	if !b.hasDefaultClaimTimeout {
+		admin.ForStore(store).ExtendClaimTimeout()
+	}
 	if client == b.client { // the shared client outlives the test, and the next test may reuse the database
 		t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
 	}

@@ -15,7 +15,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -54,7 +53,7 @@ func startHandoverFixture(t *testing.T, b *bundle, cfg mongostore.RelayConfig, h
 			}
 		}
 	}
-	opts := options.Client().SetRetryWrites(false).SetRetryReads(false).SetMonitor(withPatientReleases(monitor, &f.proxiedBundle))
+	opts := options.Client().SetRetryWrites(false).SetRetryReads(false).SetMonitor(monitor)
 	f.proxiedBundle = b.withProxyOptions(t, opts, func(c *mongostore.Config) {
 		c.OpTimeout, c.OutcomeTimeout = mongotest.Timeout, b.cfg.OutcomeTimeout
 	})
@@ -67,17 +66,6 @@ func startHandoverFixture(t *testing.T, b *bundle, cfg mongostore.RelayConfig, h
 	}))
 	mongotest.Receive(t, f.idle)
 	return f
-}
-
-// withPatientReleases makes monitor lift the store's limit of about a second on releasing a lease, which a busy machine exceeds.
-func withPatientReleases(monitor *driverevent.CommandMonitor, b **proxiedBundle) *driverevent.CommandMonitor {
-	started := monitor.Started
-	monitor.Started = func(ctx context.Context, e *driverevent.CommandStartedEvent) {
-		if started(ctx, e); *b != nil {
-			admin.ForStore((*b).store).ExtendClaimTimeout()
-		}
-	}
-	return monitor
 }
 
 func (f *handoverFixture) commitLocally(t *testing.T, o *order, ch mongostore.Changes) {

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -98,7 +97,6 @@ var handoverFaultTests = tests{
 			}
 			return mongotest.Pass
 		})
-		admin.ForStore(f.store).ExtendClaimTimeout()
 		f.stop()
 		mongotest.Receive(t, f.ended)
 		f.requireUntried(t)

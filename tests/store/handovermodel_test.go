@@ -68,7 +68,7 @@ type executionModel struct {
 func newHandoverModel(t *testing.T, b *bundle) *handoverModel {
 	m := &handoverModel{t: t, random: rand.New(rand.NewPCG(mongotest.Seed(t), 0)), watch: leasewatch.New()}
 	m.models = map[string]*executionModel{}
-	opts := options.Client().SetRetryWrites(false).SetMonitor(withPatientReleases(m.watch.Monitor(), &m.proxiedBundle))
+	opts := options.Client().SetRetryWrites(false).SetMonitor(m.watch.Monitor())
 	m.proxiedBundle = b.withProxyOptions(t, opts, func(c *mongostore.Config) {
 		c.OpTimeout, c.OutcomeTimeout = mongotest.Timeout, mongotest.Timeout
 	})

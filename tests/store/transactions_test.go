@@ -19,7 +19,7 @@ func exerciseTransactions(t *testing.T, h *harness) {
 	run(t, h.withBusinessCollection, transactionTests)
 	t.Run("Joined", func(t *testing.T) { t.Parallel(); run(t, h.withBusinessCollection, joiningTests) })
 	t.Run("Refused", func(t *testing.T) { t.Parallel(); run(t, h.withBusinessCollection, rejectedSessionTests) })
-	run(t, h.withIndexes, lockedTests)
+	run(t, withDefaultClaimTimeout(h.withIndexes), lockedTests)
 }
 
 // withBusinessCollection is withoutIndexes for tests that call insertBusinessDoc. A transaction that writes to two
