@@ -46,7 +46,12 @@ type execution struct {
 	process  *process
 	session  *session
 	record   *runRecord
+	version  int // of the code
 	isDryRun atomic.Bool
+
+	// The journal guards these fields.
+	guesses    guesses
+	extraCalls []*call // the calls that it has reached, and may make in spite of a cancellation
 
 	mu      sync.Mutex
 	charges []string
@@ -56,13 +61,18 @@ type execution struct {
 // interpret is the function of every workflow.
 func (p *process) interpret(c *flow.Context, in input) (string, error) {
 	defer p.gate.enterFunction()()
-	x := &execution{input: in, scenario: p.scenario, process: p, session: p.session}
+	x := &execution{input: in, scenario: p.scenario, process: p, session: p.session, version: p.version}
+	x.guesses.returnedAt = map[*call]int{}
 	x.record = x.scenario.journal.beginExecution(x)
 	c.SetLabel(roundLabel, fmt.Sprint(in.Round))
 	w := x.scenario.program.workflows[in.Workflow]
 	err := x.runCalls(c, w.calls)
+	failsOnGuess := x.isDryRun.Load() && err == nil && w.index%2 == 0 // half of the workflows fail on a zero value
+	if x.isDryRun.Load() {
+		x.scenario.journal.endDryRun(x, failsOnGuess || err != nil && !errors.Is(err, flow.ErrCancelled))
+	}
 	switch children, onlyStepErrors := failedChildren(err); {
-	case x.isDryRun.Load() && err == nil && w.index%2 == 0: // half of the workflows fail on a zero value
+	case failsOnGuess:
 		return "", errDryRun
 	case err == nil && in.Round+1 < w.rounds:
 		in.Round++
@@ -106,13 +116,10 @@ func failedChildren(err error) (ids []string, onlyStepErrors bool) {
 
 func (x *execution) runCalls(c *flow.Context, calls []*call) error {
 	for _, call := range calls {
-		if call.absentIn[x.process.version] {
+		if call.absentIn[x.version] {
 			continue
 		}
 		err := x.runCall(c, call)
-		if call.isOptional() {
-			x.scenario.journal.update(x.Name, func(r *runRecord) { r.completedOptional[callID{x.Round, call.name}] = true })
-		}
 		if err != nil && (!call.ignoresFailure || errors.Is(err, flow.ErrCancelled)) {
 			return err
 		}
@@ -121,20 +128,23 @@ func (x *execution) runCalls(c *flow.Context, calls []*call) error {
 }
 
 func (x *execution) runCall(c *flow.Context, st *call) error {
+	j := x.scenario.journal
 	switch st.kind {
 	case kindSleep:
 		return flow.Sleep(c, st.name, st.duration)
 	case kindWait:
+		position := j.reachCall(x, st)
 		token, err := flow.WaitForSignal[int](c, st.signal, st.duration)
-		x.noteDryRun(token == 0, err)
-		x.scenario.journal.endWait(x, st, token, err)
+		j.noteResult(x, st, position, token == 0, err)
+		j.endWait(x, st, token, err)
 		return err
 	case kindChild:
 		id := fmt.Sprintf("%s.%d/%s", x.Name, x.Round, st.name)
-		x.scenario.journal.reachChild(x, id)
+		position := j.reachCall(x, st)
+		j.reachChild(x, st, id)
 		name, err := flow.RunChild(c, x.process.workflow, id, input{Workflow: st.child.index, Name: id})
-		if x.noteDryRun(name == "", err); name != "" && name != id {
-			x.scenario.journal.reportViolation("child %s returned the result of %s", id, name)
+		if j.noteResult(x, st, position, name == "", err); name != "" && name != id {
+			j.reportViolation("child %s returned the result of %s", id, name)
 		}
 		return err
 	case kindParallel:
@@ -147,18 +157,12 @@ func (x *execution) runCall(c *flow.Context, st *call) error {
 	return x.runStep(c, st)
 }
 
-func (x *execution) noteDryRun(isZero bool, err error) {
-	if isZero && err == nil {
-		x.isDryRun.Store(true)
-	}
-}
-
 func (x *execution) runStep(c *flow.Context, st *call) error {
 	run := flow.Step[receipt]
 	if st.kind == kindTransaction {
 		run = flow.Transaction[receipt]
 	}
-	reachedAt := x.scenario.clock.Now()
+	reachedAt, position := x.scenario.clock.Now(), x.scenario.journal.reachCall(x, st)
 	opts := flow.StepOptions{IgnoreCancel: st.ignoresCancel, Backoff: func(int) time.Duration { return retryDelay }}
 	opts.MayRepeatAfterCrash = x.scenario.mayRepeat(st)
 	returnsEarly, earlier, wasAttempted := opts.MayRepeatAfterCrash && st.kind != kindTransaction, x.queuedResults(), false
@@ -168,7 +172,7 @@ func (x *execution) runStep(c *flow.Context, st *call) error {
 		}
 		return x.attemptStep(ctx, st, reachedAt)
 	}, opts)
-	x.noteDryRun(r.Token == 0, err)
+	x.scenario.journal.noteResult(x, st, position, r.Token == 0, err)
 	if err == nil && returnsEarly && wasAttempted {
 		x.addQueuedResult(r.Token)
 	} else {

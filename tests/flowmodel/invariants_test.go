@@ -1,7 +1,9 @@
 package flowmodel
 
 import (
+	"path"
 	"slices"
+	"strconv"
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -14,19 +16,24 @@ import (
 
 func (s *scenario) checkListedRun(run mongostore.Summary) {
 	j, name := s.journal, s.nameOf(run.ID)
-	var needsCheck bool
+	var needsDescription bool
 	j.update(name, func(r *runRecord) {
 		j.reportIf(r.mustNotStart && !r.wasListed, "a child that no engine can have started was started after Cancel: %s", name)
 		j.reportIf(r.terminated.position > 0 && run.Status != "FAILED", "a terminated run is %s: %s", run.Status, name)
 		j.reportIf(r.cancelled.position == 0 && run.Status == "CANCELLED", "a run is CANCELLED without Cancel: %s", name)
 		j.reportIf(strings.Contains(run.Outcome, errDryRun.Error()), "the outcome of a dry run was stored: %s", name)
-		needsCheck = isFinished(run) && r.terminated.position == 0 && r.checkedVersion != run.Version
+		needsDescription = r.terminated.position == 0 && r.checkedVersion != run.Version
 		r.wasListed, r.checkedVersion = true, run.Version
 	})
-	if needsCheck {
-		d := s.describe(run.ID)
-		j.update(name, func(r *runRecord) { s.checkCharges(name, r, d) })
+	if !needsDescription {
+		return
 	}
+	d := s.describe(run.ID)
+	j.update(name, func(r *runRecord) {
+		if r.noteStoredCalls(d); isFinished(run) {
+			s.checkCharges(name, r, d)
+		}
+	})
 }
 
 // checkCharges requires that a finished run has either kept or refunded each stored charge.
@@ -62,7 +69,7 @@ func callNameOf(name string) string { return name[strings.LastIndex(name, " ")+1
 // checkSuspendedRuns requires that no run waits for something that has happened. An engine has just drained.
 func (s *scenario) checkSuspendedRuns() {
 	for _, id := range s.selectRuns(func(run mongostore.Summary) bool { return isSuspended(run) && !isPaused(run) }) {
-		if s.isBlockedByAddedWait(id) {
+		if s.isBlockedByAddedWait(id) || s.isBlockedByExtraWait(id) {
 			continue
 		}
 		for _, pending := range s.describe(id).Pending {
@@ -79,6 +86,17 @@ func (s *scenario) checkSuspendedRuns() {
 func (s *scenario) isBlockedByAddedWait(id string) (isBlocked bool) {
 	if run := s.runs[id]; run.ActivePath == blocked && strings.Contains(run.Outcome, `wait for signal "`+optionalPrefix) {
 		s.journal.update(s.nameOf(id), func(r *runRecord) { isBlocked = r.cancelled.position > 0 && r.hasSeenDeploy() })
+	}
+	return isBlocked
+}
+
+// isBlockedByExtraWait is like isBlockedByAddedWait, for a wait that was the last guess of a failed dry run.
+func (s *scenario) isBlockedByExtraWait(id string) (isBlocked bool) {
+	if run := s.runs[id]; run.ActivePath == blocked {
+		isCause := func(c *call) bool {
+			return c.kind == kindWait && strings.Contains(run.Outcome, "wait for signal "+strconv.Quote(c.signal))
+		}
+		s.journal.update(s.nameOf(id), func(r *runRecord) { isBlocked = r.hasExtraCall(isCause) })
 	}
 	return isBlocked
 }
@@ -110,10 +128,12 @@ func (s *scenario) missedEvent(run mongostore.Summary, pending flow.Pending) (ev
 	return event
 }
 
-// mayOutlastCancel is true for a step with IgnoreCancel, and for an added step, which may precede a stored checkpoint.
+// mayOutlastCancel is true for a step with IgnoreCancel, for an added step, which may precede a stored checkpoint, and for
+// a step or a child that is an extra call.
 func (s *scenario) mayOutlastCancel(r *runRecord, pending flow.Pending) bool {
-	c := s.program.calls[callNameOf(pending.Name)]
-	return c != nil && (c.ignoresCancel || c.isOptional() && c.kind != kindSleep && r.hasSeenDeploy())
+	c := s.program.calls[path.Base(callNameOf(pending.Name))] // the ID of a child ends with the name of its call
+	isPending := func(extra *call) bool { return extra == c }
+	return c != nil && (c.ignoresCancel || c.isOptional() && c.kind != kindSleep && r.hasSeenDeploy() || r.hasExtraCall(isPending))
 }
 
 // isDelayed reports whether a lease or the backoff after an interrupted lease may keep engines from a run.

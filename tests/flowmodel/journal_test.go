@@ -3,6 +3,7 @@ package flowmodel
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -36,15 +37,16 @@ type runRecord struct {
 	versions                      map[int]bool // of the code that has executed the run
 	// isDisturbed means that an engine has stalled or shut down while it held the run, so that other engines cannot know
 	// which steps have begun.
-	isDisturbed       bool
-	firstStored       int // the position of the first result
-	wasListed         bool
-	mustNotStart      bool // a child whose parent was cancelled before it reached the call
-	checkedVersion    int64
-	stepsInDoubt      int
-	completedOptional map[callID]bool
-	steps             map[callID]*stepRecord
-	signals           []*sentSignal // only those that decode
+	isDisturbed    bool
+	firstStored    int // the position of the first result
+	wasListed      bool
+	mustNotStart   bool // a child whose parent was cancelled before it reached the call
+	isExtraCall    bool // a child that its parent may start in spite of a cancellation
+	checkedVersion int64
+	latest         *execution
+	steps          map[callID]*stepRecord
+	signals        []*sentSignal // only those that decode
+	dryRunRecord
 }
 
 type callID struct {
@@ -131,7 +133,8 @@ func (j *journal) update(name string, change func(*runRecord)) {
 
 func (j *journal) recordOf(name string) *runRecord {
 	if j.runs[name] == nil {
-		j.runs[name] = &runRecord{versions: map[int]bool{}, completedOptional: map[callID]bool{}, steps: map[callID]*stepRecord{}}
+		j.runs[name] = &runRecord{versions: map[int]bool{}, steps: map[callID]*stepRecord{}}
+		j.runs[name].dryRunRecord = dryRunRecord{checkpoints: map[callID]bool{}, stops: map[callID]bool{}}
 	}
 	return j.runs[name]
 }
@@ -177,7 +180,10 @@ func (j *journal) beginExecution(x *execution) *runRecord {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	r := j.recordOf(x.Name)
-	r.versions[x.process.version] = true
+	if r.latest == nil || r.latest.version != x.version || r.latest.Round != x.Round {
+		r.dryRuns, r.guessed, r.realResults = nil, map[string]bool{}, 0
+	}
+	r.latest, r.versions[x.version] = x, true
 	r.isDisturbed = r.isDisturbed || x.session.hasStalled.Load()
 	return r
 }
@@ -207,26 +213,9 @@ func (j *journal) beginAttempt(x *execution, c *call, key string, reachedAt time
 	j.reportIf(x.isDryRun.Load(), "a step began in a dry run: %s", a)
 	j.reportIf(r.terminated.isKnown(readAfter, reachedAt), "a step began after Terminate: %s", a)
 	j.reportIf(r.paused.isKnown(se.began, reachedAt), "a step began after Pause: %s", a)
-	mayRun := c.ignoresCancel || r.isDisturbed || c.isOptional() && r.hasSeenDeploy()
-	if !mayRun && r.cancelled.isKnown(se.began, reachedAt) {
-		r.stepsInDoubt++
-		isExcused := x.hasRemovedCall() && r.stepsInDoubt <= maxStepsInDoubt
-		j.reportIf(!isExcused, "a step that no engine can have begun began after Cancel: %s", a)
-	}
+	mayRun := c.ignoresCancel || r.isDisturbed || c.isOptional() && r.hasSeenDeploy() || slices.Contains(x.extraCalls, c)
+	j.reportIf(!mayRun && r.cancelled.isKnown(se.began, reachedAt), "a step that no engine can have begun began after Cancel: %s", a)
 	return a
-}
-
-// maxStepsInDoubt is how many steps may begin after Cancel if a dry run cannot show that a call was removed.
-const maxStepsInDoubt = 1000
-
-// hasRemovedCall reports whether the run has completed a call that the code of x lacks. j.mu must be held.
-func (x *execution) hasRemovedCall() bool {
-	for id := range x.record.completedOptional {
-		if id.round == x.Round && x.scenario.program.calls[id.name].absentIn[x.process.version] {
-			return true
-		}
-	}
-	return false
 }
 
 func (j *journal) endAttempt(a *attempt, o outcome) {
@@ -327,11 +316,12 @@ func (j *journal) endWait(x *execution, c *call, token int, err error) {
 	}
 }
 
-func (j *journal) reachChild(x *execution, id string) {
+func (j *journal) reachChild(x *execution, c *call, id string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if child := j.recordOf(id); !child.wasListed {
-		child.mustNotStart = !x.record.isDisturbed && x.record.cancelled.isKnown(x.session.began, j.clock.Now())
+		child.isExtraCall = child.isExtraCall || slices.Contains(x.extraCalls, c) // a replay may be past the limit
+		child.mustNotStart = !child.isExtraCall && !x.record.isDisturbed && x.record.cancelled.isKnown(x.session.began, j.clock.Now())
 	}
 }
 

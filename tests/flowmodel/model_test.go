@@ -27,6 +27,23 @@ func TestModel(t *testing.T) { runScenarios(t, mongotest.Scale(24, 8), false) }
 // TestModelWithRepeatableSteps gives most steps MayRepeatAfterCrash, so a stalled engine often has checkpoints queued.
 func TestModelWithRepeatableSteps(t *testing.T) { runScenarios(t, mongotest.Scale(16, 2), true) }
 
+// TestExtraCallsAfterCancel repeats rare scenarios in which a deploy removes calls from a run that is cancelled. A change
+// to the random choices of a scenario needs new seeds here.
+func TestExtraCallsAfterCancel(t *testing.T) {
+	server := mongotest.ReplicaSet(t)
+	for name, test := range map[string]struct{ seed, index uint64 }{
+		"step after a removed step that must finish": {12, 66},
+		"wait that was the last guess":               {14, 10},
+		"child after a missed stop":                  {23, 90},
+		"retry after a missed stop":                  {816283569, 58},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			newScenario(t, server, test.seed, test.index).run()
+		})
+	}
+}
+
 func runScenarios(t *testing.T, defaultCount int, hasRepeatableSteps bool) {
 	seed := uint64(defaultSeed)
 	if os.Getenv(envScenarios) != "" {
