@@ -52,6 +52,7 @@ func bundleIn(t testing.TB, client *mongo.Client, name string) *bundle {
 	b.events, b.deliveries, b.keys = b.db.Collection("outbox_events"), b.db.Collection("outbox_deliveries"), b.db.Collection("outbox_keys")
 	b.store = b.newStore(t, client)
 	b.store.ExpectNoLocks()
+	b.store.SetOpTimeout(mongotest.Timeout) // a claim that times out on a busy server returns fewer deliveries
 	return b
 }
 
