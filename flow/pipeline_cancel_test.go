@@ -119,15 +119,13 @@ func TestYieldDuringABackoffRemembersTheCrash(t *testing.T) {
 				awaitClosed(f, hasYielded)
 				f.clock.Advance(2 * time.Second) // the backoff ends before the next activation
 			}
-			err := steps.do(c, "x")
-			noteStored()
-			return errors.Join(err, awaitBareSignal(c, "go"))
+			defer noteStored()
+			return steps.do(c, "x")
 		}
 		crashing := newFreezingProcess(f)
-		fn := func(during ...func()) call {
-			return inParallel(inOrder(failsWhenRepeated, steps.repeatable("b", during...)), sibling)
-		}
-		start(f, registerProcedure(withHeldQueue(crashing.Engine), "w", fn(crashing.freeze)), "r", 0)
+		// This process crashes before the sibling reaches its wait, which would store "a" if that were already queued.
+		untilCrash := inParallel(inOrder(failsWhenRepeated, steps.repeatable("b", crashing.freeze)), sibling)
+		start(f, registerProcedure(withHeldQueue(crashing.Engine), "w", untilCrash), "r", 0)
 		require.True(t, crashing.drainUntilFrozen(1))
 		client := clientWithCommandHook(f, "find flow_checkpoints", func() {
 			if isArmed.Swap(false) {
@@ -135,7 +133,7 @@ func TestYieldDuringABackoffRemembersTheCrash(t *testing.T) {
 			}
 		})
 		e := withHeldQueue(f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{}))
-		registerProcedure(e, "w", fn())
+		registerProcedure(e, "w", inParallel(inOrder(failsWhenRepeated, steps.repeatable("b")), inOrder(sibling, waitFor("go"))))
 		f.drain(e)
 		f.requireStatus(e, "r", "RETRYING")
 
