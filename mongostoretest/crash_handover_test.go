@@ -11,10 +11,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/leasewatch"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -113,11 +115,9 @@ func connectWithWatch(p *process, watch *leasewatch.Watch, crashes *sync.Map) *m
 		}
 		return p.gate.onRequest(m)
 	})
-	weather.proxy.OnReply(func(m *proxy.Message) proxy.Action {
-		watch.Record(m.Request, m.Reply)
-		return p.gate.onReply(m)
-	})
-	client := weather.Client()
+	weather.proxy.OnReply(p.gate.onReply)
+	// The watch monitors the client, because the proxy may see the reply to an engine's last poll after that engine has stopped.
+	client := mongotest.Connect(p, weather.uri, options.Client().SetMonitor(watch.Monitor()))
 	p.Cleanup(func() { assert.NoError(p.TB, p.gate.close()) }) // before this proxy stops
 	return client
 }
