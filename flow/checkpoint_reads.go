@@ -143,7 +143,7 @@ func (s *checkpointStore) awaitJournaled(ctx context.Context, g generationID, na
 	if needed, err := s.coll.MayReadUnjournaled(ctx); !needed {
 		return err
 	}
-	res, err := s.coll.UpdateOne(ctx, g.filterByName(name), noChange)
+	res, err := s.coll.UpdateOne(ctx, g.filterByName(name), rawbson.NoChange())
 	if err == nil && res.MatchedCount == 0 {
 		err = fmt.Errorf("flow: a checkpoint of run %q has disappeared", g.run)
 	}

@@ -84,7 +84,7 @@ func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name st
 	if inserted, err := send(opCtx, doc); inserted || err != nil && !mongo.IsDuplicateKeyError(err) {
 		return doc, err
 	}
-	return s.coll.FindOneAndUpdate(opCtx, g.filterByName(name), noChange)
+	return s.coll.FindOneAndUpdate(opCtx, g.filterByName(name), rawbson.NoChange())
 }
 
 // insertInOrder stores a series of checkpoints durably, each only after those before it. It stops with errResultReplaced at a
@@ -121,8 +121,6 @@ func (s *checkpointStore) tryInsertInOrder(ctx context.Context, g generationID, 
 	_, err := s.series.Do(ctx, docs)
 	return err
 }
-
-var noChange = rawbson.Op("$unset", rawbson.Op("no_such_field", ""))
 
 // delete removes the checkpoints of generations that no run has any more.
 func (s *checkpointStore) delete(ctx context.Context, generations ...generationID) error {

@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -163,6 +164,27 @@ func TestCrashedProcessRunsNoFurther(t *testing.T) {
 		}
 		return mongostoretest.App{Steps: steps{write, write}, Outcome: func(context.Context) (any, error) { return returns.Load(), nil }}
 	})
+}
+
+// A store sends such a write after a slow reply. If it counted, that trial would crash there and skip a real write.
+func TestCrashDoesNotCountAWriteThatOnlyWaitsForDurability(t *testing.T) {
+	t.Parallel()
+	var trials, effects atomic.Int64
+	output := crashOutput(t, func(t testing.TB, client *mongo.Client, db string, _ *mongostoretest.Clock) mongostoretest.App {
+		t.Cleanup(func() { effects.Store(0) })
+		isSlow := trials.Add(1) > 2 // only after the trials without a crash
+		step := func(ctx context.Context) error {
+			if isSlow {
+				_, err := client.Database(db).Collection("executions").UpdateOne(ctx, bson.M{"_id": ""}, rawbson.NoChange())
+				require.NoError(t, err)
+			}
+			effects.Add(1)
+			return newTally(client, db).add(ctx)
+		}
+		return mongostoretest.App{Steps: steps{step}, Outcome: func(context.Context) (any, error) { return effects.Load(), nil }}
+	})
+	require.Contains(t, output, "just before write 1")
+	require.Contains(t, output, "got 2, want 1")
 }
 
 func TestCrashRejectsUnusableApp(t *testing.T) {

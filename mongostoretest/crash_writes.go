@@ -18,13 +18,23 @@ import (
 // isCrashPoint reports whether m commits data that is worth a crash. The library's settings, sequence numbers and
 // scan progress are not, and the proxy already hides notifications.
 func isCrashPoint(m *proxy.Message) bool {
-	if !isCommittingWrite(m) || !isAcknowledged(m) {
+	if !isCommittingWrite(m) || !isAcknowledged(m) || onlyAwaitsDurability(m) {
 		return false
 	}
 	isLibraryCounter := func(id string) bool {
 		return id == "settings" || id == runformat.CheckpointScanID || id == document.Outbox.Name() || id == document.Spawns.Name()
 	}
 	return !strings.HasSuffix(collectionOf(m), "counters") || !slices.ContainsFunc(writtenIDs(m), isLibraryCounter)
+}
+
+// onlyAwaitsDurability reports whether m consists of rawbson.NoChange updates. A slow reply causes them, so counting
+// them would shift the later writes of one trial, and no trial would crash at one of those.
+func onlyAwaitsDurability(m *proxy.Message) bool {
+	updates := arrayValues(m.Request.Lookup("updates"))
+	return len(updates) > 0 && !slices.ContainsFunc(updates, func(update bson.RawValue) bool {
+		statement, _ := update.DocumentOK()
+		return statement.Lookup("u", "$unset", rawbson.AbsentField).IsZero()
+	})
 }
 
 func isAcknowledged(m *proxy.Message) bool {

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Inserts is a Sender whose value says whether a document was inserted. A duplicate key is reported as the
@@ -42,7 +43,7 @@ func (s Inserts) SendBatch(ctx context.Context, docs []bson.Raw, overdueAfter ti
 // Probe implements Sender.
 func (s Inserts) Probe(ctx context.Context, doc bson.Raw) (err error) {
 	if !s.MayRepeat {
-		_, err = s.Coll.UpdateOne(ctx, bson.D{{Key: "_id", Value: doc.Lookup("_id")}}, noChange)
+		_, err = s.Coll.UpdateOne(ctx, bson.D{{Key: "_id", Value: doc.Lookup("_id")}}, rawbson.NoChange())
 	} else if _, err = s.SendOne(ctx, doc); mongo.IsDuplicateKeyError(err) {
 		return nil
 	}

@@ -44,11 +44,9 @@ func (s Updates) SendBatch(ctx context.Context, updates []Update, _ time.Duratio
 
 // Probe implements Sender. An update that changes nothing does not wait for a lock.
 func (s Updates) Probe(ctx context.Context, u Update) error {
-	_, err := s.Coll.UpdateOne(ctx, u.Filter, noChange)
+	_, err := s.Coll.UpdateOne(ctx, u.Filter, rawbson.NoChange())
 	return err
 }
-
-var noChange = rawbson.Op("$unset", rawbson.Op("no_such_field", ""))
 
 // toBulkWriteModel converts the update for a bulk write. A bulk write does not say which updates matched a
 // document, but it does say which failed. The update is therefore made to fail if nothing matches: it becomes

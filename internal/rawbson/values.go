@@ -11,6 +11,12 @@ import (
 // Op returns the aggregation expression {name: arg}.
 func Op(name string, arg any) bson.D { return bson.D{{Key: name, Value: arg}} }
 
+// AbsentField is the name of a field that no document has.
+const AbsentField = "no_such_field"
+
+// NoChange returns an update that changes nothing. It waits for earlier writes to be durable, but not for a lock.
+func NoChange() bson.D { return Op("$unset", Op(AbsentField, "")) }
+
 // Cond returns a $cond expression.
 func Cond(when, then, otherwise any) bson.D { return Op("$cond", bson.A{when, then, otherwise}) }
 

@@ -8,6 +8,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // router is the Routing behind a mongos.
@@ -30,7 +32,7 @@ func (*router) Updates(n int, hint any, build func(from, to int) (bson.D, any)) 
 func (*router) Barrier(filters []bson.D) []mongo.WriteModel {
 	models := make([]mongo.WriteModel, len(filters))
 	for i, filter := range filters {
-		models[i] = noOpUpdate(append(slices.Clip(filter), bson.E{Key: absentField, Value: true}))
+		models[i] = noOpUpdate(append(slices.Clip(filter), bson.E{Key: rawbson.AbsentField, Value: true}))
 	}
 	return models
 }

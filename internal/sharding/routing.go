@@ -7,6 +7,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Routing builds and sends commands in the way that is safe for a topology. It is safe for concurrent use.
@@ -65,11 +67,8 @@ func (direct) Barrier([]bson.D) []mongo.WriteModel {
 }
 
 func noOpUpdate(filter bson.D) mongo.WriteModel {
-	return mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(bson.D{{Key: "$unset", Value: bson.D{{Key: absentField, Value: ""}}}})
+	return mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(rawbson.NoChange())
 }
-
-// absentField is the name of a field that no document has.
-const absentField = "no_such_field"
 
 func (direct) WriteError(err error) error { return err }
 

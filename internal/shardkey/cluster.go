@@ -10,6 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Cluster describes where some collections of a database are stored.
@@ -64,7 +66,7 @@ func (c *Cluster) HasProbe(shard string) bool {
 
 func (c *Cluster) addProbe(shard, collection, field string, value any) {
 	if shard != "" && !c.HasProbe(shard) {
-		c.Probes = append(c.Probes, Probe{shard, collection, bson.D{{Key: field, Value: value}, {Key: "no_such_field", Value: true}}})
+		c.Probes = append(c.Probes, Probe{shard, collection, bson.D{{Key: field, Value: value}, {Key: rawbson.AbsentField, Value: true}}})
 	}
 }
 
