@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
@@ -49,6 +50,9 @@ func startFleet(t *testing.T, oldProgram string, step flow.StepOptions) *fleet {
 	client := server.Client(t, options.Client().SetMonitor(watch.Monitor()))
 	current, err := wf.NewProcess(client, database, "new", step)
 	require.NoError(t, err)
+	for _, engine := range current.Engines {
+		admin.ForStore(engine.Store()).ExtendClaimTimeout() // a claim that times out can fail a drain, or leave a lease that never expires
+	}
 	require.NoError(t, current.Setup(t.Context()))
 	t.Cleanup(func() {
 		require.NoError(t, current.Do(context.Background(), wf.Command{Verb: "stop"}))

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
@@ -70,6 +71,7 @@ func startHandoverProcess(
 	var err error
 	p.store, err = mongostore.New(server.Client(t, options.Client().SetMonitor(p.watch.Monitor())), cfg)
 	require.NoError(t, err)
+	admin.ForStore(p.store).ExtendClaimTimeout() // a claim or release that times out could leave a lease for an hour
 	require.NoError(t, p.store.Setup(t.Context()))
 	relay, err := p.store.NewRelay(mongostore.Handlers{
 		Outbox: func(ctx context.Context, e mongostore.OutboxEntry) error {
