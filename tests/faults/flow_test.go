@@ -3,10 +3,12 @@
 package faults_test
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -168,8 +170,10 @@ func (s *flowScenario) runRounds(serverKills int) bool {
 		if !ok {
 			return false
 		}
+		if round%4 == 3 {
+			s.dropOnlyQueuedCheckpoints(victim)
+		}
 		inject(p, callID{flowRunID(victim), "step " + s.inputs[victim].HeldStep})
-		s.network.drops.Store(nil)
 	}
 	return s.awaitRuns(0, runs)
 }
@@ -180,6 +184,18 @@ func (s *flowScenario) holdWithQueuedCheckpoints(i int) {
 	drops := func(m *mongotest.Message) bool {
 		request := string(m.Request)
 		return m.Command == "insert" && strings.Contains(request, flowRunID(i)) && strings.Contains(request, "step "+draws[0])
+	}
+	s.network.drops.Store(&drops)
+}
+
+// dropOnlyQueuedCheckpoints lets a held run store new draws, but never those that it has made so far. Their insert may
+// reach the proxy's hook even after the worker was killed.
+func (s *flowScenario) dropOnlyQueuedCheckpoints(i int) {
+	s.journal.mu.Lock()
+	defer s.journal.mu.Unlock()
+	values := slices.Collect(maps.Keys(s.journal.history(callID{flowRunID(i), "step " + draws[0]}).attempts))
+	drops := func(m *mongotest.Message) bool {
+		return m.Command == "insert" && slices.ContainsFunc(values, func(v string) bool { return bytes.Contains(m.Request, []byte(v)) })
 	}
 	s.network.drops.Store(&drops)
 }
