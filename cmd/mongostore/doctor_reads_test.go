@@ -29,9 +29,11 @@ func checkReadsOf(t *testing.T, s *fixture, cluster *shardkey.Cluster, roundTrip
 			reads++
 		}
 	}}
+	client := mongotest.Connect(t, s.uri, options.Client().SetMonitor(monitor))
+	require.NoError(t, client.Ping(t.Context(), nil)) // connecting and authenticating must not count against probeTimeout
 	x := &checkup{
 		app:      &app{processEnvironment: processEnvironment{now: clock.Now}, names: collectionNames{executions: "executions"}},
-		database: mongotest.Connect(t, s.uri, options.Client().SetMonitor(monitor)).Database(s.db.Name()),
+		database: client.Database(s.db.Name()),
 		cluster:  cluster, collections: map[string]*mongo.CollectionSpecification{"executions": {}},
 	}
 	require.NoError(t, x.runCheck(t.Context(), "reads", checkLinearizableReads))
