@@ -73,13 +73,14 @@ func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
-	s, err := New(client, Config{Database: database, RelayKinds: KindOutbox})
+	s, err := New(client, Config{Database: database, RelayKinds: KindOutbox, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	r, err := s.NewRelay(Handlers{Outbox: func(context.Context, OutboxEntry) error { return nil }}, RelayConfig{})
 	require.NoError(t, err)
 	_, err = s.Commit(t.Context(), &struct{ Header }{Header{ID: "o"}}, Changes{Emits: []Emit{{Event: 1}}})
 	require.NoError(t, err)
 	s.claims.lockedExecutions.recordClaimResult([]string{"o"}, nil)
+	adminQueries{s}.ExtendClaimTimeout()
 
 	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), oneFirstAttempt)
 	require.NoError(t, err)
@@ -92,7 +93,7 @@ func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.Standalone(t).Database(t)
-	s, err := New(client, Config{Database: database, Clock: fixedClock, RelayKinds: KindOutbox | KindTimer})
+	s, err := New(client, Config{Database: database, Clock: fixedClock, RelayKinds: KindOutbox | KindTimer, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	r, err := s.NewRelay(Handlers{
 		Outbox: func(context.Context, OutboxEntry) error { return RetryAfter(time.Hour, errors.New("down")) },
@@ -102,6 +103,7 @@ func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	exe := &struct{ Header }{Header{ID: "o"}}
 	_, err = s.Commit(t.Context(), exe, Changes{Emits: []Emit{{Event: 1}}})
 	require.NoError(t, err)
+	adminQueries{s}.ExtendClaimTimeout() // after a timeout, the last claim would skip the execution as locked
 	_, err = r.Drain(t.Context())
 	require.NoError(t, err)
 	_, err = s.Commit(t.Context(), exe, Changes{Timers: []TimerOp{{Path: "late", FireAt: fixedClock.Now()}}})
