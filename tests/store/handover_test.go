@@ -306,9 +306,9 @@ var handoverTests = tests{
 }
 
 // holdPolls keeps the relay's next poll from the server, and waits until that poll has begun.
-func (f *handoverFixture) holdPolls(t *testing.T) (resume func()) {
+func (b *proxiedBundle) holdPolls(t *testing.T) (resume func()) {
 	held, release := make(chan struct{}, 100), make(chan struct{})
-	f.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+	b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if m.Request.Lookup("filter", "due_at", "$lte").Type == 0 {
 			return mongotest.Pass
 		}
@@ -316,7 +316,7 @@ func (f *handoverFixture) holdPolls(t *testing.T) (resume func()) {
 		return mongotest.Hold(release)
 	})
 	mongotest.Receive(t, held)
-	return func() { f.proxy.OnRequest(nil); close(release) }
+	return func() { b.proxy.OnRequest(nil); close(release) }
 }
 
 var handoverInTransactionTests = tests{

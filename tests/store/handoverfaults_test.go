@@ -135,6 +135,7 @@ var handoverFaultTests = tests{
 	"CrashBeforeTheHandlerCostsNoAttempt": func(t *testing.T, b *bundle) {
 		f := startHandoverFixture(t, b, mongostore.RelayConfig{MaxAttempts: 1}, nil)
 		f.commitWithHeldReply(t)
+		defer f.holdPolls(t)() // or a poll that began before the stop could take over the expired lease
 		f.stop()
 		b.clock.Advance(time.Hour)
 		var got callLog

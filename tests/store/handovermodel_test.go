@@ -23,7 +23,10 @@ import (
 func exerciseHandoverModel(t *testing.T, h *harness) {
 	run(t, h.withOwnIndexes, tests{"RandomCommitsAndFaults": func(t *testing.T, b *bundle) {
 		m := newHandoverModel(t, b)
-		m.commitWhenIdle() // takes the lease with any seed
+		for n := 0; n < 100 && m.watch.Counts().HandedOver == 0; n++ { // a commit with a due timer takes no lease
+			m.commitWhenIdle()
+			m.settle()
+		}
 		for range mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", mongotest.Scale(300, 60)) {
 			if m.step(); t.Failed() {
 				return
@@ -220,12 +223,15 @@ func (m *handoverModel) stopDuringCommit(id string, expires bool) {
 	m.proxy.OnReply(hook)
 	var committer sync.WaitGroup
 	committer.Go(commit)
-	hasTakenLease := mongotest.Receive(m.t, takesLease)
-	if m.cancel(); expires && hasTakenLease {
+	if hasTakenLease := mongotest.Receive(m.t, takesLease); expires && hasTakenLease {
+		resume := m.holdPolls(m.t) // or a poll that began before the stop could take a lease that has already expired
+		m.cancel()
 		m.change(id, func(x *executionModel) { x.hasLostLease = true })
 		m.clock.Advance(modelLease)
 		drain(m.t, m.remote)
+		resume()
 	}
+	m.cancel()
 	close(release)
 	committer.Wait()
 	m.stop()
