@@ -48,8 +48,9 @@ func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.
 	for _, t := range tasks {
 		st.heldLeases[t.leaseHandle.sourceLease], st.heldLeasesByID[t.ID] = t.leaseHandle, t.leaseHandle
 	}
-	st.policy.enqueueClaimedTasks(time.Now(), claimSentAt, d, tasks)
-	st.dispatchLeasesLocked(false)
+	now := time.Now() // read once, or a pause of this goroutine would release leases that idle workers could start
+	st.policy.enqueueClaimedTasks(now, claimSentAt, d, tasks)
+	st.dispatchLeasesLocked(now, false)
 	if len(leases) == 0 {
 		return
 	}
@@ -64,13 +65,12 @@ func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.
 func (st *activeRunner[T]) dispatchLeases() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.dispatchLeasesLocked(false)
+	st.dispatchLeasesLocked(time.Now(), false)
 }
 
 // dispatchLeasesLocked is like dispatchLeases, but the caller must hold st.mu. A worker that has just become
 // free passes isWorker and gets its next lease as the result, which saves starting a goroutine.
-func (st *activeRunner[T]) dispatchLeasesLocked(isWorker bool) (next *heldLease[T]) {
-	now := time.Now()
+func (st *activeRunner[T]) dispatchLeasesLocked(now time.Time, isWorker bool) (next *heldLease[T]) {
 	unstarted := st.policy.takeTasksQueuedTooLong(now)
 	if st.callerCtx.Err() != nil {
 		unstarted = append(unstarted, st.policy.takeUnstartedTasks(now)...)
@@ -97,8 +97,9 @@ func (st *activeRunner[T]) runWorker(held *heldLease[T]) {
 	for held != nil {
 		st.source.Work(&held.Job, held.sourceLease)
 		st.mu.Lock()
-		st.policy.completeTask(time.Now(), &held.leaseTask)
-		held = st.dispatchLeasesLocked(true)
+		now := time.Now()
+		st.policy.completeTask(now, &held.leaseTask)
+		held = st.dispatchLeasesLocked(now, true)
 		st.mu.Unlock()
 		trySignal(st.workerCapacityChanged)
 	}
