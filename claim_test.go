@@ -52,9 +52,7 @@ func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	require.NoError(t, err)
 	taken := 0
 	for range docs { // an upper bound, since each round claims at least one document
-		s.claims.extendTimeoutForClaimRetry(true) // on a slow machine, the claim would time out
-		leases, err := s.Claim(t.Context(), ClaimOptions{Limit: 100})
-		require.NoError(t, err)
+		leases := claimPatiently(t, s, 100)
 		if len(leases) == 0 {
 			break
 		}
@@ -140,7 +138,7 @@ func commitEvent(ctx context.Context, s *Store, id string) error {
 
 func claimPatiently(t *testing.T, s *Store, limit int) []*Lease {
 	t.Helper()
-	s.claims.extendTimeoutForClaimRetry(true)
+	adminQueries{s}.ExtendClaimTimeout()
 	leases, err := s.Claim(t.Context(), ClaimOptions{Limit: limit})
 	require.NoError(t, err)
 	return leases
@@ -174,7 +172,7 @@ func TestWakeUpDoesNotTakeOverAStrayLease(t *testing.T) {
 		Timer:  func(context.Context, Timer) error { return nil },
 	}, RelayConfig{})
 	require.NoError(t, err)
-	s.claims.extendTimeoutForClaimRetry(true)
+	adminQueries{s}.ExtendClaimTimeout()
 
 	leases, err := relayLeaseSource{r}.ClaimOne(t.Context(), "stray-0", runner.Demand{Limit: 1, Reserve: oneFirstAttempt.Reserve})
 
@@ -193,6 +191,7 @@ func TestLockedStrayLeaseIsReleasedLater(t *testing.T) {
 	locking := mongo.NewSessionContext(t.Context(), session)
 	_, err = s.Update(locking, "stray-0", &struct{ Header }{}, UpdateOptions{}, func(*Changes) error { return nil })
 	require.NoError(t, err)
+	s.claims.lockWait = maxTransactionLockWait
 	s.claims.writeLatencyNanos.Store(0)
 
 	_, err = s.releaseStrayLeases(t.Context(), true)
@@ -222,7 +221,7 @@ func TestPostponedReleaseIsRepeatedOrForgotten(t *testing.T) {
 	require.NoError(t, s.Release(t.Context(), &Lease{ExecutionID: strays[0].executionID, Token: strays[0].leaseToken}))
 
 	claims.endPostponements()
-	s.claims.extendTimeoutForClaimRetry(true)
+	adminQueries{s}.ExtendClaimTimeout()
 	_, err := s.releaseStrayLeases(t.Context(), false)
 
 	require.NoError(t, err)

@@ -73,13 +73,14 @@ func newBacklogIn(t *testing.T, size int, openDatabase func(testing.TB) (*mongo.
 	require.NoError(t, err)
 	b.store, err = New(server.Client(t, options.Client().SetMonitor(b.monitor())), cfg)
 	require.NoError(t, err)
+	adminQueries{b.store}.ExtendClaimTimeout() // on a slow machine, a claim would time out and send other commands
+	adminQueries{b.other}.ExtendClaimTimeout()
 	return b
 }
 
 func (b *backlog) monitor() *event.CommandMonitor {
 	monitor := b.sent.Monitor()
 	monitor.Succeeded = func(_ context.Context, e *event.CommandSucceededEvent) {
-		b.store.claims.extendTimeoutForClaimRetry(true) // on a slow machine, a claim would time out and send other commands
 		first, _ := e.Reply.Lookup("cursor", "firstBatch", "0").DocumentOK()
 		if b.afterRead != nil && !first.Lookup("due_at").IsZero() && first.Lookup("claimed").IsZero() {
 			b.afterRead()
@@ -278,7 +279,6 @@ func (b *backlog) drainWithoutFinishing(relay *Relay) (leases []*Lease, updates 
 // returns the resulting documents, and deletes them.
 func (c completion) runWithPipelines(b *backlog) []deliveryState {
 	ctx, first := b.t.Context(), c.start(b)
-	b.other.claims.extendTimeoutForClaimRetry(true)
 	leases, err := b.other.Claim(ctx, ClaimOptions{Limit: b.size, LeaseFor: time.Hour})
 	require.NoError(b.t, err)
 	require.Len(b.t, leases, b.size)

@@ -229,7 +229,7 @@ func TestFinishLeasesBatchesExecutionsWithNewEntries(t *testing.T) {
 		_, err := s.Commit(t.Context(), all[i], Changes{Emits: []Emit{{Event: 1}}})
 		require.NoError(t, err)
 	}
-	s.claims.extendTimeoutForClaimRetry(true) // a claim that times out on a slow machine may return fewer leases
+	adminQueries{s}.ExtendClaimTimeout() // a claim that times out on a slow machine may return fewer leases
 	leases, err := s.Claim(t.Context(), ClaimOptions{Limit: executions})
 	require.NoError(t, err)
 	require.Len(t, leases, executions)
