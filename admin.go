@@ -70,6 +70,9 @@ func (q adminQueries) Now() time.Time { return q.cfg.Clock.Now() }
 // Tests call it before they use the store, because a claim that times out sends more commands and returns fewer leases.
 func (q adminQueries) ExtendClaimTimeout() { q.claims.lockWait = q.cfg.OpTimeout }
 
+// ExtendNextClaimTimeout is like ExtendClaimTimeout, but the timeout adapts to the server again after one write.
+func (q adminQueries) ExtendNextClaimTimeout() { q.claims.extendTimeoutForClaimRetry(true) }
+
 // MissingIndexes returns the names of the indexes that Setup would create, or nil if the check fails.
 func (q adminQueries) MissingIndexes(ctx context.Context) []string {
 	ctx, cancel := q.withOpTimeout(withoutSession(ctx))

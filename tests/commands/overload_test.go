@@ -102,7 +102,7 @@ func (s slowSetup) drain(t *testing.T, n int, cfg mongostore.RelayConfig, handle
 
 func testSlowClaims(t *testing.T, s slowSetup, batch int) {
 	s.createOrders(t, 1000)
-	admin.ForStore(s.slow).ExtendClaimTimeout() // a slow machine must not make a claim time out
+	admin.ForStore(s.slow).ExtendNextClaimTimeout() // a slow machine must not make the first claim time out
 	s.proxy.OnRequest(mongotest.Always(mongotest.Delay(600*time.Millisecond), "update", "findAndModify"))
 	s.drain(t, 1000, mongostore.RelayConfig{Batch: batch}, func() {})
 	require.LessOrEqual(t, s.writes(), 20)
@@ -110,7 +110,7 @@ func testSlowClaims(t *testing.T, s slowSetup, batch int) {
 
 func testClaimsAfterSlowerWrites(t *testing.T, s slowSetup) {
 	s.createOrders(t, 1000)
-	admin.ForStore(s.slow).ExtendClaimTimeout()
+	admin.ForStore(s.slow).ExtendNextClaimTimeout()
 	s.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		switch {
 		case m.Command != "update":

@@ -28,6 +28,7 @@ type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, I
 	Definitions(ctx context.Context, maxNames int) ([]NameCount, error)
 	CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error)
 	ExtendClaimTimeout()
+	ExtendNextClaimTimeout()
 }
 
 // DeliveryQueries are the admin queries of an outbox.Store.
