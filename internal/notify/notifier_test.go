@@ -36,7 +36,7 @@ func newFixture(t *testing.T, server *mongotest.Server) *fixture {
 	client, name := server.Database(t)
 	s := &fixture{server: server, db: client.Database(name)}
 	s.sender = notify.New(s.db, "", discardLogger)
-	t.Cleanup(func() { require.NoError(t, s.sender.Flush(t.Context())) })
+	t.Cleanup(func() { require.NoError(t, s.sender.Flush(context.WithoutCancel(t.Context()))) })
 	return s
 }
 
