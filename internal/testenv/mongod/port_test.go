@@ -7,7 +7,6 @@ import (
 	"net"
 	"strconv"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -15,18 +14,33 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func TestStartDetectsOtherServerOnPort(t *testing.T) {
-	t.Parallel()
-	binary := mongotest.RequireMongod(t)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+// startServer returns a running server and its port.
+func startServer(t *testing.T) (*mongod.Process, int) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
-	other, err := mongod.Start(ctx, mongod.Config{Binary: binary})
+	p, err := mongod.Start(ctx, mongod.Config{Binary: mongotest.RequireMongod(t)})
 	require.NoError(t, err)
-	t.Cleanup(other.Stop)
-	_, number, err := net.SplitHostPort(other.Addr())
+	t.Cleanup(p.Stop)
+	_, number, err := net.SplitHostPort(p.Addr())
 	require.NoError(t, err)
 	port, err := strconv.Atoi(number)
 	require.NoError(t, err)
-	_, err = mongod.StartOnPort(ctx, mongod.Config{Binary: binary}, port)
+	return p, port
+}
+
+func TestStartDetectsOtherServerOnPort(t *testing.T) {
+	t.Parallel()
+	_, port := startServer(t)
+	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
+	defer cancel()
+	_, err := mongod.StartOnPort(ctx, mongod.Config{Binary: mongotest.RequireMongod(t)}, port)
 	require.ErrorIs(t, err, mongod.ErrPortTaken)
+}
+
+func TestKilledServerKeepsItsPort(t *testing.T) {
+	t.Parallel()
+	p, port := startServer(t)
+	require.NoError(t, p.Kill())
+	require.Nil(t, mongod.ReservePort(port))
 }

@@ -30,6 +30,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Config configures a mongod process for [Start].
@@ -50,6 +51,8 @@ type Process struct {
 	dir     string
 	setName string // empty unless the process is a member of a replica set
 	shell   supervisorShell
+
+	releasePort func() // nil unless the port is reserved
 
 	mu      sync.Mutex
 	pid     int // 0 if not running
@@ -83,11 +86,17 @@ func Start(ctx context.Context, cfg Config) (*Process, error) {
 }
 
 func startOnFreePort(ctx context.Context, cfg Config) (*Process, error) {
-	port, err := freePort()
+	port, release, err := reserveFreePort()
 	if err != nil {
 		return nil, err
 	}
-	return startOnPort(ctx, cfg, port)
+	p, err := startOnPort(ctx, cfg, port)
+	if err != nil {
+		release()
+		return nil, err
+	}
+	p.releasePort = release
+	return p, nil
 }
 
 func startOnPort(ctx context.Context, cfg Config, port int) (*Process, error) {
@@ -213,7 +222,7 @@ func (p *Process) checkLogPath(ctx context.Context) error {
 		return err
 	}
 	if opts.Parsed.SystemLog.Path != p.logPath() {
-		return errPortTaken
+		return fmt.Errorf("%w, which logs to %q", errPortTaken, opts.Parsed.SystemLog.Path)
 	}
 	return nil
 }
@@ -284,7 +293,7 @@ func (p *Process) Restart(ctx context.Context) error {
 		if err = p.Kill(); err != nil {
 			break
 		}
-		if err = p.launch(ctx); !errors.Is(err, errPortTaken) {
+		if err = p.launch(ctx); !errors.Is(err, errPortTaken) || !wait.For(ctx, time.Second) {
 			break
 		}
 	}
@@ -317,6 +326,9 @@ func (p *Process) Stop() {
 		return
 	}
 	p.shell.shutdown()
+	if p.releasePort != nil {
+		p.releasePort()
+	}
 }
 
 func withClient(ctx context.Context, uri string, fn func(*mongo.Client) error) error {
@@ -326,18 +338,4 @@ func withClient(ctx context.Context, uri string, fn func(*mongo.Client) error) e
 	}
 	defer func() { _ = client.Disconnect(context.WithoutCancel(ctx)) }()
 	return fn(client)
-}
-
-// freePort picks a port below the usual ephemeral range, so that no outgoing
-// connection takes it while a killed server is down.
-func freePort() (int, error) {
-	for range 100 {
-		port := 20000 + rand.IntN(12000)
-		l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
-		if err != nil {
-			continue
-		}
-		return port, l.Close()
-	}
-	return 0, errors.New("no free port on 127.0.0.1")
 }
