@@ -30,7 +30,7 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 }
 
 // ExpectNoLocks keeps a Store from probing for locks when a claim of expired leases is slow.
-func (s *Store) ExpectNoLocks() { s.leaseTakeoverTimeout = defaultOpTimeout }
+func (s *Store) ExpectNoLocks() { s.leaseTakeoverTimeout = max(defaultOpTimeout, s.opTimeout) }
 
 // AllowSlowCleanup gives a cleanup that begins after its ctx is done as much time as any other command.
 func (s *Store) AllowSlowCleanup() { s.lateCleanupTimeout = defaultOpTimeout }

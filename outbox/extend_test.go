@@ -79,10 +79,14 @@ func (b *bundle) renewWithFastClock(t *testing.T, d *outbox.Delivery) {
 // requireYieldsTo checks that d has its token, that Extend ends its lease, and that successor keeps its own.
 func (b *bundle) requireYieldsTo(t *testing.T, d, successor *outbox.Delivery) {
 	t.Helper()
-	stored, err := b.deliveries.FindOne(t.Context(), kv("_id", d.ID)).Raw()
-	require.NoError(t, err)
-	require.Equal(t, d.Token, stored.Lookup("token").StringValue())
+	hasToken := func() bool {
+		n, err := b.deliveries.CountDocuments(t.Context(), kv("_id", d.ID, "token", d.Token))
+		require.NoError(t, err)
+		return n == 1
+	}
+	require.True(t, hasToken())
 	require.ErrorIs(t, b.store.Extend(t.Context(), d, 30*time.Second), mongostore.ErrLeaseLost)
+	require.False(t, hasToken())
 	b.complete(t, successor)
 }
 

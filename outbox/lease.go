@@ -17,8 +17,8 @@ import (
 
 // Extend renews d's lease for the given duration, counted from now, and updates d.Until. It never shortens a
 // lease. An expired lease is also renewed, unless another worker has since claimed this delivery or any other
-// with the same handler and key. Clocks may differ, so a lease with less than a quarter of the given duration left
-// is treated as expired. Renew sooner than that.
+// with the same handler and key. Clocks may differ, so the lease counts as expired if d.Until is less than a
+// quarter of the given duration away.
 //
 // Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, the
 // duration is not positive or exceeds one year, or ctx has an open transaction.
