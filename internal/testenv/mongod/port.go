@@ -21,7 +21,8 @@ func reserveFreePort() (port int, release func(), err error) {
 }
 
 // reservePort returns nil if the port is in use or reserved. The reservation is a UDP socket with the same number. It
-// keeps other test processes from starting a server on the port while this one is killed.
+// keeps other test processes from starting a server on the port while this one is killed. It lasts only while release is
+// reachable, which suffices, because a server that nobody refers to cannot be restarted.
 func reservePort(port int) (release func()) {
 	addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 	release = func() {} // a sandbox may forbid UDP
