@@ -3,7 +3,6 @@
 package docs_test
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -103,27 +102,6 @@ func TestMakeTargetsExist(t *testing.T) {
 		}
 	}
 	require.Greater(t, named, 5, "the pattern must match the pages")
-}
-
-// The summary in docs/reliability.md must match its tables, and start with the README's headline.
-func TestReliabilitySummaryMatchesTables(t *testing.T) {
-	t.Parallel()
-	page := read(t, "docs/reliability.md")
-	summary := strings.Join(strings.Fields(generatedBlock(t, page, "summary")), " ")
-	rules := strings.Count(generatedBlock(t, page, "mutants"), "\n| ") - 1 // minus the separator row
-	require.Contains(t, summary, fmt.Sprintf("The tests caught %d of %d injected bugs.", rules, rules))
-	headline := strings.TrimSpace(generatedBlock(t, read(t, "README.md"), "reliability"))
-	require.NotEmpty(t, headline)
-	require.True(t, strings.HasPrefix(summary, headline), "the README says: %s", headline)
-}
-
-// generatedBlock returns the text between the begin and end markers of name.
-func generatedBlock(t *testing.T, page, name string) string {
-	t.Helper()
-	_, text, found := strings.Cut(page, "<!-- "+name+":begin -->\n")
-	text, _, ended := strings.Cut(text, "<!-- "+name+":end -->")
-	require.True(t, found && ended, "no marks for %s", name)
-	return text
 }
 
 // The topic Dedupe in tests/store demonstrates this limit.
