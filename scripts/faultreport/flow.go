@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
@@ -12,25 +13,39 @@ import (
 // flowRecord is the record of the workflow test on one topology, by JSON field.
 type flowRecord map[string]any
 
-// flowRows are the rows of the workflow table.
-var flowRows = []struct{ field, label string }{
-	{"runs", "runs"},
-	{"steps", "steps"},
-	{"transactions", "transactional steps"},
-	{"signals", "signals"},
-	{"worker_kills", "worker kills"},
-	{"pauses", "worker pauses"},
-	{"server_kills", "server kills"},
-	{"lost_replies", "lost replies"},
-	{"interrupted_attempts", "interrupted attempts"},
-	{"discarded_results", "discarded results"},
-	{"unfinished", "runs not `DONE`"},
-	{"dead_letters", "dead letters"},
-	{"wrong_results", "calls without exactly one result"},
-	{"wrong_keys", "steps without exactly one key of their own"},
-	{"wrong_transactions", "transactions not applied exactly once"},
-	{"wrong_signals", "signals not consumed exactly once"},
-	{"seconds", "seconds"},
+// flowCount is one number of a flowRecord.
+type flowCount struct{ field, label string }
+
+// flowGroups are the items of the list of workflow results.
+var flowGroups = []struct {
+	label  string
+	counts []flowCount
+}{
+	{"Work", []flowCount{
+		{"runs", "runs"},
+		{"steps", "steps"},
+		{"transactions", "transactional steps"},
+		{"signals", "signals"},
+		{"seconds", "seconds"},
+	}},
+	{"Faults", []flowCount{
+		{"worker_kills", "worker kills"},
+		{"pauses", "worker pauses"},
+		{"server_kills", "server kills"},
+		{"lost_replies", "lost replies"},
+	}},
+	{"Effects", []flowCount{
+		{"interrupted_attempts", "interrupted attempts"},
+		{"discarded_results", "discarded results"},
+	}},
+	{"Violations", []flowCount{
+		{"unfinished", "runs not `DONE`"},
+		{"dead_letters", "dead letters"},
+		{"wrong_results", "calls without exactly one result"},
+		{"wrong_keys", "steps without exactly one key of their own"},
+		{"wrong_transactions", "transactions not applied exactly once"},
+		{"wrong_signals", "signals not consumed exactly once"},
+	}},
 }
 
 func (r *report) addFlow(topology string, line []byte) error {
@@ -38,33 +53,40 @@ func (r *report) addFlow(topology string, line []byte) error {
 	if err := json.Unmarshal(line, &rec); err != nil {
 		return err
 	}
-	for _, row := range flowRows {
-		if _, ok := rec[row.field].(float64); !ok {
-			return fmt.Errorf("workflow test on %q has no number %q", topology, row.field)
+	for _, group := range flowGroups {
+		for _, c := range group.counts {
+			if _, ok := rec[c.field].(float64); !ok {
+				return fmt.Errorf("workflow test on %q has no number %q", topology, c.field)
+			}
 		}
 	}
 	r.flows[topology] = rec
 	return nil
 }
 
-// flowTable has a column for each topology.
-func (r *report) flowTable() string {
-	topologies := slices.Sorted(maps.Keys(r.flows))
-	columns := []string{""}
-	for _, topology := range topologies {
-		column := fmt.Sprintf("%s, MongoDB %v", topology, r.flows[topology]["server"])
-		if failed, _ := r.flows[topology]["failed"].(bool); failed {
-			column += ": **the test failed**"
-		}
-		columns = append(columns, column)
+// flowResults has a list for each topology.
+func (r *report) flowResults() string {
+	var lists []string
+	for _, topology := range slices.Sorted(maps.Keys(r.flows)) {
+		lists = append(lists, r.flows[topology].list(topology))
 	}
-	t := markdown.NewTable(columns...)
-	for _, row := range flowRows {
-		cells := []any{row.label}
-		for _, topology := range topologies {
-			cells = append(cells, int64(r.flows[topology][row.field].(float64)))
-		}
-		t.Row(cells...)
+	return strings.Join(lists, "\n")
+}
+
+func (rec flowRecord) list(topology string) string {
+	text := fmt.Sprintf("On a %s with MongoDB %v", topology, rec["server"])
+	if failed, _ := rec["failed"].(bool); failed {
+		text += ", **the test failed**"
 	}
-	return t.String()
+	text += ":\n\n"
+	const indent = "  "
+	for _, group := range flowGroups {
+		var counts []string
+		for _, c := range group.counts {
+			counts = append(counts, count(int64(rec[c.field].(float64)), c.label))
+		}
+		item := markdown.Wrap(fmt.Sprintf("- **%s:** %s.", group.label, strings.Join(counts, ", ")), lineWidth-len(indent))
+		text += strings.ReplaceAll(item, "\n", "\n"+indent) + "\n"
+	}
+	return text
 }

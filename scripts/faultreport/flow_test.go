@@ -11,13 +11,21 @@ const flowRecords = `{"flow":"replica set","server":"7.0.34","seconds":171.4,"fa
 	`"server_kills":5,"lost_replies":900,"steps":46000,"transactions":10000,"signals":20000,"interrupted_attempts":800,"discarded_results":300,` +
 	`"unfinished":0,"dead_letters":0,"wrong_results":0,"wrong_keys":0,"wrong_transactions":0,"wrong_signals":0}` + "\n"
 
-func TestFlowTableHasAColumnPerTopology(t *testing.T) {
+func TestFlowResultsHaveAListPerTopology(t *testing.T) {
 	t.Parallel()
-	failed := strings.NewReplacer("replica set", "sharded cluster", "false", "true", `"wrong_results":0`, `"wrong_results":2`).Replace(flowRecords)
-	table := parseReport(t, failed+flowRecords).flowTable()
-	require.Contains(t, table, "|  | replica set, MongoDB 7.0.34 | sharded cluster, MongoDB 7.0.34: **the test failed** |\n")
-	require.Contains(t, table, "| runs | 10,000 | 10,000 |\n")
-	require.Contains(t, table, "| calls without exactly one result | 0 | 2 |\n")
+	passed := "On a replica set with MongoDB 7.0.34:\n\n" +
+		"- **Work:** 10,000 runs, 46,000 steps, 10,000 transactional steps, 20,000 signals, 171 seconds.\n" +
+		"- **Faults:** 70 worker kills, 25 worker pauses, 5 server kills, 900 lost replies.\n" +
+		"- **Effects:** 800 interrupted attempts, 300 discarded results.\n" +
+		"- **Violations:** 0 runs not `DONE`, 0 dead letters, 0 calls without exactly one result, " +
+		"0 steps without exactly one key of their own, 0\n" +
+		"  transactions not applied exactly once, 0 signals not consumed exactly once.\n"
+	require.Equal(t, passed, parseReport(t, flowRecords).flowResults())
+
+	failure := strings.NewReplacer("replica set", "sharded cluster", "false", "true", `"wrong_results":0`, `"wrong_results":2`)
+	both := parseReport(t, failure.Replace(flowRecords)+flowRecords).flowResults()
+	require.Contains(t, both, passed+"\nOn a sharded cluster with MongoDB 7.0.34, **the test failed**:\n")
+	require.Contains(t, both, " 2 calls without exactly one result")
 }
 
 func TestFlowRecordNeedsEveryCount(t *testing.T) {

@@ -6,7 +6,6 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/execstore/mongostore/internal/testenv/markdown"
@@ -16,15 +15,15 @@ import (
 const notCaught = "**not caught**"
 
 // mutantRow matches a row of mutantTable.
-var mutantRow = regexp.MustCompile(`(?m)^\| ([^|]+) \| ([^|]+) \| (\d+\.\d) \|$`)
+var mutantRow = regexp.MustCompile(`(?m)^\| ([^|]+) \| ([^|]+) \|$`)
 
-// mutantCount matches the result of mutantSummary, wherever its lines are wrapped.
-var mutantCount = regexp.MustCompile(strings.ReplaceAll(`The tests caught \d+ of \d+ injected bugs\.`, " ", `\s`))
+// mutantCount matches the result of mutantSummary.
+var mutantCount = regexp.MustCompile(`The tests caught \d+ of \d+ injected bugs\.`)
 
-// writeMutants updates the table and the summary's count. It adds the page's row of each mutant without a record
+// writeMutants updates the table and the summary's count. It adds the table's row of each mutant without a record
 // to r, unless that mutant no longer exists.
-func (r *report) writeMutants(page string) error {
-	text, err := os.ReadFile(page)
+func (r *report) writeMutants(out pages) error {
+	text, err := os.ReadFile(out.tests)
 	if err != nil {
 		return err
 	}
@@ -32,25 +31,27 @@ func (r *report) writeMutants(page string) error {
 		name, test := row[1], row[2]
 		exists := slices.ContainsFunc(mutation.Edits, func(e mutation.Edit) bool { return e.Rule == name })
 		if _, hasRecord := r.mutants[name]; exists && !hasRecord {
-			seconds, _ := strconv.ParseFloat(row[3], 64) // the pattern admits only numbers
-			r.mutants[name] = record{Test: strings.Trim(test, "`"), Caught: test != notCaught, Seconds: seconds}
+			r.mutants[name] = record{Test: strings.Trim(test, "`"), Caught: test != notCaught}
 		}
 	}
-	if err := os.WriteFile(page, mutantCount.ReplaceAll(text, []byte(r.mutantSummary())), 0o644); err != nil {
+	if err := markdown.WriteBlock(out.tests, "mutants", r.mutantTable()); err != nil {
 		return err
 	}
-	return markdown.WriteBlock(page, "mutants", r.mutantTable())
+	if text, err = os.ReadFile(out.reliability); err != nil {
+		return err
+	}
+	return os.WriteFile(out.reliability, mutantCount.ReplaceAll(text, []byte(r.mutantSummary())), 0o644)
 }
 
 func (r *report) mutantTable() string {
-	t := markdown.NewTable("injected bug", "caught by", "seconds")
+	t := markdown.NewTable("injected bug", "caught by")
 	for _, name := range slices.Sorted(maps.Keys(r.mutants)) {
 		mutant := r.mutants[name]
 		test := "`" + mutant.Test + "`"
 		if !mutant.Caught {
 			test = notCaught
 		}
-		t.Row(name, test, strconv.FormatFloat(mutant.Seconds, 'f', 1, 64))
+		t.Row(name, test)
 	}
 	return t.String()
 }

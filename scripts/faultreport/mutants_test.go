@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -20,14 +19,14 @@ func TestMutantsWithoutRecordsKeepTheirRows(t *testing.T) {
 	generate(sampleRecords + line(kept, "TestA/b", true) + line(missed, "TestB", false) + line(rerun, "TestC", false) + line("removed", "TestD", true))
 
 	text := generate(line(rerun, "TestE", true))
-	require.Contains(t, text, "| "+kept+" | `TestA/b` | 1.5 |\n")
-	require.Contains(t, text, "| "+missed+" | **not caught** | 1.5 |\n")
-	require.Contains(t, text, "| "+rerun+" | `TestE` | 1.5 |\n")
+	require.Contains(t, text, "| "+kept+" | `TestA/b` |\n")
+	require.Contains(t, text, "| "+missed+" | **not caught** |\n")
+	require.Contains(t, text, "| "+rerun+" | `TestE` |\n")
 	require.NotContains(t, text, "removed")
 	require.Contains(t, text, "The tests caught 2 of 3 injected bugs.")
 	require.Contains(t, text, "| server kills |")
 
 	text = generate(`{"fault":"kill","kind":"server-kill","injected":1}`)
-	require.Contains(t, text, "| "+rerun+" | `TestE` | 1.5 |\n")
-	require.Contains(t, strings.ReplaceAll(text, "\n", " "), "The tests caught 2 of 3 injected bugs.")
+	require.Contains(t, text, "| "+rerun+" | `TestE` |\n")
+	require.Contains(t, text, "The tests caught 2 of 3 injected bugs.")
 }

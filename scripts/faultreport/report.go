@@ -5,11 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
-
-	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 // faultKind is one row of the fault and history tables.
@@ -69,9 +66,8 @@ type record struct {
 	Deliveries   int64 `json:"deliveries"`
 	Failed       bool  `json:"failed"`
 
-	Test    string  `json:"test"`
-	Caught  bool    `json:"caught"`
-	Seconds float64 `json:"seconds"`
+	Test   string `json:"test"`
+	Caught bool   `json:"caught"`
 }
 
 // plus returns r with the counters of other added.
@@ -145,7 +141,7 @@ func (r *report) addLine(line []byte) error {
 		return r.addFlow(rec.Flow, line)
 	case rec.Mutant != "":
 		worst, seen := r.mutants[rec.Mutant]
-		if !seen || worst.Caught && (!rec.Caught || rec.Seconds > worst.Seconds) {
+		if !seen || worst.Caught {
 			r.mutants[rec.Mutant] = rec
 		}
 	case rec.ProcessKills > 0:
@@ -166,85 +162,4 @@ func (r *report) addLine(line []byte) error {
 		r.durations[rec.Duration] = true
 	}
 	return nil
-}
-
-func (r *report) faultTable() string {
-	t := markdown.NewTable("kind", "faults", "acknowledged operations", "unknown outcomes", "resolved", "lost", "applied twice", "out of order", "wrong results")
-	addRow := func(label string, faults any, sum record) {
-		t.Row(label, faults, sum.Acknowledged, sum.Unknown, sum.Resolved, sum.Lost, sum.Doubled, sum.Reordered, sum.Wrong)
-	}
-	for _, kind := range r.kinds {
-		switch sum, ran := r.faults[kind.id]; {
-		case !ran:
-		case kind.id == kindSmallPool:
-			addRow(kind.label, "", sum)
-		case sum.LostReplies > 0:
-			addRow(kind.label, fmt.Sprintf("%s (%s lost replies)", markdown.FormatInt(sum.Injected), markdown.FormatInt(sum.LostReplies)), sum)
-		default:
-			addRow(kind.label, sum.Injected, sum)
-		}
-	}
-	addRow("total", "", sumRecords(r.faults))
-	return t.String() + fmt.Sprintf("\nMeasured with `DURATION=%s`.\n", strings.Join(slices.Sorted(maps.Keys(r.durations)), "` and `DURATION="))
-}
-
-func (r *report) historyTable() string {
-	t := markdown.NewTable("kind", "loads", "stale loads", "unjournaled loads", "commits", "unresolved commits", "violations")
-	for _, kind := range r.kinds {
-		if sum, ran := r.histories[kind.id]; ran {
-			t.Row(kind.label, sum.Loads, sum.Stale, sum.Unwritten, sum.Commits, sum.Open, sum.Violations)
-		}
-	}
-	return t.String()
-}
-
-// headline returns the text for the README. It omits fault counts that are zero.
-func (r *report) headline() string {
-	var faults []string
-	mention := func(n int64, noun string) {
-		if n > 0 {
-			faults = append(faults, markdown.FormatInt(n)+" "+noun)
-		}
-	}
-	mention(r.faults[kindServerKill].Injected, "server kills")
-	mention(r.faults[kindFailover].Injected, "failovers")
-	mention(r.faults[kindNetwork].LostReplies, "lost replies")
-	text := ""
-	if len(faults) > 0 {
-		text = "The fault suite injected " + strings.Join(faults, ", ") + " and other faults. "
-	}
-	total := sumRecords(r.faults)
-	return text + fmt.Sprintf("Of the suite's %s acknowledged operations, %s were lost, %s applied twice and %s out of order; %s calls returned a wrong result.",
-		markdown.FormatInt(total.Acknowledged), markdown.FormatInt(total.Lost), markdown.FormatInt(total.Doubled), markdown.FormatInt(total.Reordered), markdown.FormatInt(total.Wrong)) + r.processKills()
-}
-
-// processKills returns the headline's sentence about killed processes, or "" if those tests did not run.
-func (r *report) processKills() string {
-	if r.kills.ProcessKills == 0 {
-		return ""
-	}
-	result := "no event was lost or reordered"
-	if r.kills.Failed {
-		result = "**a test failed**"
-	}
-	return fmt.Sprintf(" Separate tests killed %s relay and bus processes during %s deliveries; %s.",
-		markdown.FormatInt(r.kills.ProcessKills), markdown.FormatInt(r.kills.Deliveries), result)
-}
-
-// summary returns the opening paragraph of the page, which starts with the headline.
-func (r *report) summary() string {
-	text := r.headline()
-	if len(r.histories) > 0 {
-		text += " " + r.historyChecks()
-	}
-	if len(r.mutants) > 0 {
-		text += " " + r.mutantSummary()
-	}
-	return markdown.Wrap(text, 120) + "\n"
-}
-
-// historyChecks returns one sentence about all histories.
-func (r *report) historyChecks() string {
-	total := sumRecords(r.histories)
-	return fmt.Sprintf("History checks of %s loads and commits found %s violations.", markdown.FormatInt(total.Loads+total.Commits), markdown.FormatInt(total.Violations))
 }

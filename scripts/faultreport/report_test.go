@@ -34,35 +34,68 @@ func TestRecordsAreSummedByKind(t *testing.T) {
 	r := parseReport(t, sampleRecords)
 	table := r.faultTable()
 	require.Contains(t, table, "| kind | faults |")
-	require.Contains(t, table, "| server kills | 40 | 2,500 | 4 | 4 | 1 | 0 | 0 | 0 |\n")
+	require.Contains(t, table, "| server kills | 40 | 2,500 | 4 | **1 lost** |\n")
 	require.Contains(t, table, "| network faults | 1,200 (300 lost replies) | 10 |")
-	require.Contains(t, table, "| total |  | 2,617 | 4 | 4 | 1 | 2 | 3 | 4 |\n")
+	require.Contains(t, table, "| total |  | 2,617 | 4 | **1 lost, 2 applied twice, 3 out of order, 4 wrong results** |\n")
 	require.Contains(t, table, "`DURATION=10s` and `DURATION=1m0s`")
 	require.NotContains(t, table, "full disks", "this kind has no records")
 	require.Contains(t, r.historyTable(), "| server kills | 15 | 2 | 3 | 21 | 1 | 4 |\n")
-	require.Contains(t, r.mutantTable(), "| w:1 | `TestA` | 12.3 |\n")
-	require.Equal(t, "The fault suite injected 40 server kills, 4 failovers, 300 lost replies and other faults. "+
-		"Of the suite's 2,617 acknowledged operations, 1 were lost, 2 applied twice and 3 out of order; 4 calls returned a wrong result. "+
+	require.Contains(t, r.mutantTable(), "| w:1 | `TestA` |\n")
+	require.Equal(t, "Under injected server crashes, failovers, lost replies and other faults, "+
+		"3 of 2,617 acknowledged operations were lost or applied twice, and **other checks failed**. "+
 		"History checks of 36 loads and commits found 4 violations. The tests caught 1 of 1 injected bugs. ",
 		strings.ReplaceAll(r.summary(), "\n", " "))
 }
 
+const cleanRecord = `{"fault":"a","kind":"failover","duration":"10s","injected":2,"acknowledged":1200,"unknown":5,"resolved":5}` + "\n"
+
+func TestFaultTableWithoutViolations(t *testing.T) {
+	t.Parallel()
+	require.Equal(t, `| kind | faults | acknowledged operations | unknown outcomes | violations |
+| --- | ---: | ---: | ---: | ---: |
+| failovers | 2 | 1,200 | 5 | 0 |
+| total |  | 1,200 | 5 | 0 |
+
+`+"Measured with `DURATION=10s`. All unknown outcomes were resolved.\n", parseReport(t, cleanRecord).faultTable())
+}
+
+func TestFaultTableShowsUnresolvedOutcomes(t *testing.T) {
+	t.Parallel()
+	table := parseReport(t, cleanRecord+`{"fault":"b","kind":"failover","unknown":2,"resolved":1}`).faultTable()
+	require.Contains(t, table, "| failovers | 2 | 1,200 | 7 (**6 resolved**) | 0 |\n")
+	require.Contains(t, table, "**Some unknown outcomes were not resolved.**")
+}
+
 func TestFaultSharedByWorkloadsIsCountedOnce(t *testing.T) {
 	t.Parallel()
-	require.Contains(t, parseReport(t, sampleRecords).faultTable(), "| failovers | 4 | 7 | 0 | 0 | 0 | 2 | 0 | 0 |\n")
+	require.Contains(t, parseReport(t, sampleRecords).faultTable(), "| failovers | 4 | 7 | 0 | **2 applied twice** |\n")
 }
 
 func TestPoolWaitsAreNotFaults(t *testing.T) {
 	t.Parallel()
 	r := parseReport(t, sampleRecords)
-	require.Contains(t, r.faultTable(), "| small connection pool |  | 100 | 0 | 0 | 0 | 0 | 0 | 4 |\n")
+	require.Contains(t, r.faultTable(), "| small connection pool |  | 100 | 0 | **4 wrong results** |\n")
 	require.NotContains(t, r.faultTable()+r.summary(), "7,865")
 }
 
 func TestHeadlineOmitsFaultsThatWereNotCounted(t *testing.T) {
 	t.Parallel()
-	r := parseReport(t, `{"fault":"a","kind":"failover","injected":2}`+"\n"+`{"fault":"b","kind":"network","injected":9}`)
-	require.Contains(t, r.headline(), "injected 2 failovers and other faults.")
+	network := `{"fault":"b","kind":"network","injected":9}`
+	require.Equal(t, "Under injected failovers and other faults, 0 of 1,200 acknowledged operations were lost or applied twice.",
+		parseReport(t, cleanRecord+network).headline())
+	require.Contains(t, parseReport(t, network).headline(), "Under injected faults, 0 of 0 ")
+}
+
+func TestHeadlineHidesNoViolation(t *testing.T) {
+	t.Parallel()
+	for _, violation := range []string{
+		`{"fault":"b","kind":"failover","reordered":1}`,
+		`{"fault":"b","kind":"failover","wrong":1}`,
+		`{"history":"b","kind":"failover","violations":1}`,
+		`{"process_kills":1,"failed":true}`,
+	} {
+		require.Contains(t, parseReport(t, cleanRecord+violation).headline(), "**other checks failed**", violation)
+	}
 }
 
 func TestProcessKillsAreReportedSeparately(t *testing.T) {
@@ -70,8 +103,11 @@ func TestProcessKillsAreReportedSeparately(t *testing.T) {
 	kills := `{"process_kills":8,"deliveries":1600}` + "\n" + `{"process_kills":3,"deliveries":40}` + "\n"
 	without, with := parseReport(t, sampleRecords), parseReport(t, sampleRecords+kills)
 	require.Equal(t, without.faultTable(), with.faultTable())
-	require.Equal(t, without.headline()+" Separate tests killed 11 relay and bus processes during 1,640 deliveries; no event was lost or reordered.", with.headline())
-	require.Contains(t, parseReport(t, `{"process_kills":1,"failed":true}`+"\n"+kills).headline(), "**a test failed**")
+	require.Equal(t, without.headline(), with.headline())
+	require.NotContains(t, without.summary(), "Separate")
+	require.Contains(t, strings.ReplaceAll(with.summary(), "\n", " "),
+		" Separate tests killed 11 relay and bus processes during 1,640 deliveries; no event was lost or reordered. ")
+	require.Contains(t, parseReport(t, `{"process_kills":1,"failed":true}`+"\n"+kills).processKills(), "**a test failed**")
 }
 
 func TestMutantMissedInOneRunIsReportedAsMissed(t *testing.T) {
@@ -79,7 +115,7 @@ func TestMutantMissedInOneRunIsReportedAsMissed(t *testing.T) {
 	missed := `{"mutant":"w:1","test":"TestA","seconds":60}` + "\n"
 	for _, records := range []string{missed + sampleRecords, sampleRecords + missed} {
 		r := parseReport(t, records)
-		require.Contains(t, r.mutantTable(), "| w:1 | **not caught** | 60.0 |\n")
+		require.Contains(t, r.mutantTable(), "| w:1 | **not caught** |\n")
 		require.Contains(t, strings.ReplaceAll(r.summary(), "\n", " "), "caught 0 of 1 injected bugs")
 	}
 }
@@ -90,23 +126,29 @@ func TestRunReplacesOnlyGeneratedBlocks(t *testing.T) {
 	records, page, readme := filepath.Join(dir, "faults.jsonl"), filepath.Join(dir, "page.md"), filepath.Join(dir, "README.md")
 	require.NoError(t, os.WriteFile(records, []byte(sampleRecords), 0o600))
 	pageText := "before\n"
-	for _, name := range []string{"summary", "faults", "histories", "mutants"} {
+	for _, name := range []string{"summary", "faults", "histories"} {
 		pageText += "<!-- " + name + ":begin -->\nSTALE\n<!-- " + name + ":end -->\nbetween\n"
 	}
 	require.NoError(t, os.WriteFile(page, []byte(pageText), 0o600))
+	out := pages{reliability: page, readme: readme, tests: filepath.Join(dir, "tests.md")}
+	require.NoError(t, os.WriteFile(out.tests, []byte("<!-- mutants:begin -->\nSTALE\n<!-- mutants:end -->\n"), 0o600))
 	require.NoError(t, os.WriteFile(readme, []byte("nothing"), 0o600))
-	require.ErrorContains(t, run([]string{records}, page, readme), "no markers for reliability")
+	require.ErrorContains(t, run([]string{records}, out), "no markers for reliability")
 	require.NoError(t, os.WriteFile(readme, []byte("a\n<!-- reliability:begin -->\n<!-- reliability:end -->\nb\n"), 0o600))
-	require.NoError(t, run([]string{records}, page, readme))
-	require.NoError(t, run([]string{records}, page, readme), "a second run must be a no-op")
+	require.NoError(t, run([]string{records}, out))
+	require.NoError(t, run([]string{records}, out), "a second run must be a no-op")
 
 	text, err := os.ReadFile(page)
 	require.NoError(t, err)
-	require.Equal(t, 4, strings.Count(string(text), "between\n"))
+	require.Equal(t, 3, strings.Count(string(text), "between\n"))
 	require.NotContains(t, string(text), "STALE")
 	text, err = os.ReadFile(readme)
 	require.NoError(t, err)
-	require.Regexp(t, `^a\n<!-- reliability:begin -->\nThe fault suite injected 40 .*\n<!-- reliability:end -->\nb\n$`, string(text))
+	require.Regexp(t, `^a\n<!-- reliability:begin -->\nUnder injected [^.]*\.\n<!-- reliability:end -->\nb\n$`, string(text))
+	text, err = os.ReadFile(out.tests)
+	require.NoError(t, err)
+	require.Equal(t, "<!-- mutants:begin -->\n| injected bug | caught by |\n| --- | --- |\n| w:1 | `TestA` |\n<!-- mutants:end -->\n",
+		string(text))
 }
 
 func TestReadRejectsInvalidRecords(t *testing.T) {

@@ -4,7 +4,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
+
+	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 // shardedKinds are the kinds of fault on a sharded cluster, in table order.
@@ -25,12 +26,19 @@ func (r *report) shardedReport(version string) *report {
 	return r.sharded[version]
 }
 
-// shardedTables returns a table for each MongoDB version.
-func (r *report) shardedTables() string {
-	var tables []string
+// shardedTable has a group of rows for each MongoDB version.
+func (r *report) shardedTable() string {
+	t := markdown.NewTable(append([]string{"MongoDB"}, faultColumns...)...)
+	var total record
+	notes := ""
 	for _, version := range slices.Sorted(maps.Keys(r.sharded)) {
-		run := r.sharded[version]
-		tables = append(tables, fmt.Sprintf("**MongoDB %s**\n\n%s%s\n", version, run.faultTable(), run.historyChecks()))
+		results, label := r.sharded[version], version
+		for _, row := range results.faultRows() {
+			t.Row(append([]any{label}, row...)...)
+			label = ""
+		}
+		total = total.plus(sumRecords(results.faults))
+		notes += fmt.Sprintf("- %s was measured with %s. %s\n", version, results.durationSettings(), results.historyChecks())
 	}
-	return strings.Join(tables, "\n")
+	return t.String() + "\n" + resolution(total) + "\n\n" + notes
 }

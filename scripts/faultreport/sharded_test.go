@@ -15,12 +15,25 @@ const shardedRecords = `{"fault":"a","kind":"shard-kill","version":"8.0.23","dur
 {"history":"a","kind":"shard-kill","version":"7.0.34","loads":5,"commits":1,"violations":2}
 `
 
-func TestShardedRunsHaveATablePerVersion(t *testing.T) {
+func TestShardedVersionsShareOneTable(t *testing.T) {
 	t.Parallel()
 	without, with := parseReport(t, sampleRecords), parseReport(t, sampleRecords+shardedRecords)
 	require.Equal(t, without.summary()+without.faultTable()+without.historyTable(), with.summary()+with.faultTable()+with.historyTable())
-	require.Regexp(t, `(?s)^\*\*MongoDB 7.0.34\*\*.*chunk migrations \| 30 \| 10 .*shard kills \| 4 \| 2,001 \| 0 \| 0 \| 1 .*total \|  \| 2,011 `+
-		`.*DURATION=45s.*6 loads and commits found 2 violations.*MongoDB 8.0.23.*shard kills \| 2 \| 7 .*DURATION=10s`, with.shardedTables())
+	require.Equal(t, `| MongoDB | kind | faults | acknowledged operations | unknown outcomes | violations |
+| --- | --- | ---: | ---: | ---: | ---: |
+| 7.0.34 | chunk migrations | 30 | 10 | 0 | 0 |
+|  | shard kills | 4 | 2,001 | 0 | **1 lost** |
+|  | total |  | 2,011 | 0 | **1 lost** |
+| 8.0.23 | shard kills | 2 | 7 | 0 | 0 |
+|  | total |  | 7 | 0 | 0 |
+
+All unknown outcomes were resolved.
+
+`+"- 7.0.34 was measured with `DURATION=45s`. History checks of 6 loads and commits found 2 violations.\n"+
+		"- 8.0.23 was measured with `DURATION=10s`. History checks of 0 loads and commits found 0 violations.\n", with.shardedTable())
+
+	unresolved := `{"fault":"a","kind":"shard-kill","version":"7.0.34","unknown":1}`
+	require.Contains(t, parseReport(t, shardedRecords+unresolved).shardedTable(), "**Some unknown outcomes were not resolved.**")
 }
 
 func TestRunKeepsBlocksWithoutRecords(t *testing.T) {
@@ -29,7 +42,7 @@ func TestRunKeepsBlocksWithoutRecords(t *testing.T) {
 	all := generate(sampleRecords + shardedRecords + flowRecords)
 	require.Contains(t, all, "| server kills |")
 	require.Contains(t, all, "| shard kills |")
-	require.Contains(t, all, "| worker kills |")
+	require.Contains(t, all, "70 worker kills")
 	for _, records := range []string{sampleRecords, shardedRecords, flowRecords} {
 		require.Equal(t, all, generate(records))
 	}
@@ -47,7 +60,7 @@ func newPage(t *testing.T) (generate func(records string) string) {
 	require.NoError(t, os.WriteFile(page, []byte(blocks), 0o600))
 	return func(records string) string {
 		require.NoError(t, os.WriteFile(file, []byte(records), 0o600))
-		require.NoError(t, run([]string{file}, page, page))
+		require.NoError(t, run([]string{file}, pages{reliability: page, readme: page, tests: page}))
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)
 		return string(text)

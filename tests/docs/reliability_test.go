@@ -2,20 +2,24 @@ package docs_test
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// The summary in docs/reliability.md must match its tables, and start with the README's headline.
+// The summary in docs/reliability.md must match the tables of faults and injected bugs, and start with the README's headline.
 func TestReliabilitySummaryMatchesTables(t *testing.T) {
 	t.Parallel()
 	page := read(t, "docs/reliability.md")
 	summary := strings.Join(strings.Fields(generatedBlock(t, page, "summary")), " ")
-	rules := strings.Count(generatedBlock(t, page, "mutants"), "\n| ") - 1 // minus the separator row
+	rules := strings.Count(generatedBlock(t, read(t, "tests/README.md"), "mutants"), "\n| ") - 1 // minus the separator row
 	require.Contains(t, summary, fmt.Sprintf("The tests caught %d of %d injected bugs.", rules, rules))
-	headline := strings.TrimSpace(generatedBlock(t, read(t, "README.md"), "reliability"))
+	total := regexp.MustCompile(`\| total \|  \| ([\d,]+) \|`).FindStringSubmatch(generatedBlock(t, page, "faults"))
+	require.NotNil(t, total, "the table of faults has no total")
+	require.Contains(t, summary, " of "+total[1]+" acknowledged operations ")
+	headline := strings.Join(strings.Fields(generatedBlock(t, read(t, "README.md"), "reliability")), " ")
 	require.NotEmpty(t, headline)
 	require.True(t, strings.HasPrefix(summary, headline), "the README says: %s", headline)
 }
