@@ -108,6 +108,7 @@ type CommitResult struct {
 
 // encodeCommitContents validates and encodes the arguments of Commit, without writing to the database. The
 // snapshot must contain the new version, so h.Version is incremented during encoding and then reset.
+// Commit calls it first, so that an invalid commit costs no round trip and no sequence number.
 func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
 	now, err := s.validatedNowSeconds()
 	if err != nil {

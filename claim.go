@@ -42,7 +42,8 @@ const (
 // Claim leases up to opts.Limit due executions, starting with those that have been due longest. If nothing is
 // due, it returns no leases and no error. Two claimers never hold the same execution at once, provided their
 // clocks differ by at most a quarter of opts.LeaseFor. A malformed entry is dead-lettered at once, with the
-// reason, and reported to Config.OnDamaged. Claim normally takes two round trips.
+// reason, and reported to Config.OnDamaged. Claim normally takes two round trips. Among executions with the same due time,
+// the order is unspecified.
 //
 // Two cases change that order. If another claimer wins an execution, the Store avoids further collisions by
 // claiming from further back in the queue for up to 5 s. If a claim times out because a transaction has

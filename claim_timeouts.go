@@ -101,7 +101,7 @@ func (c *claimState) mayRetryWithLongerTimeout() bool {
 
 // runWriteWithLockTimeout calls write with a short timeout. If the write times out before it is sent, it has waited for
 // a server or a connection and not for a lock, so it is repeated, for up to Config.OpTimeout in total. It is not
-// repeated if that would leave too little time to use a lease that ends at leaseEnd.
+// repeated if that would leave too little time to use a lease that ends at leaseEnd. Each repetition doubles the timeout.
 func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, write func(context.Context) error) error {
 	for timeout, left := s.claims.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; {
 		writeCtx, cancel := context.WithTimeout(ctx, timeout)

@@ -237,11 +237,14 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	case writeErr == nil:
 	case mongox.IsCommandError(writeErr):
 		s.rememberIfDriverMayHaveRetried(ctx, h, a)
+	// An error of the update itself proves that it was not applied: the server answers the driver's retry of an applied
+	// statement with its first result.
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
 		return newFailedWriteClassification(writeErr)
 	}
 	doc, err := s.readCommitDiagnosticFields(ctx, a)
 	switch {
+	// Denied access does not make the outcome unknown, because the server has then normally rejected the first try too.
 	case mongox.IsRejection(err) && !mongox.IsAccessDenied(err) && h.commitsWithUnknownOutcome() != nil:
 		return newFailedWriteClassification(rejectedReadError{err})
 	case err != nil && writeErr != nil && !isOutcomeUnknown(err) && !mongox.IsNotSent(err):
@@ -271,7 +274,8 @@ type rejectedReadError struct{ error }
 func (e rejectedReadError) Unwrap() error { return e.error }
 
 // rememberIfDriverMayHaveRetried records that a commit may have been applied although the server rejected its
-// command. On a replica set the driver retries writes, so an earlier try may have succeeded.
+// command. On a replica set the driver retries writes, so an earlier try may have succeeded. For example, the overload
+// protection of MongoDB 8.2 and later can reject the retry of an applied write.
 func (s *Store) rememberIfDriverMayHaveRetried(ctx context.Context, h *Header, a *commitAttempt) {
 	if !s.isStandalone(ctx) {
 		h.rememberUnknownOutcomeCommit(a)

@@ -120,6 +120,7 @@ func (o *handover) executionForUpdate() *cachedExecution {
 
 // busyExecutions remembers for a second which executions were seen with a lease or due work. A commit that tries to take
 // their lease in vain costs three commands. It may forget an execution early. The zero value is ready to use.
+// Both Load and a commit that has missed record a busy execution. One is usually busy just after a handover.
 type busyExecutions struct {
 	mu    sync.Mutex
 	slots [512]struct {

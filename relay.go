@@ -366,6 +366,7 @@ func (rs *relaySet) remove(r *Relay) {
 
 // A relay queries for work when a commit in its own process makes an entry due, when another process notifies
 // it, and when the next known entry becomes due. It also polls, and correctness depends only on the polling.
+// Only a poll finds work that a manual edit has made due, or whose notification was lost.
 
 const (
 	defaultPollIntervalWhileListening  = 5 * time.Second // default poll interval while a relay is listening for notifications

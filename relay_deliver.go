@@ -259,7 +259,8 @@ func (r *Relay) tryAckBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseD
 	return ok
 }
 
-// deadLetterEntry dead-letters one entry and keeps the lease. ok is false if the write failed.
+// deadLetterEntry dead-letters one entry and keeps the lease. ok is false if the write failed. If the dead letter does not
+// fit, the entry is skipped, because only the acks of later entries can free space.
 func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseDeliveryProgress) (ok bool) {
 	return r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error {
 		err := r.store.deadLetterEntry(ctx, f.entryKey, f.err, true)
@@ -385,7 +386,7 @@ func (r *Relay) callObserver(event RelayEvent) {
 // markHandlerLongRunning records that a handler has been running since the given time. Stuck, Inspect and
 // Stats report the first pending entry as the slow one, so the same write acks the entries that were already
 // delivered. The record stays until the lease ends, so the caller must not start another entry under this
-// lease.
+// lease. If a full document has no space for the record, only the log reports the handler.
 //
 // The call is idempotent. It reads only l.ExecutionID and l.Token, so it may run while the handler does.
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease.

@@ -12,7 +12,8 @@ import (
 func (r *run) parentGeneration() generationID { return generationID{r.Parent.Generation, r.ParentID} }
 
 // notifyParent handles the notify event of a finished child. It inserts the parent's checkpoint, and then commits
-// the parent, which wakes it or tells its current activation.
+// the parent, which wakes it or tells its current activation. It commits even if the parent is running, which could
+// otherwise suspend without the result.
 func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry) error {
 	var child, parent run
 	if err := e.runs.Load(ctx, event.ExecutionID, &child); err != nil {

@@ -29,6 +29,7 @@ type branchState struct {
 	sawCancel bool // a call has returned ErrCancelled
 	// mayCancelStep means that no process can have begun the branch's next step, because this activation began clean or wrote
 	// the preceding checkpoint itself. Cancelling a step that has begun could hide an effect that the function must undo.
+	// It also holds during the step's backoff, and after this activation has seen an attempt fail.
 	mayCancelStep bool
 	// mayBeBehind limits mayCancelStep to calls that wait for the queue. A crashed process may have begun the next step with
 	// MayRepeatAfterCrash, because it did not need the preceding checkpoint for that.

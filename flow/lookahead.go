@@ -25,6 +25,7 @@ type extraCalls struct {
 }
 
 // maxExtraStepAttempts limits the attempts of a step that extraCalls allows: about five minutes with the default backoff.
+// Attempts from before the cancellation count too.
 const maxExtraStepAttempts = 20
 
 // If a dry run misses checkpoints after a guess, extra calls are made until this many checkpoints are newer than the

@@ -31,6 +31,7 @@ const (
 
 // Of a branch's steps with MayRepeatAfterCrash, every tenth waits for the queue. A crashed process has stopped at the same
 // step, so the next process knows how far that one can have come. Releases that run together must agree on the number.
+// The rule also assumes that both processes make the same calls.
 const stepsPerBarrier = 10
 
 // A queue is sent this long after its first checkpoint, unless a call waits for it earlier. Fast steps thus share one insert.

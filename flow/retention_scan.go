@@ -26,6 +26,7 @@ const (
 
 // scanProgress says how far the checkpoints of a queue have been scanned for orphans. Engines share it through a
 // document, so that a restart does not repeat a scan. It only selects what to scan, never what to delete.
+// Without the mark, every engine would reread all old runs every hour.
 type scanProgress struct {
 	mark   time.Time // the low-water mark: the generations that began earlier have been scanned
 	fullAt time.Time // when the latest scan from the oldest generation began

@@ -19,7 +19,8 @@ const (
 	timerPath   = "wake"
 )
 
-// run is the snapshot of a run.
+// run is the snapshot of a run. Each wake-up transfers it with the input and the unread signals, because earlier releases
+// read them there.
 type run struct {
 	mongostore.Header
 	runformat.State

@@ -98,6 +98,7 @@ func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind)
 func (s *schedule) hasJitter(last, own time.Time) bool { return !s.positionAt(last).next.Equal(own) }
 
 // skipTimesBeforeChange returns the position after first, advanced past all times before this engine first started.
+// Otherwise a changed schedule would run at once.
 func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
 	p := s.positionAt(first)
 	for !p.next.IsZero() && p.next.Before(s.firstActiveAt) {

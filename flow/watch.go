@@ -11,7 +11,8 @@ import (
 )
 
 // watch does two things in the background of a long activation, until stop is called. It reads the run for the parked
-// branches, and it saves the progress that only a commit can store.
+// branches, and it saves the progress that only a commit can store. It reads twice a second, so that a parked branch notices
+// a signal or a child's result within maxSnapshotAge.
 func (a *activation) watch() (stop func()) {
 	interval := min(max(a.timeSlice/10, 10*time.Millisecond), maxSnapshotAge/2)
 	quit, done := make(chan struct{}), make(chan struct{})
@@ -62,6 +63,7 @@ func (w *watcher) tick() (err error) {
 	if counts.parked > 0 && (isOutsideCalls || stuckAfter > 0 && stillFor > stuckAfter) {
 		w.runAtEviction = cmp.Or(w.runAtEviction, w.latest())
 		w.evictParked(parkedInWait)
+		// A long call evicts no branch in a backoff, whose retries would otherwise stop until that call has returned.
 		if isOutsideCalls {
 			w.evictParked(parkedInBackoff)
 		}

@@ -246,6 +246,8 @@ func (s *Store) raiseKeyCountersAboveStoredSeqs(ctx context.Context, last, count
 
 // buildDeliveryDocs returns one delivery document per message and handler. A key's sequence numbers start at
 // last[key]+1. It also records in txn which handlers to wake and which queues to check after the commit.
+// Later deliveries of a queue are stored as waiting. If all were pending until a claim set them aside, the first claim would
+// pay for the whole backlog.
 func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot preAppendSnapshot, txn *txnAttempt, now time.Time) (docs []any) {
 	callerTxn := txn == nil
 	if callerTxn {

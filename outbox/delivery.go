@@ -170,6 +170,7 @@ func (s *Store) readEventsByID(ctx context.Context, ids []string) (map[string]bs
 }
 
 // readCommittedEvents is like readEventsByID, but waits for late commits. An event that it omits does not exist.
+// Behind a router it uses a linearizable read, because otherwise a good event could be dead-lettered as missing.
 func (s *Store) readCommittedEvents(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
 	if err := s.requireTopology(ctx); err != nil {
 		return nil, err

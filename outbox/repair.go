@@ -17,7 +17,7 @@ import (
 // crashes right after a write, or if the application commits without Store.Transaction.
 //
 // Every write that could stall a queue flags the delivery by setting its suspect_since field. Once a second,
-// the Store checks the flagged deliveries and unblocks their queues.
+// the Store checks the flagged deliveries and unblocks their queues. That costs time per flagged delivery, not per key.
 
 const (
 	stallRepairInterval            = time.Second

@@ -120,7 +120,8 @@ func (t TiedQueries) IDs(limit int) Query {
 	return boundedDueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt)).WithFields(OnlyID)
 }
 
-// ByID returns the query for those results of IDs that still match. Its results are unordered.
+// ByID returns the query for those results of IDs that still match. Its results are unordered. Without the hint, the planner
+// may scan everything that is due.
 func (t TiedQueries) ByID(ids []bson.RawValue) Query {
 	t.Page.IDs = IDRange{} // the IDs are already in the range
 	q := boundedDueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt))

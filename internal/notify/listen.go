@@ -82,6 +82,7 @@ func (n *Notifier) notifySubscribers(due float64) {
 }
 
 // listenLoop tails the collection until ctx is done, and reopens failed cursors with exponential backoff.
+// Without the backoff, a server that returns from an outage would get a storm of requests.
 func (n *Notifier) listenLoop(ctx, graceCtx context.Context) {
 	for backoff := initialReopenBackoff; ; backoff = min(2*backoff, maxReopenBackoff) {
 		opened := time.Now()

@@ -1,4 +1,5 @@
 // Package rawbson reads and writes raw BSON without reflection. It complements the driver's bsoncore.
+// That package has no compatibility promise, so use only its functions that append and read.
 package rawbson
 
 import (

@@ -17,7 +17,8 @@ type Reservation[T comparable] struct {
 }
 
 // Reserve reserves a worker. It returns nil unless Run is in progress, a worker is free, and no older work is known to
-// wait. The caller must call End. Run waits for that as long as it would for a claim.
+// wait. The caller must call End. Run waits for that as long as it would for a claim. Otherwise a stop would leave the
+// write's lease behind.
 func (r *Runner[T]) Reserve() *Reservation[T] {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -52,7 +53,8 @@ func (res *Reservation[T]) End() {
 	}
 }
 
-// reserveForClaim implements Demand.Reserve.
+// reserveForClaim implements Demand.Reserve. Without it, a write could take the worker of a lease that the claim has not
+// marked as queued, and a crash during that lease's wait would count against an untried entry.
 func (st *activeRunner[T]) reserveForClaim(n int) (startsAtOnce bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

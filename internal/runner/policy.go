@@ -26,7 +26,7 @@ type Demand struct {
 }
 
 const (
-	defaultMaxClaimSize           = 200      // used if Config.Batch is 0
+	defaultMaxClaimSize           = 200      // used if Config.Batch is 0, as it is for an outbox.Bus
 	maxClaimBytes                 = 16 << 20 // approximate limit on the data that one claim reads
 	maxMultipleOfPlannedQueueWait = 4        // a lease is released after this many times its planned wait for a worker
 

@@ -32,7 +32,8 @@ type Source interface {
 }
 
 // Counter is the stored state of a counter. A process that takes numbers in advance writes a random
-// ReservationID, by which it can later recognize its own write.
+// ReservationID, by which it can later recognize its own write. Last alone cannot show that, because its value can recur
+// after a restore.
 type Counter struct {
 	Last          int64
 	ReservationID bson.ObjectID

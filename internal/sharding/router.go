@@ -39,7 +39,9 @@ func (*router) Barrier(filters []bson.D) []mongo.WriteModel {
 
 // WholeTransactionReader uses linearizable reads. Shards commit their parts of a transaction at different
 // times, and a local or majority read does not wait for a late one. A snapshot read would, but it reads at the
-// router's time, and so can miss a write that another router has just acknowledged.
+// router's time, and so can miss a write that another router has just acknowledged. For any filter, and also for a getMore,
+// a shard reads its latest data, waits for prepared transactions, and then has a majority confirm a no-op write. So each
+// document is current, but those of one reply need not be from one instant.
 func (*router) WholeTransactionReader(coll *mongo.Collection) *mongo.Collection {
 	return coll.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
 }
