@@ -15,7 +15,8 @@ import (
 )
 
 // Engine tells [TestEngine] how to drive one workflow of the workflow engine under test. If Start or Signal
-// returns an error, TestEngine calls it again, as a redelivery would.
+// returns an error, TestEngine calls it again, as a redelivery would. An event that still fails after 15 s
+// fails the test, so use shorter leases.
 type Engine struct {
 	// Start starts the workflow.
 	Start func(ctx context.Context) error
@@ -41,6 +42,16 @@ type Engine struct {
 // and then again in a subtest per fault: duplicate events, workers killed after each write, lost replies,
 // concurrent deliveries, and timers cancelled during their delivery. After each event, Engine.Read must
 // return the same value as it did without faults. TestEngine does not call a relay's other handlers; test those with [Twice].
+//
+// Each subtest applies one fault to the start and to each signal:
+//
+//   - DeliveredTwice: the event is delivered twice in a row, and again after the last event.
+//   - KilledWorkers: the worker loses its connection and its ctx after each write in turn. Another worker then gets the event.
+//   - LostReplies: the reply to each write in turn is lost.
+//   - SameAtOnce: two workers get the same event, and both read before either writes. The first write waits at most
+//     200 ms for the other worker, so replace slow calls, and share no lock between workers.
+//   - OthersAtOnce: two workers get consecutive signals in the same way. The result of either order passes.
+//   - CancelledTimers: the event cancels a timer that a worker has just claimed; see Engine.Timer.
 //
 // The engine function is called once per worker, with that worker's client. Each repetition of the workflow has a new database.
 //

@@ -12,6 +12,10 @@ import (
 // Handlers wraps the handlers in h with tracing and metrics. Pass the result to Store.NewRelay. Each handler
 // call runs in its own span, which continues the trace of the commit that stored the entry. The attribute
 // messaging.destination.name is "outbox", "spawn" or "timer". A nil handler stays nil.
+//
+// The relay gets the handler's original error. The value of a panic is not recorded. The buckets of the duration are the
+// conventional ones from 5 ms to 10 s, then 30 s, then 1, 2, 5, 10, 20 and 30 minutes, and 1, 2, 4 and 8 hours. A view of
+// the metrics SDK can set others.
 func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 	p := t.newHandlerCallRecorder()
 	return mongostore.Handlers{
