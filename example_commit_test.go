@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
 	"time"
@@ -19,7 +20,7 @@ import (
 // ConflictError with both versions, and its value is unchanged.
 func ExampleStore_Commit() {
 	ctx := context.Background()
-	store, done := exampleStore(mongostore.Config{})
+	store, done := exampleStore(mongostore.Config{Logger: slog.Default()})
 	defer done()
 
 	first := Order{Header: mongostore.Header{ID: "order-1", Status: "NEW"}}
@@ -48,7 +49,7 @@ func ExampleStore_Commit() {
 // ErrExists lets a caller start an execution idempotently.
 func ExampleStore_Commit_exists() {
 	ctx := context.Background()
-	store, done := exampleStore(mongostore.Config{})
+	store, done := exampleStore(mongostore.Config{Logger: slog.Default()})
 	defer done()
 
 	for range 2 {
@@ -71,7 +72,7 @@ func ExampleStore_Commit_exists() {
 // the call resolves it. Here a proxy drops every reply for a while.
 func Example_unknownOutcome() {
 	ctx := context.Background()
-	store, proxy, done := exampleProxy(mongostore.Config{OutcomeTimeout: 200 * time.Millisecond})
+	store, proxy, done := exampleProxy(mongostore.Config{OutcomeTimeout: 200 * time.Millisecond, Logger: slog.Default()})
 	defer done()
 
 	order := Order{Header: mongostore.Header{ID: "order-1", Status: "NEW"}}
@@ -162,7 +163,7 @@ func Example_transactions() {
 // An execution keeps only the latest ProcessedMax event IDs, and MongoDB limits a document to 16 MiB.
 func Example_limits() {
 	ctx := context.Background()
-	store, done := exampleStore(mongostore.Config{ProcessedMax: 2})
+	store, done := exampleStore(mongostore.Config{ProcessedMax: 2, Logger: slog.Default()})
 	defer done()
 
 	order := Order{Header: mongostore.Header{ID: "order-1", Status: "OPEN"}}
@@ -195,7 +196,7 @@ func Example_limits() {
 // that was already processed.
 func ExampleStore_Update() {
 	ctx := context.Background()
-	store, done := exampleStore(mongostore.Config{})
+	store, done := exampleStore(mongostore.Config{Logger: slog.Default()})
 	defer done()
 
 	add := func(eventID string, cents int) (skipped bool) {
@@ -242,7 +243,7 @@ func (s *Shipment) pack(item string) {
 // Update zeroes the fields that are not stored, so set dependencies at the start of the function.
 func ExampleStore_Update_services() {
 	ctx := context.Background()
-	store, done := exampleStore(mongostore.Config{})
+	store, done := exampleStore(mongostore.Config{Logger: slog.Default()})
 	defer done()
 
 	locate := func(item string) string { return "shelf of " + item }
@@ -272,7 +273,7 @@ type Agent struct {
 func Example_exclusiveWork() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
-	store, done := exampleStore(mongostore.Config{Clock: clock})
+	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
 	take := func(worker string) (mine bool) {

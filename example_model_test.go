@@ -3,6 +3,7 @@ package mongostore_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -24,7 +25,7 @@ type PaymentDue struct {
 // An execution is one document, so its state, events, timers and trace are committed atomically.
 func Example() {
 	ctx := context.Background()
-	store, done := exampleStore(mongostore.Config{}) // see Connect
+	store, done := exampleStore(mongostore.Config{Logger: slog.Default()}) // see Connect
 	defer done()
 
 	order := Order{Header: mongostore.Header{ID: "order-1", Status: "NEW"}, Total: 4200}

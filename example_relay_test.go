@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -15,7 +16,7 @@ import (
 func Example_relay() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
-	store, done := exampleStore(mongostore.Config{Clock: clock})
+	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
 	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PACKING"}}
@@ -78,7 +79,7 @@ func Example_relay() {
 func ExamplePassedEntries() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
-	store, done := exampleStore(mongostore.Config{Clock: clock})
+	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
 	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PAYING"}}
@@ -129,7 +130,7 @@ type Parcel struct {
 func Example_sweeps() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
-	store, done := exampleStore(mongostore.Config{Clock: clock})
+	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
 	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PACKING"}}
@@ -177,7 +178,7 @@ func Example_sweeps() {
 func ExampleChanges_acks() {
 	ctx := context.Background()
 	clock := &mongostoretest.Clock{}
-	store, done := exampleStore(mongostore.Config{Clock: clock})
+	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
 	order := Order{Header: mongostore.Header{ID: "order-1", Status: "WAITING"}}

@@ -2,6 +2,7 @@ package mongostore_test
 
 import (
 	"context"
+	"log/slog"
 	"testing"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -21,7 +22,7 @@ func exampleStore(cfg mongostore.Config) (store *mongostore.Store, done func()) 
 // exampleReplicaSet is like exampleStore, but supports transactions and also returns the client.
 func exampleReplicaSet() (store *mongostore.Store, client *mongo.Client, done func()) {
 	tb, done := mongotest.NewExampleTB()
-	store, client = newExampleStore(tb, mongotest.ReplicaSet(tb), mongostore.Config{})
+	store, client = newExampleStore(tb, mongotest.ReplicaSet(tb), mongostore.Config{Logger: slog.Default()})
 	return store, client, done
 }
 
@@ -54,7 +55,8 @@ func check(err error) {
 // This example shards the executions of a store that is connected to the routers of a sharded cluster.
 func ExampleStore_Shard() {
 	ctx := context.Background()
-	store, err := mongostore.Connect(ctx, "mongodb://router1:27017,router2:27017", mongostore.Config{Database: "orders"})
+	cfg := mongostore.Config{Database: "orders", Logger: slog.Default()}
+	store, err := mongostore.Connect(ctx, "mongodb://router1:27017,router2:27017", cfg)
 	check(err)
 	defer func() { check(store.Close(ctx)) }()
 
@@ -64,7 +66,8 @@ func ExampleStore_Shard() {
 // This example gives each of four shards a quarter of the executions, whose IDs are random lowercase UUIDs.
 func ExampleStore_Shard_ranges() {
 	ctx := context.Background()
-	store, err := mongostore.Connect(ctx, "mongodb://router1:27017,router2:27017", mongostore.Config{Database: "orders"})
+	cfg := mongostore.Config{Database: "orders", Logger: slog.Default()}
+	store, err := mongostore.Connect(ctx, "mongodb://router1:27017,router2:27017", cfg)
 	check(err)
 	defer func() { check(store.Close(ctx)) }()
 

@@ -1,6 +1,7 @@
 package flow_test
 
 import (
+	"log/slog"
 	"testing"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -40,7 +41,7 @@ func exampleDatabase(tb testing.TB) *mongo.Database {
 }
 
 func newExampleEngine(tb testing.TB, db *mongo.Database, clock mongostore.Clock) *flow.Engine {
-	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Clock: clock})
+	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Clock: clock, Logger: slog.Default()})
 	exampleCheck(err)
 	tb.Cleanup(func() { exampleCheck(store.Close(tb.Context())) })
 	e, err := flow.New(store, flow.Options{})

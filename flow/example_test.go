@@ -3,6 +3,7 @@ package flow_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -83,7 +84,7 @@ func ExampleRejectedSignal() {
 func exampleStore() (store *mongostore.Store, done func()) {
 	tb, done := mongotest.NewExampleTB()
 	client, database := mongotest.ReplicaSet(tb).Database(tb)
-	store, err := mongostore.New(client, mongostore.Config{Database: database})
+	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
 	exampleCheck(err)
 	return store, done
 }

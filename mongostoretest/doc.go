@@ -15,7 +15,7 @@
 //	func TestUnpaidOrderIsCancelled(t *testing.T) {
 //		client, db := mongostoretest.Database(t)
 //		var clock mongostoretest.Clock
-//		store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: &clock})
+//		store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: &clock, Logger: slog.Default()})
 //		...
 //		relay, err := store.NewRelay(mongostoretest.Twice(t, store, handlers), mongostore.RelayConfig{})
 //		...

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -28,7 +29,9 @@ func ExampleClock_RunFor() {
 
 	var clock mongostoretest.Clock
 	client, database := mongostoretest.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database, Clock: &clock, RelayKinds: mongostore.KindTimer})
+	store, err := mongostore.New(client, mongostore.Config{
+		Database: database, Clock: &clock, RelayKinds: mongostore.KindTimer, Logger: slog.Default(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +71,7 @@ func ExampleClock_RunFor_flow() {
 
 	var clock mongostoretest.Clock
 	client, database := mongostoretest.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database, Clock: &clock})
+	store, err := mongostore.New(client, mongostore.Config{Database: database, Clock: &clock, Logger: slog.Default()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +104,9 @@ func ExampleClock_RunUntilIdle() {
 
 	var clock mongostoretest.Clock
 	client, database := mongostoretest.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database, Clock: &clock, RelayKinds: mongostore.KindOutbox})
+	store, err := mongostore.New(client, mongostore.Config{
+		Database: database, Clock: &clock, RelayKinds: mongostore.KindOutbox, Logger: slog.Default(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package mongostoretest_test
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -15,7 +16,7 @@ func ExampleDatabase() {
 	defer done()
 
 	client, database := mongostoretest.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database})
+	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +34,7 @@ func ExampleRequireEmitted() {
 
 	type Take struct{ Pieces int }
 	client, database := mongostoretest.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database})
+	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +56,7 @@ func ExampleRequireTimers() {
 	defer done()
 
 	client, database := mongostoretest.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database})
+	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package mongostoretest_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync"
 	"testing"
 
@@ -24,7 +25,9 @@ func ExampleTwice() {
 	}
 	var clock mongostoretest.Clock
 	client, database := mongostoretest.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database, Clock: &clock, RelayKinds: mongostore.KindOutbox})
+	store, err := mongostore.New(client, mongostore.Config{
+		Database: database, Clock: &clock, RelayKinds: mongostore.KindOutbox, Logger: slog.Default(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +67,7 @@ func ExampleCrashAfterEachWrite() {
 	var charges sync.Map // the bank's records, by idempotency key; they survive a crash
 	mongostoretest.CrashAfterEachWrite(t, func(t testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock) mongostoretest.App {
 		t.Cleanup(charges.Clear)
-		store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: clock})
+		store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: clock, Logger: slog.Default()})
 		if err != nil {
 			t.Fatal(err)
 		}

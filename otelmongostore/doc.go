@@ -4,7 +4,7 @@
 //
 //	var telemetry otelmongostore.Telemetry // the global providers of package otel
 //
-//	store, err := mongostore.New(client, mongostore.Config{Carry: telemetry.Carry})
+//	store, err := mongostore.New(client, mongostore.Config{Carry: telemetry.Carry, Logger: slog.Default()})
 //	relay, err := store.NewRelay(telemetry.Handlers(handlers), mongostore.RelayConfig{})
 //	_, err = telemetry.Watch(store)
 //

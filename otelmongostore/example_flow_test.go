@@ -2,6 +2,7 @@ package otelmongostore_test
 
 import (
 	"context"
+	"log/slog"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
@@ -20,7 +21,7 @@ func ExampleTelemetry_StepInterceptor() {
 	if err != nil {
 		panic(err)
 	}
-	store, err := mongostore.New(client, mongostore.Config{Carry: telemetry.Carry})
+	store, err := mongostore.New(client, mongostore.Config{Carry: telemetry.Carry, Logger: slog.Default()})
 	if err != nil {
 		panic(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/outbox"
@@ -21,10 +22,10 @@ func ExampleStore_Append_withACommit() {
 	ctx := context.Background()
 	client, database, done := exampleDatabase()
 	defer done()
-	executions, err := mongostore.New(client, mongostore.Config{Database: database})
+	executions, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
 	check(executions.Setup(ctx))
-	events, err := outbox.New(client, outbox.Config{Database: database})
+	events, err := outbox.New(client, outbox.Config{Database: database, Logger: slog.Default()})
 	check(err)
 	check(events.Setup(ctx))
 

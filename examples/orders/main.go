@@ -17,7 +17,9 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
+	"os"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -54,8 +56,21 @@ func parseFlags(args []string) (cfg config, err error) {
 	return cfg, err
 }
 
+// logger returns a logger that prints warnings and errors. It omits the retries and lease takeovers that each kill causes.
+func (cfg config) logger() *slog.Logger {
+	level := slog.LevelWarn
+	if cfg.sharded {
+		level = slog.LevelError // deliveries fail during the shard outage, and the results count them
+	}
+	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
+	if cfg.IsWorker() {
+		return log.With("worker", cfg.Worker)
+	}
+	return log
+}
+
 func (cfg config) storeConfig() mongostore.Config {
-	store := mongostore.Config{Database: cfg.Database}
+	store := mongostore.Config{Database: cfg.Database, Logger: cfg.logger()}
 	if cfg.sharded {
 		store.SeqBlock = shardedSeqBlock
 		if cfg.IsWorker() { // the relay retries a delivery that times out

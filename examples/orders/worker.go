@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"log/slog"
 	"os"
 	"strconv"
 	"sync"
@@ -61,12 +60,7 @@ func runWorker(cfg config) error {
 		return err
 	}
 	engine := newEngine(store, fmt.Sprintf("worker %d (pid %d)", cfg.Worker, os.Getpid()))
-	level := slog.LevelInfo
-	if cfg.sharded {
-		level = slog.LevelError // deliveries fail during the shard outage, and the results count them
-	}
-	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level})).With("worker", cfg.Worker)
-	relay, err := newRelay(engine, newLedger(client.Database(cfg.Database)), log)
+	relay, err := newRelay(engine, newLedger(client.Database(cfg.Database)), cfg.logger())
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"net/http/httptest"
 	"os"
@@ -61,7 +62,7 @@ func runDemo(ctx context.Context, cfg config, out *harness.Screen) (err error) {
 	defer func() {
 		harness.Cleanup(ctx, client.Database(cfg.database), err != nil && ctx.Err() == nil, "agent", out)
 	}()
-	store, err := mongostore.New(client, mongostore.Config{Database: cfg.database})
+	store, err := mongostore.New(client, mongostore.Config{Database: cfg.database, Logger: slog.Default()})
 	if err != nil {
 		return err
 	}
