@@ -7,7 +7,7 @@
 #   RUNS       workflow runs of test/faults/flow     (default: 10000)
 #   TOPOLOGY   its server: standalone or sharded     (default: replicaset)
 #   ARGS       arguments for a demo                  (e.g. '-orders 100 -kills 2')
-# See CONTRIBUTING.md for how the tests and demos choose a MongoDB server.
+# See tests/README.md#test-servers for how the tests and demos choose a MongoDB server.
 
 GO        ?= go
 FUZZTIME  ?= 10s
@@ -170,7 +170,7 @@ test/install: ## install the library, the command and otelmongostore from the la
 	@$(WITHMONGO) -only standalone -memory -- env GO='$(GO)' scripts/with-local-origin HEAD '$(CURDIR)/scripts/check-install'
 
 .PHONY: test/role
-test/role: ## run the quick tests of the command, the monitor and flow as a user with the actions of the role in docs/reference.md
+test/role: ## run the quick tests of the command, the monitor and flow as a user with the actions in docs/reference.md#privileges
 	@MONGOSTORE_TEST_ROLE=1 $(TEST) role -short -p 1 -timeout 30m -parallel $(PARALLEL) -skip '$(ROLE_SKIPS_COMMAND)|$(ROLE_SKIPS_DOCTOR)|$(ROLE_SKIPS_FLOW)' $(TESTFLAGS) $(or $(PKGS),./cmd/mongostore ./monitor ./flow)
 
 .PHONY: test/driver

@@ -46,7 +46,7 @@ func (o ShardOptions) validate() error {
 // range back to a shard fails until that shard has deleted its old copy, by default 15 minutes after the range left.
 //
 // Config.OpTimeout does not apply to index builds and migrations. A deadline of ctx or the client's Timeout
-// does. Shard needs more privileges than Setup; see docs/reference.md.
+// does. Shard needs more privileges than Setup; see docs/reference.md#privileges.
 //
 // Returns ErrInvalid, and changes nothing, if opts is invalid, ctx has an open transaction, the server is not a
 // router (mongos), the collection is already sharded by another key than opts asks for, or it has a unique

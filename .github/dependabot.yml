@@ -9,7 +9,7 @@ updates:
       modules:
         patterns: ["*"]
     ignore:
-      # Only scripts/pin changes the version that otelmongostore requires; see "Releasing" in CONTRIBUTING.md.
+      # Only scripts/pin changes the version that otelmongostore requires; see CONTRIBUTING.md#releasing.
       - dependency-name: github.com/execstore/mongostore
       - dependency-name: github.com/execstore/mongostore/bench
 

@@ -51,7 +51,7 @@ func generationOf(doc bson.Raw) (g generationID, ok bool) {
 	return generationID{generation, id}, hasGeneration && hasRun
 }
 
-// checkpoint is the immutable outcome of one call. docs/storage-format.md describes its document.
+// checkpoint is the immutable outcome of one call. docs/storage-format.md#the-checkpoint describes its document.
 type checkpoint struct {
 	name, kind, message string
 	data                payload

@@ -18,7 +18,7 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 //
 // A running step is not interrupted, and a step that a crashed process may have begun is attempted again first. With
 // StepOptions.MayRepeatAfterCrash, that means up to ten steps of a branch. If a deploy has changed the function, the cancellation
-// waits until the replay has reached the stored results; see docs/design.md. Children are not cancelled with their parent.
+// waits until the replay has reached the stored results; see docs/design.md#cancellation. Children are not cancelled with their parent.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Cancel(ctx context.Context, id string) error {

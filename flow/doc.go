@@ -34,5 +34,7 @@
 // [Engine.Describe] shows the cause. These are bugs: a panic in the function, a name that is used twice, an
 // invalid argument, a stored value that does not decode, and a [Context] that is used in a step or concurrently.
 //
-// Run IDs, names and signal keys are UTF-8 without NUL, of at most 1,024 bytes. docs/flow.md is the guide.
+// Run IDs, names and signal keys are UTF-8 without NUL, of at most 1,024 bytes.
+//
+// docs/flow.md is the tutorial, and docs/flow-reference.md is the reference.
 package flow

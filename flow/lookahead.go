@@ -6,7 +6,7 @@ import (
 )
 
 // lookahead says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. It is
-// the result of an activation's dry runs, and is guarded by the activation's stateMu. See "Cancellation" in docs/design.md.
+// the result of an activation's dry runs, and is guarded by the activation's stateMu. See docs/design.md#cancellation.
 type lookahead struct {
 	ahead   callPaths // the calls that the function must reach before it is cancelled
 	guessed callPaths // as in dryRun

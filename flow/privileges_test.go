@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// The role is the one that docs/reference.md gives for an application. It cannot create indexes.
+// The role is the one that docs/reference.md#privileges gives for an application. It cannot create indexes.
 func TestEngineWorksWithApplicationRole(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a server with authentication")

@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// The engines have the role of docs/reference.md on a replica set. The root user only calls Setup.
+// The engines have the role of docs/reference.md#privileges on a replica set. The root user only calls Setup.
 func TestDocumentedRole(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a server with authentication")

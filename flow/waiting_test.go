@@ -26,7 +26,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// envWaiting sets the number of waiting runs, and makes the test log the figures for docs/performance.md.
+// envWaiting sets the number of waiting runs, and makes the test log the figures for docs/performance.md#workflows.
 const envWaiting = "MONGOSTORE_TEST_WAITING"
 
 // The test compares two engines on the real clock. One has no runs, and the other has suspended many.

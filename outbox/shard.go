@@ -14,7 +14,7 @@ import (
 //
 // An empty collection is spread over all shards at once. Existing documents stay on their shard until the
 // cluster's balancer moves them. Only a deadline of ctx or the client's Timeout limits the index builds. Shard
-// needs more privileges than Setup; see docs/reference.md.
+// needs more privileges than Setup; see docs/reference.md#privileges.
 //
 // Returns ErrInvalid, and changes nothing, if ctx has an open transaction, the server is not a router (mongos),
 // a collection is already sharded by another key, or it has a unique index that does not start with the field

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-const grantAdvice = "grant the privileges in docs/reference.md"
+const grantAdvice = "grant the privileges in docs/reference.md#privileges"
 
 // checkDatabaseHasStore lists the collections, and skips the remaining checks if the user sees no store.
 func checkDatabaseHasStore(ctx context.Context, x *checkup) error {

@@ -113,7 +113,8 @@ func checkPrivileges(ctx context.Context, x *checkup) error {
 	switch {
 	case len(lacking) == 0:
 	case canRead && !canWrite:
-		x.addFinding(severityNote, "this user is read-only, which is enough for inspection", "applications, and commands that change data, need the write privileges in docs/reference.md")
+		x.addFinding(severityNote, "this user is read-only, which is enough for inspection",
+			"applications, and commands that change data, need the write privileges in docs/reference.md#privileges")
 	default:
 		x.addFinding(severityBad, "this user lacks "+strings.Join(lacking, ", "), grantAdvice)
 	}

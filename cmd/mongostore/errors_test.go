@@ -60,9 +60,11 @@ func TestMissingPrivilegesAreReported(t *testing.T) {
 		command("admin", "createUser", user, "pwd", "s3cr3t", "roles", bson.A{role})
 	}
 
-	connectAs("reader", "s3cr3t").requireFinding(t, "rights", severityNote, "this user is read-only", "privileges in docs/reference.md")
-	connectAs("half", "s3cr3t").requireFinding(t, "rights", severityBad, "this user lacks remove on executions, insert on counters", "privileges in docs/reference.md")
-	connectAs("nobody", "s3cr3t").requireFinding(t, "rights", severityBad, "this user lacks find on executions", "privileges in docs/reference.md")
+	const privileges = "privileges in docs/reference.md#privileges"
+	connectAs("reader", "s3cr3t").requireFinding(t, "rights", severityNote, "this user is read-only", privileges)
+	connectAs("half", "s3cr3t").requireFinding(t, "rights", severityBad,
+		"this user lacks remove on executions, insert on counters", privileges)
+	connectAs("nobody", "s3cr3t").requireFinding(t, "rights", severityBad, "this user lacks find on executions", privileges)
 	connectAs("root", "wr0ng").requireFinding(t, "server", severityBad, "login failed", "authSource")
 	for _, c := range []struct{ user, args, want string }{
 		{"nobody", "list", "the user lacks the privilege to run find in database shop"},
@@ -117,7 +119,7 @@ func TestDamagedDocumentIsReported(t *testing.T) {
 	require.Equal(t, exitOK, r.code, "a damaged document must not fail the listing")
 	require.Contains(t, r.out, "good")
 	require.Contains(t, r.out, "(damaged)")
-	const hint = "see damaged documents in docs/runbook.md"
+	const hint = "see docs/runbook.md#a-document-is-damaged"
 	require.Contains(t, r.err, hint)
 	for _, command := range []string{"show", "trace"} {
 		r = s.run(t, command, "hurt")

@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Exit codes. Scripts depend on them, and docs/command.md and the help list them.
+// Exit codes. Scripts depend on them, and docs/command.md#exit-codes and the help list them.
 const (
 	exitOK           = 0
 	exitProblemFound = 1 // a problem with the stored data or the setup, or a run that rejects a change
@@ -77,7 +77,7 @@ func (a *app) logf(format string, args ...any) {
 func toExitError(err error) *exitError {
 	var known *exitError
 	var selectionErr topology.ServerSelectionError
-	const privilegesHint = "see the required privileges in docs/reference.md"
+	const privilegesHint = "see the required privileges in docs/reference.md#privileges"
 	switch {
 	case errors.As(err, &known):
 		return known
@@ -94,11 +94,11 @@ func toExitError(err error) *exitError {
 	case mongox.HasCode(err, mongox.CodeUnauthorized):
 		return &exitError{exitServerError, unauthorizedMessage(err), privilegesHint}
 	case mongox.HasCode(err, mongox.CodeAtlasError):
-		return &exitError{exitServerError, "Atlas rejected the command (" + serverMessage(err) + ")", "see Atlas in docs/servers.md"}
+		return &exitError{exitServerError, "Atlas rejected the command (" + serverMessage(err) + ")", "see docs/servers.md#atlas"}
 	case errors.Is(err, outbox.ErrNoTransactions):
 		return &exitError{exitServerError, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
 	case errors.Is(err, mongostore.ErrDamaged):
-		return &exitError{exitProblemFound, err.Error(), "try `mongostore repair ID`, or see damaged documents in docs/runbook.md"}
+		return &exitError{exitProblemFound, err.Error(), "try `mongostore repair ID`, or see docs/runbook.md#a-document-is-damaged"}
 	case errors.Is(err, flow.ErrFinished):
 		return &exitError{exitProblemFound, strings.TrimPrefix(err.Error(), "flow: "), ""}
 	case errors.Is(err, mongostore.ErrNotFound):

@@ -26,9 +26,9 @@ Global flags:
   -yes     apply changes; without it, a command that changes data is a dry run
   -uri, -db, -prefix, -outbox-prefix  where the data is; or set MONGOSTORE_URI
            (or MONGODB_URI), MONGOSTORE_DB, _PREFIX, _OUTBOX_PREFIX and _QUEUE
-
 Exit codes: 0 success, 1 problem found, 2 usage error, 3 not found,
   4 server error or unavailable, 5 dry run (no -yes), 130 interrupted.
+See docs/command.md and docs/runbook.md at github.com/execstore/mongostore.
 `
 
 type commandGroup struct {

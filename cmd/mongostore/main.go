@@ -4,7 +4,7 @@
 //	go install ./cmd/mongostore
 //	mongostore help
 //
-// See docs/command.md for examples, exit codes and the fields of -json.
+// See docs/command.md for examples, docs/command.md#exit-codes for scripts, and docs/command.md#json-output for the fields of -json.
 package main
 
 import (

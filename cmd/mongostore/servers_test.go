@@ -46,7 +46,7 @@ func TestAtlasErrorsAreExplained(t *testing.T) {
 		fix                     string
 	}{
 		{imitate.BadAuth, "saslStart", "server", severityBad, "authSource"},
-		{imitate.OverQuota, "aggregate", "work", severityBad, "docs/servers.md"},
+		{imitate.OverQuota, "aggregate", "work", severityBad, "docs/servers.md#atlas"},
 		{imitate.NotAllowed, "aggregate", "work", severityBad, "read role"},
 	} {
 		s.uri = imitate.Atlas(t, server.Addr(t), c.message, c.command)

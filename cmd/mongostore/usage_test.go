@@ -15,6 +15,7 @@ func TestHelpFitsOneScreenAndListsEveryCommand(t *testing.T) {
 		require.Equal(t, runResult{exitOK, overviewHelp(), ""}, r)
 	}
 	require.LessOrEqual(t, strings.Count(overviewHelp(), "\n"), 24)
+	require.Contains(t, overviewHelp(), "docs/command.md and docs/runbook.md")
 	for l := range strings.Lines(overviewHelp() + s.run(t, "help", "all").out) {
 		require.LessOrEqual(t, len(l), 81, l)
 	}

@@ -1,5 +1,5 @@
 // Package runformat defines the stored form of a workflow run, for package flow and for the tools that read runs.
-// docs/storage-format.md describes the fields. Their order here is their order in the stored JSON.
+// docs/storage-format.md#the-run describes the fields. Their order here is their order in the stored JSON.
 package runformat
 
 import (

@@ -1,5 +1,5 @@
 // Package compat checks the code against earlier releases: their API, command, monitor and stored
-// data. docs/compatibility.md says how to add a release.
+// data. tests/README.md#adding-a-release says how to add a release.
 package compat
 
 import (

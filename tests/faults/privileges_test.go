@@ -176,7 +176,7 @@ func TestDocumentedPrivilegesAreSufficientAndNecessary(t *testing.T) {
 	docs, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference.md"))
 	require.NoError(t, err)
 	if !strings.Contains(string(docs), table) {
-		t.Errorf("docs/reference.md must contain this table:\n%s", table)
+		t.Errorf("docs/reference.md#privileges must contain this table:\n%s", table)
 	}
 }
 

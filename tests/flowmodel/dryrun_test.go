@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-// This file states the table under "Cancellation" in docs/design.md: the extra calls that a cancelled run may make after
+// This file states the table in docs/design.md#cancellation: the extra calls that a cancelled run may make after
 // a dry run has missed a call that a deploy removed. Calls that a deploy added need no such reason. Unless a function
 // locks j.mu itself, j.mu must be held.
 

@@ -81,7 +81,7 @@ var dedupeTests = tests{
 		require.Equal(t, []string{"ev-3", "ev-4", "ev-1"}, arrayStrings(t, b.doc(t, "o-1"), "processed"))
 	},
 
-	// docs/limits.md states this limit.
+	// docs/limits.md#executions states this limit.
 	"UpdateHandlesAnEventOutsideTheWindowAgain": func(t *testing.T, b *bundle) {
 		const window = 3
 		store := b.newStore(t, func(c *mongostore.Config) { c.ProcessedMax = window })

@@ -3,7 +3,7 @@
 // # Server selection
 //
 // The sources are, in order: a given URI, a Docker container (see [UseDocker]), a local mongod,
-// conda-forge, or MongoDB's official archive. CONTRIBUTING.md has the settings. If there is no
+// conda-forge, or MongoDB's official archive. tests/README.md#test-servers has the settings. If there is no
 // server, the tests fail and say what to install; they are never skipped.
 //
 // # Test helpers

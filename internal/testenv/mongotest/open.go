@@ -15,7 +15,7 @@ var dockerSource = mongod.FromDockerCommand
 // UseDocker replaces the docker command with another way to start containers. Call it before any server is opened.
 func UseDocker(source mongod.Source) { dockerSource = source }
 
-// sources lists the ways to obtain a server, in the order they are tried. CONTRIBUTING.md describes them.
+// sources lists the ways to obtain a server, in the order they are tried. tests/README.md#test-servers describes them.
 func sources() mongod.Sources {
 	return mongod.Sources{mongod.FromURI, dockerSource, mongod.FromPath, mongod.FromConda, mongod.FromDownload}
 }

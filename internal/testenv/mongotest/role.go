@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-// Role is the application's role in docs/reference.md: the same actions on the collections of each store.
+// Role is the application's role in docs/reference.md#privileges: the same actions on the collections of each store.
 type Role struct {
 	Executions, Outbox, Flow []string
 	Actions                  []string
@@ -46,7 +46,7 @@ func readDocumentedRole() (Role, error) {
 	}
 	match := rolePattern.FindStringSubmatch(string(page))
 	if match == nil {
-		return Role{}, errors.New("the role in docs/reference.md does not match rolePattern")
+		return Role{}, errors.New("the role in docs/reference.md#privileges does not match rolePattern")
 	}
 	names := func(list string) []string {
 		return strings.Fields(strings.NewReplacer(`"`, "", ",", "", " and ", " ").Replace(list))
