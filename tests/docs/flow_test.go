@@ -25,11 +25,7 @@ func TestFlowPage(t *testing.T) {
 	text, database := pageOn(t, "docs/flow.md", server)
 	prints := blocks(text, "text")
 	require.Len(t, prints, 2, "what the program prints before and after the kill")
-	for _, commands := range blocks(read(t, "README.md"), "sh") {
-		if strings.Contains(commands, "go mod ") {
-			require.Contains(t, blocks(text, "sh"), commands, "the commands that buildProgram runs")
-		}
-	}
+	require.True(t, strings.Contains(text, "README.md#example)"), "the page must link to the commands that buildProgram runs")
 	module := buildProgram(t, server, blocks(text, "go"))
 	program := filepath.Join(module, "program")
 	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)

@@ -38,7 +38,7 @@ func TestNewcomer(t *testing.T) {
 			require.NotEmpty(t, programs)
 			require.Len(t, prints, 1, "what the program prints")
 
-			module := buildProgram(t, server, slices.Concat(programs, blocks(read(t, "docs/relay.md"), "go"))) // relay.md has no program of its own
+			module := buildProgram(t, server, programs)
 			require.Equal(t, prints[0], output(t, filepath.Join(module, "program"), programs[0], prints[0]))
 			goCommand(t, module, server, "test", ".") // vets too
 			requireOnlyTheDriver(t, module)
@@ -77,9 +77,8 @@ func requireOnlyTheDriver(t *testing.T, module string) {
 	require.NotEmpty(t, required)
 	graph, err := exec.CommandContext(t.Context(), "go", "-C", module, "mod", "graph").Output()
 	require.NoError(t, err)
-	const driver = "go.mongodb.org/mongo-driver/v2"
-	allowed := []string{"github.com/execstore/mongostore", driver}
-	for _, m := range regexp.MustCompile(`(?m)^`+driver+`@\S+ (\S+)@`).FindAllStringSubmatch(string(graph), -1) {
+	allowed := []string{libraryPath, driverPath}
+	for _, m := range regexp.MustCompile(`(?m)^`+driverPath+`@\S+ (\S+)@`).FindAllStringSubmatch(string(graph), -1) {
 		allowed = append(allowed, m[1])
 	}
 	for _, m := range required {
@@ -105,23 +104,6 @@ func fileName(i int, code string) string {
 		return fmt.Sprintf("page%d_test.go", i)
 	}
 	return fmt.Sprintf("page%d.go", i)
-}
-
-// wholeFile adds the package clause and imports to a snippet that lacks them.
-func wholeFile(code string) string {
-	if strings.HasPrefix(code, "package ") {
-		return code
-	}
-	file := "package main\n\n"
-	for _, path := range []string{
-		"context", "errors", "fmt", "testing", "time", "go.mongodb.org/mongo-driver/v2/mongo", "github.com/execstore/mongostore/flow",
-		"github.com/execstore/mongostore", "github.com/execstore/mongostore/mongostoretest", "github.com/execstore/mongostore/outbox",
-	} {
-		if regexp.MustCompile(`\b` + filepath.Base(path) + `\.[A-Z]`).MatchString(code) {
-			file += fmt.Sprintf("import %q\n", path)
-		}
-	}
-	return file + code
 }
 
 // goModCommands returns the README's go mod commands, with the path of this clone.
