@@ -259,7 +259,7 @@ bench/peers/slow: ## benchmark slow handlers in four processes against river and
 
 .PHONY: bench/pages
 bench/pages: ## regenerate the tables in docs/performance.md and the README from the results of the benchmarks
-	@$(GO) -C bench run . pages && $(GO) -C bench/peers run . pages
+	@$(GO) -C bench run . pages
 
 .PHONY: fmt
 fmt: ## format the code

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/execstore/mongostore/bench/internal/pages"
 )
 
 func main() {
@@ -31,7 +33,7 @@ func run(ctx context.Context, args []string) error {
 	case len(args) == 0:
 		return runBenchmarks(ctx, os.Getenv("BENCH"))
 	case args[0] == "pages":
-		return writePages()
+		return pages.Write("..")
 	case args[0] == drainCommand && len(args) == 2:
 		return runDrainChild(ctx, args[1])
 	}

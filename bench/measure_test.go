@@ -64,3 +64,19 @@ func TestMergeResultsKeepsOtherRows(t *testing.T) {
 	require.NoError(t, os.WriteFile(path, []byte("{"), 0o600))
 	require.Error(t, mergeResults(path, got), "a file that cannot be parsed must not be overwritten")
 }
+
+// mergeResults never removes a row, so the pages would keep the last figures of a row that was renamed.
+func TestEveryCommittedResultHasARow(t *testing.T) {
+	t.Parallel()
+	var names []string
+	for _, b := range allBenchmarks() {
+		for _, r := range b.rows {
+			names = append(names, r.name)
+		}
+	}
+	var committed []result
+	require.NoError(t, readJSON(resultsFile, &committed))
+	for _, r := range committed {
+		require.Contains(t, names, r.Name)
+	}
+}

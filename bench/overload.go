@@ -12,17 +12,11 @@ import (
 	"github.com/execstore/mongostore/bench/internal/overload"
 )
 
-var (
-	fullOverload = overload.Plan{
-		Callers: []int{128, 1024}, Ramp: time.Second, Peak: 2 * time.Second, Normal: 3 * time.Second,
-		Overload: 20 * time.Second, MaxBacklog: 45 * time.Second, Window: time.Second, Grace: 5 * time.Second,
-	}
-	// The long limits apply only on a stalled machine, where a smoke run should wait instead of failing.
-	shortOverload = overload.Plan{
-		Callers: []int{8}, Peak: 150 * time.Millisecond, Normal: 100 * time.Millisecond,
-		Overload: 200 * time.Millisecond, MaxBacklog: 30 * time.Second, Window: 30 * time.Millisecond, Grace: 30 * time.Second,
-	}
-)
+// The long limits apply only on a stalled machine, where a smoke run should wait instead of failing.
+var shortOverload = overload.Plan{
+	Callers: []int{8}, Peak: 150 * time.Millisecond, Normal: 100 * time.Millisecond,
+	Overload: 200 * time.Millisecond, MaxBacklog: 30 * time.Second, Window: 30 * time.Millisecond, Grace: 30 * time.Second,
+}
 
 // openService opens one revision's service on an empty database.
 type openService = func(ctx context.Context, db *mongo.Database, o overload.Observer) (overload.Service, error)
@@ -83,7 +77,7 @@ func runOverloadTrial(ctx context.Context, short bool, open openService) (overlo
 	own := &testbed{client: client}
 	defer debug.FreeOSMemory() // a backlog of goroutines can take gigabytes
 	defer own.close()
-	plan := fullOverload
+	plan := overload.FullPlan
 	if short {
 		plan = shortOverload
 	}

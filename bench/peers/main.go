@@ -4,9 +4,8 @@
 //	peers           measure the rows with no-op handlers
 //	peers members   measure some of those rows on three members that are 1 ms apart
 //	peers slow      measure the rows with slow handlers
-//	peers pages     write the tables of docs/performance.md from results.json
 //
-// The first three commands also write their section of results.json, and the tables. The make targets of the same
+// Each command also writes its section of results.json, and the tables of the docs. The make targets of the same
 // names build the program and run it.
 package main
 
@@ -43,10 +42,8 @@ func run(ctx context.Context) error {
 		return runMembers(ctx)
 	case "slow":
 		return runSlow(ctx)
-	case "pages":
-		return writePage()
 	default:
-		return fmt.Errorf("unknown command %q: want members, slow or pages", command)
+		return fmt.Errorf("unknown command %q: want members or slow", command)
 	}
 }
 

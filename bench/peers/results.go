@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/bench/internal/harness"
+	"github.com/execstore/mongostore/bench/internal/pages"
 )
 
 // Results is the content of results.json. Each make target measures and replaces one section.
@@ -194,7 +195,7 @@ func publish(change func(*Results)) error {
 	if err := os.WriteFile(resultsFile, append(text, '\n'), 0o644); err != nil {
 		return err
 	}
-	return writePage()
+	return pages.Write("../..")
 }
 
 func readResults() (*Results, error) {

@@ -1,10 +1,10 @@
 package main
 
-// table lays out results in the docs.
+// table lays out results in the terminal. Package pages has the tables of the docs.
 type table struct {
-	block, title string   // the name of its markers in the docs, and its heading in the terminal
-	columns      []column // the ratio is that of the first column to the second
-	lines        []line
+	title   string
+	columns []column // the ratio is that of the first column to the second
+	lines   []line
 }
 
 type column struct{ peer, heading string }
@@ -20,11 +20,11 @@ var (
 	baseColumns = []column{{mongostoreName, mongostoreName}, {baseName, "base revision"}}
 )
 
-const baseBlock = "peers-base"
+const baseTitle = "Base revision"
 
 var noopTables = []table{
-	{"peers-write", "One raw write", []column{{mongostoreName, "MongoDB"}, {riverName, "PostgreSQL"}}, rawWriteLines},
-	{"peers-default", "Default settings", jobColumns, []line{
+	{"One raw write", []column{{mongostoreName, "MongoDB"}, {riverName, "PostgreSQL"}}, rawWriteLines},
+	{"Default settings", jobColumns, []line{
 		{result: "enqueue", label: "enqueue, jobs/s"},
 		{result: "enqueue/cpu", label: "… CPU per job, µs"},
 		{result: "enqueue/logged", label: "… log bytes per job"},
@@ -39,13 +39,13 @@ var noopTables = []table{
 		{result: "outbox/publish", label: "outbox: publish in a transaction, events/s"},
 		{result: "outbox/drain", label: "outbox: drain, events/s"},
 	}},
-	{"peers-equal", "Equal workers", jobColumns, []line{
+	{"Equal workers", jobColumns, []line{
 		{result: "drain/equal/4", label: "equal workers, 4 each: drain, jobs/s"},
 		{result: "chain/equal/4", label: "… five chained steps, workflows/s"},
 		{result: "drain/equal/100", label: "equal workers, 100 each: drain, jobs/s"},
 		{result: "chain/equal/100", label: "… five chained steps, workflows/s"},
 	}},
-	{"peers-tuned", "Tuned settings", jobColumns, []line{
+	{"Tuned settings", jobColumns, []line{
 		{"enqueue/tuned", "enqueue, jobs/s", target{min: 1}},
 		{result: "enqueue/tuned/cpu", label: "… CPU per job, µs"},
 		{result: "drain/tuned", label: "drain, jobs/s"},
@@ -55,7 +55,7 @@ var noopTables = []table{
 		{"latency/local/tuned", "enqueue to handler, same process, µs", target{max: 1}},
 		{"latency/remote/tuned", "enqueue to handler, another process, µs", target{max: 1}},
 	}},
-	{"peers-flow", "Workflows", []column{{mongostoreName, "flow"}, {dbosName, dbosName}}, []line{
+	{"Workflows", []column{{mongostoreName, "flow"}, {dbosName, dbosName}}, []line{
 		{"flow/concurrent", "32 callers, workflows/s", target{min: 2}},
 		{result: "flow/concurrent/cpu", label: "… CPU per workflow, µs"},
 		{"flow/concurrent/commands", "… commands per workflow", target{max: 4.5}},
@@ -71,10 +71,10 @@ var noopTables = []table{
 		{result: "flow/single/pipelined/commands/nopolls", label: "… commands per workflow, without polls"},
 		{result: "flow/signal", label: "`Signal` to result, µs"},
 	}},
-	{"peers-flow-cost", "Cost of package flow", []column{{mongostoreName, "flow"}, {stepsRow, "plain commits"}}, []line{
+	{"Cost of package flow", []column{{mongostoreName, "flow"}, {stepsRow, "plain commits"}}, []line{
 		{"flow/concurrent/cpu", "32 callers: CPU per workflow, µs", target{max: 1.25}},
 	}},
-	{baseBlock, "Base revision", baseColumns, []line{
+	{baseTitle, baseColumns, []line{
 		{result: "flow/single", label: "`flow`, one caller, workflows/s"},
 		{result: "flow/single/commands/nopolls", label: "… commands per workflow, without polls"},
 		{result: "flow/single/pipelined", label: "`flow`, one caller, pipelined, workflows/s"},
@@ -97,7 +97,7 @@ var rawWriteLines = []line{
 	{result: "write/idle", label: "one raw write, after a pause, µs"},
 }
 
-var membersTable = table{"peers-members", "Three members", baseColumns, append(rawWriteLines, []line{
+var membersTable = table{"Three members", baseColumns, append(rawWriteLines, []line{
 	{result: "flow/single", label: "`flow`, one caller, workflows/s"},
 	{result: "flow/single/pipelined", label: "`flow`, one caller, pipelined, workflows/s"},
 	{result: "flow/signal", label: "`Signal` to result, µs"},

@@ -49,7 +49,7 @@ func TestEveryLineNamesAMetric(t *testing.T) {
 		for _, table := range tables {
 			for _, l := range table.lines {
 				if !slices.Contains(names, l.result) {
-					t.Errorf("%s: no metric is named %q", table.block, l.result)
+					t.Errorf("%s: no metric is named %q", table.title, l.result)
 				}
 			}
 		}

@@ -8,30 +8,6 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
-const performancePage = "../../docs/performance.md"
-
-// writePage regenerates the tables of docs/performance.md from results.json.
-func writePage() error {
-	results, err := readResults()
-	if err != nil {
-		return err
-	}
-	blocks := map[string]string{
-		"peers-environment": results.describe(),
-		"peers-slow":        results.Slow.markdown(),
-		membersTable.block:  membersTable.markdown(results.Members.Rows) + "\n" + results.Members.describe(),
-	}
-	for _, t := range noopTables {
-		blocks[t.block] = results.markdown(t)
-	}
-	for name, text := range blocks {
-		if err := markdown.WriteBlock(performancePage, name, text); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // print shows the tables that have results.
 func (r *NoopResults) print(tables ...table) {
 	for _, t := range tables {
@@ -45,7 +21,7 @@ func (r *NoopResults) print(tables ...table) {
 const notMeasured = "Not measured.\n"
 
 func (r *NoopResults) markdown(t table) string {
-	if t.block == baseBlock && r.Base == "" { // the table would only repeat values of the other tables
+	if t.title == baseTitle && r.Base == "" { // the table would only repeat values of the other tables
 		return notMeasured
 	}
 	return t.markdown(r.Rows)

@@ -2,20 +2,17 @@ package main
 
 import (
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/execstore/mongostore/bench/internal/overload"
 	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 const (
-	overloadBlock      = "overload"
 	minOverloadShare   = 0.8
 	maxRecoverySeconds = 5
 )
 
-// overloadLine is a line of the overload table.
+// overloadLine is a line of the terminal output of an overload row.
 type overloadLine struct {
 	label, target string
 	format        func(f *overload.Figures) (text string, missed bool)
@@ -59,21 +56,10 @@ func formatShare(f *overload.Figures) (text string, missed bool) {
 	return fmt.Sprintf("%d %%", int(100*f.Throughput/f.Peak)), f.Throughput/f.Peak < minOverloadShare
 }
 
-func formatBacklog(f *overload.Figures) (text string, missed bool) {
-	if f.Backlog == nil {
-		return fmt.Sprintf("over %.0f s", fullOverload.MaxBacklog.Seconds()), false
-	}
-	return fmt.Sprintf("%.1f s", *f.Backlog), false
-}
+func formatBacklog(f *overload.Figures) (text string, missed bool) { return f.FormatBacklog(), false }
 
 func formatRecovery(f *overload.Figures) (text string, missed bool) {
-	switch {
-	case f.Backlog == nil:
-		return "not reached", true
-	case f.Recovery == nil:
-		return fmt.Sprintf("over %.0f s", (overload.RecoveryWindows * fullOverload.Window).Seconds()), true
-	}
-	return fmt.Sprintf("%.0f s", *f.Recovery), *f.Recovery > maxRecoverySeconds
+	return f.FormatRecovery(), f.Backlog == nil || f.Recovery == nil || *f.Recovery > maxRecoverySeconds
 }
 
 func (l overloadLine) formatCell(f *overload.Figures) string {
@@ -87,39 +73,6 @@ func (l overloadLine) formatCell(f *overload.Figures) string {
 	return text
 }
 
-// overloadTable has a column for each measured row and revision.
-func overloadTable(results []result, rows []row) string {
-	var figures []*overload.Figures
-	var environments []string
-	columns := []string{""}
-	for _, r := range rows {
-		i := indexOfResult(results, r.name)
-		if i < 0 {
-			continue
-		}
-		res := results[i]
-		columns, figures = append(columns, r.label), append(figures, res.Overload)
-		if res.OverloadBefore != nil {
-			columns, figures = append(columns, "… before"), append(figures, res.OverloadBefore)
-		}
-		if !slices.Contains(environments, res.Environment.String()) {
-			environments = append(environments, res.Environment.String())
-		}
-	}
-	if len(figures) == 0 {
-		return "Not measured yet.\n"
-	}
-	table := markdown.NewTable(append(columns, "target")...)
-	for _, line := range overloadLines() {
-		cells := []any{line.label}
-		for _, f := range figures {
-			cells = append(cells, line.formatCell(f))
-		}
-		table.Row(append(cells, line.target)...)
-	}
-	return table.String() + "\nMeasured on " + strings.Join(environments, "; some columns on ") + ".\n"
-}
-
 // printOverload prints the figures that a row's line has no columns for. Those of a smoke run mean nothing.
 func printOverload(res result, showFigures bool) {
 	if baseRevision != "" && res.OverloadBefore == nil {
@@ -129,7 +82,7 @@ func printOverload(res result, showFigures bool) {
 		return
 	}
 	for _, line := range overloadLines() {
-		fmt.Printf("    %-34s %24s %24s\n", line.label, line.formatCell(res.Overload), line.formatCell(res.OverloadBefore))
+		fmt.Printf("    %-34s %24s %24s  %s\n", line.label, line.formatCell(res.Overload), line.formatCell(res.OverloadBefore), line.target)
 	}
 	for i, f := range []*overload.Figures{res.Overload, res.OverloadBefore} {
 		if f != nil && f.FirstError != "" {

@@ -1,0 +1,44 @@
+// Package pages generates the tables of docs/performance.md and the README's figures from the results files of both
+// benchmark programs. It shows neither targets nor the base revision, which serve only maintainers.
+package pages
+
+import (
+	"errors"
+	"path/filepath"
+
+	"github.com/execstore/mongostore/internal/testenv/markdown"
+)
+
+// Paths from the root of the repository.
+const (
+	performancePage = "docs/performance.md"
+	readmePage      = "README.md"
+	ownResultsFile  = "bench/results.json"
+	peerResultsFile = "bench/peers/results.json"
+)
+
+type block struct{ page, name, text string }
+
+// Write regenerates the blocks of the repository at root. It writes nothing if the results lack a row that a page shows.
+func Write(root string) error {
+	r, err := readResults(root)
+	if err != nil {
+		return err
+	}
+	var blocks []block
+	for _, t := range tables {
+		blocks = append(blocks, block{performancePage, t.block, t.format(r)})
+	}
+	blocks = append(blocks, block{performancePage, "overload", formatOverload(r)}, block{readmePage, "figures", formatHeadline(r)})
+	// This block is the last, because it describes the rows that the others have used.
+	blocks = append(blocks, block{performancePage, "environment", formatEnvironment(r.used)})
+	if err := errors.Join(r.missing...); err != nil {
+		return err
+	}
+	for _, b := range blocks {
+		if err := markdown.WriteBlock(filepath.Join(root, b.page), b.name, b.text); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,92 @@
+package pages
+
+var (
+	riverColumns = []column{{mongostore, mongostore}, {river, river}}
+	peerColumns  = []column{{mongostore, mongostore}, {river, river}, {dbos, dbos}}
+)
+
+// Labels that several tables use.
+const (
+	enqueueLabel = "jobs stored per second"
+	drainLabel   = "jobs finished per second"
+	chainLabel   = "chains finished per second"
+	localLabel   = "job's delay, same process"
+	remoteLabel  = "job's delay, another process"
+)
+
+var tables = []table{
+	{"workflows", []column{{mongostore, "`flow`"}, {dbos, dbos}}, true, []line{
+		{"flow/concurrent", "workflows per second, 32 at a time"},
+		{"flow/concurrent/pipelined", "the same, pipelined"},
+		{"flow/single", "workflows per second, one at a time"},
+		{"flow/single/pipelined", "the same, pipelined"},
+		{"flow/concurrent/cpu", "CPU per workflow, 32 at a time"},
+		{"flow/single/cpu", "CPU per workflow, one at a time"},
+	}},
+	{"jobs-default", peerColumns, true, []line{
+		{"enqueue", enqueueLabel},
+		{"drain", drainLabel},
+		{"chain", chainLabel},
+		{"latency/local", localLabel},
+		{"latency/remote", remoteLabel},
+	}},
+	{"jobs-equal", riverColumns, true, []line{
+		{"drain/equal/4", "4 workers: " + drainLabel},
+		{"chain/equal/4", "4 workers: " + chainLabel},
+		{"drain/equal/100", "100 workers: " + drainLabel},
+		{"chain/equal/100", "100 workers: " + chainLabel},
+	}},
+	{"jobs-tuned", peerColumns, true, []line{
+		{"enqueue/tuned", enqueueLabel},
+		{"drain/tuned", drainLabel},
+		{"drain/tuned/cpu", "CPU per finished job"},
+		{"chain/tuned", chainLabel},
+		{"latency/local/tuned", localLabel},
+		{"latency/remote/tuned", remoteLabel},
+	}},
+	{"jobs-slow", riverColumns, false, []line{
+		{"slow/uniform", "seconds for 560 jobs of 200 ms"},
+		{"slow/mixed", "seconds for 570 jobs of 5 ms and 30 of 5 s"},
+		{"slow/late", "seconds for 48 jobs of 2 s, three processes joining late"},
+		{"slow/committer", "seconds for 480 jobs of 200 ms, 100 arriving per second"},
+	}},
+	{"jobs-outbox", riverColumns, true, []line{
+		{"outbox/publish", "events published per second"},
+		{"outbox/drain", "events handled per second"},
+	}},
+	{"write", []column{{mongostore, "MongoDB, one member"}, {threeMembers, "three members"}, {river, "PostgreSQL"}}, false, []line{
+		{"write/busy", "one write, back to back"},
+		{"write/idle", "one write after a pause"},
+	}},
+	{"members", []column{{mongostore, "one member"}, {threeMembers, "three members"}}, false, []line{
+		{"flow/single", "workflows per second, one at a time"},
+		{"flow/single/pipelined", "the same, pipelined"},
+		{"flow/signal", "`Signal` to a waiting run's result"},
+		{"latency/local", localLabel},
+		{"latency/remote", remoteLabel},
+	}},
+	{"calls", []column{{mongostore, mongostore}, {baseline, "baseline"}}, true, []line{
+		{"commit/latency/plain", "snapshot-only commit"},
+		{"commit/latency/full", "full commit"},
+		{"commit/latency/block", "full commit with `SeqBlock`"},
+		{"commit/latency/load", "`Load`"},
+		{"outbox/publish/latency", "transaction with an insert and an outbox event"},
+		{"outbox/publish/concurrent", "8 callers: elapsed time per such transaction"},
+		{"commit/throughput/plain", "64 callers: snapshot-only commits per second"},
+		{"commit/throughput/full", "64 callers: full commits per second"},
+		{"commit/throughput/block", "the same with `SeqBlock`"},
+		{"default/first", "64 callers: jobs stored per second, beside `InsertMany`"},
+		{"default/load", "64 callers: loads per second, beside `find` with `$in`"},
+		{"default/update", "64 callers: `Update` calls per second, beside `Commit`"},
+		{"default/timers", "timers delivered per second, beside events"},
+	}},
+	{"growth", []column{{mongostore, "large"}, {baseline, "small"}}, false, []line{
+		{"flat/callers/first/time", "elapsed time per stored job, 640 or 64 callers"},
+		{"flat/callers/load/time", "the same per `Load`"},
+		{"scale/claim", "claiming 10 of 1,000,000 or 100 due executions"},
+		{"scale/list", "listing 50 of 1,000,000 or 10,000 executions"},
+		{"outbox/claim", "claiming 10 outbox deliveries while 500,000 or none wait"},
+		{"flat/timers/time", "time per timer, firing 1,000,000 or 100,000"},
+		{"flat/timers/memory", "peak memory meanwhile"},
+	}},
+}
