@@ -1,0 +1,221 @@
+// Command alert checks an execution store, an outbox and a workflow queue. It prints each problem and exits with 1, or prints "ok".
+// It only reads. The variables MONGOSTORE_URI and MONGOSTORE_DB select the server and the database.
+//
+//	go run ./examples/recipes/alert
+//
+// Run it from cron, or call findProblems from a health endpoint and cache the result. Remove the checks of the APIs that you do not
+// use, and repeat those of the engine for each further queue.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// Adjust these to what your users accept.
+const (
+	maxOverdue   = 5 * time.Minute
+	maxFailing   = 15 * time.Minute
+	maxPause     = time.Hour
+	failedWindow = time.Hour // how long a FAILED run is reported; keep it above the interval between checks
+)
+
+// These bound the cost of a check.
+const (
+	checkTimeout = 30 * time.Second // Stats has no limit: it reads the backlog, and in the outbox an index key for each delivery
+	maxStuck     = 10               // Stuck returns the oldest first
+	maxListed    = 1000
+	maxDescribed = 100 // Describe reads all checkpoints of a run
+)
+
+// report collects the problems of one API.
+type report struct {
+	name     string
+	problems []string
+}
+
+func (r *report) addf(format string, args ...any) {
+	r.problems = append(r.problems, r.name+": "+fmt.Sprintf(format, args...))
+}
+
+// readFailed reports err as a problem, because work that cannot be read may be failing.
+func (r *report) readFailed(err error) bool {
+	if err != nil {
+		r.addf("cannot read: %v", err)
+	}
+	return err != nil
+}
+
+func isOlder(t time.Time, limit time.Duration) bool { return !t.IsZero() && time.Since(t) > limit }
+
+func age(t time.Time) time.Duration { return time.Since(t).Round(time.Second) }
+
+func (r *report) checkBacklog(oldestDue time.Time, dead, longRunning int64) {
+	if isOlder(oldestDue, maxOverdue) {
+		r.addf("work is overdue by %v", age(oldestDue))
+	}
+	if dead > 0 {
+		r.addf("dead letters: %d", dead)
+	}
+	if longRunning > 0 {
+		r.addf("long-running handlers: %d", longRunning)
+	}
+}
+
+func (r *report) checkFailing(name string, since time.Time, attempts int, lastError string) {
+	if attempts > 0 && isOlder(since, maxFailing) { // a wait has no attempts
+		r.addf("%s has been failing for %v, attempt %d: %q", name, age(since), attempts, cmp.Or(lastError, "crash or lost lease"))
+	}
+}
+
+// checkStore checks an execution store, or the store of a workflow queue.
+func (r *report) checkStore(ctx context.Context, store *mongostore.Store) {
+	stats, err := store.Stats(ctx)
+	if r.readFailed(err) {
+		return
+	}
+	r.checkBacklog(stats.OldestDue, stats.Dead, stats.LongRunning)
+	if stuck, err := store.Stuck(ctx, mongostore.StuckOptions{Limit: maxStuck}); !r.readFailed(err) {
+		for _, s := range stuck.Items {
+			r.checkFailing(s.Entry.EntryID(), s.Since, s.Attempts, s.LastError)
+		}
+	}
+	if stats.Paused == 0 {
+		return
+	}
+	for _, paused := range r.listAll(ctx, store, "paused", mongostore.ListOptions{Paused: true, Limit: maxListed}) {
+		if isOlder(paused.PausedAt, maxPause) {
+			r.addf("%s has been paused for %v", paused.ID, age(paused.PausedAt))
+		}
+	}
+}
+
+func (r *report) checkOutbox(ctx context.Context, events *outbox.Store) {
+	stats, err := events.Stats(ctx)
+	if r.readFailed(err) {
+		return
+	}
+	r.checkBacklog(stats.OldestDue, stats.Dead, stats.LongRunning)
+	if stuck, err := events.Stuck(ctx, outbox.StuckOptions{Limit: maxStuck}); !r.readFailed(err) {
+		for _, d := range stuck.Items {
+			r.checkFailing(d.ID, d.StuckSince, d.Attempt, d.LastError)
+		}
+	}
+}
+
+// checkRuns finds the runs that keep failing or have failed, which appear in neither Stats nor Stuck.
+func (r *report) checkRuns(ctx context.Context, e *flow.Engine) {
+	retrying := mongostore.ListOptions{Statuses: []string{"RETRYING"}, Limit: maxDescribed}
+	for _, run := range r.listAll(ctx, e.Store(), "RETRYING", retrying) {
+		r.checkPendingCalls(ctx, e, run.ID)
+	}
+	// A failing run is RUNNING during each attempt, which may be most of the time. Many RUNNING runs are normal, so take a sample.
+	running := mongostore.ListOptions{Statuses: []string{"RUNNING"}, Limit: maxDescribed}
+	if page, err := e.Store().List(ctx, running); !r.readFailed(err) {
+		for _, run := range page.Items {
+			r.checkPendingCalls(ctx, e, run.ID)
+		}
+	}
+	// FAILED runs are kept until Options.Retention has passed. If they are an ordinary outcome of some workflows, set DefinitionID.
+	failed := mongostore.ListOptions{Statuses: []string{"FAILED"}, Limit: maxListed}
+	for _, run := range r.listAll(ctx, e.Store(), "FAILED", failed) {
+		if !isOlder(run.FinishedAt, failedWindow) {
+			r.addf("%s failed %v ago: %q", run.ID, age(run.FinishedAt), run.Outcome)
+		}
+	}
+}
+
+func (r *report) checkPendingCalls(ctx context.Context, e *flow.Engine, id string) {
+	run, err := e.Describe(ctx, id)
+	if errors.Is(err, mongostore.ErrNotFound) || r.readFailed(err) { // the run may have been deleted since it was listed
+		return
+	}
+	for _, call := range run.Pending {
+		r.checkFailing(id+" at "+call.Name, call.Since, call.Attempts, call.Error)
+	}
+}
+
+// listAll returns the readable rows of one page. A further page is a problem, because its rows go unchecked.
+func (r *report) listAll(ctx context.Context, store *mongostore.Store, state string, opts mongostore.ListOptions) []mongostore.Summary {
+	page, err := store.List(ctx, opts)
+	if r.readFailed(err) {
+		return nil
+	}
+	if page.Next != "" {
+		r.addf("more than %d are %s, and the rest were not checked", opts.Limit, state)
+	}
+	var rows []mongostore.Summary
+	for _, row := range page.Items {
+		if !r.readFailed(row.Err) {
+			rows = append(rows, row)
+		}
+	}
+	return rows
+}
+
+func findProblems(ctx context.Context, db *mongo.Database, store *mongostore.Store, events *outbox.Store, e *flow.Engine) []string {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	r := &report{name: "database"}
+	names, err := db.ListCollectionNames(ctx, bson.D{}, options.ListCollections().SetAuthorizedCollections(true)) // needs no privilege
+	if r.readFailed(err) {
+		return r.problems
+	}
+	if len(names) == 0 { // a misspelled database would otherwise seem healthy
+		r.addf("%s has no collections that this user can see", db.Name())
+		return r.problems
+	}
+	r.name = "store"
+	r.checkStore(ctx, store)
+	r.name = "outbox"
+	r.checkOutbox(ctx, events)
+	r.name = "flow"
+	r.checkStore(ctx, e.Store())
+	r.checkRuns(ctx, e)
+	return r.problems
+}
+
+func main() {
+	ctx := context.Background()
+	uri := cmp.Or(os.Getenv("MONGOSTORE_URI"), "mongodb://localhost:27017")
+	database := cmp.Or(os.Getenv("MONGOSTORE_DB"), "shop")
+	client, err := mongo.Connect(options.Client().ApplyURI(uri))
+	check(err)
+	// Use the Prefix and the Queue of your service. With others, the check reads empty collections and finds no problem.
+	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
+	check(err)
+	events, err := outbox.New(client, outbox.Config{Database: database, Logger: slog.Default()})
+	check(err)
+	e, err := flow.New(store, flow.Options{}) // needs no workflows, because it does not run
+	check(err)
+
+	problems := findProblems(ctx, client.Database(database), store, events, e)
+	fmt.Println(cmp.Or(strings.Join(problems, "\n"), "ok"))
+	closeCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	check(client.Disconnect(closeCtx))
+	if len(problems) > 0 {
+		os.Exit(1)
+	}
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}

@@ -1,0 +1,150 @@
+package docs_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// The program reads the system clock. So the tests stage old work with a fake clock in the past.
+func testAlertRecipe(t *testing.T, r *recipe) {
+	for name, test := range map[string]func(*testing.T, *recipe){
+		"Healthy": testAlertAcceptsRecentTrouble, "Problems": testAlertReportsProblems, "LongRunning": testAlertReportsLongRunning,
+		"Unreadable": testAlertReportsUnreadable, "RowLimit": testAlertReportsRowLimit,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, r)
+		})
+	}
+}
+
+func testAlertAcceptsRecentTrouble(t *testing.T, r *recipe) {
+	clock := mongostoretest.NewClock(time.Now().Add(-2 * time.Hour))
+	db := r.newDatabase(t, r.authServer, clock)
+	s := newAlertStage(db)
+	s.startRuns("failed", "waiting") // neither is a problem after two hours
+	clock.Advance(2 * time.Hour)
+	s.stageFailingAndPausedWork()
+	s.stageDueWork("due")
+	db.useDocumentedRole()
+	require.Equal(t, "ok\n", db.start().requireExit(0))
+}
+
+func testAlertReportsProblems(t *testing.T, r *recipe) {
+	clock := mongostoretest.NewClock(time.Now().Add(-2 * time.Hour))
+	db := r.newDatabase(t, r.authServer, clock)
+	s := newAlertStage(db)
+	s.stageFailingAndPausedWork()
+	clock.Advance(90 * time.Minute)
+	s.startRuns("failed")
+	s.stageDeadLetters()
+	s.stageDueWork("due")
+	require.NoError(t, db.engine.Resume(t.Context(), "attempting")) // makes it RUNNING, as during an attempt
+	db.useDocumentedRole()
+	requireAlerts(db,
+		`store: work is overdue by AGE`,
+		`store: dead letters: 1`,
+		`store: outbox:failing:1 has been failing for AGE, attempt 1: "refused"`,
+		`store: paused has been paused for AGE`,
+		`outbox: work is overdue by AGE`,
+		`outbox: dead letters: 1`,
+		`outbox: mailer:failing has been failing for AGE, attempt 1: "refused"`,
+		`flow: work is overdue by AGE`,
+		`flow: dead letters: 1`,
+		`flow: paused has been paused for AGE`,
+		`flow: blocked at blocked has been failing for AGE, attempt 2: "workflow \"unknown\" is not registered in this engine"`,
+		`flow: retrying at step charge has been failing for AGE, attempt 1: "refused"`,
+		`flow: attempting at step charge has been failing for AGE, attempt 1: "refused"`,
+		`flow: failed failed AGE ago: "declined"`,
+	)
+}
+
+// The fake clock is in the future and all but stands still, so that no lease expires on a slow machine.
+func testAlertReportsLongRunning(t *testing.T, r *recipe) {
+	const leaseFor, stuckAfter = 4 * time.Second, time.Millisecond // a handler is reported after a quarter of leaseFor, in real time
+	clock := mongostoretest.NewClock(time.Now().Add(time.Hour))
+	db := r.newDatabase(t, r.authServer, clock)
+	newAlertStage(db).stageDueWork("hanging")
+	hang := func() error {
+		clock.Advance(stuckAfter)
+		<-t.Context().Done()
+		return nil
+	}
+	relay, err := db.store.NewRelay(mongostore.Handlers{
+		Outbox: func(context.Context, mongostore.OutboxEntry) error { return hang() },
+		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
+		Timer:  func(context.Context, mongostore.Timer) error { return nil },
+	}, mongostore.RelayConfig{LeaseFor: leaseFor, StuckAfter: stuckAfter})
+	require.NoError(t, err)
+	bus, err := outbox.NewBus(db.events, outbox.BusConfig{LeaseFor: leaseFor})
+	require.NoError(t, err)
+	mail := func(context.Context, outbox.Event[alertEvent]) error { return hang() }
+	require.NoError(t, outbox.Subscribe(bus, "mailer", mail, outbox.SubscribeOptions{StuckAfter: stuckAfter}))
+	e, err := flow.New(db.store, flow.Options{LeaseFor: leaseFor, StuckAfter: stuckAfter})
+	require.NoError(t, err)
+	flow.Register(e, "order", func(c *flow.Context, _ string) (string, error) {
+		return "", flow.Do(c, "charge", func(context.Context) error { return hang() })
+	})
+	for _, run := range []func(context.Context) error{relay.Run, bus.Run, e.Run} {
+		mongotest.RunInBackground(t, run)
+	}
+	require.Eventually(t, func() bool {
+		executions, _ := db.store.Stats(t.Context())
+		deliveries, _ := db.events.Stats(t.Context())
+		runs, _ := e.Store().Stats(t.Context())
+		return executions.LongRunning+deliveries.LongRunning+runs.LongRunning == 3
+	}, mongotest.Timeout, 50*time.Millisecond)
+	db.useDocumentedRole()
+	requireAlerts(db, "store: long-running handlers: 1", "outbox: long-running handlers: 1", "flow: long-running handlers: 1")
+}
+
+func testAlertReportsUnreadable(t *testing.T, r *recipe) {
+	db := r.newDatabase(t, r.authServer, nil)
+	requireAlerts(db, "database: "+db.Name()+" has no collections that this user can see")
+
+	require.NoError(t, db.CreateCollection(t.Context(), "orders"))
+	db.uri = r.authServer.UserURI(t, db.Name(), []string{"orders"}, []string{"find"})
+	out := db.start().requireExit(1)
+	for _, api := range []string{"store", "outbox", "flow"} {
+		require.Regexp(t, `(?m)^`+api+`: cannot read: .*Unauthorized`, out)
+	}
+
+	notMongoDB := httptest.NewServer(http.NotFoundHandler())
+	defer notMongoDB.Close()
+	db.uri = "mongodb://" + notMongoDB.Listener.Addr().String() + "/?serverSelectionTimeoutMS=50"
+	require.Regexp(t, `^database: cannot read: `, db.start().requireExit(1))
+}
+
+// This test also shows that the program works on a standalone server, where there is no outbox.
+func testAlertReportsRowLimit(t *testing.T, r *recipe) {
+	db := r.newDatabase(t, mongotest.Standalone(t), mongostoretest.NewClock(time.Now()))
+	unknown := flow.Register[string, string](db.engine, "unknown", nil)
+	errs := make([]error, 101)
+	mongotest.Concurrently(len(errs), func(i int) { _, errs[i] = unknown.Start(t.Context(), fmt.Sprint("run-", i), "") })
+	require.NoError(t, errors.Join(errs...))
+	_, err := db.engine.Drain(t.Context())
+	require.NoError(t, err)
+	requireAlerts(db, "flow: more than 100 are RETRYING, and the rest were not checked")
+}
+
+// requireAlerts runs the program, which must print exactly these lines and exit with 1. AGE stands for a duration.
+func requireAlerts(db *recipeDatabase, lines ...string) {
+	db.t.Helper()
+	out := regexp.MustCompile(`(\d+h)?\d+m\d+s`).ReplaceAllString(db.start().requireExit(1), "AGE")
+	require.Equal(db.t, strings.Join(lines, "\n")+"\n", out)
+}

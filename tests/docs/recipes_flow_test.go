@@ -1,0 +1,105 @@
+package docs_test
+
+import (
+	"io"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+func testTransactionRecipe(t *testing.T, r *recipe) {
+	db := r.newDatabase(t, r.authServer, nil)
+	requireOrders := func(want int, filter bson.M) {
+		t.Helper()
+		n, err := db.Collection("orders").CountDocuments(t.Context(), filter)
+		require.NoError(t, err)
+		require.EqualValues(t, want, n)
+	}
+
+	// The insert fails after Start has written the run. This first process may call Setup.
+	rejectAll := options.CreateCollection().SetValidator(bson.M{"_id": bson.M{"$exists": false}})
+	require.NoError(t, db.CreateCollection(t.Context(), "orders", rejectAll))
+	aborted := db.start()
+	require.Empty(t, aborted.requireExit(1))
+	require.Contains(t, aborted.stderr.String(), "Document failed validation")
+	requireOrders(0, bson.M{})
+	_, err := db.engine.Describe(t.Context(), "order-1")
+	require.ErrorIs(t, err, mongostore.ErrNotFound)
+
+	require.NoError(t, db.RunCommand(t.Context(), bson.D{{Key: "collMod", Value: "orders"}, {Key: "validator", Value: bson.M{}}}).Err())
+	db.useDocumentedRole("orders")
+	for range 2 { // the second process repeats the request
+		require.Equal(t, "confirmed a book\n", db.start().requireExit(0))
+		requireOrders(1, bson.M{"item": "a book", "confirmed": true})
+		mongostoretest.RequireStatus(t, db.engine.Store(), "order-1", "DONE")
+	}
+}
+
+func testPublishRecipe(t *testing.T, r *recipe) {
+	db := r.newDatabase(t, r.authServer, nil)
+	first := db.start() // may call Setup
+	first.requireLine("mail about order-1 for a book")
+	first.sendSIGTERM()
+	require.Empty(t, first.requireExit(0))
+
+	// To take the signal, the second process must replay the step that publishes.
+	db.useDocumentedRole()
+	require.NoError(t, db.engine.Signal(t.Context(), "order-1", "shipped", "parcel-7", ""))
+	second := db.start()
+	require.Equal(t, "parcel-7", db.awaitResult("order-1"))
+	second.sendSIGTERM()
+	require.Empty(t, second.requireExit(0))
+	stats, err := db.events.Stats(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, outbox.Stats{Completed: 1}, stats)
+}
+
+func testSigtermRecipe(t *testing.T, r *recipe) {
+	db := r.newDatabase(t, mongotest.Standalone(t), nil)
+	first := db.start()
+	first.requireLine("packing until you press Enter")
+	first.sendSIGTERM()
+	first.requireLine("stopping")
+	_, err := io.WriteString(first.stdin, "\n")
+	require.NoError(t, err)
+	require.Equal(t, "packed\n", first.requireExit(0), "the running step finishes, and the next does not begin")
+	stats, err := db.engine.Store().Stats(t.Context())
+	require.NoError(t, err)
+	require.EqualValues(t, 1, stats.Due, "the next process need not wait for the lease")
+
+	second := db.start()
+	second.requireLine("shipped")
+	require.Equal(t, "a book", db.awaitResult("order-1"))
+	second.sendSIGTERM()
+	require.NotContains(t, second.requireExit(0), "pack")
+}
+
+func testDeployRecipe(t *testing.T, r *recipe) {
+	db := r.newDatabase(t, mongotest.Standalone(t), nil)
+	call := func(release, action, id string) string { return db.start(release, action, id).requireExit(0) }
+	require.Equal(t, "charge: a book\nold is WAITING\n", call("1", "start", "old"))
+	require.Equal(t, "email: a book\nold is DONE\n", call("3", "ship", "old"))
+	require.Equal(t, "check fraud: a book\ncharge: a book\nnew is WAITING\n", call("3", "start", "new"))
+	require.Equal(t, "email: a book\nnew is DONE\n", call("2", "ship", "new"))
+
+	// Releases 1 and 2 can share runs.
+	require.Equal(t, "charge: a book\nmixed is WAITING\n", call("2", "start", "mixed"))
+	require.Equal(t, "email: a book\nmixed is DONE\n", call("1", "ship", "mixed"))
+
+	// The page warns that an old process skips the step in a new run, and promises that it leaves a new workflow alone.
+	input := map[string]any{"item": "a pen", "check_fraud": true}
+	_, err := flow.Register[any, string](db.engine, "order", nil).Start(t.Context(), "early", input)
+	require.NoError(t, err)
+	_, err = flow.Register[any, string](db.engine, "order.v2", nil).Start(t.Context(), "rewritten", input)
+	require.NoError(t, err)
+	require.Equal(t, "charge: a pen\nemail: a pen\nearly is DONE\n", call("1", "ship", "early"))
+	mongostoretest.RequireStatus(t, db.engine.Store(), "rewritten", "RETRYING")
+}
