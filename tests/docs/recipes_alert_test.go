@@ -41,6 +41,7 @@ func testAlertAcceptsRecentTrouble(t *testing.T, r *recipe) {
 	clock.Advance(2 * time.Hour)
 	s.stageFailingAndPausedWork()
 	s.stageDueWork("due")
+	require.NoError(t, db.engine.Signal(t.Context(), "waiting", "shipped", "parcel-7", "")) // makes it RUNNING, with its old wait
 	db.useDocumentedRole()
 	require.Equal(t, "ok\n", db.start().requireExit(0))
 }
