@@ -63,7 +63,7 @@ func buildProgram(t *testing.T, server *mongotest.Server, sources []string) (mod
 	for _, line := range goModCommands(t) {
 		goCommand(t, module, server, strings.Fields(line)...)
 	}
-	goCommand(t, module, server, "build", "-o", "program", ".")
+	goCommand(t, module, server, "build", "-ldflags=-s -w", "-o", "program", ".") // debug information takes long to link
 	return module
 }
 

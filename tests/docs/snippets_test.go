@@ -104,14 +104,7 @@ func TestSnippets(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "compiles the programs of the docs")
 	server := mongotest.ReplicaSet(t)
-	clone, err := filepath.Abs(root)
-	require.NoError(t, err)
-	// The library's own requirements and checksums make `go mod tidy` unnecessary.
-	files := map[string]string{
-		"go.sum": read(t, "go.sum"),
-		"go.mod": strings.Replace(read(t, "go.mod"), "module "+libraryPath, "module snippets", 1) +
-			fmt.Sprintf("require %s v0.0.0\nreplace %[1]s => %q\n", libraryPath, clone),
-	}
+	files := map[string]string{}
 	for name := range pages(t) {
 		if _, has := pageTests[name]; has || len(blocks(read(t, name), "go")) == 0 {
 			continue
@@ -121,11 +114,15 @@ func TestSnippets(t *testing.T) {
 			files[path.Join(name, fileName(i, code))] = fileInPackage("page", code)
 		}
 	}
-	require.Greater(t, len(files), 2, "the pattern must match the pages")
+	require.NotEmpty(t, files, "the pattern must match the pages")
 	module := t.TempDir()
 	for name, code := range files {
 		require.NoError(t, os.MkdirAll(filepath.Join(module, path.Dir(name)), 0o700))
 		require.NoError(t, os.WriteFile(filepath.Join(module, name), []byte(code), 0o600))
+	}
+	// These commands select the same driver as for the other pages, so the build cache has the library.
+	for _, line := range goModCommands(t) {
+		goCommand(t, module, server, strings.Fields(line)...)
 	}
 	goCommand(t, module, server, "test", "./...") // vets too
 }
