@@ -5,7 +5,6 @@ import (
 	"context"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -25,7 +24,7 @@ func TestFlowPage(t *testing.T) {
 	text, database := pageOn(t, "docs/flow.md", server)
 	prints := blocks(text, "text")
 	require.Len(t, prints, 2, "what the program prints before and after the kill")
-	require.True(t, strings.Contains(text, "README.md#example)"), "the page must link to the commands that buildProgram runs")
+	require.Contains(t, text, "README.md#example)", "the page must link to the commands that buildProgram runs")
 	module := buildProgram(t, server, blocks(text, "go"))
 	program := filepath.Join(module, "program")
 	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)

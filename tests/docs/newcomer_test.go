@@ -133,9 +133,14 @@ func goCommand(t *testing.T, dir string, server *mongotest.Server, args ...strin
 	defer goCommandMu.Unlock()
 	cmd := exec.CommandContext(t.Context(), "go", args...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongod.EnvURI+"="+server.URI())
+	cmd.Env = goEnv(server)
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "go %q: %s", args, out)
+}
+
+// goEnv returns the environment of a go command in a reader's module. GOGC makes the compiler and the linker faster.
+func goEnv(server *mongotest.Server) []string {
+	return append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", "GOGC=400", mongod.EnvURI+"="+server.URI())
 }
 
 // output runs a program and returns what it prints. A program that runs until SIGTERM gets the signal

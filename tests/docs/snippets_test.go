@@ -44,7 +44,7 @@ func TestEveryGoBlockIsCompiled(t *testing.T) {
 		count := len(blocks(texts[name], "go"))
 		if test, has := pageTests[name]; has {
 			require.Positive(t, count, "%s has no Go block; remove it from pageTests", name)
-			require.True(t, strings.Contains(read(t, test.file), name+`"`), "%s must read %s", test.file, name)
+			require.Contains(t, read(t, test.file), name+`"`, "%s must read %s", test.file, name)
 			t.Logf("%s: %d Go blocks, compiled by %s", name, count, test.file)
 		} else if count > 0 {
 			t.Logf("%s: %d Go blocks, compiled by TestSnippets", name, count)

@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -74,9 +73,9 @@ func diffLines(diff string, sign byte) string {
 // runFailingTests runs go test, requires it to fail, and returns its output.
 func runFailingTests(t *testing.T, module string, server *mongotest.Server) string {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "test", ".")
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", ".") // the last go test vets
 	cmd.Dir = module
-	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", mongod.EnvURI+"="+server.URI())
+	cmd.Env = goEnv(server)
 	out, err := cmd.CombinedOutput()
 	require.Error(t, err, "%s", out)
 	return string(out)
