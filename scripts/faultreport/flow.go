@@ -24,7 +24,7 @@ var flowGroups = []struct {
 	{"Work", []flowCount{
 		{"runs", "runs"},
 		{"steps", "steps"},
-		{"transactions", "transactional steps"},
+		{"transactions", "of them transactional"},
 		{"signals", "signals"},
 		{"seconds", "seconds"},
 	}},

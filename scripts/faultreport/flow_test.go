@@ -14,7 +14,7 @@ const flowRecords = `{"flow":"replica set","server":"7.0.34","seconds":171.4,"fa
 func TestFlowResultsHaveAListPerTopology(t *testing.T) {
 	t.Parallel()
 	passed := "On a replica set with MongoDB 7.0.34:\n\n" +
-		"- **Work:** 10,000 runs, 46,000 steps, 10,000 transactional steps, 20,000 signals, 171 seconds.\n" +
+		"- **Work:** 10,000 runs, 46,000 steps, 10,000 of them transactional, 20,000 signals, 171 seconds.\n" +
 		"- **Faults:** 70 worker kills, 25 worker pauses, 5 server kills, 900 lost replies.\n" +
 		"- **Effects:** 800 interrupted attempts, 300 discarded results.\n" +
 		"- **Violations:** 0 runs not `DONE`, 0 dead letters, 0 calls without exactly one result, " +

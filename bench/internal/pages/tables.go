@@ -78,7 +78,7 @@ var tables = []table{
 		{"default/first", "64 callers: jobs stored per second, beside `InsertMany`"},
 		{"default/load", "64 callers: loads per second, beside `find` with `$in`"},
 		{"default/update", "64 callers: `Update` calls per second, beside `Commit`"},
-		{"default/timers", "timers delivered per second, beside events"},
+		{"default/timers", "a relay's timers delivered per second, beside its events"},
 	}},
 	{"growth", []column{{mongostore, "large"}, {baseline, "small"}}, false, []line{
 		{"flat/callers/first/time", "elapsed time per stored job, 640 or 64 callers"},
@@ -87,6 +87,6 @@ var tables = []table{
 		{"scale/list", "listing 50 of 1,000,000 or 10,000 executions"},
 		{"outbox/claim", "claiming 10 outbox deliveries while 500,000 or none wait"},
 		{"flat/timers/time", "time per timer, firing 1,000,000 or 100,000"},
-		{"flat/timers/memory", "peak memory meanwhile"},
+		{"flat/timers/memory", "the relay's peak memory meanwhile"},
 	}},
 }
