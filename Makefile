@@ -6,6 +6,7 @@
 #   DURATION   duration of each fault scenario       (default: 10s)
 #   RUNS       workflow runs of test/faults/flow     (default: 10000)
 #   TOPOLOGY   its server: standalone or sharded     (default: replicaset)
+#   COVERAGE   statement coverage that cover needs   (default: 90)
 #   ARGS       arguments for a demo                  (e.g. '-orders 100 -kills 2')
 # See tests/README.md#test-servers for how the tests and demos choose a MongoDB server.
 
@@ -164,6 +165,10 @@ test/browser: ## test the monitor in Chromium
 	@echo "mongostore: testing the module tests/browser"
 	@cd tests/browser && $(TEST) browser $(RACE) $(TESTFLAGS) ./...
 
+.PHONY: test/bench
+test/bench: ## test the benchmark's code, and that the published figures match its results
+	@$(GO) -C bench test ./...
+
 .PHONY: test/install
 test/install: ## install the library, the command and otelmongostore from the last commit as a user would, and run them
 	@$(TOOLS)
@@ -215,7 +220,7 @@ test/mutants: ## inject bugs one at a time, and check that a test detects each
 	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags mutants -count 1 -v -timeout 30m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: reliability
-reliability: ## regenerate the tables in docs/reliability.md for which test/faults*, test/kills and test/mutants left results
+reliability: ## regenerate the tables in docs/reliability.md and tests/README.md for which test/faults*, test/kills and test/mutants left results
 	@$(GO) run ./scripts/faultreport $(wildcard $(FAULTS) .bin/faults-*.jsonl)
 
 .PHONY: test/long
@@ -286,5 +291,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 		$(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) --enable-only lll --new-from-rev $(LINE_LIMIT_SINCE) ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint cover test/all test/large test/install test/driver test/sharded/quick test/faults demo demo/agent ## run the CI checks on one MongoDB version, without Docker
+verify: fmt/check vet lint cover test/all test/large test/install test/driver test/sharded/quick test/faults test/bench demo demo/agent ## run the CI checks on one MongoDB version, without Docker
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench
