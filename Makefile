@@ -137,7 +137,7 @@ test/core: ## run the tests of the stores and flow that depend most on the serve
 
 .PHONY: test/sharded test/sharded/quick
 test/sharded test/sharded/quick: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
-test/sharded: ## run the store contract, the outbox and flow suites and the tests of shard failures on sharded clusters
+test/sharded: ## run the store contract, the outbox and flow suites and the tests of shard failures on clusters, mostly of two shards and two routers
 	@echo "mongostore: testing on sharded clusters (the first build takes minutes)"
 	@$(TOOLS)
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-contract -timeout 30m -parallel 6 -run TestContract $(TESTFLAGS) ./tests/store

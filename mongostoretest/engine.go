@@ -26,7 +26,7 @@ type Engine struct {
 	// redelivery of that event, so the engine under test must not apply the event twice.
 	Signal func(ctx context.Context, name string) error
 	// Read returns the workflow's state and its undelivered events, spawns and timers: everything that must
-	// be the same with and without faults. Leave out timestamps. [State] implements Read for a workflow that
+	// be the same with and without faults. Leave out timestamps and versions. [State] implements Read for a workflow that
 	// is a single execution.
 	Read func(ctx context.Context) (any, error)
 	// Timer is the timer handler, and Store is the store that holds the timers. Both are optional, but Timer

@@ -21,14 +21,15 @@ type Options struct {
 	// cancel and resume runs.
 	Actions bool
 	// ControlActions also lets them retry entries at once, interrupt handlers, and pause and resume executions.
-	// It has no effect without Actions.
+	// Lists offer no retry for interrupted work, whose old handler may still be running. It has no effect without Actions.
 	ControlActions bool
 	// PermanentActions also lets them discard dead letters, terminate runs and repair damaged executions.
 	// These cannot be undone, so each asks for confirmation. It has no effect without Actions.
 	PermanentActions bool
 	// Payload returns the text to show for stored application data, so that you can redact or format it. It
 	// is called concurrently. If Payload is nil, JSON is indented and other data is shown as is. IDs, labels,
-	// statuses and errors are not payloads and are always shown.
+	// statuses and errors are not payloads and are always shown. With a custom Codec, the State of a run has only
+	// the size of each encoded value.
 	Payload func(Payload) string
 }
 

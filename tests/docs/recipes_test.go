@@ -62,7 +62,7 @@ func TestRecipesPageQuotesItsPrograms(t *testing.T) {
 		source, excerpts := indentation.ReplaceAllString(read(t, filepath.Join(recipesDir, name, "main.go")), ""), blocks(section, "go")
 		require.NotEmpty(t, excerpts, name)
 		for _, excerpt := range excerpts {
-			require.True(t, strings.Contains(source, "\n"+indentation.ReplaceAllString(excerpt, "")), "%s lacks:\n%s", name, excerpt)
+			require.Contains(t, source, "\n"+indentation.ReplaceAllString(excerpt, ""), "%s lacks an excerpt of the page", name)
 		}
 	}
 }
