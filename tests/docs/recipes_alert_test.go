@@ -24,7 +24,7 @@ import (
 func testAlertRecipe(t *testing.T, r *recipe) {
 	for name, test := range map[string]func(*testing.T, *recipe){
 		"Healthy": testAlertAcceptsRecentTrouble, "Problems": testAlertReportsProblems, "LongRunning": testAlertReportsLongRunning,
-		"Unreadable": testAlertReportsUnreadable, "RowLimit": testAlertReportsRowLimit,
+		"Unreadable": testAlertReportsUnreadable, "RowLimit": testAlertReportsRowLimit, "OldFailures": testAlertSeesPastOldFailures,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -141,6 +141,24 @@ func testAlertReportsRowLimit(t *testing.T, r *recipe) {
 	_, err := db.engine.Drain(t.Context())
 	require.NoError(t, err)
 	requireAlerts(db, "flow: more than 100 are RETRYING, and the rest were not checked")
+}
+
+func testAlertSeesPastOldFailures(t *testing.T, r *recipe) {
+	clock := mongostoretest.NewClock(time.Now().Add(-2 * time.Hour))
+	db := r.newDatabase(t, mongotest.Standalone(t), clock)
+	storeFailedRun := func(id string) error {
+		run := &struct{ mongostore.Header }{mongostore.Header{ID: id, Status: "FAILED", Outcome: "declined"}}
+		_, err := db.engine.Store().Commit(t.Context(), run, mongostore.Changes{})
+		return err
+	}
+	errs := make([]error, 1001) // more than a page
+	mongotest.Concurrently(len(errs), func(i int) { errs[i] = storeFailedRun(fmt.Sprint("old-", i)) })
+	require.NoError(t, errors.Join(errs...))
+	require.Equal(t, "ok\n", db.start().requireExit(0))
+
+	clock.Advance(110 * time.Minute)
+	require.NoError(t, storeFailedRun("recent"))
+	requireAlerts(db, `flow: recent failed AGE ago: "declined"`)
 }
 
 // requireAlerts runs the program, which must print exactly these lines and exit with 1. AGE stands for a duration.

@@ -41,6 +41,11 @@ func testTransactionRecipe(t *testing.T, r *recipe) {
 		requireOrders(1, bson.M{"item": "a book", "confirmed": true})
 		mongostoretest.RequireStatus(t, db.engine.Store(), "order-1", "DONE")
 	}
+
+	// A repeat must commit too, because a failover could still undo the order that it finds.
+	db.uri += "&appName=" + db.Name()
+	r.authServer.FailCommand(t, mongotest.FailPoint{Commands: []string{"commitTransaction"}, AppName: db.Name(), ErrorCode: 2})
+	require.Empty(t, db.start().requireExit(1))
 }
 
 func testPublishRecipe(t *testing.T, r *recipe) {
@@ -98,8 +103,11 @@ func testDeployRecipe(t *testing.T, r *recipe) {
 	input := map[string]any{"item": "a pen", "check_fraud": true}
 	_, err := flow.Register[any, string](db.engine, "order", nil).Start(t.Context(), "early", input)
 	require.NoError(t, err)
-	_, err = flow.Register[any, string](db.engine, "order.v2", nil).Start(t.Context(), "rewritten", input)
+	rewritten := flow.Register[any, string](db.engine, "order.v2", nil)
+	_, err = rewritten.Start(t.Context(), "rewritten", input)
 	require.NoError(t, err)
 	require.Equal(t, "charge: a pen\nemail: a pen\nearly is DONE\n", call("1", "ship", "early"))
 	mongostoretest.RequireStatus(t, db.engine.Store(), "rewritten", "RETRYING")
+	_, err = rewritten.Start(t.Context(), "old", input)
+	require.ErrorIs(t, err, mongostore.ErrExists, "the page says how to treat a request that is repeated across the deploy")
 }

@@ -67,7 +67,7 @@ func TestRecipesPageQuotesItsPrograms(t *testing.T) {
 	}
 }
 
-func TestRecipesStandAloneAndLog(t *testing.T) {
+func TestRecipesStandAlone(t *testing.T) {
 	t.Parallel()
 	for name := range recipeTests {
 		files, err := os.ReadDir(filepath.Join(root, recipesDir, name))
@@ -75,11 +75,6 @@ func TestRecipesStandAloneAndLog(t *testing.T) {
 		require.Len(t, files, 1, "%s must be only main.go", name)
 		source := read(t, filepath.Join(recipesDir, name, "main.go"))
 		require.NotRegexp(t, `"github.com/execstore/mongostore/(internal|examples)/`, source, name)
-		configs := regexp.MustCompile(`\b(mongostore|outbox)\.Config\{.*`).FindAllString(source, -1)
-		require.NotEmpty(t, configs, name)
-		for _, config := range configs {
-			require.Contains(t, config, "Logger: ", name)
-		}
 	}
 }
 

@@ -37,7 +37,7 @@ const (
 
 // These bound the cost of a check.
 const (
-	checkTimeout = 30 * time.Second // Stats has no limit: it reads the backlog, and in the outbox an index key for each delivery
+	checkTimeout = 30 * time.Second // the only limit on Stats, which reads the backlog, and on the list of FAILED runs
 	maxStuck     = 10               // Stuck returns the oldest first
 	maxListed    = 1000
 	maxDescribed = 100 // Describe reads all checkpoints of a run
@@ -133,8 +133,8 @@ func (r *report) checkRuns(ctx context.Context, e *flow.Engine) {
 	}
 	// FAILED runs are kept until Options.Retention has passed. If they are an ordinary outcome of some workflows, set DefinitionID.
 	failed := mongostore.ListOptions{Statuses: []string{"FAILED"}, Limit: maxListed}
-	for _, run := range r.listAll(ctx, e.Store(), "FAILED", failed) {
-		if !isOlder(run.FinishedAt, failedWindow) {
+	for run, err := range e.Store().All(ctx, failed) { // all pages, because old failures must not hide a new one
+		if !r.readFailed(cmp.Or(err, run.Err)) && !isOlder(run.FinishedAt, failedWindow) {
 			r.addf("%s failed %v ago: %q", run.ID, age(run.FinishedAt), run.Outcome)
 		}
 	}

@@ -41,14 +41,14 @@ func (s *shop) placeOrder(ctx context.Context, id, item string) error {
 	defer session.EndSession(ctx)
 	// The callback may run more than once, so it does nothing outside the transaction.
 	_, err = session.WithTransaction(ctx, func(ctx context.Context) (any, error) {
+		if err := s.orders.FindOne(ctx, bson.M{"_id": id}).Err(); !errors.Is(err, mongo.ErrNoDocuments) {
+			return nil, err // nil for a repeated request; the commit then waits until the stored order is durable
+		}
 		if _, err := s.order.Start(ctx, id, item); err != nil {
 			return nil, err
 		}
 		return s.orders.InsertOne(ctx, bson.M{"_id": id, "item": item})
 	}, options.Transaction().SetWriteConcern(writeconcern.Majority()))
-	if mongo.IsDuplicateKeyError(err) { // _id is the only unique index, so an earlier call has stored the order and its run
-		return nil
-	}
 	return err
 }
 
