@@ -8,8 +8,34 @@ import (
 	"go/token"
 	"io/fs"
 	"path"
+	"regexp"
 	"strings"
 )
+
+var (
+	symbolInBrackets = regexp.MustCompile(`[ (]\[\*?(?:([a-z]+)\.)?([A-Z]+[a-z]\w*(?:\.\w+)?)\]`) // not a placeholder such as [FORM]
+	packageDirs      = map[string]string{
+		"mongostore": ".", "flow": "flow", "outbox": "outbox", "monitor": "monitor", "mongostoretest": "mongostoretest",
+	}
+)
+
+// findSymbolLinks returns the links to this project's names in one line of a Go file.
+func findSymbolLinks(name, line string) []docLink {
+	if !strings.HasPrefix(strings.TrimSpace(line), "// ") { // code in a comment is indented with a tab
+		return nil
+	}
+	var links []docLink
+	for _, m := range symbolInBrackets.FindAllStringSubmatch(line, -1) {
+		dir, isOurs := packageDirs[m[1]]
+		if m[1] == "" {
+			dir, isOurs = path.Dir(name), true
+		}
+		if isOurs {
+			links = append(links, docLink{kind: symbolLink, text: m[0][1:], path: dir, anchor: m[2]})
+		}
+	}
+	return links
+}
 
 // godocAnchors returns the anchors of the page that pkg.go.dev shows for the package in dir.
 func godocAnchors(tree fs.FS, dir string) (map[string]bool, error) {

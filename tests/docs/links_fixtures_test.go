@@ -117,6 +117,7 @@ func TestLinkCheckerResolvesEachKindOfTarget(t *testing.T) {
 		{"See @.", "page.md", "gone.md", errNoFile},
 		{"<https://github.com/execstore/mongostore#@>", "top", "gone", errNoAnchor},
 		{"[a file](" + blobURL + "@)", "flow/flow.go", "flow/gone.go", errNoFile},
+		{"[a tag](https://github.com/execstore/mongostore/blob/v0.1.0/@)", "docs/page.md", "docs/gone.md", errNoFile},
 		{"[a package](" + godocURL + "@)", "", "/gone", errNoPackage},
 		{"[a package](" + godocURL + "@)", "/flow", "/docs", errNoPackage},
 		{"See " + godocURL + "#@.", "New", "Open", errNoSymbol},
@@ -135,6 +136,17 @@ func TestLinkCheckerResolvesEachKindOfTarget(t *testing.T) {
 		problems := brokenFixtureLinks(t, "docs/new.md", strings.Replace(c.text, "@", c.broken, 1))
 		require.Len(t, problems, 1, c.text)
 		require.Contains(t, problems[0], c.broken+": "+c.want.Error())
+	}
+}
+
+func TestLinkCheckerResolvesLinksInDocComments(t *testing.T) {
+	t.Parallel()
+	for link, isValid := range map[string]bool{
+		"[Open]": true, "[*Engine]": true, "[Engine.Run]": true, "[Engine.Queue]": true, "[mongostore.New]": true, "[http.Gone]": true,
+		"[New]": false, "[*Gone]": false, "[Engine.Gone]": false, "[mongostore.Open]": false,
+	} {
+		problems := brokenFixtureLinks(t, "flow/new.go", "package flow\n\n// F is like "+link+".\nfunc F() {}\n")
+		require.Equal(t, isValid, len(problems) == 0, "%s: %v", link, problems)
 	}
 }
 

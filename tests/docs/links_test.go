@@ -40,6 +40,7 @@ const (
 	repositoryLink                 // the URL of a file on GitHub
 	packageLink                    // the URL of a package on pkg.go.dev
 	pageMention                    // the path of a page in any text
+	symbolLink                     // a name in brackets in a doc comment
 )
 
 type docLink struct {
@@ -69,7 +70,7 @@ var (
 	urlScheme  = regexp.MustCompile(`^(?:[a-z]+:|//)`)
 	anyURL     = regexp.MustCompile(`[a-z]+://[^\s)>"']+`)
 
-	repositoryURL = regexp.MustCompile(modulePattern + `(?:/(?:blob|tree|raw)/main/([\w./%-]*[\w/])` + anchorPattern + `|#([\w-]+))`)
+	repositoryURL = regexp.MustCompile(modulePattern + `(?:/(?:blob|tree|raw)/[\w.-]+/([\w./%-]*[\w/])` + anchorPattern + `|#([\w-]+))`)
 	packageURL    = regexp.MustCompile(`pkg\.go\.dev/` + modulePattern + versionPattern + `((?:/[\w-]+)*)` + versionPattern + symbolPattern)
 	pagePath      = regexp.MustCompile(`("?)([\w./$%-]*\w\.md)\b` + anchorPattern + `("?)`)
 	escapedSpace  = strings.NewReplacer(`\n`, " ", `\t`, " ")
@@ -93,6 +94,8 @@ func findLinks(name, text string) []docLink {
 		var found []docLink
 		if isPage(name) {
 			found = findRelativeLinks(prose[i])
+		} else if path.Ext(name) == ".go" {
+			found = findSymbolLinks(name, line)
 		}
 		for _, l := range found {
 			line = strings.ReplaceAll(line, "("+l.text+")", "") // so that it is not reported again as a mention
@@ -168,7 +171,7 @@ func (c linkChecker) check(source string, l docLink) error {
 		l.path = unescaped
 	}
 	switch {
-	case l.kind == packageLink:
+	case l.kind == packageLink || l.kind == symbolLink:
 		return c.checkSymbol(path.Join(".", l.path), l.anchor)
 	case l.kind == repositoryLink || strings.HasPrefix(l.path, "/"):
 		return c.checkFile(path.Join(".", l.path), l.anchor)
