@@ -167,7 +167,7 @@ test/browser: ## test the monitor in Chromium
 
 .PHONY: test/bench
 test/bench: ## test the benchmark's code, and that the published figures match its results
-	@$(GO) -C bench test ./...
+	@$(GO) -C bench test -count 1 ./... # the test cache would miss changes to the pages, which are outside the module
 
 .PHONY: test/install
 test/install: ## install the library, the command and otelmongostore from the last commit as a user would, and run them

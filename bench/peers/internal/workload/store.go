@@ -28,7 +28,7 @@ type workflow struct {
 	Done int `json:"done"`
 }
 
-// The tuned settings. docs/guide.md recommends them for throughput.
+// The tuned settings. docs/operations.md#tuning-for-throughput recommends them.
 const (
 	tunedSeqBlock = 1000
 	tunedWorkers  = 200
