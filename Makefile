@@ -113,7 +113,8 @@ demo/sharded: ## run the orders demo on a sharded cluster while chunks move and 
 .PHONY: shell
 shell: ## open a shell with a temporary standalone server and replica set
 	@$(TOOLS)
-	@$(WITHMONGO) -- sh -c 'echo "standalone:  $$MONGOSTORE_TEST_URI"; echo "replica set: $$MONGOSTORE_TEST_RS_URI"; exec $${SHELL:-sh}'
+	@$(WITHMONGO) -interactive -- sh -c 'echo "standalone:  $$MONGOSTORE_TEST_URI"; echo "replica set: $$MONGOSTORE_TEST_RS_URI"; \
+		export MONGOSTORE_URI="$$MONGOSTORE_TEST_RS_URI"; exec $${SHELL:-sh}'
 
 .PHONY: test
 test: ## run the quick suite: every package, and each contract topic once

@@ -11,7 +11,7 @@ var stopSignals = []os.Signal{os.Interrupt}
 
 type processGroup struct{ release func() }
 
-func startGroup(cmd *exec.Cmd) (*processGroup, error) {
+func startGroup(cmd *exec.Cmd, _ bool) (*processGroup, error) {
 	return &processGroup{release: func() {}}, cmd.Start()
 }
 

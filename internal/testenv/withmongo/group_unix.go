@@ -14,20 +14,21 @@ import (
 var stopSignals = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT}
 
 // processGroup is the command and its descendants. They run in a separate process group, so that each
-// receives a Ctrl-C exactly once, forwarded by withmongo.
+// receives a Ctrl-C exactly once, forwarded by withmongo. An interactive command stays in the group of withmongo, which
+// has the terminal.
 type processGroup struct {
-	pid     int
+	target  int    // for kill: the negated ID of the group, or the ID of an interactive command
 	release func() // cancels the kill of the group on withmongo's exit
 }
 
 // startGateScript delays the command until withmongo has arranged to kill it on exit.
 const startGateScript = `read -r _ <&3 || exit; exec "$@" 3<&-`
 
-func startGroup(cmd *exec.Cmd) (*processGroup, error) {
+func startGroup(cmd *exec.Cmd, interactive bool) (*processGroup, error) {
 	cmd.Args = append([]string{"/bin/sh", "-c", startGateScript, "withmongo"}, cmd.Args...)
 	cmd.Path = "/bin/sh"
 	cmd.Err = nil // the shell reports a missing command
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: !interactive}
 	gateReader, gateWriter, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -37,8 +38,11 @@ func startGroup(cmd *exec.Cmd) (*processGroup, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	g := &processGroup{pid: cmd.Process.Pid}
-	g.release, err = mongod.RunOnExit("/bin/sh", "-c", `kill -s KILL -- "-$1"`, "sh", strconv.Itoa(g.pid))
+	g := &processGroup{target: -cmd.Process.Pid}
+	if interactive {
+		g.target = cmd.Process.Pid
+	}
+	g.release, err = mongod.RunOnExit("/bin/sh", "-c", `kill -s KILL -- "$1"`, "sh", strconv.Itoa(g.target))
 	if err != nil {
 		_ = gateWriter.Close() // closing the pipe makes the shell exit without running the command
 		_ = cmd.Wait()
@@ -49,7 +53,7 @@ func startGroup(cmd *exec.Cmd) (*processGroup, error) {
 }
 
 func (g *processGroup) signal(sig os.Signal) {
-	_ = syscall.Kill(-g.pid, sig.(syscall.Signal)) // fails if the group has already exited
+	_ = syscall.Kill(g.target, sig.(syscall.Signal)) // fails if the group has already exited
 }
 
 func signalCode(sig os.Signal) int { return 128 + int(sig.(syscall.Signal)) }

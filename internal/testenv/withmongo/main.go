@@ -1,6 +1,6 @@
 // Withmongo runs a command with temporary MongoDB servers.
 //
-//	go run ./internal/testenv/withmongo [-only standalone|replicaset|sharded] [-cache GB] [-memory] [--] command [argument...]
+//	go run ./internal/testenv/withmongo [-only standalone|replicaset|sharded] [-cache GB] [-memory] [-interactive] [--] command [argument...]
 //
 // It starts a standalone and a single-node replica set from the first source that package mongotest finds,
 // passes their URIs in MONGOSTORE_TEST_URI and MONGOSTORE_TEST_RS_URI, and stops them when the command exits.
@@ -40,6 +40,7 @@ func run() int {
 	only := flag.String("only", "", "start one server only: standalone, replicaset or sharded")
 	cacheGB := flag.Float64("cache", 1, "WiredTiger cache size of each server in GB; must be large enough for the tests' 16 MiB documents")
 	memory := flag.Bool("memory", false, "keep the data in memory if there is space, which is faster; the data survives a server crash but not a reboot")
+	interactive := flag.Bool("interactive", false, "let the command read the terminal; signals are then not forwarded to its descendants")
 	flag.Usage = usage
 	flag.Parse()
 	servers := map[string][]*server{
@@ -59,11 +60,12 @@ func run() int {
 	if code := startServers(wanted, mongod.OpenOptions{CacheGB: *cacheGB, Memory: *memory}, signals); code != 0 {
 		return code
 	}
-	return runCommand(flag.Args(), commandEnv(wanted), signals)
+	return runCommand(flag.Args(), commandEnv(wanted), *interactive, signals)
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: withmongo [-only standalone|replicaset|sharded] [-cache GB] [-memory] [--] command [argument...]")
+	fmt.Fprintln(os.Stderr,
+		"usage: withmongo [-only standalone|replicaset|sharded] [-cache GB] [-memory] [-interactive] [--] command [argument...]")
 	flag.PrintDefaults()
 }
 
@@ -121,11 +123,11 @@ func commandEnv(servers []*server) []string {
 }
 
 // runCommand runs the command, forwards signals to it, and returns its exit code.
-func runCommand(args, env []string, signals <-chan os.Signal) int {
+func runCommand(args, env []string, interactive bool, signals <-chan os.Signal) int {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = env
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	group, err := startGroup(cmd)
+	group, err := startGroup(cmd, interactive)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "mongostore:", err)
 		return 127
