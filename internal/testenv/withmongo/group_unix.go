@@ -14,7 +14,7 @@ import (
 var stopSignals = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT}
 
 // processGroup is the command and its descendants. They run in a separate process group, so that each
-// receives a Ctrl-C exactly once, forwarded by withmongo. An interactive command stays in the group of withmongo, which
+// receives a Ctrl-C exactly once, forwarded by withmongo. An interactive command starts in the group of withmongo, which
 // has the terminal.
 type processGroup struct {
 	target  int    // for kill: the negated ID of the group, or the ID of an interactive command
@@ -38,11 +38,11 @@ func startGroup(cmd *exec.Cmd, interactive bool) (*processGroup, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	g := &processGroup{target: -cmd.Process.Pid}
+	g, lastSignal := &processGroup{target: -cmd.Process.Pid}, "KILL"
 	if interactive {
-		g.target = cmd.Process.Pid
+		g.target, lastSignal = cmd.Process.Pid, "HUP" // which a shell passes on to its jobs
 	}
-	g.release, err = mongod.RunOnExit("/bin/sh", "-c", `kill -s KILL -- "$1"`, "sh", strconv.Itoa(g.target))
+	g.release, err = mongod.RunOnExit("/bin/sh", "-c", `kill -s "$1" -- "$2"`, "sh", lastSignal, strconv.Itoa(g.target))
 	if err != nil {
 		_ = gateWriter.Close() // closing the pipe makes the shell exit without running the command
 		_ = cmd.Wait()
@@ -53,6 +53,9 @@ func startGroup(cmd *exec.Cmd, interactive bool) (*processGroup, error) {
 }
 
 func (g *processGroup) signal(sig os.Signal) {
+	if g.target > 0 && sig == syscall.SIGTERM {
+		sig = syscall.SIGHUP // an interactive shell ignores SIGTERM
+	}
 	_ = syscall.Kill(g.target, sig.(syscall.Signal)) // fails if the group has already exited
 }
 

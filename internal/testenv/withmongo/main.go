@@ -6,8 +6,8 @@
 // passes their URIs in MONGOSTORE_TEST_URI and MONGOSTORE_TEST_RS_URI, and stops them when the command exits.
 // With -only sharded it starts a sharded cluster instead, and passes MONGOSTORE_TEST_SHARDED_URI.
 //
-// It exits with the command's exit code. Signals are forwarded to the command and its descendants. If
-// withmongo is killed, the servers and the command are killed too.
+// It exits with the command's exit code. Signals are forwarded to the command and, without -interactive, to its
+// descendants. If withmongo is killed, the servers and the command are killed too.
 package main
 
 import (

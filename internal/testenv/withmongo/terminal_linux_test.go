@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"fmt"
 	"os"
 	"strings"
@@ -13,24 +14,31 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The kernel stops a process that reads its terminal from a background process group.
-func TestInteractiveCommandReadsTheTerminal(t *testing.T) {
+// The kernel stops a process that reads its terminal from a background process group. Like an interactive shell, the
+// command ignores SIGTERM.
+func TestInteractiveCommandReadsTheTerminalAndEndsOnSIGTERM(t *testing.T) {
 	t.Parallel()
 	keyboard, terminal := openTerminal(t)
-	cmd, tmp := withmongoCommand(t, "-only", "standalone", "-interactive", "sh", "-c", `read -r line; echo "$line $MONGOSTORE_TEST_URI"`)
-	var out strings.Builder
-	cmd.Stdin, cmd.Stdout = terminal, &out
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	const script = `trap "" TERM; read -r line; echo "$line $MONGOSTORE_TEST_URI"; read -r line`
+	cmd, tmp := withmongoCommand(t, "-only", "standalone", "-interactive", "sh", "-c", script)
+	cmd.Stdin, cmd.SysProcAttr = terminal, &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	stdout, err := cmd.StdoutPipe()
+	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill() })
-	_, err := keyboard.WriteString("typed\n")
-	require.NoError(t, err)
+	printed, ended := make(chan string, 1), make(chan error, 1)
+	go func() {
+		line, _ := bufio.NewReader(stdout).ReadString('\n')
+		printed <- strings.TrimSpace(line)
+		ended <- cmd.Wait()
+	}()
 
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
-	require.NoError(t, mongotest.Receive(t, ended))
-	uri, found := strings.CutPrefix(strings.TrimSpace(out.String()), "typed ")
-	require.True(t, found, out.String())
+	_, err = keyboard.WriteString("typed\n")
+	require.NoError(t, err)
+	uri, found := strings.CutPrefix(mongotest.Receive(t, printed), "typed ")
+	require.True(t, found, uri)
+	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+	require.EqualError(t, mongotest.Receive(t, ended), "exit status 129")
 	requireCleanedUp(t, uri, tmp)
 }
 
