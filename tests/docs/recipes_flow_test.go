@@ -36,6 +36,7 @@ func testTransactionRecipe(t *testing.T, r *recipe) {
 
 	require.NoError(t, db.RunCommand(t.Context(), bson.D{{Key: "collMod", Value: "orders"}, {Key: "validator", Value: bson.M{}}}).Err())
 	db.useDocumentedRole("orders")
+	db.uri += "&readPreference=secondaryPreferred"
 	for range 2 { // the second process repeats the request
 		require.Equal(t, "confirmed a book\n", db.start().requireExit(0))
 		requireOrders(1, bson.M{"item": "a book", "confirmed": true})
@@ -44,7 +45,10 @@ func testTransactionRecipe(t *testing.T, r *recipe) {
 
 	// A repeat must commit too, because a failover could still undo the order that it finds.
 	db.uri += "&appName=" + db.Name()
-	r.authServer.FailCommand(t, mongotest.FailPoint{Commands: []string{"commitTransaction"}, AppName: db.Name(), ErrorCode: 2})
+	r.authServer.FailCommand(t, mongotest.FailPoint{
+		Commands: []string{"commitTransaction"}, AppName: db.Name(),
+		WriteConcernError: bson.D{{Key: "code", Value: 100}, {Key: "errmsg", Value: "no majority"}},
+	})
 	require.Empty(t, db.start().requireExit(1))
 }
 

@@ -20,6 +20,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
@@ -48,7 +49,7 @@ func (s *shop) placeOrder(ctx context.Context, id, item string) error {
 			return nil, err
 		}
 		return s.orders.InsertOne(ctx, bson.M{"_id": id, "item": item})
-	}, options.Transaction().SetWriteConcern(writeconcern.Majority()))
+	}, options.Transaction().SetWriteConcern(writeconcern.Majority()).SetReadPreference(readpref.Primary()))
 	return err
 }
 
