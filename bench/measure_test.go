@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
 func TestVariantsAlternateAndWarmUpIsDiscarded(t *testing.T) {
@@ -58,7 +60,7 @@ func TestMergeResultsKeepsOtherRows(t *testing.T) {
 	require.NoError(t, mergeResults(path, []result{{Name: "a", Ratio: 1}, {Name: "b", Ratio: 2}}))
 	require.NoError(t, mergeResults(path, []result{{Name: "a", Ratio: 3}}))
 	var got []result
-	require.NoError(t, readJSON(path, &got))
+	require.NoError(t, harness.ReadJSON(path, &got))
 	require.Equal(t, []result{{Name: "a", Ratio: 3}, {Name: "b", Ratio: 2}}, got)
 
 	require.NoError(t, os.WriteFile(path, []byte("{"), 0o600))
@@ -75,7 +77,7 @@ func TestEveryCommittedResultHasARow(t *testing.T) {
 		}
 	}
 	var committed []result
-	require.NoError(t, readJSON(resultsFile, &committed))
+	require.NoError(t, harness.ReadJSON(resultsFile, &committed))
 	for _, r := range committed {
 		require.Contains(t, names, r.Name)
 	}

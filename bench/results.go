@@ -122,21 +122,10 @@ func (r row) formatTarget(ratio float64) string {
 	return text
 }
 
-func readJSON(path string, v any) error {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal(text, v); err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	return nil
-}
-
 // mergeResults replaces rows of the file by name, so that a partial run keeps the other rows.
 func mergeResults(path string, results []result) error {
 	var all []result
-	if err := readJSON(path, &all); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := harness.ReadJSON(path, &all); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	for _, r := range results {

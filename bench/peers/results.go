@@ -199,10 +199,6 @@ func publish(change func(*Results)) error {
 }
 
 func readResults() (*Results, error) {
-	text, err := os.ReadFile(resultsFile)
-	if err != nil {
-		return nil, err
-	}
 	r := &Results{}
-	return r, json.Unmarshal(text, r)
+	return r, harness.ReadJSON(resultsFile, r)
 }

@@ -3,8 +3,10 @@ package harness
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"math"
+	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -56,4 +58,16 @@ func FormatNumber(v float64) string {
 		return fmt.Sprintf("%.2f", v)
 	}
 	return markdown.FormatInt(int64(math.Round(v)))
+}
+
+// ReadJSON decodes a results file into v.
+func ReadJSON(path string, v any) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(text, v); err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return nil
 }

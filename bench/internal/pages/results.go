@@ -1,12 +1,11 @@
 package pages
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/bench/internal/overload"
 )
 
@@ -83,7 +82,10 @@ func readResults(root string) (*results, error) {
 		peerSection
 		Members, Slow peerSection
 	}
-	err := errors.Join(readJSON(filepath.Join(root, ownResultsFile), &own), readJSON(filepath.Join(root, peerResultsFile), &peers))
+	err := errors.Join(
+		harness.ReadJSON(filepath.Join(root, ownResultsFile), &own),
+		harness.ReadJSON(filepath.Join(root, peerResultsFile), &peers),
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -93,17 +95,6 @@ func readResults(root string) (*results, error) {
 	r.addMembers(peers.Members)
 	r.addSlow(peers.Slow)
 	return r, nil
-}
-
-func readJSON(path string, v any) error {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal(text, v); err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	return nil
 }
 
 func (r *results) addOwn(rows []ownRow) {
