@@ -94,7 +94,7 @@ func TestFormerLeaseHolderCannotCancelAStepThatTheNewHolderHasBegun(t *testing.T
 		var log effectLog
 		paused, unpause, charged, finishCharge := make(chan struct{}), make(chan struct{}), make(chan struct{}), make(chan struct{})
 		engine := func(afterReserve func()) (*flow.Engine, *flow.Workflow[int, int]) {
-			e := f.engine(flow.Options{LeaseFor: time.Hour})
+			e := f.engineThatStalls()
 			return e, flow.Register(e, "order", func(c *flow.Context, _ int) (int, error) {
 				if err := flow.Do(c, "reserve", log.step("reserve")); err != nil {
 					return 0, err
@@ -135,7 +135,7 @@ func TestFormerLeaseHolderDoesNotRepeatAStepAfterItsCompensation(t *testing.T) {
 		var log effectLog
 		paused, unpause := make(chan struct{}), make(chan struct{})
 		engine := func(inFirstStep func()) (*flow.Engine, *flow.Workflow[int, int]) {
-			e := f.engine(flow.Options{LeaseFor: time.Hour})
+			e := f.engineThatStalls()
 			return e, flow.Register(e, "order", func(c *flow.Context, _ int) (int, error) {
 				_ = flow.Do(c, "check", func(context.Context) error { inFirstStep(); return nil })
 				_ = flow.Do(c, "reserve", log.step("reserve"))

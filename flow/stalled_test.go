@@ -35,6 +35,13 @@ func newGate(f *fixture) (pass func(), reached <-chan struct{}, open func()) {
 	}, arrived, open
 }
 
+// engineThatStalls returns an engine for a run that the test holds at a gate. An idle second worker would let it claim
+// that run again as soon as the lease is lost, ahead of the engine that is meant to take over.
+func (f *fixture) engineThatStalls() *flow.Engine {
+	f.t.Helper()
+	return f.engine(flow.Options{Workers: 1, LeaseFor: time.Hour})
+}
+
 // interrupt revokes the lease of a run, and makes the run due at once.
 func interrupt(f *fixture, e *flow.Engine, id string) {
 	f.t.Helper()
@@ -69,7 +76,7 @@ func TestStalledTransactionIsNotAppliedAfterItsCheckpointIsDeleted(t *testing.T)
 						}
 						return 0, err
 					}
-					stalled, e := f.engine(flow.Options{LeaseFor: time.Hour}), f.engine(flow.Options{Retention: time.Minute})
+					stalled, e := f.engineThatStalls(), f.engine(flow.Options{Retention: time.Minute})
 					flow.Register(stalled, "w", billing)
 					w := flow.Register(e, "w", billing)
 					start(f, w, "r", 0)
@@ -133,7 +140,7 @@ func TestInterruptedEngineBeginsNoStepThatItsSuccessorHasStored(t *testing.T) {
 		var steps stepJournal
 		stall, isStalled, wake := newGate(f)
 		hold, isHeld, release := newGate(f)
-		stalled, e := f.engine(flow.Options{LeaseFor: time.Hour}), f.engine(flow.Options{LeaseFor: time.Hour})
+		stalled, e := f.engineThatStalls(), f.engineThatStalls()
 		order := func(c *flow.Context) error {
 			stall()
 			return errors.Join(steps.do(c, "charge"), steps.do(c, "ship", hold))
