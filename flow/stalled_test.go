@@ -35,8 +35,9 @@ func newGate(f *fixture) (pass func(), reached <-chan struct{}, open func()) {
 	}, arrived, open
 }
 
-// engineThatStalls returns an engine for a run that the test holds at a gate. An idle second worker would let it claim
-// that run again as soon as the lease is lost, ahead of the engine that is meant to take over.
+// engineThatStalls returns an engine for a run that the test holds at a gate. It has one worker, or a late claim could
+// take the run back from the engine that is meant to take over. The gate must be in the first lease of a Drain,
+// because the engine claims ahead after that.
 func (f *fixture) engineThatStalls() *flow.Engine {
 	f.t.Helper()
 	return f.engine(flow.Options{Workers: 1, LeaseFor: time.Hour})
@@ -105,6 +106,34 @@ func TestStalledTransactionIsNotAppliedAfterItsCheckpointIsDeleted(t *testing.T)
 			})
 		}
 	}
+}
+
+func TestTransactionIsAppliedOnceIfAnEngineClaimsItsOwnStalledRun(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		var attempts atomic.Int32
+		account := newTxAccount(f)
+		hang, isHanging, wake := newGate(f)
+		e := f.engine(flow.Options{LeaseFor: time.Hour, StopTimeout: mongotest.Timeout})
+		run := start(f, registerProcedure(e, "w", func(c *flow.Context) error {
+			_, err := flow.Transaction(c, "bill", func(ctx context.Context) (int, error) {
+				attempts.Add(1)
+				hang()
+				return 0, account.add(ctx, 1)
+			})
+			return err
+		}), "r", 0)
+		stop := f.run(e)
+		f.awaitClosed(isHanging)
+
+		interrupt(f, e, "r")
+		result(f, run)
+		wake()
+		stop()
+
+		require.GreaterOrEqual(t, int(attempts.Load()), 2)
+		account.requireBalance(1)
+		f.requireStatus(e, "r", "DONE")
+	})
 }
 
 func TestNoStepRepeatsIfARunIsDeletedBeforeItsCheckpointsAreRead(t *testing.T) {
