@@ -18,7 +18,6 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -120,19 +119,25 @@ func TestWriteConflictInTransactionIsNotAnAttempt(t *testing.T) {
 func TestTransactionIsAbortedByCheckpointOfOtherLeaseHolder(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		account := newTxAccount(f)
+		hang, isHanging, wake := newGate(f)
 		var booked []int
 		book := func(amount int) func(*flow.Context) (int, error) {
 			return funcOfOneTransaction(func(ctx context.Context) (int, error) {
+				hang() // before the step, the old lease holder could notice that its lease is lost
 				booked = append(booked, amount)
 				return amount, account.add(ctx, amount)
 			}, flow.StepOptions{MaxAttempts: 1})
 		}
-		var resumeOld func()
+		var oldDone <-chan struct{}
 		e, run := startFunc(f, func(c *flow.Context) (int, error) {
-			resumeOld() // after this activation has read the checkpoints
+			wake() // after this activation has read the checkpoints
+			<-oldDone
 			return book(10)(c)
 		})
-		resumeOld = stallLeaseHolder(f, mongostoretest.NewClock(f.clock.Now()), book(1))
+		old := f.engineThatStalls()
+		registerFunc(old, book(1))
+		oldDone = f.drainAside(old)
+		f.awaitClosed(isHanging)
 		f.clock.Advance(2 * time.Hour)
 		f.drain(e)
 
