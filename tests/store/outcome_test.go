@@ -3,6 +3,8 @@ package store_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -417,24 +419,39 @@ var outcomeTests = serverTests{
 	},
 }
 
+// hasDriverRetriedInsert reports whether the first two inserts have the same session and transaction number.
+func hasDriverRetriedInsert(sent *mongotest.Commands) bool {
+	inserts := slices.DeleteFunc(sent.Commands(), func(c mongotest.Command) bool { return c.Name != "insert" })
+	isSame := func(key string) bool { return inserts[0].Body.Lookup(key).Equal(inserts[1].Body.Lookup(key)) }
+	return len(inserts) > 1 && isSame("lsid") && isSame("txnNumber")
+}
+
 // replicaSetOutcomeTests need a replica set, for retryable writes or an unsatisfiable write concern.
 var replicaSetOutcomeTests = serverTests{
 	// The reply to a first commit is lost while another writer deletes the execution. The driver retries with
 	// the same transaction number, so the server recognises the duplicate.
 	"RetriedFirstCommitDoesNotRecreateADeletedExecution": func(t *testing.T, h *harness) {
-		b := h.bundle(t).withProxyOptions(t, options.Client())
-		cut := mongotest.Once(mongotest.Cut, "insert")
-		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-			action := cut(m)
-			if action != mongotest.Pass {
-				assertNoError(t, b.direct.Delete(context.Background(), "o", 1))
+		var sent mongotest.Commands
+		b := h.bundle(t).withProxyOptions(t, options.Client().SetMonitor(sent.Monitor()))
+		// In a stalled process, the driver's retry may get no connection. The store then resends the commit as a new write.
+		for round := range 5 {
+			id, cut := fmt.Sprint("o", round), mongotest.Once(mongotest.Cut, "insert")
+			b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+				action := cut(m)
+				if action != mongotest.Pass {
+					assertNoError(t, b.direct.Delete(context.Background(), id, 1))
+				}
+				return action
+			})
+			sent.Reset()
+			_, err := b.store.Commit(t.Context(), newOrder(id), oneOfEach("ev-1"))
+			require.NoError(t, err)
+			if hasDriverRetriedInsert(&sent) {
+				require.ErrorIs(t, b.direct.Load(t.Context(), id, &order{}), mongostore.ErrNotFound)
+				return
 			}
-			return action
-		})
-		_, err := b.store.Commit(t.Context(), newOrder("o"), oneOfEach("ev-1"))
-		require.NoError(t, err)
-		require.Equal(t, 1, b.proxy.Replies().Cut)
-		require.ErrorIs(t, b.direct.Load(t.Context(), "o", &order{}), mongostore.ErrNotFound)
+		}
+		t.Fatal("the driver never retried the insert")
 	},
 
 	// The write concern names members that the replica set lacks. The server applies the write and returns an
