@@ -419,11 +419,11 @@ var outcomeTests = serverTests{
 	},
 }
 
-// hasDriverRetriedInsert reports whether the first two inserts have the same session and transaction number.
+// hasDriverRetriedInsert reports whether there were exactly two inserts, with the same session and transaction number.
 func hasDriverRetriedInsert(sent *mongotest.Commands) bool {
 	inserts := slices.DeleteFunc(sent.Commands(), func(c mongotest.Command) bool { return c.Name != "insert" })
 	isSame := func(key string) bool { return inserts[0].Body.Lookup(key).Equal(inserts[1].Body.Lookup(key)) }
-	return len(inserts) > 1 && isSame("lsid") && isSame("txnNumber")
+	return len(inserts) == 2 && isSame("lsid") && isSame("txnNumber")
 }
 
 // replicaSetOutcomeTests need a replica set, for retryable writes or an unsatisfiable write concern.
