@@ -28,7 +28,8 @@ import (
 // If the reply is lost, Commit queries the server for the outcome, for at least Config.OutcomeTimeout even if
 // ctx has ended. After any error the Version in memory is unchanged, and repeating the call with the same
 // value and changes applies the commit at most once. If the value's encoding is not deterministic, the
-// repeated call reports an applied commit as a *ConflictError with Own set.
+// repeated call reports an applied commit as a *ConflictError with Own set. A first commit can recreate an
+// execution that is deleted meanwhile; see docs/limits.md#lost-replies.
 //
 // With the default Codec, the stored snapshot keeps data that exe's type cannot represent, such as unknown
 // members and extra digits, unless ch.ReplaceSnapshot is set; see docs/snapshots.md. This costs one more
