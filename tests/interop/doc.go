@@ -6,6 +6,8 @@
 // store contract tests and its engine can run on mongostore. python/harel_side.py exposes harel's own stores
 // over the same protocol.
 //
+// One test compares package flow/cron with the Python library cronsim.
+//
 // The tests need Python 3.11 or newer with venv and pip. On first use, scripts/interop-venv installs harel
 // from PyPI into the user's cache directory. Set MONGOSTORE_TEST_WITHOUT=interop to skip them.
 package interop

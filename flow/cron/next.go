@@ -1,0 +1,77 @@
+package cron
+
+import (
+	"time"
+
+	robfig "github.com/robfig/cron/v3"
+)
+
+// schedule evaluates an expression on wall times: readings of the clock in loc, represented as times in UTC. Given loc itself,
+// the parser's schedule would run twice when the clock goes back, and skip a day when it goes forward.
+type schedule struct {
+	spec *robfig.SpecSchedule
+	loc  *time.Location
+}
+
+// nextInRealTime returns the first instant after t at which the clock shows a matching time.
+func (s schedule) nextInRealTime(t time.Time) time.Time {
+	for z := s.zoneAt(t); ; z = s.zoneAt(z.end) {
+		if next := z.instant(s.nextWallTime(z.wallTime(t))); z.lastsBeyond(next) {
+			return next.In(s.loc)
+		}
+		t = z.end.Add(-1)
+	}
+}
+
+// nextAtFixedHours returns the first instant after t at which the clock reaches or passes a matching time for the first time.
+func (s schedule) nextAtFixedHours(t time.Time) time.Time {
+	z := s.zoneAt(t)
+	reached := z.wallTime(t)
+	if !z.start.IsZero() {
+		beforeChange := z.start.Add(-1)
+		reached = later(reached, s.zoneAt(beforeChange).wallTime(beforeChange)) // t may be in a repeated hour
+	}
+	wall := s.nextWallTime(reached)
+	for ; ; t, z = z.end, s.zoneAt(z.end) {
+		if next := later(t, z.instant(wall)); z.lastsBeyond(next) {
+			return next.In(s.loc)
+		}
+	}
+}
+
+func (s schedule) nextWallTime(after time.Time) time.Time {
+	if next := s.spec.Next(after); !next.IsZero() {
+		return next
+	}
+	return s.spec.Next(after.AddDate(5, 0, 0)) // Next searches five years, and February 29 can be eight years away
+}
+
+// zone is a period in which a location's offset from UTC is constant. A zero bound means that there is none.
+type zone struct {
+	start, end time.Time
+	offset     time.Duration
+}
+
+func (s schedule) zoneAt(t time.Time) (z zone) {
+	t = t.In(s.loc)
+	_, seconds := t.Zone()
+	z.offset = time.Duration(seconds) * time.Second
+	z.start, z.end = t.ZoneBounds()
+	if !z.end.IsZero() && !z.end.After(t) { // beyond a location's table of changes, ZoneBounds ends leap years a day early
+		z.end = z.end.Add(24 * time.Hour)
+	}
+	return z
+}
+
+func (z zone) wallTime(instant time.Time) time.Time { return instant.UTC().Add(z.offset) }
+
+func (z zone) instant(wall time.Time) time.Time { return wall.Add(-z.offset) }
+
+func (z zone) lastsBeyond(t time.Time) bool { return z.end.IsZero() || z.end.After(t) }
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
