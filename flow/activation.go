@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -33,6 +34,10 @@ type activation struct {
 
 	pipeline pipeline
 
+	readingChildren      sync.Mutex
+	cancellingChildren   sync.Mutex
+	hasCancelledChildren atomic.Bool
+
 	view                   runView
 	hasResetCrashCount     bool // guarded by view.mu
 	mayHaveResetCrashCount bool // likewise; also set if the commit's reply was lost
@@ -42,12 +47,15 @@ type activation struct {
 	signalState
 	position
 	ticketChanges
-	keeper             *keeper // nil until a ticket changes or a branch waits for a slot
+	interruptions
+	keeper             *keeper // nil until a ticket changes, a branch waits for a slot or an interruptible step begins
 	hasStoppedKeeper   bool
 	lookahead          *lookahead // nil unless the run was cancelled before the activation began
 	calls              map[string]callState
-	awaitedChildren    map[string]int64 // by checkpoint name: the value of run.Wakeups when the result was last found missing
-	seenRetryRequests  map[string]int64 // by checkpoint name: the value of run.RetryRequests that last ended a backoff
+	awaitedChildren    map[string]awaitedChild      // by checkpoint name
+	childWaits         map[string]int               // by run ID: the calls of Child.Wait
+	stoppedMaps        map[string]runformat.MapStop // by call; only those that this activation has stopped
+	seenRetryRequests  map[string]int64             // by checkpoint name: the value of run.RetryRequests that last ended a backoff
 	labels             map[string]string
 	transactionSlots   chan struct{} // nil until the first transaction
 	lastSeq            int
@@ -62,19 +70,21 @@ type activation struct {
 
 // bugError blocks a run until a deploy fixes the cause.
 type bugError struct {
-	message    string
-	maxBackoff time.Duration
+	message        string
+	needsNewerCode bool // during a deploy, another engine already has that code
 }
 
 func (e *bugError) Error() string { return e.message }
 
-const (
-	maxBugBackoff             = time.Minute
-	maxUnknownWorkflowBackoff = 10 * time.Second // during a deploy, another engine already has the workflow
-)
+func (e *bugError) maxBackoff() time.Duration {
+	if e.needsNewerCode {
+		return 10 * time.Second
+	}
+	return time.Minute
+}
 
 func bugf(format string, args ...any) error {
-	return &bugError{fmt.Sprintf(format, args...), maxBugBackoff}
+	return &bugError{message: fmt.Sprintf(format, args...)}
 }
 
 var errRunEnded = errors.New("the run was terminated or deleted")
@@ -97,6 +107,9 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if a.initial.Status != runformat.Running {
 		return e.dropEvent(ctx, a.initial, event)
 	}
+	if a.initial.HasOldTickets {
+		return a.startAgain()
+	}
 	if a.initial.lacksSlot() {
 		return a.requeue()
 	}
@@ -104,6 +117,9 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	a.beganClean = a.initial.isClean() && a.followsAttempt(0)
 	if err := a.loadState(); err != nil {
 		return unlessRunEnded(err)
+	}
+	if a.isPremature() {
+		return a.startAgain()
 	}
 	if a.initial.Cancel && a.unreachedCount() > 0 {
 		a.lookahead = a.lookAhead()
@@ -130,11 +146,18 @@ func (a *activation) executeAndCommit() error {
 			return unlessRunEnded(err)
 		}
 	}
+	if _, err := a.enforceStop(a.latest()); err != nil {
+		a.stopKeeper()
+		return unlessRunEnded(err)
+	}
 	stopWatching := a.watch()
 	o := a.execute()
 	stopWatching()
 	a.stopKeeper()
 	if err := a.closePipeline(); err != nil {
+		return err
+	}
+	if err := a.cancelChildrenAfter(o); err != nil {
 		return err
 	}
 	return a.commit(o)
@@ -155,7 +178,7 @@ func (a *activation) hasWorkflow() bool {
 // execute calls the run's function in a new goroutine, and waits until it has returned or stopped.
 func (a *activation) execute() (o outcome) {
 	if !a.hasWorkflow() {
-		a.fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), maxUnknownWorkflowBackoff})
+		a.fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true})
 		return o
 	}
 	root := &Context{activation: a, branchState: branchState{mayCancelStep: a.beganClean || a.initial.InheritedCancel}}
@@ -165,6 +188,7 @@ func (a *activation) execute() (o outcome) {
 		growStack()
 		returned = root.runBranch(func() {
 			result, err := a.definitions[a.initial.DefinitionID].execute(root, a.initial.Input)
+			root.checkFirstCall()
 			o = root.newOutcome(result, err)
 		})
 	})
@@ -254,9 +278,10 @@ func (a *activation) stamp(cp *checkpoint, since time.Time) *checkpoint {
 func (a *activation) recordStored(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	a.history.add(cp)
+	if _, isAwaited := a.awaitedChildren[cp.name]; a.history.add(cp) || isAwaited { // several calls may wait for one child
+		a.reachedCount++
+	}
 	a.madeProgress = true
-	a.reachedCount++
 	delete(a.calls, cp.name)
 	delete(a.awaitedChildren, cp.name)
 }

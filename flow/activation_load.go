@@ -38,14 +38,18 @@ func (a *activation) loadState() (err error) {
 	if isNew := a.initial.isFirstDue() && a.beganClean && a.history.count() == 0; !isNew {
 		a.view.predatesHistory = true
 	}
+	a.restoreCalls()
+	return nil
+}
+
+func (a *activation) restoreCalls() {
 	a.calls, a.labels = map[string]callState{}, maps.Clone(a.initial.Labels)
 	for name, call := range a.initial.Calls {
-		if call.Pending = false; a.history.get(name) == nil {
+		if call.Pending = false; a.history.get(name) == nil && call.Select == "" { // a Select adds its sources again
 			a.calls[name] = call
 		}
 	}
 	a.position, a.lastSeq = newPosition(a.calls, a.history.count()), a.history.lastSeq
-	return nil
 }
 
 // confirmHistory must precede every effect. A run is deleted before its checkpoints, so if the run still exists, loadState has

@@ -25,15 +25,17 @@ type attempt struct {
 	failure         error // a bug or a database error, which ends the activation and does not count as an attempt
 
 	returnedBeforeShutdown bool
+	yieldsToCancel         bool // a cancellation interrupts the attempt
+	wasInterrupted         bool
 }
 
 // attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
 func (c *Context) attempt(s *step) *checkpoint {
 	a := c.activation
+	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1, yieldsToCancel: c.yieldsToCancel(s)}
 	defer a.countAttempt()()
 	a.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
-	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1}
 	cp := c.recordOutcome(try, runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept))
 	a.addUnresolvedAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
 	return cp
@@ -60,6 +62,9 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	case try.hasUnusableResult:
 	case a.ctx.Err() != nil && !a.isPastStopTimeout(): // the lease is lost: store no error, as the new holder may succeed
 		c.stopIf(context.Cause(a.ctx))
+	case try.wasInterrupted:
+		c.recordInterruption(try.step)
+		return nil
 	case a.isStopping() && !try.returnedBeforeShutdown && mayStemFromShutdown(err):
 		c.yield()
 	}
@@ -99,6 +104,11 @@ func (t *attempt) intercept() error {
 	growStack()
 	a := t.branch.activation
 	ctx := t.withStepID(a.ctx)
+	if t.isInterruptible() {
+		var end func()
+		ctx, end = a.beginInterruptible(ctx, t)
+		defer end()
+	}
 	if a.opts.Interceptor == nil {
 		return t.call(ctx)
 	}

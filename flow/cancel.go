@@ -19,13 +19,18 @@ func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	a := c.activation
 	state.Cancelled = true
 	a.setPending(name, state)
-	err := a.saveUnless(func(r *run) bool { return r.Calls[name].Cancelled })
+	c.saveOrYield(func(r *run) bool { return r.Calls[name].Cancelled })
+	return c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled, attempts: state.Attempts}, state.Since))
+}
+
+// saveOrYield is saveUnless for a decision that must be stored before the branch continues.
+func (c *Context) saveOrYield(isStored func(*run) bool) {
+	err := c.activation.saveUnless(isStored)
 	if errors.Is(err, mongostore.ErrTooLarge) { // the activation's final commit can shrink the run
-		a.windDown()
+		c.activation.windDown()
 		c.yield()
 	}
 	c.stopIf(err)
-	return c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled, attempts: state.Attempts}, state.Since))
 }
 
 // withoutRepeatedCancel removes the lines of a joined error that only repeat ErrCancelled. Each cancelled branch adds one.

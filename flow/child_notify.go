@@ -58,7 +58,10 @@ func (q *queue) deliverResult(ctx context.Context, child *run, now time.Time) er
 func (r *run) resultForParent(name string, now time.Time) *checkpoint {
 	cp := &checkpoint{name: name, kind: kindResult, data: unpack(r.Result), attempts: 1, at: now, seq: r.Parent.Seq}
 	cp.duration = max(now.Sub(r.Parent.StartedAt), 0)
-	if r.Status != runformat.Done {
+	switch {
+	case r.Status == runformat.Cancelled && r.Parent.Cancelled:
+		cp.kind = kindCancelled
+	case r.Status != runformat.Done:
 		cp.kind, cp.message = kindError, r.Outcome
 	}
 	return cp

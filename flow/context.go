@@ -11,15 +11,17 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Context is the state of one branch of a run: the function itself, or a branch of Parallel or ForEach. Only that
-// branch's goroutine may use it, and never inside a step. It is not a context.Context, so that I/O stays in steps.
+// Context is the state of one branch of a run: the function itself, or a branch of Parallel, ForEach or Map. Only
+// that branch's goroutine may use it, and never inside a step. It is not a context.Context, so that I/O stays in steps.
 type Context struct {
 	activation *activation
 	branchState
 	path          branchPath
 	parallelCalls int
-	isRetrying    bool // the branch counts in branchCounts.retrying
-	ignoresCancel bool // the current call is a step with IgnoreCancel
+	hasMadeCall   bool
+	item          *poolItem // the innermost item of a Map to which the branch belongs, or nil
+	isRetrying    bool      // the branch counts in branchCounts.retrying
+	ignoresCancel bool      // the current call is a step with IgnoreCancel
 	inCall        atomic.Bool
 	stopped       atomic.Bool
 }
@@ -117,6 +119,8 @@ func (c *Context) snapshot(notBefore time.Time) *run {
 	}
 	r, err := c.activation.snapshot(notBefore)
 	c.stopIf(err)
+	r, err = c.activation.enforceStop(r)
+	c.stopIf(err)
 	return r
 }
 
@@ -134,6 +138,11 @@ func (c *Context) release() { c.inCall.Store(false) }
 // beginCall must be followed by a deferred endCall.
 func (c *Context) beginCall() {
 	c.acquire()
+	c.checkFirstCall()
+	c.enterCall()
+}
+
+func (c *Context) enterCall() {
 	c.lastFailures = nil
 	c.ignoresCancel = false
 	if cause := unwindingCause(); cause != "" { // else a deferred undo is stored, although the fixed code will continue
@@ -151,16 +160,28 @@ func (c *Context) endCall() {
 func (c *Context) replay(name string) *checkpoint {
 	a := c.activation
 	cp := a.history.get(name)
-	if isDuplicate := c.reach(name, cp); isDuplicate {
-		c.stopIf(bugf("the name %q is used twice; in a loop, put the item into the name, and wait for a signal in only one branch at a time", name))
+	if c.reserveName(name, cp); cp == nil {
+		return c.leaveHistory(name)
 	}
-	if a.dry != nil && cp == nil {
+	c.mayCancelStep = a.beganClean
+	return cp
+}
+
+// reserveName is reach, but blocks the run if another call has the name.
+func (c *Context) reserveName(name string, cp *checkpoint) {
+	const hint = "in a loop, put the item into the name, and wait for a signal in only one branch at a time"
+	if isDuplicate := c.reach(name, cp); isDuplicate {
+		c.stopIf(bugf("the name %q is used twice; %s", name, hint))
+	}
+}
+
+// leaveHistory notes that the current call has no checkpoint. It returns nil, except in a dry run.
+func (c *Context) leaveHistory(name string) *checkpoint {
+	c.item.endReplay()
+	if c.activation.dry != nil {
 		return c.skip(name)
 	}
-	if cp != nil {
-		c.mayCancelStep = a.beganClean
-	}
-	return cp
+	return nil
 }
 
 // replayLatest is like replay, for a step or child that Resume has retried resumes times. Each retry has its own

@@ -16,12 +16,13 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 // that the function can undo its effects; see also StepOptions.IgnoreCancel. An executing run notices the request within
 // about a second. If the function makes no call after that, the run finishes normally. A second Cancel changes nothing.
 //
-// A running step is not interrupted, and a step that a crashed process may have begun is attempted again first. With
-// StepOptions.MayRepeatAfterCrash, that means up to ten steps of a branch. If a deploy has changed the function, the cancellation
-// waits until the replay has reached the stored results; see docs/design.md#cancellation. Children are not cancelled with their parent.
+// A running step is interrupted only if it is StepOptions.Interruptible. A step that a crashed process may have begun is attempted
+// again first. With StepOptions.MayRepeatAfterCrash, that means up to ten steps of a branch. If a deploy has changed the function,
+// the cancellation waits until the replay has reached the stored results; see docs/design.md#cancellation. The children of
+// StartChild are cancelled too, but not those of RunChild.
 //
-// A run that has never had the slot of its StartOptions.Ticket is CANCELLED at once, and its function is never called. A run that
-// Resume has reopened still waits for its slot, because it may have effects to undo.
+// A run that is still delayed by StartOptions.At, or has never had the slot of its StartOptions.Ticket, is CANCELLED at once, and
+// its function is never called. A run that Resume has reopened still waits for its slot, because it may have effects to undo.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Cancel(ctx context.Context, id string) error {
@@ -29,24 +30,56 @@ func (e *Engine) Cancel(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	var cancelled *run
-	err = e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
+	return e.cancel(ctx, e.queue, id, func(r *run) error {
 		if isFinished(r.Status) {
 			return r.finishedError()
 		}
-		if r.Cancel, cancelled = true, nil; r.wasNeverAdmitted() {
-			r.finish(ch, runformat.Cancelled, ErrCancelled.Error())
-			cancelled = r
-			return nil
-		}
-		r.interrupt(ch)
 		return nil
 	})
-	if err == nil && cancelled != nil {
-		e.warnOfUnreadSignals(cancelled, cancelled.Signals)
-		e.waiters.notify(cancelled)
+}
+
+// cancel cancels a run of any queue, unless prepare returns an error.
+func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*run) error) error {
+	r := new(run)
+	err := q.updateInto(ctx, id, r, mongostore.UpdateOptions{}, func(r *run, ch *mongostore.Changes) error {
+		if err := prepare(r); err != nil {
+			return err
+		}
+		r.waiveSignals()
+		if r.Cancel = true; !r.finishUnbegun(ch) {
+			r.interrupt(ch)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
-	return err
+	if isFinished(r.Status) {
+		e.warnOfUnreadSignals(r, r.Signals)
+	}
+	if q == e.queue {
+		e.announceStop(r)
+	}
+	// The run's activation does this too, and retries it. But the children may hold all the workers.
+	_ = e.cancelChildren(ctx, r.family(), afterCancel)
+	return nil
+}
+
+// finishUnbegun finishes a cancelled run whose function has never been called, and reports whether it did.
+func (r *run) finishUnbegun(ch *mongostore.Changes) bool {
+	isUnbegun := r.Cancel && (r.isDelayed() || r.wasNeverAdmitted())
+	if isUnbegun {
+		r.finish(ch, runformat.Cancelled, ErrCancelled.Error())
+	}
+	return isUnbegun
+}
+
+// announceStop passes a run that was just cancelled or terminated to its activation and its waiters in this engine.
+func (e *Engine) announceStop(r *run) {
+	e.keepers.noteVersion(r.ID, r.Version)
+	if isFinished(r.Status) {
+		e.waiters.notify(r)
+	}
 }
 
 func checkIDAndContext(ctx context.Context, id string) (context.Context, error) {
@@ -57,8 +90,9 @@ func checkIDAndContext(ctx context.Context, id string) (context.Context, error) 
 }
 
 // Terminate makes a run FAILED at once, with reason as its error. The function gets no chance to compensate. A
-// running step is not interrupted, and the run may begin further steps for up to a second. A child notifies its
-// parent, and a run frees its slots, once its running steps have returned.
+// running step is interrupted only if it is StepOptions.Interruptible, and the run may begin further steps for up to a second.
+// A child notifies its parent, and a run frees its slots, once its running steps have returned. The run's children from
+// StartChild are cancelled, so they do compensate.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
@@ -72,23 +106,26 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 			return r.finishedError()
 		}
 		r.finish(ch, runformat.Failed, storable(cmp.Or(reason, "terminated")))
+		r.waiveSignals()
+		r.family().emitEvent(ch)
 		return e.ackAllEntries(ctx, id, ch) // they would prevent the purge
 	})
 	if err != nil {
 		return err
 	}
 	e.nudgeChanged(terminated.Tickets, nil, nil)
-	e.waiters.notify(terminated)
-	unread, _ := e.unreadSignals(ctx, terminated) // after an error, the count may include signals that were read
+	e.announceStop(terminated)
+	_ = e.cancelChildren(ctx, terminated.family(), afterEnd) // the event does this too, but only once the running steps have returned
+	unread, _ := e.unreadSignals(ctx, terminated)            // after an error, the count may include signals that were read
 	e.warnOfUnreadSignals(terminated, unread)
 	return nil
 }
 
-// ackAllEntries makes ch remove the run's events and dead letters.
+// ackAllEntries makes ch remove the run's events and dead letters, except those that cancel the children of an earlier generation.
 func (q *queue) ackAllEntries(ctx context.Context, id string, ch *mongostore.Changes) error {
 	stored, err := q.runs.Inspect(ctx, id)
 	if err == nil {
-		ch.Acks = pendingAndDeadEntries(stored)
+		ch.Acks = slices.DeleteFunc(pendingAndDeadEntries(stored), isFamilyEvent)
 	}
 	return err
 }
@@ -110,7 +147,7 @@ func deadEntries(stored *mongostore.Inspection) (entries []mongostore.Entry) {
 // Delete removes a finished run and its checkpoints, which frees the ID. If deleting the checkpoints fails, Delete
 // returns the error, and an engine deletes them at most about a week after Options.Retention has passed.
 //
-// Returns ErrNotFound, or ErrConflict if the run is unfinished, has yet to notify its parent, or has yet to free a slot.
+// Returns ErrNotFound, or ErrConflict if the run is unfinished, or has yet to notify its parent, cancel its children or free a slot.
 // Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Delete(ctx context.Context, id string) error {
 	ctx, err := checkIDAndContext(ctx, id)
@@ -125,6 +162,8 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 		return fmt.Errorf("%w: run %q is %s; cancel or terminate it first", mongostore.ErrConflict, id, r.Status)
 	case slices.ContainsFunc(pendingAndDeadEntries(stored), isNotifyEvent):
 		return fmt.Errorf("%w: run %q has yet to notify its parent", mongostore.ErrConflict, id)
+	case slices.ContainsFunc(pendingAndDeadEntries(stored), isFamilyEvent):
+		return fmt.Errorf("%w: run %q has yet to cancel its children", mongostore.ErrConflict, id)
 	}
 	if keepsSlots, err := e.keepsSlots(ctx, r); err != nil {
 		return err

@@ -3,6 +3,7 @@ package flow
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"slices"
 	"time"
 
@@ -41,8 +42,8 @@ type RejectedSignal struct {
 // Checkpoint is the stored outcome of one call.
 type Checkpoint struct {
 	// Name is "step <name>", "retry <n> <name>" for a step after Resume, "sleep <name>", "signal <name>#<k>" for
-	// the k-th wait, "start <id>", "child <id>", or "retry-child <n> <id>" for a child after Resume. Kind is "result",
-	// "error", "signal", "timeout" or "cancelled". Error is the text of the last error, if Kind is "error".
+	// the k-th wait, "start <id>", "child <id>", "retry-child <n> <id>" for a child after Resume, "select <name>" or "version".
+	// Kind is "result", "error", "signal", "timeout" or "cancelled". Error is the text of the last error, if Kind is "error".
 	Name, Kind, Error string
 	// Attempts is the number of attempts of a step, and 0 for a wait.
 	Attempts int
@@ -68,7 +69,8 @@ func (c Checkpoint) Decode(v any) error {
 // Pending is a call that has not returned yet.
 type Pending struct {
 	// Name is the name that the call's Checkpoint will have, "blocked" if a bug blocks the run, or "limit <name> <key>"
-	// if the run or any of its steps waits for a slot. Error is the text of the last failure, and empty for a wait.
+	// if the run or any of its steps waits for a slot. It is "start" for StartOptions.At, "deadline" for StartOptions.Timeout,
+	// and "select <name>: signal <name>" for a source of Select. Error is the text of the last failure, and empty for a wait.
 	Name, Error string
 	// Attempts is the number of failed attempts, and 0 for a wait.
 	Attempts int
@@ -102,7 +104,8 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 		delete(r.Calls, cp.name)
 	}
 	if !isFinished(r.Status) {
-		d.Pending = r.pendingCalls(r.unfinishedChildren(checkpoints))
+		maps.DeleteFunc(r.Calls, func(_ string, call callState) bool { return call.Select != "" && !r.Calls[call.Select].Pending })
+		d.Pending = sortedByName(append(r.pendingCalls(r.unfinishedChildren(checkpoints)), r.pendingTimes()...))
 	}
 	d.describeSignals(r, consumed)
 	if len(stored.Dead) > 0 {

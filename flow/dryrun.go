@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"context"
 	"maps"
 	"time"
 
@@ -31,19 +32,26 @@ type dryRunOptions struct {
 	guessesTrue bool // for a bool; any other guess is the zero value
 	// cancels, if not nil, selects the calls that return ErrCancelled. It is called with the dry run's stateMu held.
 	cancels func(c *Context, name string) bool
+	// skipsCancelledChildren treats a child that was cancelled with the run as unfinished.
+	skipsCancelledChildren bool
+	// abandon, if not nil, is closed when the dry run must end although the function has not returned.
+	abandon <-chan struct{}
 }
 
 // dryRun is the state of an activation that is a dry run. It is guarded by the activation's stateMu.
 type dryRun struct {
 	dryRunOptions
-	reached       callPaths       // the calls that have a checkpoint, and the begun steps that must finish
-	skipped       callPaths       // the calls without a checkpoint
-	guessed       callPaths       // the skipped calls whose real result might have led the function elsewhere
-	compensation  callPaths       // the skipped calls that follow ErrCancelled
-	guessedBefore map[string]bool // by skipped call: whether a guess came before it
-	ignoresCancel map[string]bool // by reached call
-	lastGuessed   string
+	reached        callPaths       // the calls that have a checkpoint, and the begun steps that must finish
+	skipped        callPaths       // the calls without a checkpoint
+	guessed        callPaths       // the skipped calls whose real result might have led the function elsewhere
+	compensation   callPaths       // the skipped calls that follow ErrCancelled
+	guessedBefore  map[string]bool // by skipped call: whether a guess came before it
+	ignoresCancel  map[string]bool // by reached call
+	lastGuessed    string
+	stoppedAt      []string // the calls without a checkpoint at which branches have stopped
+	cancelledChild string   // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
+	failure        error
 	hasFailed      bool
 	unreachedCount int
 }
@@ -75,11 +83,14 @@ func (a *activation) runDry(opts dryRunOptions) dryRun {
 	case o = <-ended:
 	case <-limit:
 		d.fail(bugf("a guessed value has caused an endless loop"))
+	case <-opts.abandon:
+		d.fail(context.Cause(a.ctx))
 	}
 	d.stateMu.Lock()
 	defer d.stateMu.Unlock()
 	result := *d.dry
 	*d.dry = dryRun{} // the function may still be running
+	result.failure = d.failure
 	result.hasFailed, result.unreachedCount = d.failure != nil || o.returned && o.status == runformat.Failed, d.unreachedCountLocked()
 	return result
 }
@@ -89,6 +100,7 @@ func (c *Context) skip(name string) (cp *checkpoint) {
 	a, d := c.activation, c.activation.dry
 	a.locked(func() {
 		if d.skipsLeft == 0 || a.failure != nil || d.cancels == nil && a.unreachedCountLocked() == 0 {
+			d.stoppedAt = append(d.stoppedAt, name)
 			return
 		}
 		d.skipsLeft--

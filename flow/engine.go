@@ -60,13 +60,13 @@ type Engine struct {
 	transactions *outbox.Store // only runs transactions; it stores nothing
 	waiters      resultWaiters
 	histories    historyCache
+	keepers      keepers
 	executing    sync.Map // the activations in progress, by run ID
 	otherQueues  sync.Map // by name; the queues of parents
 
 	declared     map[string]limits.Quotas // from Options.Limits
 	servesLimits chan struct{}            // closed once limitServer is set
 	limitServer  *limits.Server
-	slotWaiters  slotWaiters
 
 	mu          sync.Mutex
 	isActive    bool                   // Run or Drain is in progress
@@ -228,6 +228,9 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 	if string(event.Event) == notifyEvent {
 		return e.notifyParent(ctx, event)
 	}
+	if f, ok := parseFamilyEvent(event); ok {
+		return e.cancelChildren(ctx, f, afterEnd)
+	}
 	return e.activate(ctx, event)
 }
 
@@ -236,6 +239,9 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error {
 	return e.update(ctx, timer.ExecutionID, "", func(r *run, ch *mongostore.Changes) error {
 		ch.Acks = []mongostore.Entry{timer}
+		if r.isDelayed() && !timer.FireAt.Before(r.StartAt) {
+			r.endDelay(ch, e.now())
+		}
 		r.wake(ch)
 		return nil
 	})

@@ -10,7 +10,8 @@ import (
 
 // Sentinel errors. Test for them with errors.Is. The other errors of an Engine are those of package mongostore.
 var (
-	// ErrTimeout is returned by WaitForSignal when no signal arrived in time.
+	// ErrTimeout is returned by WaitForSignal and Select when nothing arrived in time. Handle.Result returns it, together
+	// with ErrCancelled, if StartOptions.Timeout has cancelled the run.
 	ErrTimeout = errors.New("flow: timeout")
 	// ErrCancelled is returned by one call in each unfinished branch after Engine.Cancel. A function that returns it,
 	// wrapped or not, ends the run as CANCELLED, and Handle.Result then returns it too.

@@ -29,6 +29,11 @@ func (e *Engine) InsertResult(ctx context.Context, id, step, result string) erro
 	return err
 }
 
+// ReadVersions sends the poll for runs that wait for a slot or have an interruptible step.
+func (e *Engine) ReadVersions(ctx context.Context, ids []string) (map[string]int64, error) {
+	return e.readVersions(ctx, ids)
+}
+
 // WaitForSlowWrites keeps a shutdown from ending the write of an outcome on a busy machine.
 func (e *Engine) WaitForSlowWrites() { e.extraWriteTime = time.Minute }
 

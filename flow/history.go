@@ -22,17 +22,18 @@ type history struct {
 // checkpointOverheadBytes is the memory of a checkpoint and its map entries, apart from texts and data.
 const checkpointOverheadBytes = 256
 
-func (h *history) add(cp *checkpoint) {
+func (h *history) add(cp *checkpoint) (isNew bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.byName[cp.name] != nil {
-		return
+		return false
 	}
 	h.byName, h.lastSeq = withKey(h.byName, cp.name, cp), max(h.lastSeq, cp.seq)
 	h.bytes += checkpointOverheadBytes + len(cp.name) + len(cp.message) + payloadSize(cp.data)
 	if cp.signal != 0 {
 		h.consumedSignals = withKey(h.consumedSignals, cp.signal, true)
 	}
+	return true
 }
 
 func (h *history) get(name string) *checkpoint {
@@ -57,6 +58,12 @@ func (h *history) hasConsumed(signal int64) bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return h.consumedSignals[signal]
+}
+
+func (h *history) hasConsumedAny() bool {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return len(h.consumedSignals) > 0
 }
 
 // clone returns a copy for a dry run, which needs only the checkpoints.

@@ -127,7 +127,7 @@ func (q *limitQueries) readAsTools() {
 	exists, err := set.Exists(q.ctx())
 	require.NoError(q.t, err)
 	require.True(q.t, exists)
-	versions, err := set.Versions(q.ctx(), q.started[:3])
+	versions, err := q.e.ReadVersions(q.ctx(), q.started[:3])
 	require.NoError(q.t, err)
 	require.Len(q.t, versions, 3)
 }

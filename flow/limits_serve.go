@@ -72,12 +72,12 @@ func (e admitter) Admit(ctx context.Context, id string, isRated map[string]bool,
 		if err := e.runs.Load(ctx, id, &r); err != nil {
 			return err
 		}
-		_ = r.change(func() error { r.admit(&ch, isRated); return nil })
+		_ = r.change(func() error { r.admit(&ch, isRated, e.now()); return nil })
 		if !mayCommit() {
 			return nil
 		}
 		if _, err = e.runs.Commit(ctx, &r, ch); err == nil {
-			e.slotWaiters.noteVersion(id, r.Version)
+			e.keepers.noteVersion(id, r.Version)
 			e.root.WakeDrain(e.relay)
 		}
 		if !errors.Is(err, mongostore.ErrConflict) {

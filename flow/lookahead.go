@@ -44,12 +44,27 @@ func (a *activation) lookAhead() *lookahead {
 			d = other
 		}
 	}
+	a.blockIfChildHidesCheckpoints(d)
 	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
 	if newer, hasUnreached := a.history.countNewerThanUnreached(d.reached); hasUnreached && len(d.guessed) > 0 {
 		l.extraCalls = a.extraCallsAfter(d, newer)
 	}
 	l.allowsSteps = l.allowsSteps || d.hasFailed && a.missesMustFinishStep(d)
 	return l
+}
+
+// blockIfChildHidesCheckpoints blocks the run if d has missed checkpoints only because Child.Wait returned ErrCancelled. A deploy
+// has then added that child before them. Unlike other added calls, it cannot be made in spite of the cancellation.
+func (a *activation) blockIfChildHidesCheckpoints(d dryRun) {
+	for _, guessesTrue := range []bool{false, true} {
+		if d.unreachedCount == 0 || d.cancelledChild == "" {
+			return
+		}
+		opts := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: guessesTrue, skipsCancelledChildren: true}
+		if other := a.runDry(opts); other.unreachedCount < d.unreachedCount {
+			a.fail(bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child", d.cancelledChild))
+		}
+	}
 }
 
 // missesMustFinishStep reports whether d did not reach a step that must finish, and that a recent replay still reached.
@@ -98,9 +113,11 @@ func (a *activation) withoutMovedSteps(d dryRun) callPaths {
 	if !passesWait {
 		return d.reached
 	}
-	early := a.runDry(dryRunOptions{maxSkippedCalls, d.guessesTrue, func(_ *Context, name string) bool { return a.stops[name] }})
-	ahead := maps.Clone(d.reached)
-	late := a.runDry(dryRunOptions{maxSkippedCalls, d.guessesTrue, func(c *Context, _ string) bool { return !c.precedesAny(ahead) }})
+	opts, ahead := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: d.guessesTrue}, maps.Clone(d.reached)
+	opts.cancels = func(_ *Context, name string) bool { return a.stops[name] }
+	early := a.runDry(opts)
+	opts.cancels = func(c *Context, _ string) bool { return !c.precedesAny(ahead) }
+	late := a.runDry(opts)
 	if allKeys(a.stops, early.skipped.has) && allKeys(late.compensation, early.compensation.has) &&
 		allKeys(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) && !d.ignoresCancel[name] }) {
 		return early.reached
@@ -179,8 +196,9 @@ func (c *Context) mayHaveCheckpointAhead(name string) bool {
 }
 
 func (l *lookahead) allows(name string) bool {
-	if isStepName(name) {
+	if isStepName(name) || strings.HasPrefix(name, mapPrefix) {
 		return l.allowsSteps
 	}
-	return l.allowsOtherCalls && (!strings.HasPrefix(name, "signal ") || name == l.lastGuessed)
+	needsSignal := strings.HasPrefix(name, "signal ") || strings.HasPrefix(name, selectPrefix)
+	return l.allowsOtherCalls && (!needsSignal || name == l.lastGuessed)
 }

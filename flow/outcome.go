@@ -45,7 +45,7 @@ func (c *Context) resumableCalls(err error) (calls []failedCall) {
 			continue
 		}
 		call, isLast := c.lastFailures[failure]
-		if !isLast {
+		if !isLast || c.activation.isAwaitedTwice(call.Child) { // a retry would also change what the other call has returned
 			return nil
 		}
 		calls = append(calls, call)
@@ -99,7 +99,7 @@ func (a *activation) commit(o outcome) error {
 			o = outcome{returned: true, status: runformat.Failed, message: storable(err.Error())}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
-			bug = &bugError{"the state of the pending calls does not fit the run: " + err.Error(), maxBugBackoff}
+			bug = &bugError{message: "the state of the pending calls does not fit the run: " + err.Error()}
 			a.locked(func() { a.calls = maps.Clone(a.initial.Calls) })
 		case !errors.Is(err, mongostore.ErrConflict):
 			return err
@@ -118,6 +118,8 @@ func (a *activation) applyProgress(r *run) {
 		r.Signals[i].Error = cmp.Or(a.decodeErrors[s.Number], s.Error)
 	}
 	a.applyTickets(r)
+	a.applyMapStops(r)
+	r.ChildrenCancelled = r.ChildrenCancelled || a.hasCancelledChildren.Load()
 	r.Calls = withShortErrors(a.calls)
 	a.markAddedCalls(r.Calls)
 	a.markReachedCalls(r.Calls)
@@ -141,27 +143,46 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	}
 	switch isUnseen := func(s signal) bool { return s.Number > a.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) }; {
 	case bug == nil && o.returned && o.status == "":
-		r.GenerationState = a.newGeneration(o.value)
-		r.Calls = a.nextGenerationCalls
-		r.Cancel = r.Cancel && !o.sawCancel
-		r.InheritedCancel = r.Cancel
-		r.activate(ch)
+		if o.sawCancel {
+			r.endCancellation()
+		}
+		a.continueAsNew(r, ch, o.value)
+	case bug == nil && o.returned && o.status != runformat.Failed && a.mustRunAgain(r):
+		r.restartDeadline(a.now())
+		r.endCancellation()
+		a.continueAsNew(r, ch, r.Input)
 	case bug == nil && o.returned:
-		r.Result = o.value
-		r.finish(ch, o.status, o.message)
-		r.setFailedCalls(o.failedCalls)
-		r.dropTickets(func(ticket) bool { return true })
+		a.applyEnd(r, ch, o)
 	case wasInterrupted, bug == nil && (a.mustYield || a.failure != nil || slices.ContainsFunc(r.Signals, isUnseen)):
 		r.activate(ch)
 	default:
-		var children []Pending
-		for name := range a.awaitedChildren {
-			children = append(children, Pending{Name: name})
-		}
-		r.suspend(ch, children, a.now())
+		r.suspend(ch, a.pendingChildren(), a.now())
 	}
 	r.setCleanVersion(isClean)
 	r.markTicketsRespected(0)
+}
+
+func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload) {
+	r.GenerationState = a.newGeneration(input)
+	r.Calls, r.InheritedCancel = a.nextGenerationCalls, r.Cancel
+	r.noteSignalsBefore()
+	r.activate(ch)
+}
+
+// applyEnd finishes r with the outcome of a function that has returned.
+func (a *activation) applyEnd(r *run, ch *mongostore.Changes, o outcome) {
+	if o.status == runformat.Cancelled && (r.TimedOut || r.isOverdue(a.now())) { // a child may have noticed the deadline first
+		r.TimedOut, o.message = true, storable("timed out: "+o.message)
+	} else if r.TimedOut && !o.sawCancel { // so that Resume counts the timeout again
+		r.Cancel, r.TimedOut, r.Parent.Cancelled = false, false, false
+	}
+	if o.status != runformat.Failed {
+		r.waiveSignals()
+	}
+	r.Result = o.value
+	r.finish(ch, o.status, o.message)
+	r.setFailedCalls(o.failedCalls)
+	r.dropTickets(func(ticket) bool { return true })
 }
 
 // withShortErrors returns a copy of calls whose error texts have at most about 1 MiB in total.
@@ -177,7 +198,7 @@ func withShortErrors(calls map[string]callState) map[string]callState {
 // blockedState returns the retry state after one more activation that met a bug.
 func (a *activation) blockedState(bug *bugError) callState {
 	now, before := a.now(), a.initial.Blocked
-	backoff := min(time.Second<<min(before.Attempts, 10), bug.maxBackoff)
+	backoff := min(time.Second<<min(before.Attempts, 10), bug.maxBackoff())
 	return callState{Since: cmp.Or(before.Since, now), Until: roundUp(now.Add(backoff)), Attempts: before.Attempts + 1, Error: storable(bug.message), Pending: true}
 }
 

@@ -27,7 +27,8 @@ func Parallel(c *Context, branches ...func(*Context) error) error {
 }
 
 // ForEach calls fn for each item, in a Parallel of at most limit branches. Branch j takes the items j, j+limit and so
-// on, until its first error. limit must be positive. fn must put i or the item into the names of its calls.
+// on, until its first error, so a slow item delays the later items of its branch; Map has no such lanes. limit must be positive.
+// fn must put i or the item into the names of its calls.
 func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int, item T) error) error {
 	c.beginCall()
 	defer c.endCall()
@@ -59,9 +60,7 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	c.activation.countCalls(-1)
 	defer c.activation.countCalls(1)
 	for i := range branches {
-		inherited := c.branchState
-		inherited.signalWaits, inherited.lastFailures = maps.Clone(c.signalWaits), nil
-		branches[i] = &Context{activation: c.activation, branchState: inherited, path: slices.Concat(c.path, branchPath{{c.parallelCalls, i}})}
+		branches[i] = c.newBranch(i)
 		wg.Go(func() {
 			defer func() {
 				if ended.Add(1) < int64(n) {
@@ -72,15 +71,27 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 		})
 	}
 	wg.Wait()
+	c.joinBranches(branches, !slices.Contains(returned, false))
+	return errors.Join(errs...)
+}
+
+// newBranch returns the Context of the current call's branch with the given index.
+func (c *Context) newBranch(index int) *Context {
+	inherited := c.branchState
+	inherited.signalWaits, inherited.lastFailures = maps.Clone(c.signalWaits), nil
+	path := slices.Concat(c.path, branchPath{{c.parallelCalls, index}})
+	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, item: c.item}
+}
+
+// joinBranches continues after the current call's branches have ended, or stops if any of them has stopped.
+func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 	c.parallelCalls++
-	c.mayCancelStep = false
-	for i, branch := range branches {
-		if !returned[i] || c.stopped.Load() {
-			c.stop()
-		}
+	if c.mayCancelStep = false; !allReturned || c.stopped.Load() {
+		c.stop()
+	}
+	for _, branch := range branches {
 		c.join(branch.branchState)
 	}
-	return errors.Join(errs...)
 }
 
 // join merges the state of a returned branch into s. Only one branch can have waited for a given signal, because two

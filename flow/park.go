@@ -112,8 +112,8 @@ func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time
 	defer a.locked(func() {
 		c.countAsParked(-1)
 		continues = continues && !isClosed(a.windingDown)
-		if !continues && !until.IsZero() && (a.evictedUntil.IsZero() || until.Before(a.evictedUntil)) {
-			a.evictedUntil = until
+		if !continues {
+			a.evictedUntil = earlier(a.evictedUntil, until)
 		}
 	})
 	return a.awaitChange(changed, evicted, until)

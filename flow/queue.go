@@ -51,11 +51,17 @@ func (e *Engine) queueNamed(name string) (*queue, error) {
 
 // update changes a run as mongostore.Store.Update does. key, if not empty, deduplicates the change.
 func (q *queue) update(ctx context.Context, id, key string, change func(*run, *mongostore.Changes) error) error {
-	var r run
+	return q.updateInto(ctx, id, new(run), mongostore.UpdateOptions{EventID: key}, change)
+}
+
+// updateInto is like update, and leaves the stored run in r.
+func (q *queue) updateInto(
+	ctx context.Context, id string, r *run, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
+) error {
 	var before []ticket
-	res, err := q.runs.Update(ctx, id, &r, mongostore.UpdateOptions{EventID: key}, func(ch *mongostore.Changes) error {
+	res, err := q.runs.Update(ctx, id, r, opts, func(ch *mongostore.Changes) error {
 		before = r.Tickets
-		return r.change(func() error { return change(&r, ch) })
+		return r.change(func() error { return change(r, ch) })
 	})
 	if !res.Deduplicated {
 		q.nudgeChanged(before, r.Tickets, err)

@@ -20,6 +20,7 @@ type Handle[Out any] struct {
 	engine       *Engine
 	workflow, id string
 	createdAt    time.Time // zero unless Start has just created the run
+	minVersion   int64     // of the run that the handle refers to; lower ones belong to a run that it has replaced
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at
@@ -27,17 +28,20 @@ type Handle[Out any] struct {
 // after Start, it does not poll while this engine executes the run. It keeps waiting while the server is unavailable.
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
+// If the run was cancelled by StartOptions.Timeout, the error also matches ErrTimeout.
 // The error of ctx is wrapped with the cause if the run was RETRYING or could not be read.
 // Returns ErrNotFound if the run does not exist, and ErrDamaged if its result does not decode.
 // Returns ErrInvalid if the run belongs to another workflow, or ctx has an open transaction. It also does so
 // inside a step, where waiting could occupy every worker; use RunChild there.
 func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
-	r, err := h.engine.awaitFinished(ctx, h.workflow, h.id, h.createdAt)
+	r, err := h.awaitFinished(ctx)
 	switch {
 	case err != nil:
 		return out, err
 	case r.Status == runformat.Failed:
 		return out, &WorkflowError{RunID: r.ID, Workflow: r.DefinitionID, Message: r.Outcome}
+	case r.Status == runformat.Cancelled && r.TimedOut:
+		return out, fmt.Errorf("%w: run %q timed out (%w)", ErrCancelled, r.ID, ErrTimeout)
 	case r.Status == runformat.Cancelled:
 		return out, fmt.Errorf("%w: run %q", ErrCancelled, r.ID)
 	}
@@ -52,7 +56,8 @@ const (
 	maxResultPoll = time.Second
 )
 
-func (e *Engine) awaitFinished(ctx context.Context, workflow, id string, createdAt time.Time) (*run, error) {
+func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
+	e, workflow, id, createdAt := h.engine, h.workflow, h.id, h.createdAt
 	if ctx.Value(stepKey{}) != nil {
 		return nil, invalid("ctx", "belongs to a step, which must not wait for a run; use RunChild")
 	}
@@ -70,7 +75,9 @@ func (e *Engine) awaitFinished(ctx context.Context, workflow, id string, created
 		case <-ctx.Done():
 			return nil, withLastProblem(ctx.Err(), lastProblem)
 		case r = <-finished:
-			err = nil
+			if err = nil; r.Version < h.minVersion {
+				continue
+			}
 		case <-poll.C:
 			poll.Reset(min(max(time.Since(began)/10, minResultPoll), maxResultPoll))
 			if _, isHere := e.executing.Load(id); isHere && time.Since(createdAt) < maxResultPoll {

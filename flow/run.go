@@ -101,9 +101,9 @@ func (r *run) activate(ch *mongostore.Changes) {
 	ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(wakeEvent)})
 }
 
-// wake activates the run if it is suspended, unless it is queued.
+// wake activates the run if it is suspended, unless it is queued or delayed.
 func (r *run) wake(ch *mongostore.Changes) {
-	if r.isSuspended() && !r.isQueued() {
+	if r.isSuspended() && !r.isQueued() && !r.isDelayed() {
 		r.activate(ch)
 	}
 }
@@ -128,15 +128,13 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	}
 	r.Status, r.Outcome = runformat.Waiting, ""
 	var names []string
-	earliest := r.nextDecodeAt(now)
+	earliest := earlier(r.nextDecodeAt(now), r.pendingDeadline())
 	for _, call := range pending {
 		names = append(names, call.Name)
 		if call.Attempts > 0 {
 			r.Status, r.Outcome = runformat.Retrying, call.Error
 		}
-		if !call.Until.IsZero() && (earliest.IsZero() || call.Until.Before(earliest)) {
-			earliest = call.Until
-		}
+		earliest = earlier(earliest, call.Until)
 	}
 	r.ActivePath = texts.Truncate(strings.Join(names, ", "))
 	if !earliest.IsZero() {
@@ -157,6 +155,10 @@ func (r *run) pendingCalls(children []Pending) []Pending {
 	for name, call := range r.Calls {
 		add(name, call)
 	}
+	return sortedByName(pending)
+}
+
+func sortedByName(pending []Pending) []Pending {
 	slices.SortFunc(pending, func(a, b Pending) int { return strings.Compare(a.Name, b.Name) })
 	return pending
 }
@@ -193,6 +195,14 @@ func roundUp(t time.Time) time.Time {
 		unit = time.Second
 	}
 	return t.Add(unit - 1).Truncate(unit).UTC()
+}
+
+// earlier returns the earlier of two deadlines. The zero time means that there is none.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
 }
 
 // withKey sets a key of m, which may be nil.

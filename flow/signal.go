@@ -26,34 +26,48 @@ func haveSameState(a, b []signal) bool {
 // Returns ErrNotFound, ErrFinished or ErrTooManySignals.
 // Returns ErrInvalid if an argument is invalid, together with ErrTooLarge if payload exceeds 1 MiB when encoded.
 func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key string) error {
-	if err := cmp.Or(validateName("id", id), validateName("name", name), validateName("key", cmp.Or(key, "none"))); err != nil {
-		return err
-	}
-	encoded, err := e.encodeSignal(id, payload)
+	s, err := e.newSignal(id, name, payload, key)
 	if err != nil {
 		return err
 	}
 	var dropped []signal
-	sentAt := e.now()
 	err = e.update(ctx, id, key, func(r *run, ch *mongostore.Changes) (err error) {
 		if isFinished(r.Status) {
 			return r.finishedError()
 		}
-		r.LastSignal++
-		r.Signals = append(r.Signals, signal{Number: r.LastSignal, Name: name, Payload: encoded, At: sentAt})
-		if r.waitsForSignal(name) {
-			r.wake(ch)
-		}
-		dropped, err = e.enforceSignalLimits(ctx, r, ch)
+		dropped, err = e.addSignal(ctx, r, ch, s)
 		return err
 	})
-	if err != nil {
-		return err
+	if err == nil {
+		e.warnOfDroppedSignals(id, dropped)
 	}
+	return err
+}
+
+// newSignal checks the arguments of Signal, and returns a signal without a number.
+func (e *Engine) newSignal(id, name string, payload any, key string) (signal, error) {
+	if err := cmp.Or(validateName("id", id), validateName("name", name), validateName("key", cmp.Or(key, "none"))); err != nil {
+		return signal{}, err
+	}
+	encoded, err := e.encodeSignal(id, payload)
+	return signal{Name: name, Payload: encoded, At: e.now()}, err
+}
+
+func (q *queue) addSignal(ctx context.Context, r *run, ch *mongostore.Changes, s signal) (dropped []signal, err error) {
+	r.LastSignal++
+	s.Number = r.LastSignal
+	r.Signals = append(r.Signals, s)
+	if r.waitsForSignal(s.Name) {
+		r.wake(ch)
+	}
+	return q.enforceSignalLimits(ctx, r, ch)
+}
+
+func (e *Engine) warnOfDroppedSignals(id string, dropped []signal) {
 	for _, s := range dropped {
-		e.cfg.Logger.Warn("flow: dropped a signal that does not decode, to make space for a new one", "run", id, "signal", s.Name, "error", s.Error)
+		e.cfg.Logger.Warn("flow: dropped a signal that does not decode, to make space for a new one",
+			"run", id, "signal", s.Name, "error", s.Error)
 	}
-	return nil
 }
 
 const maxDroppedSignals = 20

@@ -45,13 +45,14 @@ func (a *activation) applyTickets(r *run) {
 	r.Tickets = slices.AppendSeq(r.Tickets, maps.Values(missing))
 }
 
-// unknownWorkflowGrace is how long engines without the workflow may block a run before its steps lose their tickets. During a
+// unknownWorkflowGrace is how long engines without the run's code may block a run before its steps lose their tickets. During a
 // deploy, another engine soon takes the run.
 const unknownWorkflowGrace = time.Minute
 
 // dropUnusedTickets is for the commit that ends the activation. stateMu must be held.
 func (a *activation) dropUnusedTickets(r *run, hasEnded bool) {
-	if blocked := a.initial.Blocked; !a.hasWorkflow() && (!blocked.Pending || a.now().Sub(blocked.Since) < unknownWorkflowGrace) {
+	bug, _ := a.failure.(*bugError)
+	if blocked := a.initial.Blocked; bug != nil && bug.needsNewerCode && (!blocked.Pending || a.now().Sub(blocked.Since) < unknownWorkflowGrace) {
 		return
 	}
 	isReplayComplete := a.failure == nil

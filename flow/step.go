@@ -24,6 +24,11 @@ type StepOptions struct {
 	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip
 	// the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt may have had an effect.
 	IgnoreCancel bool
+	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated.
+	// That takes up to about a second, or no time for a call of this engine. The engine still waits for the step and keeps its
+	// result. After any error, the step returns ErrCancelled, so set the option only if an unfinished attempt needs no undoing.
+	// IgnoreCancel turns it off. Once a branch has received ErrCancelled, only Terminate interrupts its steps.
+	Interruptible bool
 	// MayRepeatAfterCrash lets the step return its result before the checkpoint is stored, so that consecutive steps share one
 	// write. After a crash, a lost lease or a database outage, this step and the later steps with this option may then execute
 	// again, possibly with other results, although those later steps have already seen the first results. Set it only on steps
@@ -50,7 +55,7 @@ func (o StepOptions) withDefaults(defaults StepOptions) StepOptions {
 		o.Backoff = defaults.Backoff
 	}
 	o.MaxAttempts, o.Timeout = cmp.Or(o.MaxAttempts, defaults.MaxAttempts), cmp.Or(o.Timeout, defaults.Timeout)
-	o.Ticket = cmp.Or(o.Ticket, defaults.Ticket)
+	o.Ticket, o.Interruptible = cmp.Or(o.Ticket, defaults.Ticket), o.Interruptible || defaults.Interruptible
 	o.IgnoreCancel, o.MayRepeatAfterCrash = o.IgnoreCancel || defaults.IgnoreCancel, o.MayRepeatAfterCrash || defaults.MayRepeatAfterCrash
 	return o
 }
@@ -66,7 +71,8 @@ type StepInfo struct {
 
 // Step calls fn until it succeeds, stores its result, and returns the result as decoded from the checkpoint. A
 // replay returns the checkpoint without calling fn. fn runs at least once, and again after a crash, so pass
-// IdempotencyKey to whatever it changes. Its ctx ends if the lease is lost or a shutdown takes too long.
+// IdempotencyKey to whatever it changes. Its ctx ends if the lease is lost or a shutdown takes too long; see also
+// StepOptions.Interruptible.
 //
 // name must be unique in the run; in a loop, include the item. opts takes at most one value.
 //

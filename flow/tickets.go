@@ -78,6 +78,7 @@ func (r *run) wasNeverAdmitted() bool { return r.isQueued() && !r.isQueuedInDoub
 func (r *run) begin(ch *mongostore.Changes, now time.Time) {
 	if r.Ticket.Limit == "" {
 		r.dropTickets(isStepTicket)
+		r.startDeadline(now)
 		r.activate(ch)
 		return
 	}
@@ -90,7 +91,7 @@ func (r *run) enqueue(own ticket) {
 }
 
 // admit gives a slot to each waiting ticket in isRated, and wakes the run.
-func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool) {
+func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Time) {
 	if r.Tickets = append([]ticket{}, r.Tickets...); isFinished(r.Status) { // an earlier release has finished it
 		r.dropTickets(ticket.IsWaiting)
 	}
@@ -101,6 +102,7 @@ func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool) {
 		}
 	}
 	if admitsAny {
+		r.startDeadline(now)
 		r.interrupt(ch)
 	}
 }

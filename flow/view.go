@@ -67,15 +67,19 @@ func (a *activation) reloadLocked(ctx context.Context) error {
 	r := new(run)
 	switch err := a.runs.Load(ctx, a.id.run, r); {
 	case errors.Is(err, mongostore.ErrNotFound):
+		a.interruptAttempts(errRunEnded)
 		return errRunEnded
 	case err != nil:
 		return err
 	case r.Version < a.view.latest.Version: // errRunEnded would ack the event, which a stale read must not cause
 		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.id.run)
 	case !r.isAt(a.id.generation):
+		a.interruptAttempts(errRunEnded)
 		return errRunEnded
 	}
-	a.view.latest = r
+	if a.view.latest = r; r.Cancel {
+		a.interruptAttempts(ErrCancelled)
+	}
 	a.wakeParked()
 	return nil
 }

@@ -20,16 +20,23 @@ func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, er
 	defer c.endCall()
 	c.blockIfInvalid("WaitForSignal", validateName("name", name))
 	c.signalWaits = withKey(c.signalWaits, name, c.signalWaits[name]+1)
-	w := waitCall{name: fmt.Sprintf("signal %s#%d", name, c.signalWaits[name]), signal: name, kindAtDeadline: kindTimeout}
-	w.checkPayload = func(p payload) error {
-		_, err := decodeAs[T](c.activation.Engine, p)
-		return err
-	}
+	w := c.newTimedWait(fmt.Sprintf("signal %s#%d", name, c.signalWaits[name]), timeout)
+	w.signal = source{signal: name, checkPayload: checkPayload[T]}
+	cp := c.await(w)
+	return valueOf[T](c, cp, c.errorOf(cp, name))
+}
+
+func checkPayload[T any](e *Engine, p payload) error {
+	_, err := decodeAs[T](e, p)
+	return err
+}
+
+func (c *Context) newTimedWait(name string, timeout time.Duration) waitCall {
+	w := waitCall{name: name, kindAtDeadline: kindTimeout}
 	if timeout != 0 {
 		w.deadline = c.activation.now().Add(timeout)
 	}
-	cp := c.await(w)
-	return valueOf[T](c, cp, c.errorOf(cp, name))
+	return w
 }
 
 // Sleep suspends the run for d, counted from when the call is first reached, by Config.Clock. name must be unique
@@ -55,14 +62,16 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 
 const sleepPrefix = "sleep "
 
-// waitCall is a call that waits for a signal or a deadline.
+// waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.
 type waitCall struct {
 	name           string    // of the checkpoint
 	deadline       time.Time // used if the call is reached for the first time; zero if there is none
 	kindAtDeadline string
-	signal         string
-	checkPayload   func(payload) error
+	signal         source   // of WaitForSignal
+	sources        []source // of Select
 }
+
+func (w waitCall) isSleep() bool { return w.kindAtDeadline != kindTimeout }
 
 // await returns the checkpoint of a wait, or suspends the branch if the wait has no outcome yet.
 func (c *Context) await(w waitCall) *checkpoint {
@@ -72,17 +81,20 @@ func (c *Context) await(w waitCall) *checkpoint {
 	c.awaitQueued()
 	a := c.activation
 	state, isNew := a.callStateOrNew(w.name)
-	if state.Signal = w.signal; isNew && !w.deadline.IsZero() {
+	if state.Signal = w.signal.signal; isNew && !w.deadline.IsZero() {
 		if state.Until = w.deadline.UTC(); w.deadline.After(state.Since) {
 			state.Until = roundUp(w.deadline)
 		}
 	}
 	a.setPending(w.name, state)
+	a.addSources(w, state.Since)
 	for ; ; isNew = false {
 		changed := a.nextChange()
 		if cp := c.checkWait(w, state, isNew); cp != nil {
 			c.yieldIfDue()
-			return c.store(a.stamp(cp, state.Since))
+			cp = c.store(a.stamp(cp, state.Since))
+			a.removeSources(w)
+			return cp
 		}
 		if !c.park(changed, state.Until) {
 			c.stop()
@@ -96,24 +108,38 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 	// Only a snapshot that was read at or after the deadline proves that no signal came in time.
 	var notBefore time.Time
 	isOver := !state.Until.IsZero() && !a.now().Before(state.Until)
-	if isOver && w.signal != "" {
+	if isOver && !w.isSleep() {
 		if notBefore = state.Until; isNew {
 			notBefore = a.now().Add(1) // forces a read, even on a clock that stands still
 		}
 	}
 	r := c.snapshot(notBefore)
-	isLate := func(s signal) bool {
-		return !isNew && !state.Until.IsZero() && !s.At.Before(state.Until) && s.At.After(state.Since)
+	isLate := func(at time.Time) bool {
+		return !isNew && !state.Until.IsZero() && !at.Before(state.Until) && at.After(state.Since)
 	}
-	switch s, hasSignal := a.nextSignal(r, w, isLate); {
-	case hasSignal:
-		return &checkpoint{name: w.name, kind: kindSignal, data: s.Payload, signal: s.Number}
+	switch cp := c.checkSources(r, w, isLate); {
+	case cp != nil:
+		return cp
 	case c.mustCancel(r, w.name):
 		return &checkpoint{name: w.name, kind: kindCancelled}
-	case isOver, w.signal == "" && r.Cancel && !c.sawCancel: // a sleep that a deploy has added must not delay the compensation
+	case isOver, w.isSleep() && r.Cancel && !c.sawCancel: // a sleep that a deploy has added must not delay the compensation
 		return &checkpoint{name: w.name, kind: w.kindAtDeadline}
+	case r.Cancel && !c.sawCancel && w.sources != nil:
+		c.stopIf(bugf("the run is cancelled, but a deploy has put %q ahead of stored results; send a signal or remove the call", w.name))
 	case r.Cancel && !c.sawCancel: // the signal may never come, so block the run to make the wait visible
-		c.stopIf(bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; send the signal or remove the wait", w.signal))
+		const remedy = "send the signal or remove the wait"
+		c.stopIf(bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; %s", w.signal.signal, remedy))
+	}
+	return nil
+}
+
+// checkSources returns the outcome of a wait whose signal or source has arrived in time, or nil.
+func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) *checkpoint {
+	if w.sources != nil {
+		return c.checkSelect(r, w, isLate)
+	}
+	if s, ok := c.activation.nextSignal(r, w.signal, isLate); ok {
+		return &checkpoint{name: w.name, kind: kindSignal, data: s.Payload, signal: s.Number}
 	}
 	return nil
 }
@@ -128,15 +154,15 @@ type signalState struct {
 const maxDecodeErrorBytes = 300
 
 // nextSignal returns the oldest unread signal that the wait can take.
-func (a *activation) nextSignal(r *run, w waitCall, isLate func(signal) bool) (signal, bool) {
+func (a *activation) nextSignal(r *run, w source, isLate func(time.Time) bool) (signal, bool) {
 	for _, s := range r.Signals {
 		if s.Name != w.signal || a.history.hasConsumed(s.Number) {
 			continue
 		}
-		if isLate(s) {
+		if isLate(s.At) {
 			break
 		}
-		err := w.checkPayload(s.Payload)
+		err := w.checkPayload(a.Engine, s.Payload)
 		if err == nil {
 			return s, true
 		}

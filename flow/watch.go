@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// watch does two things in the background of a long activation, until stop is called. It reads the run for the parked
-// branches, and it saves the progress that only a commit can store. It reads twice a second, so that a parked branch notices
+// watch works in the background of a long activation, until stop is called. It reads the run for the parked branches,
+// enforces the deadline, and saves the progress that only a commit can store. It reads twice a second, so that a parked branch notices
 // a signal or a child's result within maxSnapshotAge.
 func (a *activation) watch() (stop func()) {
 	interval := min(max(a.timeSlice/10, 10*time.Millisecond), maxSnapshotAge/2)
@@ -78,6 +78,8 @@ func (w *watcher) tick() (err error) {
 	if counts.parked > 0 {
 		err = w.readForParked()
 	}
+	_, stopErr := w.enforceStop(w.latest())
+	err = errors.Join(err, stopErr)
 	if time.Since(w.savedAt) >= w.timeSlice/savesPerTimeSlice {
 		err = errors.Join(err, w.saveUnless(w.hasProgressOf))
 		w.savedAt = time.Now() // count from the end of the save, or slow saves would block the branches constantly

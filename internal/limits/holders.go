@@ -115,13 +115,3 @@ func (s *Set) IsLeased(ctx context.Context, id string) (bool, error) {
 	runs, err := s.readRuns(ctx, []string{id}, false)
 	return runs[id].isLeased, err
 }
-
-// Versions returns the versions of those of the runs that exist.
-func (s *Set) Versions(ctx context.Context, ids []string) (map[string]int64, error) {
-	docs, err := s.runs.Find(ctx, document.Query{Filter: document.AnyID(ids), Fields: include("version"), Hint: document.OnlyID})
-	versions := make(map[string]int64, len(docs))
-	for _, doc := range docs {
-		versions[rawbson.String(doc.Lookup("_id"))], _ = rawbson.WholeNumber(doc.Lookup("version"))
-	}
-	return versions, err
-}

@@ -30,6 +30,10 @@ func IsSuspended(status string) bool { return status == Waiting || status == Ret
 // BlockedCall is the name of the pending call that stands for a bug. It is also the ActivePath of the blocked run.
 const BlockedCall = "blocked"
 
+// StartCall and DeadlineCall name the pending calls that stand for StartOptions.At and StartOptions.Timeout. StartCall is
+// also the ActivePath of a delayed run.
+const StartCall, DeadlineCall = "start", "deadline"
+
 // CheckpointScanID is the _id of the document in a queue's counters collection that records the progress of the
 // scan for orphaned checkpoints.
 const CheckpointScanID = "checkpoint_scan"
@@ -61,19 +65,34 @@ type State struct {
 	Tickets          []IssuedTicket    `json:"tickets,omitzero"`           // not nil once the run has had a ticket
 	TicketsRespected Delivery          `json:"tickets_respected,omitzero"` // see markTicketsRespected
 	AncestorLimits   []string          `json:"ancestor_limits,omitempty"`  // see heldLimits
+	StartAt          time.Time         `json:"start_at,omitzero"`          // the end of the run's delay
+	Timeout          time.Duration     `json:"timeout,omitempty"`          // from StartOptions
+	Deadline         time.Time         `json:"deadline,omitzero"`          // zero until the run may begin
+	TimedOut         bool              `json:"timed_out,omitempty"`        // a deadline has set Cancel
+	HasOldTickets    bool              `json:"has_old_tickets,omitempty"`  // Tickets belong to the run that this one has replaced
 }
 
 // GenerationState is the part of a run that ContinueAsNew replaces.
 type GenerationState struct {
-	Generation      bson.ObjectID        `json:"generation"`
-	Input           Payload              `json:"input"`
-	InheritedCancel bool                 `json:"inherited_cancel,omitempty"` // the generation began cancelled
-	Calls           map[string]CallState `json:"calls,omitempty"`            // by checkpoint name
-	Blocked         CallState            `json:"blocked,omitzero"`
-	FailedSteps     []string             `json:"failed_steps,omitempty"` // the steps that Resume would retry
-	Resumes         map[string]int       `json:"resumes,omitempty"`      // by step name
-	Failure         Failure              `json:"failure,omitzero"`
-	ResumedChildren map[string]int       `json:"resumed_children,omitempty"` // by run ID
+	Generation        bson.ObjectID        `json:"generation"`
+	Input             Payload              `json:"input"`
+	InheritedCancel   bool                 `json:"inherited_cancel,omitempty"` // the generation began cancelled
+	Calls             map[string]CallState `json:"calls,omitempty"`            // by checkpoint name
+	Blocked           CallState            `json:"blocked,omitzero"`
+	FailedSteps       []string             `json:"failed_steps,omitempty"` // the steps that Resume would retry
+	Resumes           map[string]int       `json:"resumes,omitempty"`      // by step name
+	Failure           Failure              `json:"failure,omitzero"`
+	ResumedChildren   map[string]int       `json:"resumed_children,omitempty"`   // by run ID
+	ChildQueues       []string             `json:"child_queues,omitempty"`       // the queues in which the run may have attached children
+	ChildrenCancelled bool                 `json:"children_cancelled,omitempty"` // the run's cancellation has reached those children
+	Maps              map[string]MapStop   `json:"maps,omitempty"`               // by the name of the call
+	SignalsBefore     int64                `json:"signals_before,omitempty"`     // LastSignal when the generation began; see mustRunAgain
+}
+
+// MapStop records that a call of Map has stopped before its last item.
+type MapStop struct {
+	Begun     int  `json:"begun"`               // the number of items that have begun
+	Cancelled bool `json:"cancelled,omitempty"` // the cause was a cancellation, and not an item's error
 }
 
 // CallState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
@@ -89,6 +108,7 @@ type CallState struct {
 	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
 	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCalls
 	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see position
+	Select      string    `json:"select,omitempty"`      // the call that waits for Signal, among other sources
 }
 
 // ParentLink says, together with Header.ParentID, where a child's result goes.
@@ -98,6 +118,11 @@ type ParentLink struct {
 	Seq        int           `json:"seq"` // Seq and StartedAt go into the parent's checkpoint of the child
 	StartedAt  time.Time     `json:"started_at"`
 	Resumes    int           `json:"resumes,omitempty"` // how often the parent has resumed this child
+	// The other fields are set only for a child of StartChild.
+	Attached    bool      `json:"attached,omitempty"`
+	Compensates bool      `json:"compensates,omitempty"` // the parent's cancellation does not apply, only its end
+	Deadline    time.Time `json:"deadline,omitzero"`     // the parent's
+	Cancelled   bool      `json:"cancelled,omitempty"`   // the parent's cancellation or deadline has reached the child
 }
 
 // Payload is an encoded value of the user. JSON is kept as a string, so that no value can make the snapshot
@@ -113,8 +138,9 @@ type Signal struct {
 	Number  int64     `json:"number"`
 	Name    string    `json:"name"`
 	Payload Payload   `json:"payload"`
-	At      time.Time `json:"at,omitzero"`     // when it was sent; zero if an earlier release sent it
-	Error   string    `json:"error,omitempty"` // why a wait could not decode it
+	At      time.Time `json:"at,omitzero"`      // when it was sent; zero if an earlier release sent it
+	Error   string    `json:"error,omitempty"`  // why a wait could not decode it
+	Starts  bool      `json:"starts,omitempty"` // SignalWithStart sent it, so the run must not finish without reading it
 }
 
 // FailedCall is a step or a child that has failed for good.

@@ -10,11 +10,13 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
 // While one branch works, its siblings take and free slots. The activation's keeper commits their tickets and reads their
-// admissions in the background.
+// admissions in the background. It also reads a cancellation while an interruptible step runs.
 
 type keeper struct {
 	wake          chan struct{}
@@ -29,6 +31,8 @@ const (
 	keeperRetryDelay = 100 * time.Millisecond
 	// slotPollInterval is how soon a parked branch notices that another process has admitted its ticket.
 	slotPollInterval = 50 * time.Millisecond
+	// interruptPollInterval is how soon an interruptible step notices that another engine has cancelled its run.
+	interruptPollInterval = time.Second
 )
 
 // wakeKeeper starts the keeper, or makes it check the tickets again.
@@ -63,7 +67,7 @@ func (a *activation) stopKeeper() {
 
 func (a *activation) keep(ctx context.Context, k *keeper) {
 	defer close(k.done)
-	defer a.slotWaiters.add(a, k)()
+	defer a.keepers.add(a, k)()
 	for {
 		select {
 		case <-k.wake:
@@ -90,22 +94,22 @@ func (a *activation) keep(ctx context.Context, k *keeper) {
 	}
 }
 
-// slotWaiters tells the keepers of an engine when their runs have changed. One command polls for all of them.
-type slotWaiters struct {
+// keepers holds the keepers of an engine, and notifies them when their runs have changed. One command polls for all of them.
+type keepers struct {
 	mu          sync.Mutex
-	byRun       map[string]slotWaiter
+	byRun       map[string]keptRun
 	stopPolling context.CancelFunc // nil while byRun is empty
 }
 
-type slotWaiter struct {
+type keptRun struct {
 	*activation
 	keeper *keeper
 }
 
-func (w *slotWaiters) add(a *activation, k *keeper) (remove func()) {
+func (w *keepers) add(a *activation, k *keeper) (remove func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.byRun = withKey(w.byRun, a.id.run, slotWaiter{a, k}); w.stopPolling == nil {
+	if w.byRun = withKey(w.byRun, a.id.run, keptRun{a, k}); w.stopPolling == nil {
 		var ctx context.Context
 		ctx, w.stopPolling = context.WithCancel(context.Background())
 		go w.poll(ctx, a.queue)
@@ -123,11 +127,14 @@ func (w *slotWaiters) add(a *activation, k *keeper) (remove func()) {
 	}
 }
 
-func (w *slotWaiters) poll(ctx context.Context, q *queue) {
-	set, err := q.limits()
-	for err == nil && wait.For(ctx, slotPollInterval) {
-		if ids := w.runsThatWait(); len(ids) > 0 {
-			versions, _ := set.Versions(context.WithoutCancel(ctx), ids) // a cancelled command would close its connection
+func (w *keepers) poll(ctx context.Context, q *queue) {
+	for interruptsPolledAt := time.Now(); wait.For(ctx, slotPollInterval); {
+		pollsInterrupts := time.Since(interruptsPolledAt) >= interruptPollInterval
+		if pollsInterrupts {
+			interruptsPolledAt = time.Now()
+		}
+		if ids := w.runsToPoll(pollsInterrupts); len(ids) > 0 {
+			versions, _ := q.readVersions(context.WithoutCancel(ctx), ids) // a cancelled command would close its connection
 			for id, version := range versions {
 				w.noteVersion(id, version)
 			}
@@ -135,13 +142,25 @@ func (w *slotWaiters) poll(ctx context.Context, q *queue) {
 	}
 }
 
-func (w *slotWaiters) runsThatWait() (ids []string) {
+// readVersions returns the version of each of the runs that exists.
+func (q *queue) readVersions(ctx context.Context, ids []string) (map[string]int64, error) {
+	query := document.Query{Filter: document.AnyID(ids), Fields: rawbson.Op("version", 1), Hint: document.OnlyID}
+	docs, err := supportOf(q.runs).Find(ctx, query)
+	versions := make(map[string]int64, len(docs))
+	for _, doc := range docs {
+		versions[rawbson.String(doc.Lookup("_id"))], _ = rawbson.WholeNumber(doc.Lookup("version"))
+	}
+	return versions, err
+}
+
+// runsToPoll returns the runs that wait for a slot, and optionally those that have an interruptible attempt.
+func (w *keepers) runsToPoll(pollsInterrupts bool) (ids []string) {
 	w.mu.Lock()
 	all := slices.Collect(maps.Values(w.byRun))
 	w.mu.Unlock()
 	for _, a := range all {
 		a.locked(func() {
-			if a.awaitingSlots > 0 {
+			if a.awaitingSlots > 0 || pollsInterrupts && len(a.interruptible) > 0 {
 				ids = append(ids, a.id.run)
 			}
 		})
@@ -150,7 +169,7 @@ func (w *slotWaiters) runsThatWait() (ids []string) {
 }
 
 // noteVersion wakes the run's keeper, if it has one, unless that knows of the version.
-func (w *slotWaiters) noteVersion(id string, version int64) {
+func (w *keepers) noteVersion(id string, version int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if k := w.byRun[id].keeper; k != nil && version > k.storedVersion.Load() {

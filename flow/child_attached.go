@@ -1,0 +1,137 @@
+package flow
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// Child is a run that StartChild has started. It is valid in all branches of the run that started it, until that continues as
+// new. It is a Source for Select.
+type Child[Out any] struct{ child child }
+
+// StartChild starts a run of w as RunChild does, but returns at once. opts takes at most one value, without Rerun. Its Ticket must
+// name a limit of w's engine in which neither this run nor an ancestor holds a slot.
+//
+// The child is attached. It is cancelled when this run is cancelled, times out, is terminated, finishes or continues as new. A
+// child that a branch starts after ErrCancelled can compensate, because only the end of this run cancels it. To cancel a single
+// child, call Engine.Cancel in a step. To start an independent run, call Workflow.Start in a step.
+//
+// Returns a *StepError if id belongs to a run that this call did not start. The only other error is ErrCancelled.
+func StartChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In, opts ...StartOptions) (*Child[Out], error) {
+	c.beginCall()
+	defer c.endCall()
+	o, err := atMostOne(opts)
+	c.blockIfInvalid("StartChild", err)
+	ch, _, err := launchChild(c, "StartChild", w, id, in, &o)
+	if err != nil {
+		return nil, err
+	}
+	return &Child[Out]{ch}, nil
+}
+
+// Wait suspends until the child has finished, and returns its result. It may be called again, also in another branch, and then
+// returns the same. If this run is cancelled, Wait still waits until the child has compensated, and returns the result of a
+// child that has completed.
+//
+// Returns ErrCancelled if this run's cancellation or timeout has cancelled the child. Returns a *StepError if the child does not
+// end DONE for any other reason.
+func (ch *Child[Out]) Wait(c *Context) (Out, error) {
+	c.beginCall()
+	defer c.endCall()
+	c.blockIfInvalid("Wait", ch.source().validate(c, "the child"))
+	cp, call := c.resultOf(ch.child), ch.child.call
+	return valueOf[Out](c, cp, c.noteFailure(c.errorOf(cp, call.Child), call))
+}
+
+func (ch *Child[Out]) source() source {
+	if ch == nil {
+		return source{}
+	}
+	return source{child: &ch.child}
+}
+
+// attachedMark is the data of the checkpoint of an attached child's start.
+const attachedMark = `"attached"`
+
+func (a *activation) validateChildOptions(e *Engine, o StartOptions) error {
+	if o.Rerun {
+		return invalid("StartOptions.Rerun", "must not be set for a child")
+	}
+	if slices.Contains(a.initial.heldLimits(a.name), qualifiedLimit(e.name, o.Ticket.Limit)) { // parents could hold all slots
+		return invalid("StartOptions.Ticket.Limit", fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", o.Ticket.Limit))
+	}
+	return e.validateStartOptions("StartOptions", o)
+}
+
+// reachChildResults counts a child's results as reached with its start. They can be stored at any time, so unlike other checkpoints
+// they do not show how far the function has come. It returns the latest result, or nil.
+func (c *Context) reachChildResults(id string, resumes int) (name string, cp *checkpoint) {
+	for n := range resumes + 1 {
+		name = childCheckpointName(id, n)
+		cp = c.activation.history.get(name)
+		c.reach(name, cp)
+	}
+	return name, cp
+}
+
+// attach links a child that is about to be created in q. It first stores that the run has children there, so that they are found
+// even after a crash before the checkpoint of the start.
+func (c *Context) attach(q *queue, child *run) {
+	a := c.activation
+	c.stopIf(a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+		mustCommit = !slices.Contains(r.ChildQueues, q.name)
+		r.ChildQueues = append(slices.Clip(r.ChildQueues), q.name)
+		return mustCommit, false, nil
+	}))
+	r, link := c.snapshot(time.Time{}), &child.Parent
+	link.Attached, link.Compensates = true, c.sawCancel || r.Cancel && !c.mustCancel(r, startPrefix+child.ID)
+	if !link.Compensates {
+		link.Deadline = r.pendingDeadline()
+	}
+}
+
+// resultOf returns the checkpoint of a child's result, and waits for it if necessary.
+func (c *Context) resultOf(ch child) *checkpoint {
+	a := c.activation
+	a.locked(func() { a.childWaits = withKey(a.childWaits, ch.call.Child, a.childWaits[ch.call.Child]+1) })
+	c.awaitQueued()
+	cp := a.history.get(ch.resultName)
+	if cp == nil {
+		cp = c.leaveHistory(ch.resultName)
+	}
+	if cp == nil {
+		cp = c.awaitChild(ch)
+	}
+	if cp.kind == kindCancelled && ch.isAttached && !c.sawCancel {
+		return c.checkCancelledChild(ch, cp)
+	}
+	return cp
+}
+
+// checkCancelledChild makes sure that blockIfChildHidesCheckpoints has been able to check a result before the function sees it.
+func (c *Context) checkCancelledChild(ch child, cp *checkpoint) *checkpoint {
+	a := c.activation
+	if a.dry == nil {
+		if r := c.snapshot(time.Time{}); r.Cancel && !a.initial.Cancel && a.unreachedCount() > 0 {
+			a.windDown()
+			c.yield()
+		}
+		return cp
+	}
+	var skips bool
+	a.locked(func() {
+		a.dry.cancelledChild, skips = cmp.Or(a.dry.cancelledChild, ch.call.Child), a.dry.skipsCancelledChildren
+	})
+	if skips {
+		return c.leaveHistory(ch.resultName)
+	}
+	return cp
+}
+
+func (a *activation) isAwaitedTwice(childID string) bool {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	return a.childWaits[childID] > 1
+}

@@ -1,0 +1,134 @@
+package flow
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// This file cancels the attached children of a run.
+
+// family identifies the attached children of one generation of a run.
+type family struct {
+	ParentID   string        `json:"cancel_children_of"`
+	Generation bson.ObjectID `json:"generation"`
+	Queues     []string      `json:"queues"`
+}
+
+func (r *run) family() family { return family{r.ID, r.Generation, r.ChildQueues} }
+
+// emitEvent makes an engine cancel the children once the run has no activation, which could still start more of them.
+func (f family) emitEvent(ch *mongostore.Changes) {
+	if len(f.Queues) > 0 {
+		event, _ := json.Marshal(f) // none of its fields can fail
+		ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(event)})
+	}
+}
+
+func parseFamilyEvent(event mongostore.OutboxEntry) (f family, ok bool) {
+	if !bytes.HasPrefix(event.Event, []byte("{")) {
+		return f, false
+	}
+	err := json.Unmarshal(event.Event, &f)
+	return f, err == nil && f.ParentID != ""
+}
+
+func isFamilyEvent(entry mongostore.Entry) bool {
+	event, _ := entry.(mongostore.OutboxEntry)
+	_, ok := parseFamilyEvent(event)
+	return ok
+}
+
+// cancelReason says what has happened to the parent.
+type cancelReason int
+
+const (
+	afterCancel cancelReason = iota
+	afterEnd                 // it has finished or continued as new, or is about to
+)
+
+var unfinishedStatuses = []string{runformat.Running, runformat.Waiting, runformat.Retrying}
+
+// cancelChildren cancels the unfinished children, and tries to cancel their descendants.
+func (e *Engine) cancelChildren(ctx context.Context, f family, reason cancelReason) error {
+	var errs []error
+	for _, name := range f.Queues {
+		q, err := e.queueNamed(name)
+		if err != nil {
+			return err
+		}
+		var ids []string
+		for child, err := range q.runs.All(ctx, mongostore.ListOptions{ParentID: f.ParentID, Statuses: unfinishedStatuses, Limit: 1000}) {
+			if err != nil {
+				errs = append(errs, err)
+			} else if child.Err == nil {
+				ids = append(ids, child.ID)
+			}
+		}
+		results := make([]error, len(ids))
+		wait.RunConcurrently(len(ids), func(i int) { results[i] = e.cancelChild(ctx, q, ids[i], f, reason) })
+		errs = append(errs, results...)
+	}
+	return cmp.Or(errs...)
+}
+
+// cancelChild does nothing unless the run with the given ID is one of f. The ID, or that of the parent, may have been reused.
+func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f family, reason cancelReason) error {
+	err := e.cancel(ctx, q, id, func(r *run) error {
+		link := &r.Parent
+		isAffected := r.parentGeneration() == generationID{f.Generation, f.ParentID} && link.Attached && !isFinished(r.Status)
+		if !isAffected || reason == afterEnd && r.Cancel || reason == afterCancel && (link.Compensates || link.Cancelled) {
+			return errUnchanged
+		}
+		link.Cancelled = reason == afterCancel
+		return nil
+	})
+	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) { // such a child cannot run either
+		return nil
+	}
+	return unlessUnchanged(err)
+}
+
+// passOnCancellation cancels the children if r is cancelled, unless an activation has done that.
+func (a *activation) passOnCancellation(r *run) error {
+	if !r.Cancel || len(r.ChildQueues) == 0 || r.ChildrenCancelled {
+		return nil
+	}
+	a.cancellingChildren.Lock()
+	defer a.cancellingChildren.Unlock()
+	if a.hasCancelledChildren.Load() {
+		return nil
+	}
+	err := a.cancelChildren(a.ctx, r.family(), afterCancel)
+	a.hasCancelledChildren.Store(err == nil)
+	return err
+}
+
+// cancelLateChild cancels a new child that passOnCancellation may have missed.
+func (a *activation) cancelLateChild(q *queue, id string) error {
+	if r := a.latest(); r.Cancel {
+		return a.cancelChild(a.ctx, q, id, r.family(), afterCancel)
+	}
+	return nil
+}
+
+// cancelChildrenAfter must precede the commit of o. After the commit, a crash would leave the children running.
+func (a *activation) cancelChildrenAfter(o outcome) error {
+	var isBlocked bool
+	a.locked(func() { _, isBlocked = a.failure.(*bugError) })
+	f := a.latest().family()
+	if !o.returned || isBlocked || len(f.Queues) == 0 {
+		return nil
+	}
+	ctx, cancel := a.writeContext()
+	defer cancel()
+	return a.cancelChildren(ctx, f, afterEnd)
+}

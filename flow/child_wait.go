@@ -1,0 +1,117 @@
+package flow
+
+import "time"
+
+// awaitedChild is a child whose result the activation has found missing.
+type awaitedChild struct {
+	checkedAt int64 // the value of run.Wakeups when the result was last found missing
+	waiters   int   // the calls that wait for it; a Select may have ended
+}
+
+// addChildWaiters adds n to the number of calls that wait for a child's result, unless that has been read.
+func (a *activation) addChildWaiters(name string, n int) {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	if a.history.get(name) != nil {
+		return
+	}
+	awaited, ok := a.awaitedChildren[name]
+	if awaited.waiters += n; !ok {
+		awaited.checkedAt = a.initial.Wakeups
+	}
+	a.awaitedChildren = withKey(a.awaitedChildren, name, awaited)
+}
+
+// pendingChildren returns the waits for children. stateMu must be held.
+func (a *activation) pendingChildren() (children []Pending) {
+	for name, awaited := range a.awaitedChildren {
+		if awaited.waiters > 0 {
+			children = append(children, Pending{Name: name})
+		}
+	}
+	return children
+}
+
+// awaitChild returns the checkpoint that the child's notification inserts. A cancellation ends the wait, unless the child is
+// attached, and so ends by itself.
+func (c *Context) awaitChild(ch child) *checkpoint {
+	a, name := c.activation, ch.resultName
+	if a.initial.wasResumed() {
+		if cp := c.checkChildAfterResume(name, ch.call, ch.since); cp != nil {
+			return c.store(cp)
+		}
+	}
+	a.addChildWaiters(name, 1)
+	for {
+		changed := a.nextChange()
+		r := c.snapshot(time.Time{})
+		if ch.isAttached { // it may have finished while the branch made other calls
+			c.stopIf(a.readChildResults(r.Wakeups))
+		}
+		if cp := a.history.get(name); cp != nil {
+			a.recordStored(cp)
+			c.mayCancelStep = true
+			return cp
+		}
+		if !ch.isAttached && c.mustCancel(r, name) {
+			cp := c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled}, ch.since))
+			a.wakeParked() // other branches may wait for this child
+			return cp
+		}
+		if !c.park(changed, time.Time{}) {
+			c.stop()
+		}
+	}
+}
+
+// checkChildAfterResume reopens the child if Resume has asked for that. It returns a checkpoint if the child has finished
+// or is gone. No notification may come then, because earlier releases drop results that arrive while the parent is FAILED.
+func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
+	a := c.activation
+	c.confirmHistory()
+	child, err := a.resumeChild(a.ctx, a.id, call, a.initial.ResumedChildren[call.Child])
+	c.stopIf(err)
+	switch {
+	case child == nil:
+		return a.stamp(&checkpoint{name: name, kind: kindError, message: "the child was deleted before its result was stored", attempts: 1}, since)
+	case isFinished(child.Status):
+		return child.resultForParent(name, a.now())
+	}
+	return nil
+}
+
+// readChildResults reads the child results that branches wait for. wakeups is the current run.Wakeups, which each
+// result increments, so a child that was already checked at that value is skipped.
+func (a *activation) readChildResults(wakeups int64) error {
+	a.readingChildren.Lock() // so that the branches share a read
+	defer a.readingChildren.Unlock()
+	var names []string
+	a.locked(func() {
+		for name, awaited := range a.awaitedChildren {
+			if awaited.checkedAt < wakeups {
+				names = append(names, name)
+			}
+		}
+	})
+	foundAny, err := a.checkpoints.readNamed(a.ctx, a.history, names)
+	for _, name := range names {
+		if cp := a.history.get(name); cp != nil {
+			a.recordStored(cp)
+		} else if err == nil {
+			a.noteChildMissing(name, wakeups)
+		}
+	}
+	if foundAny {
+		a.wakeParked()
+	}
+	return err
+}
+
+func (a *activation) noteChildMissing(name string, wakeups int64) {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	if awaited, ok := a.awaitedChildren[name]; ok {
+		awaited.checkedAt = wakeups
+		a.awaitedChildren[name] = awaited
+	}
+}

@@ -1,0 +1,86 @@
+package flow
+
+import (
+	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// This file turns StartOptions.Timeout into a cancellation.
+
+// startDeadline counts the run's timeout from the given time, unless it has a deadline already.
+func (r *run) startDeadline(from time.Time) {
+	if r.Timeout > 0 && r.Deadline.IsZero() {
+		r.Deadline = roundUp(from.Add(r.Timeout))
+	}
+}
+
+// restartDeadline counts the timeout again.
+func (r *run) restartDeadline(now time.Time) {
+	r.Deadline, r.TimedOut = time.Time{}, false
+	r.startDeadline(now)
+}
+
+// pendingDeadline returns when the run times out, or zero if it has no deadline or is cancelled already. An attached child
+// watches its parent's deadline itself, because the children may hold all the workers.
+func (r *run) pendingDeadline() time.Time {
+	if r.Cancel {
+		return time.Time{}
+	}
+	return earlier(r.Deadline, r.Parent.Deadline)
+}
+
+func (r *run) isOverdue(now time.Time) bool {
+	deadline := r.pendingDeadline()
+	return !deadline.IsZero() && !now.Before(deadline)
+}
+
+// endCancellation is for a run that continues although it was cancelled. A deadline that has applied does not apply again.
+func (r *run) endCancellation() {
+	if r.TimedOut {
+		r.Timeout, r.Deadline, r.Parent.Deadline = 0, time.Time{}, time.Time{}
+	}
+	r.Cancel, r.TimedOut, r.Parent.Cancelled = false, false, false
+}
+
+// pendingTimes returns the pending calls that stand for the run's delay and its deadline.
+func (r *run) pendingTimes() (pending []Pending) {
+	since := r.Generation.Timestamp()
+	if r.isDelayed() {
+		pending = append(pending, Pending{Name: runformat.StartCall, Since: since, Until: r.StartAt})
+	}
+	if deadline := r.pendingDeadline(); !deadline.IsZero() {
+		pending = append(pending, Pending{Name: runformat.DeadlineCall, Since: since, Until: deadline})
+	}
+	return pending
+}
+
+// enforceStop cancels the run if its deadline has passed, and the children of a cancelled run. It returns r or a newer run.
+// The cancellation is committed before any call sees it, so that an engine with a slower clock replays the same outcomes.
+func (a *activation) enforceStop(r *run) (*run, error) {
+	if !r.pendingDeadline().IsZero() && r.isOverdue(a.now()) {
+		if err := a.commitTimeout(); err != nil {
+			return nil, err
+		}
+		r = a.latest()
+	}
+	return r, a.passOnCancellation(r)
+}
+
+func (a *activation) commitTimeout() error {
+	now := a.now()
+	err := a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+		if !r.isOverdue(now) {
+			return false, false, nil
+		}
+		r.Cancel, r.TimedOut = true, true
+		r.Parent.Cancelled = !r.Parent.Deadline.IsZero() && !now.Before(r.Parent.Deadline)
+		r.Wakeups++ // a branch may have stopped already
+		return true, false, nil
+	})
+	if err == nil && a.latest().Cancel {
+		a.interruptAttempts(ErrCancelled)
+		a.wakeParked()
+	}
+	return err
+}

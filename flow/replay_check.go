@@ -1,0 +1,118 @@
+package flow
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// CheckReplay reports whether this engine's code can continue a stored run. Call it with the new code before a deploy, for each
+// unfinished run. It replays the function, and stops each branch at its first call without a checkpoint. So it executes no step,
+// writes nothing and does not need Run. The function's code outside steps does run.
+//
+// Returns ErrConflict if a bug would block the run, or if the replay does not reach every checkpoint and every step that has begun.
+// That is the case after a step was renamed or removed, or added before a stored result. The error names the calls.
+// Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
+func (e *Engine) CheckReplay(ctx context.Context, id string) error {
+	if err := validateName("id", id); err != nil {
+		return err
+	}
+	ctx = mongox.WithoutSession(ctx)
+	// A read is no snapshot: it can miss a checkpoint that is older than one that it finds. A second read cannot.
+	first, err := e.replayStored(ctx, id)
+	if err != nil || first.conflict() == nil {
+		return err
+	}
+	second, err := e.replayStored(ctx, id)
+	if err != nil {
+		return err
+	}
+	if second.failure == nil && second.id == first.id && !slices.ContainsFunc(second.unreached, first.misses) {
+		return nil
+	}
+	return second.conflict()
+}
+
+// replayReport is the result of a dry run that guesses nothing.
+type replayReport struct {
+	id                   generationID
+	failure              error
+	unreached, stoppedAt []string
+}
+
+func (r replayReport) misses(name string) bool { return slices.Contains(r.unreached, name) }
+
+func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, error) {
+	a := e.newActivation(ctx)
+	if err := a.readForCheck(id); err != nil {
+		return replayReport{}, err
+	}
+	d := a.runDry(dryRunOptions{abandon: ctx.Done()})
+	if err := ctx.Err(); err != nil {
+		return replayReport{}, err
+	}
+	report := replayReport{id: a.id, failure: d.failure, stoppedAt: d.stoppedAt}
+	for _, name := range slices.Concat(slices.Collect(maps.Keys(a.history.byName)), slices.Collect(maps.Keys(a.unreachedSteps))) {
+		if !d.reached.has(name) && !slices.Contains(d.stoppedAt, name) {
+			report.unreached = append(report.unreached, name)
+		}
+	}
+	return report, nil
+}
+
+// readForCheck is loadRun and loadState without their writes. It reads the run again afterwards, because the checkpoints may
+// have been deleted meanwhile, or may depend on a newer run.
+func (a *activation) readForCheck(id string) error {
+	for {
+		a.initial = new(run)
+		if err := a.runs.Load(a.ctx, id, a.initial); err != nil {
+			return err
+		}
+		if a.history != nil && a.id == a.initial.generationID() {
+			a.restoreCalls()
+			return nil
+		}
+		a.id = a.initial.generationID()
+		checkpoints, err := a.checkpoints.read(a.ctx, a.id)
+		if err != nil {
+			return err
+		}
+		a.history = &history{id: a.id}
+		for _, cp := range checkpoints {
+			a.history.add(cp)
+		}
+	}
+}
+
+func (r replayReport) conflict() error {
+	switch {
+	case r.failure != nil:
+		return fmt.Errorf("%w: a bug would block run %q: %w", mongostore.ErrConflict, r.id.run, r.failure)
+	case len(r.unreached) == 0:
+		return nil
+	}
+	end := "returns"
+	if len(r.stoppedAt) > 0 {
+		end = "stops at " + quoteNames(r.stoppedAt)
+	}
+	return fmt.Errorf("%w: the replay of run %q does not reach %s; it %s", mongostore.ErrConflict, r.id.run, quoteNames(r.unreached), end)
+}
+
+const maxQuotedNames = 10
+
+func quoteNames(names []string) string {
+	names = slices.Sorted(slices.Values(names))
+	var quoted []string
+	for _, name := range names[:min(len(names), maxQuotedNames)] {
+		quoted = append(quoted, fmt.Sprintf("%q", name))
+	}
+	if rest := len(names) - len(quoted); rest > 0 {
+		quoted = append(quoted, fmt.Sprintf("and %d more", rest))
+	}
+	return strings.Join(quoted, ", ")
+}

@@ -1,0 +1,140 @@
+package flow
+
+import (
+	"context"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+)
+
+// SignalWithStart sends a signal as Engine.Signal does. In the same commit, it first starts the run if the ID has none, or replaces
+// a finished run as StartOptions.Rerun does. Otherwise it ignores in and opts. key deduplicates both the start and the signal.
+// SignalWithStart joins an open transaction in ctx.
+//
+// The signal is not lost if the run is about to finish. If the function returns while such a signal is unread, the run starts over
+// with the same input and a new deadline, and the function's result is dropped. That happens again only if the function has read
+// a signal, or another one has arrived. If the run fails instead, the signal waits for Engine.Resume or the next run with this ID.
+// After Engine.Cancel or Engine.Terminate, the signals that were sent earlier start nothing.
+//
+// Returns ErrTooManySignals, or ErrExists if another workflow of the queue has a run with this ID.
+// Returns ErrInvalid if an argument is invalid or id belongs to a child, together with ErrTooLarge as for Start and Signal.
+// After ErrUnknownOutcome, repeat the call with the same key.
+func (w *Workflow[In, Out]) SignalWithStart(
+	ctx context.Context, id string, in In, name string, payload any, key string, opts ...StartOptions,
+) (*Handle[Out], error) {
+	s, err := w.engine.newSignal(id, name, payload, key)
+	if err != nil {
+		return nil, err
+	}
+	fresh, _, err := w.prepareRun(ctx, id, in, opts)
+	if err != nil {
+		return nil, err
+	}
+	s.Starts = true
+	return w.rerun(ctx, fresh, &s, key)
+}
+
+// rerun stores fresh unless its ID has an unfinished run. The same commit adds s, if that is not nil.
+func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
+	e, r := w.engine, new(run)
+	var replaced generationID
+	var dropped []signal
+	opts := mongostore.UpdateOptions{EventID: key, Create: true}
+	err := e.updateInto(ctx, fresh.ID, r, opts, func(r *run, ch *mongostore.Changes) (err error) {
+		replaced, dropped = generationID{}, nil
+		starts := r.Version == 0 || isFinished(r.Status)
+		switch {
+		case r.Version > 0 && r.DefinitionID != fresh.DefinitionID:
+			return errUnchanged
+		case r.ParentID != "":
+			return invalid("id", "must not belong to a child")
+		case starts:
+			replaced = r.generationID()
+			err = e.replace(ctx, r, ch, fresh)
+		case s == nil:
+			return errUnchanged
+		}
+		if err == nil && s != nil {
+			dropped, err = e.addSignal(ctx, r, ch, *s)
+		}
+		if starts {
+			r.noteSignalsBefore()
+		}
+		return err
+	})
+	switch err = unlessUnchanged(err); {
+	case err != nil:
+		return nil, err
+	case r.DefinitionID != fresh.DefinitionID:
+		return nil, r.otherWorkflowError(&mongostore.ConflictError{ExecutionID: r.ID, Actual: r.Version})
+	}
+	e.warnOfDroppedSignals(r.ID, dropped)
+	e.afterRerun(ctx, r, replaced)
+	h := w.Handle(r.ID)
+	h.minVersion = r.Version
+	return h, nil
+}
+
+// replace turns r, which is finished or not stored yet, into fresh.
+func (q *queue) replace(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
+	old := *r
+	r.DefinitionID, r.State = fresh.DefinitionID, fresh.State
+	r.LastSignal, r.Wakeups, r.Tickets = old.LastSignal, old.Wakeups, old.Tickets
+	if slices.ContainsFunc(old.Signals, startsRun) {
+		unread, err := q.unreadSignals(ctx, &old)
+		if err != nil {
+			return err
+		}
+		r.Signals = slices.DeleteFunc(unread, func(s signal) bool { return !startsRun(s) })
+	}
+	// The steps of a terminated run may still use its slots. The activation follows them, and frees the slots.
+	if r.HasOldTickets = len(old.Tickets) > 0; r.HasOldTickets {
+		r.activate(ch)
+	} else {
+		r.start(ch, q.clock.Now())
+	}
+	return nil
+}
+
+// afterRerun deletes the checkpoints of the replaced generation, which may be zero. In a transaction, which may yet be aborted, it
+// leaves them to the hourly cleanup.
+func (e *Engine) afterRerun(ctx context.Context, r *run, replaced generationID) {
+	isInTransaction := mongo.SessionFromContext(ctx) != nil
+	if r.isQueued() {
+		e.nudgeAfterStart(r.Ticket, isInTransaction)
+	}
+	if replaced.generation.IsZero() || replaced == r.generationID() || isInTransaction {
+		return
+	}
+	if err := e.orphans.delete(ctx, replaced); err != nil {
+		e.log.Warn("flow: failed to delete the checkpoints of a replaced run; they are kept until the retention ends", "run", r.ID, "error", err)
+	}
+}
+
+// startsRun reports whether an unread signal keeps its run from finishing.
+func startsRun(s signal) bool { return s.Starts && s.Error == "" }
+
+// waiveSignals lets the run finish without reading the signals that it has now.
+func (r *run) waiveSignals() {
+	r.Signals = slices.Clone(r.Signals)
+	for i := range r.Signals {
+		r.Signals[i].Starts = false
+	}
+}
+
+// noteSignalsBefore is for a new generation.
+func (r *run) noteSignalsBefore() {
+	if slices.ContainsFunc(r.Signals, startsRun) {
+		r.SignalsBefore = r.LastSignal
+	}
+}
+
+// mustRunAgain reports whether the function has returned before it could read a signal from SignalWithStart. A function that has
+// had the signal from its start, and has read none, would only do the same again.
+func (a *activation) mustRunAgain(r *run) bool {
+	return slices.ContainsFunc(r.Signals, func(s signal) bool {
+		return startsRun(s) && (s.Number > r.SignalsBefore || a.history.hasConsumedAny())
+	})
+}

@@ -1,0 +1,138 @@
+package flow
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// Source is something that Select can wait for: a *Child, or the result of OnSignal.
+type Source interface{ source() source }
+
+// OnSignal returns a Source that is ready when the run has an unread signal with the given name that decodes into T. Use the
+// same T for the WaitForSignal that reads it.
+func OnSignal[T any](name string) Source { return source{signal: name, checkPayload: checkPayload[T]} }
+
+// Select suspends the run until one of the sources is ready, and returns its index. It consumes nothing: call WaitForSignal or
+// Child.Wait next, which then returns at once. Of several ready sources, the first wins. A child is ready once it has finished,
+// and stays ready, so leave it out of later calls. To race steps, make them children.
+//
+// name must be unique among the run's calls of Select. The timeout is as for WaitForSignal. The checkpoint holds the winner's name,
+// so a deploy may reorder the sources. If it removes the winner, the run is blocked.
+//
+// The only errors are ErrTimeout and ErrCancelled. The index is then -1.
+func Select(c *Context, name string, timeout time.Duration, sources ...Source) (int, error) {
+	c.beginCall()
+	defer c.endCall()
+	c.blockIfInvalid("Select", validateName("name", name))
+	w := c.newTimedWait(selectPrefix+name, timeout)
+	w.sources = c.checkedSources(sources)
+	cp := c.await(w)
+	if err := c.errorOf(cp, name); err != nil {
+		return -1, err
+	}
+	if cp.kind == kindSkipped {
+		if guess[bool](c, cp.name) {
+			return len(sources) - 1, nil
+		}
+		return 0, nil
+	}
+	var winner string
+	_ = json.Unmarshal([]byte(cp.data.JSON), &winner) // a damaged name matches no source
+	i := slices.IndexFunc(w.sources, func(s source) bool { return s.name() == winner })
+	if i < 0 {
+		c.stopIf(bugf("%q has chosen %q, which is no longer among its sources", cp.name, winner))
+	}
+	return i, nil
+}
+
+const selectPrefix = "select "
+
+// source is a signal or a child. It is zero for a nil *Child.
+type source struct {
+	signal       string
+	checkPayload func(*Engine, payload) error
+	child        *child
+}
+
+func (s source) source() source { return s }
+
+func (s source) name() string {
+	if s.child != nil {
+		return childCheckpointName(s.child.call.Child, 0)
+	}
+	return "signal " + s.signal
+}
+
+func (s source) validate(c *Context, field string) error {
+	switch {
+	case s.checkPayload != nil:
+		return validateName(field+".name", s.signal)
+	case s.child == nil:
+		return invalid(field, "must not be nil")
+	case s.child.parent != c.activation.id:
+		return invalid(field, "must come from StartChild in this run")
+	}
+	return nil
+}
+
+func (c *Context) checkedSources(sources []Source) []source {
+	if len(sources) == 0 {
+		c.blockIfInvalid("Select", invalid("sources", "must not be empty"))
+	}
+	checked, isUsed := make([]source, len(sources)), map[string]bool{}
+	for i, s := range sources {
+		field := fmt.Sprintf("sources[%d]", i)
+		if s != nil {
+			checked[i] = s.source()
+		}
+		c.blockIfInvalid("Select", checked[i].validate(c, field))
+		if name := checked[i].name(); isUsed[name] { // the checkpoint could not tell the two apart
+			c.blockIfInvalid("Select", invalid(field, fmt.Sprintf("must not repeat %q", name)))
+		}
+		isUsed[checked[i].name()] = true
+	}
+	return checked
+}
+
+// addSources makes a signal or a child's result wake the run. Each signal gets a pending call of its own, which is what the Signal
+// of every release looks for.
+func (a *activation) addSources(w waitCall, since time.Time) {
+	for _, s := range w.sources {
+		if s.child != nil {
+			a.addChildWaiters(s.child.resultName, 1)
+		} else {
+			a.setPending(w.name+": "+s.name(), callState{Since: since, Signal: s.signal, Select: w.name})
+		}
+	}
+}
+
+func (a *activation) removeSources(w waitCall) {
+	for _, s := range w.sources {
+		if s.child != nil {
+			a.addChildWaiters(s.child.resultName, -1)
+		} else {
+			a.locked(func() { delete(a.calls, w.name+": "+s.name()) })
+		}
+	}
+}
+
+// checkSelect returns the outcome of a Select that has a ready source, or nil.
+func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *checkpoint {
+	a := c.activation
+	c.stopIf(a.readChildResults(r.Wakeups))
+	for _, s := range w.sources {
+		var isReady bool
+		if s.child == nil {
+			_, isReady = a.nextSignal(r, s, isLate)
+		} else if cp := a.history.get(s.child.resultName); cp != nil {
+			isReady = !isLate(cp.at) && (cp.kind != kindCancelled || !c.mustCancel(r, w.name))
+		}
+		if isReady {
+			winner, _ := json.Marshal(s.name())
+			return &checkpoint{name: w.name, kind: kindResult, data: payload{JSON: string(winner)}}
+		}
+	}
+	return nil
+}
