@@ -133,18 +133,6 @@ func (f flowSupport) InstallPurgeHook(h hook.PurgeHook) hook.PurgeHook {
 	return *f.purgeHook.Load()
 }
 
-// ReadSnapshotStrings returns, for each of the executions that exists, the first string member of its snapshot with the
-// given name, or "" unless that has size bytes. It reads as Load does, but transfers no snapshots. The IDs must fit in
-// one command.
-func (f flowSupport) ReadSnapshotStrings(ctx context.Context, ids []string, name string, size int) (map[string]string, error) {
-	docs, err := f.FindAsLoad(ctx, document.SnapshotStringQuery(ids, name, size), false)
-	byID := make(map[string]string, len(docs))
-	for _, doc := range docs {
-		byID[rawbson.String(doc.Lookup("_id"))] = document.SnapshotString(doc)
-	}
-	return byID, err
-}
-
 // WithOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
 func (f flowSupport) WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return f.withOpTimeout(ctx)

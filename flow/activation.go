@@ -33,6 +33,7 @@ type activation struct {
 	dry         *dryRun // nil unless this activation is a dry run
 
 	pipeline pipeline
+	stream   logWriter
 
 	readingChildren      sync.Mutex
 	cancellingChildren   sync.Mutex
@@ -158,6 +159,9 @@ func (a *activation) executeAndCommit() error {
 		return err
 	}
 	if err := a.cancelChildrenAfter(o); err != nil {
+		return err
+	}
+	if err := a.closeLog(o); err != nil {
 		return err
 	}
 	return a.commit(o)

@@ -27,6 +27,7 @@ type attempt struct {
 	returnedBeforeShutdown bool
 	yieldsToCancel         bool // a cancellation interrupts the attempt
 	wasInterrupted         bool
+	streamAttempt          int64 // the Item.Attempt of the function's items; 0 if it has emitted none
 }
 
 // attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
@@ -87,7 +88,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	s.state.MustFinish = s.IgnoreCancel
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
 	if panicked := try.unreturnedCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
-		cp := &checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number}
+		cp := &checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number, streamAttempt: try.streamAttempt}
 		return c.storeOutcome(s, a.stamp(cp, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
@@ -152,9 +153,10 @@ func (t *attempt) call(ctx context.Context) error {
 }
 
 func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
-	data, err := t.fn(ctx)
+	data, err := t.callEmitting(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return t.branch.activation.stamp(&checkpoint{name: t.checkpointName, kind: kindResult, data: data, attempts: t.number}, t.state.Since), nil
+	cp := &checkpoint{name: t.checkpointName, kind: kindResult, data: data, attempts: t.number, streamAttempt: t.streamAttempt}
+	return t.branch.activation.stamp(cp, t.state.Since), nil
 }

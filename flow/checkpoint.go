@@ -40,7 +40,7 @@ func (g generationID) filter() bson.D {
 	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.run}}
 }
 
-func (g generationID) filterByName(name string) bson.D {
+func (g generationID) filterByName(name any) bson.D {
 	return bson.D{{Key: "_id", Value: g.key(name)}, {Key: "_id.run", Value: g.run}}
 }
 
@@ -56,6 +56,7 @@ type checkpoint struct {
 	name, kind, message string
 	data                payload
 	signal              int64 // the number of the signal that the call consumed
+	streamAttempt       int64 // the Item.Attempt of the items that belong to this outcome; 0 if there are none
 	attempts, seq       int
 	at                  time.Time
 	duration            time.Duration
@@ -68,11 +69,9 @@ func (cp *checkpoint) marshal(g generationID) bson.Raw {
 		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.run), "name", cp.name)
 	})
 	doc = bsoncore.AppendStringElement(doc, "kind", cp.kind)
-	switch {
-	case cp.data.JSON != "":
-		doc = bsoncore.AppendStringElement(doc, "data", cp.data.JSON)
-	case cp.data.Binary != nil:
-		doc = bsoncore.AppendBinaryElement(doc, "data", bson.TypeBinaryGeneric, cp.data.Binary)
+	doc = appendPayload(doc, cp.data)
+	if cp.streamAttempt != 0 {
+		doc = bsoncore.AppendInt64Element(doc, "stream_attempt", cp.streamAttempt)
 	}
 	if cp.message != "" {
 		doc = bsoncore.AppendStringElement(doc, "error", cp.message)
@@ -86,15 +85,32 @@ func (cp *checkpoint) marshal(g generationID) bson.Raw {
 	return rawbson.EndDocument(bsoncore.AppendInt64Element(doc, "duration", int64(cp.duration)), start)
 }
 
+// appendPayload appends the field "data", unless p is zero.
+func appendPayload(doc []byte, p payload) []byte {
+	switch {
+	case p.JSON != "":
+		return bsoncore.AppendStringElement(doc, "data", p.JSON)
+	case p.Binary != nil:
+		return bsoncore.AppendBinaryElement(doc, "data", bson.TypeBinaryGeneric, p.Binary)
+	}
+	return doc
+}
+
+func parsePayload(data bson.RawValue) (p payload) {
+	p.JSON, _ = data.StringValueOK()
+	_, p.Binary, _ = data.BinaryOK()
+	return p
+}
+
 // parseCheckpoint returns ErrDamaged for an unknown kind, because a guess could repeat or skip an effect.
 func parseCheckpoint(g generationID, doc bson.Raw) (*checkpoint, error) {
 	text := func(path ...string) string { s, _ := doc.Lookup(path...).StringValueOK(); return s }
 	number := func(field string) int64 { n, _ := rawbson.WholeNumber(doc.Lookup(field)); return n }
 	cp := &checkpoint{
-		name: text("_id", "name"), kind: text("kind"), message: text("error"), data: payload{JSON: text("data")},
+		name: text("_id", "name"), kind: text("kind"), message: text("error"), data: parsePayload(doc.Lookup("data")),
 		signal: number("signal"), attempts: int(number("attempts")), seq: int(number("seq")), duration: time.Duration(number("duration")),
 	}
-	_, cp.data.Binary, _ = doc.Lookup("data").BinaryOK()
+	cp.streamAttempt = number("stream_attempt")
 	at, _ := doc.Lookup("at").TimeOK()
 	cp.at = at.UTC()
 	switch cp.kind {

@@ -27,6 +27,7 @@ type checkpointStore struct {
 	series        *batch.Group[[]bson.Raw, struct{}]
 	reads         *batch.Group[generationID, []bson.Raw]
 	storedCount   atomic.Int64
+	isReadOnly    atomic.Bool // the server has denied a reader of a stream an update
 }
 
 func newCheckpointStore(runs support) *checkpointStore {
@@ -45,14 +46,27 @@ const maxBatchedCheckpointBytes = 64 << 10
 const insertRetryPeriod = 30 * time.Second
 
 // insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won, and the
-// stored checkpoint otherwise. It retries for insertRetryPeriod, unless the server rejects the write. The period restarts
-// if cp was not sent while other inserts succeeded, because cp was then only queued behind them.
+// stored checkpoint otherwise.
 func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkpoint) (*checkpoint, error) {
-	doc, began := cp.marshal(g), time.Now()
-	mayBatch := len(doc) <= maxBatchedCheckpointBytes
+	doc := cp.marshal(g)
+	stored, err := s.insertDocument(ctx, g, cp.name, doc)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.name, g.run, err)
+	case bytes.Equal(stored, doc):
+		return cp, nil
+	}
+	return parseCheckpoint(g, stored)
+}
+
+// insertDocument inserts a checkpoint or a chunk, and returns the document that has its name. It retries for insertRetryPeriod,
+// unless the server rejects the write. The period restarts if doc was not sent while other inserts succeeded, because doc was
+// then only queued behind them.
+func (s *checkpointStore) insertDocument(ctx context.Context, g generationID, name any, doc bson.Raw) (bson.Raw, error) {
+	began, mayBatch := time.Now(), len(doc) <= maxBatchedCheckpointBytes
 	for try := 0; ; try++ {
 		storedBefore := s.storedCount.Load()
-		stored, err := s.tryInsert(ctx, g, cp.name, doc, mayBatch)
+		stored, err := s.tryInsert(ctx, g, name, doc, mayBatch)
 		if err == nil {
 			s.storedCount.Add(1)
 		} else if mongox.IsNotSent(err) && s.storedCount.Load() != storedBefore {
@@ -61,20 +75,18 @@ func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkp
 		isServerSlow := mongox.IsNotSent(err) || mongo.IsTimeout(err)
 		mayBatch = mayBatch && isServerSlow // any other error may stem from another document of the batch
 		switch {
-		case err == nil && bytes.Equal(stored, doc):
-			return cp, nil
 		case err == nil:
-			return parseCheckpoint(g, stored)
+			return stored, nil
 		case !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err), time.Since(began) > insertRetryPeriod,
 			!wait.For(ctx, time.Duration(min(try, 10))*50*time.Millisecond):
-			return nil, fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.name, g.run, err)
+			return nil, err
 		}
 	}
 }
 
 // tryInsert returns the document that is stored under the name. After a duplicate key, it reads that document with
 // an update that changes nothing, which waits until the document is durable.
-func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name string, doc bson.Raw, mayBatch bool) (bson.Raw, error) {
+func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name any, doc bson.Raw, mayBatch bool) (bson.Raw, error) {
 	opCtx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	send := batch.Inserts{Coll: s.coll}.SendOne
@@ -122,14 +134,30 @@ func (s *checkpointStore) tryInsertInOrder(ctx context.Context, g generationID, 
 	return err
 }
 
-// delete removes the checkpoints of generations that no run has any more.
-func (s *checkpointStore) delete(ctx context.Context, generations ...generationID) error {
-	if len(generations) == 0 {
+// documentSet is the checkpoints of a generationID, or the chunks of a logID.
+type documentSet interface {
+	owner() generationID
+	filter() bson.D
+}
+
+func (g generationID) owner() generationID { return g }
+
+// delete removes generations and logs that no run has any more.
+func (s *checkpointStore) delete(ctx context.Context, sets ...documentSet) error {
+	filters := make([]bson.D, len(sets))
+	for i, set := range sets {
+		filters[i] = set.filter()
+	}
+	return s.deleteMatching(ctx, filters...)
+}
+
+func (s *checkpointStore) deleteMatching(ctx context.Context, filters ...bson.D) error {
+	if len(filters) == 0 {
 		return nil
 	}
-	deletes := make([]mongo.WriteModel, len(generations))
-	for i, g := range generations {
-		deletes[i] = mongo.NewDeleteManyModel().SetFilter(g.filter()).SetHint(document.OnlyID)
+	deletes := make([]mongo.WriteModel, len(filters))
+	for i, filter := range filters {
+		deletes[i] = mongo.NewDeleteManyModel().SetFilter(filter).SetHint(document.OnlyID)
 	}
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

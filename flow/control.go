@@ -173,7 +173,7 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 	if err := e.runs.Delete(ctx, id, r.Version); err != nil {
 		return err
 	}
-	return e.orphans.delete(ctx, r.generationID())
+	return e.orphans.delete(ctx, r.documentSets()...)
 }
 
 func isNotifyEvent(entry mongostore.Entry) bool {

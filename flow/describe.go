@@ -26,6 +26,8 @@ type Description struct {
 	RejectedSignals []RejectedSignal
 	// DeadLetter is the cause, if the run is no longer retried because it kept crashing its process. See Resume.
 	DeadLetter string
+	// Items are the latest 100 items of the run's stream, oldest first. Unlike Engine.Stream, Describe does not wait for more.
+	Items []Item
 }
 
 // RejectedSignal is a signal that does not decode into the type of its WaitForSignal. It stays unread. For a week, the wait
@@ -79,7 +81,7 @@ type Pending struct {
 	Since, Until time.Time
 }
 
-// Describe reads a run and all its checkpoints, in two round trips and outside any transaction in ctx.
+// Describe reads a run and all its checkpoints, in two round trips unless it has a stream, and outside any transaction in ctx.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
 func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) {
 	if err := validateName("id", id); err != nil {
@@ -95,6 +97,9 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 		return nil, err
 	}
 	d := &Description{Summary: stored.Summary}
+	if d.Items, err = e.latestItems(ctx, r); err != nil {
+		return nil, err
+	}
 	consumed := map[int64]bool{}
 	for _, cp := range checkpoints {
 		d.Checkpoints = append(d.Checkpoints, Checkpoint{

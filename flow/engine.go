@@ -59,6 +59,7 @@ type Engine struct {
 	relay        *mongostore.Relay
 	transactions *outbox.Store // only runs transactions; it stores nothing
 	waiters      resultWaiters
+	readers      logReaders
 	histories    historyCache
 	keepers      keepers
 	executing    sync.Map // the activations in progress, by run ID
@@ -75,6 +76,7 @@ type Engine struct {
 
 	timeSlice        time.Duration
 	pipelineDelay    time.Duration
+	streamDelay      time.Duration // zero unless the clock is custom; see untilStreamWrite
 	extraWriteTime   time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp          atomic.Bool
 	startedSchedules int // the number of schedules that maintain has started
@@ -119,7 +121,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}, timeSlice: defaultTimeSlice}
 	e.histories.maxBytes, e.pipelineDelay = defaultHistoryCacheBytes, defaultPipelineDelay
 	if root.HasCustomClock() {
-		e.pipelineDelay = customClockPipelineDelay
+		e.pipelineDelay, e.streamDelay = customClockPipelineDelay, customClockPipelineDelay
 	}
 	if e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database}); err != nil {
 		return nil, err

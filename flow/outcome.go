@@ -133,6 +133,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	a.applyProgress(r)
+	a.applyLogState(r)
 	a.dropUnusedTickets(r, bug != nil || o.returned)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isStepSlot)
 	isClean := a.unresolvedAttempts == 0 && !a.isInDoubt && (a.beganClean || a.failure == nil)

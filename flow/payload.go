@@ -74,14 +74,18 @@ func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	return encodeAs[In](e, id, "in", in, maxRunValueBytes)
 }
 
-// encodeSignal encodes a signal's payload. The receiver's type is unknown, so it checks for rounded integers by decoding
-// into the type of v, if that is possible.
 func (e *Engine) encodeSignal(id string, v any) (payload, error) {
-	p, err := e.encode(id, "payload", v, maxUnreadSignalBytes)
+	return e.encodeUntyped(id, "payload", v, maxUnreadSignalBytes)
+}
+
+// encodeUntyped encodes a value whose receiver's type is unknown. It checks for rounded integers by decoding into the type
+// of v, if that is possible.
+func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, error) {
+	p, err := e.encode(id, field, v, maxBytes)
 	if err != nil || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {
 		return p, err
 	}
-	return p, checkIntegers("payload", v, p, func() any {
+	return p, checkIntegers(field, v, p, func() any {
 		defer func() { _ = recover() }() // a type that is only sent need not be decodable
 		decoded := reflect.New(reflect.TypeOf(v)).Interface()
 		if e.decode(p, decoded) != nil {

@@ -12,11 +12,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// orphanCleaner deletes orphans: the checkpoints of generations that no run has. The engines that share a queue's
-// store also share its cleaner.
+// orphanCleaner deletes orphans: the checkpoints of generations that no run has, and likewise logs. The engines that
+// share a queue's store also share its cleaner.
 type orphanCleaner struct {
 	runs        *mongostore.Store
 	checkpoints *checkpointStore
@@ -32,76 +35,104 @@ func installOrphanCleaner(q *queue) *orphanCleaner {
 
 // BeforePurge implements hook.PurgeHook.
 func (c *orphanCleaner) BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error) {
-	stored, err := c.readGenerations(ctx, ids)
+	stored, err := c.readDocumentSets(ctx, ids)
 	if err != nil {
 		return nil, err
 	}
-	var generations []generationID
+	var sets []documentSet
 	for _, id := range ids {
-		if generation := stored[id]; !generation.IsZero() {
-			generations = append(generations, generationID{generation, id})
-		}
+		sets = append(sets, stored[id]...)
 	}
-	return func(ctx context.Context) error { return c.deleteIfOrphaned(ctx, generations) }, nil
+	return func(ctx context.Context) error { _, err := c.deleteIfOrphaned(ctx, sets); return err }, nil
 }
 
-// readGenerations returns the generation of each run that exists, or zero if it finds none. To avoid transferring snapshots,
-// the server searches their text for the first "generation". That field must precede the run's labels and its parent link.
-func (c *orphanCleaner) readGenerations(ctx context.Context, ids []string) (map[string]bson.ObjectID, error) {
-	texts, err := supportOf(c.runs).ReadSnapshotStrings(ctx, ids, "generation", len(bson.NilObjectID.Hex()))
+// documentSets returns the generation and the log of a run. It leaves out those whose ObjectID is zero.
+func documentSets(id string, generation, origin bson.ObjectID) (sets []documentSet) {
+	if !generation.IsZero() {
+		sets = append(sets, generationID{generation, id})
+	}
+	if !origin.IsZero() {
+		sets = append(sets, logID{origin, id})
+	}
+	return sets
+}
+
+func (r *run) documentSets() []documentSet { return documentSets(r.ID, r.Generation, r.Stream.Origin) }
+
+const objectIDTextSize = 24
+
+// originField projects the Stream.Origin of a run's snapshot, for originOf.
+var originField = bson.E{Key: "origin", Value: document.SnapshotStringExpr(runformat.StreamOriginMember, objectIDTextSize)}
+
+func originOf(doc bson.Raw) bson.ObjectID { return objectIDIn(doc, originField.Key) }
+
+func objectIDIn(doc bson.Raw, field string) bson.ObjectID {
+	id, _ := bson.ObjectIDFromHex(document.SnapshotString(doc, field))
+	return id
+}
+
+// readDocumentSets returns the documentSets of each run that exists. To avoid transferring snapshots, the server searches their
+// text for the first "generation". That field must precede the run's labels and its parent link.
+func (c *orphanCleaner) readDocumentSets(ctx context.Context, ids []string) (map[string][]documentSet, error) {
+	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
+	query.Fields = append(query.Fields.(bson.D), originField)
+	docs, err := supportOf(c.runs).FindAsLoad(ctx, query, false)
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the generations of runs: %w", err)
 	}
-	generations := make(map[string]bson.ObjectID, len(texts))
-	for id, text := range texts {
-		generations[id], _ = bson.ObjectIDFromHex(text)
+	sets := make(map[string][]documentSet, len(docs))
+	for _, doc := range docs {
+		id := rawbson.String(doc.Lookup("_id"))
+		sets[id] = documentSets(id, objectIDIn(doc, "member"), originOf(doc))
 	}
-	return generations, nil
+	return sets, nil
 }
 
-// deleteIfOrphaned deletes each of the generations that no run has. A run that cannot be read keeps its checkpoints.
-func (c *orphanCleaner) deleteIfOrphaned(ctx context.Context, generations []generationID) error {
-	if len(generations) == 0 {
-		return nil
+// deleteIfOrphaned deletes each of the sets that no run has, and returns the others. A run that cannot be read keeps its sets.
+func (c *orphanCleaner) deleteIfOrphaned(ctx context.Context, sets []documentSet) (kept []documentSet, err error) {
+	if len(sets) == 0 {
+		return nil, nil
 	}
-	orphans, err := c.selectOrphans(ctx, generations)
+	orphans, kept, err := c.selectOrphans(ctx, sets)
 	if err != nil {
-		c.noteFailure(generations)
-		return err
-	}
-	return c.delete(ctx, orphans...)
-}
-
-func (c *orphanCleaner) selectOrphans(ctx context.Context, generations []generationID) (orphans []generationID, err error) {
-	ids := make([]string, len(generations))
-	for i, g := range generations {
-		ids[i] = g.run
-	}
-	stored, err := c.readGenerations(ctx, ids)
-	if err != nil {
+		c.noteFailure(sets)
 		return nil, err
 	}
-	isOrphan, errs := make([]bool, len(generations)), make([]error, len(generations))
-	wait.RunConcurrently(len(generations), func(i int) {
-		switch generation, exists := stored[generations[i].run]; {
-		case !exists:
-			isOrphan[i] = true
-		case generation != generations[i].generation:
-			isOrphan[i], errs[i] = c.confirmOrphan(ctx, generations[i])
-		}
-	})
-	for i, g := range generations {
-		if isOrphan[i] {
-			orphans = append(orphans, g)
-		}
-	}
-	return orphans, cmp.Or(errs...)
+	return kept, c.delete(ctx, orphans...)
 }
 
-// confirmOrphan loads g's run, because the text search of readGenerations can be wrong about a damaged snapshot.
-func (c *orphanCleaner) confirmOrphan(ctx context.Context, g generationID) (bool, error) {
+func (c *orphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (orphans, kept []documentSet, err error) {
+	ids := make([]string, len(sets))
+	for i, set := range sets {
+		ids[i] = set.owner().run
+	}
+	stored, err := c.readDocumentSets(ctx, ids)
+	if err != nil {
+		return nil, nil, err
+	}
+	isOrphan, errs := make([]bool, len(sets)), make([]error, len(sets))
+	wait.RunConcurrently(len(sets), func(i int) {
+		switch own, exists := stored[ids[i]]; {
+		case !exists:
+			isOrphan[i] = true
+		case !slices.Contains(own, sets[i]):
+			isOrphan[i], errs[i] = c.confirmOrphan(ctx, sets[i])
+		}
+	})
+	for i, set := range sets {
+		if isOrphan[i] {
+			orphans = append(orphans, set)
+		} else {
+			kept = append(kept, set)
+		}
+	}
+	return orphans, kept, cmp.Or(errs...)
+}
+
+// confirmOrphan loads the set's run, because the text search of readDocumentSets can be wrong about a damaged snapshot.
+func (c *orphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (bool, error) {
 	var r run
-	switch err := c.runs.Load(ctx, g.run, &r); {
+	switch err := c.runs.Load(ctx, set.owner().run, &r); {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return true, nil
 	case errors.Is(err, mongostore.ErrDamaged), errors.Is(err, mongostore.ErrInvalid):
@@ -109,16 +140,16 @@ func (c *orphanCleaner) confirmOrphan(ctx context.Context, g generationID) (bool
 	case err != nil:
 		return false, err
 	}
-	return !r.Generation.IsZero() && r.Generation != g.generation, nil
+	return !r.Generation.IsZero() && r.Generation != set.owner().generation && !slices.Contains(r.documentSets(), set), nil
 }
 
 // maxGenerationsPerDelete keeps a delete within Config.OpTimeout, although a generation may have thousands of checkpoints.
 const maxGenerationsPerDelete = 100
 
-// delete removes the checkpoints of generations that no run has any more. If that fails, the next scan covers them.
-func (c *orphanCleaner) delete(ctx context.Context, orphans ...generationID) error {
-	for chunk := range slices.Chunk(orphans, maxGenerationsPerDelete) {
-		if err := c.checkpoints.delete(ctx, chunk...); err != nil {
+// delete removes generations and logs that no run has any more. If that fails, the next scan covers them.
+func (c *orphanCleaner) delete(ctx context.Context, orphans ...documentSet) error {
+	for sets := range slices.Chunk(orphans, maxGenerationsPerDelete) {
+		if err := c.checkpoints.delete(ctx, sets...); err != nil {
 			c.noteFailure(orphans)
 			return err
 		}
@@ -126,11 +157,11 @@ func (c *orphanCleaner) delete(ctx context.Context, orphans ...generationID) err
 	return nil
 }
 
-func (c *orphanCleaner) noteFailure(generations []generationID) {
+func (c *orphanCleaner) noteFailure(sets []documentSet) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, g := range generations {
-		if began := g.generation.Timestamp(); c.oldestFailed.IsZero() || began.Before(c.oldestFailed) {
+	for _, set := range sets {
+		if began := set.owner().generation.Timestamp(); c.oldestFailed.IsZero() || began.Before(c.oldestFailed) {
 			c.oldestFailed = began
 		}
 	}

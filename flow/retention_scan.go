@@ -3,7 +3,6 @@ package flow
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -48,7 +47,7 @@ func (e *Engine) deleteOrphanedCheckpoints(ctx context.Context, now, cutoff time
 	if isFull {
 		from, next.fullAt = time.Unix(0, 0), now
 	}
-	foundAny, err := e.scanGenerations(ctx, from, next.mark)
+	foundAny, err := e.scanGenerations(ctx, from, next.mark, cutoff)
 	if err != nil {
 		return err
 	}
@@ -60,18 +59,33 @@ func (e *Engine) deleteOrphanedCheckpoints(ctx context.Context, now, cutoff time
 }
 
 // scanGenerations deletes the orphans among the generations that began in the given period, and reports whether
-// the period had any checkpoints.
-func (e *Engine) scanGenerations(ctx context.Context, from, before time.Time) (foundAny bool, err error) {
+// the period had any checkpoints. It trims the other logs to cutoff.
+func (e *Engine) scanGenerations(ctx context.Context, from, before, cutoff time.Time) (foundAny bool, err error) {
 	for after := lowestGenerationAt(from); ; foundAny = true {
 		page, more, err := e.checkpoints.generationsBetween(ctx, after, lowestGenerationAt(before))
 		if err != nil || len(page) == 0 {
 			return foundAny, err
 		}
-		if err := e.orphans.deleteIfOrphaned(ctx, page); err != nil || !more {
+		kept, err := e.orphans.deleteIfOrphaned(ctx, page)
+		if err == nil && e.opts.Retention > 0 {
+			err = e.trimLogs(ctx, kept, cutoff)
+		}
+		if err != nil || !more {
 			return true, err
 		}
-		after = page[len(page)-1]
+		after = page[len(page)-1].owner()
 	}
+}
+
+func (e *Engine) trimLogs(ctx context.Context, sets []documentSet, cutoff time.Time) (err error) {
+	for _, set := range sets {
+		for log, more := set.(logID); more; {
+			if more, err = e.checkpoints.trimLog(ctx, log, cutoff); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // lowestGenerationAt returns a bound below all generations that began in the second of t.
@@ -81,9 +95,9 @@ func lowestGenerationAt(t time.Time) generationID {
 	return g
 }
 
-// generationsBetween returns the first generations that have checkpoints and lie strictly between the bounds, in
-// ascending order.
-func (s *checkpointStore) generationsBetween(ctx context.Context, after, before generationID) (found []generationID, more bool, err error) {
+// generationsBetween returns the first generations and logs that have documents and lie strictly between the bounds, in
+// ascending order. A log is followed by the generation that created it, because its chunks may fill the page.
+func (s *checkpointStore) generationsBetween(ctx context.Context, after, before generationID) (found []documentSet, more bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	filter := rawbson.Op("_id", bson.D{{Key: "$gt", Value: after.key(bson.MaxKey{})}, {Key: "$lt", Value: before.key("")}})
@@ -97,11 +111,16 @@ func (s *checkpointStore) generationsBetween(ctx context.Context, after, before 
 		return nil, false, fmt.Errorf("flow: list old checkpoints: %w", err)
 	}
 	for _, doc := range docs {
-		if g, ok := generationOf(doc); ok {
-			found = append(found, g)
+		g, ok := generationOf(doc)
+		if !ok || len(found) > 0 && found[len(found)-1] == g {
+			continue
 		}
+		if _, isChunk := chunkPosition(doc); isChunk {
+			found = append(found, logID(g))
+		}
+		found = append(found, g)
 	}
-	return slices.Compact(found), len(docs) == generationScanPageSize, nil
+	return found, len(docs) == generationScanPageSize, nil
 }
 
 // parseScanProgress returns zero, which causes a full scan, if the document is damaged or from the future.

@@ -91,6 +91,9 @@ func formatIDs(id bson.RawValue) (ids []string) {
 		if name, ok := doc.Lookup("name").StringValueOK(); ok && hasRun { // a checkpoint
 			return []string{fmt.Sprintf("%q of %s", name, run)}
 		}
+		if position, ok := doc.Lookup("name").Int64OK(); ok && hasRun {
+			return []string{fmt.Sprintf("items from %d of %s", position, run)}
+		}
 		for _, value := range append(arrayValues(doc.Lookup("$in")), doc.Lookup("$eq")) {
 			ids = append(ids, formatIDs(value)...)
 		}

@@ -62,19 +62,23 @@ func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 // fetching the snapshot. The string is the value of the first string member with the given name, at any depth, if that
 // value has exactly size bytes. SnapshotString decodes the result.
 func SnapshotStringQuery(ids []string, name string, size int) Query {
+	return Query{Filter: AnyID(ids), Fields: op("member", SnapshotStringExpr(name, size)), Hint: OnlyID}
+}
+
+// SnapshotStringExpr is the expression with which SnapshotStringQuery fills the field "member".
+func SnapshotStringExpr(name string, size int) bson.D {
 	// One damaged snapshot must not fail the query. $regexFind rejects invalid UTF-8, and $substrBytes rejects a
 	// substring that splits a character. So the substring starts and ends at quotation marks.
 	prefix, text := `"`+name+`":"`, cond(hasType("$data", "string"), "$data", "")
 	plus := func(n int) bson.D { return op("$add", bson.A{"$$at", n}) }
 	hasSize := compare(op("$indexOfBytes", bson.A{text, `"`, plus(len(prefix))}), "$eq", plus(len(prefix)+size))
 	member := cond(and(compare("$$at", "$gte", 0), hasSize), op("$substrBytes", bson.A{text, "$$at", len(prefix) + size}), "")
-	found := op("$let", bson.D{e("vars", op("at", op("$indexOfBytes", bson.A{text, prefix}))), e("in", member)})
-	return Query{Filter: AnyID(ids), Fields: op("member", found), Hint: OnlyID}
+	return op("$let", bson.D{e("vars", op("at", op("$indexOfBytes", bson.A{text, prefix}))), e("in", member)})
 }
 
-// SnapshotString returns the string that SnapshotStringQuery found in doc, or "".
-func SnapshotString(doc bson.Raw) string {
-	member, _ := rawbson.OptionalString(doc.Lookup("member"))
+// SnapshotString returns the string that SnapshotStringExpr has put into a field of doc, or "".
+func SnapshotString(doc bson.Raw, field string) string {
+	member, _ := rawbson.OptionalString(doc.Lookup(field))
 	_, value, _ := strings.Cut(member, `":"`)
 	return value
 }

@@ -56,6 +56,7 @@ type State struct {
 	Cancel           bool              `json:"cancel,omitempty"`
 	Wakeups          int64             `json:"wakeups,omitempty"`        // counts the calls of interrupt
 	RetryRequests    int64             `json:"retry_requests,omitempty"` // counts Resume calls, for an activation in progress
+	Stream           Stream            `json:"stream,omitzero"`
 	Labels           map[string]string `json:"labels,omitempty"`
 	Carried          map[string]string `json:"carried,omitempty"`
 	Parent           ParentLink        `json:"parent,omitzero"`

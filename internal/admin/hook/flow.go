@@ -19,7 +19,6 @@ type FlowSupport[Store, Config any] interface {
 	Checkpoints() *mongox.DurableCollection
 	Counters() *mongox.DurableCollection
 	InstallPurgeHook(h PurgeHook) PurgeHook
-	ReadSnapshotStrings(ctx context.Context, ids []string, name string, size int) (map[string]string, error)
 	WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc)
 	Encode(id, field string, v any) (data []byte, isJSON bool, err error)
 	Decode(data []byte, isJSON bool, v any) error

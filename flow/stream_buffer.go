@@ -1,0 +1,164 @@
+package flow
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// logWriter is an activation's buffer of items, and its knowledge of the log. It has at most one insert in flight, and
+// sends nothing after a failure.
+type logWriter struct {
+	exists atomic.Bool // the run's snapshot names the log
+
+	sending sync.Mutex // held while the log is read or written
+	logEnd             // guarded by sending
+
+	mu            sync.Mutex
+	state         runformat.Stream // changed only with both mutexes held
+	buffered      []logEntry       // oldest first; includes those in flight
+	bufferedBytes int
+	writtenCount  int
+	timer         *time.Timer // writes the entries that are not in flight; nil if there are none
+	err           error       // why the buffered entries were dropped
+}
+
+// logEntry is an item that has no position yet. An entry without data only discards the step's earlier attempt.
+type logEntry struct {
+	emitter *emitter
+	data    payload
+}
+
+func (e logEntry) hasData() bool { return e.data.JSON != "" || e.data.Binary != nil }
+
+func (e logEntry) size() int {
+	const overhead = 48 // of an item in a chunk
+	return overhead + len(e.emitter.step) + len(e.data.JSON) + len(e.data.Binary)
+}
+
+const (
+	streamInterval   = 50 * time.Millisecond
+	maxChunkBytes    = 256 << 10
+	maxBufferedBytes = 1 << 20
+)
+
+// beginAttempt discards the items of the step's earlier attempt, if it may have any, because this one may emit nothing.
+func (a *activation) beginAttempt(em *emitter) {
+	w := &a.stream
+	if !w.exists.Load() {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !a.beganClean || em.failed != 0 || w.state.Unresolved[em.step] != 0 {
+		a.addEntryLocked(logEntry{emitter: em})
+	}
+}
+
+// bufferItem adds an item to the buffer, and first waits if that is full.
+func (a *activation) bufferItem(em *emitter, data payload) error {
+	w := &a.stream
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for w.bufferedBytes >= maxBufferedBytes && !em.hasReturned {
+		oldest := w.writtenCount + 1
+		w.mu.Unlock()
+		_ = a.flushEntries(oldest) // an error empties the buffer
+		w.mu.Lock()
+	}
+	if em.hasReturned {
+		return invalid("ctx", "belongs to a step that has returned")
+	}
+	if a.addEntryLocked(logEntry{em, data}); w.err != nil {
+		return errItemsLost(w.err)
+	}
+	return nil
+}
+
+// addEntryLocked only numbers the entry after a failure, so that its step cannot succeed.
+func (a *activation) addEntryLocked(entry logEntry) {
+	w := &a.stream
+	if entry.emitter.lastEntry = w.writtenCount + len(w.buffered) + 1; w.err != nil {
+		return
+	}
+	w.buffered, w.bufferedBytes = append(w.buffered, entry), w.bufferedBytes+entry.size()
+	if w.timer == nil {
+		w.timer = time.AfterFunc(a.untilStreamWrite(), func() { _ = a.flushAllEntries() }) // an error fails the activation
+	}
+	if w.bufferedBytes >= maxChunkBytes && w.bufferedBytes-entry.size() < maxChunkBytes {
+		w.timer.Reset(0)
+	}
+}
+
+// untilStreamWrite makes all runs write at the same instants, so that they share commands. With a custom clock, a long
+// delay makes the writes of a test repeatable.
+func (e *Engine) untilStreamWrite() time.Duration {
+	if e.streamDelay > 0 {
+		return e.streamDelay
+	}
+	return streamInterval - time.Duration(time.Now().UnixNano())%streamInterval
+}
+
+func (a *activation) flushAllEntries() error {
+	w := &a.stream
+	w.mu.Lock()
+	if w.timer != nil {
+		w.timer.Stop()
+		w.timer = nil
+	}
+	count := w.writtenCount + len(w.buffered)
+	w.mu.Unlock()
+	return a.flushEntries(count)
+}
+
+// flushEntries returns once the activation's first count entries are durable. After an error the activation has failed.
+func (a *activation) flushEntries(count int) error {
+	w := &a.stream
+	for {
+		if entries, err := w.nextEntries(count); len(entries) == 0 { // without waiting for the writes of later entries
+			return err
+		}
+		w.sending.Lock()
+		if entries, _ := w.nextEntries(count); len(entries) > 0 {
+			err := a.writeEntries(entries)
+			if w.removeEntries(entries, err); err != nil {
+				a.fail(err)
+			}
+		}
+		w.sending.Unlock()
+	}
+}
+
+// nextEntries returns the entries of the next chunk, or none if count entries are written or a write has failed.
+func (w *logWriter) nextEntries(count int) ([]logEntry, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.writtenCount >= count {
+		return nil, nil
+	}
+	n := 0
+	for size := 0; n < len(w.buffered) && size < maxChunkBytes; n++ {
+		size += w.buffered[n].size()
+	}
+	return w.buffered[:n], w.err
+}
+
+func (w *logWriter) removeEntries(written []logEntry, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err != nil {
+		w.buffered, w.bufferedBytes, w.err = nil, 0, err
+	} else {
+		for _, entry := range written {
+			w.bufferedBytes -= entry.size()
+		}
+		w.buffered, w.writtenCount = slices.Delete(w.buffered, 0, len(written)), w.writtenCount+len(written)
+	}
+	if len(w.buffered) == 0 && w.timer != nil {
+		w.timer.Stop()
+		w.timer = nil
+	}
+}

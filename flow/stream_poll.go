@@ -1,0 +1,213 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// logReaders serves the readers of an engine that have reached the end of their logs.
+type logReaders struct {
+	idleAfter time.Duration // replaces streamIdleAfter in tests
+
+	mu          sync.Mutex
+	subscribers map[string]map[chan *chunk]bool // by run ID
+	polls       map[int64]*sharedPoll           // those that have not begun, by their time in Unix nanoseconds
+}
+
+const (
+	maxStreamPoll   = time.Second
+	streamIdleAfter = 5 * time.Second // without an item, after which a reader polls at maxStreamPoll
+)
+
+// sharedPoll is one command for all readers that are due at an instant.
+type sharedPoll struct {
+	requests map[*pollRequest]bool
+	done     chan struct{}
+}
+
+// pollRequest asks for the chunks after a position. The other fields may be read once the poll is done.
+type pollRequest struct {
+	log      logID // its generation is zero if the run has no log yet
+	after    int64
+	wantsRun bool
+
+	chunks       []*chunk
+	run          runSummary
+	isIncomplete bool // the reply was full, so the reader must read on its own
+	err          error
+}
+
+// subscribe returns the chunks that this engine writes for a run. A reader that is busy misses some.
+func (l *logReaders) subscribe(id string) (written chan *chunk, unsubscribe func()) {
+	written = make(chan *chunk, 4)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.subscribers = withKey(l.subscribers, id, withKey(l.subscribers[id], written, true))
+	return written, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if delete(l.subscribers[id], written); len(l.subscribers[id]) == 0 {
+			delete(l.subscribers, id)
+		}
+	}
+}
+
+func (l *logReaders) publish(c *chunk) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for written := range l.subscribers[c.log.run] {
+		select {
+		case written <- c:
+		default:
+		}
+	}
+}
+
+// nextPollAt returns the next multiple of a reader's interval. Each interval divides the longer ones, so idle readers share the
+// commands of all others. The offset puts a poll between two writes.
+func (l *logReaders) nextPollAt(now int64, idleFor time.Duration) int64 {
+	const offset = int64(streamInterval / 2)
+	interval := int64(streamInterval)
+	if idleFor >= cmp.Or(l.idleAfter, streamIdleAfter) {
+		interval = int64(maxStreamPoll)
+	} else if idleFor >= maxStreamPoll {
+		interval = int64(maxStreamPoll / 4)
+	}
+	return now - (now-offset)%interval + interval
+}
+
+// enqueue adds a request to the next poll for a reader that has had no item for idleFor.
+func (l *logReaders) enqueue(e *Engine, request *pollRequest, idleFor time.Duration) (done <-chan struct{}, withdraw func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now().UnixNano()
+	at := l.nextPollAt(now, idleFor)
+	p := l.polls[at]
+	if p == nil {
+		p = &sharedPoll{requests: map[*pollRequest]bool{}, done: make(chan struct{})}
+		l.polls = withKey(l.polls, at, p)
+		time.AfterFunc(time.Duration(at-now), func() {
+			defer close(p.done)
+			e.answerPoll(l.take(at))
+		})
+	}
+	p.requests[request] = true
+	return p.done, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(p.requests, request)
+	}
+}
+
+func (l *logReaders) take(at int64) []*pollRequest {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	defer delete(l.polls, at)
+	return slices.Collect(maps.Keys(l.polls[at].requests))
+}
+
+// maxPollBytes keeps the command of a poll below the server's limit. It suffices for about 30,000 runs with short IDs.
+const maxPollBytes = 8 << 20
+
+func (e *Engine) answerPoll(requests []*pollRequest) {
+	for len(requests) > 0 {
+		n, ids := 0, map[string]bool{}
+		for size := 0; n < len(requests) && size < maxPollBytes; n++ {
+			if id := requests[n].log.run; !ids[id] {
+				ids[id], size = true, size+200+4*len(id)
+			}
+		}
+		if err := e.answerInOneCommand(requests[:n]); err != nil {
+			for _, request := range requests[:n] {
+				request.err = fmt.Errorf("flow: poll streams: %w", err)
+			}
+		}
+		requests = requests[n:]
+	}
+}
+
+func (e *Engine) answerInOneCommand(requests []*pollRequest) error {
+	ctx, cancel := e.root.WithOpTimeout(context.Background())
+	defer cancel()
+	opts := options.Aggregate().SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize)
+	cursor, err := e.checkpoints.coll.Aggregate(ctx, e.pollPipeline(requests), opts)
+	if err != nil {
+		return err
+	}
+	docs, isIncomplete, err := rawbson.FirstBatch(ctx, cursor)
+	if err != nil {
+		return err
+	}
+	chunks, runs, err := parsePoll(docs)
+	if err != nil {
+		return err
+	}
+	var lastChunks []*chunk
+	for _, ofLog := range chunks {
+		slices.SortFunc(ofLog, func(a, b *chunk) int { return cmp.Compare(a.first, b.first) })
+		lastChunks = append(lastChunks, ofLog[len(ofLog)-1])
+	}
+	for _, request := range requests {
+		request.chunks, request.run, request.isIncomplete = chunks[request.log], runs[request.log.run], isIncomplete
+	}
+	return e.checkpoints.awaitDurable(ctx, lastChunks...)
+}
+
+// pollPipeline reads new chunks and the state of their runs. It joins the two collections so that a poll is one command.
+func (e *Engine) pollPipeline(requests []*pollRequest) bson.A {
+	op := rawbson.Op
+	ends, runs := map[logID]int64{}, map[string]bool{}
+	for _, request := range requests {
+		if end, ok := ends[request.log]; !request.log.generation.IsZero() && (!ok || request.after < end) {
+			ends[request.log] = request.after
+		}
+		if request.wantsRun {
+			runs[request.log.run] = true
+		}
+	}
+	ranges, ids := bson.A{}, bson.A{}
+	for log, end := range ends {
+		ranges, ids = append(ranges, op("_id", log.between(end+1, math.MaxInt64))), append(ids, log.run)
+	}
+	filter := op("_id", op("$in", ids))
+	if len(ranges) > 0 {
+		filter = bson.D{{Key: "$or", Value: ranges}, {Key: "_id.run", Value: op("$in", ids)}}
+	}
+	pipeline := bson.A{op("$match", filter)}
+	if len(runs) > 0 {
+		fields := bson.D{{Key: "status", Value: 1}, originField}
+		stages := bson.A{op("$match", document.AnyID(slices.Collect(maps.Keys(runs)))), op("$project", fields)}
+		union := bson.D{{Key: "coll", Value: supportOf(e.runs).Executions().Name()}, {Key: "pipeline", Value: stages}}
+		pipeline = append(pipeline, op("$unionWith", union))
+	}
+	return pipeline
+}
+
+func parsePoll(docs []bson.Raw) (chunks map[logID][]*chunk, runs map[string]runSummary, _ error) {
+	chunks, runs = map[logID][]*chunk{}, map[string]runSummary{}
+	for _, doc := range docs {
+		g, isChunk := generationOf(doc)
+		if !isChunk {
+			runs[rawbson.String(doc.Lookup("_id"))] = runSummary{true, isFinished(rawbson.String(doc.Lookup("status"))), originOf(doc)}
+			continue
+		}
+		c, err := parseChunk(logID(g), doc)
+		if err != nil {
+			return nil, nil, err
+		}
+		chunks[c.log] = append(chunks[c.log], c)
+	}
+	return chunks, runs, nil
+}

@@ -1,0 +1,20 @@
+package runformat
+
+import "go.mongodb.org/mongo-driver/v2/bson"
+
+// Stream describes a run's log of items. It is committed before the log's first chunk, so a run without it has no log.
+type Stream struct {
+	// Origin is the generation that created the log. It is part of the _id of each chunk, and must stay the first member.
+	Origin bson.ObjectID `json:"origin"`
+	Reruns int64         `json:"reruns,omitempty"` // how often Rerun has kept the log
+	Start  int64         `json:"start,omitempty"`  // the last position before the latest Rerun
+	End    int64         `json:"end,omitempty"`    // the last position that the committing activation knew
+	// Unresolved has the steps with items up to End that no checkpoint has confirmed. The value is the step's latest attempt,
+	// or 0 if that is discarded. It is valid only in Generation.
+	Unresolved map[string]int64 `json:"unresolved,omitempty"`
+	Generation bson.ObjectID    `json:"generation,omitzero"`
+	TrimmedAt  int64            `json:"trimmed_at,omitempty"` // in Unix seconds: when a writer last deleted the expired chunks
+}
+
+// StreamOriginMember is the name by which a search of a snapshot's text finds Stream.Origin. No label can match it.
+const StreamOriginMember = `stream":{"origin`
