@@ -80,7 +80,12 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 // replace turns r, which is finished or not stored yet, into fresh.
 func (q *queue) replace(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
 	old := *r
+	stream, err := q.carryLog(ctx, &old)
+	if err != nil {
+		return err
+	}
 	r.DefinitionID, r.State = fresh.DefinitionID, fresh.State
+	r.Stream = stream
 	r.LastSignal, r.Wakeups, r.Tickets = old.LastSignal, old.Wakeups, old.Tickets
 	if slices.ContainsFunc(old.Signals, startsRun) {
 		unread, err := q.unreadSignals(ctx, &old)

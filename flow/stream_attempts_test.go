@@ -253,3 +253,25 @@ func TestTransactionThatSignalsItsOwnRunCanEmit(t *testing.T) {
 		require.Equal(t, []string{"s: a"}, keptOfFinished(f, "r"))
 	})
 }
+
+func TestInterruptedStepStoresItsLastItems(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		w := registerProcedure(e, "w", func(c *flow.Context) error {
+			return flow.Do(c, "s", func(ctx context.Context) error {
+				if assert.NoError(t, emitAll(ctx, "a")); c.RunID() == "cancelled" {
+					assert.NoError(t, e.Cancel(f.ctx(), c.RunID()))
+				} else {
+					assert.NoError(t, e.Terminate(f.ctx(), c.RunID(), ""))
+				}
+				<-ctx.Done()
+				return errors.Join(emitAll(ctx, "bye"), ctx.Err())
+			}, flow.StepOptions{Interruptible: true})
+		})
+		for _, id := range []string{"cancelled", "terminated"} {
+			start(f, w, id, 0)
+			f.drain(e)
+			require.Equal(t, []string{"s: a bye"}, keptOfFinished(f, id), id)
+		}
+	})
+}
