@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"runtime/debug"
 	"sync"
 	"time"
@@ -14,9 +15,9 @@ import (
 
 // Schedule starts a run of w at each time that next returns, with the ID "<name>@<time in RFC 3339, UTC>" and the
 // input that in returns for that time. next gets the last scheduled time in UTC, at first the time when an engine
-// started the schedule, and must return a later one; any cron library has such a function. Both functions may be
-// called concurrently, and more than once for a time. Runs may overlap. For jitter, derive the offset from the time,
-// so that next is deterministic: the ID is what keeps a retry from starting a second run.
+// started the schedule, and must return a later one; package flow/cron makes such a function. Both functions may be
+// called concurrently, and more than once for a time. Runs may overlap; see ScheduleWith. For jitter, derive the offset
+// from the time, so that next is deterministic: the ID is what keeps a retry from starting a second run.
 //
 // Each scheduled time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed
 // while no engine was running or the schedule was paused, only the latest gets a run. If a run cannot be started, because its
@@ -33,17 +34,54 @@ import (
 // Schedule panics if name is invalid, has over 900 bytes or is taken, if a function is nil, or if Run or Drain is
 // in progress.
 func (w *Workflow[In, Out]) Schedule(name string, next func(time.Time) time.Time, in func(time.Time) In) {
+	w.ScheduleWith(name, next, in, ScheduleOptions{})
+}
+
+// ScheduleOptions configures Workflow.ScheduleWith. The options are not stored: each engine applies its own.
+type ScheduleOptions struct {
+	// Start applies to each run. Its At and Rerun must not be set. A Ticket with a concurrency of 1 queues overlapping runs.
+	Start StartOptions
+	// SkipOverlap skips and logs each time at which the schedule's previous run was unfinished. A deleted run counts as finished.
+	// Start.Timeout keeps a run that never ends from stopping the schedule. If several times pass while all workers are busy,
+	// they count as missed.
+	SkipOverlap bool
+	// CatchUp gives a run to each missed time that is at most this old, oldest first. The latest missed time gets a run at any
+	// age. Times that were missed before a deploy changed next follow the rules of Schedule.
+	//
+	// With SkipOverlap, a time waits for the previous run instead of being skipped, until it is older than CatchUp and a later
+	// time has passed. The schedule polls that run after a tenth of the wait so far, but after at least 1 s and at most 1 minute.
+	CatchUp time.Duration
+}
+
+// ScheduleWith is like Schedule, with options. It also panics if an option is invalid, such as a negative CatchUp.
+func (w *Workflow[In, Out]) ScheduleWith(name string, next func(time.Time) time.Time, in func(time.Time) In, opts ScheduleOptions) {
 	const maxBytes = 900 // leaves space for the time in a run ID
 	if name == "" || len(name) > maxBytes || next == nil || in == nil {
 		panic(fmt.Sprintf("flow: Schedule: name must have 1 to %d bytes, and next and in must not be nil", maxBytes))
 	}
 	e := w.engine
-	s := &schedule{engine: e, id: "schedule " + name, name: name, workflow: w.name, next: next}
+	if err := e.validateScheduleOptions(opts); err != nil {
+		panic(fmt.Sprintf("flow: ScheduleWith: %v", err))
+	}
+	opts.Start.Labels = maps.Clone(opts.Start.Labels)
+	s := &schedule{engine: e, id: "schedule " + name, name: name, workflow: w.name, next: next, opts: opts}
 	s.input = func(runID string, at time.Time) (payload, error) { return encodeInput[In](e, runID, in(at)) }
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.define("Schedule", s.id, &definition{execute: s.execute})
 	e.schedules = append(e.schedules, s)
+}
+
+func (e *Engine) validateScheduleOptions(o ScheduleOptions) error {
+	switch {
+	case o.CatchUp < 0:
+		return invalid("ScheduleOptions.CatchUp", "must not be negative")
+	case !o.Start.At.IsZero():
+		return invalid("ScheduleOptions.Start.At", "must not be set in a schedule")
+	case o.Start.Rerun:
+		return invalid("ScheduleOptions.Start.Rerun", "must not be set in a schedule")
+	}
+	return e.validateStartOptions("ScheduleOptions.Start", o.Start)
 }
 
 // schedule is one engine's definition of a schedule. Other engines may have another next.
@@ -52,6 +90,7 @@ type schedule struct {
 	id, name, workflow string // id is both the run ID and the workflow name of the schedule's own run
 	next               func(time.Time) time.Time
 	input              func(runID string, at time.Time) (payload, error)
+	opts               ScheduleOptions
 
 	// When the first and the current call of Run or Drain began. They are constant during a call.
 	firstActiveAt, activeSince time.Time
@@ -77,12 +116,22 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	if !first.After(last) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
-	first, kind := s.reconcile(last, first, plannedTime(last, a.initial.Calls, a.history.clone().byName))
-	if kind == timeBeforeChange { // a sleep would store first as the plan, and hide the change from the next activation
+	planned := plannedTime(last, a.initial.Calls, a.history.clone().byName)
+	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) { // else each poll would add a sleep
+		first = planned
+	}
+	first, kind := s.reconcile(last, first, planned)
+	switch chosen := a.initial.ChosenTime; {
+	case s.opts.SkipOverlap && chosen.After(last) && a.dry == nil: // an earlier activation may have started that run
+		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
+	case kind == timeBeforeChange: // a sleep would store first as the plan, and hide the change from the next activation
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
 	}
 	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dry != nil {
 		return payload{}, err
+	}
+	if s.opts.SkipOverlap {
+		return s.startUnlessOverlapping(c, last, first, kind)
 	}
 	// All effects are in this call. Starting a run is idempotent, so it needs no checkpoint.
 	c.confirmHistory()
@@ -111,7 +160,7 @@ func (s *schedule) startDueRuns(ctx context.Context, first time.Time, kind timeK
 		case !errors.As(err, &bug):
 			return schedulePosition{}, err
 		case i < len(due)-1 || reached.isDue(now):
-			s.engine.cfg.Logger.Error("flow: a scheduled time is skipped because its run cannot be started", "run", s.id, "time", at, "error", err)
+			s.logFailedStart(at, err)
 		case i == 0:
 			return schedulePosition{}, err
 		default:
@@ -122,9 +171,15 @@ func (s *schedule) startDueRuns(ctx context.Context, first time.Time, kind timeK
 	return reached, nil
 }
 
+func (s *schedule) logFailedStart(at time.Time, err error) {
+	s.engine.cfg.Logger.Error("flow: a scheduled time is skipped because its run cannot be started", "run", s.id, "time", at, "error", err)
+}
+
+func (s *schedule) runID(at time.Time) string { return s.name + "@" + at.Format(time.RFC3339Nano) }
+
 // startRun returns a *bugError if trying again would not help.
 func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
-	e, id := s.engine, s.name+"@"+at.Format(time.RFC3339Nano)
+	e, id := s.engine, s.runID(at)
 	defer func() {
 		if p := recover(); p != nil {
 			e.log.Error("flow: a workflow panicked", "run", s.id, "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
@@ -133,7 +188,12 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 	}()
 	input, err := s.input(id, at)
 	if err == nil {
-		if _, err = e.create(ctx, e.newRun(s.workflow, id, input)); !errors.Is(err, mongostore.ErrExists) {
+		r := e.newRun(s.workflow, id, input)
+		r.applyOptions(s.opts.Start)
+		if _, err = e.create(ctx, r); err == nil {
+			e.nudgeAfterStart(r.Ticket, false)
+		}
+		if !errors.Is(err, mongostore.ErrExists) {
 			return err
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 // A schedule's own run needs a worker. If all workers are busy and their engine then stops, the next engine cannot tell that
 // the overdue times passed while an engine was running, and would skip them. So Run also starts overdue runs without a worker.
+// A schedule with SkipOverlap is exempt: it chooses its runs under its lease, and treats overdue times like missed ones.
 
 // startOverdueRunsUntilDone checks the schedules periodically. It sends no command until a scheduled time has passed.
 func (e *Engine) startOverdueRunsUntilDone(ctx context.Context) {
@@ -41,7 +42,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	s.mu.Lock()
 	expected := schedulePosition{next: s.checkAt}
 	s.mu.Unlock()
-	if !expected.isDue(overdueAt) {
+	if s.opts.SkipOverlap || !expected.isDue(overdueAt) {
 		return nil
 	}
 	r, err := s.loadIfActive(ctx)

@@ -120,7 +120,7 @@ func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time, busy 
 		// A time had an engine if one started before the next time. Of the times before that start, only the last qualifies.
 		hadEngine := p.next.After(s.activeSince) ||
 			slices.ContainsFunc(busy, func(b period) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
-		if isLatest := !p.isDue(now); isLatest || at.After(seenPausedAt) && hadEngine {
+		if isLatest := !p.isDue(now); isLatest || s.catchesUpOn(at, now) || at.After(seenPausedAt) && hadEngine {
 			due = append(due, at)
 		}
 	}
@@ -133,4 +133,43 @@ func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time, busy 
 		advance(p.next)
 	}
 	return due, p
+}
+
+func (s *schedule) catchesUpOn(at, now time.Time) bool {
+	return s.opts.CatchUp > 0 && now.Sub(at) <= s.opts.CatchUp
+}
+
+// chooseTime returns the one time from first until now that may get a run under SkipOverlap: the oldest within CatchUp, or
+// else the latest. It also returns the times before that one.
+func (s *schedule) chooseTime(first time.Time, kind timeKind, now time.Time) (chosen time.Time, passed timeRange) {
+	if kind == timeMissedByOld {
+		return first, passed
+	}
+	p := s.positionAt(first)
+	for ; p.isDue(now) && !s.catchesUpOn(p.last, now); p = s.positionAt(p.next) {
+		passed.add(p.last)
+	}
+	return p.last, passed
+}
+
+// positionAfter returns the position after the time at. kind is that of the activation's first time.
+func (s *schedule) positionAfter(at time.Time, kind timeKind) schedulePosition {
+	if kind == timeOnSchedule {
+		return s.positionAt(at)
+	}
+	return s.skipTimesBeforeChange(at)
+}
+
+// timeRange summarizes consecutive times of a schedule, of which a long outage can leave millions.
+type timeRange struct {
+	first, last time.Time
+	count       int
+}
+
+func (r *timeRange) add(at time.Time) {
+	if r.count == 0 {
+		r.first = at
+	}
+	r.last = at
+	r.count++
 }

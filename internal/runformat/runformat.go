@@ -62,6 +62,7 @@ type State struct {
 	Parent           ParentLink        `json:"parent,omitzero"`
 	CleanVersion     int64             `json:"clean_version,omitempty"`    // see isClean
 	BusyPeriods      []Period          `json:"busy_periods,omitempty"`     // of a schedule; see storeBusyPeriod
+	ChosenTime       time.Time         `json:"chosen_time,omitzero"`       // of a schedule; see storeChosenTime
 	Ticket           Ticket            `json:"ticket,omitzero"`            // from StartOptions
 	Tickets          []IssuedTicket    `json:"tickets,omitzero"`           // not nil once the run has had a ticket
 	TicketsRespected Delivery          `json:"tickets_respected,omitzero"` // see markTicketsRespected

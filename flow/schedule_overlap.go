@@ -1,0 +1,111 @@
+package flow
+
+import (
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore"
+)
+
+// This file implements ScheduleOptions.SkipOverlap.
+
+// startUnlessOverlapping ends an activation whose first time has passed. It starts at most one run.
+func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind timeKind) (payload, error) {
+	a := c.activation
+	c.confirmHistory()
+	if a.latest().Cancel { // the sleep is over, and cannot report that
+		return payload{}, ErrCancelled
+	}
+	chosen, passed := s.chooseTime(first, kind, a.now())
+	if previous, ok := s.findOverlap(c, last, chosen); ok {
+		storeChosenTime(c, previous)
+		if s.opts.CatchUp > 0 {
+			suspendUntilNextPoll(c, s.runID(previous))
+		}
+		passed.add(chosen)
+		s.logSkipped("flow: scheduled times are skipped because the previous run had not finished", passed, "previous", s.runID(previous))
+		return continueSchedule(a, s.positionAfter(chosen, kind))
+	}
+	storeChosenTime(c, chosen)
+	s.logSkipped("flow: scheduled times are skipped in favor of a later one", passed, "next", s.runID(chosen))
+	return continueSchedule(a, s.startChosenRun(c, chosen, kind))
+}
+
+// findOverlap returns the time of the previous run, if that prevents a run for the time chosen. It also checks the run for the
+// time last, which an engine without SkipOverlap may have started.
+func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous time.Time, ok bool) {
+	a := c.activation
+	candidates := []time.Time{last}
+	if recorded := a.initial.ChosenTime; !recorded.IsZero() && !recorded.Equal(last) {
+		candidates = []time.Time{recorded, last}
+	}
+	for _, at := range candidates {
+		_, stored, err := a.inspect(a.ctx, s.runID(at))
+		switch {
+		case errors.Is(err, mongostore.ErrNotFound):
+			continue
+		case errors.Is(err, mongostore.ErrDamaged):
+			err = bugf("Schedule: cannot check whether the previous run has finished: %v", err)
+		}
+		c.stopIf(err)
+		r := stored.Summary
+		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // that run may have occupied the only worker
+		if r.DefinitionID == s.workflow && (!isFinished(r.Status) || finishedTooLate) {
+			return at, true
+		}
+	}
+	return time.Time{}, false
+}
+
+// storeChosenTime records the time of the schedule's newest run. It must precede the start of that run, or else an activation
+// after a crash could choose a later time, and overlap a run that nothing records. The commit fails if the lease is lost.
+func storeChosenTime(c *Context, at time.Time) {
+	c.stopIf(c.activation.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+		mustCommit, r.ChosenTime = !r.ChosenTime.Equal(at), at
+		return mustCommit, false, nil
+	}))
+}
+
+// startChosenRun starts the run for the stored time, and returns the position after it. As in startDueRuns, a run that cannot
+// be started blocks the schedule until its next time.
+func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind timeKind) schedulePosition {
+	c.confirmHistory()
+	reached := s.positionAfter(chosen, kind)
+	var bug *bugError
+	if err := s.startRun(c.activation.ctx, chosen); errors.As(err, &bug) && reached.isDue(s.engine.now()) {
+		s.logFailedStart(chosen, err)
+	} else {
+		c.stopIf(err)
+	}
+	return reached
+}
+
+// previousRunPrefix begins the name of the pending call of a schedule that waits for its previous run.
+const previousRunPrefix = "previous run "
+
+// suspendUntilNextPoll does not return. The schedule polls, because only a child notifies another run, and scheduled runs
+// are independent. The call has no checkpoint, so a long wait does not grow the history.
+func suspendUntilNextPoll(c *Context, runID string) {
+	a, name := c.activation, previousRunPrefix+runID
+	call, _ := a.callStateOrNew(name)
+	now := a.now()
+	call.Until = roundUp(now.Add(min(max(now.Sub(call.Since)/10, time.Second), time.Minute)))
+	a.setPending(name, call)
+	c.stop()
+}
+
+func waitsForPreviousRun(r *run) bool {
+	for name, call := range r.Calls {
+		if call.Pending && strings.HasPrefix(name, previousRunPrefix) {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *schedule) logSkipped(message string, times timeRange, key, runID string) {
+	if times.count > 0 {
+		s.engine.cfg.Logger.Warn(message, "run", s.id, "first", times.first, "last", times.last, "count", times.count, key, runID)
+	}
+}
