@@ -115,7 +115,7 @@ var flowEdits = []Edit{
 		New: "",
 	},
 	{
-		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child.go",
+		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child_wait.go",
 		Old: "if a.initial.wasResumed() {",
 		New: "if false {",
 	},

@@ -1,0 +1,225 @@
+package flow_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+// mapOver is a Map of count items whose results are their indexes plus one.
+func mapOver(c *flow.Context, count, limit int, item func(c *flow.Context, i int) error) ([]int, error) {
+	return flow.Map(c, "items", make([]string, count), limit, func(c *flow.Context, i int, _ string) (int, error) { return i + 1, item(c, i) })
+}
+
+func TestMapBeginsTheNextItemAsSoonAsAnyHasEnded(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var running overlap
+		last := make(chan struct{})
+		e, run := startFunc(f, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 8, 2, func(c *flow.Context, i int) error {
+				return new(stepJournal).do(c, fmt.Sprint(i), func() {
+					defer running.enter()()
+					switch i {
+					case 0:
+						awaitClosed(f, last)
+					case 7:
+						close(last)
+					}
+				})
+			})
+		})
+
+		f.drain(e)
+
+		require.Equal(t, []int{1, 2, 3, 4, 5, 6, 7, 8}, result(f, run))
+		require.Equal(t, 2, running.highest())
+		require.Nil(t, snapshotFields(f, e, "run")["maps"])
+	})
+}
+
+func TestSuspendedItemOfMapKeepsItsPlace(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, _ := startFunc(f, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 5, 2, func(c *flow.Context, i int) error { return awaitBareSignal(c, fmt.Sprint(i)) })
+		})
+		f.drain(e)
+		requireWaitsFor(f, e, "run", "signal 0#1", "signal 1#1")
+		for i := 1; i < 4; i++ {
+			require.NoError(t, e.Signal(f.ctx(), "run", fmt.Sprint(i), 1, ""))
+			f.drain(e)
+			requireWaitsFor(f, e, "run", "signal 0#1", fmt.Sprintf("signal %d#1", i+1))
+		}
+	})
+}
+
+// Item 0 fails on a later activation, long before the replay has begun the last item again.
+func TestMapFinishesTheBegunItemsAfterAnErrorOnEveryReplay(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var begun, replays stepJournal
+		failed := make(chan struct{})
+		var hasFailed atomic.Bool
+		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
+			results, err := mapOver(c, 20, 3, func(c *flow.Context, i int) error {
+				if i == 1 && f.clock.Now().Hour() > 0 {
+					awaitClosed(f, failed)
+				}
+				_ = begun.do(c, fmt.Sprint(i))
+				switch i {
+				case 0:
+					_ = flow.Sleep(c, "0", time.Hour)
+					if !hasFailed.Swap(true) {
+						close(failed)
+					}
+					return errors.New("declined")
+				case 5, 6:
+					return flow.Sleep(c, fmt.Sprint(i), time.Duration(i)*time.Hour)
+				}
+				return nil
+			})
+			replays.add(fmt.Sprint(results[:8], err))
+			return 0, inOrder(sleepFor("a", time.Hour), sleepFor("b", time.Hour))(c)
+		})
+		require.Zero(t, f.clock.Now().Hour())
+
+		f.clock.RunUntilIdle(t, e)
+
+		f.requireStatus(e, "run", "DONE")
+		require.ElementsMatch(t, []string{"0", "1", "2", "3", "4", "5", "6"}, begun.all())
+		require.Equal(t, slices.Repeat([]string{"[0 2 3 4 5 6 7 0] declined"}, 3), replays.all())
+	})
+}
+
+func TestMapRepeatsTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		crashed := newFreezingProcess(f)
+		start(f, registerFunc(crashed.Engine, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 9, 2, func(c *flow.Context, i int) error {
+				if i == 0 || i == 4 {
+					return steps.do(c, fmt.Sprint(i), crashed.freeze)
+				}
+				return steps.do(c, fmt.Sprint(i))
+			})
+		}), "run", 0)
+		require.True(t, crashed.drainUntilFrozen(2))
+		e := deployFunc(f, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 9, 2, func(c *flow.Context, i int) error {
+				if i == 0 {
+					return errors.New("declined")
+				}
+				return steps.do(c, fmt.Sprint(i))
+			})
+		})
+
+		f.drain(e)
+
+		f.requireStatus(e, "run", "FAILED")
+		require.ElementsMatch(t, []string{"0", "1", "2", "3", "4", "4"}, steps.all())
+	})
+}
+
+func TestMapBeginsNoItemAfterACancellation(t *testing.T) {
+	for name, opts := range map[string]flow.StepOptions{"Interruptible": interruptible, "IgnoreCancel": {IgnoreCancel: true}} {
+		t.Run(name, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				var steps, replays stepJournal
+				e := f.engine(flow.Options{})
+				start(f, registerProcedure(e, "w", func(c *flow.Context) error {
+					results, err := mapOver(c, 5, 1, func(c *flow.Context, i int) error {
+						return flow.Do(c, fmt.Sprint(i), func(context.Context) error {
+							if steps.add(fmt.Sprint(i)); i == 1 {
+								cancelAndAge(f, e, "run")()
+							}
+							return nil
+						}, opts)
+					})
+					replays.add(fmt.Sprint(results, err))
+					return errors.Join(err, inOrder(sleepFor("nap", time.Hour), steps.step("undo"))(c))
+				}), "run", 0)
+
+				f.clock.RunUntilIdle(t, e)
+
+				f.requireStatus(e, "run", "CANCELLED")
+				require.Equal(t, []string{"0", "1", "undo"}, steps.all())
+				require.Equal(t, []string{"[1 2 0 0 0] flow: cancelled"}, slices.Compact(replays.all()))
+			})
+		})
+	}
+}
+
+func TestResumeContinuesAMapWithItsRemainingItems(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		declines := map[int]bool{1: true, 3: true}
+		e, run := startFunc(f, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 5, 1, func(c *flow.Context, i int) error {
+				return flow.Do(c, fmt.Sprint(i), func(context.Context) error {
+					if steps.add(fmt.Sprint(i)); declines[i] {
+						declines[i] = false
+						return mongostore.Permanent(errors.New("declined"))
+					}
+					return nil
+				})
+			})
+		})
+		for range 2 {
+			f.drain(e)
+			require.NoError(t, e.Resume(f.ctx(), "run"))
+		}
+		f.drain(e)
+
+		require.Equal(t, []int{1, 2, 3, 4, 5}, result(f, run))
+		require.Equal(t, []string{"0", "1", "1", "2", "3", "3", "4"}, steps.all())
+	})
+}
+
+func TestCancelLetsAMapThatADeployPutBeforeAStoredResultFinish(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		f.drain(startCall(f, steps.order(waitFor("shipped"))))
+		e := deployCall(f, inOrder(func(c *flow.Context) error {
+			_, err := mapOver(c, 3, 1, func(c *flow.Context, i int) error { return steps.do(c, fmt.Sprint(i)) })
+			return err
+		}, steps.order(waitFor("shipped"))))
+		require.NoError(t, e.Cancel(f.ctx(), "run"))
+
+		f.drain(e)
+
+		require.Equal(t, []string{"charge", "0", "1", "2", "refund"}, steps.all())
+	})
+}
+
+func TestMapNestsAndBlocksTheRunAfterAPanic(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		version := func(panics bool) func(*flow.Context) ([][]int, error) {
+			return func(c *flow.Context) ([][]int, error) {
+				return flow.Map(c, "rows", []int{2, 0, 3}, 2, func(c *flow.Context, row, count int) ([]int, error) {
+					return flow.Map(c, fmt.Sprint("row ", row), make([]int, count), 2, func(c *flow.Context, i, _ int) (int, error) {
+						assert.NoError(t, flow.Sleep(c, fmt.Sprint(row, i), time.Second))
+						if panics && row == 2 {
+							panic("nil map")
+						}
+						return 10*row + i, nil
+					})
+				})
+			}
+		}
+		e, run := startFunc(f, version(true))
+		f.clock.RunFor(t, time.Second, e)
+		requireBlockedBy(f, e, "run", "panic: nil map")
+
+		f.clock.RunUntilIdle(t, deployFunc(f, version(false)))
+
+		require.Equal(t, [][]int{{0, 1}, {}, {20, 21, 22}}, result(f, run))
+	})
+}
