@@ -80,6 +80,16 @@ func (e *Engine) cancelChildren(ctx context.Context, f family, reason cancelReas
 	return cmp.Or(errs...)
 }
 
+// tryCancelChildren is for the caller that has stopped the parent. The parent's activation or event also cancels the children, and
+// retries that. But it needs a worker, and the children may hold them all.
+func (e *Engine) tryCancelChildren(ctx context.Context, f family, reason cancelReason) {
+	if len(f.Queues) > 0 {
+		ctx, cancel := context.WithTimeout(ctx, e.cfg.OpTimeout)
+		defer cancel()
+		_ = e.cancelChildren(ctx, f, reason)
+	}
+}
+
 // cancelChild does nothing unless the run with the given ID is one of f. The ID, or that of the parent, may have been reused.
 func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f family, reason cancelReason) error {
 	err := e.cancel(ctx, q, id, func(r *run) error {

@@ -60,8 +60,7 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*
 	if q == e.queue {
 		e.announceStop(r)
 	}
-	// The run's activation does this too, and retries it. But the children may hold all the workers.
-	_ = e.cancelChildren(ctx, r.family(), afterCancel)
+	e.tryCancelChildren(ctx, r.family(), afterCancel)
 	return nil
 }
 
@@ -115,8 +114,8 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	}
 	e.nudgeChanged(terminated.Tickets, nil, nil)
 	e.announceStop(terminated)
-	_ = e.cancelChildren(ctx, terminated.family(), afterEnd) // the event does this too, but only once the running steps have returned
-	unread, _ := e.unreadSignals(ctx, terminated)            // after an error, the count may include signals that were read
+	e.tryCancelChildren(ctx, terminated.family(), afterEnd)
+	unread, _ := e.unreadSignals(ctx, terminated) // after an error, the count may include signals that were read
 	e.warnOfUnreadSignals(terminated, unread)
 	return nil
 }

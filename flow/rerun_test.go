@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 var rerun = flow.StartOptions{Rerun: true}
@@ -249,7 +250,7 @@ func TestSignalWithStartJoinsATransaction(t *testing.T) {
 
 func TestDebouncingRunHandlesEachSignalOfFourProcessesOnce(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		const processes, callsEach = 4, 250
+		processes, callsEach := 4, mongotest.Scale(250, 25)
 		var handled, batches stepJournal
 		var want []string
 		var senders sync.WaitGroup

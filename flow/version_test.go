@@ -53,10 +53,12 @@ func TestOlderCodeDoesNotContinueANewerRun(t *testing.T) {
 		require.NoError(t, e.Signal(f.ctx(), "run", "approved", 1, ""))
 
 		for i, older := range []call{inOrder(), steps.step("charge"), versioned(1, inOrder(), steps.step("charge"))} {
-			f.clock.RunFor(t, time.Minute, deployCall(f, older))
+			require.NoError(t, e.Resume(f.ctx(), "run"))
+			f.drain(deployCall(f, older))
 			blocked := requireBlockedBy(f, e, "run", fmt.Sprint("the run has version 2, but this engine's code has version ", i/2))
-			require.LessOrEqual(t, blocked.Until.Sub(f.clock.Now()), 10*time.Second)
+			require.Equal(t, i+1, blocked.Attempts)
 		}
+		f.clock.RunFor(t, 30*time.Second, deployCall(f, steps.step("charge")))
 		require.Empty(t, steps.all())
 
 		f.clock.RunFor(t, 10*time.Second, e)

@@ -2,6 +2,7 @@ package docs_test
 
 import (
 	"io"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -95,23 +96,29 @@ func testDeployRecipe(t *testing.T, r *recipe) {
 	db := r.newDatabase(t, mongotest.Standalone(t), nil)
 	call := func(release, action, id string) string { return db.start(release, action, id).requireExit(0) }
 	require.Equal(t, "charge: a book\nold is WAITING\n", call("1", "start", "old"))
-	require.Equal(t, "email: a book\nold is DONE\n", call("3", "ship", "old"))
-	require.Equal(t, "check fraud: a book\ncharge: a book\nnew is WAITING\n", call("3", "start", "new"))
-	require.Equal(t, "email: a book\nnew is DONE\n", call("2", "ship", "new"))
+	require.Empty(t, db.start("2", "check").requireExit(0))
+	careless := db.start("3", "check")
+	careless.requireExit(1)
+	require.Contains(t, careless.stderr.String(), `run "old" does not reach "step charge"; it stops at "step check fraud"`)
+	require.Equal(t, "email: a book\nold is DONE\n", call("2", "ship", "old"))
+	require.Equal(t, "check fraud: a book\ncharge: a book\nnew is WAITING\n", call("2", "start", "new"))
 
-	// Releases 1 and 2 can share runs.
-	require.Equal(t, "charge: a book\nmixed is WAITING\n", call("2", "start", "mixed"))
-	require.Equal(t, "email: a book\nmixed is DONE\n", call("1", "ship", "mixed"))
-
-	// The page warns that an old process skips the step in a new run, and promises that it leaves a new workflow alone.
-	input := map[string]any{"item": "a pen", "check_fraud": true}
-	_, err := flow.Register[any, string](db.engine, "order", nil).Start(t.Context(), "early", input)
-	require.NoError(t, err)
+	// The page promises that an old process leaves a run of the new version alone, and also one of a new workflow.
+	input := "a pen"
 	rewritten := flow.Register[any, string](db.engine, "order.v2", nil)
-	_, err = rewritten.Start(t.Context(), "rewritten", input)
+	_, err := rewritten.Start(t.Context(), "rewritten", input)
 	require.NoError(t, err)
-	require.Equal(t, "charge: a pen\nemail: a pen\nearly is DONE\n", call("1", "ship", "early"))
+	require.Equal(t, "new is RETRYING\n", call("1", "ship", "new"))
 	mongostoretest.RequireStatus(t, db.engine.Store(), "rewritten", "RETRYING")
 	_, err = rewritten.Start(t.Context(), "old", input)
 	require.ErrorIs(t, err, mongostore.ErrExists, "the page says how to treat a request that is repeated across the deploy")
+}
+
+func testDebounceRecipe(t *testing.T, r *recipe) {
+	db := r.newDatabase(t, r.authServer, nil)
+	require.NoError(t, db.engine.Setup(t.Context()))
+	db.useDocumentedRole()
+	lines := strings.Split(strings.TrimSpace(db.start().requireExit(0)), "\n")
+	require.ElementsMatch(t, []string{"index readme e", "mail user-7 [a b c]", "mail user-7 [d e]"}, lines)
+	require.Empty(t, db.start().requireExit(0), "the keys deduplicate the events")
 }

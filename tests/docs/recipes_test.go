@@ -23,6 +23,7 @@ var recipeTests = map[string]func(*testing.T, *recipe){
 	"publish":     testPublishRecipe,
 	"sigterm":     testSigtermRecipe,
 	"deploy":      testDeployRecipe,
+	"debounce":    testDebounceRecipe,
 	"limits":      testLimitsRecipe,
 	"alert":       testAlertRecipe,
 }

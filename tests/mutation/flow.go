@@ -131,12 +131,12 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a signal that does not decode blocks its run", File: "flow/wait.go",
-		Old: "err := w.checkPayload(s.Payload)",
+		Old: "err := w.checkPayload(a.Engine, s.Payload)",
 		New: "var err error",
 	},
 	{
 		Rule: "flow: a late signal wins", File: "flow/wait.go",
-		Old: "if isLate(s) {",
+		Old: "if isLate(s.At) {",
 		New: "if false {",
 	},
 }

@@ -1,45 +1,44 @@
-// Command deploy adds a step to a workflow, and keeps it from the runs that have already started. It holds three releases of one
-// service: 1 is the old code, 2 has the new step, and 3 also requests that step for new runs. Each call executes the due runs and
-// exits. The variables MONGOSTORE_URI and MONGOSTORE_DB select the server and the database.
+// Command deploy adds a step to a workflow, and keeps it from the runs that have already begun. It holds three releases of one
+// service: 1 is the old code, 2 adds the step, and 3 adds it without a version. The actions start and ship execute the due runs and
+// exit, and check reports the runs that the release would break. The variables MONGOSTORE_URI and MONGOSTORE_DB select the server
+// and the database.
 //
 //	go run ./examples/recipes/deploy 1 start order-1
-//	go run ./examples/recipes/deploy 3 ship order-1
-//	go run ./examples/recipes/deploy 3 start order-2
+//	go run ./examples/recipes/deploy 3 check
+//	go run ./examples/recipes/deploy 2 ship order-1
+//	go run ./examples/recipes/deploy 2 start order-2
 package main
 
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"log/slog"
 	"os"
-	"slices"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 )
 
-type oldInput struct {
-	Item string `json:"item"`
-}
+var releases = map[string]func(*flow.Context, string) (string, error){"1": chargeAndShip, "2": newOrder, "3": carelessOrder}
 
-func oldOrder(c *flow.Context, in oldInput) (string, error) {
-	return chargeAndShip(c, in.Item)
-}
-
-type newInput struct {
-	Item       string `json:"item"`
-	CheckFraud bool   `json:"check_fraud"`
-}
-
-func newOrder(c *flow.Context, in newInput) (string, error) {
-	if in.CheckFraud { // false in the stored input of an old run
-		if err := flow.Do(c, "check fraud", callService("check fraud", in.Item)); err != nil {
+func newOrder(c *flow.Context, item string) (string, error) {
+	if flow.Version(c, 1) >= 1 { // 0 in a run that the old code has begun
+		if err := flow.Do(c, "check fraud", callService("check fraud", item)); err != nil {
 			return "", err
 		}
 	}
-	return chargeAndShip(c, in.Item)
+	return chargeAndShip(c, item)
+}
+
+// carelessOrder would also check the orders that have been charged already.
+func carelessOrder(c *flow.Context, item string) (string, error) {
+	if err := flow.Do(c, "check fraud", callService("check fraud", item)); err != nil {
+		return "", err
+	}
+	return chargeAndShip(c, item)
 }
 
 // chargeAndShip is the same in all releases. Its steps keep their names, so a replay finds their checkpoints.
@@ -62,28 +61,23 @@ func callService(action, item string) func(context.Context) error {
 	}
 }
 
-// registerRelease registers the workflow as the release has it, and returns the release's way to start a run.
-func registerRelease(e *flow.Engine, release string) func(ctx context.Context, id, item string) error {
-	if release == "1" {
-		order := flow.Register(e, "order", oldOrder)
-		return func(ctx context.Context, id, item string) error {
-			_, err := order.Start(ctx, id, oldInput{Item: item})
-			return err
+// checkRuns returns the problems that the engine's code would have with the unfinished runs.
+func checkRuns(ctx context.Context, e *flow.Engine) (problems error) {
+	for run, err := range e.Store().All(ctx, mongostore.ListOptions{Statuses: []string{"RUNNING", "WAITING", "RETRYING"}}) {
+		if err == nil {
+			err = e.CheckReplay(ctx, run.ID)
 		}
+		problems = errors.Join(problems, err)
 	}
-	order := flow.Register(e, "order", newOrder)
-	return func(ctx context.Context, id, item string) error {
-		// Release 1 would ignore the field and skip the step, so deploy release 3 only after release 2 has replaced it everywhere.
-		_, err := order.Start(ctx, id, newInput{Item: item, CheckFraud: release == "3"})
-		return err
-	}
+	return problems
 }
 
 func main() {
-	if len(os.Args) != 4 || !slices.Contains([]string{"1", "2", "3"}, os.Args[1]) || os.Args[2] != "start" && os.Args[2] != "ship" {
-		log.Fatal("usage: deploy 1|2|3 start|ship ID")
+	args := append(os.Args[1:], "", "", "")
+	release, action, id := releases[args[0]], args[1], args[2]
+	if release == nil || action != "start" && action != "ship" && action != "check" {
+		log.Fatal("usage: deploy 1|2|3 start ID | ship ID | check")
 	}
-	release, action, id := os.Args[1], os.Args[2], os.Args[3]
 	ctx := context.Background()
 	uri := cmp.Or(os.Getenv("MONGOSTORE_URI"), "mongodb://localhost:27017")
 	database := cmp.Or(os.Getenv("MONGOSTORE_DB"), "recipe_deploy")
@@ -91,13 +85,18 @@ func main() {
 	check(err)
 	e, err := flow.New(store, flow.Options{})
 	check(err)
-	startOrder := registerRelease(e, release)
+	order := flow.Register(e, "order", release)
 
-	if action == "start" {
-		check(startOrder(ctx, id, "a book"))
-	} else {
-		check(e.Signal(ctx, id, "shipped", "parcel-7", "webhook-1"))
+	switch action {
+	case "check":
+		check(errors.Join(checkRuns(ctx, e), store.Close(ctx)))
+		return
+	case "start":
+		_, err = order.Start(ctx, id, "a book")
+	case "ship":
+		err = e.Signal(ctx, id, "shipped", "parcel-7", "webhook-1")
 	}
+	check(err)
 	_, err = e.Drain(ctx) // a service calls Run instead
 	check(err)
 	run, err := e.Describe(ctx, id)

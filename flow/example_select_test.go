@@ -1,0 +1,97 @@
+package flow_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore/flow"
+)
+
+// Two children race. The slower one is cancelled when the parent returns.
+func ExampleStartChild() {
+	ctx := context.Background()
+	e, done := exampleEngine() // a real program calls mongostore.Connect and flow.New
+	defer done()
+
+	quote := flow.Register(e, "quote", func(c *flow.Context, delay time.Duration) (string, error) {
+		return c.RunID(), flow.Sleep(c, "think", delay)
+	})
+	race := flow.Register(e, "race", func(c *flow.Context, _ string) (string, error) {
+		slow, err := flow.StartChild(c, quote, c.RunID()+"/slow", time.Hour)
+		if err != nil {
+			return "", err
+		}
+		fast, err := flow.StartChild(c, quote, c.RunID()+"/fast", 0)
+		if err != nil {
+			return "", err
+		}
+		switch winner, err := flow.Select(c, "first quote", 0, slow, fast); winner {
+		case 0:
+			return slow.Wait(c)
+		case 1:
+			return fast.Wait(c)
+		default:
+			return "", err
+		}
+	})
+
+	run, err := race.Start(ctx, "race-1", "a parcel")
+	exampleCheck(err)
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+	fmt.Println(run.Result(ctx))
+	fmt.Println(quote.Handle("race-1/slow").Result(ctx))
+	// Output:
+	// race-1/fast <nil>
+	//  flow: cancelled: run "race-1/slow"
+}
+
+// The run waits for one of two signals, and then reads it.
+func ExampleSelect() {
+	ctx := context.Background()
+	e, done := exampleEngine() // a real program calls mongostore.Connect and flow.New
+	defer done()
+
+	review := flow.Register(e, "review", func(c *flow.Context, _ string) (string, error) {
+		switch i, err := flow.Select(c, "decision", 48*time.Hour, flow.OnSignal[bool]("approve"), flow.OnSignal[string]("reject")); i {
+		case 0:
+			_, err := flow.WaitForSignal[bool](c, "approve", 0)
+			return "approved", err
+		case 1:
+			reason, err := flow.WaitForSignal[string](c, "reject", 0)
+			return "rejected: " + reason, err
+		default: // timed out or cancelled
+			return "", err
+		}
+	})
+
+	run, err := review.Start(ctx, "review-1", "a draft")
+	exampleCheck(err)
+	exampleCheck(e.Signal(ctx, "review-1", "reject", "too long", ""))
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+	fmt.Println(run.Result(ctx))
+	// Output: rejected: too long <nil>
+}
+
+// At most two pages are in progress at once.
+func ExampleMap() {
+	ctx := context.Background()
+	e, done := exampleEngine() // a real program calls mongostore.Connect and flow.New
+	defer done()
+
+	translate := flow.Register(e, "translate", func(c *flow.Context, pages []string) ([]string, error) {
+		return flow.Map(c, "pages", pages, 2, func(c *flow.Context, i int, page string) (string, error) { // the item's own c
+			return flow.Step(c, fmt.Sprint("page ", i), func(context.Context) (string, error) { return strings.ToUpper(page), nil })
+		})
+	})
+
+	run, err := translate.Start(ctx, "book-1", []string{"one", "two", "three"})
+	exampleCheck(err)
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+	fmt.Println(run.Result(ctx))
+	// Output: [ONE TWO THREE] <nil>
+}
