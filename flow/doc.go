@@ -34,6 +34,9 @@
 // [Engine.Describe] shows the cause. These are bugs: a panic in the function, a name that is used twice, an
 // invalid argument, a stored value that does not decode, and a [Context] that is used in a step or concurrently.
 //
+// [Map], [StartChild] and [Select] run and race work. [Emit] and [Engine.Stream] pass tokens or progress to other processes.
+// [StartOptions] delay a run and limit its duration. [Version] and [Engine.CheckReplay] protect stored runs in a deploy.
+//
 // A [Limit] caps the concurrency and the rate of runs and steps across processes, in total and per key, and orders them.
 //
 // Run IDs, names and signal keys are UTF-8 without NUL, of at most 1,024 bytes.

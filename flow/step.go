@@ -46,7 +46,7 @@ type StepOptions struct {
 	// Ticket makes each attempt wait for a slot of a limit, and hold it until the attempt has ended. The wait does not count
 	// against Timeout, and Engine.Cancel ends it, unless a crashed process may have begun the step. An invalid ticket blocks the
 	// run, and so does a limit that the run or an ancestor has in its StartOptions.Ticket. Each admission rewrites all tickets of
-	// the run, so keep the branches that wait at once to a few hundred, for example with the limit of ForEach.
+	// the run, so keep the branches that wait at once to a few hundred, for example with the limit of Map.
 	Ticket Ticket
 }
 

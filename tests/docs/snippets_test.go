@@ -140,6 +140,7 @@ var snippetImports = []string{
 	driverPath + "/bson", driverPath + "/mongo", driverPath + "/mongo/options", driverPath + "/mongo/readconcern",
 	driverPath + "/mongo/readpref", driverPath + "/mongo/writeconcern",
 	libraryPath, libraryPath + "/flow", libraryPath + "/mongostoretest", libraryPath + "/monitor", libraryPath + "/outbox",
+	libraryPath + "/flow/cron",
 }
 
 // wholeFile adds the package clause and imports to a snippet that lacks them.
