@@ -2,6 +2,7 @@ package flowmodel
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 
@@ -16,6 +17,7 @@ const (
 	inStep        stallPoint = "in a step"
 	inTransaction stallPoint = "in a transaction, before its first write"
 	beforeRead    stallPoint = "before it reads checkpoints"
+	beforeWrite   stallPoint = "before a write"
 )
 
 // gate stalls an engine as a paused process would: while it is closed, no step returns and no command is sent. It
@@ -106,6 +108,8 @@ func (g *gate) monitor() *event.CommandMonitor {
 	}
 }
 
+var writeCommands = []string{"insert", "update", "delete", "findAndModify", "bulkWrite"}
+
 func (g *gate) beginCommand(e *event.CommandStartedEvent) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -116,6 +120,9 @@ func (g *gate) beginCommand(e *event.CommandStartedEvent) {
 	point := nowhere
 	if g.point == beforeRead && g.functions == 0 && readsCheckpointsOfRun(e) {
 		point = beforeRead
+	}
+	if g.point == beforeWrite && transaction == "" && slices.Contains(writeCommands, e.CommandName) {
+		point = beforeWrite
 	}
 	g.passLocked(point)
 	if g.commands[e.RequestID] = transaction; transaction != "" {

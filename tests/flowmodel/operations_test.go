@@ -291,21 +291,9 @@ func (s *scenario) drainOn(p *process, point stallPoint) {
 // takeOver gives the runs of a stalled engine to another one, without advancing the clock. It may delete those that
 // finish, and so their checkpoints.
 func (s *scenario) takeOver() bool {
-	held := s.selectRuns(func(run mongostore.Summary) bool { return slices.Contains(s.held, run.ID) })
-	for _, id := range held {
-		s.journal.logf("interrupt and retry %s", s.nameOf(id))
-		_, err := s.operator.Store().Interrupt(s.ctx, id)
-		s.requireNoError(err)
-		_, err = s.operator.Store().RetryNow(s.ctx, id)
-		s.requireNoError(err)
-	}
+	held := s.interruptHeldRuns()
 	if len(held) == 0 {
 		return false
-	}
-	for _, p := range s.processes {
-		if p.session != nil {
-			p.session.wasInterrupted.Store(true)
-		}
 	}
 	s.drain()
 	for _, id := range held {
@@ -314,6 +302,24 @@ func (s *scenario) takeOver() bool {
 		}
 	}
 	return true
+}
+
+// interruptHeldRuns ends the leases of the stalled engines, and returns the IDs of their runs.
+func (s *scenario) interruptHeldRuns() []string {
+	held := s.selectRuns(func(run mongostore.Summary) bool { return slices.Contains(s.held, run.ID) })
+	for _, id := range held {
+		s.journal.logf("interrupt and retry %s", s.nameOf(id))
+		_, err := s.operator.Store().Interrupt(s.ctx, id)
+		s.requireNoError(err)
+		_, err = s.operator.Store().RetryNow(s.ctx, id)
+		s.requireNoError(err)
+	}
+	for _, p := range s.processes {
+		if p.session != nil && len(held) > 0 {
+			p.session.wasInterrupted.Store(true)
+		}
+	}
+	return held
 }
 
 func (s *scenario) release() bool {

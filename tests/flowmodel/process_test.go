@@ -79,6 +79,9 @@ func (p *process) restart() {
 	})
 	s.requireNoError(err)
 	p.workflow = flow.Register(p.engine, "model", p.interpret)
+	if s.register != nil {
+		s.register(p)
+	}
 }
 
 func (p *process) String() string { return fmt.Sprintf("engine %s (v%d)", p.name, p.version) }

@@ -35,7 +35,8 @@ type scenario struct {
 	program program
 	journal *journal
 
-	hasRepeatableSteps bool // see mayRepeat
+	hasRepeatableSteps bool           // see mayRepeat
+	register           func(*process) // adds the workflows of another model to a new engine; may be nil
 
 	operator  *flow.Engine // never executes runs
 	starter   *flow.Workflow[input, string]
@@ -57,11 +58,22 @@ func newScenario(t *testing.T, server *mongotest.Server, seed, index uint64) *sc
 }
 
 func newScenarioOf(t *testing.T, server *mongotest.Server, seed, index uint64, th theme) *scenario {
-	s := &scenario{
+	s := newEmptyScenario(t, server, seed, index, th)
+	s.program = generateProgram(s.dice, s.theme)
+	s.setUp(seed, index, s.program)
+	return s
+}
+
+func newEmptyScenario(t *testing.T, server *mongotest.Server, seed, index uint64, th theme) *scenario {
+	return &scenario{
 		dice: dice{rand.New(rand.NewPCG(seed, index))}, t: t, server: server, clock: new(mongostoretest.Clock),
 		theme: th, rootNames: map[string]string{}, overrides: map[quotaID]int{},
 	}
-	s.program = generateProgram(s.dice, s.theme)
+}
+
+// setUp creates the database and the engines. A failure prints code.
+func (s *scenario) setUp(seed, index uint64, code fmt.Stringer) {
+	t := s.t
 	s.journal = newJournal(s.clock, s.program)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*mongotest.Timeout) // for all operations together
 	t.Cleanup(cancel)
@@ -70,21 +82,20 @@ func newScenarioOf(t *testing.T, server *mongotest.Server, seed, index uint64, t
 		if t.Failed() {
 			t.Logf("to repeat: %s=%d %s=%d go test -run '^%s$' ./tests/flowmodel",
 				mongotest.EnvSeed, seed, envScenarios, index+1, strings.ReplaceAll(t.Name(), "/", "$/^"))
-			t.Logf("program (%s):\n%soperations:\n%s", s.theme.name, s.program, strings.Join(s.journal.lines, "\n"))
+			t.Logf("program (%s):\n%soperations:\n%s", s.theme.name, code, strings.Join(s.journal.lines, "\n"))
 		}
 	})
 	schema := "flowmodel"
-	if th.hasLimits {
+	if s.theme.hasLimits {
 		schema += " with limits"
 	}
-	client, db := server.IndexedDatabase(t, schema, func(client *mongo.Client, db string) {
+	client, db := s.server.IndexedDatabase(t, schema, func(client *mongo.Client, db string) {
 		s.requireNoError(s.newOperator(client, db).Setup(ctx))
 		s.requireNoError(client.Database(db).CreateCollection(ctx, ledgerCollection))
 	})
 	s.db, s.ledger, s.operator = db, client.Database(db).Collection(ledgerCollection), s.newOperator(client, db)
 	s.starter = flow.Register[input, string](s.operator, "model", nil)
 	s.processes = []*process{s.newProcess("A", 4, mongotest.Timeout), s.newProcess("B", 1, mongotest.Timeout), s.newProcess("C", 1, time.Millisecond)}
-	return s
 }
 
 func (s *scenario) newOperator(client *mongo.Client, db string) *flow.Engine {
