@@ -219,6 +219,10 @@ func (s *scenario) checkNoHolderRemains() {
 	}
 	s.advanceBy(leaseFor + time.Second) // a terminated run keeps its slots until its lease ends
 	s.drainOn(s.processes[0], nowhere)
+	s.checkLimitsAreIdle()
+}
+
+func (s *scenario) checkLimitsAreIdle() {
 	for _, l := range s.limitStats() {
 		s.journal.reportViolationIf(l.Holders+l.Waiting > 0, "%s still has %d holders and %d waiting tickets", l.Name, l.Holders, l.Waiting)
 	}

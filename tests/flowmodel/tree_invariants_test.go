@@ -106,7 +106,7 @@ func (s *treeScenario) checkIdleRuns() {
 			continue
 		}
 		s.require(r.Status != "RUNNING", r, "is due")
-		s.require(r.Cancel || !r.isOverdue(s.clock.Now()) || isQueued(r.Summary), r, "is not cancelled after its deadline")
+		s.require(r.Cancel || !r.isOverdue(s.clock.Now()) || r.isQueued(), r, "is not cancelled after its deadline")
 		s.require(r.ActivePath != "start" || s.clock.Now().Before(r.in.At), r, "is delayed after At")
 		s.checkPendingCalls(r)
 	}
@@ -114,7 +114,7 @@ func (s *treeScenario) checkIdleRuns() {
 }
 
 func (s *treeScenario) checkPendingCalls(r storedRun) {
-	if isQueued(r.Summary) {
+	if r.isQueued() {
 		return
 	}
 	for name, call := range r.Calls {
@@ -128,4 +128,8 @@ func (s *treeScenario) checkPendingCalls(r storedRun) {
 			s.require(exists && (isUnfinished(child) || s.isDelayed(id)), r, "still waits for %s", id)
 		}
 	}
+}
+
+func (r storedRun) isQueued() bool {
+	return slices.ContainsFunc(r.Tickets, func(t runformat.IssuedTicket) bool { return t.Call == "" && t.IsWaiting() })
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -51,9 +52,10 @@ func (r callResult) String() string { return fmt.Sprintf("%v, %v", r.value, r.er
 // effect is an attempt of a step.
 type effect struct {
 	token, number int
-	key           string
+	key, runName  string
 	node          *node
 	hasFailed     bool
+	isResult      bool // a call has returned its token
 }
 
 // sentEvent is a payload of SignalWithStart.
@@ -151,8 +153,11 @@ func (x *replay) compareLocked(call string, result callResult) {
 		x.requireLocked(earlier.String() == result.String(), "%s returned %s, but in an earlier replay %s", call, result, earlier)
 	}
 	g.results[call] = result
-	if token, isToken := result.value.(int); isToken && s.events[token] != nil && call[:min(len(call), len(eventSignal))] == eventSignal {
-		sent := s.events[token]
+	token, _ := result.value.(int)
+	if e := s.effects[token]; e != nil && e.node.name == call {
+		e.isResult = true
+	}
+	if sent := s.events[token]; sent != nil && strings.HasPrefix(call, eventSignal) {
 		x.requireLocked(sent.reader == nil || sent.reader == g && sent.call == call, "the payload %d was read twice", token)
 		sent.reader, sent.call = g, call
 	}
@@ -174,7 +179,7 @@ func (s *treeScenario) beginEffect(x *replay, n *node, key string) *effect {
 	j := s.journal
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	e := &effect{token: j.nextPosition(), number: len(s.attempts[key]) + 1, key: key, node: n}
+	e := &effect{token: j.nextPosition(), number: len(s.attempts[key]) + 1, key: key, runName: x.Name, node: n}
 	s.effects[e.token], s.attempts[key] = e, append(s.attempts[key], e)
 	j.lines = append(j.lines, fmt.Sprintf("      %s begins %s of %s, token %d", x.process, n.name, x, e.token))
 	if x.confirmLocked(); x.isStaleLocked() {

@@ -106,7 +106,9 @@ func (s *treeScenario) run() {
 	}
 	s.finishAllRuns()
 	s.readRemainingEvents()
-	s.checkNoHolderRemains()
+	s.advanceBy(leaseFor + time.Second) // a terminated run keeps its slots until its lease ends
+	s.drainOn(s.processes[0], nowhere, 0)
+	s.checkLimitsAreIdle()
 	s.stopIfViolated()
 }
 
