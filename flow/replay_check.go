@@ -58,7 +58,11 @@ func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, err
 	}
 	report := replayReport{id: a.id, failure: d.failure, stoppedAt: d.stoppedAt}
 	for _, name := range slices.Concat(slices.Collect(maps.Keys(a.history.byName)), slices.Collect(maps.Keys(a.unreachedSteps))) {
-		if !d.reached.has(name) && !slices.Contains(d.stoppedAt, name) {
+		call := name
+		if id, isChild := strings.CutPrefix(name, childCheckpointName("", 0)); isChild { // it may finish before its start is stored
+			call = startPrefix + id
+		}
+		if !d.reached.has(name) && !slices.Contains(d.stoppedAt, name) && !slices.Contains(d.stoppedAt, call) {
 			report.unreached = append(report.unreached, name)
 		}
 	}
