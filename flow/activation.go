@@ -38,6 +38,7 @@ type activation struct {
 	readingChildren      sync.Mutex
 	cancellingChildren   sync.Mutex
 	hasCancelledChildren atomic.Bool
+	hasAttachedChild     atomic.Bool
 
 	view                   runView
 	hasResetCrashCount     bool // guarded by view.mu
@@ -126,7 +127,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 		a.lookahead = a.lookAhead()
 	}
 	err := a.executeAndCommit()
-	if err == nil {
+	if a.cancelStrayChildren(err); err == nil {
 		return nil
 	}
 	if ctx.Err() != nil {

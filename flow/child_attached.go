@@ -85,6 +85,7 @@ func (c *Context) attach(q *queue, child *run) {
 		r.ChildQueues = append(slices.Clip(r.ChildQueues), q.name)
 		return mustCommit, false, nil
 	}))
+	a.hasAttachedChild.Store(true)
 	r, link := c.snapshot(time.Time{}), &child.Parent
 	link.Attached, link.Compensates = true, c.sawCancel || r.Cancel && !c.mustCancel(r, startPrefix+child.ID)
 	if !link.Compensates {
