@@ -7,6 +7,10 @@
 // TestModelWithLimits adds tickets to the runs and steps. It checks that the overlap and the starts, measured inside them, keep
 // to the quotas, that no function is called without its run's slot, and that no holder remains.
 //
+// TestTreeModel and TestScheduleModel share those engines, and can also stall them before any write. The first has attached
+// children, Select, Map, streams, delays, timeouts, interruptible steps, reruns, Version and CheckReplay. The second has the
+// options of ScheduleWith.
+//
 // MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.
 // MONGOSTORE_TEST_SEED repeats the random choices, but not the order in which branches and workers run. Add
 // -run 'TestModel$/^7$' to repeat only scenario 7.

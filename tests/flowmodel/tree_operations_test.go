@@ -269,13 +269,23 @@ func (s *treeScenario) drainAndStall(p *process) {
 	s.drainOn(p, point, s.IntN(map[stallPoint]int{beforeWrite: 14, inStep: 4, beforeRead: 2}[point]))
 }
 
+// startAndStall often lets another engine overtake the stalled one, after a cancellation or not.
 func (s *treeScenario) startAndStall() bool {
 	p := pick(s.dice, s.processes[1:]...)
 	if !s.mayStall(p) {
 		return false
 	}
 	s.start()
-	s.drainAndStall(p)
+	s.advanceBy(pick(s.dice, 0, 0, retryDelay, time.Minute))
+	if s.drainAndStall(p); p.session == nil || s.chance(30) {
+		return true
+	}
+	if s.chance(50) {
+		onTreeRun(s.isHeldAndUnfinished, (*treeScenario).cancelRun)(s)
+	}
+	if s.takeOver() && s.chance(60) {
+		s.release()
+	}
 	return true
 }
 
