@@ -1,0 +1,80 @@
+package main
+
+import (
+	"cmp"
+	"embed"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+//go:embed page
+var page embed.FS
+
+// newAPI returns the HTTP front. All requests are idempotent, and any process can answer them.
+// A real service also checks that the run belongs to the caller.
+func newAPI(e *flow.Engine, agent *flow.Workflow[request, string]) http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Security-Policy", "default-src 'self'; img-src data:; frame-ancestors 'none'")
+		http.ServeFileFS(w, r, page, "page/index.html")
+	})
+	mux.Handle("GET /page/{file}", http.FileServerFS(page))
+	mux.HandleFunc("GET /runs/{id}/events", func(w http.ResponseWriter, r *http.Request) { serveEvents(w, r, e, agent) })
+	mux.HandleFunc("PUT /runs/{id}", func(w http.ResponseWriter, r *http.Request) {
+		var result string
+		run, err := start(r, agent)
+		if err == nil {
+			result, err = run.Result(r.Context())
+		}
+		reply(w, result, err)
+	})
+	mux.HandleFunc("PUT /runs/{id}/start", func(w http.ResponseWriter, r *http.Request) {
+		_, err := start(r, agent)
+		reply(w, "ok", err)
+	})
+	for verb, approved := range map[string]bool{"approve": true, "reject": false} {
+		mux.HandleFunc("PUT /runs/{id}/"+verb, func(w http.ResponseWriter, r *http.Request) {
+			reply(w, "ok", e.Signal(r.Context(), r.PathValue("id"), "approval", approved, verb))
+		})
+	}
+	mux.HandleFunc("PUT /runs/{id}/cancel", func(w http.ResponseWriter, r *http.Request) {
+		reply(w, "ok", e.Cancel(r.Context(), r.PathValue("id")))
+	})
+	return http.NewCrossOriginProtection().Handler(mux)
+}
+
+func start(r *http.Request, agent *flow.Workflow[request, string]) (*flow.Handle[string], error) {
+	timeout, err := time.ParseDuration(cmp.Or(r.FormValue("timeout"), "0"))
+	if err != nil {
+		return nil, fmt.Errorf("%w: timeout must be a duration such as 10m", mongostore.ErrInvalid)
+	}
+	opts := flow.StartOptions{Timeout: timeout}
+	// A real service takes the tenant and its plan from the caller's credentials.
+	req := request{Question: r.FormValue("question"), Tenant: r.FormValue("tenant")}
+	if r.FormValue("paying") == "true" {
+		req.Priority = 1
+	}
+	if req.Tenant != "" {
+		opts.Ticket = flow.Ticket{Limit: "tenants", Key: req.Tenant}
+	}
+	return agent.Start(r.Context(), r.PathValue("id"), req, opts)
+}
+
+func reply(w http.ResponseWriter, text string, err error) {
+	switch {
+	case errors.Is(err, mongostore.ErrInvalid), errors.Is(err, mongostore.ErrNotFound), errors.Is(err, flow.ErrFinished):
+		http.Error(w, err.Error(), http.StatusBadRequest)
+	case errors.Is(err, flow.ErrCancelled): // a client would retry after a 500
+		http.Error(w, err.Error(), http.StatusConflict)
+	case err != nil:
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	default:
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8") // even if the model's text looks like HTML
+		fmt.Fprintln(w, text)
+	}
+}

@@ -1,0 +1,69 @@
+package main
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
+)
+
+func TestMain(m *testing.M) { mongotest.Main(m) }
+
+// service executes runs only when the test drains its engine or runs its clock.
+type service struct {
+	*flow.Engine
+	t     *testing.T
+	clock *mongostoretest.Clock // starts at midnight on 1 January 2024
+	store *mongostore.Store
+	agent *flow.Workflow[request, string]
+	api   http.Handler
+}
+
+func newService(t *testing.T, call toolFunc) *service {
+	t.Helper()
+	client, database := mongotest.Standalone(t).Database(t)
+	s := &service{t: t, clock: new(mongostoretest.Clock)}
+	var err error
+	s.store, err = mongostore.New(client, mongostore.Config{Database: database, Clock: s.clock})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.store.Close(context.Background())) })
+	s.Engine = s.newEngine()
+	s.agent = register(s.Engine, call)
+	s.api = newAPI(s.Engine, s.agent)
+	return s
+}
+
+func (s *service) newEngine() *flow.Engine {
+	e, err := flow.New(s.store, flow.Options{Limits: limits()})
+	require.NoError(s.t, err)
+	return e
+}
+
+// do sends a request. header alternates names and values.
+func (s *service) do(method, path string, header ...string) *httptest.ResponseRecorder {
+	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(s.t.Context(), method, path, nil)
+	for i := 0; i < len(header); i += 2 {
+		r.Header.Set(header[i], header[i+1])
+	}
+	s.api.ServeHTTP(w, r)
+	return w
+}
+
+func (s *service) put(path string) *httptest.ResponseRecorder { return s.do(http.MethodPut, path) }
+
+func (s *service) mustPut(path string) {
+	s.t.Helper()
+	require.Equal(s.t, "ok\n", s.put(path).Body.String(), path)
+}
+
+func echoTool(_ context.Context, tool, in string, onText func(string) error) (string, error) {
+	out := tool + "(" + in + ")"
+	return out, onText(out)
+}
