@@ -57,7 +57,7 @@ func testAgentStreams(t *testing.T, s *agentService, p agentPage) {
 	model.finish("\x80 light.")
 	p.await("status", awaitingApproval)
 	require.Equal(t, "Air scatters blue ☀ light.", p.text("draft"))
-	require.Equal(t, "Approve,Reject,Cancel", p.controls())
+	require.Equal(t, "Cancel,Approve,Reject", p.controls())
 
 	p.press("approve")
 	p.await("status", "Done")
