@@ -10,7 +10,7 @@ import (
 func runChecks(s *finalState, cfg config) []harness.Check {
 	model := classifyModelCalls(s)
 	return []harness.Check{
-		checkResults(s), checkDigests(s), checkEffects(s), checkKills(s, cfg.kills),
+		checkResults(s), checkDigests(s), checkEffects(s), checkKills(s, cfg.kills), checkStreams(s),
 		checkTenants(s, cfg.tenantRuns), checkConcurrency(model, cfg.model.Concurrency), checkRate(model, cfg.model),
 	}
 }

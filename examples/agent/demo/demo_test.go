@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -30,7 +31,7 @@ func TestDemo(t *testing.T) {
 
 	var out bytes.Buffer
 	require.NoError(t, runDemo(t.Context(), cfg, harness.NewPlainScreen(&out)), "%s", &out)
-	require.Equal(t, 7, strings.Count(out.String(), "\n  ok   "), "%s", &out)
+	require.Equal(t, 8, strings.Count(out.String(), "\n  ok   "), "%s", &out)
 	require.Contains(t, out.String(), "ok   10 runs finished")
 	require.Contains(t, out.String(), "ok   1 kills")
 }
@@ -51,11 +52,13 @@ func TestChecksDetectFaults(t *testing.T) {
 		"ExtraEffect": {func(s *finalState) { s.calls = append(s.calls, call{effect: effect{"discard", "x"}}) }, "belongs to no run"},
 		"WrongResult": {func(s *finalState) { s.results[0] = "no answer" }, `run-0 returned "no answer"`},
 		"WrongDigest": {func(s *finalState) { s.digests[digest.in] = "failed" }, `midnight returned "failed"`},
+		"TextTwice":   {func(s *finalState) { s.streams[0].pieces = slices.Repeat(s.streams[0].pieces, 2) }, "run-0 streamed"},
 		"NoDigest":    {func(s *finalState) { clear(s.digests) }, "the nightly job never ran"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := &finalState{results: []string{p.result()}, digests: map[string]string{digest.in: digest.result()}}
+			s.streams = []stream{{outcome: "done", pieces: []event{{Text: p.draft.result()}}}}
 			for i, e := range append([]effect{p.effects[0]}, append(p.effects[:stepsPerRun:stepsPerRun], digest)...) {
 				s.calls = append(s.calls, call{effect: e, key: e.tool, isKilled: i == 0})
 			}

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	maxUsers     = 100 // runs in progress at once; each holds a connection
+	maxUsers     = 100 // runs in progress at once; each holds two connections
 	pollInterval = 50 * time.Millisecond
 	stallTimeout = time.Minute // without a finished run
 )
@@ -36,6 +36,7 @@ type driver struct {
 // finalState is the input of the checks. A result is the text of the error if the run has failed or stalled.
 type finalState struct {
 	results  []string          // of the runs, in order
+	streams  []stream          // of the runs, in order
 	digests  map[string]string // the results of the nightly runs, by input
 	calls    []call
 	killedAt map[string]time.Time // by process
@@ -48,11 +49,14 @@ func (d *driver) run(ctx context.Context) *finalState {
 	defer cancel()
 	progress.Go(func() { d.showProgressUntilStalled(ctx); cancel() })
 	progress.Go(func() { d.watchModelQueue(ctx) })
-	state := &finalState{results: make([]string, d.cfg.runs), digests: map[string]string{}}
+	state := &finalState{results: make([]string, d.cfg.runs), streams: make([]stream, d.cfg.runs), digests: map[string]string{}}
 	for user := range min(maxUsers, d.cfg.runs) {
 		users.Go(func() {
 			for i := user; i < d.cfg.runs; i += maxUsers {
+				var reader sync.WaitGroup
+				reader.Go(func() { state.streams[i] = d.follow(ctx, planRun(i).id) })
 				state.results[i] = d.ask(ctx, planRun(i))
+				reader.Wait()
 				d.finished.Add(1)
 			}
 		})

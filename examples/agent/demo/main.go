@@ -1,6 +1,7 @@
 // Demo tests the service in examples/agent. It starts several copies, drives them through HTTP, and kills them with
 // SIGKILL in the middle of tool calls. It plays the tool server, so it sees every call, and checks that each run
-// finishes with the right result, that each effect is applied once, and that the limits of the tenants and the model hold.
+// finishes with the right result, that each effect is applied once, that each stream shows its draft once, and that the
+// limits of the tenants and the model hold.
 //
 // Run `make demo/agent`, which builds both programs and starts a server.
 package main
@@ -92,7 +93,7 @@ func runDemo(ctx context.Context, cfg config, out *harness.Screen) (err error) {
 func runScenario(parent context.Context, cfg config, engine *flow.Engine, out *harness.Screen) (*finalState, error) {
 	ctx, abort := context.WithCancelCause(parent)
 	tools := newToolServer(cfg)
-	tools.work = func() { harness.Sleep(ctx, cfg.toolTime) }
+	tools.work = func() { harness.Sleep(ctx, cfg.toolTime/2) }
 	server := httptest.NewUnstartedServer(tools)
 	defer server.Close()
 	defer abort(nil) // ends the calls for which Close waits

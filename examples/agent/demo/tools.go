@@ -23,7 +23,7 @@ type call struct {
 	isApplied   bool // false if the key was known, so that the call was deduplicated
 	isKilled    bool // the caller was killed before it got the reply
 
-	received, ended time.Time // the reply is sent after ended
+	received, ended time.Time // the reply is completed after ended
 	queuedAt        time.Time // the last time before received at which the step still waited for its slot, or zero
 }
 
@@ -31,7 +31,7 @@ type call struct {
 type toolServer struct {
 	cfg   config
 	fleet *fleet
-	work  func() // takes the time of a call
+	work  func() // takes half the time of a call
 
 	killMu sync.Mutex // held during a kill
 	kills  int
@@ -47,8 +47,8 @@ func newToolServer(cfg config) *toolServer {
 	return &toolServer{cfg: cfg, applied: map[string]effect{}, queuedAt: map[effect]time.Time{}}
 }
 
-// ServeHTTP kills a caller at the worst moment: its effect is applied, but it cannot store the result. Like a
-// real model, the server completes a call whose caller is gone.
+// ServeHTTP kills a caller at the worst moment: its effect is applied and it has half of the reply, but it cannot store
+// the result. Like a real model, the server completes a call whose caller is gone.
 func (s *toolServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	caller, tool, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
 	in, err := io.ReadAll(r.Body)
@@ -57,12 +57,16 @@ func (s *toolServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	index, applied, step := s.apply(effect{tool, string(in)}, r.Header.Get("Idempotency-Key"), caller)
+	reply := applied.result()
+	io.WriteString(w, reply[:len(reply)/2])
+	_ = http.NewResponseController(w).Flush()
+	s.work()
 	if s.killIfDue(caller, step) {
 		s.locked(func() { s.calls[index].isKilled = true })
 	}
 	s.work()
 	s.locked(func() { s.calls[index].ended = time.Now() })
-	io.WriteString(w, applied.result())
+	io.WriteString(w, reply[len(reply)/2:])
 }
 
 func (s *toolServer) locked(fn func()) {
