@@ -77,6 +77,7 @@ type Engine struct {
 	timeSlice        time.Duration
 	pipelineDelay    time.Duration
 	streamDelay      time.Duration // zero unless the clock is custom; see untilStreamWrite
+	streamMaxPause   time.Duration // set only in tests; see prepareWrite
 	extraWriteTime   time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp          atomic.Bool
 	startedSchedules int // the number of schedules that maintain has started

@@ -3,7 +3,6 @@ package flow
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -43,10 +42,9 @@ type pollRequest struct {
 	after    int64
 	wantsRun bool
 
-	chunks       []*chunk
-	run          runSummary
-	isIncomplete bool // the reply was full, so the reader must read on its own
-	err          error
+	chunks    []*chunk
+	run       runSummary
+	hasFailed bool // the reader must read on its own, because the cause may be another run's backlog, damage or shard
 }
 
 // subscribe returns the chunks that this engine writes for a run. A reader that is busy misses some.
@@ -131,7 +129,7 @@ func (e *Engine) answerPoll(requests []*pollRequest) {
 		}
 		if err := e.answerInOneCommand(requests[:n]); err != nil {
 			for _, request := range requests[:n] {
-				request.err = fmt.Errorf("flow: poll streams: %w", err)
+				request.hasFailed = true
 			}
 		}
 		requests = requests[n:]
@@ -160,7 +158,7 @@ func (e *Engine) answerInOneCommand(requests []*pollRequest) error {
 		lastChunks = append(lastChunks, ofLog[len(ofLog)-1])
 	}
 	for _, request := range requests {
-		request.chunks, request.run, request.isIncomplete = chunks[request.log], runs[request.log.run], isIncomplete
+		request.chunks, request.run, request.hasFailed = chunks[request.log], runs[request.log.run], isIncomplete
 	}
 	return e.checkpoints.awaitDurable(ctx, lastChunks...)
 }

@@ -211,11 +211,7 @@ func (r *logReader) await(ctx context.Context, written <-chan *chunk, finished <
 }
 
 func (r *logReader) applyAnswer(ctx context.Context, request *pollRequest) error {
-	if request.err != nil { // the cause may be another run's chunk or shard
-		r.mustLoad = r.checkpoints.coll.KnownRouting().IsSharded() || isFinalReadError(request.err)
-		return request.err
-	}
-	if request.isIncomplete {
+	if request.hasFailed {
 		r.mustLoad = true
 		return nil
 	}

@@ -112,19 +112,13 @@ func TestReaderFollowsARunAcrossContinueAsNew(t *testing.T) {
 			}
 			return 0, flow.ContinueAsNew(n + 1)
 		}), "r", 0)
-		read := make(chan []flow.Item, 1)
-		go func() {
-			var items []flow.Item
-			for item, err := range reader.Stream(f.ctx(), "r", -1) {
-				assert.NoError(t, err)
-				items = append(items, item)
-			}
-			read <- items
-		}()
-		pollUntil(f, "the reader waits", func() bool { return reader.WaitingReaders() == 1 })
+		wait := readInBackground(f.ctx(), reader, "r", -1)
+		awaitWaitingReaders(f, reader, 1)
 		f.drain(e)
 
-		require.Equal(t, []string{"s: 1", "s: 3"}, keptTexts(f, <-read), "the same name in a new generation is another step")
+		items, err := wait()
+		require.NoError(t, err)
+		require.Equal(t, []string{"s: 1", "s: 3"}, keptTexts(f, items), "the same name in a new generation is another step")
 	})
 }
 

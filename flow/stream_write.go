@@ -80,7 +80,7 @@ const defaultMaxWritePause = 30 * time.Second / 4 // of the default LeaseFor
 // a new holder that emits nothing does not fence the log.
 func (a *activation) prepareWrite(ctx context.Context) (err error) {
 	w := &a.stream
-	mayBeStale := time.Since(w.activeAt) > cmp.Or(a.opts.LeaseFor/4, defaultMaxWritePause) || a.ctx.Err() != nil
+	mayBeStale := time.Since(w.activeAt) > cmp.Or(a.streamMaxPause, a.opts.LeaseFor/4, defaultMaxWritePause) || a.ctx.Err() != nil
 	w.activeAt = time.Now()
 	if !w.exists.Load() {
 		return a.createLog(ctx)
