@@ -44,6 +44,7 @@ type fleetMember struct {
 // fleetConfig describes a fleet. With the zero limit, the engines declare none.
 type fleetConfig struct {
 	engines  int // 0 means 1
+	workers  int // of each engine; 0 means the default
 	limit    flow.Limit
 	workflow func(c *flow.Context, input int) error
 }
@@ -68,7 +69,7 @@ func (f *fleet) addMember(config fleetConfig) (err error) {
 	if m.client, err = connect(&f.commands); err != nil {
 		return err
 	}
-	var opts flow.Options
+	opts := flow.Options{Workers: config.workers}
 	if config.limit != (flow.Limit{}) {
 		opts.Limits = map[string]flow.Limit{limitName: config.limit}
 	}

@@ -32,7 +32,8 @@ func newRow(name, unit, measured, baseline string, target float64) row {
 // allBenchmarks returns the benchmarks in the order in which they run.
 func allBenchmarks() []benchmark {
 	return slices.Concat(
-		defaultBenchmarks(), commitBenchmarks(), relayBenchmarks(), limitBenchmarks(), overloadBenchmarks(), scalingBenchmarks(),
+		defaultBenchmarks(), commitBenchmarks(), relayBenchmarks(), limitBenchmarks(), streamBenchmarks(),
+		overloadBenchmarks(), scalingBenchmarks(),
 	)
 }
 
@@ -117,6 +118,15 @@ func limitBenchmarks() []benchmark {
 			newRow("limits/backlog/documents", "documents", "backlog"+documentsSuffix, "none"+documentsSuffix, 1.1),
 			newRow("limits/backlog/keys", "index keys", "backlog"+keysSuffix, "none"+keysSuffix, 0)}},
 	}
+}
+
+func streamBenchmarks() []benchmark {
+	return []benchmark{{run: withDeadline(measureStreams), rows: []row{
+		newRow("streams/items", "items", "read", "emitted", 0),
+		newRow("streams/delay/median", "µs", "median", "delay limit", 1),
+		newRow("streams/delay/slowest", "µs", "slowest", "median", 0),
+		newRow("streams/commands", "commands per second", "commands", "command limit", 1),
+	}}}
 }
 
 func scalingBenchmarks() []benchmark {

@@ -126,6 +126,19 @@ func TestOverloadShowsFailuresWithoutTargets(t *testing.T) {
 	assert.Contains(t, text, "| jobs unfinished at the end | 7 | 0 | 3 |")
 }
 
+func TestStreamsShowTheirDelaysAndCommands(t *testing.T) {
+	t.Parallel()
+	assert.Equal(t, "Not measured.\n", formatStreams(&results{}))
+	r := &results{rows: map[string]row{}}
+	r.addOwn([]ownRow{
+		{Name: "streams/delay/median", Unit: "µs", Measured: 61_000}, {Name: "streams/delay/slowest", Unit: "µs", Measured: 180_000},
+		{Name: "streams/commands", Unit: "commands per second", Measured: 120},
+	})
+	text := formatStreams(r)
+	assert.Contains(t, text, "| median delay, ms | 61")
+	assert.Contains(t, text, "| commands per second, both processes | 120 |")
+}
+
 func TestLimitsShowTheRowsThatWereMeasured(t *testing.T) {
 	t.Parallel()
 	assert.Equal(t, "Not measured.\n", formatLimits(&results{}))
