@@ -60,6 +60,7 @@ func (s *treeScenario) registerOn(e *flow.Engine, p *process) (w *flow.Workflow[
 		if codeVersion > 0 { // the first version of the code lacks the call
 			x.version = flow.Version(c, codeVersion)
 			x.require(x.version <= codeVersion && (!isFirst || x.version == codeVersion), "Version(%d) returned %d", codeVersion, x.version)
+			_ = x.record("Version", x.version, nil)
 		}
 		err := x.runPlan(c, s.code.plans[in.Plan])
 		s.locked(func() { x.hasReturned, x.generation.hasReturned = true, x.generation.hasReturned || p != nil })
@@ -73,7 +74,6 @@ func (x *replay) runPlan(c *flow.Context, p *plan) error {
 	if err == nil {
 		err = x.runNodes(c, p.nodes)
 	}
-	x.record("the plan", x.version, err)
 	isCancelled := errors.Is(err, flow.ErrCancelled)
 	switch _, onlyStepErrors := failedChildren(err); {
 	case err == nil && x.Round+1 < p.rounds:

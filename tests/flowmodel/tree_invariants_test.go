@@ -47,7 +47,10 @@ func (s *treeScenario) checkHeldRuns() {
 func (s *treeScenario) checkChangedRun(before, r storedRun) {
 	s.checkReplay(r.ID)
 	var record treeRecord
-	s.locked(func() { record = *s.recordLocked(r.in.Name) })
+	s.locked(func() {
+		s.recordLocked(r.in.Name).wasListedAsCancelled = r.Cancel && len(r.Signals) == 0 // a signal can make the run start over
+		record = *s.recordLocked(r.in.Name)
+	})
 	isBlockedByVersion := strings.Contains(r.Blocked.Error, "this engine's code has version")
 	s.require(!r.Blocked.Pending || isBlockedByVersion, r, "is blocked: %s", r.Blocked.Error)
 	s.require(!r.Cancel && r.Status != "CANCELLED" || s.hasCauseToCancel(r, record), r, "is cancelled without a cause")
@@ -132,4 +135,9 @@ func (s *treeScenario) checkPendingCalls(r storedRun) {
 
 func (r storedRun) isQueued() bool {
 	return slices.ContainsFunc(r.Tickets, func(t runformat.IssuedTicket) bool { return t.Call == "" && t.IsWaiting() })
+}
+
+// isDelayed is also true after Interrupt of a terminated run, which has no entry for RetryNow.
+func (s *treeScenario) isDelayed(id string) bool {
+	return s.clock.Now().Before(s.delayedUntil[id]) || s.scenario.isDelayed(id)
 }

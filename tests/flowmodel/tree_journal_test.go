@@ -30,6 +30,7 @@ type treeJournal struct {
 type treeRecord struct {
 	cancelled, terminated moment
 	isDisturbed           bool // as in runRecord
+	wasListedAsCancelled  bool
 	latest                *generation
 }
 
@@ -187,11 +188,12 @@ func (s *treeScenario) beginEffect(x *replay, n *node, key string) *effect {
 	}
 	r, g := s.recordLocked(x.Name), x.generation
 	x.requireLocked(g.keys[n.name] == "" || g.keys[n.name] == key, "the idempotency key of %s changed", n.name)
-	x.requireLocked(g.keys[n.name] != "" || e.number == 1 || r.isDisturbed, "%s has the idempotency key of another generation", n.name)
+	x.requireLocked(s.attempts[key][0].runName == x.Name, "%s has the idempotency key of another run", n.name)
 	g.keys[n.name] = key
 	earlier, isStored := g.results[n.name]
 	x.requireLocked(!isStored || earlier.err != nil && earlier.position < s.resumedAt, "%s began again after it returned %s", n.name, earlier)
-	isStopped := x.stored.Cancel || x.stored.isOverdue(x.began.time)
+	// With several workers, a parent may have cancelled the run between its activation and the read of x.stored.
+	isStopped := x.stored.Cancel && (x.process.workers == 1 || r.wasListedAsCancelled) || x.stored.isOverdue(x.began.time)
 	x.requireLocked(!isStopped || r.isDisturbed, "%s began after a cancellation or the deadline", n.name)
 	return e
 }

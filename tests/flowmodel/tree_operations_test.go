@@ -311,11 +311,16 @@ func (s *treeScenario) drainOn(p *process, point stallPoint, skip int) {
 }
 
 func (s *treeScenario) takeOver() bool {
-	if len(s.interruptHeldRuns()) == 0 {
-		return false
+	held := s.interruptHeldRuns()
+	for _, id := range held {
+		if isFinished(s.runs[id]) {
+			s.delayedUntil[id] = s.clock.Now().Add(leaseFor + time.Second)
+		}
 	}
-	s.drain()
-	return true
+	if len(held) > 0 {
+		s.drain()
+	}
+	return len(held) > 0
 }
 
 func (s *treeScenario) release() bool { return s.endStall("release", (*process).release) }

@@ -48,6 +48,7 @@ type treeScenario struct {
 
 	stored       map[string]storedRun // by ID, as last listed
 	streamEnds   map[string]int64     // by ID: the last position read
+	delayedUntil map[string]time.Time // by ID; see isDelayed
 	interruption atomic.Pointer[interruption]
 }
 
@@ -57,7 +58,7 @@ func newTreeScenario(t *testing.T, server *mongotest.Server, seed, index uint64)
 		records: map[string]*treeRecord{}, generations: map[bson.ObjectID]*generation{}, effects: map[int]*effect{},
 		attempts: map[string][]*effect{}, events: map[int]*sentEvent{}, heldBy: map[*session][]string{},
 	}
-	s.code, s.streamEnds = generateTreeProgram(s.dice, s.theme), map[string]int64{}
+	s.code, s.streamEnds, s.delayedUntil = generateTreeProgram(s.dice, s.theme), map[string]int64{}, map[string]time.Time{}
 	if s.theme.hasLimits {
 		limit := func() flow.Limit { return flow.Limit{Total: flow.Quota{Concurrency: 1 + s.IntN(2)}} }
 		s.program.limits = map[string]flow.Limit{runLimit: limit(), childLimit: limit(), stepLimit: limit()}
