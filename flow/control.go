@@ -167,7 +167,7 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 	if keepsSlots, err := e.keepsSlots(ctx, r); err != nil {
 		return err
 	} else if keepsSlots {
-		return fmt.Errorf("%w: run %q keeps a slot of a limit until its running steps have returned", mongostore.ErrConflict, id)
+		return fmt.Errorf("%w: run %q keeps a slot of a limit until its steps have returned or its lease has expired", mongostore.ErrConflict, id)
 	}
 	if err := e.runs.Delete(ctx, id, r.Version); err != nil {
 		return err

@@ -48,8 +48,9 @@ type dryRun struct {
 	guessedBefore  map[string]bool // by skipped call: whether a guess came before it
 	ignoresCancel  map[string]bool // by reached call
 	lastGuessed    string
-	stoppedAt      []string // the calls without a checkpoint at which branches have stopped
-	cancelledChild string   // the first child whose Wait has returned ErrCancelled
+	stoppedAt      []string        // the calls without a checkpoint at which branches have stopped
+	sources        map[string]bool // the pending calls that the calls of Select would store
+	cancelledChild string          // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
 	failure        error
 	hasFailed      bool

@@ -95,5 +95,5 @@ func ExampleEngine_CheckReplay() {
 
 	stepName = "pay" // stands for a build with the new code
 	fmt.Println(e.CheckReplay(ctx, "order-1"))
-	// Output: mongostore: conflict: the replay of run "order-1" does not reach "step charge"; it stops at "step pay"
+	// Output: mongostore: conflict: the replay of run "order-1" does not reach "signal shipped#1", "step charge"; it stops at "step pay"
 }

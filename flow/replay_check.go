@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -15,8 +16,9 @@ import (
 // unfinished run. It replays the function, and stops each branch at its first call without a checkpoint. So it executes no step,
 // writes nothing and does not need Run. The function's code outside steps does run.
 //
-// Returns ErrConflict if a bug would block the run, or if the replay does not reach every checkpoint and every step that has begun.
-// That is the case after a step was renamed or removed, or added before a stored result. The error names the calls.
+// Returns ErrConflict if a bug would block the run, or if the replay does not reach every checkpoint, every step that has begun
+// and every signal that the run waits for. That is the case after such a call was renamed or removed, or another was added before it.
+// The error names the calls.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
 func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	if err := validateName("id", id); err != nil {
@@ -57,16 +59,27 @@ func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, err
 		return replayReport{}, err
 	}
 	report := replayReport{id: a.id, failure: d.failure, stoppedAt: d.stoppedAt}
-	for _, name := range slices.Concat(slices.Collect(maps.Keys(a.history.byName)), slices.Collect(maps.Keys(a.unreachedSteps))) {
+	for _, name := range a.callsToReach() {
 		call := name
 		if id, isChild := strings.CutPrefix(name, childCheckpointName("", 0)); isChild { // it may finish before its start is stored
 			call = startPrefix + id
 		}
-		if !d.reached.has(name) && !slices.Contains(d.stoppedAt, name) && !slices.Contains(d.stoppedAt, call) {
+		if !d.reached.has(name) && !d.sources[name] && !slices.Contains(d.stoppedAt, name) && !slices.Contains(d.stoppedAt, call) {
 			report.unreached = append(report.unreached, name)
 		}
 	}
 	return report, nil
+}
+
+// callsToReach includes the waits for signals, because no other signal wakes the run.
+func (a *activation) callsToReach() []string {
+	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.byName)), maps.Keys(a.unreachedSteps))
+	for name, call := range a.initial.Calls {
+		if call.Pending && call.Signal != "" && a.history.get(cmp.Or(call.Select, name)) == nil {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // readForCheck is loadRun and loadState without their writes. It reads the run again afterwards, because the checkpoints may

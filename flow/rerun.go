@@ -57,6 +57,7 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 			return errUnchanged
 		}
 		if err == nil && s != nil {
+			s.AfterCancel = r.Cancel
 			dropped, err = e.addSignal(ctx, r, ch, *s)
 		}
 		if starts {
@@ -125,7 +126,7 @@ func startsRun(s signal) bool { return s.Starts && s.Error == "" }
 func (r *run) waiveSignals() {
 	r.Signals = slices.Clone(r.Signals)
 	for i := range r.Signals {
-		r.Signals[i].Starts = false
+		r.Signals[i].Starts, r.Signals[i].AfterCancel = false, false
 	}
 }
 
@@ -140,6 +141,7 @@ func (r *run) noteSignalsBefore() {
 // had the signal from its start, and has read none, would only do the same again.
 func (a *activation) mustRunAgain(r *run) bool {
 	return slices.ContainsFunc(r.Signals, func(s signal) bool {
-		return startsRun(s) && (s.Number > r.SignalsBefore || a.history.hasConsumedAny())
+		isWaived := r.Cancel && !r.TimedOut && !s.AfterCancel
+		return startsRun(s) && !isWaived && (s.Number > r.SignalsBefore || a.history.hasConsumedAny())
 	})
 }

@@ -174,8 +174,12 @@ func TestUnreadSignalsAfterARunHasFailedOrWasStopped(t *testing.T) {
 		stop func(*fixture, *flow.Engine) error
 		want []string
 	}{
-		"failure":   {func(f *fixture, e *flow.Engine) error { return e.Signal(f.ctx(), "r", "fails", true, "") }, []string{"a", "b"}},
-		"Cancel":    {func(f *fixture, e *flow.Engine) error { return e.Cancel(f.ctx(), "r") }, []string{"b"}},
+		"failure": {func(f *fixture, e *flow.Engine) error { return e.Signal(f.ctx(), "r", "fails", true, "") }, []string{"a", "b"}},
+		"Cancel":  {func(f *fixture, e *flow.Engine) error { return e.Cancel(f.ctx(), "r") }, []string{"b"}},
+		"Cancel of an earlier release": {func(f *fixture, e *flow.Engine) error {
+			patchSnapshot(f, e, "r", func(fields map[string]any) { fields["cancel"] = true })
+			return nil
+		}, []string{"b"}},
 		"Terminate": {func(f *fixture, e *flow.Engine) error { return e.Terminate(f.ctx(), "r", "") }, []string{"b"}},
 	} {
 		t.Run(name, func(t *testing.T) {

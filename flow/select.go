@@ -28,6 +28,7 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	c.blockIfInvalid("Select", validateName("name", name))
 	w := c.newTimedWait(selectPrefix+name, timeout)
 	w.sources = c.checkedSources(sources)
+	c.activation.noteSourcesInDryRun(w)
 	cp := c.await(w)
 	if err := c.errorOf(cp, name); err != nil {
 		return -1, err
@@ -96,6 +97,17 @@ func (c *Context) checkedSources(sources []Source) []source {
 	return checked
 }
 
+// sourceCall returns the name of a source's pending call.
+func (w waitCall) sourceCall(s source) string { return w.name + ": " + s.name() }
+
+func (a *activation) noteSourcesInDryRun(w waitCall) {
+	if a.dry != nil {
+		for _, s := range w.sources {
+			a.locked(func() { a.dry.sources = withKey(a.dry.sources, w.sourceCall(s), true) })
+		}
+	}
+}
+
 // addSources makes a signal or a child's result wake the run. Each signal gets a pending call of its own, which is what the Signal
 // of every release looks for.
 func (a *activation) addSources(w waitCall, since time.Time) {
@@ -103,7 +115,7 @@ func (a *activation) addSources(w waitCall, since time.Time) {
 		if s.child != nil {
 			a.addChildWaiters(s.child.resultName, 1)
 		} else {
-			a.setPending(w.name+": "+s.name(), callState{Since: since, Signal: s.signal, Select: w.name})
+			a.setPending(w.sourceCall(s), callState{Since: since, Signal: s.signal, Select: w.name})
 		}
 	}
 }
@@ -113,7 +125,7 @@ func (a *activation) removeSources(w waitCall) {
 		if s.child != nil {
 			a.addChildWaiters(s.child.resultName, -1)
 		} else {
-			a.locked(func() { delete(a.calls, w.name+": "+s.name()) })
+			a.locked(func() { delete(a.calls, w.sourceCall(s)) })
 		}
 	}
 }

@@ -89,7 +89,10 @@ func TestCheckReplayNamesWhatADeployWouldBreak(t *testing.T) {
 				return flow.Do(c, name, failTimes(1), flow.StepOptions{Backoff: constantBackoff(time.Hour)})
 			}
 		}
-		charge, rest := steps.step("charge"), inParallel(waitFor("shipped"), retries("notify"))
+		waits := func(signal, source, step string) call {
+			return inParallel(waitFor(signal), retries(step), func(c *flow.Context) error { selectSignal(c, 0, source); return nil })
+		}
+		charge, rest := steps.step("charge"), waits("shipped", "a", "notify")
 		f.drain(startCall(f, inOrder(charge, rest)))
 		decodesCharge := func(c *flow.Context) error {
 			_, err := flow.Step(c, "charge", func(context.Context) (int, error) { return 0, nil })
@@ -102,8 +105,10 @@ func TestCheckReplayNamesWhatADeployWouldBreak(t *testing.T) {
 			"unchanged":          {inOrder(charge, rest), ""},
 			"step added at end":  {inOrder(charge, rest, steps.step("email")), ""},
 			"versioned step":     {versioned(1, steps.step("check"), inOrder(charge, rest)), ""},
-			"renamed step":       {inOrder(steps.step("pay"), rest), `does not reach "step charge", "step notify"; it stops at "step pay"`},
-			"renamed begun step": {inOrder(charge, retries("tell")), `does not reach "step notify"; it stops at "step tell"`},
+			"renamed step":       {inOrder(steps.step("pay"), rest), `"step charge", "step notify"; it stops at "step pay"`},
+			"renamed begun step": {inOrder(charge, waits("shipped", "a", "tell")), `does not reach "step notify";`},
+			"renamed signal":     {inOrder(charge, waits("sent", "a", "notify")), `does not reach "signal shipped#1";`},
+			"renamed source":     {inOrder(charge, waits("shipped", "b", "notify")), `does not reach "select decision: signal a";`},
 			"removed steps":      {func(*flow.Context) error { return errors.New("gone") }, `"step charge", "step notify"; it returns`},
 			"changed type":       {inOrder(decodesCharge, rest), "the checkpoint step charge cannot be decoded"},
 			"panic":              {func(*flow.Context) error { panic("nil map") }, "panic: nil map"},

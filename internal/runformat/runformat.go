@@ -143,6 +143,8 @@ type Signal struct {
 	At      time.Time `json:"at,omitzero"`      // when it was sent; zero if an earlier release sent it
 	Error   string    `json:"error,omitempty"`  // why a wait could not decode it
 	Starts  bool      `json:"starts,omitempty"` // SignalWithStart sent it, so the run must not finish without reading it
+	// AfterCancel means that Starts applies although the run is cancelled. The Cancel of earlier releases does not clear Starts.
+	AfterCancel bool `json:"after_cancel,omitempty"`
 }
 
 // FailedCall is a step or a child that has failed for good.

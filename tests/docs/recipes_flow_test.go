@@ -99,7 +99,7 @@ func testDeployRecipe(t *testing.T, r *recipe) {
 	require.Empty(t, db.start("2", "check").requireExit(0))
 	careless := db.start("3", "check")
 	careless.requireExit(1)
-	require.Contains(t, careless.stderr.String(), `run "old" does not reach "step charge"; it stops at "step check fraud"`)
+	require.Contains(t, careless.stderr.String(), `run "old" does not reach "signal shipped#1", "step charge"; it stops at "step check fraud"`)
 	require.Equal(t, "email: a book\nold is DONE\n", call("2", "ship", "old"))
 	require.Equal(t, "check fraud: a book\ncharge: a book\nnew is WAITING\n", call("2", "start", "new"))
 
