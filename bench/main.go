@@ -36,6 +36,8 @@ func run(ctx context.Context, args []string) error {
 		return pages.Write("..")
 	case args[0] == drainCommand && len(args) == 2:
 		return runDrainChild(ctx, args[1])
+	case args[0] == treeCommand && len(args) == 2:
+		return runTreeWorker(ctx, args[1])
 	case args[0] == streamCommand && len(args) == 3:
 		return runStreamChild(ctx, args[1], args[2])
 	}

@@ -126,6 +126,8 @@ func streamBenchmarks() []benchmark {
 		newRow("streams/delay/median", "µs", "median", "delay limit", 1),
 		newRow("streams/delay/slowest", "µs", "slowest", "median", 0),
 		newRow("streams/commands", "commands per second", "commands", "command limit", 1),
+	}}, {run: withDeadline(measureCancellation), rows: []row{
+		newRow("streams/cancel", "µs", "slowest", "limit", 1),
 	}}}
 }
 

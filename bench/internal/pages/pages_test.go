@@ -132,7 +132,7 @@ func TestStreamsShowTheirDelaysAndCommands(t *testing.T) {
 	r := &results{rows: map[string]row{}}
 	r.addOwn([]ownRow{
 		{Name: "streams/delay/median", Unit: "µs", Measured: 61_000}, {Name: "streams/delay/slowest", Unit: "µs", Measured: 180_000},
-		{Name: "streams/commands", Unit: "commands per second", Measured: 120},
+		{Name: "streams/commands", Unit: "commands per second", Measured: 120}, {Name: "streams/cancel", Unit: "µs", Measured: 900_000},
 	})
 	text := formatStreams(r)
 	assert.Contains(t, text, "| median delay, ms | 61")
