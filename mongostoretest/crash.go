@@ -25,8 +25,8 @@ type App struct {
 	// Relays are the relays, buses and flow engines of the process. Do not call their Run methods.
 	Relays []Relay
 	// Steps are the calls from the outside world, in order, such as a start and a signal. A step that a crash
-	// interrupts is repeated in the new process, so it must be idempotent. An error fails the test. The relays do
-	// not run during a step, so it must not wait for them.
+	// interrupts is repeated in the new process, so it must be idempotent, which a Start with flow.StartOptions.Rerun
+	// is not. An error fails the test. The relays do not run during a step, so it must not wait for them.
 	Steps []func(ctx context.Context) error
 	// Between is the simulated time between two steps. The default is 1 minute.
 	Between time.Duration
@@ -48,7 +48,7 @@ const defaultTimeBetweenSteps = time.Minute
 //   - The process crashes just after the write, before it gets the reply.
 //
 // A new process then finishes the work. The remaining steps and the end of the trial are postponed by the time that the
-// crashed process's leases take to expire. The test stops at the first App.Outcome that differs, and prints the write and
+// crashed process's leases take to expire, but the timeouts of workflows are not. The test stops at the first App.Outcome that differs, and prints the write and
 // the differences. A transaction counts as one write, and so does a batch of concurrent writes. So do the
 // checkpoints of up to ten consecutive steps with flow.StepOptions.MayRepeatAfterCrash, if those steps take less than a second.
 //

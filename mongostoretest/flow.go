@@ -50,8 +50,15 @@ func anyRunCalledGoexit(ctx context.Context, relays []Relay) bool {
 func formatRun(run *flow.Description) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "run %s of workflow %s has status %s", run.Summary.ID, run.Summary.DefinitionID, run.Summary.Status)
+	isPending := func(name string) bool {
+		return slices.ContainsFunc(run.Pending, func(call flow.Pending) bool { return call.Name == name })
+	}
 	for _, call := range run.Pending {
 		switch {
+		case call.Name == runformat.StartCall, call.Name == runformat.DeadlineCall:
+			fmt.Fprintf(&b, "\n  %s at %s", call.Name, formatTime(call.Until))
+		case runformat.SelectOfSource(call.Name, isPending) != "": // the Select has the timeout
+			fmt.Fprintf(&b, "\n  %s", call.Name)
 		case runformat.IsLimitCall(call.Name):
 			fmt.Fprintf(&b, "\n  %s, waiting for a slot since %s", call.Name, formatTime(call.Since))
 		case call.Attempts > 0:

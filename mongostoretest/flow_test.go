@@ -16,12 +16,12 @@ import (
 )
 
 // startRun starts "run-1" of a workflow named "job" on a new engine.
-func startRun(t *testing.T, clock *mongostoretest.Clock, fn func(*flow.Context) error) *flow.Engine {
+func startRun(t *testing.T, clock *mongostoretest.Clock, fn func(*flow.Context) error, opts ...flow.StartOptions) *flow.Engine {
 	t.Helper()
 	engine, err := flow.New(newStore(t, clock), flow.Options{})
 	require.NoError(t, err)
 	job := flow.Register(engine, "job", func(c *flow.Context, _ int) (int, error) { return 0, fn(c) })
-	_, err = job.Start(t.Context(), "run-1", 0)
+	_, err = job.Start(t.Context(), "run-1", 0, opts...)
 	require.NoError(t, err)
 	return engine
 }
@@ -100,4 +100,53 @@ func TestRunForStopsWhenRunCallsFatal(t *testing.T) {
 			require.EqualValues(t, 1, calls.Load())
 		})
 	}
+}
+
+func TestRunForReachesDelayAndDeadline(t *testing.T) {
+	t.Parallel()
+	var clock mongostoretest.Clock
+	engine := startRun(t, &clock, func(c *flow.Context) error {
+		_, err := flow.Select(c, "verdict", 72*time.Hour, flow.OnSignal[bool]("approve"))
+		return err
+	}, flow.StartOptions{At: clock.Now().Add(24 * time.Hour), Timeout: time.Hour})
+	pending := func() string {
+		return failureOutput(t, func(tb testing.TB) { mongostoretest.RequireNothingPending(tb, engine) })
+	}
+	clock.RunFor(t, 24*time.Hour-time.Second, engine)
+	require.Regexp(t, `status WAITING\n +deadline at 2024-01-02 01:00:00.*\n +start at 2024-01-02 00:00:00`, pending())
+	clock.RunFor(t, time.Second, engine)
+	require.Regexp(t, `select verdict, until 2024-01-05 00:00:00.*\n +select verdict: signal approve\n`, pending())
+
+	clock.RunUntilIdle(t, engine)
+	require.Equal(t, time.Date(2024, 1, 2, 1, 0, 0, 0, time.UTC), clock.Now())
+	mongostoretest.RequireStatus(t, engine.Store(), "run-1", "CANCELLED")
+	mongostoretest.RequireTimers(t, engine.Store(), "run-1")
+	require.Empty(t, pending())
+}
+
+func TestRunUntilIdleInterruptsStepThatAdvancesTheClock(t *testing.T) {
+	t.Parallel()
+	var clock mongostoretest.Clock
+	var calls atomic.Int64
+	engine := startRun(t, &clock, func(c *flow.Context) error {
+		return flow.Do(c, "ask", func(ctx context.Context) error {
+			calls.Add(1)
+			clock.Advance(time.Hour) // also past the end of the lease
+			<-ctx.Done()
+			return ctx.Err()
+		}, flow.StepOptions{Interruptible: true})
+	}, flow.StartOptions{Timeout: time.Hour})
+	clock.RunUntilIdle(t, engine)
+	mongostoretest.RequireStatus(t, engine.Store(), "run-1", "CANCELLED")
+	require.EqualValues(t, 1, calls.Load())
+}
+
+func TestRunForExplainsStepThatWaitsForTheClock(t *testing.T) {
+	t.Parallel()
+	var clock mongostoretest.Clock
+	clock.SetRealTimeLimit(200 * time.Millisecond)
+	engine := startRun(t, &clock, func(c *flow.Context) error {
+		return flow.Do(c, "ask", func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }, flow.StepOptions{Interruptible: true})
+	}, flow.StartOptions{Timeout: time.Minute})
+	require.Contains(t, failureOutput(t, func(tb testing.TB) { clock.RunFor(tb, time.Hour, engine) }), "must call Clock.Advance itself")
 }

@@ -3,12 +3,14 @@ package mongostoretest
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -48,7 +50,8 @@ func failureContext(tb testing.TB) (context.Context, context.CancelFunc) {
 
 func formatPendingWork(ctx context.Context, relay Relay, pending admin.Pending) string {
 	if engine, ok := relay.(*flow.Engine); ok {
-		if run, err := engine.Describe(ctx, pending.ID); err == nil && len(run.Pending) > 0 {
+		isCall := func(call flow.Pending) bool { return call.Name != runformat.DeadlineCall } // a deadline explains no failing event
+		if run, err := engine.Describe(ctx, pending.ID); err == nil && slices.ContainsFunc(run.Pending, isCall) {
 			return formatRun(run)
 		}
 	}

@@ -38,6 +38,9 @@ const (
 // milliseconds. The clock must be the Config.Clock of the relays' stores. If one relay's handlers create work
 // for another relay, pass both in the same call.
 //
+// The clock stands still while a handler or a step runs. So to test a flow.StartOptions.Timeout that interrupts a step, let the
+// step call [Clock.Advance] before it waits for its ctx. It may call flow.Engine.Cancel in the same way.
+//
 // RunFor stops the test if deliveries never end, if a due entry is not delivered, or if a handler, workflow or step calls
 // t.Fatal. It then prints the pending entries or workflow calls with their errors. A flow.Engine also deletes the runs
 // that are past its retention, at most once per simulated hour. RunFor may take up to 2 minutes of real time.
@@ -49,7 +52,8 @@ func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 // RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. Some workflows never become idle,
 // for example if a timer re-arms itself each time it fires, or an engine has a schedule. RunUntilIdle therefore
 // stops the test after 200 clock advances per pending execution or waiting flow.Ticket. It does not wait for a paused execution,
-// for a workflow run that waits without a timeout, or for a ticket that the passing of time will not admit.
+// for a workflow run that waits without a timeout, or for a ticket that the passing of time will not admit. It does advance the
+// clock to a run's flow.StartOptions.At and Timeout, so use RunFor before a signal that must arrive in time.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, time.Time{}, relays)
@@ -59,8 +63,9 @@ func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 // it continues until nothing is pending.
 func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(tb.Context(), c.effectiveRealTimeLimit())
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(tb.Context()) // with a deadline, the driver would fail shortly before it
+	defer cancel(nil)
+	defer time.AfterFunc(c.effectiveRealTimeLimit(), func() { cancel(errRealTimeLimit) }).Stop()
 	for _, relay := range relays {
 		if adminStoreOf(relay).Clock() != mongostore.Clock(c) {
 			tb.Fatalf("mongostoretest: the store of the %T uses a different clock: set its Config.Clock to this clock", relay)
@@ -118,9 +123,14 @@ func (c *Clock) effectiveRealTimeLimit() time.Duration {
 	return defaultRealTimeLimit
 }
 
+var errRealTimeLimit = errors.New("the real-time limit has passed")
+
+const stoppedClockAdvice = "a handler or step that waits for simulated time to pass must call Clock.Advance itself"
+
 func (c *Clock) describeRelayError(ctx context.Context, err error) string {
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Sprintf("relays are not idle after %v of real time (clock at %s)", c.effectiveRealTimeLimit(), formatTime(c.Now()))
+	if errors.Is(context.Cause(ctx), errRealTimeLimit) {
+		return fmt.Sprintf("relays are not idle after %v of real time (clock at %s); %s",
+			c.effectiveRealTimeLimit(), formatTime(c.Now()), stoppedClockAdvice)
 	}
 	return "cannot run the relays: " + err.Error()
 }
