@@ -2,6 +2,7 @@ package otelmongostore
 
 import (
 	"context"
+	"errors"
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/propagation"
@@ -16,12 +17,19 @@ import (
 //
 // Each attempt of a step is a span named "step <name>", which the step's ctx carries. Its parent is the span that started
 // the run or, for a child run, its oldest ancestor. If there is no such span, or if NewTraces is set, the attempt starts
-// a new trace. A replayed step has no span.
+// a new trace. A replayed step has no span. After a rerun, the parent is the span of the Start or SignalWithStart that caused it.
+//
+// If Cancel, Terminate or a timeout interrupts an attempt, its error does not count as a failure. The span then has the attribute
+// mongostore.flow.interrupted instead of an error status.
 func (t Telemetry) StepInterceptor(ctx context.Context, step flow.StepInfo, next func(context.Context) error) (err error) {
 	ctx, span := t.startStepSpan(ctx, step)
 	err = errHandlerDidNotReturn
 	defer func() {
-		if err != nil {
+		switch {
+		case err == nil:
+		case !errors.Is(err, errHandlerDidNotReturn) && errors.Is(context.Cause(ctx), flow.ErrCancelled):
+			span.SetAttributes(attribute.Bool("mongostore.flow.interrupted", true))
+		default:
 			recordError(span, err)
 		}
 		span.End()

@@ -33,11 +33,7 @@ func (f *fixture) newEngine(t *testing.T, clock *mongostoretest.Clock) *flow.Eng
 // startInSpan starts a run inside a span named "request", and returns that span.
 func (f *fixture) startInSpan(t *testing.T, w *flow.Workflow[int, int], id string) trace.SpanContext {
 	t.Helper()
-	ctx, span := f.TracerProvider.Tracer("test").Start(t.Context(), "request")
-	defer span.End()
-	_, err := w.Start(ctx, id, 0)
-	require.NoError(t, err)
-	return span.SpanContext()
+	return f.inRequest(t, func(ctx context.Context) error { _, err := w.Start(ctx, id, 0); return err })
 }
 
 // drainAfter advances the clock, and executes the runs that are then due.
