@@ -50,8 +50,9 @@ func anyRunCalledGoexit(ctx context.Context, relays []Relay) bool {
 func formatRun(run *flow.Description) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "run %s of workflow %s has status %s", run.Summary.ID, run.Summary.DefinitionID, run.Summary.Status)
-	isPending := func(name string) bool {
-		return slices.ContainsFunc(run.Pending, func(call flow.Pending) bool { return call.Name == name })
+	isPending := map[string]bool{}
+	for _, call := range run.Pending {
+		isPending[call.Name] = true
 	}
 	for _, call := range run.Pending {
 		switch {

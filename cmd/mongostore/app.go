@@ -65,6 +65,7 @@ var inspectionSubcommands = []subcommand{
 	{"list", "", 0, 0, "list executions by status, definition, parent or labels", listCommand},
 	{"dead", "", 0, 0, "list dead letters", listDeadLettersCommand},
 	{"limits", "[NAME]", 0, 1, "show the limits of a queue: quotas, slots in use and waiting runs", limitsCommand},
+	{"stream", "RUN", 1, 1, "print the items that the steps of a workflow run have emitted", streamCommand},
 	{"monitor", "", 0, 0, "serve the web monitor, by default read-only and on loopback", monitorCommand},
 	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
 }

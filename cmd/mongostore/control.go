@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -80,6 +81,17 @@ func checkUnfinished(_ context.Context, x *executionBackend, run *mongostore.Ins
 	return nil
 }
 
+// explainWait names the delay or the limit that keeps a run waiting. It returns "" for any other run or execution.
+func (x *executionBackend) explainWait(in *mongostore.Inspection) string {
+	switch {
+	case x.engine == nil || in.Summary.Status != runformat.Waiting:
+		return ""
+	case admin.IsDelayed(in.Summary) && len(in.Timers) > 0:
+		return "it is delayed until " + formatTime(in.Timers[0].FireAt)
+	}
+	return x.limitWait(in)
+}
+
 func signalCommand(flags *flag.FlagSet) commandFunc {
 	key := flags.String("key", "", "ignore the signal if the run has had one with this `KEY`")
 	return func(ctx context.Context, a *app, args []string) error {
@@ -111,6 +123,9 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 				}
 			}
 			a.noteOtherAwaitedSignals(run, name)
+			if admin.IsDelayed(run.Summary) {
+				a.logf("%s reads no signal yet: %s", a.nameItem(run.Summary.ID), x.explainWait(run))
+			}
 			return checkUnfinished(ctx, x, run)
 		},
 		perform: func(ctx context.Context, e *flow.Engine, id string) error {
@@ -152,41 +167,59 @@ func validateSignal(name, key string, payload []byte) error {
 
 func cancelCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, args []string) error {
-		var hasQueued, hasBegun bool
+		var hasQueued, hasDelayed, hasBegun bool
 		return a.changeRuns(ctx, args, runChange{
-			commandName: "cancel", describeEffect: func() string { return describeCancellation(hasQueued, hasBegun) },
+			commandName: "cancel", describeEffect: func() string { return describeCancellation(hasQueued, hasDelayed, hasBegun) },
 			check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
-				if wait := x.limitWait(run); wait != "" {
+				if wait := x.explainWait(run); wait != "" {
 					a.logf("%s: %s", a.nameItem(run.Summary.ID), wait)
 				}
-				if wasNeverAdmitted(run) {
+				switch {
+				case wasNeverAdmitted(run):
 					hasQueued = true
-				} else if run.Summary.FinishedAt.IsZero() {
+				case admin.IsDelayed(run.Summary):
+					hasDelayed = true
+				case run.Summary.FinishedAt.IsZero():
 					hasBegun = true
 				}
-				return checkUnfinished(ctx, x, run)
+				return checkStoppable(ctx, x, run)
 			},
 			perform: func(ctx context.Context, e *flow.Engine, id string) error { return e.Cancel(ctx, id) },
 		})
 	}
 }
 
-func describeCancellation(hasQueued, hasBegun bool) string {
-	const whileQueued, afterBeginning = "be cancelled at once if still queued", "be asked to stop, and may undo any effects first"
-	switch {
-	case hasQueued && hasBegun:
-		return whileQueued + ", or else " + afterBeginning
-	case hasQueued:
-		return whileQueued
+func describeCancellation(hasQueued, hasDelayed, hasBegun bool) string {
+	var states, effects []string
+	if hasQueued {
+		states = append(states, "queued")
 	}
-	return afterBeginning
+	if hasDelayed {
+		states = append(states, "delayed")
+	}
+	if len(states) > 0 {
+		effects = append(effects, "be cancelled at once if still "+strings.Join(states, " or "))
+	}
+	if hasBegun || len(effects) == 0 {
+		effects = append(effects, "be asked to stop, and may undo any effects first")
+	}
+	return strings.Join(effects, ", or else ")
+}
+
+// checkStoppable is checkUnfinished for cancel and terminate. It points out that those reach further runs.
+func checkStoppable(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
+	err := checkUnfinished(ctx, x, run)
+	if err == nil && len(runformat.Parse(run.Data).ChildQueues) > 0 {
+		x.app.logf("stopping %s also cancels its unfinished children from StartChild, which may undo their effects", x.app.nameItem(run.Summary.ID))
+	}
+	return err
 }
 
 func terminateCommand(flags *flag.FlagSet) commandFunc {
 	reason := flags.String("reason", "terminated by hand", "record `TEXT` as the run's error")
 	return func(ctx context.Context, a *app, args []string) error {
 		return a.changeRuns(ctx, args, runChange{
-			commandName: "terminate", effectDescription: "fail at once, without undoing any effects", check: checkUnfinished,
+			commandName: "terminate", effectDescription: "fail at once, without undoing any effects", check: checkStoppable,
 			perform: func(ctx context.Context, e *flow.Engine, id string) error { return e.Terminate(ctx, id, *reason) },
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 func deleteCommand(*flag.FlagSet) commandFunc {
@@ -43,15 +44,18 @@ func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, er
 	case s.Err != nil || !json.Valid(in.Data): // the engine can neither end nor delete it
 		a.logf("%s is damaged, so no parent is notified, and its checkpoints stay for up to a week after flow.Options.Retention has passed", name)
 	case s.FinishedAt.IsZero():
-		if wait := x.limitWait(in); wait != "" {
+		if wait := x.explainWait(in); wait != "" {
 			a.logf("%s: %s", name, wait)
 		}
 		return nil, cannotChange(name+" is "+s.Status, "first use "+a.suggest("cancel", s.ID)+" or "+a.suggest("terminate", s.ID))
 	case slices.ContainsFunc(slices.Concat(pending, dead), pendingOrDeadEntry.notifiesParent):
 		return nil, cannotChange(name+" has yet to notify its parent", "see "+a.suggest("show", s.ID))
+	case admin.HasChildrenToCancel(in):
+		return nil, cannotChange(name+" has yet to cancel its children", "see "+a.suggest("show", s.ID))
 	case len(ticketsOf(in.Data)) > 0: // the inspection does not show an interrupted step that may still be running
 		remove = x.engine.Delete
-		conflict = cannotChange(name+" keeps a slot of a limit until its running steps have returned", "run the command again later")
+		conflict = cannotChange(name+" keeps a slot of a limit until its running steps have returned or their lease has expired",
+			"run the command again later")
 		if in.LeasedUntil.After(a.now()) {
 			return nil, conflict
 		}

@@ -4,6 +4,10 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"slices"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 func discardCommand(flags *flag.FlagSet) commandFunc {
@@ -44,6 +48,11 @@ func (r runBackend) rejectNeededDeadLetters(ctx context.Context, letters []pendi
 		run, err := r.Inspect(ctx, e.Execution)
 		if err != nil {
 			return err
+		}
+		isThisEvent := func(d mongostore.DeadLetter) bool { return d.Entry.EntryID() == e.ID && admin.CancelsChildren(d.Entry) }
+		if slices.ContainsFunc(run.Dead, isThisEvent) { // no run waits for it, and delete refuses the run while it exists
+			a.logf("without %s, children of %s may keep running; cancel them yourself", shellQuoteID(e.ID), a.nameItem(e.Execution))
+			continue
 		}
 		problem, resume := "cannot discard "+shellQuoteID(e.ID)+", because ", "use "+a.suggest("resume", e.Execution)
 		switch waiting, isParent, err := r.RunThatNeedsEntriesOf(ctx, run); {

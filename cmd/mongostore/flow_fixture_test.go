@@ -23,6 +23,7 @@ type flowFixture struct {
 	engine  *flow.Engine
 	order   *flow.Workflow[string, any]
 	isFixed atomic.Bool // the steps succeed whatever the input
+	emits   bool        // each attempt emits an item
 }
 
 // unprintable would set the terminal's title.
@@ -47,7 +48,12 @@ func (s *flowFixture) executeOrder(c *flow.Context, in string) (any, error) {
 	if in == "panic" {
 		panic("nil map")
 	}
-	_, err := flow.Step(c, "charge", func(context.Context) (string, error) {
+	_, err := flow.Step(c, "charge", func(ctx context.Context) (string, error) {
+		if s.emits {
+			if err := flow.Emit(ctx, "charging"+unprintable+"\u009b"); err != nil {
+				return "", err
+			}
+		}
 		switch {
 		case in == "retry" && !s.isFixed.Load():
 			return "", errors.New("503" + unprintable)
@@ -96,4 +102,12 @@ func (s *fixture) requireRun(t *testing.T, line string, code int, want ...string
 		require.Contains(t, r.out+r.err, text, line)
 	}
 	return r
+}
+
+// startWorkflow registers fn as a workflow that is named like its run, and executes that until it suspends or finishes.
+func (s *flowFixture) startWorkflow(t *testing.T, id string, fn func(*flow.Context) error, opts ...flow.StartOptions) {
+	t.Helper()
+	_, err := flow.Register(s.engine, id, func(c *flow.Context, _ int) (int, error) { return 0, fn(c) }).Start(t.Context(), id, 0, opts...)
+	require.NoError(t, err)
+	s.drain(t)
 }

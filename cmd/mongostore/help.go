@@ -37,7 +37,14 @@ type commandGroup struct {
 }
 
 func commandGroups() []commandGroup {
-	change, runs := commandGroup{title: "Change"}, commandGroup{title: "Runs"}
+	inspect, change, runs := commandGroup{title: "Inspect"}, commandGroup{title: "Change"}, commandGroup{title: "Runs"}
+	for _, c := range inspectionSubcommands {
+		if c.argsSynopsis == "RUN" {
+			runs.commands = append(runs.commands, c)
+		} else {
+			inspect.commands = append(inspect.commands, c)
+		}
+	}
 	for _, c := range remedySubcommands {
 		if c.impliesFlow() {
 			runs.commands = append(runs.commands, c)
@@ -45,7 +52,7 @@ func commandGroups() []commandGroup {
 			change.commands = append(change.commands, c)
 		}
 	}
-	return []commandGroup{{"Inspect", inspectionSubcommands}, change, runs, {"Other", toolSubcommands}}
+	return []commandGroup{inspect, change, runs, {"Other", toolSubcommands}}
 }
 
 func overviewHelp() string {
@@ -78,6 +85,17 @@ var subcommandHelpDetails = map[string]string{
   With - as RUN, it signals each run on standard input, one ID per line.
   A wait passes over a payload that does not fit its type; see show.
   Example: mongostore signal order-42 approval '{"approved":true}' -yes
+`,
+	"stream": `  Each line has an item's position, its step and its value as JSON. A discard
+  voids the items of a step's earlier attempt. Values that need a custom codec
+  are omitted. -follow also waits while the server is unavailable.
+  Example: mongostore stream -follow -json chat-42
+`,
+	"cancel": `  Children from StartChild are cancelled too, but not those from RunChild.
+  A running step is interrupted only if it is Interruptible.
+`,
+	"terminate": `  Children from StartChild are cancelled, and may undo their effects. Those from
+  RunChild continue. A running step is interrupted only if it is Interruptible.
 `,
 	"watch": `
   PENDING      have pending entries, including timers that fire later

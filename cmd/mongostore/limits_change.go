@@ -154,7 +154,7 @@ func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report
 	_, wasOverridden := r.Overrides[key]
 	before, after := quotaInEffect(r, key), declaredQuota(r, key)
 	c := plannedChange{commandName: "limits set", singularNoun: "quota", pluralNoun: "quotas", doneCount: new(atomic.Int64)}
-	c.effectDescription = "be as declared again"
+	c.effectDescription = "revert to the declared value"
 	if override != nil {
 		after, c.effectDescription = *override, "be overridden until -reset, also after a deploy"
 	}

@@ -154,7 +154,7 @@ func explainWaiting(r *limits.Report) (reasons []string) {
 		return append([]string{"the total quota " + state}, reasons...)
 	}
 	if reasons == nil {
-		return []string{"no quota is stopped, full or used up"}
+		return []string{"no quota is stopped, full or at its rate"}
 	}
 	return reasons
 }
@@ -166,11 +166,11 @@ func describeExhaustion(u limits.Use) string {
 	case u.Quota.Concurrency < 0:
 		return "is stopped"
 	case isFull && isUsedUp:
-		return "has its concurrency full and its rate used up"
+		return "has no free slot and has reached its rate"
 	case isFull:
-		return "has its concurrency full"
+		return "has no free slot"
 	case isUsedUp:
-		return "has its rate used up"
+		return "has reached its rate"
 	}
 	return ""
 }

@@ -30,11 +30,8 @@ func waitingTicketsOf(snapshot []byte) []runformat.IssuedTicket {
 	return slices.DeleteFunc(ticketsOf(snapshot), func(t runformat.IssuedTicket) bool { return !t.IsWaiting() })
 }
 
-// limitWait says which limit a suspended run waits for, and where to see it. It returns "" for any other run or execution.
+// limitWait says which limit a WAITING run waits for, and where to see it. It returns "" if there is none.
 func (x *executionBackend) limitWait(in *mongostore.Inspection) string {
-	if x.engine == nil || in.Summary.Status != runformat.Waiting {
-		return ""
-	}
 	waiting := waitingTicketsOf(in.Data)
 	if len(waiting) == 0 {
 		return ""

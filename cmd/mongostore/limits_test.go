@@ -68,7 +68,7 @@ func TestLimitsShowsQuotasAndTheirUse(t *testing.T) {
   holders   2
   starts    2
   waiting   2, the oldest for 1h 1m
-  why       the quota of key acme has its concurrency full
+  why       the quota of key acme has no free slot
 
   HOLDERS  STARTS  WAITING  OLDEST  OVERRIDE        KEY
   1        -       2        1h 1m   -               acme
@@ -136,10 +136,10 @@ func TestLimitsNamesTheQuotasThatKeepTicketsWaiting(t *testing.T) {
 	t.Parallel()
 	both := limits.Quota{Concurrency: 2, Rate: 3, Per: time.Hour}
 	for want, u := range map[string]limits.Use{
-		"is stopped":                                    {Quota: limits.Quota{Concurrency: -1}},
-		"has its concurrency full":                      {Quota: both, Holders: 2, Starts: 2},
-		"has its rate used up":                          {Quota: both, Holders: 1, Starts: 3},
-		"has its concurrency full and its rate used up": {Quota: both, Holders: 3, Starts: 3},
+		"is stopped":           {Quota: limits.Quota{Concurrency: -1}},
+		"has no free slot":     {Quota: both, Holders: 2, Starts: 2},
+		"has reached its rate": {Quota: both, Holders: 1, Starts: 3},
+		"has no free slot and has reached its rate": {Quota: both, Holders: 3, Starts: 3},
 	} {
 		idle := limits.KeyUse{Key: "idle", Use: u}
 		u.Waiting = 1
@@ -148,7 +148,7 @@ func TestLimitsNamesTheQuotasThatKeepTicketsWaiting(t *testing.T) {
 		r.Keys = slices.Repeat(r.Keys, maxKeysOfEachLimit+2)
 		require.Equal(t, []string{"... and 2 more keys"}, explainWaiting(r)[1+maxKeysOfEachLimit:])
 		r.Quota, r.Keys = limits.Quota{}, nil
-		require.Equal(t, []string{"no quota is stopped, full or used up"}, explainWaiting(r))
+		require.Equal(t, []string{"no quota is stopped, full or at its rate"}, explainWaiting(r))
 	}
 }
 
@@ -336,7 +336,7 @@ func TestDeleteKeepsARunWhoseStepHoldsASlot(t *testing.T) {
 	require.Len(t, results, 3)
 	for _, r := range results[1:] {
 		require.Equal(t, exitProblemFound, r.code, r.err)
-		require.Contains(t, r.err, "keeps a slot of a limit until its running steps have returned")
+		require.Contains(t, r.err, "keeps a slot of a limit until its running steps have returned or their lease has expired")
 	}
 }
 

@@ -111,7 +111,7 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	case !s.FinishedAt.IsZero():
 		return nil, cannotChange(name+" has finished as "+s.Status, "")
 	}
-	return nil, needsNoChange(name+" is neither paused nor failing", x.limitWait(in))
+	return nil, needsNoChange(name+" is neither paused nor failing", x.explainWait(in))
 }
 
 func (x *executionBackend) resumeRun(id string) itemChange {

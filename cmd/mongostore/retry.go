@@ -110,7 +110,7 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 	case x.engine != nil && admin.EndedWithFailedCall(in.Data):
 		return nil, cannotChange(a.nameItem(id)+" has finished as FAILED", "to reopen it, use "+a.suggest("resume", id))
 	}
-	return nil, needsNoChange(a.nameItem(id)+" is not waiting for a retry", x.limitWait(in))
+	return nil, needsNoChange(a.nameItem(id)+" is not waiting for a retry", x.explainWait(in))
 }
 
 func (d *outboxBackend) retryNow(e pendingOrDeadEntry) itemChange {

@@ -79,14 +79,14 @@ func stageDeliveries(t *testing.T, s *roleFixture) (reads, changes []string) {
 func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
 	engine, err := flow.New(s.store, flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return time.Hour }}})
 	require.NoError(t, err)
-	workflow := flow.Register(engine, "order", new(flowFixture).executeOrder)
+	workflow := flow.Register(engine, "order", (&flowFixture{emits: true}).executeOrder)
 	for _, id := range []string{"retry", "fail", "waiting", "cancelled", "terminated", "deleted"} {
 		_, err := workflow.Start(t.Context(), id, id)
 		require.NoError(t, err)
 	}
 	_, err = engine.Drain(t.Context())
 	require.NoError(t, err)
-	return withFlag("-flow", "stats", "stats -running", "stuck", "show retry", "list", "dead"),
+	return withFlag("-flow", "stats", "stats -running", "stuck", "show retry", "stream waiting", "stream -follow fail", "list", "dead"),
 		withFlag("-flow", "signal waiting approval true", "cancel cancelled", "terminate terminated", "terminate deleted", "delete deleted",
 			"resume fail", "retry retry", "pause waiting", "resume waiting", "purge -older 0s")
 }

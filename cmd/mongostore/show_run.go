@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,6 +18,7 @@ type runDetails struct {
 	PendingCalls    []pendingCall    `json:"pending_calls"`
 	UnreadSignals   int              `json:"unread_signals"`
 	RejectedSignals []rejectedSignal `json:"rejected_signals,omitempty"`
+	Items           []itemRow        `json:"items,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 }
@@ -64,15 +66,33 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	for _, signal := range run.RejectedSignals {
 		d.RejectedSignals = append(d.RejectedSignals, rejectedSignal(signal))
 	}
+	for _, item := range run.Items {
+		d.Items = append(d.Items, newItemRow(item))
+	}
 	d.limitByCall = map[string]string{}
 	for _, t := range waitingTicketsOf(d.State) {
 		d.limitByCall[t.CallName()] = t.Limit
 	}
-	d.Why = d.runWaitReason(a)
+	d.Why = d.explainRun(a)
 	return nil
 }
 
-// runWaitReason explains why a workflow run is waiting. It takes the place of waitReason for runs.
+// explainRun takes the place of waitReason for runs. It begins with what has stopped the run, if anything.
+func (d executionDetails) explainRun(a *app) string {
+	reason := d.runWaitReason(a)
+	cancelsChildren := func(e pendingOrDeadEntry) bool { return admin.CancelsChildren(e.storeEntry) }
+	switch {
+	case slices.ContainsFunc(slices.Concat(d.Pending, d.Dead), cancelsChildren):
+		return "terminated, and an event has yet to cancel its children; " + reason
+	case !runformat.Parse(d.State).TimedOut:
+		return reason
+	case d.FinishedAt.IsZero():
+		return "timed out, and is being cancelled; " + reason
+	}
+	return "timed out; " + reason
+}
+
+// runWaitReason explains why a workflow run is waiting.
 func (d executionDetails) runWaitReason(a *app) string {
 	switch now := a.now(); {
 	case len(d.Dead) > 0:
@@ -85,6 +105,8 @@ func (d executionDetails) runWaitReason(a *app) string {
 		return "a step is still running after " + formatDuration(now.Sub(d.RunningSince)) + " and may be hung"
 	case d.LeasedUntil.After(now):
 		return "being executed by an engine, leased until " + formatTime(d.LeasedUntil)
+	case len(d.Pending) > 0 && d.Pending[0].Attempts > 0 && !d.FinishedAt.IsZero():
+		return "its pending event has failed, and an engine will retry it"
 	case len(d.Pending) > 0 && d.Pending[0].Attempts > 0:
 		return "the run was interrupted, and an engine will continue it"
 	case len(d.Pending) > 0 && !d.Pending[0].DueAt.After(now):
@@ -93,15 +115,46 @@ func (d executionDetails) runWaitReason(a *app) string {
 		return "blocked by a bug until a deploy fixes it"
 	case d.Status == runformat.Retrying:
 		return "a step is failing and will be retried"
+	case d.Status == runformat.Waiting && d.ActivePath == runformat.StartCall && len(d.Pending) > 0:
+		return "delayed until " + formatTime(d.Pending[0].DueAt)
 	case d.Status == runformat.Waiting && len(d.RejectedSignals) > 0:
-		return "waiting for " + d.ActivePath + "; a signal does not decode"
+		return "waiting for " + d.awaitedCalls() + "; a signal does not decode"
 	case d.Status == runformat.Waiting:
-		return "waiting for " + d.ActivePath
+		return "waiting for " + d.awaitedCalls()
 	}
 	return d.Why
 }
 
-// print writes the latest checkpoints, the pending calls and the signals.
+// awaitedCalls returns the active path, but names each Select only once, followed by its signals.
+func (d executionDetails) awaitedCalls() string {
+	isPending := map[string]bool{}
+	for _, call := range d.PendingCalls {
+		isPending[call.Name] = true
+	}
+	var selects, others []string
+	signals := map[string][]string{}
+	for _, call := range d.PendingCalls {
+		switch owner := runformat.SelectOfSource(call.Name, isPending); {
+		case owner != "":
+			signals[owner] = append(signals[owner], call.Name[len(owner+": "):])
+		case strings.HasPrefix(call.Name, runformat.SelectPrefix):
+			selects = append(selects, call.Name)
+		case call.Name != runformat.DeadlineCall:
+			others = append(others, call.Name)
+		}
+	}
+	if len(signals) == 0 {
+		return d.ActivePath
+	}
+	for i, name := range selects {
+		if len(signals[name]) > 0 {
+			selects[i] += " (" + joinFirst(signals[name]) + ")"
+		}
+	}
+	return joinFirst(append(selects, others...))
+}
+
+// print writes the latest checkpoints, the pending calls, the signals and the latest items.
 func (d *runDetails) print(a *app) {
 	const maxRows = 20
 	if len(d.Checkpoints) > 0 {
@@ -140,6 +193,12 @@ func (d *runDetails) print(a *app) {
 		}
 		a.printCall(signal.Name+"  "+state, signal.Error)
 	}
+	if len(d.Items) > 0 {
+		a.printf("\nlatest items of the stream\n")
+	}
+	for _, item := range d.Items {
+		a.printf("%s", item.line(a))
+	}
 }
 
 func (a *app) printCall(line, detail string) {
@@ -150,6 +209,12 @@ func (a *app) printCall(line, detail string) {
 }
 
 func (c pendingCall) summary(a *app) string {
+	if event, ok := map[string]string{runformat.StartCall: "the run may begin", runformat.DeadlineCall: "the run times out"}[c.Name]; ok {
+		if left := c.Until.Sub(a.now()); left > 0 {
+			return event + " in " + formatDuration(left) + ", at " + formatTime(c.Until)
+		}
+		return "passed " + a.formatAge(c.Until) + " ago, at " + formatTime(c.Until)
+	}
 	words, next := []string{"waiting for " + a.formatAge(c.Since)}, "deadline"
 	if c.Attempts > 0 {
 		words[0], next = pluralize(c.Attempts, "attempt", "attempts")+" in "+a.formatAge(c.Since), "retry"

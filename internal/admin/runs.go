@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin/hook"
@@ -79,4 +81,21 @@ func BlockageOf(in *mongostore.Inspection) Blockage {
 func (e *Executions) HasCustomCodec() bool {
 	origin, _ := e.Origin()
 	return flowSupportOf(origin).Config().Codec != flowSupportOf(e.Store).Config().Codec
+}
+
+// CancelsChildren reports whether an entry of a run is the event with which an engine cancels its children after Terminate.
+func CancelsChildren(entry mongostore.Entry) bool {
+	event, _ := entry.(mongostore.OutboxEntry)
+	return bytes.HasPrefix(event.Event, []byte(`{"cancel_children_of":`))
+}
+
+// HasChildrenToCancel reports whether a run has a pending or dead entry for which CancelsChildren is true.
+func HasChildrenToCancel(run *mongostore.Inspection) bool {
+	return slices.ContainsFunc(run.Outbox, func(e mongostore.OutboxEntry) bool { return CancelsChildren(e) }) ||
+		slices.ContainsFunc(run.Dead, func(d mongostore.DeadLetter) bool { return CancelsChildren(d.Entry) })
+}
+
+// IsDelayed reports whether a run waits for its flow.StartOptions.At.
+func IsDelayed(run mongostore.Summary) bool {
+	return run.Status == runformat.Waiting && run.ActivePath == runformat.StartCall
 }

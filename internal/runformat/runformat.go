@@ -185,6 +185,8 @@ type Snapshot struct {
 	FailedSteps []string `json:"failed_steps"`
 	Failure     Failure
 	Cancel      bool
+	TimedOut    bool     `json:"timed_out"`
+	ChildQueues []string `json:"child_queues"`
 	Parent      struct{ Queue string }
 }
 

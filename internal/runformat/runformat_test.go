@@ -21,11 +21,12 @@ func TestParseReadsTheFieldsThatFlowStores(t *testing.T) {
 		runformat.State
 	}{runformat.Failed, "down", runformat.State{
 		GenerationState: runformat.GenerationState{
-			Generation: bson.NewObjectID(), Input: value, FailedSteps: []string{"ship"},
+			Generation: bson.NewObjectID(), Input: value, FailedSteps: []string{"ship"}, ChildQueues: []string{"q"},
 			Calls:   map[string]runformat.CallState{"signal go#1": {Since: time.Now(), Signal: "go", Pending: true}},
 			Failure: runformat.Failure{Calls: []runformat.FailedCall{{Step: "ship"}}, Outcome: "down"},
 		},
 		Result: value, Signals: []runformat.Signal{{Name: "note", Payload: value}}, Cancel: true, Parent: runformat.ParentLink{Queue: "q"},
+		TimedOut: true,
 	}}
 	data, err := json.Marshal(stored)
 	require.NoError(t, err)

@@ -10,12 +10,12 @@ const SelectSignalInfix = ": signal "
 
 // SelectOfSource returns the pending Select to which the pending call with the given name adds a signal, or "" if there is none.
 // Both names may contain the infix, so the name alone cannot tell.
-func SelectOfSource(name string, isPending func(name string) bool) string {
+func SelectOfSource(name string, isPending map[string]bool) string {
 	if !strings.HasPrefix(name, SelectPrefix) {
 		return ""
 	}
 	for end := len(name); end > 0; {
-		if end = strings.LastIndex(name[:end], SelectSignalInfix); end > 0 && isPending(name[:end]) {
+		if end = strings.LastIndex(name[:end], SelectSignalInfix); end > 0 && isPending[name[:end]] {
 			return name[:end]
 		}
 	}

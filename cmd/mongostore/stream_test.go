@@ -1,0 +1,76 @@
+package main
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+const emitted = `"charging\u001b]0;x\u0007\u009b"`
+
+func TestStreamPrintsItemsAndDiscards(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "slow")
+	s.start(t, "silent")
+	s.emits = true
+	s.start(t, "retry")
+	s.isFixed.Store(true)
+	s.clock.Advance(time.Hour)
+	s.drain(t)
+
+	want := "    1  charge  " + emitted + "\n    2  charge  (discards this step's items since 1)\n    3  charge  " + emitted + "\n"
+	require.Equal(t, want, s.requireRun(t, "stream -queue slow retry", exitOK).out)
+	s.requireRun(t, "show -queue slow retry", exitOK, "latest items of the stream\n"+want)
+	r := s.requireRun(t, "stream -queue slow -json retry", exitOK, `{"position":3,"step":"charge","attempt":3,"value":`+emitted+"}\n")
+	require.Equal(t, map[string]any{"position": 2.0, "step": "charge", "attempt": 1.0, "discard": true}, r.jsonLines(t)[1])
+	require.Len(t, s.requireRun(t, "show -queue slow -json retry", exitOK).jsonLines(t)[0]["items"], 3)
+
+	require.Empty(t, s.requireRun(t, "stream -queue slow silent", exitOK, "run silent has no items").out)
+	s.requireRun(t, "stream -queue slow missing", exitNotFound, "run missing not found")
+	s.requireRun(t, "stream -queue slow -follow missing", exitNotFound, "run missing not found")
+	s.requireRun(t, "stream retry", exitNotFound, "-queue slow")
+	s.requireRun(t, "stream -outbox retry", exitUsage)
+	s.requireRun(t, "stream", exitUsage, "stream requires RUN")
+}
+
+func TestStreamPrintsMoreThanShow(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{Codec: taggedCodec{}}, "")
+	s.startWorkflow(t, "r", func(c *flow.Context) error {
+		return flow.Do(c, unprintable, func(ctx context.Context) (err error) {
+			for i := 0; i < 150 && err == nil; i++ {
+				err = flow.Emit(ctx, i)
+			}
+			return err
+		})
+	})
+	for line, count := range map[string]int{"stream r": 150, "stream -follow r": 150, "show -flow r": 100} {
+		require.Equal(t, count, strings.Count(s.requireRun(t, line, exitOK).out, "(needs the application's codec)\n"), line)
+	}
+	require.NotContains(t, s.requireRun(t, "stream -json r", exitOK).out, "value")
+}
+
+func TestStreamFollowsUntilTheRunFinishes(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.startWorkflow(t, "r", func(c *flow.Context) error {
+		_ = flow.Do(c, "first", func(ctx context.Context) error { return flow.Emit(ctx, 1) })
+		_ = flow.Sleep(c, "pause", time.Hour)
+		return flow.Do(c, "second", func(ctx context.Context) error { return flow.Emit(ctx, 2) })
+	})
+	ctx, pressCtrlC := context.WithTimeout(t.Context(), mongotest.Timeout)
+	defer pressCtrlC()
+	require.Equal(t, exitInterrupted, s.runWithContext(t, ctx, func(string) { pressCtrlC() }, "stream", "-follow", "r").code)
+
+	finish := sync.OnceFunc(func() { s.clock.Advance(time.Hour); s.drain(t) })
+	r := s.runWithContext(t, t.Context(), func(string) { finish() }, "stream", "-follow", "r")
+	require.Equal(t, runResult{exitOK, "    1  first  1\n    2  second  2\n", "mongostore: run r has finished; see `mongostore show -flow r`\n"}, r)
+}
