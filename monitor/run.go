@@ -40,21 +40,24 @@ func openRunQueue(store *admin.Executions) *runQueue {
 // runPage is the page of an execution that is a run.
 type runPage struct {
 	*executionPage
-	Snapshot        runformat.Snapshot
-	ParentIsHere    bool // the parent is in this queue, so the page can link to it
-	Blocked         *pendingCallRow
-	Calls           []pendingCallRow // the first pending calls, failing ones first
-	MoreCalls       int
-	LimitCalls      []pendingCallRow // the first waits for slots, which go on while other branches execute
-	Chart           stepChart
-	Input, Result   payloadView
-	Signals         []unreadSignalRow // the oldest unread signals
-	UnreadSignals   int
-	RejectedSignals []flow.RejectedSignal // the latest
-	HidesValues     bool                  // the values of steps are encoded by a custom codec
-	CanResume       bool
-	SignalNames     []string // of the signals that the run waits for
-	SignalKey       string   // deduplicates the signal if the form is submitted twice
+	Snapshot            runformat.Snapshot
+	ParentIsHere        bool // the parent is in this queue, so the page can link to it
+	Blocked             *pendingCallRow
+	Start, Deadline     timeView         // of StartOptions.At and Timeout, while they are pending
+	Calls               []pendingCallRow // the first pending calls, failing ones first
+	MoreCalls           int
+	LimitCalls          []pendingCallRow // the first waits for slots, which go on while other branches execute
+	Chart               stepChart
+	Input, Result       payloadView
+	Signals             []unreadSignalRow // the oldest unread signals
+	UnreadSignals       int
+	RejectedSignals     []flow.RejectedSignal // the latest
+	Items               []itemRow             // the latest
+	HasChildrenToCancel bool
+	HidesValues         bool // the values of steps and items are encoded by a custom codec
+	CanResume           bool
+	SignalNames         []string // of the signals that the run waits for
+	SignalKey           string   // deduplicates the signal if the form is submitted twice
 }
 
 type pendingCallRow struct {
@@ -62,6 +65,8 @@ type pendingCallRow struct {
 	Error        string
 	Attempts     int
 	Since, Until timeView
+	Signals      []string // the first that a Select waits for
+	MoreSignals  int
 	IsPaused     bool // the run is paused, so nothing happens at Until
 }
 
@@ -92,7 +97,10 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 		Input: m.newRunValueView(execution, Input, bytesOf(s.Input)), Result: m.newRunValueView(execution, Step, bytesOf(s.Result)),
 		CanResume: admin.HasFailedWork(execution.Inspection), SignalKey: rand.Text(),
 	}
-	data.setPendingCalls(r, d.Pending)
+	data.Items, data.HasChildrenToCancel = m.newItemRows(execution, d.Items), admin.HasChildrenToCancel(execution.Inspection)
+	calls, signalsBySelect := data.extractCalls(r, d.Pending)
+	d.Pending = calls
+	data.setPendingCalls(r, calls, signalsBySelect)
 	data.RejectedSignals = d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]
 	if data.Chart, err = m.newStepChart(r, execution, d); err != nil {
 		return page, err
@@ -114,10 +122,33 @@ func (m *monitor) newRunValueView(run *executionPage, kind Kind, data []byte) pa
 	return m.newPayloadView(Payload{kind, run.ID, run.Summary.DefinitionID, data}, maxShownEntryStepOrHeaderBytes)
 }
 
-func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending) {
+// extractCalls sets the run's delay and deadline. It returns the calls that the function has made, and the signals of each Select.
+func (p *runPage) extractCalls(r *pageRequest, pending []flow.Pending) (calls []flow.Pending, signalsBySelect map[string][]string) {
+	isPending, signalsBySelect := map[string]bool{}, map[string][]string{}
+	for _, call := range pending {
+		isPending[call.Name] = true
+	}
+	for _, call := range pending {
+		switch owner := runformat.SelectOfSource(call.Name, isPending); {
+		case call.Name == runformat.StartCall:
+			p.Start = r.newTimeView(call.Until)
+		case call.Name == runformat.DeadlineCall:
+			p.Deadline = r.newTimeView(call.Until)
+		case owner != "":
+			signalsBySelect[owner] = append(signalsBySelect[owner], call.Name[len(owner+runformat.SelectSignalInfix):])
+		default:
+			calls = append(calls, call)
+		}
+	}
+	return calls, signalsBySelect
+}
+
+func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending, signalsBySelect map[string][]string) {
 	var failing, waiting []pendingCallRow
 	for _, call := range pending {
-		row := p.newPendingCallRow(r, call)
+		row, signals := p.newPendingCallRow(r, call), signalsBySelect[call.Name]
+		row.Signals = signals[:min(len(signals), rowsPerPreviewTable)]
+		row.MoreSignals = len(signals) - len(row.Signals)
 		switch {
 		case call.Name == runformat.BlockedCall:
 			p.Blocked = &row
@@ -129,22 +160,26 @@ func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending) {
 		if row.LimitURL != "" && len(p.LimitCalls) < rowsPerPreviewTable {
 			p.LimitCalls = append(p.LimitCalls, row)
 		}
-		if row.Type == "signal" && len(p.SignalNames) < rowsPerPage {
+		if p.SignalNames = append(p.SignalNames, signals...); row.Type == "signal" {
 			p.SignalNames = append(p.SignalNames, row.Name)
 		}
 	}
+	p.SignalNames = p.SignalNames[:min(len(p.SignalNames), rowsPerPage)]
 	all := slices.Concat(failing, waiting)
 	p.Calls = all[:min(len(all), rowsPerPreviewTable)]
 	p.MoreCalls = len(all) - len(p.Calls)
 }
 
 func (p *executionPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCallRow {
-	return pendingCallRow{p.parseCallName(call.Name), call.Error, call.Attempts, r.newTimeView(call.Since), r.newTimeView(call.Until), p.Paused.IsSet()}
+	return pendingCallRow{
+		callName: p.parseCallName(call.Name), Error: call.Error, Attempts: call.Attempts,
+		Since: r.newTimeView(call.Since), Until: r.newTimeView(call.Until), IsPaused: p.Paused.IsSet(),
+	}
 }
 
 // callName is a parsed flow.Checkpoint.Name.
 type callName struct {
-	Type      string // step, sleep, signal, start, child or limit
+	Type      string // step, sleep, signal, start, child, limit, select or version
 	Name      string // as the workflow passed it
 	Note      string // distinguishes calls that have the same name
 	IsChild   bool

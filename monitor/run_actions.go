@@ -101,7 +101,9 @@ func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirm
 	})
 	return &confirmationPage{
 		Question: "Terminate “" + escapeAndTruncateLine(id) + "”?", Button: "Terminate", AsksForReason: true, Selected: selected,
-		Consequence: "The run fails at once, without undoing its effects, and cannot be resumed. Its children keep running. To let the run undo its effects, cancel it instead.",
+		Consequence: "The run fails at once, without undoing its effects, and cannot be resumed. " +
+			"Its children from StartChild are cancelled, and those from RunChild keep running. " +
+			"To let the run undo its effects, cancel it instead.",
 	}, err
 }
 

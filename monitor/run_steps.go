@@ -132,10 +132,26 @@ func (m *monitor) newStepRow(run *executionPage, call runCall) stepRow {
 	default:
 		row.Outcome = cp.Kind
 	}
-	// The monitor never decodes with a custom codec, which may decrypt. Decode fails if there is no value.
+	m.setValue(&row, run, cp)
+	return row
+}
+
+// setValue never decodes with a custom codec, which may decrypt. The values of Select and Version are the engine's own, and
+// always JSON. Decode fails if there is no value.
+func (m *monitor) setValue(row *stepRow, run *executionPage, cp *flow.Checkpoint) {
+	var winner string
 	var value json.RawMessage
-	if !m.runs.hasCustomCodec && cp.Decode(&value) == nil {
+	switch {
+	case row.Type == "start": // its value only marks the child as attached
+	case row.Type == "select":
+		if cp.Decode(&winner) == nil {
+			row.Note = "chose " + winner
+		}
+	case row.Type == "version":
+		if cp.Decode(&value) == nil {
+			row.Name = string(value)
+		}
+	case !m.runs.hasCustomCodec && cp.Decode(&value) == nil:
 		row.Value = m.newRunValueView(run, Step, value)
 	}
-	return row
 }

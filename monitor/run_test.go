@@ -171,7 +171,7 @@ func TestRelativesInAnotherQueue(t *testing.T) {
 	render := flow.Register(gpu, "render", waitForGo)
 	runs.Start(t, "film", nil, func(c *flow.Context, _ any) (any, error) { return flow.RunChild(c, render, "frame", nil) })
 	parents, children := monitor.New(runs.Engine.Store(), monitor.Options{}), monitor.New(gpu.Store(), monitor.Options{})
-	require.Contains(t, visibleText(t, parents, runURL("film")), "child frame (not in this queue): began just now, no deadline.")
+	require.Contains(t, visibleText(t, parents, runURL("film")), "child frame (not in this queue): began just now.")
 	require.Contains(t, visibleText(t, children, runURL("frame")), "child of film in the default queue")
 	require.NotContains(t, monitortest.Get(t, children, runURL("frame")).Body, "id=film")
 	requireErrorPage(t, monitortest.Get(t, parents, runURL("frame")), http.StatusNotFound, "may be in another queue")
