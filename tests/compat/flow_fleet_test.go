@@ -145,3 +145,26 @@ func (f *fleet) requireEnds() map[string]wf.StepLog {
 	requireOnlyScheduleIsPending(t, f.current.App)
 	return requireEffectsOnce(t, f.current.App)
 }
+
+func (f *fleet) drain(process string) { f.do(process, wf.Command{Verb: "drain"}) }
+
+func (f *fleet) signal(process, id string) {
+	f.do(process, wf.Command{Verb: "signal", Run: id, Name: "go", Payload: "now"})
+}
+
+// requireState requires the end of a finished run, or the status and the active path of another.
+func (f *fleet) requireState(id, want string) {
+	f.t.Helper()
+	run, err := f.current.Read(f.t.Context(), "", id)
+	require.NoError(f.t, err)
+	got := endOf(run)
+	if run.Summary.FinishedAt.IsZero() {
+		got += run.Summary.ActivePath
+	}
+	require.Equal(f.t, want, got, id)
+}
+
+func (f *fleet) requireAttempts(step string, processes ...string) {
+	f.t.Helper()
+	require.Equal(f.t, processes, processesOf(f.stepLogs()[step]), step)
+}

@@ -74,12 +74,6 @@ func (f *limitedFleet) afterPass(fn func()) {
 	require.NoError(f.t, mongotest.Receive(f.t, drained))
 }
 
-func (f *limitedFleet) drain(process string) { f.do(process, wf.Command{Verb: "drain"}) }
-
-func (f *limitedFleet) signal(process, id string) {
-	f.do(process, wf.Command{Verb: "signal", Run: id, Name: "go", Payload: "now"})
-}
-
 func (f *limitedFleet) enqueue(id string, calls ...wf.Call) {
 	require.NoError(f.t, f.current.StartWith(f.t.Context(), id, wf.NewScript(calls...), flow.StartOptions{Ticket: ticket}))
 }
@@ -93,29 +87,12 @@ func (f *limitedFleet) setOpen(isOpen bool) {
 	require.NoError(f.t, f.admitter.SetQuota(f.t.Context(), "l", "", quota))
 }
 
-// requireState requires the end of a finished run, or the status and the active path of another.
-func (f *limitedFleet) requireState(id, want string) {
-	f.t.Helper()
-	run, err := f.current.Read(f.t.Context(), "", id)
-	require.NoError(f.t, err)
-	got := endOf(run)
-	if run.Summary.FinishedAt.IsZero() {
-		got += run.Summary.ActivePath
-	}
-	require.Equal(f.t, want, got, id)
-}
-
 func (f *limitedFleet) requireUse(holders, waiting int) {
 	f.t.Helper()
 	all, err := f.admitter.LimitStats(f.t.Context())
 	require.NoError(f.t, err)
 	require.Len(f.t, all, 1)
 	require.Equal(f.t, []int{holders, waiting}, []int{all[0].Holders, all[0].Waiting}, "holders and waiting tickets")
-}
-
-func (f *limitedFleet) requireAttempts(step string, processes ...string) {
-	f.t.Helper()
-	require.Equal(f.t, processes, processesOf(f.stepLogs()[step]), step)
 }
 
 // storedTickets returns the top-level field of a run's document.

@@ -25,6 +25,7 @@ func TestMixedVersionsFlow(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *fleet){
 		"Alternately": testFlowAlternately, "LongHistory": testFlowLongHistory, "Concurrently": testFlowConcurrently,
 		"CommitsTakeAndEndLeases": testFlowCommitsTakeAndEndLeases, "HandedOverLeaseExpires": testFlowTakesOverHandedOverRun,
+		"Interactions": testFlowInteractions,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

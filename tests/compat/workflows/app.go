@@ -98,5 +98,8 @@ func (a *App) StartWith(ctx context.Context, id string, script Script, opts flow
 	return err
 }
 
+// Scripts returns the workflow "script" of the first queue, for the calls that the latest release lacks.
+func (a *App) Scripts() *flow.Workflow[Script, string] { return a.scripts[""] }
+
 // Close closes the store, but not the client.
 func (a *App) Close(ctx context.Context) error { return a.store.Close(ctx) }

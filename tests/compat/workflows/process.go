@@ -73,6 +73,12 @@ func (p *Process) Do(ctx context.Context, c Command) (err error) {
 		err = engine.Terminate(ctx, c.Run, "")
 	case "repair and resume":
 		err = errors.Join(p.Effects.Repair(ctx, c.Run, c.Name), engine.Resume(ctx, c.Run))
+	case "resume":
+		err = engine.Resume(ctx, c.Run)
+	case "describe":
+		_, err = engine.Describe(ctx, c.Run)
+	case "delete":
+		err = engine.Delete(ctx, c.Run)
 	case "pause":
 		_, err = engine.Store().Pause(ctx, c.Run)
 	case "end pause":
