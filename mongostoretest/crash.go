@@ -47,10 +47,11 @@ const defaultTimeBetweenSteps = time.Minute
 //   - The process crashes just before the write. The work since the previous write is then repeated.
 //   - The process crashes just after the write, before it gets the reply.
 //
-// A new process then finishes the work. The remaining steps and the end of the trial are postponed by the time that the
-// crashed process's leases take to expire, but the timeouts of workflows are not. The test stops at the first App.Outcome that differs, and prints the write and
-// the differences. A transaction counts as one write, and so does a batch of concurrent writes. So do the
-// checkpoints of up to ten consecutive steps with flow.StepOptions.MayRepeatAfterCrash, if those steps take less than a second.
+// A new process then finishes the work. The remaining steps and the end of the trial are postponed by the time that the crashed
+// process's leases take to expire, but the timeouts of workflows are not. The test stops at the first App.Outcome that differs,
+// and prints the write and the differences. A transaction counts as one write, and so does a batch of concurrent writes. So do
+// the checkpoints of up to ten consecutive steps with flow.StepOptions.MayRepeatAfterCrash, if those steps take less than a
+// second.
 //
 // app is called once per process, and must give client, database and clock to its stores. The writes of app itself, such
 // as those of Setup, cause no crash and must be idempotent. app must report failures to the t that it receives, which

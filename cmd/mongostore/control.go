@@ -210,7 +210,8 @@ func describeCancellation(hasQueued, hasDelayed, hasBegun bool) string {
 func checkStoppable(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 	err := checkUnfinished(ctx, x, run)
 	if err == nil && len(runformat.Parse(run.Data).ChildQueues) > 0 {
-		x.app.logf("stopping %s also cancels its unfinished children from StartChild, which may undo their effects", x.app.nameItem(run.Summary.ID))
+		name := x.app.nameItem(run.Summary.ID)
+		x.app.logf("stopping %s also cancels its unfinished children from StartChild, which may undo their effects", name)
 	}
 	return err
 }

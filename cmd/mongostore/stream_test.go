@@ -72,5 +72,6 @@ func TestStreamFollowsUntilTheRunFinishes(t *testing.T) {
 
 	finish := sync.OnceFunc(func() { s.clock.Advance(time.Hour); s.drain(t) })
 	r := s.runWithContext(t, t.Context(), func(string) { finish() }, "stream", "-follow", "r")
-	require.Equal(t, runResult{exitOK, "    1  first  1\n    2  second  2\n", "mongostore: run r has finished; see `mongostore show -flow r`\n"}, r)
+	const end = "mongostore: run r has finished; see `mongostore show -flow r`\n"
+	require.Equal(t, runResult{exitOK, "    1  first  1\n    2  second  2\n", end}, r)
 }
