@@ -122,7 +122,7 @@ func (a *activation) passOnCancellation(r *run) error {
 	return err
 }
 
-// cancelLateChild cancels a new child that passOnCancellation may have missed.
+// cancelLateChild cancels a new or reopened child that passOnCancellation may have missed.
 func (a *activation) cancelLateChild(q *queue, id string) error {
 	if r := a.latest(); r.Cancel {
 		return a.cancelChild(a.ctx, q, id, r.family(), afterCancel)

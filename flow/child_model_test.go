@@ -2,15 +2,20 @@ package flow_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // This file has faults that tests/flowmodel has found.
@@ -72,5 +77,70 @@ func TestAFormerLeaseHolderCancelsTheChildThatItStartsLate(t *testing.T) {
 		f.drain(e)
 
 		f.requireStatus(e, "the-child", "CANCELLED")
+	})
+}
+
+// failsOnceAndWaits returns a function that fails until Resume, and then waits forever.
+func failsOnceAndWaits() func(*flow.Context, int) (int, error) {
+	var attempts atomic.Int64
+	return func(c *flow.Context, _ int) (int, error) {
+		err := flow.Do(c, "try", func(context.Context) error {
+			if attempts.Add(1) == 1 {
+				return mongostore.Permanent(errors.New("down"))
+			}
+			return nil
+		})
+		if err != nil {
+			return 0, err
+		}
+		return flow.WaitForSignal[int](c, "never", 0)
+	}
+}
+
+func TestCancelReachesAChildThatIsReopenedAfterIt(t *testing.T) {
+	t.Parallel()
+	opts := flow.Options{Limits: map[string]flow.Limit{"runs": {Total: flow.Quota{Concurrency: 1}}}}
+	f := newFixtureFor(t, mongotest.ReplicaSet(t), "flow with a limit for runs", opts)
+	e := f.engine(opts)
+	_, err := registerAttachedPair(e, failsOnceAndWaits()).Start(f.ctx(), "r", 1, flow.StartOptions{Ticket: flow.Ticket{Limit: "runs"}})
+	require.NoError(t, err)
+	f.drain(e)
+	f.requireStatus(e, "r", "FAILED")
+
+	require.NoError(t, e.Resume(f.ctx(), "r")) // the child is reopened only once the parent has its slot
+	require.NoError(t, e.Cancel(f.ctx(), "r"))
+	f.drain(e)
+
+	f.requireStatus(e, "the-child", "CANCELLED")
+	f.requireStatus(e, "r", "CANCELLED")
+}
+
+func TestASecondTimeoutReachesAResumedChild(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		child := flow.Register(e, "child", failsOnceAndWaits())
+		parent := flow.Register(e, "parent", func(c *flow.Context, in int) (int, error) {
+			started, err := flow.StartChild(c, child, "the-child", in)
+			if err != nil {
+				return 0, err
+			}
+			_, _ = flow.WaitForSignal[int](c, "go", 0)
+			return started.Wait(c)
+		})
+		_, err := parent.Start(f.ctx(), "r", 1, flow.StartOptions{Timeout: time.Minute})
+		require.NoError(t, err)
+		f.drain(e)
+		require.NoError(t, e.Signal(f.ctx(), "r", "go", 1, ""))
+		f.clock.Advance(time.Minute)
+		f.drain(e)
+		f.requireStatus(e, "r", "FAILED") // without having seen the timeout
+		require.NoError(t, e.Resume(f.ctx(), "r"))
+		f.drain(e)
+
+		f.clock.Advance(time.Minute)
+		f.drain(e)
+
+		f.requireStatus(e, "the-child", "CANCELLED")
+		f.requireStatus(e, "r", "CANCELLED")
 	})
 }

@@ -76,6 +76,10 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 		return a.stamp(&checkpoint{name: name, kind: kindError, message: "the child was deleted before its result was stored", attempts: 1}, since)
 	case isFinished(child.Status):
 		return child.resultForParent(name, a.now())
+	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled
+		q, err := a.queueNamed(call.Queue)
+		c.stopIf(err)
+		c.stopIf(a.cancelLateChild(q, child.ID))
 	}
 	return nil
 }

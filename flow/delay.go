@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"slices"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -46,6 +47,9 @@ func (a *activation) startAgain() error {
 	_ = r.change(func() error {
 		r.dropTickets(func(ticket) bool { return true })
 		r.HasOldTickets, r.Deadline = false, time.Time{}
+		if slices.ContainsFunc(r.Signals, func(s signal) bool { return startsRun(s) && s.AfterCancel }) { // as in mustRunAgain
+			r.endCancellation()
+		}
 		r.start(&ch, a.now())
 		r.finishUnbegun(&ch)
 		return nil

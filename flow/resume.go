@@ -165,7 +165,7 @@ func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 			r.Resumes = withKey(r.Resumes, call.Step, r.Resumes[call.Step]+1)
 		}
 	}
-	r.FailedSteps, r.Deadline, r.Parent.Deadline = nil, time.Time{}, time.Time{}
+	r.FailedSteps, r.Deadline, r.Parent.Deadline, r.ChildrenCancelled = nil, time.Time{}, time.Time{}, false
 	r.begin(ch, now)
 }
 
