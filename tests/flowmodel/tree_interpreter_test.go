@@ -226,6 +226,7 @@ func (x *replay) runSelect(c *flow.Context, n *node, children []startedChild) er
 	case err != nil:
 		return err
 	case i > 0:
+		x.requireFinished(children[i-1].id)
 		return x.wait(c, children[i-1])
 	}
 	token, err := flow.WaitForSignal[int](c, n.name, -1)

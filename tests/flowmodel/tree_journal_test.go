@@ -164,6 +164,15 @@ func (x *replay) compareLocked(call string, result callResult) {
 	}
 }
 
+// requireFinished is for a child that Select has chosen. A dry run may have guessed that, and Resume may have reopened the child.
+func (x *replay) requireFinished(id string) {
+	child, exists := x.scenario.load(id)
+	x.scenario.locked(func() {
+		isExcused := !x.isReal || x.isStaleLocked() || !exists || x.scenario.resumedAt > 0
+		x.requireLocked(isExcused || isFinished(child.Summary), "Select has chosen %s, which is %s", id, child.Status)
+	})
+}
+
 // confirm notes that x is no dry run.
 func (x *replay) confirm() { x.scenario.locked(x.confirmLocked) }
 

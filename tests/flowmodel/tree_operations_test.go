@@ -28,6 +28,7 @@ var treeOperations = map[string]struct {
 	"terminate":         {1, onTreeRun(isUnfinished, (*treeScenario).terminateRun)},
 	"delete":            {1, onTreeRun(isFinished, (*treeScenario).deleteRun)},
 	"resume":            {3, onTreeRun(hasFailure, (*treeScenario).resumeRun)},
+	"resume and cancel": {3, onTreeRun(isFailedRoot, (*treeScenario).resumeAndCancel)},
 	"interrupt":         {3, (*treeScenario).interruptStep},
 	"take over":         {5, (*treeScenario).takeOver},
 	"release":           {5, (*treeScenario).release},
@@ -199,6 +200,15 @@ func (s *treeScenario) resumeRun(id string) {
 	}
 	if now := s.journal.mark(); err == nil && isFinished(s.runs[id]) {
 		s.locked(func() { s.resumedAt = now.position })
+	}
+}
+
+func isFailedRoot(run mongostore.Summary) bool { return run.Status == "FAILED" && run.ParentID == "" }
+
+func (s *treeScenario) resumeAndCancel(id string) {
+	s.resumeRun(id)
+	if s.refresh(); isUnfinished(s.runs[id]) {
+		s.cancelRun(id)
 	}
 }
 

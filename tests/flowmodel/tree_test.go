@@ -25,7 +25,7 @@ var treeThemes = []theme{
 	{name: "everything", stalls: 35, optional: 15, broken: 8},
 	{
 		name: "children", stalls: 50, optional: 5, broken: 8, calls: map[kind]int{kindSelect: 8, kindAttach: 10},
-		operations: map[string]int{"cancel": 6, "terminate": 3, "start and stall": 12},
+		operations: map[string]int{"cancel": 6, "terminate": 3, "start and stall": 12, "signal": 20, "deploy": 5},
 	},
 	{
 		name: "maps", stalls: 50, optional: 5, broken: 20, calls: map[kind]int{kindMap: 24},
@@ -35,7 +35,10 @@ var treeThemes = []theme{
 		name: "reruns", stalls: 45, optional: 10, broken: 12, calls: map[kind]int{kindStep: 20},
 		operations: map[string]int{"signal with start": 20, "interrupt": 6}, operationsDuringStall: map[string]int{"signal with start": 12},
 	},
-	{name: "limits", stalls: 30, optional: 5, broken: 10, hasLimits: true, operations: map[string]int{"start": 10, "terminate": 3}},
+	{
+		name: "limits", stalls: 30, optional: 5, broken: 25, hasLimits: true, calls: map[kind]int{kindAttach: 10},
+		operations: map[string]int{"start": 10, "terminate": 3, "resume and cancel": 12},
+	},
 	{name: "deploys and failures", stalls: 25, optional: 40, broken: 25, operations: map[string]int{"deploy": 10, "resume": 10}},
 }
 
