@@ -19,7 +19,7 @@ const maxItemBytes = 1 << 20
 // If a write fails, the step is executed again, whatever it returns, and does not use up an attempt.
 //
 // Returns ErrInvalid outside a step, after the step has returned, or if v cannot be encoded in 1 MiB. Any other error means that an
-// earlier write has failed or the lease is lost, so the step should return.
+// earlier write has failed, for example because the lease is lost, so the step should return.
 func Emit(ctx context.Context, v any) error {
 	em, ok := ctx.Value(emitterKey{}).(*emitter)
 	if !ok {

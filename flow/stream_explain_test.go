@@ -129,5 +129,6 @@ func (q checkpointQueries) explainTrim() {
 	}
 	finds, deletes := commandsTo(q.rec, "find flow_checkpoints"), commandsTo(q.rec, "delete flow_checkpoints")
 	q.requireCost(finds[slices.IndexFunc(finds, isOfRun("filter", "_id.run"))], 1, 200)
-	require.EqualValues(q.t, 199, q.requireCost(deletes[slices.IndexFunc(deletes, isOfRun("deletes", "0", "q", "_id.run"))], 1, 199).DocsExamined)
+	firstDelete := deletes[slices.IndexFunc(deletes, isOfRun("deletes", "0", "q", "_id.run"))]
+	require.EqualValues(q.t, 199, q.requireCost(firstDelete, 1, 199).DocsExamined)
 }

@@ -53,7 +53,8 @@ func streamDuringFault(t *testing.T, cluster *mongotest.Cluster, fault func()) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*mongotest.Timeout)
 	defer cancel()
 	newEngine := func() *flow.Engine {
-		store, err := mongostore.New(cluster.Client(options.Client().SetServerSelectionTimeout(2*time.Second)), mongostore.Config{Database: "stream"})
+		client := cluster.Client(options.Client().SetServerSelectionTimeout(2 * time.Second))
+		store, err := mongostore.New(client, mongostore.Config{Database: "stream"})
 		require.NoError(t, err)
 		e, err := flow.New(store, flow.Options{LeaseFor: 4 * time.Second})
 		require.NoError(t, err)
