@@ -54,10 +54,10 @@ type activation struct {
 	hasStoppedKeeper   bool
 	lookahead          *lookahead // nil unless the run was cancelled before the activation began
 	calls              map[string]callState
-	awaitedChildren    map[string]awaitedChild      // by checkpoint name
-	childWaits         map[string]int               // by run ID: the calls of Child.Wait
-	stoppedMaps        map[string]runformat.MapStop // by call; only those that this activation has stopped
-	seenRetryRequests  map[string]int64             // by checkpoint name: the value of run.RetryRequests that last ended a backoff
+	awaitedChildren    map[string]awaitedChild       // by checkpoint name
+	childWaits         map[string]int                // by run ID: the calls of Child.Wait
+	maps               map[string]runformat.MapState // by call; zero once all items have begun
+	seenRetryRequests  map[string]int64              // by checkpoint name: the value of run.RetryRequests that last ended a backoff
 	labels             map[string]string
 	transactionSlots   chan struct{} // nil until the first transaction
 	lastSeq            int

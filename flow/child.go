@@ -12,8 +12,8 @@ import (
 )
 
 // RunChild starts a run of w with the given ID, suspends until it has finished, and returns its result. w may
-// belong to the engine of another queue of the same store. Run IDs are unique in a queue, so derive id from
-// Context.RunID, and after ContinueAsNew also from the input. Unlike a child of StartChild, it is not cancelled with its parent.
+// belong to the engine of another queue of the same store. Run IDs are unique in a queue, so take id from
+// Context.ChildID. Unlike a child of StartChild, it is not cancelled with its parent.
 //
 // Returns a *StepError if the child does not end DONE, or if id belongs to a run that this call did not start. The
 // only other error is ErrCancelled.
@@ -120,7 +120,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	if stored := cmp.Or(existing, child); cp.kind == kindResult && stored.Parent.Attached {
 		cp.data.JSON = attachedMark
 		q.nudgeAfterStart(stored.Ticket, false)
-		c.stopIf(a.cancelLateChild(q, child.ID))
+		c.stopIf(a.cancelLateChild(failedCall{Child: child.ID, Queue: q.name}))
 	}
 	cp.at, cp.seq = since, seq-1 // sort the start before the child's result, even if that is already stored
 	cp = c.store(cp)

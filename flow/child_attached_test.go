@@ -1,12 +1,15 @@
 package flow_test
 
 import (
+	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 )
 
@@ -146,5 +149,64 @@ func TestInvalidArgumentsOfChildrenSelectMapAndVersionBlockTheRun(t *testing.T) 
 			"late Version":  {"first call", func(c *flow.Context) { maps("m", 1, fn)(c); flow.Version(c, 1) }},
 			"Version twice": {"first call", func(c *flow.Context) { flow.Version(c, 1); flow.Version(c, 1) }},
 		})
+	})
+}
+
+func TestResumeDoesNotContinueAfterAChildWasUndone(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		var isDown atomic.Bool
+		isDown.Store(true)
+		e := f.engine(flow.Options{})
+		w := registerUndoingChild(e, &steps)
+		charge := func(c *flow.Context) error { return flow.Do(c, "charge", failsWhile(&isDown)) }
+		start(f, registerProcedure(e, "parent", awaitsChild(w, "release the stock", charge, steps.step("ship"))), "run", 0)
+		f.drain(e)
+		isDown.Store(false)
+		require.ErrorIs(t, e.Resume(f.ctx(), "run"), flow.ErrFinished)
+		require.Equal(t, []string{"release the stock"}, steps.all())
+	})
+}
+
+func TestResumedChildOfACancelledParentIsCancelled(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		var isDown atomic.Bool
+		isDown.Store(true)
+		e := f.engine(flow.Options{})
+		pay := func(c *flow.Context) error { return flow.Do(c, "pay", failsWhile(&isDown)) }
+		w := registerProcedure(e, "child", inOrder(pay, steps.step("ship")))
+		finishes := registerProcedure(e, "finishes", func(c *flow.Context) error { _ = awaitBareSignal(c, "go"); return nil })
+		start(f, registerProcedure(e, "parent", inParallel(awaitsChild(w, "a"), awaitsChild(finishes, "b"))), "run", 0)
+		f.drain(e)
+		require.NoError(t, e.Cancel(f.ctx(), "run"))
+		f.drain(e)
+		f.requireStatus(e, "run", "FAILED")
+		isDown.Store(false)
+		require.NoError(t, e.Resume(f.ctx(), "run"))
+		f.drain(e)
+		require.Empty(t, steps.all())
+		f.requireStatus(e, "run", "CANCELLED")
+	})
+}
+
+func TestResumeKeepsATimeoutThatHasCancelledAChild(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		e := f.engine(flow.Options{LeaseFor: 24 * time.Hour})
+		startWith(f, registerProcedure(e, "parent", awaitsChild(registerUndoingChild(e, &steps), "release the stock", func(c *flow.Context) error {
+			return flow.Do(c, "charge", func(context.Context) error {
+				f.clock.Advance(time.Hour)
+				return mongostore.Permanent(errors.New("down"))
+			})
+		}, steps.step("ship"))), "run", inAnHour)
+		f.drain(e)
+
+		if e.Resume(f.ctx(), "run") == nil { // depends on whether the timeout or the failure has reached the child first
+			f.drain(e)
+			f.requireStatus(e, "run", "CANCELLED")
+		}
+
+		require.Equal(t, []string{"release the stock"}, steps.all())
 	})
 }

@@ -21,9 +21,13 @@ type family struct {
 	ParentID   string        `json:"cancel_children_of"`
 	Generation bson.ObjectID `json:"generation"`
 	Queues     []string      `json:"queues"`
+
+	beforeCancel func() error // if not nil, it precedes each cancellation, and may prevent it
 }
 
-func (r *run) family() family { return family{r.ID, r.Generation, r.ChildQueues} }
+func (r *run) family() family {
+	return family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}
+}
 
 // emitEvent makes an engine cancel the children once the run has no activation, which could still start more of them.
 func (f family) emitEvent(ch *mongostore.Changes) {
@@ -98,7 +102,9 @@ func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f family,
 		if !isAffected || reason == afterEnd && r.Cancel || reason == afterCancel && (link.Compensates || link.Cancelled) {
 			return errUnchanged
 		}
-		link.Cancelled = reason == afterCancel
+		if link.Cancelled = reason == afterCancel; f.beforeCancel != nil {
+			return f.beforeCancel()
+		}
 		return nil
 	})
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) { // such a child cannot run either
@@ -123,11 +129,13 @@ func (a *activation) passOnCancellation(r *run) error {
 }
 
 // cancelLateChild cancels a new or reopened child that passOnCancellation may have missed.
-func (a *activation) cancelLateChild(q *queue, id string) error {
-	if r := a.latest(); r.Cancel {
-		return a.cancelChild(a.ctx, q, id, r.family(), afterCancel)
+func (a *activation) cancelLateChild(call failedCall) error {
+	r := a.latest()
+	q, err := a.queueNamed(call.Queue)
+	if err != nil || !r.Cancel {
+		return err
 	}
-	return nil
+	return a.cancelChild(a.ctx, q, call.Child, r.family(), afterCancel)
 }
 
 // cancelChildrenAfter must precede the commit of o. After the commit, a crash would leave the children running.
@@ -140,7 +148,19 @@ func (a *activation) cancelChildrenAfter(o outcome) error {
 	}
 	ctx, cancel := a.writeContext()
 	defer cancel()
-	return a.cancelChildren(ctx, f, afterEnd)
+	if len(o.failedCalls) > 0 {
+		f.beforeCancel = a.forbidResume
+	}
+	return unlessRunEnded(a.cancelChildren(ctx, f, afterEnd))
+}
+
+// forbidResume keeps a failed run from continuing after a child has undone its work. The commit also checks the lease, so that a
+// former holder cannot cancel a child that Resume has reopened.
+func (a *activation) forbidResume() error {
+	return a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+		mustCommit, r.ChildrenAbandoned = !r.ChildrenAbandoned, true
+		return mustCommit, false, nil
+	})
 }
 
 // cancelStrayChildren is for an activation that has ended with err. If it has lost its lease, it may have created a child after

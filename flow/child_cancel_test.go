@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -300,4 +303,35 @@ func fanOut(c *flow.Context, w intWorkflow, in, count int) error {
 		return child.Wait(c)
 	})
 	return err
+}
+
+func TestEndOfAGenerationReadsFewChildren(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var last atomic.Pointer[bson.Raw]
+		monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+			if e.CommandName == "find" && strings.Contains(e.Command.Lookup("filter").String(), `"parent_id": "run"`) {
+				command := append(bson.Raw{}, e.Command...)
+				last.Store(&command)
+			}
+		}}
+		e := f.engineOn(f.server.Client(t, options.Client().SetMonitor(monitor)), mongostore.Config{Clock: f.clock}, flow.Options{})
+		w := flow.Register(e, "child", func(*flow.Context, int) (int, error) { return 0, nil })
+		start(f, flow.Register(e, "parent", func(c *flow.Context, n int) (int, error) {
+			if err := awaitsChild(w, fmt.Sprint("child ", n))(c); err != nil || n == 24 {
+				return 0, err
+			}
+			return 0, flow.ContinueAsNew(n + 1)
+		}), "run", 0)
+		f.drain(e)
+		var command bson.D
+		for _, key := range []string{"find", "filter", "sort", "hint", "limit"} {
+			if v, err := last.Load().LookupErr(key); err == nil {
+				command = append(command, bson.E{Key: key, Value: v})
+			}
+		}
+		explain := bson.D{{Key: "explain", Value: command}, {Key: "verbosity", Value: "executionStats"}}
+		plan, err := f.client.Database(f.db).RunCommand(f.ctx(), explain).Raw()
+		require.NoError(t, err)
+		require.Less(t, plan.Lookup("executionStats", "totalDocsExamined").AsInt64(), int64(10), "%v", command)
+	})
 }

@@ -22,6 +22,14 @@ func (a *activation) addChildWaiters(name string, n int) {
 	a.awaitedChildren = withKey(a.awaitedChildren, name, awaited)
 }
 
+// mayHaveNewResult reports whether r has changed since an awaited result was last found missing.
+func (a *activation) mayHaveNewResult(name string, r *run) bool {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	awaited, ok := a.awaitedChildren[name]
+	return ok && awaited.checkedAt < r.Wakeups
+}
+
 // pendingChildren returns the waits for children. stateMu must be held.
 func (a *activation) pendingChildren() (children []Pending) {
 	for name, awaited := range a.awaitedChildren {
@@ -45,7 +53,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 	for {
 		changed := a.nextChange()
 		r := c.snapshot(time.Time{})
-		if ch.isAttached { // it may have finished while the branch made other calls
+		if ch.isAttached && a.mayHaveNewResult(name, r) { // it may have finished while the branch made other calls
 			c.stopIf(a.readChildResults(r.Wakeups))
 		}
 		if cp := a.history.get(name); cp != nil {
@@ -69,7 +77,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
 	a := c.activation
 	c.confirmHistory()
-	child, err := a.resumeChild(a.ctx, a.id, call, a.initial.ResumedChildren[call.Child])
+	child, err := a.resumeChild(a.ctx, a.latest(), call, a.initial.ResumedChildren[call.Child])
 	c.stopIf(err)
 	switch {
 	case child == nil:
@@ -77,9 +85,7 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 	case isFinished(child.Status):
 		return child.resultForParent(name, a.now())
 	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled
-		q, err := a.queueNamed(call.Queue)
-		c.stopIf(err)
-		c.stopIf(a.cancelLateChild(q, child.ID))
+		c.stopIf(a.cancelLateChild(call))
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"runtime"
 	"runtime/debug"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -45,6 +46,15 @@ func (s *branchState) isAheadOfOtherProcesses() bool { return s.mayCancelStep &&
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
 func (c *Context) RunID() string { return c.activation.id.run }
+
+// ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run starts over, by ContinueAsNew, StartOptions.Rerun or
+// Workflow.SignalWithStart, its children need new IDs. ChildID then appends "~1", "~2" and so on. Like RunID, it is allowed in steps.
+func (c *Context) ChildID(name string) string {
+	if restarts := c.activation.initial.Restarts; restarts > 0 {
+		return fmt.Sprintf("%s/%s~%d", c.RunID(), name, restarts)
+	}
+	return c.RunID() + "/" + name
+}
 
 // SetLabel sets a label by which mongostore.Store.List finds the run. The label is stored when the run next
 // suspends or finishes, or after about 10 s. A label beyond the limits of mongostore.Labeled blocks the run.
@@ -182,6 +192,22 @@ func (c *Context) leaveHistory(name string) *checkpoint {
 		return c.skip(name)
 	}
 	return nil
+}
+
+// fixNumber returns the number in the named checkpoint. If there is none, it first stores the result of choose. Unlike other calls,
+// it neither ends a dry run nor shows that the next step has not begun, because a deploy may have added it.
+func (c *Context) fixNumber(name string, choose func() int) int {
+	a := c.activation
+	cp := a.history.get(name)
+	if c.reserveName(name, cp); cp == nil {
+		c.item.endReplay()
+		cp = &checkpoint{name: name, kind: kindResult, data: payload{JSON: strconv.Itoa(choose())}}
+		if mayCancelStep := c.mayCancelStep; a.dry == nil {
+			cp = c.store(a.stamp(cp, a.now()))
+			c.mayCancelStep = c.mayCancelStep && mayCancelStep
+		}
+	}
+	return mustDecode[int](c, "the checkpoint "+name, cp.data)
 }
 
 // replayLatest is like replay, for a step or child that Resume has retried resumes times. Each retry has its own

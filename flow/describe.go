@@ -44,7 +44,8 @@ type RejectedSignal struct {
 // Checkpoint is the stored outcome of one call.
 type Checkpoint struct {
 	// Name is "step <name>", "retry <n> <name>" for a step after Resume, "sleep <name>", "signal <name>#<k>" for
-	// the k-th wait, "start <id>", "child <id>", "retry-child <n> <id>" for a child after Resume, "select <name>" or "version".
+	// the k-th wait, "start <id>", "child <id>", "retry-child <n> <id>" for a child after Resume, "select <name>",
+	// "map <name>" for the start of a Map, or "version".
 	// Kind is "result", "error", "signal", "timeout" or "cancelled". Error is the text of the last error, if Kind is "error".
 	Name, Kind, Error string
 	// Attempts is the number of attempts of a step, and 0 for a wait.

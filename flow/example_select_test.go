@@ -19,11 +19,11 @@ func ExampleStartChild() {
 		return c.RunID(), flow.Sleep(c, "think", delay)
 	})
 	race := flow.Register(e, "race", func(c *flow.Context, _ string) (string, error) {
-		slow, err := flow.StartChild(c, quote, c.RunID()+"/slow", time.Hour)
+		slow, err := flow.StartChild(c, quote, c.ChildID("slow"), time.Hour)
 		if err != nil {
 			return "", err
 		}
-		fast, err := flow.StartChild(c, quote, c.RunID()+"/fast", 0)
+		fast, err := flow.StartChild(c, quote, c.ChildID("fast"), 0)
 		if err != nil {
 			return "", err
 		}

@@ -44,10 +44,12 @@ const (
 
 	// stoppingSnapshot has the members for delays, deadlines, attached children, Select, Map and reruns.
 	stoppingSnapshot = `{"id":"r","definition_id":"","status":"","version":0,"generation":"000000000000000000000000","input":{},
-		"calls":{"c":{"select":"s"}},"child_queues":[""],"children_cancelled":true,"maps":{"map m":{"begun":2,"cancelled":true}},
+		"calls":{"c":{"select":"s"}},"child_queues":[""],"children_cancelled":true,"children_abandoned":true,
+		"maps":{"map m":{"begun":2,"stopped":true,"cancelled":true}},
 		"signals_before":3,"signals":[{"number":0,"name":"","payload":{},"starts":true,"after_cancel":true}],
 		"parent":{"generation":"000000000000000000000000","seq":0,"started_at":"0001-01-01T00:00:00Z","attached":true,"compensates":true,
-		"deadline":"2024-01-01T00:00:00Z","cancelled":true},"start_at":"2024-01-01T00:00:00Z","timeout":4,"deadline":"2024-01-01T00:00:00Z",
+		"deadline":"2024-01-01T00:00:00Z","cancelled":true},"restarts":5,
+		"start_at":"2024-01-01T00:00:00Z","timeout":4,"deadline":"2024-01-01T00:00:00Z",
 		"timed_out":true,"has_old_tickets":true}`
 
 	// noMoreTicketsSnapshot keeps an empty list, which shows that the document has the field tickets.
@@ -80,7 +82,8 @@ func newFullRun() *run {
 func newStoppingRun() *run {
 	r, day := &run{Header: mongostore.Header{ID: "r"}}, time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 	r.Calls, r.ChildQueues, r.ChildrenCancelled = map[string]callState{"c": {Select: "s"}}, []string{""}, true
-	r.Maps, r.SignalsBefore = map[string]runformat.MapStop{"map m": {Begun: 2, Cancelled: true}}, 3
+	r.Maps, r.SignalsBefore = map[string]runformat.MapState{"map m": {Begun: 2, Stopped: true, Cancelled: true}}, 3
+	r.ChildrenAbandoned, r.Restarts = true, 5
 	r.Signals = []signal{{Starts: true, AfterCancel: true}}
 	r.Parent = runformat.ParentLink{Attached: true, Compensates: true, Deadline: day, Cancelled: true}
 	r.StartAt, r.Timeout, r.Deadline, r.TimedOut, r.HasOldTickets = day, 4, day, true, true

@@ -217,3 +217,18 @@ func TestInterruptibleStepsShareOnePoll(t *testing.T) {
 		}
 	})
 }
+
+func TestStepIsInterruptedIfItsRunIsDeletedBetweenTwoPolls(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, operator := f.engine(flow.Options{LeaseFor: time.Hour}), f.engine(flow.Options{})
+		ended := make(chan struct{})
+		start(f, flow.Register(e, "w", funcOfOneStepWithInput(func(ctx context.Context) error {
+			defer close(ended)
+			assert.NoError(t, operator.Terminate(f.ctx(), "r", ""))
+			assert.NoError(t, operator.Delete(f.ctx(), "r"))
+			return awaitInterrupt(f, ctx)
+		})), "r", 0)
+		f.run(e)
+		awaitClosed(f, ended)
+	})
+}

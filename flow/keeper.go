@@ -23,6 +23,7 @@ type keeper struct {
 	quit          context.CancelFunc
 	done          chan struct{}
 	storedVersion atomic.Int64 // a version that the run is known to have reached
+	isDeleted     atomic.Bool  // a poll has not found the run
 }
 
 const (
@@ -77,7 +78,7 @@ func (a *activation) keep(ctx context.Context, k *keeper) {
 			return
 		}
 		err := a.saveTickets()
-		if err == nil && k.storedVersion.Load() > a.latest().Version {
+		if err == nil && (k.isDeleted.Swap(false) || k.storedVersion.Load() > a.latest().Version) {
 			_, err = a.refresh()
 		}
 		switch {
@@ -134,9 +135,13 @@ func (w *keepers) poll(ctx context.Context, q *queue) {
 			interruptsPolledAt = time.Now()
 		}
 		if ids := w.runsToPoll(pollsInterrupts); len(ids) > 0 {
-			versions, _ := q.readVersions(context.WithoutCancel(ctx), ids) // a cancelled command would close its connection
-			for id, version := range versions {
-				w.noteVersion(id, version)
+			versions, err := q.readVersions(context.WithoutCancel(ctx), ids) // a cancelled command would close its connection
+			for _, id := range ids {
+				if version, exists := versions[id]; exists {
+					w.noteVersion(id, version)
+				} else if err == nil {
+					w.noteDeleted(id)
+				}
 			}
 		}
 	}
@@ -174,6 +179,15 @@ func (w *keepers) noteVersion(id string, version int64) {
 	defer w.mu.Unlock()
 	if k := w.byRun[id].keeper; k != nil && version > k.storedVersion.Load() {
 		k.storedVersion.Store(version)
+		k.signal()
+	}
+}
+
+func (w *keepers) noteDeleted(id string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if k := w.byRun[id].keeper; k != nil {
+		k.isDeleted.Store(true)
 		k.signal()
 	}
 }

@@ -113,7 +113,7 @@ func TestMapRepeatsTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
 		}), "run", 0)
 		require.True(t, crashed.drainUntilFrozen(2))
 		e := deployFunc(f, func(c *flow.Context) ([]int, error) {
-			return mapOver(c, 9, 2, func(c *flow.Context, i int) error {
+			return mapOver(c, 9, 1, func(c *flow.Context, i int) error { // even with a lower limit
 				if i == 0 {
 					return errors.New("declined")
 				}
@@ -221,5 +221,77 @@ func TestMapNestsAndBlocksTheRunAfterAPanic(t *testing.T) {
 		f.clock.RunUntilIdle(t, deployFunc(f, version(false)))
 
 		require.Equal(t, [][]int{{0, 1}, {}, {20, 21, 22}}, result(f, run))
+	})
+}
+
+func TestMapWithALowerLimitReportsItsBegunItems(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps, seen stepJournal
+		version := func(limit int) func(*flow.Context) (int, error) {
+			return func(c *flow.Context) (int, error) {
+				results, err := mapOver(c, 6, limit, func(c *flow.Context, i int) error {
+					if i == 0 {
+						_, err := flow.WaitForSignal[int](c, "approval", time.Hour)
+						return err
+					}
+					return steps.do(c, fmt.Sprint("charge ", i))
+				})
+				seen.add(fmt.Sprint(results))
+				return 0, err
+			}
+		}
+		e, _ := startFunc(f, version(2))
+		f.drain(e)
+		require.Len(t, steps.all(), 5)
+		f.clock.RunUntilIdle(t, deployFunc(f, version(1)))
+		require.Equal(t, []string{"[0 2 3 4 5 6]"}, seen.all())
+	})
+}
+
+func TestMapBeginsNoItemIfAFailureArrivesTogetherWithSuccesses(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		w := registerUndoingChild(e, new(stepJournal))
+		start(f, registerFunc(e, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 12, 4, func(c *flow.Context, i int) error { return awaitsChild(w, fmt.Sprint(i))(c) })
+		}), "run", 0)
+		f.drain(e)
+		_, err := e.Store().Pause(f.ctx(), "run")
+		require.NoError(t, err)
+		for i := range 3 {
+			require.NoError(t, e.Signal(f.ctx(), fmt.Sprint(i), "go", 1, ""))
+		}
+		require.NoError(t, e.Terminate(f.ctx(), "3", "declined"))
+		f.drain(e)
+
+		_, err = e.Store().Resume(f.ctx(), "run")
+		require.NoError(t, err)
+		f.drain(e)
+
+		f.requireStatus(e, "run", "FAILED")
+		require.NotContains(t, f.checkpoints(e, "run"), "start 4: result")
+	})
+}
+
+// An item with two branches has left its history in one, and is still replaying in the other.
+func TestMapWithBranchesBeginsNoItemAfterCancel(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		e, _ := startFunc(f, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 30, 2, func(c *flow.Context, i int) error {
+				pay := func(context.Context) error { steps.add(fmt.Sprint(i)); return nil }
+				_ = flow.Do(c, fmt.Sprint("pay ", i), pay, flow.StepOptions{IgnoreCancel: true})
+				return inParallel(waitFor(fmt.Sprint(i)), func(c *flow.Context) error {
+					if i == 1 {
+						time.Sleep(100 * time.Millisecond) // stands for a long replay
+					}
+					return new(stepJournal).do(c, fmt.Sprint("mail ", i))
+				})(c)
+			})
+		})
+		f.drain(e)
+		require.NoError(t, e.Cancel(f.ctx(), "run"))
+		f.drain(e)
+		require.ElementsMatch(t, []string{"0", "1"}, steps.all())
 	})
 }

@@ -118,7 +118,7 @@ func (a *activation) applyProgress(r *run) {
 		r.Signals[i].Error = cmp.Or(a.decodeErrors[s.Number], s.Error)
 	}
 	a.applyTickets(r)
-	a.applyMapStops(r)
+	a.applyMaps(r)
 	r.ChildrenCancelled = r.ChildrenCancelled || a.hasCancelledChildren.Load()
 	r.Calls = withShortErrors(a.calls)
 	a.markAddedCalls(r.Calls)
@@ -166,19 +166,27 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload) {
 	r.GenerationState = a.newGeneration(input)
 	r.Calls, r.InheritedCancel = a.nextGenerationCalls, r.Cancel
+	r.Restarts++
 	r.noteSignalsBefore()
 	r.activate(ch)
 }
 
 // applyEnd finishes r with the outcome of a function that has returned.
 func (a *activation) applyEnd(r *run, ch *mongostore.Changes, o outcome) {
-	if o.status == runformat.Cancelled && (r.TimedOut || r.isOverdue(a.now())) { // a child may have noticed the deadline first
-		r.TimedOut, o.message = true, storable("timed out: "+o.message)
-	} else if r.TimedOut && !o.sawCancel { // so that Resume counts the timeout again
+	hasChildren := len(r.ChildQueues) > 0
+	if hasChildren && r.isOverdue(a.now()) && o.status != runformat.Done { // they may have noticed the deadline first
+		r.Cancel, r.TimedOut = true, true
+	}
+	if r.TimedOut && o.status == runformat.Cancelled {
+		o.message = storable("timed out: " + o.message)
+	} else if r.TimedOut && !o.sawCancel && !hasChildren { // nothing was undone, so Resume may count the timeout again
 		r.Cancel, r.TimedOut, r.Parent.Cancelled = false, false, false
 	}
-	if o.status != runformat.Failed {
+	if o.status != runformat.Failed && !r.TimedOut {
 		r.waiveSignals()
+	}
+	if r.ChildrenAbandoned {
+		o.failedCalls = nil
 	}
 	r.Result = o.value
 	r.finish(ch, o.status, o.message)

@@ -2,11 +2,13 @@ package flow
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // SignalWithStart sends a signal as Engine.Signal does. In the same commit, it first starts the run if the ID has none, or replaces
@@ -15,8 +17,9 @@ import (
 //
 // The signal is not lost if the run is about to finish. If the function returns while such a signal is unread, the run starts over
 // with the same input and a new deadline, and the function's result is dropped. That happens again only if the function has read
-// a signal, or another one has arrived. If the run fails instead, the signal waits for Engine.Resume or the next run with this ID.
-// After Engine.Cancel or Engine.Terminate, the signals that were sent earlier start nothing.
+// a signal, or another one has arrived. If the run fails, or times out before it has read any signal, the unread ones pass to the
+// next run with this ID. That run does not get the signals that were read, so let their steps retry. After Engine.Cancel or
+// Engine.Terminate, the signals that were sent earlier start nothing.
 //
 // Returns ErrTooManySignals, or ErrExists if another workflow of the queue has a run with this ID.
 // Returns ErrInvalid if an argument is invalid or id belongs to a child, together with ErrTooLarge as for Start and Signal.
@@ -41,9 +44,10 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 	e, r := w.engine, new(run)
 	var replaced generationID
 	var dropped []signal
+	var failure string
 	opts := mongostore.UpdateOptions{EventID: key, Create: true}
 	err := e.updateInto(ctx, fresh.ID, r, opts, func(r *run, ch *mongostore.Changes) (err error) {
-		replaced, dropped = generationID{}, nil
+		replaced, dropped, failure = generationID{}, nil, ""
 		starts := r.Version == 0 || isFinished(r.Status)
 		switch {
 		case r.Version > 0 && r.DefinitionID != fresh.DefinitionID:
@@ -51,7 +55,9 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 		case r.ParentID != "":
 			return invalid("id", "must not belong to a child")
 		case starts:
-			replaced = r.generationID()
+			if replaced = r.generationID(); r.Status == runformat.Failed {
+				failure = r.Outcome
+			}
 			err = e.replace(ctx, r, ch, fresh)
 		case s == nil:
 			return errUnchanged
@@ -66,12 +72,17 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 		return err
 	})
 	switch err = unlessUnchanged(err); {
+	case errors.Is(err, ErrTooManySignals) && !replaced.generation.IsZero(): // only a new run can read those signals
+		_, rerunErr := w.rerun(ctx, fresh, nil, "")
+		return nil, errors.Join(err, rerunErr)
 	case err != nil:
 		return nil, err
 	case r.DefinitionID != fresh.DefinitionID:
 		return nil, r.otherWorkflowError(&mongostore.ConflictError{ExecutionID: r.ID, Actual: r.Version})
 	}
-	e.warnOfDroppedSignals(r.ID, dropped)
+	if e.warnOfDroppedSignals(r.ID, dropped); failure != "" {
+		e.cfg.Logger.Warn("flow: a new run has replaced a failed one", "run", r.ID, "error", failure)
+	}
 	e.afterRerun(ctx, r, replaced)
 	h := w.Handle(r.ID)
 	h.minVersion = r.Version
@@ -88,6 +99,9 @@ func (q *queue) replace(ctx context.Context, r *run, ch *mongostore.Changes, fre
 	r.DefinitionID, r.State = fresh.DefinitionID, fresh.State
 	r.Stream = stream
 	r.LastSignal, r.Wakeups, r.Tickets = old.LastSignal, old.Wakeups, old.Tickets
+	if old.Version > 0 {
+		r.Restarts = old.Restarts + 1
+	}
 	if slices.ContainsFunc(old.Signals, startsRun) {
 		unread, err := q.unreadSignals(ctx, &old)
 		if err != nil {
@@ -122,6 +136,11 @@ func (e *Engine) afterRerun(ctx context.Context, r *run, replaced generationID) 
 // startsRun reports whether an unread signal keeps its run from finishing.
 func startsRun(s signal) bool { return s.Starts && s.Error == "" }
 
+// mustRead is startsRun, but also considers the Cancel of an earlier release, which does not call waiveSignals.
+func (r *run) mustRead(s signal) bool {
+	return startsRun(s) && (!r.Cancel || r.TimedOut || s.AfterCancel)
+}
+
 // waiveSignals lets the run finish without reading the signals that it has now.
 func (r *run) waiveSignals() {
 	r.Signals = slices.Clone(r.Signals)
@@ -141,7 +160,6 @@ func (r *run) noteSignalsBefore() {
 // had the signal from its start, and has read none, would only do the same again.
 func (a *activation) mustRunAgain(r *run) bool {
 	return slices.ContainsFunc(r.Signals, func(s signal) bool {
-		isWaived := r.Cancel && !r.TimedOut && !s.AfterCancel
-		return startsRun(s) && !isWaived && (s.Number > r.SignalsBefore || a.history.hasConsumedAny())
+		return r.mustRead(s) && (s.Number > r.SignalsBefore || a.history.hasConsumedAny())
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -295,5 +296,118 @@ func TestDebouncingRunHandlesEachSignalOfFourProcessesOnce(t *testing.T) {
 
 		require.Equal(t, slices.Sorted(slices.Values(want)), slices.Sorted(slices.Values(handled.all())))
 		t.Logf("%d signals in %d batches", len(want), len(batches.all()))
+	})
+}
+
+func collectItems(c *flow.Context) (items []string, _ error) {
+	for {
+		item, err := flow.WaitForSignal[string](c, "item", time.Minute)
+		if errors.Is(err, flow.ErrTimeout) {
+			return items, nil
+		} else if err != nil {
+			return nil, err
+		}
+		items = append(items, item)
+	}
+}
+
+func failsWhile(isDown *atomic.Bool) func(context.Context) error {
+	return func(context.Context) error {
+		if isDown.Load() {
+			return mongostore.Permanent(errors.New("down"))
+		}
+		return nil
+	}
+}
+
+func TestSignalWithStartAfterCancelIsHandled(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		e := f.engine(flow.Options{})
+		w := registerProcedure(e, "w", func(c *flow.Context) error {
+			items, err := collectItems(c)
+			if err != nil {
+				return err
+			}
+			return steps.do(c, fmt.Sprint(items))
+		})
+		signalWithStart(f, w, "a")
+		f.drain(e)
+		require.NoError(t, e.Cancel(f.ctx(), "r"))
+		signalWithStart(f, w, "b")
+		f.clock.RunUntilIdle(t, e)
+		require.Equal(t, []string{"[b]"}, steps.all(), "%s %v", f.describe(e, "r").Summary.Status, f.checkpoints(e, "r"))
+	})
+}
+
+func TestTimeoutKeepsTheStartingSignal(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		e := f.engine(flow.Options{})
+		w := registerProcedure(e, "w", func(c *flow.Context) error {
+			if err := new(stepJournal).do(c, "load"); err != nil {
+				return err
+			}
+			items, err := collectItems(c)
+			if err != nil {
+				return err
+			}
+			return steps.do(c, fmt.Sprint(items))
+		})
+		_, err := w.SignalWithStart(f.ctx(), "r", 0, "item", "a", "a", inAnHour)
+		require.NoError(t, err)
+		f.clock.Advance(2 * time.Hour)
+		f.clock.RunUntilIdle(t, e)
+		signalWithStart(f, w, "b")
+		f.clock.RunUntilIdle(t, e)
+		require.Equal(t, []string{"[a b]"}, steps.all())
+	})
+}
+
+func TestSignalWithStartRestartsAFailedRunThatIsFull(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var isDown atomic.Bool
+		isDown.Store(true)
+		e := f.engine(flow.Options{})
+		w := registerProcedure(e, "w", func(c *flow.Context) error {
+			if err := flow.Do(c, "connect", failsWhile(&isDown)); err != nil {
+				return err
+			}
+			_, err := collectItems(c)
+			return err
+		})
+		item := fmt.Sprintf("%0500000d", 0)
+		send := func() error { _, err := w.SignalWithStart(f.ctx(), "r", 0, "item", item, ""); return err }
+		for range 2 {
+			require.NoError(t, send())
+			f.drain(e)
+		}
+		f.requireStatus(e, "r", "FAILED")
+		isDown.Store(false)
+		require.ErrorIs(t, send(), flow.ErrTooManySignals)
+		f.clock.RunUntilIdle(t, e)
+		require.NoError(t, send())
+	})
+}
+
+func TestChildIDChangesEachTimeThatTheRunStartsOver(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var children stepJournal
+		e := f.engine(flow.Options{})
+		send := registerProcedure(e, "send", func(c *flow.Context) error { return children.do(c, c.RunID()) })
+		w := flow.Register(e, "w", func(c *flow.Context, generation int) (int, error) {
+			if err := awaitsChild(send, c.ChildID("send"))(c); err != nil || generation > 0 {
+				return 0, errors.Join(err, awaitBareSignal(c, "item"))
+			}
+			return 0, flow.ContinueAsNew(1)
+		})
+		for _, items := range [][]string{{"a", "b"}, {"c"}} {
+			for _, item := range items {
+				signalWithStart(f, w, item)
+			}
+			f.drain(e)
+		}
+
+		require.Equal(t, []string{"r/send", "r/send~1", "r/send~2", "r/send~3", "r/send~4"}, children.all())
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// Handle refers to one run. It is safe for concurrent use.
+// Handle refers to the run with an ID, and after StartOptions.Rerun to the run that has replaced it. It is safe for concurrent use.
 type Handle[Out any] struct {
 	engine       *Engine
 	workflow, id string

@@ -46,8 +46,8 @@ func (r *run) wasResumed() bool { return len(r.Resumes) > 0 || len(r.ResumedChil
 // results are kept. The function must have returned the *StepError of those calls, wrapped or not, without making another
 // call, and the same must hold for each failed child. Otherwise the run could repeat work that it has already undone, and
 // Resume returns ErrFinished. Given a FAILED child, Resume resumes its parent, which must have failed with that child's error.
-// A reopened run with a StartOptions.Ticket waits for a new slot, and its StartOptions.Timeout counts again. Children that were
-// cancelled when the run failed stay cancelled.
+// A reopened run with a StartOptions.Ticket waits for a new slot, and its StartOptions.Timeout counts again. If the run's failure
+// has cancelled a child of StartChild, Resume returns ErrFinished too.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {
@@ -140,7 +140,7 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 		if call.Child == "" {
 			continue
 		}
-		child, err := e.loadChild(ctx, r.generationID(), call)
+		child, err := e.loadChild(ctx, r, call)
 		switch {
 		case err != nil:
 			return err
@@ -165,7 +165,7 @@ func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 			r.Resumes = withKey(r.Resumes, call.Step, r.Resumes[call.Step]+1)
 		}
 	}
-	r.FailedSteps, r.Deadline, r.Parent.Deadline, r.ChildrenCancelled = nil, time.Time{}, time.Time{}, false
+	r.FailedSteps, r.Deadline, r.Parent.Deadline = nil, time.Time{}, time.Time{}
 	r.begin(ch, now)
 }
 
@@ -176,7 +176,7 @@ func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []failed
 		if call.Child == "" {
 			continue
 		}
-		if _, err := e.resumeChild(ctx, parent.generationID(), call, parent.ResumedChildren[call.Child]); err != nil {
+		if _, err := e.resumeChild(ctx, parent, call, parent.ResumedChildren[call.Child]); err != nil {
 			return
 		}
 	}
@@ -184,7 +184,8 @@ func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []failed
 
 // resumeChild reopens a failed child once for each time that its parent has resumed it, and returns the child. The
 // result is nil if the child no longer exists.
-func (e *Engine) resumeChild(ctx context.Context, parent generationID, call failedCall, resumes int) (child *run, _ error) {
+func (e *Engine) resumeChild(ctx context.Context, parentRun *run, call failedCall, resumes int) (child *run, _ error) {
+	parent := parentRun.generationID()
 	q, err := e.queueNamed(call.Queue)
 	if err != nil {
 		return nil, err
@@ -196,6 +197,9 @@ func (e *Engine) resumeChild(ctx context.Context, parent generationID, call fail
 		}
 		if r.Parent.Resumes, calls = resumes, r.failedCalls(); len(calls) == 0 {
 			return nil
+		}
+		if link := &r.Parent; parentRun.Cancel && link.Attached && !link.Compensates { // the cancellation has skipped the finished child
+			r.Cancel, link.Cancelled = true, true
 		}
 		r.reopen(ch, e.now())
 		return q.ackAllEntries(ctx, r.ID, ch) // the notification of the failure may still be pending
@@ -211,6 +215,6 @@ func (e *Engine) resumeChild(ctx context.Context, parent generationID, call fail
 }
 
 // loadChild returns nil if the child no longer exists.
-func (e *Engine) loadChild(ctx context.Context, parent generationID, call failedCall) (*run, error) {
+func (e *Engine) loadChild(ctx context.Context, parent *run, call failedCall) (*run, error) {
 	return e.resumeChild(ctx, parent, call, 0)
 }

@@ -1,10 +1,14 @@
 package flow
 
 import (
+	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/execstore/mongostore"
 )
 
 // Source is something that Select can wait for: a *Child, or the result of OnSignal.
@@ -16,7 +20,8 @@ func OnSignal[T any](name string) Source { return source{signal: name, checkPayl
 
 // Select suspends the run until one of the sources is ready, and returns its index. It consumes nothing: call WaitForSignal or
 // Child.Wait next, which then returns at once. Of several ready sources, the first wins. A child is ready once it has finished,
-// and stays ready, so leave it out of later calls. To race steps, make them children.
+// and stays ready, so leave it out of later calls. Each replay passes all sources, so use Map for more than a few hundred children.
+// To race steps, make them children.
 //
 // name must be unique among the run's calls of Select. The timeout is as for WaitForSignal. The checkpoint holds the winner's name,
 // so a deploy may reorder the sources. If it removes the winner, the run is blocked.
@@ -82,17 +87,20 @@ func (c *Context) checkedSources(sources []Source) []source {
 	if len(sources) == 0 {
 		c.blockIfInvalid("Select", invalid("sources", "must not be empty"))
 	}
-	checked, isUsed := make([]source, len(sources)), map[string]bool{}
+	checked, isUsed := make([]source, len(sources)), make(map[[2]string]bool, len(sources))
 	for i, s := range sources {
-		field := fmt.Sprintf("sources[%d]", i)
 		if s != nil {
 			checked[i] = s.source()
 		}
-		c.blockIfInvalid("Select", checked[i].validate(c, field))
-		if name := checked[i].name(); isUsed[name] { // the checkpoint could not tell the two apart
-			c.blockIfInvalid("Select", invalid(field, fmt.Sprintf("must not repeat %q", name)))
+		key := [2]string{checked[i].signal}
+		if checked[i].child != nil {
+			key[1] = checked[i].child.call.Child
 		}
-		isUsed[checked[i].name()] = true
+		if checked[i].validate(c, "") != nil || isUsed[key] { // the checkpoint could not tell two equal sources apart
+			field := fmt.Sprintf("sources[%d]", i)
+			c.blockIfInvalid("Select", cmp.Or(checked[i].validate(c, field), invalid(field, "must not repeat an earlier source")))
+		}
+		isUsed[key] = true
 	}
 	return checked
 }
@@ -132,14 +140,12 @@ func (a *activation) removeSources(w waitCall) {
 
 // checkSelect returns the outcome of a Select that has a ready source, or nil.
 func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *checkpoint {
-	a := c.activation
-	c.stopIf(a.readChildResults(r.Wakeups))
 	for _, s := range w.sources {
 		var isReady bool
 		if s.child == nil {
-			_, isReady = a.nextSignal(r, s, isLate)
-		} else if cp := a.history.get(s.child.resultName); cp != nil {
-			isReady = !isLate(cp.at) && (cp.kind != kindCancelled || !c.mustCancel(r, w.name))
+			_, isReady = c.nextSignal(r, s, isLate)
+		} else {
+			isReady = c.isChildReady(r, w, *s.child, isLate)
 		}
 		if isReady {
 			winner, _ := json.Marshal(s.name())
@@ -147,4 +153,26 @@ func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *
 		}
 	}
 	return nil
+}
+
+// isChildReady reads the child itself after the deadline, because busy workers may have delayed its notification.
+func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Time) bool) bool {
+	a := c.activation
+	if a.mayHaveNewResult(ch.resultName, r) {
+		c.stopIf(a.readChildResults(r.Wakeups))
+	}
+	if cp := a.history.get(ch.resultName); cp != nil && !isLate(cp.at) {
+		return cp.kind != kindCancelled || !c.mustCancel(r, w.name)
+	}
+	if !isLate(a.now()) || c.mustCancel(r, w.name) {
+		return false
+	}
+	q, err := a.queueNamed(ch.call.Queue)
+	c.stopIf(err)
+	stored, inspection, err := q.inspect(a.ctx, ch.call.Child)
+	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) {
+		return false
+	}
+	c.stopIf(err)
+	return stored.parentGeneration() == a.id && isFinished(stored.Status) && !isLate(inspection.Summary.FinishedAt)
 }

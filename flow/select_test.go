@@ -1,12 +1,17 @@
 package flow_test
 
 import (
+	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 )
 
@@ -143,5 +148,31 @@ func TestDeployMayReorderTheSourcesOfSelectButNotRemoveTheWinner(t *testing.T) {
 		f.clock.RunFor(t, time.Minute, deployFunc(f, version("b", "a")))
 
 		require.Equal(t, "b", result(f, run))
+	})
+}
+
+func TestSelectSeesAChildThatFinishedInTime(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		reader := f.engine(flow.Options{})
+		var isArmed atomic.Bool
+		monitor := &event.CommandMonitor{Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+			if e.CommandName != "find" && isArmed.Load() && snapshotFields(f, reader, "child")["status"] == "DONE" && isArmed.Swap(false) {
+				f.clock.Advance(2 * time.Minute) // the notification waits for a worker
+			}
+		}}
+		e := f.engineOn(f.server.Client(t, options.Client().SetMonitor(monitor)), mongostore.Config{Clock: f.clock},
+			flow.Options{Workers: 1, LeaseFor: time.Hour})
+		w := registerUndoingChild(e, new(stepJournal))
+		start(f, registerProcedure(e, "parent", func(c *flow.Context) error {
+			child, _ := flow.StartChild(c, w, "child", 0)
+			_, err := flow.Select(c, "race", time.Minute, child)
+			return err
+		}), "run", 0)
+		f.drain(e)
+		require.NoError(t, reader.Signal(f.ctx(), "child", "go", 1, ""))
+		isArmed.Store(true)
+		f.drain(e)
+		f.requireStatus(e, "child", "DONE")
+		f.requireStatus(e, "run", "DONE")
 	})
 }

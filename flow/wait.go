@@ -8,7 +8,7 @@ import (
 )
 
 // WaitForSignal returns the payload of the oldest unread signal with the given name, and suspends the run until
-// there is one. It may be called repeatedly with one name, but not in two branches at once.
+// there is one. It may be called repeatedly with one name, but in only one branch of a Parallel, ForEach or Map.
 //
 // The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative timeout has
 // already expired. A signal that was sent before the deadline, by the sender's clock, takes precedence over a cancellation
@@ -138,7 +138,7 @@ func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) 
 	if w.sources != nil {
 		return c.checkSelect(r, w, isLate)
 	}
-	if s, ok := c.activation.nextSignal(r, w.signal, isLate); ok {
+	if s, ok := c.nextSignal(r, w.signal, isLate); ok {
 		return &checkpoint{name: w.name, kind: kindSignal, data: s.Payload, signal: s.Number}
 	}
 	return nil
@@ -154,9 +154,13 @@ type signalState struct {
 const maxDecodeErrorBytes = 300
 
 // nextSignal returns the oldest unread signal that the wait can take.
-func (a *activation) nextSignal(r *run, w source, isLate func(time.Time) bool) (signal, bool) {
+func (c *Context) nextSignal(r *run, w source, isLate func(time.Time) bool) (signal, bool) {
+	a := c.activation
 	for _, s := range r.Signals {
 		if s.Name != w.signal || a.history.hasConsumed(s.Number) {
+			continue
+		}
+		if r.Cancel && !c.sawCancel && r.mustRead(s) { // the cancelled function would drop it, so it is left for the restart
 			continue
 		}
 		if isLate(s.At) {

@@ -67,6 +67,7 @@ type State struct {
 	Tickets          []IssuedTicket    `json:"tickets,omitzero"`           // not nil once the run has had a ticket
 	TicketsRespected Delivery          `json:"tickets_respected,omitzero"` // see markTicketsRespected
 	AncestorLimits   []string          `json:"ancestor_limits,omitempty"`  // see heldLimits
+	Restarts         int64             `json:"restarts,omitempty"`         // the number of earlier generations
 	StartAt          time.Time         `json:"start_at,omitzero"`          // the end of the run's delay
 	Timeout          time.Duration     `json:"timeout,omitempty"`          // from StartOptions
 	Deadline         time.Time         `json:"deadline,omitzero"`          // zero until the run may begin
@@ -87,13 +88,15 @@ type GenerationState struct {
 	ResumedChildren   map[string]int       `json:"resumed_children,omitempty"`   // by run ID
 	ChildQueues       []string             `json:"child_queues,omitempty"`       // the queues in which the run may have attached children
 	ChildrenCancelled bool                 `json:"children_cancelled,omitempty"` // the run's cancellation has reached those children
-	Maps              map[string]MapStop   `json:"maps,omitempty"`               // by the name of the call
+	ChildrenAbandoned bool                 `json:"children_abandoned,omitempty"` // its failure has cancelled some, so it cannot be resumed
+	Maps              map[string]MapState  `json:"maps,omitempty"`               // by the name of the call
 	SignalsBefore     int64                `json:"signals_before,omitempty"`     // LastSignal when the generation began; see mustRunAgain
 }
 
-// MapStop records that a call of Map has stopped before its last item.
-type MapStop struct {
+// MapState is the state of a call of Map that has not begun all its items.
+type MapState struct {
 	Begun     int  `json:"begun"`               // the number of items that have begun
+	Stopped   bool `json:"stopped,omitempty"`   // no further item may begin
 	Cancelled bool `json:"cancelled,omitempty"` // the cause was a cancellation, and not an item's error
 }
 
