@@ -65,7 +65,7 @@ func (s *finalState) explainRepeat(earlier, later call) repeatCause {
 		return noRepeat
 	case isDead(earlier.caller) && !isDead(later.caller):
 		return afterKill
-	case later.received.Sub(earlier.queuedAt) >= leaseFor: // the lease began after the wait, and may have expired
+	case later.received.Sub(earlier.queuedAt) >= s.lease: // the lease began after the wait, and may have expired
 		return afterLostLease
 	}
 	return noRepeat

@@ -22,7 +22,7 @@ func draftCall(key, caller string, queuedAt, received, ended int) call {
 }
 
 func classified(calls []call) []modelCall {
-	return classifyModelCalls(&finalState{calls: calls, killedAt: map[string]time.Time{"killed": atMillis(500)}})
+	return classifyModelCalls(&finalState{calls: calls, lease: time.Second, killedAt: map[string]time.Time{"killed": atMillis(500)}})
 }
 
 func requireCheck(t *testing.T, c harness.Check, passes bool, want string) {

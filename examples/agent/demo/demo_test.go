@@ -27,7 +27,7 @@ func TestDemo(t *testing.T) {
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	cfg := config{uri: server.URI(), database: database, service: service, runs: 10, workers: 2, kills: 1, toolTime: 20 * time.Millisecond}
-	cfg.tenantRuns, cfg.model = 5, flow.Quota{Concurrency: 2, Rate: 8, Per: time.Second}
+	cfg.lease, cfg.tenantRuns, cfg.model = time.Second, 5, flow.Quota{Concurrency: 2, Rate: 8, Per: time.Second}
 
 	var out bytes.Buffer
 	require.NoError(t, runDemo(t.Context(), cfg, harness.NewPlainScreen(&out)), "%s", &out)

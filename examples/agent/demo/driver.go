@@ -40,6 +40,7 @@ type finalState struct {
 	digests  map[string]string // the results of the nightly runs, by input
 	calls    []call
 	killedAt map[string]time.Time // by process
+	lease    time.Duration
 }
 
 func (d *driver) run(ctx context.Context) *finalState {
@@ -65,7 +66,7 @@ func (d *driver) run(ctx context.Context) *finalState {
 	d.awaitDigests(ctx, state)
 	// The nightly job goes on, so ignore the runs that it has begun since.
 	state.calls = slices.DeleteFunc(d.tools.log(), func(c call) bool { return c.tool == digestTool && state.digests[c.in] == "" })
-	state.killedAt = d.tools.fleet.killTimes()
+	state.killedAt, state.lease = d.tools.fleet.killTimes(), d.cfg.lease
 	return state
 }
 

@@ -18,9 +18,6 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-// leaseFor is short, as is the service's day, so that the demo ends in seconds.
-const leaseFor = time.Second
-
 // fleet keeps cfg.workers copies of the service running. It is safe for concurrent use.
 type fleet struct {
 	cfg      config
@@ -58,7 +55,7 @@ func (f *fleet) startProcess() error {
 	f.started++
 	name := strconv.Itoa(f.started)
 	cmd := exec.Command(f.cfg.service, "-listen", "127.0.0.1:0", "-database", f.cfg.database, "-tools", f.toolsURL+"/"+name,
-		"-lease", leaseFor.String(), "-day", "2s", "-tenant-runs", strconv.Itoa(f.cfg.tenantRuns),
+		"-lease", f.cfg.lease.String(), "-day", "2s", "-tenant-runs", strconv.Itoa(f.cfg.tenantRuns),
 		"-model-calls", strconv.Itoa(f.cfg.model.Concurrency), "-model-rate", strconv.Itoa(f.cfg.model.Rate),
 		"-model-per", f.cfg.model.Per.String())
 	cmd.Env = append(os.Environ(), "MONGODB_URI="+f.cfg.uri)

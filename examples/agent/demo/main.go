@@ -25,7 +25,7 @@ import (
 type config struct {
 	uri, database, service string
 	runs, workers, kills   int
-	toolTime               time.Duration
+	toolTime, lease        time.Duration
 	tenantRuns             int
 	model                  flow.Quota
 }
@@ -39,6 +39,7 @@ func parseFlags(args []string) (config, error) {
 	cfg := config{database: fmt.Sprintf("agent_demo_%06x", rand.Uint32()>>8)}
 	// With the default flags, the users ask for more than each of these quotas admits.
 	cfg.tenantRuns, cfg.model = 9, flow.Quota{Concurrency: 60, Rate: 120, Per: 3 * time.Second}
+	cfg.lease = 3 * time.Second // lets the demo end in seconds; a busy machine cannot extend a much shorter one in time
 	flags := flag.NewFlagSet("agent", flag.ExitOnError)
 	flags.StringVar(&cfg.uri, "uri", os.Getenv("MONGOSTORE_TEST_URI"), "connection string of the MongoDB `server`; default: MONGOSTORE_TEST_URI")
 	flags.StringVar(&cfg.service, "service", "", "`path` of the program built from examples/agent")
