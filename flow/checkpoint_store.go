@@ -45,6 +45,10 @@ const maxBatchedCheckpointBytes = 64 << 10
 // insertRetryPeriod is long enough for a failover to finish.
 const insertRetryPeriod = 30 * time.Second
 
+func insertRetryDelay(try int) time.Duration {
+	return time.Duration(min(try, 10)) * 50 * time.Millisecond
+}
+
 // insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won, and the
 // stored checkpoint otherwise.
 func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkpoint) (*checkpoint, error) {
@@ -78,7 +82,7 @@ func (s *checkpointStore) insertDocument(ctx context.Context, g generationID, na
 		case err == nil:
 			return stored, nil
 		case !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err), time.Since(began) > insertRetryPeriod,
-			!wait.For(ctx, time.Duration(min(try, 10))*50*time.Millisecond):
+			!wait.For(ctx, insertRetryDelay(try)):
 			return nil, err
 		}
 	}

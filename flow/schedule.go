@@ -42,8 +42,8 @@ type ScheduleOptions struct {
 	// Start applies to each run. Its At and Rerun must not be set. A Ticket with a concurrency of 1 queues overlapping runs.
 	Start StartOptions
 	// SkipOverlap skips and logs each time at which the schedule's previous run was unfinished. A deleted run counts as finished.
-	// Start.Timeout keeps a run that never ends from stopping the schedule. If several times pass while all workers are busy,
-	// they count as missed.
+	// A run that never ends stops the schedule: Start.Timeout ends one that waits, but a blocked one needs a fix or
+	// Engine.Terminate. If several times pass while all workers are busy, they count as missed.
 	SkipOverlap bool
 	// CatchUp gives a run to each missed time that is at most this old, oldest first. The latest missed time gets a run at any
 	// age. Times that were missed before a deploy changed next follow the rules of Schedule.

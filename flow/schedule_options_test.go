@@ -182,3 +182,29 @@ func TestCatchUpRunsNoTimeOfAChangedScheduleFromBeforeTheDeploy(t *testing.T) {
 		})
 	}
 }
+
+func TestSerialCatchUpKeepsTheTimesSinceAChangeAcrossARestart(t *testing.T) {
+	for _, restarts := range []bool{false, true} {
+		t.Run(fmt.Sprint("restarts=", restarts), func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				g := gatedSchedule{ScheduleOptions: flow.ScheduleOptions{SkipOverlap: true, CatchUp: 24 * time.Hour}}
+				p := g.deploy(f)
+				p.pass(time.Hour)
+				p.pass(70 * time.Minute) // 02:00 waits for 01:00
+				g.next = scheduleEvery(3 * time.Hour)
+				p = g.deploy(f)
+				p.pass(5 * time.Hour) // 03:00 and 06:00 pass while the new function applies
+				if restarts {
+					p = g.deploy(f)
+				}
+				for range 5 {
+					for _, id := range storedRunIDs(f, p.Engine, "report") {
+						_ = p.Signal(f.ctx(), id, "finish", nil, "")
+					}
+					p.pass(2 * time.Minute)
+				}
+				p.requireRuns(1, 2, 3, 6)
+			})
+		})
+	}
+}

@@ -21,11 +21,12 @@ func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kin
 	if previous, ok := s.findOverlap(c, last, chosen); ok {
 		storeChosenTime(c, previous)
 		if s.opts.CatchUp > 0 {
+			s.storeChange(c, kind)
 			suspendUntilNextPoll(c, s.runID(previous))
 		}
 		passed.add(chosen)
 		s.logSkipped("flow: scheduled times are skipped because the previous run had not finished", passed, "previous", s.runID(previous))
-		return continueSchedule(a, s.positionAfter(chosen, kind))
+		return continueSchedule(a, s.positionAfter(c.activation.initial, chosen, kind))
 	}
 	storeChosenTime(c, chosen)
 	s.logSkipped("flow: scheduled times are skipped in favor of a later one", passed, "next", s.runID(chosen))
@@ -67,11 +68,20 @@ func storeChosenTime(c *Context, at time.Time) {
 	}))
 }
 
+// storeChange records since when a changed next applies, because another engine may end the wait for the previous run.
+func (s *schedule) storeChange(c *Context, kind timeKind) {
+	c.stopIf(c.activation.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+		mustCommit = kind == timeMissedByOld && r.ChangedAt.IsZero()
+		r.ChangedAt = s.firstActiveAt
+		return mustCommit, false, nil
+	}))
+}
+
 // startChosenRun starts the run for the stored time, and returns the position after it. As in startDueRuns, a run that cannot
 // be started blocks the schedule until its next time.
 func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind timeKind) schedulePosition {
 	c.confirmHistory()
-	reached := s.positionAfter(chosen, kind)
+	reached := s.positionAfter(c.activation.initial, chosen, kind)
 	var bug *bugError
 	if err := s.startRun(c.activation.ctx, chosen); errors.As(err, &bug) && reached.isDue(s.engine.now()) {
 		s.logFailedStart(chosen, err)

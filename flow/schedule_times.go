@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -100,8 +101,12 @@ func (s *schedule) hasJitter(last, own time.Time) bool { return !s.positionAt(la
 // skipTimesBeforeChange returns the position after first, advanced past all times before this engine first started.
 // Otherwise a changed schedule would run at once.
 func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
+	return s.skipTimesBefore(first, s.firstActiveAt)
+}
+
+func (s *schedule) skipTimesBefore(first, changedAt time.Time) schedulePosition {
 	p := s.positionAt(first)
-	for !p.next.IsZero() && p.next.Before(s.firstActiveAt) {
+	for !p.next.IsZero() && p.next.Before(changedAt) {
 		p = s.positionAt(p.next)
 	}
 	return p
@@ -153,11 +158,11 @@ func (s *schedule) chooseTime(first time.Time, kind timeKind, now time.Time) (ch
 }
 
 // positionAfter returns the position after the time at. kind is that of the activation's first time.
-func (s *schedule) positionAfter(at time.Time, kind timeKind) schedulePosition {
+func (s *schedule) positionAfter(r *run, at time.Time, kind timeKind) schedulePosition {
 	if kind == timeOnSchedule {
 		return s.positionAt(at)
 	}
-	return s.skipTimesBeforeChange(at)
+	return s.skipTimesBefore(at, cmp.Or(r.ChangedAt, s.firstActiveAt))
 }
 
 // timeRange summarizes consecutive times of a schedule, of which a long outage can leave millions.

@@ -16,7 +16,7 @@ var ErrItemsExpired = errors.New("flow: items of the stream have expired")
 // Item is an element of a run's stream: a value that a step has passed to Emit, or a notice that such values are void.
 //
 // A reader that collects values by Attempt, and drops them at Discard, ends up with the values of the attempts whose results
-// or final errors were stored. A cancelled or terminated step keeps those of its last attempt.
+// were stored. A step that has failed, or was cancelled or terminated, usually keeps those of its last attempt.
 type Item struct {
 	// Position counts the items of a run ID from 1, without gaps, also across ContinueAsNew and StartOptions.Rerun.
 	Position int64
@@ -53,7 +53,8 @@ func (e *Engine) itemsOf(c *chunk) []Item {
 }
 
 // Stream yields the items of a run whose Position is above after, in order and only once they are durable. It waits for more, and
-// ends when the run has finished and all its items are yielded. Items that a step emits after Terminate may come too late for that.
+// ends when the run has finished and all its items are yielded. Items that are not yet stored at a Terminate may come too late for
+// that. If the run is resumed or rerun before Stream has found it finished, Stream continues with the new items.
 //
 // To reconnect, pass the last Position received. An after of 0 begins at the oldest item that is still stored, and -n begins with the
 // latest n items, so -1 gives the current progress. Neither yields items from before a StartOptions.Rerun. Positions restart if the
@@ -61,7 +62,7 @@ func (e *Engine) itemsOf(c *chunk) []Item {
 //
 // Stream needs neither Run nor write access. It gets the items that this engine writes at once. Otherwise it polls every 50 ms,
 // slowing to once a second after 5 s without an item, and all readers of an engine share these commands. A slow consumer delays
-// nothing else, and holds at most about 16 MiB. Stream keeps waiting while the server is unavailable.
+// nothing else, and holds at most about 32 MiB. Stream keeps waiting while the server is unavailable.
 //
 // An error is the last element: ErrNotFound if the run does not exist or is deleted, ErrItemsExpired, ErrDamaged, or ctx's error.
 // It is ErrInvalid if id is invalid, or ctx has an open transaction or belongs to a step.
@@ -85,7 +86,7 @@ const maxDescribedItems = 100
 
 // latestItems returns the last items of r, oldest first. It sends no command if r has no log.
 func (e *Engine) latestItems(ctx context.Context, r *run) (items []Item, _ error) {
-	for filter, more := r.logID().filter(), r.hasLog(); more && len(items) < maxDescribedItems; {
+	for filter, more := r.logID().filterBetween(0, r.logLimit()), r.hasLog(); more && len(items) < maxDescribedItems; {
 		docs, hasMore, err := e.checkpoints.findPage(ctx, filter, nil, -1, maxDescribedItems/4)
 		if err != nil {
 			return nil, err

@@ -63,7 +63,7 @@ func (a *activation) bufferItem(em *emitter, data payload) error {
 	w := &a.stream
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.bufferedBytes >= maxBufferedBytes && !em.hasReturned {
+	for w.bufferedBytes >= maxBufferedBytes && !em.hasReturned && !em.mayBlockLog() {
 		oldest := w.writtenCount + 1
 		w.mu.Unlock()
 		_ = a.flushEntries(oldest) // an error empties the buffer

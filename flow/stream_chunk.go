@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // logID identifies a run's log. Its chunks are stored among the checkpoints, with their first position as the name. Numbers
@@ -20,6 +21,15 @@ type logID generationID
 func (r *run) logID() logID { return logID{r.Stream.Origin, r.ID} }
 
 func (r *run) hasLog() bool { return !r.Stream.Origin.IsZero() }
+
+// logLimit returns the last position that can belong to the run. A later chunk comes from a former lease holder. A FAILED run
+// has no limit, because it may have been terminated during a step.
+func (r *run) logLimit() int64 {
+	if r.Status == runformat.Done || r.Status == runformat.Cancelled {
+		return r.Stream.End
+	}
+	return math.MaxInt64
+}
 
 func (l logID) owner() generationID { return generationID(l) }
 

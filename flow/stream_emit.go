@@ -37,9 +37,10 @@ type emitterKey struct{}
 
 // emitter is one call of a step's function, which readers see as an attempt.
 type emitter struct {
-	activation *activation
-	step       string
-	failed     int64 // the attempt whose error was stored before Resume; 0 if it has no items
+	activation    *activation
+	step          string
+	isTransaction bool
+	failed        int64 // the attempt whose error was stored before Resume; 0 if it has no items
 
 	// logWriter.mu guards these fields.
 	attempt     int64 // the position of the first item; 0 until that is stored
@@ -50,8 +51,8 @@ type emitter struct {
 // callEmitting calls the step's function, and then waits until its items are stored.
 func (t *attempt) callEmitting(ctx context.Context) (_ payload, err error) {
 	a := t.branch.activation
-	em := &emitter{activation: a, step: t.name}
-	if resumes := a.initial.Resumes[t.name]; resumes > 0 {
+	em := &emitter{activation: a, step: t.name, isTransaction: t.isTransaction}
+	for resumes := a.initial.Resumes[t.name]; resumes > 0 && em.failed == 0; resumes-- { // an Interceptor may have rejected an attempt
 		if cp := a.history.get(stepCheckpointName(t.name, resumes-1)); cp != nil {
 			em.failed = cp.streamAttempt
 		}
@@ -69,6 +70,8 @@ func (t *attempt) callEmitting(ctx context.Context) (_ payload, err error) {
 // errLogBlocked restarts a transaction. One that has signalled its own run blocks the commit that creates the log.
 var errLogBlocked = mongo.CommandError{Message: "the transaction delays its own items", Labels: []string{"TransientTransactionError"}}
 
+func (em *emitter) mayBlockLog() bool { return em.isTransaction && !em.activation.stream.exists.Load() }
+
 func (t *attempt) endEmitting(em *emitter) (attempt int64, err error) {
 	a, w := em.activation, &em.activation.stream
 	w.mu.Lock()
@@ -78,17 +81,18 @@ func (t *attempt) endEmitting(em *emitter) (attempt int64, err error) {
 	if lastEntry == 0 {
 		return 0, nil
 	}
-	written := make(chan error, 1)
-	go func() { written <- a.flushEntries(lastEntry) }()
-	select {
-	case err = <-written:
-	case <-time.After(a.cfg.OpTimeout / 2):
-		if t.isTransaction && !w.exists.Load() {
-			return 0, errLogBlocked
+	if em.mayBlockLog() {
+		written := make(chan error, 1)
+		go func() { written <- a.flushEntries(lastEntry) }()
+		select {
+		case <-written:
+		case <-time.After(a.cfg.OpTimeout / 2):
+			if em.mayBlockLog() {
+				return 0, errLogBlocked
+			}
 		}
-		err = <-written
 	}
-	if err != nil {
+	if err = a.flushEntries(lastEntry); err != nil {
 		t.failure = err
 		return 0, errItemsLost(err)
 	}

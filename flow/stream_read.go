@@ -27,10 +27,13 @@ type logReader struct {
 	isPositioned bool
 	end          int64 // the last position of the chunks that were read
 
-	mustLoad     bool      // the run may have changed in a way that matters
-	mustRead     bool      // the log may have chunks that a shared poll should not fetch
-	isFinished   bool      // as of the last load
-	finalEnd     int64     // the Stream.End of the finished run
+	mustLoad     bool  // the run may have changed in a way that matters
+	mustRead     bool  // the log may have chunks that a shared poll should not fetch
+	isFinished   bool  // as of the last load
+	finalEnd     int64 // the Stream.End of the finished run
+	limit        int64 // the run's logLimit
+	isSettled    bool  // the last two loads have found the run finished, at the same version
+	version      int64
 	missingSince time.Time // since when the log has ended before finalEnd
 	loadedAt     time.Time
 	activeAt     time.Time // when the reader began or last got a chunk
@@ -87,7 +90,8 @@ func (r *logReader) load(ctx context.Context) error {
 			return err
 		}
 	}
-	r.isFinished, r.finalEnd = isFinished(stored.Status), stored.Stream.End
+	r.isFinished, r.finalEnd, r.limit = isFinished(stored.Status), stored.Stream.End, stored.logLimit()
+	r.isSettled, r.version = r.isFinished && stored.Version == r.version, stored.Version
 	r.mustLoad, r.mustRead, r.loadedAt = false, r.isPositioned, time.Now()
 	if r.isFinished && !r.isPositioned {
 		return errStreamEnded
@@ -138,8 +142,12 @@ func (r *logReader) read(ctx context.Context) error {
 		return err
 	}
 	switch {
+	case r.end >= r.limit:
+		return errStreamEnded
 	case more:
 		r.mustRead = true
+	case r.isFinished && r.end > r.finalEnd && (!r.isSettled || len(chunks) > 0): // the run was terminated, or has been resumed since
+		r.mustLoad = true
 	case r.isFinished && r.end >= r.finalEnd:
 		return errStreamEnded
 	case r.isFinished: // the run is being deleted, or a new primary has yet to show its last chunks
@@ -155,7 +163,7 @@ func (r *logReader) read(ctx context.Context) error {
 func (r *logReader) deliver(ctx context.Context, chunks []*chunk) error {
 	began := time.Now()
 	for _, c := range chunks {
-		if c.first <= r.end {
+		if c.first <= r.end || c.first > r.limit {
 			continue
 		}
 		if c.first-1 > max(r.end, r.after) && !r.mayBeginLate {

@@ -25,8 +25,10 @@ func (a *activation) closeLog(o outcome) error {
 		switch {
 		case cp == nil && o.returned: // after a crash or a deploy, the function has not called the step again
 			err = a.restoreAttempt(ctx, step, 0)
-		case cp == nil, cp.kind == kindError && cp.streamAttempt != unresolved[step]: // a retry or Resume will discard the items
+		case cp == nil: // a retry will discard the items
 			continue
+		case cp.kind == kindError && cp.streamAttempt != unresolved[step]: // Resume would discard the wrong attempt
+			err = a.restoreAttempt(ctx, step, 0)
 		case cp.kind == kindResult && cp.streamAttempt != unresolved[step]:
 			err = a.restoreAttempt(ctx, step, cp.streamAttempt)
 		}

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // A log fences its own writers. Each inserts only at the end that it knows, and learns of a later end only while it holds the
@@ -54,7 +55,7 @@ func (a *activation) writeEntries(entries []logEntry) error {
 	ctx, cancel := a.writeContext()
 	defer cancel()
 	for {
-		if err := a.prepareWrite(ctx); err != nil {
+		if err := a.prepareWriteWithRetries(ctx); err != nil {
 			return err
 		}
 		c, attempts := a.newChunk(entries)
@@ -75,6 +76,18 @@ func (a *activation) writeEntries(entries []logEntry) error {
 }
 
 const defaultMaxWritePause = 30 * time.Second / 4 // of the default LeaseFor
+
+// prepareWriteWithRetries outlasts an outage as an insert does, because a failure repeats the step.
+func (a *activation) prepareWriteWithRetries(ctx context.Context) error {
+	for try, began := 0, time.Now(); ; try++ {
+		err := a.prepareWrite(ctx)
+		isFinal := isFinalReadError(err) || errors.Is(err, errRunEnded) || errors.Is(err, mongostore.ErrLeaseLost) || a.ctx.Err() != nil
+		if err == nil || isFinal || time.Since(began) > insertRetryPeriod || !wait.For(ctx, insertRetryDelay(try)) {
+			return err
+		}
+		a.stream.activeAt = time.Time{} // so that the next try checks the lease
+	}
+}
 
 // prepareWrite creates the log or finds its end. It also checks the lease after a pause in which that may have expired, because
 // a new holder that emits nothing does not fence the log.
@@ -171,10 +184,10 @@ func (a *activation) newChunk(entries []logEntry) (*chunk, map[*emitter]int64) {
 		}
 		earlier, isKnown := latest[em.step]
 		if !isKnown {
-			earlier = state.Unresolved[em.step]
+			earlier, isKnown = state.Unresolved[em.step]
 		}
-		if !entry.hasData() {
-			earlier = cmp.Or(earlier, em.failed)
+		if !isKnown && !entry.hasData() {
+			earlier = em.failed
 		}
 		if earlier != 0 && earlier != attempt {
 			c.items = append(c.items, storedItem{step: em.step, attempt: earlier, discard: true})

@@ -22,7 +22,8 @@ import (
 //
 // spec has five fields: minute (0-59), hour (0-23), day of month (1-31), month (1-12 or JAN-DEC) and day of week (0-7 or
 // SUN-SAT; both 0 and 7 are Sunday). A field is a list, such as "1,15", of values, ranges such as "MON-FRI", and "*" or its
-// synonym "?". Each may have a step, as in "*/15" or "9-17/2"; "5/15" runs from 5 to the end of the field. Names ignore case.
+// synonym "?". Each may have a step, as in "*/15" or "9-17/2"; "5/15" runs from 5 to the end of the field, which for
+// days of the week is Saturday. Names ignore case.
 // spec may instead be one of @yearly, @annually, @monthly, @weekly, @daily, @midnight and @hourly.
 //
 // If neither day field is "*", a day matches if either field does. That includes a field such as "*/2", as in Kubernetes and

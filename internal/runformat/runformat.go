@@ -90,6 +90,7 @@ type GenerationState struct {
 	ChildrenCancelled bool                 `json:"children_cancelled,omitempty"` // the run's cancellation has reached those children
 	ChildrenAbandoned bool                 `json:"children_abandoned,omitempty"` // its failure has cancelled some, so it cannot be resumed
 	Maps              map[string]MapState  `json:"maps,omitempty"`               // by the name of the call
+	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see storeChange
 	SignalsBefore     int64                `json:"signals_before,omitempty"`     // LastSignal when the generation began; see mustRunAgain
 }
 
