@@ -18,6 +18,8 @@ const (
 	inTransaction stallPoint = "in a transaction, before its first write"
 	beforeRead    stallPoint = "before it reads checkpoints"
 	beforeWrite   stallPoint = "before a write"
+	beforeChild   stallPoint = "before it creates a child"
+	afterChild    stallPoint = "before it stores the start of a child"
 )
 
 // gate stalls an engine as a paused process would: while it is closed, no step returns and no command is sent. It
@@ -108,6 +110,9 @@ func (g *gate) monitor() *event.CommandMonitor {
 	}
 }
 
+// textsOfWrites has a text that the command contains, for each point that precedes a write.
+var textsOfWrites = map[stallPoint]string{beforeWrite: "", beforeChild: "parent_id", afterChild: `"attached"` + "\x00"}
+
 var writeCommands = []string{"insert", "update", "delete", "findAndModify", "bulkWrite"}
 
 func (g *gate) beginCommand(e *event.CommandStartedEvent) {
@@ -121,8 +126,9 @@ func (g *gate) beginCommand(e *event.CommandStartedEvent) {
 	if g.point == beforeRead && g.functions == 0 && readsCheckpointsOfRun(e) {
 		point = beforeRead
 	}
-	if g.point == beforeWrite && transaction == "" && slices.Contains(writeCommands, e.CommandName) {
-		point = beforeWrite
+	text, isAtWrite := textsOfWrites[g.point]
+	if isAtWrite && transaction == "" && slices.Contains(writeCommands, e.CommandName) && strings.Contains(string(e.Command), text) {
+		point = g.point
 	}
 	g.passLocked(point)
 	if g.commands[e.RequestID] = transaction; transaction != "" {

@@ -81,6 +81,7 @@ func (s *scheduleScenario) run() {
 			s.drainOn(p, pick(s.dice, beforeWrite, beforeWrite, beforeWrite, inStep))
 		}
 		if s.chance(60) {
+			s.advanceBy(pick(s.dice, 0, schedulePeriod))
 			s.interruptHeldRuns()
 			s.drainOn(s.processes[0], nowhere)
 		}

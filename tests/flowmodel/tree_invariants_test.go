@@ -91,6 +91,9 @@ func (s *treeScenario) checkDeadline(before, r storedRun) {
 		s.require(r.in.At.After(s.clock.Now()) || !r.Deadline.After(s.clock.Now().Add(r.in.Timeout)), r, "has too late a deadline")
 	}
 	s.require(r.in.Timeout == 0 || r.Status != "RUNNING" || r.HasOldTickets || !r.Deadline.IsZero(), r, "is running without its deadline")
+	if isSuspended(r.Summary) && !r.Cancel && !r.deadline().IsZero() && !r.isQueued() && r.ActivePath != "start" {
+		s.require(len(r.timers) > 0 && !r.timers[0].FireAt.After(r.deadline()), r, "has no timer for its deadline")
+	}
 	if before.in.Name != r.in.Name || before.Deadline.IsZero() || r.Deadline.Equal(before.Deadline) {
 		return
 	}

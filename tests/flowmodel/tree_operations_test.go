@@ -89,9 +89,13 @@ func (s *treeScenario) start() bool {
 	return true
 }
 
-// signalWithStart sometimes repeats its call, as after ErrUnknownOutcome.
 func (s *treeScenario) signalWithStart() bool {
-	id := pick(s.dice, rootIDs...)
+	s.sendEvent(pick(s.dice, rootIDs...))
+	return true
+}
+
+// sendEvent sometimes repeats its call, as after ErrUnknownOutcome.
+func (s *treeScenario) sendEvent(id string) {
 	in, opts := s.newRoot(id, pick(s.dice, s.code.roots...))
 	token := s.journal.mark().position
 	s.locked(func() { s.events[token] = &sentEvent{runID: id} })
@@ -109,7 +113,6 @@ func (s *treeScenario) signalWithStart() bool {
 			send()
 		}
 	}
-	return true
 }
 
 // readRemainingEvents gives a run to the signals that a failed run has left. Each payload must then have been read.
@@ -275,8 +278,8 @@ func (s *treeScenario) drain() {
 }
 
 func (s *treeScenario) drainAndStall(p *process) {
-	point := pick(s.dice, beforeWrite, beforeWrite, beforeWrite, inStep, inStep, beforeRead)
-	s.drainOn(p, point, s.IntN(map[stallPoint]int{beforeWrite: 14, inStep: 4, beforeRead: 2}[point]))
+	point := pick(s.dice, beforeWrite, beforeWrite, beforeWrite, inStep, inStep, beforeRead, beforeChild, afterChild)
+	s.drainOn(p, point, s.IntN(map[stallPoint]int{beforeWrite: 14, inStep: 4, beforeRead: 2, beforeChild: 2, afterChild: 2}[point]))
 }
 
 // startAndStall often lets another engine overtake the stalled one, after a cancellation or not.
@@ -292,6 +295,10 @@ func (s *treeScenario) startAndStall() bool {
 	}
 	if s.chance(50) {
 		onTreeRun(s.isHeldAndUnfinished, (*treeScenario).cancelRun)(s)
+	}
+	if s.chance(40) { // the children of the held run continue
+		s.drainOn(s.processes[0], nowhere, 0)
+		s.checkHeldRuns()
 	}
 	if s.takeOver() && s.chance(60) {
 		s.release()

@@ -32,7 +32,7 @@ var treeThemes = []theme{
 		operations: map[string]int{"cancel": 5, "resume": 8, "interrupt": 6, "start and stall": 12},
 	},
 	{
-		name: "reruns", stalls: 45, optional: 10, broken: 12, calls: map[kind]int{kindStep: 20},
+		name: "reruns", stalls: 45, optional: 10, broken: 30, calls: map[kind]int{kindStep: 20},
 		operations: map[string]int{"signal with start": 20, "interrupt": 6}, operationsDuringStall: map[string]int{"signal with start": 12},
 	},
 	{
@@ -76,14 +76,15 @@ func newTreeScenario(t *testing.T, server *mongotest.Server, seed, index uint64)
 type storedRun struct {
 	mongostore.Summary
 	runformat.State
-	in treeInput
+	in     treeInput
+	timers []mongostore.Timer
 }
 
 // load may be called in any goroutine.
 func (s *treeScenario) load(id string) (r storedRun, exists bool) {
 	stored, err := s.operator.Store().Inspect(s.ctx, id)
 	if err == nil {
-		r.Summary = stored.Summary
+		r.Summary, r.timers = stored.Summary, stored.Timers
 		err = errors.Join(json.Unmarshal(stored.Data, &r.State), json.Unmarshal([]byte(r.Input.JSON), &r.in))
 	}
 	if err != nil && !errors.Is(err, mongostore.ErrNotFound) {
@@ -99,6 +100,11 @@ func (s *treeScenario) run() {
 			s.drain()
 		}
 		s.applyRandomOperation()
+	}
+	for _, id := range rootIDs {
+		if isSuspended(s.runs[id]) && s.chance(50) {
+			s.sendEvent(id)
+		}
 	}
 	s.journal.logf("finish all runs")
 	for s.chance(50) && s.release() { // an engine that stays stalled has crashed
