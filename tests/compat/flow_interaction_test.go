@@ -234,8 +234,8 @@ func testReleaseExecutesReruns(f *fleet) {
 	f.requireState("entity", "DONE second third")
 }
 
-// testReleaseCancelsRunWithUnreadSignal shows that the release's Cancel does not waive a signal from SignalWithStart. The run
-// compensates and then starts over, as it does for a signal that follows a Cancel.
+// testReleaseCancelsRunWithUnreadSignal checks that an earlier signal from SignalWithStart does not start the run over, although
+// the release's Cancel cannot waive it.
 func testReleaseCancelsRunWithUnreadSignal(f *fleet) {
 	require.NoError(f.t, f.current.Start(f.t.Context(), "", "unwaived", wf.NewScript(awaitGo).WithUndo(refund)))
 	f.drain("new")
@@ -243,9 +243,7 @@ func testReleaseCancelsRunWithUnreadSignal(f *fleet) {
 	require.NoError(f.t, err)
 	f.sendByOld("cancel", "unwaived")
 	f.drain("new")
-	f.requireAttempts("unwaived refund", "new")
-	f.requireState("unwaived", "WAITING "+atGo)
-	f.do("new", wf.Command{Verb: "terminate", Run: "unwaived"})
+	f.requireState("unwaived", "CANCELLED refund")
 }
 
 func (f *fleet) countChunks(id string) int64 {
