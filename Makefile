@@ -162,7 +162,7 @@ test/otel: ## test the otelmongostore module
 	@cd otelmongostore && ../$(WITHMONGO) -only replicaset -memory -- $(TEST) otel $(RACE) $(TESTFLAGS) ./...
 
 .PHONY: test/browser
-test/browser: ## test the monitor in Chromium
+test/browser: ## test the monitor and the agent example's page in Chromium
 	@echo "mongostore: testing the module tests/browser"
 	@cd tests/browser && $(TEST) browser $(RACE) $(TESTFLAGS) ./...
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Source is something that Select can wait for: a *Child, or the result of OnSignal.
@@ -53,7 +54,7 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	return i, nil
 }
 
-const selectPrefix = "select "
+const selectPrefix = runformat.SelectPrefix
 
 // source is a signal or a child. It is zero for a nil *Child.
 type source struct {
@@ -105,8 +106,8 @@ func (c *Context) checkedSources(sources []Source) []source {
 	return checked
 }
 
-// sourceCall returns the name of a source's pending call.
-func (w waitCall) sourceCall(s source) string { return w.name + ": " + s.name() }
+// sourceCall returns the name of a signal's pending call.
+func (w waitCall) sourceCall(s source) string { return w.name + runformat.SelectSignalInfix + s.signal }
 
 func (a *activation) noteSourcesInDryRun(w waitCall) {
 	if a.dry != nil {
