@@ -76,7 +76,7 @@ func TestCancelledParentWaitsForItsChildrenAndKeepsTheirResults(t *testing.T) {
 			completes, _ := flow.StartChild(c, w, "completes", 0)
 			undoes, _ := flow.StartChild(c, w, "undoes", 0)
 			n, err := completes.Wait(c)
-			assert.NoError(t, err)
+			f.expectNoError(err)
 			_, err = undoes.Wait(c)
 			assert.Same(t, flow.ErrCancelled, err)
 			return errors.Join(err, steps.do(c, fmt.Sprint("undo parent ", n)))
@@ -226,7 +226,7 @@ func TestChildrenStopAlthoughTheyHoldAllWorkers(t *testing.T) {
 				e := f.engine(flow.Options{Workers: 1, LeaseFor: 24 * time.Hour})
 				w := flow.Register(e, "page", funcOfOneStepWithInput(func(ctx context.Context) error {
 					begun.add("call")
-					assert.NoError(t, stop(f, e))
+					f.expectNoError(stop(f, e))
 					return awaitInterrupt(f, ctx)
 				}))
 				run := startWith(f, registerProcedure(e, "parent", func(c *flow.Context) error {

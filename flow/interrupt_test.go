@@ -51,7 +51,7 @@ func TestInterruptibleStepEndsWhenItsRunIsStopped(t *testing.T) {
 				startWith(f, registerProcedure(e, "w", steps.order(func(c *flow.Context) error {
 					return flow.Do(c, "model", func(ctx context.Context) error {
 						attempts.Add(1)
-						assert.NoError(t, test.stop(f, operator))
+						f.expectNoError(test.stop(f, operator))
 						return mongostore.Permanent(awaitInterrupt(f, ctx))
 					}, interruptible)
 				})), "r", inAnHour)
@@ -72,11 +72,11 @@ func TestInterruptedStepKeepsItsResult(t *testing.T) {
 		e := f.engine(flow.Options{})
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
 			err := flow.Do(c, "charge", func(ctx context.Context) error {
-				assert.NoError(t, e.Cancel(f.ctx(), "r"))
+				f.expectNoError(e.Cancel(f.ctx(), "r"))
 				_ = awaitInterrupt(f, ctx)
 				return nil
 			}, interruptible)
-			assert.NoError(t, err)
+			f.expectNoError(err)
 			return errors.Join(steps.do(c, "ship"), steps.do(c, "refund"))
 		}), "r", 0)
 
@@ -121,7 +121,7 @@ func TestTerminateInterruptsCompensation(t *testing.T) {
 		e := f.engine(flow.Options{})
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
 			return errors.Join(awaitBareSignal(c, "go"), flow.Do(c, "undo", func(ctx context.Context) error {
-				assert.NoError(t, e.Terminate(f.ctx(), "r", "enough"))
+				f.expectNoError(e.Terminate(f.ctx(), "r", "enough"))
 				return awaitInterrupt(f, ctx)
 			}, interruptible))
 		}), "r", 0)

@@ -123,6 +123,14 @@ func (f *fixture) ctx() context.Context {
 	return ctx
 }
 
+// expectNoError is for steps and other goroutines, which must not end the test.
+func (f *fixture) expectNoError(err error) {
+	f.t.Helper()
+	if err != nil {
+		f.t.Errorf("unexpected error: %v", err)
+	}
+}
+
 func (f *fixture) describe(e *flow.Engine, id string) *flow.Description {
 	f.t.Helper()
 	d, err := e.Describe(f.ctx(), id)

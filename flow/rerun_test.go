@@ -22,7 +22,7 @@ var rerun = flow.StartOptions{Rerun: true}
 
 func signalWithStart[Out any](f *fixture, w *flow.Workflow[int, Out], item string) *flow.Handle[Out] {
 	h, err := w.SignalWithStart(f.ctx(), "r", 0, "item", item, item)
-	assert.NoError(f.t, err) //nolint:testifylint // also called in steps
+	f.expectNoError(err)
 	return h
 }
 

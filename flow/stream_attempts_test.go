@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
@@ -26,7 +25,7 @@ func TestRetryDiscardsTheItemsOfTheFailedAttempt(t *testing.T) {
 					attempts[script]++
 					text := script[attempts[script]-1 : attempts[script]]
 					if text != "-" {
-						assert.NoError(t, flow.Emit(ctx, text))
+						f.expectNoError(flow.Emit(ctx, text))
 					}
 					if text == "p" {
 						panic("bug")
@@ -91,7 +90,7 @@ func freezeAfterEmitting(f *fixture, texts []string, then func(context.Context) 
 	p := newFreezingProcess(f)
 	p.SetStreamDelay(time.Millisecond)
 	start(f, registerOneStep(p.Engine, func(ctx context.Context) error {
-		assert.NoError(f.t, emitAll(ctx, texts...))
+		f.expectNoError(emitAll(ctx, texts...))
 		p.freeze()
 		return then(ctx)
 	}), "r", 0)
@@ -259,10 +258,10 @@ func TestInterruptedStepStoresItsLastItems(t *testing.T) {
 		e := f.engine(flow.Options{})
 		w := registerProcedure(e, "w", func(c *flow.Context) error {
 			return flow.Do(c, "s", func(ctx context.Context) error {
-				if assert.NoError(t, emitAll(ctx, "a")); c.RunID() == "cancelled" {
-					assert.NoError(t, e.Cancel(f.ctx(), c.RunID()))
+				if f.expectNoError(emitAll(ctx, "a")); c.RunID() == "cancelled" {
+					f.expectNoError(e.Cancel(f.ctx(), c.RunID()))
 				} else {
-					assert.NoError(t, e.Terminate(f.ctx(), c.RunID(), ""))
+					f.expectNoError(e.Terminate(f.ctx(), c.RunID(), ""))
 				}
 				<-ctx.Done()
 				return errors.Join(emitAll(ctx, "bye"), ctx.Err())

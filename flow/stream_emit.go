@@ -82,10 +82,10 @@ func (t *attempt) endEmitting(em *emitter) (attempt int64, err error) {
 		return 0, nil
 	}
 	if em.mayBlockLog() {
-		written := make(chan error, 1)
-		go func() { written <- a.flushEntries(lastEntry) }()
+		written := make(chan struct{})
+		go func() { _ = a.flushEntries(lastEntry); close(written) }()
 		select {
-		case <-written:
+		case <-written: // the call below returns the error
 		case <-time.After(a.cfg.OpTimeout / 2):
 			if em.mayBlockLog() {
 				return 0, errLogBlocked

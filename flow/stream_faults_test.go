@@ -225,12 +225,12 @@ func TestReadersKeepTheStoredAttemptsOfConcurrentSteps(t *testing.T) {
 				wg.Go(func() {
 					var items []flow.Item
 					for item, err := range reader.Stream(f.ctx(), id, 0) {
-						assert.NoError(t, err)
+						f.expectNoError(err)
 						items = append(items, item)
 						assert.EqualValues(t, len(items), item.Position)
 					}
 					want, err := h.Result(f.ctx())
-					assert.NoError(t, err)
+					f.expectNoError(err)
 					assert.ElementsMatch(t, want, keptTexts(f, items))
 				})
 			}

@@ -58,7 +58,7 @@ func TestReconnectingReaderGetsTheLastAttemptOfAKilledWriter(t *testing.T) {
 		p, gate := newFreezingProcessOn(f, mongotest.Connect(t, proxy.URI(), mongotest.Through(proxy)), 1), newStepGate(f)
 		p.SetStreamDelay(time.Millisecond)
 		start(f, registerOneStep(p.Engine, func(ctx context.Context) error {
-			assert.NoError(t, emitAll(ctx, texts[:4000]...))
+			f.expectNoError(emitAll(ctx, texts[:4000]...))
 			p.frozen <- struct{}{}
 			gate.pass()
 			return emitAll(ctx, texts[4000:]...)

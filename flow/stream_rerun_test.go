@@ -5,7 +5,6 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
@@ -64,9 +63,9 @@ func TestRerunHidesTheLateItemsOfATerminatedRun(t *testing.T) {
 			if calls++; calls > 1 {
 				return emitAll(ctx, "new")
 			}
-			assert.NoError(t, emitAll(ctx, "old"))
+			f.expectNoError(emitAll(ctx, "old"))
 			pollUntil(f, "the item is stored", func() bool { return countChunks(f, "r") == 1 })
-			assert.NoError(t, e.Terminate(f.ctx(), "r", ""))
+			f.expectNoError(e.Terminate(f.ctx(), "r", ""))
 			_, err := w.Start(f.ctx(), "r", 0, flow.StartOptions{Rerun: true})
 			return errors.Join(err, emitAll(ctx, "late"))
 		})

@@ -52,7 +52,8 @@ func TestStreamBeginsAfterAnyPosition(t *testing.T) {
 		} {
 			require.Equal(t, want, strings.Join(follow(f, e, "r", after).rest(), ""), "after %d", after)
 		}
-		for range e.Stream(f.ctx(), "r", 0) {
+		for _, err := range e.Stream(f.ctx(), "r", 0) {
+			require.NoError(t, err)
 			break
 		}
 	})
@@ -145,10 +146,10 @@ func TestTerminatedRunStoresTheItemsOfItsRunningStep(t *testing.T) {
 		for id, before := range map[string][]string{"with a log": {"a"}, "without a log": nil} {
 			e := streamingEngine(f, flow.Options{})
 			start(f, registerOneStep(e, func(ctx context.Context) error {
-				assert.NoError(t, emitAll(ctx, before...))
+				f.expectNoError(emitAll(ctx, before...))
 				pollUntil(f, "the items are stored", func() bool { return countChunks(f, id) == len(before) })
-				assert.NoError(t, f.engine(flow.Options{}).Terminate(f.ctx(), id, "enough"))
-				assert.Equal(t, len(before), len(follow(f, e, id, 0).rest()), "the stream ends although the step runs")
+				f.expectNoError(f.engine(flow.Options{}).Terminate(f.ctx(), id, "enough"))
+				assert.Len(t, follow(f, e, id, 0).rest(), len(before), "the stream ends although the step runs")
 				return emitAll(ctx, "late")
 			}), id, 0)
 			f.drain(e)

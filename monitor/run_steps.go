@@ -147,6 +147,10 @@ func (m *monitor) setValue(row *stepRow, run *executionPage, cp *flow.Checkpoint
 		if cp.Decode(&winner) == nil {
 			row.Note = "chose " + winner
 		}
+	case row.Type == "map":
+		if cp.Decode(&value) == nil {
+			row.Note = "limit " + string(value)
+		}
 	case row.Type == "version":
 		if cp.Decode(&value) == nil {
 			row.Name = string(value)

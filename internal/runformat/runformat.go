@@ -32,7 +32,10 @@ const BlockedCall = "blocked"
 
 // StartCall and DeadlineCall name the pending calls that stand for StartOptions.At and StartOptions.Timeout. StartCall is
 // also the ActivePath of a delayed run.
-const StartCall, DeadlineCall = "start", "deadline"
+const (
+	StartCall    = "start"
+	DeadlineCall = "deadline"
+)
 
 // CheckpointScanID is the _id of the document in a queue's counters collection that records the progress of the
 // scan for orphaned checkpoints.

@@ -1,4 +1,4 @@
-// Package browser_test visits the monitor with Chromium. It is a module of its own, so that
+// Package browser_test visits the monitor and the agent example with Chromium. It is a module of its own, so that
 // chromedp stays out of the main go.mod.
 package browser_test
 

@@ -91,7 +91,7 @@ func readStreamTexts(ctx context.Context, t *testing.T, e *flow.Engine, afterFir
 	for item, err := range e.Stream(ctx, "r", 0) {
 		var text string
 		if assert.NoError(t, err) && !item.Discard {
-			assert.NoError(t, item.Decode(&text))
+			assert.NoError(t, item.Decode(&text)) //nolint:testifylint // not in the test's goroutine
 		}
 		if texts = append(texts, text); len(texts) == 1 {
 			afterFirst()
