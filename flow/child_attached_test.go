@@ -194,7 +194,8 @@ func TestResumeKeepsATimeoutThatHasCancelledAChild(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{LeaseFor: 24 * time.Hour})
-		startWith(f, registerProcedure(e, "parent", awaitsChild(registerUndoingChild(e, &steps), "release the stock", func(c *flow.Context) error {
+		w := registerUndoingChild(e, &steps)
+		startWith(f, registerProcedure(e, "parent", awaitsChild(w, "release the stock", func(c *flow.Context) error {
 			return flow.Do(c, "charge", func(context.Context) error {
 				f.clock.Advance(time.Hour)
 				return mongostore.Permanent(errors.New("down"))

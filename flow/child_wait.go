@@ -81,7 +81,8 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 	c.stopIf(err)
 	switch {
 	case child == nil:
-		return a.stamp(&checkpoint{name: name, kind: kindError, message: "the child was deleted before its result was stored", attempts: 1}, since)
+		const message = "the child was deleted before its result was stored"
+		return a.stamp(&checkpoint{name: name, kind: kindError, message: message, attempts: 1}, since)
 	case isFinished(child.Status):
 		return child.resultForParent(name, a.now())
 	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled

@@ -84,7 +84,8 @@ func TestDeadlineCountsFromAtAndSurvivesCrashesAndContinueAsNew(t *testing.T) {
 		at := f.clock.Now().Add(24 * time.Hour)
 		loop := func(step func()) call {
 			return func(c *flow.Context) error {
-				if err := inOrder(func(c *flow.Context) error { return new(stepJournal).do(c, "work", step) }, sleepFor("nap", time.Hour))(c); err != nil {
+				work := func(c *flow.Context) error { return new(stepJournal).do(c, "work", step) }
+				if err := inOrder(work, sleepFor("nap", time.Hour))(c); err != nil {
 					return err
 				}
 				return flow.ContinueAsNew(0)

@@ -26,6 +26,7 @@ func awaitInterrupt(f *fixture, ctx context.Context) error { //nolint:revive // 
 
 func TestInterruptibleStepEndsWhenItsRunIsStopped(t *testing.T) {
 	cancel := func(f *fixture, e *flow.Engine) error { return e.Cancel(f.ctx(), "r") }
+	timeOut := func(f *fixture, _ *flow.Engine) error { f.clock.Advance(time.Hour); return nil }
 	terminate := func(f *fixture, e *flow.Engine) error { return e.Terminate(f.ctx(), "r", "") }
 	for name, test := range map[string]struct {
 		stop     func(*fixture, *flow.Engine) error
@@ -37,7 +38,7 @@ func TestInterruptibleStepEndsWhenItsRunIsStopped(t *testing.T) {
 		"remote Cancel":    {cancel, true, "CANCELLED", []string{"charge", "refund"}},
 		"Terminate":        {terminate, false, "FAILED", []string{"charge"}},
 		"remote Terminate": {terminate, true, "FAILED", []string{"charge"}},
-		"Timeout":          {func(f *fixture, _ *flow.Engine) error { f.clock.Advance(time.Hour); return nil }, false, "CANCELLED", []string{"charge", "refund"}},
+		"Timeout":          {timeOut, false, "CANCELLED", []string{"charge", "refund"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {

@@ -52,7 +52,8 @@ const unknownWorkflowGrace = time.Minute
 // dropUnusedTickets is for the commit that ends the activation. stateMu must be held.
 func (a *activation) dropUnusedTickets(r *run, hasEnded bool) {
 	bug, _ := a.failure.(*bugError)
-	if blocked := a.initial.Blocked; bug != nil && bug.needsNewerCode && (!blocked.Pending || a.now().Sub(blocked.Since) < unknownWorkflowGrace) {
+	blocked := a.initial.Blocked
+	if bug != nil && bug.needsNewerCode && (!blocked.Pending || a.now().Sub(blocked.Since) < unknownWorkflowGrace) {
 		return
 	}
 	isReplayComplete := a.failure == nil
