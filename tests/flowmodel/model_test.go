@@ -61,7 +61,9 @@ func TestExtraCallsAfterCancel(t *testing.T) {
 	}
 }
 
-func runScenarios[S interface{ run() }](t *testing.T, defaultCount int, create func(_ *testing.T, _ *mongotest.Server, seed, index uint64) S) {
+func runScenarios[S interface{ run() }](
+	t *testing.T, defaultCount int, create func(t *testing.T, server *mongotest.Server, seed, index uint64) S,
+) {
 	seed := uint64(defaultSeed)
 	if os.Getenv(envScenarios) != "" {
 		seed = uint64(rand.Uint32())

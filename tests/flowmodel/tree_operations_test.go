@@ -265,7 +265,8 @@ func (s *treeScenario) interruptIfArmed(ctx context.Context, x *replay) {
 	case <-ctx.Done():
 	case <-time.After(mongotest.Timeout):
 	}
-	x.require(err == nil && errors.Is(context.Cause(ctx), flow.ErrCancelled), "after %s (%v), a step's ctx has %v", *how, err, context.Cause(ctx))
+	cause := context.Cause(ctx)
+	x.require(err == nil && errors.Is(cause, flow.ErrCancelled), "after %s (%v), a step's ctx has %v", *how, err, cause)
 }
 
 func (s *treeScenario) drain() {
