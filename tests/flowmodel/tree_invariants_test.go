@@ -59,7 +59,8 @@ func (s *treeScenario) checkChangedRun(before, r storedRun) {
 		return
 	}
 	isPending := func(sent runformat.Signal) bool { return sent.Starts }
-	s.require(r.Status == "FAILED" || !slices.ContainsFunc(r.Signals, isPending), r, "has finished with a signal that needs a run")
+	mayPassSignalsOn := r.Status == "FAILED" || r.TimedOut // see readRemainingEvents
+	s.require(mayPassSignalsOn || !slices.ContainsFunc(r.Signals, isPending), r, "has finished with a signal that needs a run")
 	if record.terminated.position == 0 {
 		s.locked(func() { s.checkEndedGenerationLocked(s.generationLocked(r.Generation)) })
 	}
