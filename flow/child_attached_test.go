@@ -211,3 +211,27 @@ func TestResumeKeepsATimeoutThatHasCancelledAChild(t *testing.T) {
 		require.Equal(t, []string{"release the stock"}, steps.all())
 	})
 }
+
+func TestResumeCountsTheTimeoutAgainIfAllChildrenHadFinished(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		var isUp atomic.Bool
+		e := f.engine(flow.Options{LeaseFor: 24 * time.Hour})
+		child := registerProcedure(e, "child", steps.step("reserve"))
+		startWith(f, registerProcedure(e, "parent", inOrder(awaitsChild(child, "a"), func(c *flow.Context) error {
+			return flow.Do(c, "charge", func(context.Context) error {
+				if isUp.Load() {
+					return nil
+				}
+				f.clock.Advance(2 * time.Hour)
+				return mongostore.Permanent(errors.New("down"))
+			})
+		}, steps.step("ship"))), "run", inAnHour)
+		f.drain(e)
+		f.requireStatus(e, "run", "FAILED")
+		isUp.Store(true)
+		require.NoError(t, e.Resume(f.ctx(), "run"))
+		f.drain(e)
+		f.requireStatus(e, "run", "DONE")
+	})
+}

@@ -66,6 +66,20 @@ func (h *history) hasConsumedAny() bool {
 	return len(h.consumedSignals) > 0
 }
 
+// hasIncompleteChild reports whether an attached child is not known to have ended DONE.
+func (h *history) hasIncompleteChild(resumes map[string]int) bool {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	for name, cp := range h.byName {
+		if id, ok := strings.CutPrefix(name, startPrefix); ok && cp.data.JSON == attachedMark {
+			if result := h.byName[childCheckpointName(id, resumes[id])]; result == nil || result.kind != kindResult {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // clone returns a copy for a dry run, which needs only the checkpoints.
 func (h *history) clone() *history {
 	h.mu.RLock()

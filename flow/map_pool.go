@@ -57,7 +57,9 @@ func (c *Context) newPool(name string, count, limit int) *pool {
 	a := c.activation
 	p := &pool{caller: c, name: name, count: count}
 	p.isExact = a.beganClean && a.history.get(name) != nil
+	a.addUnresolvedAttempts(1) // after a clean commit, a checkpoint without a state would mean that all items have begun
 	firstLimit := c.fixNumber(name, func() int { return limit })
+	a.addUnresolvedAttempts(-1)
 	if stored, ok := a.initial.Maps[name]; ok {
 		p.MapState = stored
 	} else if p.isExact {
@@ -83,6 +85,10 @@ func (p *pool) run() error {
 	p.runItems()
 	if p.Stopped && !p.Cancelled && !slices.ContainsFunc(p.items, (*poolItem).hasNotSucceeded) {
 		p.Stopped = false // Resume or a deploy has removed the error
+		isFirstHere := p.isExact || slices.ContainsFunc(p.items, func(i *poolItem) bool { return i.hasLeft })
+		if p.mustStop = isFirstHere && p.isCancelled(); p.mustStop {
+			p.allowed = len(p.items)
+		}
 		p.runItems()
 	}
 	return p.join()

@@ -295,3 +295,28 @@ func TestMapWithBranchesBeginsNoItemAfterCancel(t *testing.T) {
 		require.ElementsMatch(t, []string{"0", "1"}, steps.all())
 	})
 }
+
+func TestResumedMapBeginsNoItemAfterCancel(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var paid stepJournal
+		var isUp atomic.Bool
+		e := f.engine(flow.Options{})
+		start(f, registerFunc(e, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 9, 3, func(c *flow.Context, i int) error {
+				return flow.Do(c, fmt.Sprint(i), func(context.Context) error {
+					if !isUp.Load() {
+						return mongostore.Permanent(errors.New("down"))
+					}
+					paid.add(fmt.Sprint(i))
+					return nil
+				}, flow.StepOptions{IgnoreCancel: true})
+			})
+		}), "run", 0)
+		f.drain(e)
+		isUp.Store(true)
+		require.NoError(t, e.Resume(f.ctx(), "run"))
+		require.NoError(t, e.Cancel(f.ctx(), "run"))
+		f.drain(e)
+		require.ElementsMatch(t, []string{"0", "1", "2"}, paid.all())
+	})
+}

@@ -147,11 +147,15 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		if o.sawCancel {
 			r.endCancellation()
 		}
-		a.continueAsNew(r, ch, o.value)
+		signalsBefore := r.SignalsBefore // the function has not yet declined the later signals
+		if a.continueAsNew(r, ch, o.value); !a.history.hasConsumedAny() {
+			r.SignalsBefore = signalsBefore
+		}
 	case bug == nil && o.returned && o.status != runformat.Failed && a.mustRunAgain(r):
 		r.restartDeadline(a.now())
 		r.endCancellation()
 		a.continueAsNew(r, ch, r.Input)
+		r.noteSignalsBefore()
 	case bug == nil && o.returned:
 		a.applyEnd(r, ch, o)
 	case wasInterrupted, bug == nil && (a.mustYield || a.failure != nil || slices.ContainsFunc(r.Signals, isUnseen)):
@@ -167,20 +171,19 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload
 	r.GenerationState = a.newGeneration(input)
 	r.Calls, r.InheritedCancel = a.nextGenerationCalls, r.Cancel
 	r.Restarts++
-	r.noteSignalsBefore()
 	r.activate(ch)
 }
 
 // applyEnd finishes r with the outcome of a function that has returned.
 func (a *activation) applyEnd(r *run, ch *mongostore.Changes, o outcome) {
-	hasChildren := len(r.ChildQueues) > 0
+	hasChildren := len(r.ChildQueues) > 0 && a.history.hasIncompleteChild(r.ResumedChildren)
 	if hasChildren && r.isOverdue(a.now()) && o.status != runformat.Done { // they may have noticed the deadline first
 		r.Cancel, r.TimedOut = true, true
 	}
 	if r.TimedOut && o.status == runformat.Cancelled {
 		o.message = storable("timed out: " + o.message)
 	} else if r.TimedOut && !o.sawCancel && !hasChildren { // nothing was undone, so Resume may count the timeout again
-		r.Cancel, r.TimedOut, r.Parent.Cancelled = false, false, false
+		r.Cancel, r.TimedOut, r.Parent.Cancelled, r.ChildrenCancelled = false, false, false, false
 	}
 	if o.status != runformat.Failed && !r.TimedOut {
 		r.waiveSignals()

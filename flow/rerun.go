@@ -149,7 +149,7 @@ func (r *run) waiveSignals() {
 	}
 }
 
-// noteSignalsBefore is for a new generation.
+// noteSignalsBefore is for a generation that begins in order to read the signals.
 func (r *run) noteSignalsBefore() {
 	if slices.ContainsFunc(r.Signals, startsRun) {
 		r.SignalsBefore = r.LastSignal

@@ -411,3 +411,43 @@ func TestChildIDChangesEachTimeThatTheRunStartsOver(t *testing.T) {
 		require.Equal(t, []string{"r/send", "r/send~1", "r/send~2", "r/send~3", "r/send~4"}, children.all())
 	})
 }
+
+func TestSignalWithStartSurvivesAStopBeforeContinueAsNew(t *testing.T) {
+	for _, stop := range []string{"cancel", "timeout"} {
+		t.Run(stop, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				var steps stepJournal
+				var w *flow.Workflow[int, int]
+				e := f.engine(flow.Options{LeaseFor: 24 * time.Hour})
+				w = flow.Register(e, "w", func(c *flow.Context, n int) (int, error) {
+					item, err := flow.WaitForSignal[string](c, "item", 0)
+					if err != nil {
+						return 0, err
+					}
+					err = steps.do(c, item, func() {
+						if item != "a" {
+							return
+						}
+						if stop == "cancel" {
+							f.expectNoError(e.Cancel(f.ctx(), "r"))
+						} else {
+							f.clock.Advance(2 * time.Hour)
+						}
+						signalWithStart(f, w, "b")
+					})
+					if err != nil {
+						return 0, err
+					}
+					return 0, flow.ContinueAsNew(n + 1)
+				})
+				_, err := w.SignalWithStart(f.ctx(), "r", 0, "item", "a", "a", inAnHour)
+				require.NoError(t, err)
+				f.drain(e)
+				status, handled := f.describe(e, "r").Summary.Status, steps.all()
+				signalWithStart(f, w, "c")
+				f.drain(e)
+				require.Equal(t, []string{"a", "b"}, handled, "status %s; after a further signal: %v", status, steps.all())
+			})
+		})
+	}
+}

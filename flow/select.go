@@ -20,8 +20,8 @@ type Source interface{ source() source }
 func OnSignal[T any](name string) Source { return source{signal: name, checkPayload: checkPayload[T]} }
 
 // Select suspends the run until one of the sources is ready, and returns its index. It consumes nothing: call WaitForSignal or
-// Child.Wait next, which then returns at once. Of several ready sources, the first wins. A child is ready once it has finished,
-// and stays ready, so leave it out of later calls. Each replay passes all sources, so use Map for more than a few hundred children.
+// Child.Wait next, which then has its outcome. Of several ready sources, the first wins. A child is ready once it has finished,
+// and stays ready, so leave it out of later calls. Each replay checks all sources, so use Map for more than a few hundred children.
 // To race steps, make them children.
 //
 // name must be unique among the run's calls of Select. The timeout is as for WaitForSignal. The checkpoint holds the winner's name,

@@ -16,7 +16,7 @@ var ErrItemsExpired = errors.New("flow: items of the stream have expired")
 // Item is an element of a run's stream: a value that a step has passed to Emit, or a notice that such values are void.
 //
 // A reader that collects values by Attempt, and drops them at Discard, ends up with the values of the attempts whose results
-// were stored. A step that has failed, or was cancelled or terminated, usually keeps those of its last attempt.
+// were stored. A step without a result keeps at most the values of its last attempt.
 type Item struct {
 	// Position counts the items of a run ID from 1, without gaps, also across ContinueAsNew and StartOptions.Rerun.
 	Position int64
@@ -53,8 +53,8 @@ func (e *Engine) itemsOf(c *chunk) []Item {
 }
 
 // Stream yields the items of a run whose Position is above after, in order and only once they are durable. It waits for more, and
-// ends when the run has finished and all its items are yielded. Items that are not yet stored at a Terminate may come too late for
-// that. If the run is resumed or rerun before Stream has found it finished, Stream continues with the new items.
+// ends when the run has finished and all its items are yielded. It may end without the items that are stored after Terminate.
+// If the run is resumed or rerun before Stream has found it finished, Stream continues with the new items.
 //
 // To reconnect, pass the last Position received. An after of 0 begins at the oldest item that is still stored, and -n begins with the
 // latest n items, so -1 gives the current progress. Neither yields items from before a StartOptions.Rerun. Positions restart if the

@@ -3,9 +3,9 @@ package flow
 import "fmt"
 
 // Version returns the version of the workflow's code with which the run, or its latest ContinueAsNew, began. Raise current with
-// each change that runs in progress must not get, and branch on the result. A run that code without this call has stored a
-// checkpoint or a wait for has version 0. A crash in the first step stores neither, so add the call in an earlier deploy than one that
-// replaces that step.
+// each change that runs in progress must not get, and branch on the result. A run has version 0 if code without this call has
+// already stored a checkpoint or a wait. A crash in the first step stores neither. So if you replace that step, add this call in an
+// earlier deploy.
 //
 // Version must be the function's first call, and current must not be negative. If the run's version is above current, this engine's
 // code is too old. The run is then retried at intervals of up to 10 s, until another engine takes it. A function without the call

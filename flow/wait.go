@@ -14,6 +14,8 @@ import (
 // already expired. A signal that was sent before the deadline, by the sender's clock, takes precedence over a cancellation
 // and a timeout. A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals.
 //
+// A cancelled run leaves a signal of Workflow.SignalWithStart for its restart, unless the signal preceded Engine.Cancel.
+//
 // The only errors are ErrTimeout and ErrCancelled.
 func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, error) {
 	c.beginCall()

@@ -94,7 +94,7 @@ type GenerationState struct {
 	ChildrenAbandoned bool                 `json:"children_abandoned,omitempty"` // its failure has cancelled some, so it cannot be resumed
 	Maps              map[string]MapState  `json:"maps,omitempty"`               // by the name of the call
 	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see storeChange
-	SignalsBefore     int64                `json:"signals_before,omitempty"`     // LastSignal when the generation began; see mustRunAgain
+	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see noteSignalsBefore
 }
 
 // MapState is the state of a call of Map that has not begun all its items.
