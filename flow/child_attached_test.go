@@ -235,3 +235,32 @@ func TestResumeCountsTheTimeoutAgainIfAllChildrenHadFinished(t *testing.T) {
 		f.requireStatus(e, "run", "DONE")
 	})
 }
+
+func TestStartChildAndWaitReturnStepErrors(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		w := registerUndoingChild(e, new(stepJournal))
+		start(f, w, "taken", 0)
+		parent := flow.Register(e, "parent", func(c *flow.Context, childID string) (failure *flow.StepError, _ error) {
+			if err := awaitsChild(w, childID)(c); !errors.As(err, &failure) {
+				return nil, err
+			}
+			return failure, nil
+		})
+		for _, id := range []string{"taken", "cancelled", "terminated"} {
+			start(f, parent, "parent of "+id, id)
+		}
+		f.drain(e)
+
+		require.NoError(t, e.Cancel(f.ctx(), "cancelled"))
+		require.NoError(t, e.Terminate(f.ctx(), "terminated", "enough"))
+		f.drain(e)
+
+		for id, message := range map[string]string{
+			"taken": "the ID belongs to a run that this call did not start", "cancelled": "flow: cancelled", "terminated": "enough",
+		} {
+			require.Equal(t, &flow.StepError{Step: id, Message: message, Attempts: 1}, result(f, parent.Handle("parent of "+id)))
+		}
+		f.requireStatus(e, "taken", "WAITING")
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -450,4 +451,15 @@ func TestSignalWithStartSurvivesAStopBeforeContinueAsNew(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSignalWithStartRejectsLargeValuesBeforeAnyCommand(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		w := flow.Register[string, int](silentEngine(f, mongostore.Config{}), "w", nil)
+		for field, values := range map[string][2]string{"in": {strings.Repeat("x", 4<<20), ""}, "payload": {"", strings.Repeat("x", 1<<20)}} {
+			_, err := w.SignalWithStart(f.ctx(), "r", values[0], "item", values[1], "")
+			requireInvalidField(t, err, field)
+			require.ErrorIs(t, err, mongostore.ErrTooLarge)
+		}
+	})
 }

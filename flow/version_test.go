@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -143,5 +144,17 @@ func TestCheckReplayRejectsBadInputAndEndsWithItsContext(t *testing.T) {
 		requireInvalidField(t, e.CheckReplay(ctx, ""), "id")
 		require.ErrorIs(t, e.CheckReplay(ctx, "missing"), mongostore.ErrNotFound)
 		require.ErrorIs(t, e.CheckReplay(ctx, "run"), context.Canceled)
+	})
+}
+
+func TestCheckReplayReportsADamagedCheckpoint(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := startCall(f, new(stepJournal).order(waitFor("shipped")))
+		f.drain(e)
+		checkpoints := f.client.Database(f.db).Collection("flow_checkpoints")
+		_, err := checkpoints.UpdateMany(f.ctx(), bson.M{"_id.run": "run"}, bson.M{"$set": bson.M{"kind": "unknown"}})
+		require.NoError(t, err)
+
+		require.ErrorIs(t, e.CheckReplay(f.ctx(), "run"), mongostore.ErrDamaged)
 	})
 }
