@@ -147,7 +147,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		if o.sawCancel {
 			r.endCancellation()
 		}
-		signalsBefore := r.SignalsBefore // the function has not yet declined the later signals
+		signalsBefore := r.SignalsBefore // the later signals must still restart the run
 		if a.continueAsNew(r, ch, o.value); !a.history.hasConsumedAny() {
 			r.SignalsBefore = signalsBefore
 		}

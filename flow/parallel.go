@@ -27,7 +27,7 @@ func Parallel(c *Context, branches ...func(*Context) error) error {
 }
 
 // ForEach calls fn for each item, in a Parallel of at most limit branches. Branch j takes the items j, j+limit and so
-// on, until its first error, so a slow item delays the later items of its branch; Map has no such lanes. limit must be positive.
+// on, until its first error, so a slow item delays the later items of its branch. Map avoids that. limit must be positive.
 // fn must put i or the item into the names of its calls.
 func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int, item T) error) error {
 	c.beginCall()

@@ -123,7 +123,7 @@ func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, err
 }
 
 // IdempotencyKey returns 32 hexadecimal digits that identify the step to which ctx belongs, or "" outside a step. The
-// key is the same for all attempts, also after Resume. It differs between steps and runs, after ContinueAsNew, and
+// key is the same for all attempts, also after Resume. It differs between steps and runs, after the run starts over, and
 // when the ID of a deleted run is used again.
 func IdempotencyKey(ctx context.Context) string {
 	id, ok := ctx.Value(stepKey{}).(stepID)
