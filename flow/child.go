@@ -64,6 +64,9 @@ func launchChild[In, Out any](
 	case started != nil:
 	case result != nil: // the child notified before its start had a checkpoint, and may have been deleted since
 		started = &checkpoint{name: startPrefix + id, kind: kindResult, attempts: 1, at: result.at.Add(-result.duration), seq: result.seq - 1}
+		if o != nil {
+			started.data.JSON = attachedMark
+		}
 		started = c.store(started)
 	default:
 		input, err := encodeInput[In](w.engine, id, in)

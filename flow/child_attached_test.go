@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -262,5 +263,44 @@ func TestStartChildAndWaitReturnStepErrors(t *testing.T) {
 			require.Equal(t, &flow.StepError{Step: id, Message: message, Attempts: 1}, result(f, parent.Handle("parent of "+id)))
 		}
 		f.requireStatus(e, "taken", "WAITING")
+	})
+}
+
+func TestResumeKeepsATimeoutThatCancelledAChildWhoseStartHadNoCheckpoint(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		var isDown atomic.Bool
+		isDown.Store(true)
+		e := f.engine(flow.Options{})
+		charge := func(c *flow.Context) error {
+			opts := flow.StepOptions{IgnoreCancel: true, MaxAttempts: 2, Backoff: constantBackoff(time.Hour)}
+			return flow.Do(c, "charge", func(ctx context.Context) error {
+				if isDown.Load() {
+					return errors.New("down")
+				}
+				return ctx.Err()
+			}, opts)
+		}
+		parent := awaitsChild(registerUndoingChild(e, &steps), "release the stock", charge, steps.step("ship"))
+		startWith(f, registerProcedure(e, "parent", parent), "run", inAnHour)
+		f.drain(e)
+		_, err := e.Store().Pause(f.ctx(), "run")
+		require.NoError(t, err)
+		checkpoints := f.client.Database(f.db).Collection("flow_checkpoints")
+		_, err = checkpoints.DeleteOne(f.ctx(), bson.M{"_id.run": "run", "_id.name": "start release the stock"}) // as after a crash
+		require.NoError(t, err)
+		f.clock.Advance(time.Hour)
+		f.drain(e)
+		_, err = e.Store().Resume(f.ctx(), "run")
+		require.NoError(t, err)
+		f.drain(e)
+		f.requireStatus(e, "run", "FAILED")
+
+		isDown.Store(false)
+		require.NoError(t, e.Resume(f.ctx(), "run"))
+		f.drain(e)
+
+		f.requireStatus(e, "run", "CANCELLED")
+		require.Equal(t, []string{"release the stock"}, steps.all())
 	})
 }

@@ -47,7 +47,8 @@ func (r *run) wasResumed() bool { return len(r.Resumes) > 0 || len(r.ResumedChil
 // call, and the same must hold for each failed child. Otherwise the run could repeat work that it has already undone, and
 // Resume returns ErrFinished. Given a FAILED child, Resume resumes its parent, which must have failed with that child's error.
 // A reopened run with a StartOptions.Ticket waits for a new slot, and its StartOptions.Timeout restarts, unless
-// it has already cancelled a call or a child. If the run's failure has cancelled a child of StartChild, Resume returns ErrFinished too.
+// it may already have cancelled a call or a child. If the run's failure has cancelled a child of StartChild, Resume returns
+// ErrFinished too.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {
