@@ -3,17 +3,14 @@
 package faults_test
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -72,6 +69,8 @@ type flowScenario struct {
 	order   *flow.Workflow[flowInput, flowResults]
 	inputs  []flowInput // by run number
 	record  *flowRecord
+
+	hasLostQueue bool
 }
 
 func newFlowScenario(t *testing.T, topology string, runs int) *flowScenario {
@@ -123,7 +122,7 @@ func (s *flowScenario) startServers(topology string) *mongotest.Node {
 func (s *flowScenario) run(serverKills int, rates faultRates) {
 	began := time.Now()
 	s.network.start(rates)
-	if s.runRounds(serverKills) && s.runUntilLeasesWereHandedOver() {
+	if s.runRounds(serverKills) && s.runUntilQueueWasLost() && s.runUntilLeasesWereHandedOver() {
 		s.network.stop()
 		s.awaitIdle()
 	}
@@ -154,8 +153,9 @@ func (s *flowScenario) runRounds(serverKills int) bool {
 		first, end := firstRunOf(round), firstRunOf(round+1)
 		victim := (first + end) / 2
 		s.inputs[victim].HeldStep = []string{"slow", "apply", "flaky"}[round%3]
+		var queue *queueLoss
 		if round%4 == 3 {
-			s.holdWithQueuedCheckpoints(victim)
+			queue = s.holdWithQueuedCheckpoints(victim)
 		}
 		for i := first; i < end; i++ {
 			callers.Go(func() { s.startAndSignal(ctx, i, i == victim) })
@@ -166,38 +166,27 @@ func (s *flowScenario) runRounds(serverKills int) bool {
 		} else if round%4 == 0 {
 			inject = s.pauseWorker
 		}
-		p, ok := mongotest.TryReceive(s.t, s.fleet.held, "a held attempt of "+flowRunID(victim))
+		p, ok := s.awaitHeld(victim)
 		if !ok {
 			return false
 		}
-		if round%4 == 3 {
-			s.dropOnlyQueuedCheckpoints(victim)
+		if queue != nil {
+			s.loseQueue(queue)
 		}
 		inject(p, callID{flowRunID(victim), "step " + s.inputs[victim].HeldStep})
 	}
 	return s.awaitRuns(0, runs)
 }
 
-// holdWithQueuedCheckpoints holds a run in its last draw, and keeps the checkpoints of the earlier draws from the server.
-func (s *flowScenario) holdWithQueuedCheckpoints(i int) {
-	s.inputs[i].HeldStep = draws[len(draws)-1]
-	drops := func(m *mongotest.Message) bool {
-		request := string(m.Request)
-		return m.Command == "insert" && strings.Contains(request, flowRunID(i)) && strings.Contains(request, "step "+draws[0])
-	}
-	s.network.drops.Store(&drops)
+func (s *flowScenario) awaitHeld(i int) (*flowProcess, bool) {
+	return mongotest.TryReceive(s.t, s.fleet.held, "a held attempt of "+flowRunID(i))
 }
 
-// dropOnlyQueuedCheckpoints lets a held run store new draws, but never those that it has made so far. Their insert may
-// reach the proxy's hook even after the worker was killed.
-func (s *flowScenario) dropOnlyQueuedCheckpoints(i int) {
-	s.journal.mu.Lock()
-	defer s.journal.mu.Unlock()
-	values := slices.Collect(maps.Keys(s.journal.history(callID{flowRunID(i), "step " + draws[0]}).attempts))
-	drops := func(m *mongotest.Message) bool {
-		return m.Command == "insert" && slices.ContainsFunc(values, func(v string) bool { return bytes.Contains(m.Request, []byte(v)) })
-	}
-	s.network.drops.Store(&drops)
+// addRun returns the number of a further run.
+func (s *flowScenario) addRun() int {
+	s.inputs = append(s.inputs, flowInput{})
+	s.record.Runs++
+	return len(s.inputs) - 1
 }
 
 func (s *flowScenario) killWorker(p *flowProcess, _ callID) {

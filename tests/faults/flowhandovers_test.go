@@ -46,9 +46,7 @@ func (s *flowScenario) runUntilLeasesWereHandedOver() bool {
 			s.t.Errorf("too few commits took or ended a lease: %s", leases)
 			return false
 		}
-		i := len(s.inputs)
-		s.inputs = append(s.inputs, flowInput{})
-		s.record.Runs++
+		i := s.addRun()
 		if s.startAndSignal(s.t.Context(), i, true); !s.awaitRuns(i, i+1) {
 			return false
 		}
