@@ -32,6 +32,8 @@ type activation struct {
 	windDown    func()
 	dry         *dryRun // nil unless this activation is a dry run
 
+	versionChoice versionChoice
+
 	pipeline pipeline
 	stream   logWriter
 
@@ -123,6 +125,9 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if a.isPremature() {
 		return a.startAgain()
 	}
+	if err := a.cancelIfStray(); err != nil {
+		return unlessRunEnded(err)
+	}
 	if a.initial.Cancel && a.unreachedCount() > 0 {
 		a.lookahead = a.lookAhead()
 	}
@@ -153,7 +158,7 @@ func (a *activation) executeAndCommit() error {
 		return unlessRunEnded(err)
 	}
 	stopWatching := a.watch()
-	o := a.execute()
+	o := a.executeWithVersion()
 	stopWatching()
 	a.stopKeeper()
 	if err := a.closePipeline(); err != nil {

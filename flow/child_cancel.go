@@ -162,24 +162,3 @@ func (a *activation) forbidResume() error {
 		return mustCommit, false, nil
 	})
 }
-
-// cancelStrayChildren is for an activation that has ended with err. If it has lost its lease, it may have created a child after
-// another engine had cancelled the others. That engine then never learns of the child.
-func (a *activation) cancelStrayChildren(err error) {
-	var hasRunEnded bool
-	if a.locked(func() { hasRunEnded = a.hasRunEnded() }); !a.hasAttachedChild.Load() || err == nil && !hasRunEnded {
-		return
-	}
-	ctx, cancel := a.writeContext()
-	defer cancel()
-	r, f := new(run), a.latest().family()
-	switch err = a.runs.Load(ctx, a.id.run, r); {
-	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isAt(a.id.generation):
-		err = a.cancelChildren(ctx, f, afterEnd)
-	case err == nil && r.Cancel:
-		err = a.cancelChildren(ctx, f, afterCancel)
-	}
-	if err != nil {
-		a.log.Warn("flow: failed to check the children of a run after its activation failed", "run", a.id.run, "error", err)
-	}
-}

@@ -188,7 +188,7 @@ func (c *Context) reserveName(name string, cp *checkpoint) {
 
 // leaveHistory notes that the current call has no checkpoint. It returns nil, except in a dry run.
 func (c *Context) leaveHistory(name string) *checkpoint {
-	c.item.endReplay()
+	c.leaveItemHistory()
 	if c.activation.dry != nil {
 		return c.skip(name)
 	}
@@ -201,7 +201,7 @@ func (c *Context) fixNumber(name string, choose func() int) int {
 	a := c.activation
 	cp := a.history.get(name)
 	if c.reserveName(name, cp); cp == nil {
-		c.item.endReplay()
+		c.leaveItemHistory()
 		cp = &checkpoint{name: name, kind: kindResult, data: payload{JSON: strconv.Itoa(choose())}}
 		if mayCancelStep := c.mayCancelStep; a.dry == nil {
 			cp = c.store(a.stamp(cp, a.now()))

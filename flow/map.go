@@ -8,10 +8,12 @@ import "fmt"
 // name must be unique among the run's calls of Map, and limit must be positive. fn must put i or the item into the names of its
 // calls. items must have the same order on every replay.
 //
-// After an error or a cancellation, no further item begins, except those that a crashed process may have begun. Map waits for the
-// items in progress, and joins their errors in order.
+// After an error or a cancellation, no further item begins. Map waits for the items in progress, and joins their errors in order.
 // The result of an item that has failed or not begun is the zero value. Map returns ErrCancelled if a cancellation has kept
 // items from beginning. After Engine.Resume has retried the failed items, the remaining ones begin.
+//
+// If there are more items than limit, each costs a commit, which items that begin together share. That commit also covers one further
+// item for each 64 KiB of the run's input. After a crash, those items count as being in progress.
 func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c *Context, i int, item In) (Out, error)) ([]Out, error) {
 	c.beginCall()
 	defer c.endCall()

@@ -10,11 +10,10 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// pool is a call of Map. Only the caller's goroutine uses it.
+// pool is a call of Map. Only the caller's goroutine changes it.
 //
-// Every replay must finish the items that have begun, so each commit stores their number. After a crash that number may be too
-// low. But items begin in order, and only after a success. So no process has begun more items than the limit plus those that now
-// succeed from their checkpoints alone.
+// Every replay must finish the items that have begun. So an item makes no call until a commit has stored a count that covers it.
+// That commit also checks the lease. A Map that has a checkpoint and no stored count has begun all its items.
 type pool struct {
 	caller *Context
 	name   string
@@ -22,25 +21,27 @@ type pool struct {
 	body   func(branch *Context, i int) error
 	events chan poolEvent // has space for both events of each running item
 
-	runformat.MapState      // Begun includes the items of earlier activations
-	isExact            bool // no process has begun an item beyond Begun
-	begunEarlier       int  // the first value of Begun
+	runformat.MapState     // Begun includes the items of earlier activations
+	begunEarlier       int // the first value of Begun
+	reserve            int // the further items that the stored count covers while the pool is running
 
 	items      []*poolItem // those that this activation has begun
 	running    int
 	replaying  int  // running items that may have begun earlier, and have not reached a call without a checkpoint
 	free       int  // the limit minus the items that have not returned
-	allowed    int  // the limit plus the successes that count
 	mustStop   bool // an item has failed, or the run is cancelled
 	hasFailure bool // an item has returned an error that does not stem from the cancellation
 }
 
+// Each commit rewrites the run's input, so it covers one further item for each inputBytesPerItem.
+const inputBytesPerItem = 64 << 10
+
 type poolItem struct {
 	pool        *pool
+	index       int
 	branch      *Context
 	isReplaying bool
 	leaving     sync.Once
-	hasLeft     bool // it has reached a call without a checkpoint
 	hasReturned bool
 	err         error
 }
@@ -52,25 +53,22 @@ type poolEvent struct {
 	hasEnded bool
 }
 
-// newPool checkpoints the limit, because a deploy may lower it after a crash.
 func (c *Context) newPool(name string, count, limit int) *pool {
 	a := c.activation
-	p := &pool{caller: c, name: name, count: count}
-	p.isExact = a.beganClean && a.history.get(name) != nil
-	a.addUnresolvedAttempts(1) // after a clean commit, a checkpoint without a state would mean that all items have begun
-	firstLimit := c.fixNumber(name, func() int { return limit })
-	a.addUnresolvedAttempts(-1)
-	if stored, ok := a.initial.Maps[name]; ok {
-		p.MapState = stored
-	} else if p.isExact {
+	p := &pool{caller: c, name: name, count: count, free: min(limit, count)}
+	stored, isStored := a.initial.Maps[name]
+	switch p.MapState = stored; {
+	case isStored:
+		p.Begun = min(p.Begun, count)
+	case a.history.get(name) != nil, count <= limit:
 		p.Begun = count
+	default:
+		p.Begun = limit
+		c.leaveItemHistory()
+		p.saveState()
 	}
-	if !p.isExact {
-		limit = max(limit, firstLimit)
-	}
-	limit = min(limit, count)
-	p.Begun = min(p.Begun, count)
-	p.begunEarlier, p.free, p.allowed, p.events = p.Begun, limit, limit, make(chan poolEvent, 2*limit)
+	c.fixNumber(name, func() int { return limit })
+	p.begunEarlier, p.reserve, p.events = p.Begun, payloadSize(a.initial.Input)/inputBytesPerItem, make(chan poolEvent, 2*p.free)
 	return p
 }
 
@@ -85,12 +83,11 @@ func (p *pool) run() error {
 	p.runItems()
 	if p.Stopped && !p.Cancelled && !slices.ContainsFunc(p.items, (*poolItem).hasNotSucceeded) {
 		p.Stopped = false // Resume or a deploy has removed the error
-		isFirstHere := p.isExact || slices.ContainsFunc(p.items, func(i *poolItem) bool { return i.hasLeft })
-		if p.mustStop = isFirstHere && p.isCancelled(); p.mustStop {
-			p.allowed = len(p.items)
-		}
+		p.mustStop = p.isCancelled()
 		p.runItems()
 	}
+	p.reserve = 0
+	p.recordState()
 	return p.join()
 }
 
@@ -118,16 +115,14 @@ func (p *pool) mayBeginItem() bool {
 		return false
 	case next < p.Begun:
 		return true
-	case p.Stopped, p.isExact && (p.mustStop || p.replaying > 0): // a replaying item may be about to fail
-		return false
 	default:
-		return next < p.allowed
+		return !p.Stopped && !p.mustStop && p.replaying == 0 // a replaying item may be about to fail
 	}
 }
 
 func (p *pool) beginItem() {
 	index := len(p.items)
-	item := &poolItem{pool: p, branch: p.caller.newBranch(index), isReplaying: !p.isExact || index < p.begunEarlier}
+	item := &poolItem{pool: p, index: index, branch: p.caller.newBranch(index), isReplaying: index < p.begunEarlier}
 	if item.branch.item = item; item.isReplaying {
 		p.replaying++
 	}
@@ -143,10 +138,19 @@ func (p *pool) beginItem() {
 // recordState passes the state to the next commit. A Map that has begun all its items needs none.
 func (p *pool) recordState() {
 	a, state := p.caller.activation, p.MapState
-	if state.Begun == p.count {
+	if !p.Stopped && len(p.items) > p.begunEarlier {
+		state.Begun += p.reserve
+	}
+	if state.Begun >= p.count {
 		state = runformat.MapState{}
 	}
 	a.locked(func() { a.maps = withKey(a.maps, p.name, state) })
+}
+
+func (p *pool) saveState() {
+	if p.recordState(); p.caller.activation.dry == nil {
+		p.caller.saveOrYield(func(r *run) bool { return r.Maps[p.name] == p.MapState })
+	}
 }
 
 // applyMaps writes the states of the activation's pools into r. stateMu must be held.
@@ -158,6 +162,18 @@ func (a *activation) applyMaps(r *run) {
 		maps.DeleteFunc(all, func(_ string, state runformat.MapState) bool { return state.Begun == 0 })
 		r.Maps = all
 	}
+}
+
+// leaveItemHistory must precede each call without a checkpoint. If the branch belongs to a new item, it stores that the item has begun.
+func (c *Context) leaveItemHistory() {
+	i := c.item
+	if i.endReplay(); i == nil || i.index < i.pool.begunEarlier || c.activation.dry != nil {
+		return
+	}
+	c.saveOrYield(func(r *run) bool {
+		state, isStored := r.Maps[i.pool.name]
+		return !isStored || i.index < state.Begun
+	})
 }
 
 // endReplay notes that the item, and so each item around it, has reached a call without a checkpoint. i may be nil.
@@ -197,16 +213,12 @@ func (p *pool) handle(event poolEvent) {
 		item.isReplaying, p.replaying = false, p.replaying-1
 	}
 	if !event.hasEnded {
-		item.hasLeft = true
 		return
 	}
 	p.free++
 	if wasCancelled := item.branch.sawCancel && !c.sawCancel; !p.Stopped && p.Begun < p.count {
 		p.hasFailure = p.hasFailure || item.err != nil && !wasCancelled
-		p.mustStop = p.mustStop || item.err != nil || wasCancelled || (item.hasLeft || p.isExact) && p.isCancelled()
-	}
-	if item.err == nil && (!p.mustStop || !item.hasLeft) {
-		p.allowed++
+		p.mustStop = p.mustStop || item.err != nil || wasCancelled || p.isCancelled()
 	}
 }
 
@@ -217,18 +229,14 @@ func (p *pool) isCancelled() bool {
 
 // decideStop makes the number of begun items final, unless a deploy has put the other items ahead of stored results.
 func (p *pool) decideStop() {
-	c := p.caller
 	if p.mustStop = false; p.Begun == p.count {
 		return
 	}
 	if !p.hasFailure && p.isCancelled() && p.nextItemPrecedesCheckpoint() {
-		p.allowed = len(p.items) + p.free
 		return
 	}
-	if p.Stopped, p.Cancelled = true, !p.hasFailure; c.activation.dry == nil {
-		p.recordState()
-		c.saveOrYield(func(r *run) bool { return r.Maps[p.name] == p.MapState })
-	}
+	p.Stopped, p.Cancelled = true, !p.hasFailure
+	p.saveState()
 }
 
 // nextItemPrecedesCheckpoint ignores the checkpoints of the other items, which may still be replaying in some branch.

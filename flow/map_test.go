@@ -99,35 +99,6 @@ func TestMapFinishesTheBegunItemsAfterAnErrorOnEveryReplay(t *testing.T) {
 	})
 }
 
-func TestMapRepeatsTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		crashed := newFreezingProcess(f)
-		start(f, registerFunc(crashed.Engine, func(c *flow.Context) ([]int, error) {
-			return mapOver(c, 9, 2, func(c *flow.Context, i int) error {
-				if i == 0 || i == 4 {
-					return steps.do(c, fmt.Sprint(i), crashed.freeze)
-				}
-				return steps.do(c, fmt.Sprint(i))
-			})
-		}), "run", 0)
-		require.True(t, crashed.drainUntilFrozen(2))
-		e := deployFunc(f, func(c *flow.Context) ([]int, error) {
-			return mapOver(c, 9, 1, func(c *flow.Context, i int) error { // even with a lower limit
-				if i == 0 {
-					return errors.New("declined")
-				}
-				return steps.do(c, fmt.Sprint(i))
-			})
-		})
-
-		f.drain(e)
-
-		f.requireStatus(e, "run", "FAILED")
-		require.ElementsMatch(t, []string{"0", "1", "2", "3", "4", "4"}, steps.all())
-	})
-}
-
 func TestMapBeginsNoItemAfterACancellation(t *testing.T) {
 	for name, opts := range map[string]flow.StepOptions{"Interruptible": interruptible, "IgnoreCancel": {IgnoreCancel: true}} {
 		t.Run(name, func(t *testing.T) {

@@ -82,6 +82,54 @@ func TestVersionDoesNotLetCancelSkipAStepThatOlderCodeHasBegun(t *testing.T) {
 	})
 }
 
+func TestVersionAfterACrashInTheFirstStep(t *testing.T) {
+	for name, test := range map[string]struct {
+		older, current []string
+		want           []string
+	}{
+		"replaced":       {[]string{"charge"}, []string{"pay"}, []string{"charge", "charge"}},
+		"another before": {[]string{"charge"}, []string{"check", "charge"}, []string{"charge", "charge"}},
+		"another after":  {[]string{"charge"}, []string{"charge", "email"}, []string{"charge", "charge", "email"}},
+		"no older code":  {nil, []string{"charge"}, []string{"charge", "charge"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				var steps stepJournal
+				crashed := newFreezingProcess(f)
+				start(f, registerProcedure(crashed.Engine, "job", func(c *flow.Context) error { return steps.do(c, "charge", crashed.freeze) }), "run", 0)
+				require.True(t, crashed.drainUntilFrozen(1))
+				e := deployCall(f, func(c *flow.Context) (err error) {
+					for _, step := range [][]string{test.older, test.current}[flow.Version(c, 1)] {
+						err = errors.Join(err, steps.do(c, step), flow.Sleep(c, step, time.Hour))
+					}
+					return err
+				})
+
+				f.clock.RunUntilIdle(t, e)
+
+				f.requireStatus(e, "run", "DONE")
+				require.Equal(t, test.want, steps.all())
+			})
+		})
+	}
+}
+
+func TestVersionKeepsAFirstChildThatACrashedProcessHasStarted(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var crashed *freezingProcess
+		crashed = newFreezingProcessOn(f, clientWithCommandHook(f, "insert flow_checkpoints", func() { crashed.freeze() }), 1)
+		start(f, registerProcedure(crashed.Engine, "job", awaitsChild(registerUndoingChild(crashed.Engine, new(stepJournal)), "old")), "run", 0)
+		require.True(t, crashed.drainUntilFrozen(1))
+		e := f.engine(flow.Options{})
+		w := registerUndoingChild(e, new(stepJournal))
+		registerProcedure(e, "job", func(c *flow.Context) error { return awaitsChild(w, []string{"old", "new"}[flow.Version(c, 1)])(c) })
+
+		f.drain(e)
+
+		requireWaitsFor(f, e, "run", "child old")
+	})
+}
+
 func TestCheckReplayNamesWhatADeployWouldBreak(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal

@@ -39,6 +39,7 @@ type generation struct {
 	results     map[string]callResult // by call
 	keys        map[string]string     // the idempotency keys, by step
 	latest      *replay
+	wasCalled   bool // also by an engine that may have lost its lease
 	hasReturned bool
 }
 
@@ -109,14 +110,17 @@ func (s *treeScenario) beginReplay(x *replay) (isFirst bool) {
 			return
 		}
 		x.requireLocked(!x.began.time.Before(x.At), "the function was called before At")
-		if x.isStaleLocked() {
+		wasCalled := x.generation.wasCalled
+		if x.generation.wasCalled = true; x.isStaleLocked() {
 			return
 		}
 		if r.latest != nil && r.latest != x.generation {
 			s.checkEndedGenerationLocked(r.latest)
 		}
-		isFirst = x.generation.latest == nil && !r.isDisturbed
-		r.latest, x.generation.latest, x.isReal = x.generation, x, !x.stored.Cancel // only a cancelled run has dry runs
+		isFirst = !wasCalled && !r.isDisturbed
+		// A run has dry runs only if it is cancelled, or before its first checkpoint.
+		x.isReal = !x.stored.Cancel && (!wasCalled || len(x.generation.results) > 0)
+		r.latest, x.generation.latest = x.generation, x
 	})
 	return isFirst
 }

@@ -1,0 +1,69 @@
+package flow
+
+import (
+	"context"
+	"errors"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// A former lease holder may create an attached child after another engine has cancelled the others. That engine never learns of
+// the child. So the former holder looks for such strays, and in case it crashes, each attached child checks its parent.
+
+// cancelStrayChildren is for an activation that has ended with err.
+func (a *activation) cancelStrayChildren(err error) {
+	var hasRunEnded bool
+	if a.locked(func() { hasRunEnded = a.hasRunEnded() }); !a.hasAttachedChild.Load() || err == nil && !hasRunEnded {
+		return
+	}
+	ctx, cancel := a.writeContext()
+	defer cancel()
+	r, f := new(run), a.latest().family()
+	switch err = a.runs.Load(ctx, a.id.run, r); {
+	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isAt(a.id.generation):
+		err = a.cancelChildren(ctx, f, afterEnd)
+	case err == nil && r.Cancel:
+		err = a.cancelChildren(ctx, f, afterCancel)
+	}
+	if err != nil {
+		a.log.Warn("flow: failed to check the children of a run after its activation failed", "run", a.id.run, "error", err)
+	}
+}
+
+// cancelIfStray cancels an attached child that has made no call yet, if its parent has finished or started over.
+func (a *activation) cancelIfStray() error {
+	r := a.initial
+	if !r.Parent.Attached || r.Cancel || r.Restarts > 0 || a.history.count()+len(r.Calls) > 0 {
+		return nil
+	}
+	q, err := a.queueNamed(r.Parent.Queue)
+	if err != nil {
+		return err
+	}
+	for _, mustBeCurrent := range []bool{false, true} { // a stale read must not cancel the child
+		if hasEnded, err := q.hasEnded(a.ctx, r.parentGeneration(), mustBeCurrent); err != nil || !hasEnded {
+			return err
+		}
+	}
+	if err := a.cancelChild(a.ctx, a.queue, r.ID, family{ParentID: r.ParentID, Generation: r.Parent.Generation}, afterEnd); err != nil {
+		return err
+	}
+	_, err = a.refresh()
+	return err
+}
+
+// hasEnded reports whether a run has left the generation, has finished or is deleted. It transfers no snapshot.
+func (q *queue) hasEnded(ctx context.Context, g generationID, mustBeCurrent bool) (bool, error) {
+	query := document.SnapshotStringQuery([]string{g.run}, "generation", objectIDTextSize)
+	query.Fields = append(query.Fields.(bson.D), bson.E{Key: "status", Value: 1})
+	docs, err := supportOf(q.runs).FindAsLoad(ctx, query, mustBeCurrent)
+	if err != nil || len(docs) == 0 {
+		return err == nil, err
+	}
+	generation := objectIDIn(docs[0], "member") // zero if the run is damaged
+	return isFinished(rawbson.String(docs[0].Lookup("status"))) || !generation.IsZero() && generation != g.generation, nil
+}
