@@ -32,8 +32,6 @@ type activation struct {
 	windDown    func()
 	dry         *dryRun // nil unless this activation is a dry run
 
-	versionChoice versionChoice
-
 	pipeline pipeline
 	stream   logWriter
 
@@ -158,7 +156,7 @@ func (a *activation) executeAndCommit() error {
 		return unlessRunEnded(err)
 	}
 	stopWatching := a.watch()
-	o := a.executeWithVersion()
+	o := a.execute()
 	stopWatching()
 	a.stopKeeper()
 	if err := a.closePipeline(); err != nil {

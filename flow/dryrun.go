@@ -36,8 +36,6 @@ type dryRunOptions struct {
 	skipsCancelledChildren bool
 	// abandon, if not nil, is closed when the dry run must end although the function has not returned.
 	abandon <-chan struct{}
-	// versionChoice, if final, is the result of Version in a run without checkpoints.
-	versionChoice versionChoice
 }
 
 // dryRun is the state of an activation that is a dry run. It is guarded by the activation's stateMu.
@@ -74,7 +72,7 @@ func (a *activation) runDry(opts dryRunOptions) dryRun {
 	d := a.newActivation(a.ctx)
 	d.id, d.initial, d.history, d.labels = a.id, a.initial, a.history.clone(), maps.Clone(a.initial.Labels)
 	d.usedNames, d.unreachedSteps = make(map[string]bool, d.history.count()), maps.Clone(a.unreachedSteps)
-	d.dry, d.versionChoice = &dryRun{dryRunOptions: opts}, opts.versionChoice
+	d.dry = &dryRun{dryRunOptions: opts}
 	ended := make(chan outcome, 1)
 	go func() { ended <- d.execute() }()
 	var limit <-chan time.Time

@@ -82,51 +82,30 @@ func TestVersionDoesNotLetCancelSkipAStepThatOlderCodeHasBegun(t *testing.T) {
 	})
 }
 
-func TestVersionAfterACrashInTheFirstStep(t *testing.T) {
-	for name, test := range map[string]struct {
-		older, current []string
-		want           []string
-	}{
-		"replaced":       {[]string{"charge"}, []string{"pay"}, []string{"charge", "charge"}},
-		"another before": {[]string{"charge"}, []string{"check", "charge"}, []string{"charge", "charge"}},
-		"another after":  {[]string{"charge"}, []string{"charge", "email"}, []string{"charge", "charge", "email"}},
-		"no older code":  {nil, []string{"charge"}, []string{"charge", "charge"}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			onAnyServer(t, func(t *testing.T, f *fixture) {
-				var steps stepJournal
-				crashed := newFreezingProcess(f)
-				start(f, registerProcedure(crashed.Engine, "job", func(c *flow.Context) error { return steps.do(c, "charge", crashed.freeze) }), "run", 0)
-				require.True(t, crashed.drainUntilFrozen(1))
-				e := deployCall(f, func(c *flow.Context) (err error) {
-					for _, step := range [][]string{test.older, test.current}[flow.Version(c, 1)] {
-						err = errors.Join(err, steps.do(c, step), flow.Sleep(c, step, time.Hour))
-					}
-					return err
-				})
+func TestVersionZeroKeepsAReplacedFirstStepAfterACrash(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		crashed := newFreezingProcess(f)
+		charge := func(c *flow.Context) error { return steps.do(c, "charge", crashed.freeze) }
+		start(f, registerProcedure(crashed.Engine, "job", versioned(0, inOrder(), charge)), "run", 0)
+		require.True(t, crashed.drainUntilFrozen(1))
 
-				f.clock.RunUntilIdle(t, e)
+		f.drain(deployCall(f, func(c *flow.Context) error { return steps.do(c, []string{"charge", "pay"}[flow.Version(c, 1)]) }))
 
-				f.requireStatus(e, "run", "DONE")
-				require.Equal(t, test.want, steps.all())
-			})
-		})
-	}
+		require.Equal(t, []string{"charge", "charge"}, steps.all())
+	})
 }
 
-func TestVersionKeepsAFirstChildThatACrashedProcessHasStarted(t *testing.T) {
+func TestNewRunKeepsTheCurrentVersionAfterACrashBeforeItsFirstCheckpoint(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var crashed *freezingProcess
-		crashed = newFreezingProcessOn(f, clientWithCommandHook(f, "insert flow_checkpoints", func() { crashed.freeze() }), 1)
-		start(f, registerProcedure(crashed.Engine, "job", awaitsChild(registerUndoingChild(crashed.Engine, new(stepJournal)), "old")), "run", 0)
+		var steps stepJournal
+		crashed, order := newFreezingProcess(f), versioned(1, steps.step("check"), steps.step("charge"))
+		start(f, registerProcedure(crashed.Engine, "job", func(*flow.Context) error { crashed.freeze(); return nil }), "run", 0)
 		require.True(t, crashed.drainUntilFrozen(1))
-		e := f.engine(flow.Options{})
-		w := registerUndoingChild(e, new(stepJournal))
-		registerProcedure(e, "job", func(c *flow.Context) error { return awaitsChild(w, []string{"old", "new"}[flow.Version(c, 1)])(c) })
 
-		f.drain(e)
+		f.drain(deployCall(f, order))
 
-		requireWaitsFor(f, e, "run", "child old")
+		require.Equal(t, []string{"check", "charge"}, steps.all())
 	})
 }
 

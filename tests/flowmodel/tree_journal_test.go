@@ -118,9 +118,7 @@ func (s *treeScenario) beginReplay(x *replay) (isFirst bool) {
 			s.checkEndedGenerationLocked(r.latest)
 		}
 		isFirst = !wasCalled && !r.isDisturbed
-		// A run has dry runs only if it is cancelled, or before its first checkpoint.
-		x.isReal = !x.stored.Cancel && (!wasCalled || len(x.generation.results) > 0)
-		r.latest, x.generation.latest = x.generation, x
+		r.latest, x.generation.latest, x.isReal = x.generation, x, !x.stored.Cancel // only a cancelled run has dry runs
 	})
 	return isFirst
 }
