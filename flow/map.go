@@ -14,7 +14,8 @@ import "fmt"
 // Engine.Resume has retried the failed items, the remaining ones begin.
 //
 // If there are more items than limit, each costs a commit, which items that begin together share. A run with a large input commits
-// less often. After a crash, one further item for each 64 KiB of that input may therefore begin in spite of an error or a cancellation.
+// less often. After a crash or a database error, one further item for each 64 KiB of that input may therefore begin in spite of an
+// item's error or a cancellation.
 func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c *Context, i int, item In) (Out, error)) ([]Out, error) {
 	c.beginCall()
 	defer c.endCall()

@@ -1,6 +1,7 @@
 package flow_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -129,5 +130,86 @@ func TestMapOfALargeRunCommitsLessOftenAndStopsAtOnce(t *testing.T) {
 
 		require.Len(t, steps.all(), 2*13)
 		require.Equal(t, int64(12-3), versions["small"]-versions["large"], "commits for the items 1 to 12")
+	})
+}
+
+// cancelAfterCrash freezes that many steps of the old code, and cancels the run. The current code may come to rest first.
+func cancelAfterCrash(f *fixture, frozen int, old func(freeze func()) call, current call, restsFirst bool) {
+	crashed := newFreezingProcess(f)
+	start(f, registerProcedure(crashed.Engine, "job", old(crashed.freeze)), "run", 0)
+	require.True(f.t, crashed.drainUntilFrozen(frozen))
+	e := deployCall(f, current)
+	if restsFirst {
+		f.drain(e)
+	}
+	require.NoError(f.t, e.Cancel(f.ctx(), "run"))
+	f.drain(e)
+	f.requireStatus(e, "run", "CANCELLED")
+}
+
+// chargeUntilShipped refunds its charge if it is cancelled.
+func chargeUntilShipped(steps *stepJournal, i int, during ...func()) call {
+	return func(c *flow.Context) (err error) {
+		if err = steps.do(c, fmt.Sprint("charge ", i), during...); err != nil {
+			return err
+		}
+		if err = awaitBareSignal(c, fmt.Sprint("shipped ", i)); err != nil {
+			return errors.Join(err, steps.do(c, fmt.Sprint("refund ", i)))
+		}
+		return nil
+	}
+}
+
+func TestCrashAfterAMapWhoseLastItemMakesNoCallHidesNoStep(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		code := func(duringCharge func()) call {
+			return inOrder(func(c *flow.Context) error {
+				_, err := mapOver(c, 2, 1, func(c *flow.Context, i int) error { return []call{steps.step("item"), inOrder()}[i](c) })
+				return err
+			}, chargeUntilShipped(&steps, 0, duringCharge))
+		}
+
+		cancelAfterCrash(f, 1, code, code(func() {}), false)
+
+		require.Equal(t, []string{"item", "charge 0", "charge 0", "refund 0"}, steps.all())
+	})
+}
+
+func TestLowerLimitOfAMapAfterACrashHidesNoStepFromCancel(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		code := func(limit int, during ...func()) call {
+			return func(c *flow.Context) error {
+				_, err := mapOver(c, 4, limit, func(c *flow.Context, i int) error { return chargeUntilShipped(&steps, i, during...)(c) })
+				return err
+			}
+		}
+
+		cancelAfterCrash(f, 2, func(freeze func()) call { return code(2, freeze) }, code(1), true)
+
+		require.ElementsMatch(t, []string{"charge 0", "refund 0", "charge 1", "refund 1"}, steps.all()[2:])
+	})
+}
+
+func TestBugInAMapOfALargeRunStoresOnlyTheBegunItems(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		start(f, flow.Register(e, "w", func(c *flow.Context, _ string) ([]int, error) {
+			return mapOver(c, 20, 2, func(c *flow.Context, i int) error {
+				switch i {
+				case 0:
+					return flow.Do(c, "0", func(context.Context) error { awaitClosed(f, flow.WindingDown(c)); return nil })
+				case 2:
+					panic("nil map")
+				}
+				return new(stepJournal).do(c, fmt.Sprint(i))
+			})
+		}), "run", largeInput)
+
+		f.drain(e)
+
+		requireBlockedBy(f, e, "run", "panic: nil map")
+		require.Equal(t, map[string]any{"map items": map[string]any{"begun": 3.0}}, snapshotFields(f, e, "run")["maps"])
 	})
 }

@@ -21,9 +21,10 @@ type pool struct {
 	body   func(branch *Context, i int) error
 	events chan poolEvent // has space for both events of each running item
 
-	runformat.MapState     // Begun includes the items of earlier activations
-	begunEarlier       int // the first value of Begun
-	reserve            int // the further items that the stored count covers while the pool is running
+	runformat.MapState      // Begun includes the items of earlier activations
+	begunEarlier       int  // the first value of Begun
+	isNew              bool // no earlier activation has reached the call
+	reserve            int  // the further items that the stored count covers while the pool is running
 
 	items      []*poolItem // those that this activation has begun
 	running    int
@@ -53,22 +54,27 @@ type poolEvent struct {
 	hasEnded bool
 }
 
+// newPool checkpoints the limit. A deploy may lower it, but the activation after a crash must reach every step that was in progress.
 func (c *Context) newPool(name string, count, limit int) *pool {
 	a := c.activation
-	p := &pool{caller: c, name: name, count: count, free: min(limit, count)}
+	p := &pool{caller: c, name: name, count: count}
 	stored, isStored := a.initial.Maps[name]
+	p.isNew = !isStored && a.history.get(name) == nil
 	switch p.MapState = stored; {
 	case isStored:
 		p.Begun = min(p.Begun, count)
-	case a.history.get(name) != nil, count <= limit:
+	case !p.isNew, count <= limit:
 		p.Begun = count
 	default:
 		p.Begun = limit
 		c.leaveItemHistory()
 		p.saveState()
 	}
-	c.fixNumber(name, func() int { return limit })
-	p.begunEarlier, p.reserve, p.events = p.Begun, payloadSize(a.initial.Input)/inputBytesPerItem, make(chan poolEvent, 2*p.free)
+	if firstLimit := c.fixNumber(name, func() int { return limit }); !a.beganClean {
+		limit = max(limit, firstLimit)
+	}
+	p.begunEarlier, p.free, p.reserve = p.Begun, min(limit, count), payloadSize(a.initial.Input)/inputBytesPerItem
+	p.events = make(chan poolEvent, 2*p.free)
 	return p
 }
 
@@ -79,16 +85,25 @@ func (p *pool) run() error {
 	}
 	c.activation.countCalls(-1)
 	defer c.activation.countCalls(1)
-	defer p.awaitRunning()
+	defer p.end()
 	p.runItems()
 	if p.Stopped && !p.Cancelled && !slices.ContainsFunc(p.items, (*poolItem).hasNotSucceeded) {
 		p.Stopped = false // Resume or a deploy has removed the error
 		p.mustStop = p.isCancelled()
 		p.runItems()
 	}
+	err := p.join()
+	p.saveState() // the last items may have made no call
+	return err
+}
+
+// end also runs if the caller stops. The activation is then winding down.
+func (p *pool) end() {
+	for p.running > 0 {
+		p.nextEvent()
+	}
 	p.reserve = 0
 	p.recordState()
-	return p.join()
 }
 
 func (i *poolItem) hasNotSucceeded() bool { return !i.hasReturned || i.err != nil }
@@ -122,7 +137,7 @@ func (p *pool) mayBeginItem() bool {
 
 func (p *pool) beginItem() {
 	index := len(p.items)
-	item := &poolItem{pool: p, index: index, branch: p.caller.newBranch(index), isReplaying: index < p.begunEarlier}
+	item := &poolItem{pool: p, index: index, branch: p.caller.newBranch(index), isReplaying: !p.isNew && index < p.begunEarlier}
 	if item.branch.item = item; item.isReplaying {
 		p.replaying++
 	}
@@ -135,8 +150,8 @@ func (p *pool) beginItem() {
 	}()
 }
 
-// recordState passes the state to the next commit. A Map that has begun all its items needs none.
-func (p *pool) recordState() {
+// recordState passes the state to the next commit, and returns it. A Map that has begun all its items needs none.
+func (p *pool) recordState() runformat.MapState {
 	a, state := p.caller.activation, p.MapState
 	if !p.Stopped && len(p.items) > p.begunEarlier {
 		state.Begun += p.reserve
@@ -145,11 +160,13 @@ func (p *pool) recordState() {
 		state = runformat.MapState{}
 	}
 	a.locked(func() { a.maps = withKey(a.maps, p.name, state) })
+	return state
 }
 
+// saveState commits the state, unless the run has it.
 func (p *pool) saveState() {
-	if p.recordState(); p.caller.activation.dry == nil {
-		p.caller.saveOrYield(func(r *run) bool { return r.Maps[p.name] == p.MapState })
+	if state := p.recordState(); p.caller.activation.dry == nil {
+		p.caller.saveOrYield(func(r *run) bool { return r.Maps[p.name] == state })
 	}
 }
 
@@ -195,13 +212,6 @@ func (p *pool) nextEvent() poolEvent {
 		p.running--
 	}
 	return event
-}
-
-// awaitRunning is for a caller that stops. The activation is then winding down.
-func (p *pool) awaitRunning() {
-	for p.running > 0 {
-		p.nextEvent()
-	}
 }
 
 func (p *pool) handle(event poolEvent) {

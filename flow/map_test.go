@@ -47,6 +47,27 @@ func TestMapBeginsTheNextItemAsSoonAsAnyHasEnded(t *testing.T) {
 	})
 }
 
+func TestItemThatComputesBeforeItsFirstCallDoesNotStallANewMap(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		last := make(chan struct{})
+		e, run := startFunc(f, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 3, 2, func(_ *flow.Context, i int) error {
+				switch i {
+				case 0:
+					awaitClosed(f, last)
+				case 2:
+					close(last)
+				}
+				return nil
+			})
+		})
+
+		f.drain(e)
+
+		require.Equal(t, []int{1, 2, 3}, result(f, run))
+	})
+}
+
 func TestSuspendedItemOfMapKeepsItsPlace(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) ([]int, error) {
