@@ -34,9 +34,8 @@ const (
 const minFlowRounds = 10
 
 // TestFlowSurvivesKills executes workflows in four processes, which it kills and pauses. It also kills the server,
-// loses replies, and sends each signal twice.
+// loses replies, and sends each signal twice. It is not parallel, because other tests would starve its workers, whose leases are short.
 func TestFlowSurvivesKills(t *testing.T) {
-	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	if text := os.Getenv(envFlowRuns); text != "" {
 		runs, err := strconv.Atoi(text)

@@ -40,8 +40,8 @@ var (
 
 // TestLimitsSurviveKills executes runs with tickets in four processes, which it kills. It also loses replies, kills the
 // primary, and cancels, terminates and deletes runs.
+// Like TestFlowSurvivesKills, it is not parallel.
 func TestLimitsSurviveKills(t *testing.T) {
-	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	if os.Getenv(envLimitsRuns) == "" {
 		newLimitsScenario(t, "replicaset", minLimitedRuns).run(faultRates{replyCut: 50}) // a dropped reply would cost a timeout
