@@ -275,13 +275,6 @@ func (a *activation) reserveSeqs(n int) int {
 	return a.lastSeq
 }
 
-// stamp sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
-func (a *activation) stamp(cp *checkpoint, since time.Time) *checkpoint {
-	cp.at, cp.seq = a.now(), a.reserveSeqs(1)
-	cp.duration = max(cp.at.Sub(since), 0)
-	return cp
-}
-
 // recordStored records that a call, which had no checkpoint when the replay reached it, now has a durable or queued one.
 func (a *activation) recordStored(cp *checkpoint) {
 	a.stateMu.Lock()

@@ -89,7 +89,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
 	if panicked := try.unreturnedCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
 		cp := &checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number, streamAttempt: try.streamAttempt}
-		return c.storeOutcome(s, a.stamp(cp, s.state.Since))
+		return c.storeOutcome(s, c.stamp(cp, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
 	a.log.Info("flow: step failed and will be retried", "run", a.id.run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
@@ -158,5 +158,5 @@ func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
 		return nil, err
 	}
 	cp := &checkpoint{name: t.checkpointName, kind: kindResult, data: data, attempts: t.number, streamAttempt: t.streamAttempt}
-	return t.branch.activation.stamp(cp, t.state.Since), nil
+	return t.branch.stamp(cp, t.state.Since), nil
 }

@@ -20,7 +20,7 @@ func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	state.Cancelled = true
 	a.setPending(name, state)
 	c.saveOrYield(func(r *run) bool { return r.Calls[name].Cancelled })
-	return c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled, attempts: state.Attempts}, state.Since))
+	return c.store(c.stamp(&checkpoint{name: name, kind: kindCancelled, attempts: state.Attempts}, state.Since))
 }
 
 // saveOrYield is saveUnless for a decision that must be stored before the branch continues.

@@ -55,8 +55,10 @@ func generationOf(doc bson.Raw) (g generationID, ok bool) {
 type checkpoint struct {
 	name, kind, message string
 	data                payload
-	signal              int64 // the number of the signal that the call consumed
-	streamAttempt       int64 // the Item.Attempt of the items that belong to this outcome; 0 if there are none
+	signal              int64  // the number of the signal that the call consumed
+	streamAttempt       int64  // the Item.Attempt of the items that belong to this outcome; 0 if there are none
+	mapName             string // of the innermost Map to which the call belongs, or empty
+	begunItems          int    // of that Map
 	attempts, seq       int
 	at                  time.Time
 	duration            time.Duration
@@ -72,6 +74,9 @@ func (cp *checkpoint) marshal(g generationID) bson.Raw {
 	doc = appendPayload(doc, cp.data)
 	if cp.streamAttempt != 0 {
 		doc = bsoncore.AppendInt64Element(doc, "stream_attempt", cp.streamAttempt)
+	}
+	if cp.mapName != "" {
+		doc = bsoncore.AppendInt64Element(bsoncore.AppendStringElement(doc, "map", cp.mapName), "begun", int64(cp.begunItems))
 	}
 	if cp.message != "" {
 		doc = bsoncore.AppendStringElement(doc, "error", cp.message)
@@ -110,7 +115,7 @@ func parseCheckpoint(g generationID, doc bson.Raw) (*checkpoint, error) {
 		name: text("_id", "name"), kind: text("kind"), message: text("error"), data: parsePayload(doc.Lookup("data")),
 		signal: number("signal"), attempts: int(number("attempts")), seq: int(number("seq")), duration: time.Duration(number("duration")),
 	}
-	cp.streamAttempt = number("stream_attempt")
+	cp.streamAttempt, cp.mapName, cp.begunItems = number("stream_attempt"), text("map"), int(number("begun"))
 	at, _ := doc.Lookup("at").TimeOK()
 	cp.at = at.UTC()
 	switch cp.kind {

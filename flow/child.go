@@ -97,6 +97,7 @@ func childCheckpointName(id string, resumes int) string {
 func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	a := c.activation
 	cp := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}
+	c.confirmItem()
 	c.confirmHistory()
 	for mayBegin := false; !mayBegin; {
 		changed := a.nextChange()
@@ -126,7 +127,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		c.stopIf(a.cancelLateChild(failedCall{Child: child.ID, Queue: q.name}))
 	}
 	cp.at, cp.seq = since, seq-1 // sort the start before the child's result, even if that is already stored
-	cp = c.store(cp)
+	cp = c.store(c.item.stamp(cp))
 	a.addUnresolvedAttempts(-1)
 	return cp
 }

@@ -62,7 +62,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 			return cp
 		}
 		if !ch.isAttached && c.mustCancel(r, name) {
-			cp := c.store(a.stamp(&checkpoint{name: name, kind: kindCancelled}, ch.since))
+			cp := c.store(c.stamp(&checkpoint{name: name, kind: kindCancelled}, ch.since))
 			a.wakeParked() // other branches may wait for this child
 			return cp
 		}
@@ -82,7 +82,7 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 	switch {
 	case child == nil:
 		const message = "the child was deleted before its result was stored"
-		return a.stamp(&checkpoint{name: name, kind: kindError, message: message, attempts: 1}, since)
+		return c.stamp(&checkpoint{name: name, kind: kindError, message: message, attempts: 1}, since)
 	case isFinished(child.Status):
 		return child.resultForParent(name, a.now())
 	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled

@@ -188,7 +188,7 @@ func (c *Context) reserveName(name string, cp *checkpoint) {
 
 // leaveHistory notes that the current call has no checkpoint. It returns nil, except in a dry run.
 func (c *Context) leaveHistory(name string) *checkpoint {
-	c.leaveItemHistory()
+	c.item.endReplay()
 	if c.activation.dry != nil {
 		return c.skip(name)
 	}
@@ -201,10 +201,10 @@ func (c *Context) fixNumber(name string, choose func() int) int {
 	a := c.activation
 	cp := a.history.get(name)
 	if c.reserveName(name, cp); cp == nil {
-		c.leaveItemHistory()
+		c.item.endReplay()
 		cp = &checkpoint{name: name, kind: kindResult, data: payload{JSON: strconv.Itoa(choose())}}
 		if mayCancelStep := c.mayCancelStep; a.dry == nil {
-			cp = c.store(a.stamp(cp, a.now()))
+			cp = c.store(c.stamp(cp, a.now()))
 			c.mayCancelStep = c.mayCancelStep && mayCancelStep
 		}
 	}
@@ -220,6 +220,13 @@ func (c *Context) replayLatest(checkpointName func(string, int) string, call str
 	}
 	name = checkpointName(call, resumes)
 	return name, c.replay(name)
+}
+
+// stamp sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
+func (c *Context) stamp(cp *checkpoint, since time.Time) *checkpoint {
+	cp.at, cp.seq = c.activation.now(), c.activation.reserveSeqs(1)
+	cp.duration = max(cp.at.Sub(since), 0)
+	return c.item.stamp(cp)
 }
 
 // store inserts the checkpoint of the current call and returns it. If another process was first, it returns that checkpoint.

@@ -12,9 +12,6 @@ func (e *Engine) Activate(ctx context.Context, event mongostore.OutboxEntry) err
 	return e.activate(ctx, event)
 }
 
-// WindingDown returns a channel that is closed once no branch may begin an attempt.
-func WindingDown(c *Context) <-chan struct{} { return c.activation.windingDown }
-
 // SetTimeSlice replaces the minute after which an activation ends early.
 func (e *Engine) SetTimeSlice(d time.Duration) { e.timeSlice = d }
 

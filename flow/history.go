@@ -15,6 +15,7 @@ type history struct {
 	mu              sync.RWMutex
 	byName          map[string]*checkpoint
 	consumedSignals map[int64]bool
+	begunItems      map[string]int // the highest checkpoint.begunItems, by mapName
 	lastSeq         int
 	bytes           int
 }
@@ -29,11 +30,20 @@ func (h *history) add(cp *checkpoint) (isNew bool) {
 		return false
 	}
 	h.byName, h.lastSeq = withKey(h.byName, cp.name, cp), max(h.lastSeq, cp.seq)
-	h.bytes += checkpointOverheadBytes + len(cp.name) + len(cp.message) + payloadSize(cp.data)
+	h.bytes += checkpointOverheadBytes + len(cp.name) + len(cp.mapName) + len(cp.message) + payloadSize(cp.data)
 	if cp.signal != 0 {
 		h.consumedSignals = withKey(h.consumedSignals, cp.signal, true)
 	}
+	if cp.begunItems > h.begunItems[cp.mapName] {
+		h.begunItems = withKey(h.begunItems, cp.mapName, cp.begunItems)
+	}
 	return true
+}
+
+func (h *history) begunItemsOf(mapName string) int {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return h.begunItems[mapName]
 }
 
 func (h *history) get(name string) *checkpoint {
@@ -84,7 +94,7 @@ func (h *history) hasIncompleteChild(resumes map[string]int) bool {
 func (h *history) clone() *history {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	return &history{id: h.id, byName: maps.Clone(h.byName)}
+	return &history{id: h.id, byName: maps.Clone(h.byName), begunItems: maps.Clone(h.begunItems)}
 }
 
 // countNewerThanUnreached finds the newest checkpoint that is not in reached, and counts the checkpoints after it.

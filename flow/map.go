@@ -8,14 +8,12 @@ import "fmt"
 // name must be unique among the run's calls of Map, and limit must be positive. fn must put i or the item into the names of its
 // calls. items must have the same order on every replay.
 //
-// After an error or a cancellation, no further item begins. Map waits for the items in progress, and joins their errors in order.
-// The result of an item that has failed or not begun is the zero value, whatever fn has returned. To undo the earlier steps of such an
-// item, let fn record them in a slice at index i. Map returns ErrCancelled if a cancellation has kept items from beginning. After
-// Engine.Resume has retried the failed items, the remaining ones begin.
+// After an error or a cancellation, no further item begins, except those that a crashed process may have begun. Map waits for the
+// items in progress, and joins their errors in order. It returns ErrCancelled if a cancellation has kept items from beginning.
+// After Engine.Resume has retried the failed items, the remaining ones begin.
 //
-// If there are more items than limit, each costs a commit, which items that begin together share. A run with a large input commits
-// less often. After a crash or a database error, one further item for each 64 KiB of that input may therefore begin in spite of an
-// item's error or a cancellation.
+// The result of an item that has failed or not begun is the zero value, whatever fn has returned. To undo the earlier steps of such an
+// item, let fn record them in a slice at index i.
 func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c *Context, i int, item In) (Out, error)) ([]Out, error) {
 	c.beginCall()
 	defer c.endCall()

@@ -1,10 +1,8 @@
 package flow_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -14,23 +12,22 @@ import (
 )
 
 // crashInMap leaves a run of nine items, of which 0 and 4 are in progress and those between them have succeeded.
-func crashInMap(f *fixture, steps *stepJournal, input string) {
+func crashInMap(f *fixture, steps *stepJournal) {
 	crashed := newFreezingProcess(f)
-	start(f, flow.Register(crashed.Engine, "w", func(c *flow.Context, _ string) ([]int, error) {
+	start(f, registerFunc(crashed.Engine, func(c *flow.Context) ([]int, error) {
 		return mapOver(c, 9, 2, func(c *flow.Context, i int) error {
 			if i == 0 || i == 4 {
 				return steps.do(c, fmt.Sprint(i), crashed.freeze)
 			}
 			return steps.do(c, fmt.Sprint(i))
 		})
-	}), "run", input)
+	}), "run", 0)
 	require.True(f.t, crashed.drainUntilFrozen(2))
 }
 
 // finishFailingMap lets item 0 fail, and returns the results of the Map.
 func finishFailingMap(f *fixture, limit int, item func(c *flow.Context, i int) error) (results []int) {
-	e := f.engine(flow.Options{})
-	flow.Register(e, "w", func(c *flow.Context, _ string) (_ []int, err error) {
+	e := deployFunc(f, func(c *flow.Context) (_ []int, err error) {
 		results, err = mapOver(c, 9, limit, func(c *flow.Context, i int) error {
 			if i == 0 {
 				return errors.New("declined")
@@ -49,26 +46,26 @@ func TestMapFinishesTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
 	addedSleep := func(i int) call { return sleepFor(fmt.Sprint(i), time.Hour) }
 	nothing := func(int) call { return inOrder() }
 	for name, deploy := range map[string]struct {
-		limit         int
+		limit, begun  int
 		before, after func(int) call
 	}{
-		"same calls":  {2, nothing, nothing},
-		"lower limit": {1, nothing, nothing},
-		"step before": {2, addedStep, nothing},
-		"step after":  {2, nothing, addedStep},
-		"sleep after": {2, nothing, addedSleep},
+		"same calls":  {2, 5, nothing, nothing},
+		"lower limit": {1, 5, nothing, nothing},
+		"step before": {2, 6, addedStep, nothing},
+		"step after":  {2, 6, nothing, addedStep},
+		"sleep after": {2, 6, nothing, addedSleep},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
 				var steps stepJournal
-				crashInMap(f, &steps, "")
+				crashInMap(f, &steps)
 
 				results := finishFailingMap(f, deploy.limit, func(c *flow.Context, i int) error {
 					return inOrder(deploy.before(i), steps.step(fmt.Sprint(i)), deploy.after(i))(c)
 				})
 
-				require.Equal(t, []int{0, 2, 3, 4, 5, 0, 0, 0, 0}, results)
-				require.ElementsMatch(t, []string{"0", "1", "2", "3", "4", "4"}, steps.all())
+				require.Equal(t, append([]int{0, 2, 3, 4, 5, 6}[:deploy.begun], make([]int, 9-deploy.begun)...), results)
+				require.ElementsMatch(t, []string{"0", "1", "2", "3", "4", "4", "5"}[:deploy.begun+1], steps.all())
 			})
 		})
 	}
@@ -91,45 +88,6 @@ func TestFormerLeaseHolderBeginsNoItemOfAStoppedMap(t *testing.T) {
 		former.thaw()
 
 		require.Equal(t, []string{"0"}, steps.all())
-	})
-}
-
-// largeInput lets each commit of a Map cover three further items.
-var largeInput = strings.Repeat("x", 3*64<<10)
-
-func TestMapOfALargeRunMayBeginFurtherItemsAfterACrash(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		crashInMap(f, &steps, largeInput)
-
-		results := finishFailingMap(f, 2, func(c *flow.Context, i int) error { return steps.do(c, fmt.Sprint(i)) })
-
-		require.Equal(t, []int{0, 2, 3, 4, 5, 6, 0, 0, 0}, results)
-	})
-}
-
-func TestMapOfALargeRunCommitsLessOftenAndStopsAtOnce(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e := f.engine(flow.Options{})
-		var steps stepJournal
-		w := flow.Register(e, "w", func(c *flow.Context, _ string) ([]int, error) {
-			return mapOver(c, 30, 1, func(c *flow.Context, i int) error {
-				if _ = steps.do(c, fmt.Sprint(i)); i == 12 {
-					return errors.Join(flow.Sleep(c, "nap", time.Hour), errors.New("declined"))
-				}
-				return nil
-			})
-		})
-		versions := map[string]int64{}
-		for id, input := range map[string]string{"small": "", "large": largeInput} {
-			start(f, w, id, input)
-			f.clock.RunUntilIdle(t, e)
-			f.requireStatus(e, id, "FAILED")
-			versions[id] = f.describe(e, id).Summary.Version
-		}
-
-		require.Len(t, steps.all(), 2*13)
-		require.Equal(t, int64(12-3), versions["small"]-versions["large"], "commits for the items 1 to 12")
 	})
 }
 
@@ -176,40 +134,32 @@ func TestCrashAfterAMapWhoseLastItemMakesNoCallHidesNoStep(t *testing.T) {
 	})
 }
 
-func TestLowerLimitOfAMapAfterACrashHidesNoStepFromCancel(t *testing.T) {
+func TestRollbackOfARaisedLimitAfterACrashHidesNoStepFromCancel(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
-		code := func(limit int, during ...func()) call {
-			return func(c *flow.Context) error {
-				_, err := mapOver(c, 4, limit, func(c *flow.Context, i int) error { return chargeUntilShipped(&steps, i, during...)(c) })
-				return err
-			}
-		}
+		e := startCall(f, chargeAll(&steps, 1))
+		f.drain(e)
+		require.NoError(t, e.Signal(f.ctx(), "run", "shipped 0", 1, ""))
 
-		cancelAfterCrash(f, 2, func(freeze func()) call { return code(2, freeze) }, code(1), true)
+		cancelAfterCrash(f, 2, func(freeze func()) call { return chargeAll(&steps, 2, freeze) }, chargeAll(&steps, 1), true)
 
-		require.ElementsMatch(t, []string{"charge 0", "refund 0", "charge 1", "refund 1"}, steps.all()[2:])
+		require.ElementsMatch(t, []string{"charge 1", "refund 1", "charge 2", "refund 2"}, steps.all()[3:])
 	})
 }
 
-func TestBugInAMapOfALargeRunStoresOnlyTheBegunItems(t *testing.T) {
+func chargeAll(steps *stepJournal, limit int, during ...func()) call {
+	return func(c *flow.Context) error {
+		_, err := mapOver(c, 4, limit, func(c *flow.Context, i int) error { return chargeUntilShipped(steps, i, during...)(c) })
+		return err
+	}
+}
+
+func TestLowerLimitOfAMapAfterACrashHidesNoStepFromCancel(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e := f.engine(flow.Options{})
-		start(f, flow.Register(e, "w", func(c *flow.Context, _ string) ([]int, error) {
-			return mapOver(c, 20, 2, func(c *flow.Context, i int) error {
-				switch i {
-				case 0:
-					return flow.Do(c, "0", func(context.Context) error { awaitClosed(f, flow.WindingDown(c)); return nil })
-				case 2:
-					panic("nil map")
-				}
-				return new(stepJournal).do(c, fmt.Sprint(i))
-			})
-		}), "run", largeInput)
+		var steps stepJournal
 
-		f.drain(e)
+		cancelAfterCrash(f, 2, func(freeze func()) call { return chargeAll(&steps, 2, freeze) }, chargeAll(&steps, 1), true)
 
-		requireBlockedBy(f, e, "run", "panic: nil map")
-		require.Equal(t, map[string]any{"map items": map[string]any{"begun": 3.0}}, snapshotFields(f, e, "run")["maps"])
+		require.ElementsMatch(t, []string{"charge 0", "refund 0", "charge 1", "refund 1"}, steps.all()[2:])
 	})
 }

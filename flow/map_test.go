@@ -68,6 +68,22 @@ func TestItemThatComputesBeforeItsFirstCallDoesNotStallANewMap(t *testing.T) {
 	})
 }
 
+// A commit for each item would make Cancel and Signal lose their races.
+func TestItemsOfAMapCostNoCommit(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		e.SetTimeSlice(time.Hour)
+		start(f, registerFunc(e, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 20, 2, func(c *flow.Context, i int) error { return new(stepJournal).do(c, fmt.Sprint(i)) })
+		}), "run", 0)
+
+		f.drain(e)
+
+		f.requireStatus(e, "run", "DONE")
+		require.Equal(t, int64(2), f.describe(e, "run").Summary.Version)
+	})
+}
+
 func TestSuspendedItemOfMapKeepsItsPlace(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) ([]int, error) {

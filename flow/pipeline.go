@@ -47,6 +47,7 @@ var errResultReplaced = errors.New("another process has stored its own outcome, 
 func (c *Context) prepareStep(s *step) {
 	if !s.MayRepeatAfterCrash {
 		c.awaitQueued()
+		c.confirmItem()
 		return
 	}
 	c.mayBeBehind = !c.activation.beganClean && !c.isAheadOfOtherProcesses()

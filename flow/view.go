@@ -43,6 +43,16 @@ func (a *activation) refresh() (*run, error) {
 	return a.refreshLocked()
 }
 
+// refreshUnlessReadSince lets concurrent callers share a read. since is a time of the system's clock.
+func (a *activation) refreshUnlessReadSince(since time.Time) (err error) {
+	a.view.mu.Lock()
+	defer a.view.mu.Unlock()
+	if !a.view.readAtSystemTime.After(since) {
+		_, err = a.refreshLocked()
+	}
+	return err
+}
+
 // refreshLocked transfers the snapshot only if it has changed, because the input and the unread signals can make it large.
 func (a *activation) refreshLocked() (*run, error) {
 	v, now, began := &a.view, a.now(), time.Now()

@@ -94,7 +94,7 @@ func (c *Context) await(w waitCall) *checkpoint {
 		changed := a.nextChange()
 		if cp := c.checkWait(w, state, isNew); cp != nil {
 			c.yieldIfDue()
-			cp = c.store(a.stamp(cp, state.Since))
+			cp = c.store(c.stamp(cp, state.Since))
 			a.removeSources(w)
 			return cp
 		}

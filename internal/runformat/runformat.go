@@ -97,11 +97,12 @@ type GenerationState struct {
 	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see noteSignalsBefore
 }
 
-// MapState is the state of a call of Map that has not begun all its items.
+// MapState is the state of a call of Map that has not begun all its items, or whose limit a deploy has raised.
 type MapState struct {
 	Begun     int  `json:"begun"`               // the number of items that have begun
 	Stopped   bool `json:"stopped,omitempty"`   // no further item may begin
 	Cancelled bool `json:"cancelled,omitempty"` // the cause was a cancellation, and not an item's error
+	Limit     int  `json:"limit,omitempty"`     // if a deploy has raised it above the one in the checkpoint
 }
 
 // CallState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
