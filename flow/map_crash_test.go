@@ -1,6 +1,7 @@
 package flow_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 )
 
@@ -69,6 +71,29 @@ func TestMapFinishesTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestMapFindsItsLastItemAfterACrashAndADeploy(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		items := func(all ...call) call {
+			return func(c *flow.Context) error {
+				_, err := mapOver(c, len(all), 1, func(c *flow.Context, i int) error { return all[i](c) })
+				return err
+			}
+		}
+		crashed := newFreezingProcess(f)
+		crashes := func(c *flow.Context) error { return steps.do(c, "2", crashed.freeze) }
+		start(f, registerProcedure(crashed.Engine, "job", items(steps.step("0"), steps.step("1"), crashes)), "run", 0)
+		require.True(t, crashed.drainUntilFrozen(1))
+		declines := func(c *flow.Context) error {
+			return flow.Do(c, "check", func(context.Context) error { return mongostore.Permanent(errors.New("declined")) })
+		}
+
+		f.drain(deployCall(f, items(inOrder(steps.step("0"), steps.step("added")), inOrder(steps.step("1"), declines), steps.step("2"))))
+
+		require.Equal(t, []string{"0", "1", "2", "added", "2"}, steps.all())
+	})
 }
 
 func TestFormerLeaseHolderBeginsNoItemOfAStoppedMap(t *testing.T) {

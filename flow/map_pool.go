@@ -22,9 +22,10 @@ type pool struct {
 	isExact            bool // no process has begun an item beyond Begun
 	begunEarlier       int  // the first value of Begun
 
-	limit    int // in this activation
-	stamped  int // the highest number of begun items in the checkpoints, if this activation must consider it
-	replayed int // the items that have succeeded from their checkpoints alone
+	keepsCount bool // the successes may not imply Begun, so it stays stored even if all items have begun
+	limit      int  // in this activation
+	stamped    int  // the highest number of begun items in the checkpoints, if this activation must consider it
+	replayed   int  // the items that have succeeded from their checkpoints alone
 
 	items      []*poolItem  // those that this activation has begun
 	itemCount  atomic.Int64 // len(items), for the items' goroutines
@@ -86,9 +87,11 @@ func (p *pool) runItems() {
 		switch {
 		case p.mayBeginItem():
 			p.beginItem()
-		case p.replaying == 0 && !p.Stopped && p.limit+p.replayed < p.stamped: // a deploy has added calls to items that had ended
-			p.raiseBegun(p.stamped + p.limit) // each running item may have ended since its last checkpoint
-			p.stamped = 0
+		case p.replaying == 0 && !p.Stopped && p.limit+p.replayed < p.stamped:
+			// A deploy has added calls to items that had ended, or the crash has lost queued checkpoints. Each item that was
+			// running at the last checkpoint may have ended since.
+			p.raiseBegun(p.stamped + p.limit)
+			p.stamped, p.keepsCount = 0, true
 			p.recordState()
 		case p.mustStop && p.replaying == 0:
 			p.decideStop()

@@ -11,7 +11,7 @@ import (
 //
 // Every replay must finish the items that have begun, so each commit stores their number. After a crash that number may be too
 // low. But items begin in order, and only after a success. So no process has begun more items than the limit plus those that now
-// succeed from their checkpoints alone. A deploy can invalidate that count, so the items' checkpoints store the number too.
+// succeed from their checkpoints alone. A deploy can invalidate that count, so the items' checkpoints store a lower bound.
 
 // newPool checkpoints the limit, because a deploy may lower it after a crash. confirmItem stores a higher one.
 func (c *Context) newPool(name string, count, limit int) *pool {
@@ -22,7 +22,7 @@ func (c *Context) newPool(name string, count, limit int) *pool {
 	firstLimit := c.fixNumber(name, func() int { return limit })
 	a.addUnresolvedAttempts(-1)
 	if stored, ok := a.initial.Maps[name]; ok {
-		p.MapState = stored
+		p.MapState, p.keepsCount = stored, stored.Begun >= count
 	} else if p.isExact {
 		p.Begun = count
 	}
@@ -46,10 +46,10 @@ func (p *pool) raiseBegun(n int) {
 	p.Begun = min(p.Begun, p.count)
 }
 
-// recordState passes the state to the next commit. A Map that has begun all its items needs at most its limit.
+// recordState passes the state to the next commit. A Map that has begun all its items usually needs none.
 func (p *pool) recordState() {
 	a, state := p.caller.activation, p.MapState
-	if state.Begun == p.count && state.Limit == 0 {
+	if state.Begun == p.count && state.Limit == 0 && !p.keepsCount {
 		state = runformat.MapState{}
 	}
 	a.locked(func() { a.maps = withKey(a.maps, p.name, state) })
@@ -74,7 +74,7 @@ func (i *poolItem) stamp(cp *checkpoint) *checkpoint {
 	return cp
 }
 
-// confirmItem must precede each effect, once the queued checkpoints are stored. Before an item's first effect, it checks the lease.
+// confirmItem checks the lease before an item's first child or step without MayRepeatAfterCrash. The queued checkpoints must be stored.
 // The next holder is then sure to find the success that let the item begin.
 func (c *Context) confirmItem() {
 	i := c.item

@@ -97,7 +97,7 @@ type GenerationState struct {
 	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see noteSignalsBefore
 }
 
-// MapState is the state of a call of Map that has not begun all its items, or whose limit a deploy has raised.
+// MapState is the state of a call of Map that has not begun all its items, or that a deploy has changed.
 type MapState struct {
 	Begun     int  `json:"begun"`               // the number of items that have begun
 	Stopped   bool `json:"stopped,omitempty"`   // no further item may begin
