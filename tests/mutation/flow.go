@@ -59,8 +59,8 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a step begins before the queued checkpoints are stored", File: "flow/pipeline.go",
-		Old: "c.awaitQueued()\n\t\treturn\n",
-		New: "return\n",
+		Old: "c.awaitQueued()\n\t\tc.confirmItem()\n",
+		New: "c.confirmItem()\n",
 	},
 	{
 		Rule: "flow: a pipelined step that a crashed process may have begun is cancelled", File: "flow/pipeline.go",
