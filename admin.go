@@ -63,6 +63,11 @@ func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
 	return all, nil
 }
 
+// DecodeSummary decodes a document that was read with document.RowFields.
+func (adminQueries) DecodeSummary(doc bson.Raw) Summary {
+	return decodeSummary(document.ReadFound(doc))
+}
+
 // Now returns the current time of Config.Clock.
 func (q adminQueries) Now() time.Time { return q.cfg.Clock.Now() }
 

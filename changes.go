@@ -122,8 +122,8 @@ func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Executi
 	if err != nil {
 		return nil, err
 	}
-	if run, ok := exe.(document.Ticketed); ok {
-		c.Tickets = run.TicketsField()
+	if run, ok := exe.(document.Run); ok {
+		c.Tickets, c.Run = run.TicketsField(), run.RunField(s.origin.name)
 	}
 	if c.Data, err = s.encodeSnapshot(h, exe); err != nil {
 		return nil, err

@@ -50,6 +50,7 @@ type activation struct {
 	position
 	ticketChanges
 	interruptions
+	attemptLog
 	keeper             *keeper // nil until a ticket changes, a branch waits for a slot or an interruptible step begins
 	hasStoppedKeeper   bool
 	lookahead          *lookahead // nil unless the run was cancelled before the activation began

@@ -49,6 +49,7 @@ func (a *activation) restoreCalls() {
 			a.calls[name] = call
 		}
 	}
+	a.failedAttempts = a.initial.FailedAttempts
 	a.loadLogState()
 	a.position, a.lastSeq = newPosition(a.calls, a.history.count()), a.history.lastSeq
 }

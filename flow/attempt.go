@@ -35,6 +35,7 @@ func (c *Context) attempt(s *step) *checkpoint {
 	a := c.activation
 	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1, yieldsToCancel: c.yieldsToCancel(s)}
 	defer a.countAttempt()()
+	defer a.noteAttempt(try)()
 	a.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
 	cp := c.recordOutcome(try, runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept))
@@ -86,6 +87,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a, s := c.activation, try.step
 	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, storable(err.Error()), false
 	s.state.MustFinish = s.IgnoreCancel
+	a.noteFailedAttempt(s)
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
 	if panicked := try.unreturnedCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
 		cp := &checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number, streamAttempt: try.streamAttempt}

@@ -57,9 +57,7 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*
 	if isFinished(r.Status) {
 		e.warnOfUnreadSignals(r, r.Signals)
 	}
-	if q == e.queue {
-		e.announceStop(r)
-	}
+	e.announceStop(q, r)
 	e.tryCancelChildren(ctx, r.family(), afterCancel)
 	return nil
 }
@@ -74,10 +72,12 @@ func (r *run) finishUnbegun(ch *mongostore.Changes) bool {
 }
 
 // announceStop passes a run that was just cancelled or terminated to its activation and its waiters in this engine.
-func (e *Engine) announceStop(r *run) {
-	e.keepers.noteVersion(r.ID, r.Version)
+func (e *Engine) announceStop(q *queue, r *run) {
+	if q == e.queue {
+		e.keepers.noteVersion(r.ID, r.Version)
+	}
 	if isFinished(r.Status) {
-		e.waiters.notify(r)
+		e.announceEnd(q, r)
 	}
 }
 
@@ -113,7 +113,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 		return err
 	}
 	e.nudgeChanged(terminated.Tickets, nil, nil)
-	e.announceStop(terminated)
+	e.announceStop(e.queue, terminated)
 	e.tryCancelChildren(ctx, terminated.family(), afterEnd)
 	unread, _ := e.unreadSignals(ctx, terminated) // after an error, the count may include signals that were read
 	e.warnOfUnreadSignals(terminated, unread)

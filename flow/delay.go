@@ -56,7 +56,7 @@ func (a *activation) startAgain() error {
 	})
 	_, err := a.runs.Commit(a.ctx, r, ch)
 	if a.nudgeChanged(before, r.Tickets, err); err == nil && isFinished(r.Status) {
-		a.waiters.notify(r)
+		a.announceEnd(a.queue, r)
 	}
 	return err
 }

@@ -11,15 +11,24 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 )
 
-// Description is the stored state of a run. A step that is in its first attempt does not appear in it.
+// Description is the stored state of a run.
 type Description struct {
 	// Summary is the run as List returns it. Status is RUNNING, WAITING, RETRYING, DONE, FAILED or CANCELLED.
 	// ActivePath names the calls that the run waits for, and Outcome is its error.
 	Summary mongostore.Summary
+	// StartedAt is when the run was started, by Config.Clock. For a run that an earlier release started, it is in whole
+	// seconds, and ContinueAsNew renews it.
+	StartedAt time.Time
 	// Checkpoints are the calls that have returned since the run started or last continued as new, oldest first.
 	Checkpoints []Checkpoint
 	// Pending are the waits and retries at which the run last stopped, and its unfinished children, by name.
 	Pending []Pending
+	// InProgress are the 20 oldest attempts that are executing. An attempt appears after 1 to 4 seconds, and one that has
+	// failed may remain for as long.
+	InProgress []Attempt
+	// FailedAttempts are the latest 10 failures of steps since the run started or last continued as new, oldest first. Those
+	// of a run that is executing appear within about 10 seconds.
+	FailedAttempts []Attempt
 	// UnreadSignals is the number of signals that no WaitForSignal has taken.
 	UnreadSignals int
 	// RejectedSignals are the signals that a WaitForSignal has skipped because they do not decode, oldest first.
@@ -28,6 +37,18 @@ type Description struct {
 	DeadLetter string
 	// Items are the latest 100 items of the run's stream, oldest first. Unlike Engine.Stream, Describe does not wait for more.
 	Items []Item
+}
+
+// Attempt is one try of a step.
+type Attempt struct {
+	// Name is the name of the step's Checkpoint.
+	Name string
+	// Number counts the step's attempts from 1.
+	Number int
+	// At is when an attempt in progress began, or when a failed one ended, by Config.Clock.
+	At time.Time
+	// Error is the text of the failure, cut at about 1,000 bytes. It is empty for an attempt in progress.
+	Error string
 }
 
 // RejectedSignal is a signal that does not decode into the type of its WaitForSignal. It stays unread. For a week, the wait
@@ -82,7 +103,8 @@ type Pending struct {
 	Since, Until time.Time
 }
 
-// Describe reads a run and all its checkpoints, in two round trips unless it has a stream, and outside any transaction in ctx.
+// Describe reads a run and all its checkpoints, outside any transaction in ctx. That takes two round trips, unless the run is
+// executing or has a stream.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
 func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) {
 	if err := validateName("id", id); err != nil {
@@ -97,7 +119,13 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	if err != nil {
 		return nil, err
 	}
-	d := &Description{Summary: stored.Summary}
+	d := &Description{Summary: stored.Summary, StartedAt: r.startedAt()}
+	for _, attempt := range r.FailedAttempts {
+		d.FailedAttempts = append(d.FailedAttempts, Attempt(attempt))
+	}
+	if d.InProgress, err = e.readAttempts(ctx, stored, checkpoints); err != nil {
+		return nil, err
+	}
 	if d.Items, err = e.latestItems(ctx, r); err != nil {
 		return nil, err
 	}

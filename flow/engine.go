@@ -39,13 +39,17 @@ type Options struct {
 	// about LeaseFor, by default 30 s.
 	LeaseFor, PollEvery, StopTimeout time.Duration
 	// StuckAfter is how long a run may execute without suspending before Store.Stuck, Store.Stats and the log report it
-	// as long-running. Set it to at least a minute more than your longest step or Parallel. The default is 5 minutes,
-	// and a negative value disables the reports.
+	// as long-running. Set it to at least a minute more than your longest step or Parallel. It is also how long a step may
+	// keep failing before its run counts in Stats.Failing. The default is 5 minutes, and a negative value disables both reports.
 	StuckAfter time.Duration
 	// Interceptor, if not nil, wraps each attempt of a step, but never a replay. It is called concurrently, and
 	// must call next once and wait for it. It may wrap the error of next, but cannot turn a failure into a success
 	// or a success into a failure. If it returns without calling next, the attempt has failed.
 	Interceptor func(ctx context.Context, step StepInfo, next func(context.Context) error) error
+	// OnFinish, if not nil, is called after this engine has finished a run, also by Cancel or Terminate. It is meant for
+	// metrics: a crash or a lost reply can skip the call, and a run that is resumed finishes again. OnFinish is called
+	// concurrently, and must return quickly. A panic is logged.
+	OnFinish func(FinishedRun)
 }
 
 // Engine starts, executes and controls the runs of one queue. Any number of engines, in any number of processes,
@@ -80,8 +84,11 @@ type Engine struct {
 	streamMaxPause   time.Duration // set only in tests; see prepareWrite
 	extraWriteTime   time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp          atomic.Bool
-	startedSchedules int // the number of schedules that maintain has started
+	lacksRunIndexes  atomic.Bool // see setUpOnce
+	hasFinishedRuns  atomic.Bool // since the last tally
+	startedSchedules int         // the number of schedules that maintain has started
 	nextHourlyWork   time.Time
+	drainTalliedAt   time.Time // by the system's clock
 	scanned          scanProgress
 }
 
@@ -175,6 +182,7 @@ func (e *Engine) Run(ctx context.Context) error {
 	background.Go(func() { e.maintainUntilDone(maintenanceCtx) })
 	background.Go(func() { e.startOverdueRunsUntilDone(maintenanceCtx) })
 	background.Go(func() { e.serveLimitsUntilDone(maintenanceCtx) })
+	background.Go(func() { e.serveMonitorsUntilDone(maintenanceCtx) })
 	return e.relay.Run(ctx)
 }
 
@@ -191,6 +199,10 @@ func (e *Engine) Drain(ctx context.Context) (int, error) {
 	if err := e.maintain(ctx); err != nil {
 		return 0, err
 	}
+	if err := e.buildDeferredIndexes(ctx); err != nil {
+		return 0, err
+	}
+	defer e.tallyAfterDrain(ctx)
 	if isClosed(e.servesLimits) {
 		return e.limitServer.Drain(ctx, e.relay.Drain)
 	}

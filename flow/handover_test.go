@@ -94,13 +94,13 @@ func TestStartAndSignalNeedNoClaimAndNoCompletion(t *testing.T) {
 		e.sent.Reset()
 
 		began := time.Now()
-		start(f, five, "started", 0)
+		start(f, five, "new-run", 0)
 		mongotest.Receive(t, returning)
 		require.NoError(t, e.Signal(f.ctx(), "signalled", "go", nil, ""))
 		mongotest.Receive(t, returning)
 		stop()
 
-		started, signalled := e.commandsNaming("started"), e.commandsNaming("signalled")
+		started, signalled := e.commandsNaming("new-run"), e.commandsNaming("signalled")
 		isRead := func(target string) bool { return target == "find flow_executions" }
 		if time.Since(began) > time.Second { // a slow activation reads its run again
 			started = slices.DeleteFunc(started, isRead)
@@ -111,7 +111,7 @@ func TestStartAndSignalNeedNoClaimAndNoCompletion(t *testing.T) {
 		require.Equal(t, []string{
 			"find flow_executions", "update flow_executions", "find flow_checkpoints", "insert flow_checkpoints", "update flow_executions",
 		}, signalled)
-		for _, id := range []string{"started", "signalled"} {
+		for _, id := range []string{"new-run", "signalled"} {
 			f.requireStatus(e.Engine, id, "DONE")
 			e.requireNoLease(id)
 		}

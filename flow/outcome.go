@@ -100,7 +100,7 @@ func (a *activation) commit(o outcome) error {
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{message: "the state of the pending calls does not fit the run: " + err.Error()}
-			a.locked(func() { a.calls = maps.Clone(a.initial.Calls) })
+			a.locked(func() { a.calls, a.failedAttempts = maps.Clone(a.initial.Calls), nil })
 		case !errors.Is(err, mongostore.ErrConflict):
 			return err
 		}
@@ -126,6 +126,7 @@ func (a *activation) applyProgress(r *run) {
 	r.endBackoffs(func(name string) bool {
 		return r.RetryRequests > max(a.initial.RetryRequests, a.seenRetryRequests[name])
 	})
+	r.FailedAttempts, r.Failing = a.failedAttempts, a.longestFailing(r, !a.madeProgress)
 }
 
 // applyOutcome changes r as applyProgress does, and gives it its next status.
@@ -141,6 +142,9 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		r.Blocked = a.blockedState(bug)
 	} else if r.Blocked = (callState{}); a.failure == nil || a.madeProgress || o.returned { // a partial replay would restore older labels
 		r.Labels = maps.Clone(a.labels)
+	}
+	if r.Failing = a.longestFailing(r, !a.madeProgress && (a.mustYield || a.failure != nil)); bug != nil {
+		r.Failing = blockedSince(r.Blocked.Since)
 	}
 	switch isUnseen := func(s signal) bool { return s.Number > a.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) }; {
 	case bug == nil && o.returned && o.status == "":
@@ -222,7 +226,7 @@ func (a *activation) afterCommit(r *run) {
 			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
 				"run", r.ID, "unreached", unreached)
 		}
-		a.waiters.notify(r)
+		a.announceEnd(a.queue, r)
 	case r.Generation == a.id.generation:
 		a.histories.put(a.history)
 	default:

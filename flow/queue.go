@@ -7,10 +7,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // queue is the storage of the runs of one queue.
@@ -18,6 +16,7 @@ type queue struct {
 	name        string
 	runs        *mongostore.Store
 	leases      hook.RunLeases
+	queries     *runquery.Queue
 	checkpoints *checkpointStore
 	orphans     *orphanCleaner
 	clock       mongostore.Clock
@@ -30,7 +29,7 @@ func openQueue(root support, name string) (*queue, error) {
 		return nil, err
 	}
 	q := &queue{name: name, runs: runs, leases: supportOf(runs), checkpoints: newCheckpointStore(supportOf(runs))}
-	q.orphans, q.clock = installOrphanCleaner(q), root.Config().Clock
+	q.orphans, q.clock, q.queries = installOrphanCleaner(q), root.Config().Clock, runquery.Open(runs)
 	q.limits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil
 }
@@ -89,72 +88,4 @@ func unlessUnchanged(err error) error {
 		return nil
 	}
 	return err
-}
-
-// Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same
-// errors. Run and Drain call it, unless their database user lacks the privileges. Call it yourself from a deploy job in
-// that case, or if you start runs in transactions before any engine has run. Call it again when Options.Limits gets its first limit.
-func (e *Engine) Setup(ctx context.Context) error {
-	ctx, err := withoutTransaction(ctx)
-	if err != nil {
-		return err
-	}
-	if err := e.runs.Setup(ctx); err != nil {
-		return err
-	}
-	if err := e.setUpCheckpoints(ctx); err != nil {
-		return supportOf(e.runs).WrapSetupError(err)
-	}
-	if err := e.setUpLimits(ctx); err != nil {
-		return err
-	}
-	e.isSetUp.Store(true)
-	return nil
-}
-
-// setUpOnce calls Setup until it has succeeded. If the database user lacks the privileges, it leaves the setup to a deploy job.
-func (e *Engine) setUpOnce(ctx context.Context) error {
-	if e.isSetUp.Load() {
-		return nil
-	}
-	err := e.Setup(ctx)
-	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		e.cfg.Logger.Info("flow: this user may not create collections and indexes; call Engine.Setup as another user", "queue", e.name)
-		e.isSetUp.Store(true)
-		return nil
-	}
-	return err
-}
-
-func (e *Engine) setUpCheckpoints(ctx context.Context) error {
-	ctx, cancel := e.root.WithOpTimeout(ctx)
-	defer cancel()
-	coll := e.checkpoints.coll
-	if err := indexes.CreateCollection(ctx, coll.Collection); err != nil {
-		return err
-	}
-	if routing, err := coll.Routing(ctx); err != nil || !routing.IsSharded() {
-		return err
-	}
-	return shardkey.ByRun.Check(ctx, coll.Collection)
-}
-
-// Shard does what Setup does, and shards the runs and the checkpoints of the engine's queue by a hash of the run
-// ID. Otherwise it works like mongostore.Store.Shard, and returns the same errors.
-func (e *Engine) Shard(ctx context.Context) error {
-	ctx, err := withoutTransaction(ctx)
-	if err != nil {
-		return err
-	}
-	shardRuns := func(ctx context.Context) error {
-		if err := e.runs.Shard(ctx, mongostore.ShardOptions{}); err != nil {
-			return err
-		}
-		if err := e.setUpCheckpoints(ctx); err != nil {
-			return err
-		}
-		return e.setUpLimits(ctx)
-	}
-	request := shardkey.Request{Collection: e.checkpoints.coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
-	return supportOf(e.runs).WrapSetupError(shardkey.Shard(ctx, e.root.WithOpTimeout, shardRuns, request))
 }

@@ -8,7 +8,9 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	c.prepareTicket(s)
 	c.confirmHistory()
 	c.prepareStep(s)
-	s.state, _ = a.callStateOrNew(s.checkpointName)
+	if s.state, _ = a.callStateOrNew(s.checkpointName); s.state.Attempts > 0 {
+		a.noteFailingStep(s)
+	}
 	defer c.setRetrying(false)
 	defer c.noteIfStopped(s)
 	for seenRetryRequests := a.initial.RetryRequests; ; {

@@ -168,6 +168,7 @@ func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	r.cancelTimer(ch)
 	r.Status, r.Outcome, r.ActivePath = status, message, ""
 	r.Calls, r.Blocked, r.FailedSteps, r.Failure = nil, callState{}, nil, runformat.Failure{}
+	r.Failing = runformat.Failing{}
 	r.dropTickets(ticket.IsWaiting)
 	if r.ParentID != "" {
 		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: r.ParentID, Event: json.RawMessage(notifyEvent)})

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -64,7 +65,7 @@ func (w *Workflow[In, Out]) ScheduleWith(name string, next func(time.Time) time.
 		panic(fmt.Sprintf("flow: ScheduleWith: %v", err))
 	}
 	opts.Start.Labels = maps.Clone(opts.Start.Labels)
-	s := &schedule{engine: e, id: "schedule " + name, name: name, workflow: w.name, next: next, opts: opts}
+	s := &schedule{engine: e, id: runformat.SchedulePrefix + name, name: name, workflow: w.name, next: next, opts: opts}
 	s.input = func(runID string, at time.Time) (payload, error) { return encodeInput[In](e, runID, in(at)) }
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -175,7 +176,7 @@ func (s *schedule) logFailedStart(at time.Time, err error) {
 	s.engine.cfg.Logger.Error("flow: a scheduled time is skipped because its run cannot be started", "run", s.id, "time", at, "error", err)
 }
 
-func (s *schedule) runID(at time.Time) string { return s.name + "@" + at.Format(time.RFC3339Nano) }
+func (s *schedule) runID(at time.Time) string { return runformat.ScheduledRunID(s.name, at) }
 
 // startRun returns a *bugError if trying again would not help.
 func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
@@ -214,7 +215,8 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 		s.setCheckAt(p.next)
 		switch {
 		case errors.Is(err, mongostore.ErrExists), existing != nil && isFinished(existing.Status):
-			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; delete that run and restart", "run", s.id)
+			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; "+
+				"call Engine.RestartSchedule, or delete that run and restart", "run", s.id)
 			continue
 		case existing != nil:
 			err = e.wakeSchedules(ctx, s)

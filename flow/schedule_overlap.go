@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // This file implements ScheduleOptions.SkipOverlap.
@@ -91,13 +92,10 @@ func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind timeKind) s
 	return reached
 }
 
-// previousRunPrefix begins the name of the pending call of a schedule that waits for its previous run.
-const previousRunPrefix = "previous run "
-
 // suspendUntilNextPoll does not return. The schedule polls, because only a child notifies another run, and scheduled runs
 // are independent. The call has no checkpoint, so a long wait does not grow the history.
 func suspendUntilNextPoll(c *Context, runID string) {
-	a, name := c.activation, previousRunPrefix+runID
+	a, name := c.activation, runformat.PreviousRunPrefix+runID
 	call, _ := a.callStateOrNew(name)
 	now := a.now()
 	call.Until = roundUp(now.Add(min(max(now.Sub(call.Since)/10, time.Second), time.Minute)))
@@ -107,7 +105,7 @@ func suspendUntilNextPoll(c *Context, runID string) {
 
 func waitsForPreviousRun(r *run) bool {
 	for name, call := range r.Calls {
-		if call.Pending && strings.HasPrefix(name, previousRunPrefix) {
+		if call.Pending && strings.HasPrefix(name, runformat.PreviousRunPrefix) {
 			return true
 		}
 	}

@@ -104,7 +104,7 @@ func (w *Workflow[In, Out]) prepareRun(ctx context.Context, id string, in In, op
 }
 
 func (e *Engine) newRun(workflow, id string, input payload) *run {
-	state := runformat.State{GenerationState: e.newGeneration(input)}
+	state := runformat.State{GenerationState: e.newGeneration(input), StartedAt: e.now().Truncate(time.Millisecond)}
 	return &run{Header: mongostore.Header{ID: id, DefinitionID: workflow}, State: state}
 }
 

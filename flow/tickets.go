@@ -32,7 +32,7 @@ func (r *run) markTicketsRespected(attempt int) {
 	}
 }
 
-// TicketsField implements document.Ticketed.
+// TicketsField implements document.Run.
 func (r *run) TicketsField() document.Tickets {
 	if r.Tickets == nil {
 		return nil

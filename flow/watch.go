@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -44,6 +45,8 @@ type watcher struct {
 	seenCallCount    int
 	wokenAt          time.Time // by Config.Clock
 	runAtEviction    *run      // nil until the parked branches are evicted
+	published        []runformat.Attempt
+	publishedAt      time.Time // by Config.Clock
 }
 
 const (
@@ -79,7 +82,7 @@ func (w *watcher) tick() (err error) {
 		err = w.readForParked()
 	}
 	_, stopErr := w.enforceStop(w.latest())
-	err = errors.Join(err, stopErr)
+	err = errors.Join(err, stopErr, w.publishAttempts())
 	if time.Since(w.savedAt) >= w.timeSlice/savesPerTimeSlice {
 		err = errors.Join(err, w.saveUnless(w.hasProgressOf))
 		w.savedAt = time.Now() // count from the end of the save, or slow saves would block the branches constantly
@@ -153,5 +156,6 @@ func (a *activation) hasProgressOf(r *run) bool {
 	defer a.stateMu.Unlock()
 	saved := *r
 	a.applyProgress(&saved)
-	return maps.Equal(r.Labels, a.labels) && maps.Equal(r.Calls, saved.Calls) && haveSameState(r.Signals, saved.Signals)
+	return maps.Equal(r.Labels, a.labels) && maps.Equal(r.Calls, saved.Calls) && haveSameState(r.Signals, saved.Signals) &&
+		r.Failing == saved.Failing
 }

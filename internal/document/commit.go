@@ -16,10 +16,11 @@ type Contents struct {
 	OldVersion   int64 // version that the document must be at
 	Now          float64
 	Promoted     Promoted
-	Labels       Labels  // UnknownLabels leaves the stored labels unchanged
-	Tickets      Tickets // nil leaves the stored field unchanged
-	Data         []byte  // encoded snapshot
-	IsJSON       bool    // Data is JSON and is stored as a string
+	Labels       Labels   // UnknownLabels leaves the stored labels unchanged
+	Tickets      Tickets  // nil leaves the stored field unchanged
+	Run          RunField // nil unless the execution is a workflow run
+	Data         []byte   // encoded snapshot
+	IsJSON       bool     // Data is JSON and is stored as a string
 	Emits        []Emit
 	Spawns       []Spawn
 	Timers       []Timer // timers to set or cancel; at most one per timer path
@@ -97,7 +98,7 @@ func (c *Contents) NumEntries() int {
 
 // Size returns a lower bound on the bytes that the commit adds to the document.
 func (c *Contents) Size() int {
-	n := len(c.Data) + len(c.Tickets) + len(c.Trace) + len(c.Processed)
+	n := len(c.Data) + len(c.Tickets) + len(c.Run) + len(c.Trace) + len(c.Processed)
 	if c.Carried != "" {
 		n += c.NumEntries() * len(c.Carried)
 	}

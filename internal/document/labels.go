@@ -22,11 +22,11 @@ type Labels string
 const UnknownLabels Labels = "unknown"
 
 // LabelsOf converts a map to Labels.
-func LabelsOf(labels map[string]string) Labels { return labelsFromPairs(encodeLabels(labels)) }
+func LabelsOf(labels map[string]string) Labels { return labelsFromPairs(EncodeLabels(labels)) }
 
-// encodeLabels returns sorted "key=value" strings, so that equal labels produce equal arrays. Keys have "="
+// EncodeLabels returns sorted "key=value" strings, so that equal labels produce equal arrays. Keys have "="
 // escaped, so the first "=" in a string always ends the key.
-func encodeLabels(labels map[string]string) []string {
+func EncodeLabels(labels map[string]string) []string {
 	pairs := make([]string, 0, len(labels))
 	for key, value := range labels {
 		pairs = append(pairs, labelEscaper.Replace(key)+"="+value)

@@ -37,7 +37,7 @@ func (l Listing) pageFilter(afterID string) bson.D {
 		filter = append(filter, e("definition_id", l.DefinitionID))
 	}
 	if len(l.Labels) > 0 {
-		filter = append(filter, e("labels", op("$all", encodeLabels(l.Labels))))
+		filter = append(filter, e("labels", op("$all", EncodeLabels(l.Labels))))
 	}
 	filter = append(filter, excludeUncommittedFilter)
 	if l.RootsOnly {

@@ -8,13 +8,20 @@ import (
 // Tickets is the encoded tickets field of a workflow run, which package limits builds and queries.
 type Tickets bson.Raw
 
-// Ticketed is an execution whose commits also write the tickets field.
-type Ticketed interface {
+// RunField is the encoded run field of a workflow run, which package runquery builds and queries.
+type RunField bson.Raw
+
+// Run is an execution whose commits also write the fields of a workflow run.
+type Run interface {
 	// TicketsField returns nil to leave the field unchanged.
 	TicketsField() Tickets
+	RunField(queue string) RunField
 }
 
-func (c *Commit) appendTickets(dst []byte) []byte {
+func (c *Commit) appendRunFields(dst []byte) []byte {
+	if c.Run != nil {
+		dst = bsoncore.AppendDocumentElement(dst, "run", c.Run)
+	}
 	if c.Tickets == nil {
 		return dst
 	}

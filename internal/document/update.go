@@ -29,7 +29,7 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 	dst = c.appendSnapshot(dst)
 	dst = rawbson.AppendInt(dst, "version", c.OldVersion+1)
 	dst = c.appendChangedSummaryFields(dst)
-	dst = c.appendTickets(c.appendLabels(dst))
+	dst = c.appendRunFields(c.appendLabels(dst))
 	dst = bsoncore.AppendDoubleElement(dst, "updated_at", c.Now)
 	dst = appendCommitID(dst, "commits."+SlotKey(c.OldVersion+1), c.CommitID)
 	for _, t := range c.Timers {
@@ -379,5 +379,5 @@ func (r *Rules) appendFieldsPythonLibraryLacks(dst []byte, c *Commit) []byte {
 			return dst
 		})
 	}
-	return r.appendDueTimerAndFinishTimes(c.appendNewLease(c.appendTickets(c.appendLabels(dst))), c)
+	return r.appendDueTimerAndFinishTimes(c.appendNewLease(c.appendRunFields(c.appendLabels(dst))), c)
 }

@@ -45,6 +45,16 @@ var (
 	Tickets = []Spec{OldestTickets, OtherTickets}
 )
 
+// The indexes for listing the runs of a queue. Without them, lists are in ID order, and only suspended runs count as failing.
+var (
+	// RunsByStart serves every filter by workflow and status, because the server merges the ranges of an $in.
+	RunsByStart = Spec{Name: "run_started", Keys: Ascending("definition_id", "status", "run.kind", "run.started_at", "_id")}
+	RunsByLabel = Spec{Name: "run_labels", Keys: Ascending("labels", "run.started_at", "_id"), PartialField: "labels"}
+	FailingRuns = Spec{Name: "run_failing", Keys: Ascending("run.failing.stuck_at", "_id"), PartialField: "run.failing.stuck_at"}
+	// Runs lists the indexes that the runs of a queue have in addition to Executions.
+	Runs = []Spec{RunsByStart, RunsByLabel, FailingRuns}
+)
+
 func ticketIndex(name, path string) Spec {
 	keys := bson.D{{Key: path + ".limit", Value: int32(1)}, {Key: path + ".priority", Value: int32(-1)}}
 	return Spec{Name: name, Keys: append(keys, Ascending(path+".key", path+".first")...), PartialField: path + ".limit"}

@@ -52,6 +52,7 @@ func QueuePrefix(queue string) string {
 // State holds the fields of a snapshot that follow mongostore.Header. Comments here name functions of package flow.
 type State struct {
 	GenerationState
+	StartedAt        time.Time         `json:"started_at,omitzero"` // zero if an earlier release started the run
 	Result           Payload           `json:"result,omitzero"`
 	Signals          []Signal          `json:"signals,omitempty"`         // unread, oldest first
 	DroppedSignals   []Signal          `json:"dropped_signals,omitempty"` // the latest undecodable ones, dropped for space
@@ -95,6 +96,24 @@ type GenerationState struct {
 	Maps              map[string]MapState  `json:"maps,omitempty"`               // by the name of the call
 	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see storeChange
 	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see noteSignalsBefore
+	Failing           Failing              `json:"failing,omitzero"`
+	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
+}
+
+// Failing names the call that has been failing longest. It is outdated if that call has no failed attempt in Calls or Blocked,
+// because earlier releases leave it unchanged.
+type Failing struct {
+	Call    string    `json:"call"`
+	Since   time.Time `json:"since"`
+	StuckAt time.Time `json:"stuck_at,omitzero"` // zero if the reports are disabled
+}
+
+// Attempt is an attempt of a step that has failed or is in progress. It has the fields of flow.Attempt.
+type Attempt struct {
+	Name   string    `json:"name"            bson:"name"`
+	Number int       `json:"number"          bson:"number"`
+	At     time.Time `json:"at"              bson:"at"`
+	Error  string    `json:"error,omitempty" bson:"-"`
 }
 
 // MapState is the state of a call of Map that has not begun all its items, or that a deploy has changed.
@@ -111,6 +130,7 @@ type CallState struct {
 	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
 	Attempts    int       `json:"attempts,omitempty"`
 	Error       string    `json:"error,omitempty"`
+	FailedAt    time.Time `json:"failed_at,omitzero"` // the end of the first failed attempt
 	Signal      string    `json:"signal,omitempty"`
 	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
 	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call

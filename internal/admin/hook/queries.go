@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
@@ -23,6 +24,7 @@ type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, I
 	ActivityQueries[Summary, Entry, Page, Inspection]
 	RowQueries[Stuck, DeadLetter]
 	Origin() (*Store, string)
+	DecodeSummary(doc bson.Raw) Summary
 	FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error)
 	Statuses(ctx context.Context, maxNames, maxCount int) ([]NameCount, error)
 	Definitions(ctx context.Context, maxNames int) ([]NameCount, error)

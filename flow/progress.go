@@ -1,0 +1,76 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// This file publishes the slow attempts of an activation, for Describe. They are stored in the lease, and so vanish with it. A commit
+// would rewrite the snapshot, and conflict with signals and cancellations.
+
+const (
+	minPublishedAge      = time.Second
+	publishInterval      = 2 * time.Second
+	maxPublishedAttempts = 20
+)
+
+// noteAttempt notes that try runs until end is called.
+func (a *activation) noteAttempt(try *attempt) (end func()) {
+	now := a.now()
+	a.locked(func() { a.runningAttempts = withKey(a.runningAttempts, try, now) })
+	return func() { a.locked(func() { delete(a.runningAttempts, try) }) }
+}
+
+// slowAttempts returns the oldest attempts that are running.
+func (a *activation) slowAttempts(now time.Time) (slow []runformat.Attempt) {
+	a.locked(func() {
+		for try, began := range a.runningAttempts {
+			if now.Sub(began) >= minPublishedAge {
+				slow = append(slow, runformat.Attempt{Name: try.checkpointName, Number: try.number, At: began})
+			}
+		}
+	})
+	slices.SortFunc(slow, func(a, b runformat.Attempt) int { return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.Name, b.Name)) })
+	return slow[:min(len(slow), maxPublishedAttempts)]
+}
+
+// publishAttempts writes only if Describe would otherwise miss an attempt, or show one that has failed. Describe itself leaves out
+// the steps that have a checkpoint.
+func (w *watcher) publishAttempts() error {
+	now := w.now()
+	if now.Sub(w.publishedAt) < publishInterval {
+		return nil
+	}
+	w.locked(func() {
+		w.published = slices.DeleteFunc(w.published, func(p runformat.Attempt) bool { return w.history.get(p.Name) != nil })
+	})
+	slow := w.slowAttempts(now)
+	if slices.Equal(slow, w.published) {
+		return nil
+	}
+	w.publishedAt = now
+	err := w.queries.PublishAttempts(w.ctx, w.event, slow)
+	if err == nil {
+		w.published = slow
+	}
+	return err
+}
+
+// readAttempts returns the published attempts of a run, except those of the steps that have ended.
+func (q *queue) readAttempts(ctx context.Context, stored *mongostore.Inspection, ended []*checkpoint) (all []Attempt, _ error) {
+	if stored.Summary.Status != runformat.Running || !stored.LeasedUntil.After(q.clock.Now()) {
+		return nil, nil
+	}
+	published, err := q.queries.ReadAttempts(ctx, stored.Summary.ID)
+	for _, attempt := range published {
+		if !slices.ContainsFunc(ended, func(cp *checkpoint) bool { return cp.name == attempt.Name }) {
+			all = append(all, Attempt(attempt))
+		}
+	}
+	return all, err
+}

@@ -1,0 +1,50 @@
+package flow
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// RestartSchedule continues a schedule that Cancel or Terminate has stopped. name is the one that was passed to Schedule; this
+// engine need not have the schedule. The times that have passed meanwhile get no run. If the schedule is not stopped,
+// RestartSchedule does nothing. It does not end a pause; use the Resume method of Engine.Store for that.
+//
+// Returns ErrNotFound if no schedule has this name. Returns ErrInvalid if name is invalid or ctx has an open transaction.
+func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
+	id := runformat.SchedulePrefix + name
+	if err := validateName("name", name); err != nil {
+		return err
+	}
+	ctx, err := withoutTransaction(ctx)
+	if err != nil {
+		return err
+	}
+	var replaced generationID
+	restarted := new(run)
+	err = e.updateInto(ctx, id, restarted, mongostore.UpdateOptions{}, func(r *run, ch *mongostore.Changes) error {
+		last, isSchedule := runformat.LastScheduledTime(r.Input)
+		switch {
+		case r.DefinitionID != id || !isSchedule || r.Status == runformat.Done:
+			return fmt.Errorf("%w: %q is a run of workflow %q, and no schedule", mongostore.ErrNotFound, id, r.DefinitionID)
+		case !isFinished(r.Status):
+			return errUnchanged
+		}
+		if now := e.now().Truncate(time.Second); now.After(last) {
+			last = now
+		}
+		fresh := e.newRun(id, id, scheduleInput(last))
+		fresh.ChosenTime, replaced = r.ChosenTime, r.generationID()
+		if r.ChosenTime.IsZero() { // SkipOverlap would otherwise forget the run for the old last time
+			fresh.ChosenTime, _ = runformat.LastScheduledTime(r.Input)
+		}
+		return e.replace(ctx, r, ch, fresh)
+	})
+	if err == nil {
+		e.afterRerun(ctx, restarted, replaced)
+	}
+	return unlessUnchanged(err)
+}

@@ -1,0 +1,110 @@
+package flow
+
+import (
+	"context"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/shardkey"
+)
+
+// Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same
+// errors. Run and Drain call it, unless their database user lacks the privileges. Call it yourself from a deploy job in
+// that case, or if you start runs in transactions before any engine has run. Call it again when Options.Limits gets its first limit.
+func (e *Engine) Setup(ctx context.Context) error {
+	ctx, err := withoutTransaction(ctx)
+	if err != nil {
+		return err
+	}
+	if err := e.setUpForExecution(ctx); err != nil {
+		return err
+	}
+	if err := e.queries.CreateIndexes(ctx); err != nil {
+		return err
+	}
+	e.isSetUp.Store(true)
+	return nil
+}
+
+func (e *Engine) setUpForExecution(ctx context.Context) error {
+	if err := e.runs.Setup(ctx); err != nil {
+		return err
+	}
+	if err := e.setUpCheckpoints(ctx); err != nil {
+		return supportOf(e.runs).WrapSetupError(err)
+	}
+	return e.setUpLimits(ctx)
+}
+
+// setUpOnce calls Setup until it has succeeded. If the database user lacks the privileges, it leaves the setup to a deploy job.
+// In a large queue it defers the indexes that only monitors need, because an upgrade must not stop the runs while those build.
+func (e *Engine) setUpOnce(ctx context.Context) error {
+	if e.isSetUp.Load() {
+		return nil
+	}
+	err := e.setUpForExecution(ctx)
+	if err == nil && e.queries.IsLarge(ctx) {
+		e.lacksRunIndexes.Store(true)
+	} else if err == nil {
+		err = e.queries.CreateIndexes(ctx)
+	}
+	err = e.unlessUnauthorized(err)
+	if err == nil {
+		e.isSetUp.Store(true)
+	}
+	return err
+}
+
+func (e *Engine) buildDeferredIndexes(ctx context.Context) error {
+	if !e.lacksRunIndexes.Load() {
+		return nil
+	}
+	err := e.unlessUnauthorized(e.queries.CreateIndexes(ctx))
+	e.lacksRunIndexes.Store(err != nil)
+	return err
+}
+
+func (e *Engine) unlessUnauthorized(err error) error {
+	if mongox.HasCode(err, mongox.CodeUnauthorized) {
+		e.cfg.Logger.Info("flow: this user may not create collections and indexes; call Engine.Setup as another user", "queue", e.name)
+		return nil
+	}
+	return err
+}
+
+func (e *Engine) setUpCheckpoints(ctx context.Context) error {
+	ctx, cancel := e.root.WithOpTimeout(ctx)
+	defer cancel()
+	coll := e.checkpoints.coll
+	if err := indexes.CreateCollection(ctx, coll.Collection); err != nil {
+		return err
+	}
+	if routing, err := coll.Routing(ctx); err != nil || !routing.IsSharded() {
+		return err
+	}
+	return shardkey.ByRun.Check(ctx, coll.Collection)
+}
+
+// Shard does what Setup does, and shards the runs and the checkpoints of the engine's queue by a hash of the run
+// ID. Otherwise it works like mongostore.Store.Shard, and returns the same errors.
+func (e *Engine) Shard(ctx context.Context) error {
+	ctx, err := withoutTransaction(ctx)
+	if err != nil {
+		return err
+	}
+	shardRuns := func(ctx context.Context) error {
+		if err := e.runs.Shard(ctx, mongostore.ShardOptions{}); err != nil {
+			return err
+		}
+		if err := e.setUpCheckpoints(ctx); err != nil {
+			return err
+		}
+		if err := e.setUpLimits(ctx); err != nil {
+			return err
+		}
+		return e.queries.CreateIndexes(ctx)
+	}
+	request := shardkey.Request{Collection: e.checkpoints.coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
+	return supportOf(e.runs).WrapSetupError(shardkey.Shard(ctx, e.root.WithOpTimeout, shardRuns, request))
+}

@@ -1,0 +1,105 @@
+package flow
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runner"
+)
+
+// Stats holds the counts that show whether a queue is healthy.
+type Stats struct {
+	// Stats counts the due, leased, paused and dead-lettered runs.
+	mongostore.Stats
+	// Retrying is the number of runs that are blocked, or have a step that has failed and will be retried. Unlike the status
+	// RETRYING, it includes the runs whose next attempt is due, waiting for a slot or in progress.
+	Retrying int64
+	// Failing is the number of those that need attention: they are blocked, or a step has been failing for the
+	// Options.StuckAfter of the engine that last tried it. Engine.Failing lists them.
+	Failing int64
+	// Blocked is the number of failing runs that a bug blocks.
+	Blocked int64
+	// OldestFailure is the earliest FailingRun.Since, or zero if no run is failing.
+	OldestFailure time.Time
+	// StoppedSchedules is the number of schedules that were cancelled or terminated, and not deleted. See Engine.RestartSchedule.
+	StoppedSchedules int64
+}
+
+// Stats counts the pending work and the problems of the engine's queue, by Config.Clock and outside any transaction in ctx. It
+// reads only the runs that have pending entries, are retrying or are schedules. The counts are not an atomic snapshot.
+func (e *Engine) Stats(ctx context.Context) (Stats, error) {
+	pending, err := e.runs.Stats(ctx)
+	if err != nil {
+		return Stats{}, err
+	}
+	counts, err := e.queries.CountFailures(ctx, 0)
+	if err != nil {
+		return Stats{}, err
+	}
+	schedules, err := e.queries.Schedules(ctx)
+	if err != nil {
+		return Stats{}, err
+	}
+	s := Stats{
+		Stats: pending, Retrying: int64(counts.Retrying), Failing: int64(counts.Failing), Blocked: int64(counts.Blocked),
+		OldestFailure: counts.OldestFailure,
+	}
+	for _, schedule := range schedules {
+		if schedule.IsStopped() {
+			s.StoppedSchedules++
+		}
+	}
+	return s, nil
+}
+
+// FailingRun is a run that counts in Stats.Failing.
+type FailingRun struct {
+	// Summary is the run as List returns it.
+	Summary mongostore.Summary
+	// Call is "blocked", or the Pending.Name of the step that has been failing longest. Error is the text of its last failure.
+	Call, Error string
+	// Attempts is the number of its failed attempts, or 0 if an earlier release made them.
+	Attempts int
+	// Since is when its first attempt failed.
+	Since time.Time
+}
+
+// Failing iterates over the runs that count in Stats.Failing, in the order in which they began to count. It reads outside any
+// transaction in ctx. An error ends the iteration.
+func (e *Engine) Failing(ctx context.Context) iter.Seq2[FailingRun, error] {
+	return func(yield func(FailingRun, error) bool) {
+		for row, err := range e.queries.AllFailing(ctx) {
+			if err != nil {
+				yield(FailingRun{}, err)
+				return
+			}
+			f := row.Failure
+			if !yield(FailingRun{Summary: row.Summary, Call: f.Call, Error: f.Error, Attempts: f.Attempts, Since: f.Since}, nil) {
+				return
+			}
+		}
+	}
+}
+
+// FinishedRun describes the end of a run to Options.OnFinish.
+type FinishedRun struct {
+	// Queue is the run's Options.Queue. Status is DONE, FAILED or CANCELLED.
+	Queue, RunID, Workflow, Status string
+	// Duration is the time since Description.StartedAt, including all waits. It is never negative.
+	Duration time.Duration
+}
+
+// announceEnd follows the commit with which this engine has finished a run of q.
+func (e *Engine) announceEnd(q *queue, r *run) {
+	if e.opts.OnFinish != nil && !runformat.IsSchedule(r.ID, r.DefinitionID) {
+		ended := FinishedRun{Queue: q.name, RunID: r.ID, Workflow: r.DefinitionID, Status: r.Status, Duration: max(e.now().Sub(r.startedAt()), 0)}
+		_ = runner.CallHandler(e.log, r.ID+": Options.OnFinish", func() error { e.opts.OnFinish(ended); return nil })
+	}
+	if q == e.queue {
+		e.hasFinishedRuns.Store(true)
+		e.waiters.notify(r)
+	}
+}

@@ -1,0 +1,29 @@
+package runformat
+
+import (
+	"encoding/json"
+	"strings"
+	"time"
+)
+
+// SchedulePrefix begins both the ID and the workflow name of a schedule's own run.
+const SchedulePrefix = "schedule "
+
+// PreviousRunPrefix begins the name of the pending call of a schedule that waits for its previous run.
+const PreviousRunPrefix = "previous run "
+
+// IsSchedule reports whether a run with this ID and workflow is that of a schedule.
+func IsSchedule(id, workflow string) bool {
+	return id == workflow && strings.HasPrefix(id, SchedulePrefix)
+}
+
+// ScheduledRunID returns the ID of the run that a schedule starts for a time.
+func ScheduledRunID(schedule string, at time.Time) string {
+	return schedule + "@" + at.Format(time.RFC3339Nano)
+}
+
+// LastScheduledTime decodes the input of a schedule's own run. ok is false if it is not a time.
+func LastScheduledTime(input Payload) (last time.Time, ok bool) {
+	err := json.Unmarshal([]byte(input.JSON), &last)
+	return last, err == nil && !last.IsZero()
+}

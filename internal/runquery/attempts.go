@@ -1,0 +1,45 @@
+package runquery
+
+import (
+	"context"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// publishedAttempts is the field lease.steps. It names its event and its holder, because a lease can outlast either.
+type publishedAttempts struct {
+	Seq      int64               `bson:"seq"`
+	Token    string              `bson:"token"`
+	Attempts []runformat.Attempt `bson:"attempts"`
+}
+
+// PublishAttempts stores the attempts that are in progress for a wake event, unless its lease is lost.
+func (q *Queue) PublishAttempts(ctx context.Context, wake mongostore.OutboxEntry, attempts []runformat.Attempt) error {
+	ctx, cancel := q.support.WithOpTimeout(ctx)
+	defer cancel()
+	filter := append(document.ByID(wake.ExecutionID), bson.E{Key: "lease.token", Value: wake.Token})
+	update := rawbson.MustMarshal(rawbson.Op("$set", rawbson.Op("lease.steps", publishedAttempts{wake.Seq, wake.Token, attempts})))
+	_, err := q.support.Executions().UpdateOne(ctx, filter, update)
+	return err
+}
+
+// ReadAttempts returns what the holder of a run's lease has last passed to PublishAttempts. It ignores a damaged value.
+func (q *Queue) ReadAttempts(ctx context.Context, id string) ([]runformat.Attempt, error) {
+	fields := bson.D{{Key: "lease.token", Value: 1}, {Key: "lease.steps", Value: 1}, {Key: "outbox.seq", Value: 1}}
+	docs, err := q.find(ctx, document.Query{Filter: document.ByID(id), Fields: fields})
+	if len(docs) == 0 {
+		return nil, err
+	}
+	var p publishedAttempts
+	seq, _ := rawbson.WholeNumber(docs[0].Lookup("outbox", "0", "seq"))
+	isValid := docs[0].Lookup("lease", "steps").Unmarshal(&p) == nil
+	if !isValid || p.Seq != seq || p.Token != document.LeaseOf(docs[0]).Token {
+		return nil, nil
+	}
+	return p.Attempts, nil
+}

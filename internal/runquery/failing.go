@@ -1,0 +1,133 @@
+package runquery
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"math"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/cursor"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// FailureCounts counts the runs that are retrying, as flow.Stats does.
+type FailureCounts struct {
+	Retrying, Failing, Blocked int
+	OldestFailure              time.Time
+	FailingByWorkflow          map[string]int
+	IsPartial                  bool // there may be more
+}
+
+const failureBatchSize = 1001
+
+// CountFailures reads every run that is retrying, or if maxRuns is positive, about twice that many at most.
+func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts, err error) {
+	now := q.store.Now()
+	c.FailingByWorkflow = map[string]int{}
+	c.IsPartial, err = q.scanRetrying(ctx, position{}, maxRuns, func(r Row, _ position) bool {
+		if c.Retrying++; !r.Failure.IsStuck(now) {
+			return true
+		}
+		if c.Failing++; r.Failure.IsBlocked() {
+			c.Blocked++
+		}
+		if c.FailingByWorkflow[r.DefinitionID]++; c.OldestFailure.IsZero() || r.Failure.Since.Before(c.OldestFailure) {
+			c.OldestFailure = r.Failure.Since
+		}
+		return true
+	})
+	return c, err
+}
+
+var failingDigest = cursor.Digest("failing runs")
+
+// Failing returns a page of the runs that CountFailures counts as failing when it gets maxRuns, longest stuck first. next is the
+// cursor of the next page, or empty. Returns ErrInvalid for a foreign cursor.
+func (q *Queue) Failing(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
+	last, err := decodePosition(after, failingDigest)
+	if err != nil {
+		return nil, "", err
+	}
+	now := q.store.Now()
+	_, err = q.scanRetrying(ctx, last, maxRuns, func(r Row, at position) bool {
+		switch {
+		case !r.Failure.IsStuck(now):
+		case len(rows) == limit:
+			next = last.encode(failingDigest)
+		default:
+			rows, last = append(rows, r), at
+		}
+		return next == ""
+	})
+	return rows, next, err
+}
+
+// AllFailing iterates over the runs that CountFailures counts as failing without a bound. An error ends the iteration.
+func (q *Queue) AllFailing(ctx context.Context) iter.Seq2[Row, error] {
+	return func(yield func(Row, error) bool) {
+		now := q.store.Now()
+		_, err := q.scanRetrying(ctx, position{}, 0, func(r Row, _ position) bool { return !r.Failure.IsStuck(now) || yield(r, nil) })
+		if err != nil {
+			yield(Row{}, err)
+		}
+	}
+}
+
+// scanRetrying passes each run that has a Failure to visit, until that returns false. It first reads the index of failing runs, and
+// then the RETRYING runs that earlier releases have left out of it. If maxRuns is positive, it bounds each of the two parts.
+func (q *Queue) scanRetrying(ctx context.Context, at position, maxRuns int, visit func(Row, position) bool) (isPartial bool, _ error) {
+	size := failureBatchSize
+	if maxRuns > 0 {
+		size = maxRuns
+	}
+	for {
+		docs, err := q.find(ctx, retryingQuery(at, size))
+		if errors.Is(err, errNoIndex) {
+			at = position{phase: withoutIndex}
+			continue
+		}
+		if err != nil {
+			return false, err
+		}
+		for _, doc := range docs {
+			r := q.decodeRow(doc)
+			at.id = r.ID
+			at.time, _ = doc.Lookup("run", "failing", "stuck_at").AsFloat64OK()
+			if isNew := at.phase != withoutTime || !r.isMarked; isNew && r.Failure != nil && !visit(r, at) {
+				return isPartial, nil
+			}
+		}
+		hasMore := len(docs) == size
+		switch isPartial = isPartial || hasMore && maxRuns > 0; {
+		case hasMore && maxRuns <= 0:
+		case at.phase == byTime:
+			at = position{phase: withoutTime}
+		default:
+			return isPartial, nil
+		}
+	}
+}
+
+func retryingQuery(after position, limit int) document.Query {
+	const stuckAt = "run.failing.stuck_at"
+	laterID := bson.E{Key: "_id", Value: rawbson.Op("$gt", after.id)}
+	if after.phase != byTime {
+		filter := bson.D{{Key: "status", Value: runformat.Retrying}, laterID}
+		return document.Query{Filter: filter, Fields: rowFields, Sort: document.OnlyID, Limit: limit}
+	}
+	// An earlier release that finishes a run leaves it in the index.
+	unfinished := bson.E{Key: "finished_at", Value: rawbson.Op("$exists", false)}
+	filter := bson.D{{Key: stuckAt, Value: rawbson.Op("$gte", math.Inf(-1))}, unfinished}
+	if after.id != "" {
+		filter = rawbson.Op("$or", bson.A{
+			bson.D{{Key: stuckAt, Value: after.time}, laterID, unfinished}, bson.D{{Key: stuckAt, Value: rawbson.Op("$gt", after.time)}, unfinished},
+		})
+	}
+	return document.Query{Filter: filter, Fields: rowFields, Sort: indexes.FailingRuns.Keys, Hint: indexes.FailingRuns.Keys, Limit: limit}
+}

@@ -1,0 +1,172 @@
+package runquery
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/cursor"
+	"github.com/execstore/mongostore/internal/document"
+)
+
+// Filter selects runs. Zero fields do not filter. The runs of schedules match only if Workflow or IDPrefix is set.
+type Filter struct {
+	Workflow, IDPrefix, ParentID string
+	Statuses                     []string
+	Labels                       map[string]string
+	// From and Before select the runs that started in that period, and so none whose start is unknown.
+	From, Before time.Time
+	// TopLevel leaves out the runs of KindChild.
+	TopLevel bool
+}
+
+// Matches reports whether f selects r. A damaged run matches every filter, because its fields are unknown.
+func (f Filter) Matches(r Row) bool {
+	if r.Err != nil {
+		return true
+	}
+	labels := r.Labels()
+	for name, value := range f.Labels {
+		if stored, ok := labels[name]; !ok || stored != value {
+			return false
+		}
+	}
+	return (f.Workflow == "" || r.DefinitionID == f.Workflow) && strings.HasPrefix(r.ID, f.IDPrefix) &&
+		(f.ParentID == "" || r.ParentID == f.ParentID) && (len(f.Statuses) == 0 || slices.Contains(f.Statuses, r.Status)) &&
+		(!f.hasPeriod() || !r.StartedAt.IsZero() && !r.StartedAt.Before(f.From) && (f.Before.IsZero() || r.StartedAt.Before(f.Before))) &&
+		(!f.TopLevel || r.Kind != KindChild) && (!r.IsSchedule() || f.Workflow != "" || f.IDPrefix != "")
+}
+
+func (f Filter) hasPeriod() bool { return !f.From.IsZero() || !f.Before.IsZero() }
+
+// digest leaves out the period, so that a cursor remains valid for a period such as "the last hour".
+func (f Filter) digest() []byte {
+	return cursor.Digest("runs %q %q %q %q %q %t", f.Workflow, f.IDPrefix, f.ParentID, f.Statuses, f.Labels, f.TopLevel)
+}
+
+// Page is a part of a listing.
+type Page struct {
+	Rows []Row
+	// Next is the cursor of the next page, or empty on the last page.
+	Next string
+	// IsCutShort means that the search ended before the page was full. Next continues it.
+	IsCutShort bool
+	// IsByID means that the listing is in ID order: it has an IDPrefix or a ParentID, or LacksIndex is set.
+	IsByID, LacksIndex bool
+}
+
+// List returns up to limit runs, newest first and then those whose start is unknown. It examines about maxExamined runs at most.
+// Returns ErrInvalid if f is invalid, or if the cursor after belongs to another filter.
+func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExamined int) (*Page, error) {
+	// Without statuses, List validates its options and sends no command.
+	none := mongostore.ListOptions{DefinitionID: f.Workflow, IDPrefix: f.IDPrefix, ParentID: f.ParentID, Labels: f.Labels, Statuses: []string{}}
+	if _, err := q.store.List(ctx, none); err != nil {
+		return nil, err
+	}
+	at, err := decodePosition(after, f.digest())
+	if err != nil {
+		return nil, err
+	}
+	if f.IDPrefix == "" && f.ParentID == "" && at.phase != withoutIndex {
+		next, err := q.newestFirst(ctx, f, maxExamined)
+		if err != nil {
+			return nil, err
+		}
+		page, err := fillPage(next, f, at, limit, maxExamined)
+		if !errors.Is(err, errNoIndex) {
+			return page, err
+		}
+		at = position{}
+	}
+	page, err := fillPage(q.inIDOrder(ctx, f), f, at, limit, maxExamined)
+	if err != nil {
+		return nil, err
+	}
+	page.IsByID, page.LacksIndex = true, f.IDPrefix == "" && f.ParentID == ""
+	return page, nil
+}
+
+// source returns the n candidates that follow a position, or fewer at the end of the listing.
+type source func(after position, n int) ([]candidate, error)
+
+type candidate struct {
+	Row
+	position position
+}
+
+func fillPage(next source, f Filter, at position, limit, maxExamined int) (*Page, error) {
+	const maxBatchSize = 1000
+	page := new(Page)
+	for n, examined := min(limit+1, maxBatchSize), 0; ; n = min(4*n, maxBatchSize, maxExamined-examined) {
+		candidates, err := next(at, n)
+		if err != nil {
+			return nil, err
+		}
+		for _, c := range candidates {
+			if isMatch := f.Matches(c.Row); isMatch && len(page.Rows) == limit {
+				page.Next = at.encode(f.digest())
+				return page, nil
+			} else if isMatch {
+				page.Rows = append(page.Rows, c.Row)
+			}
+			at = c.position
+		}
+		if len(candidates) < n {
+			return page, nil
+		}
+		if examined += n; examined >= maxExamined {
+			page.Next, page.IsCutShort = at.encode(f.digest()), len(page.Rows) < limit
+			return page, nil
+		}
+	}
+}
+
+// inIDOrder passes only those conditions to the server that one index serves, so that it examines no further runs.
+func (q *Queue) inIDOrder(ctx context.Context, f Filter) source {
+	listing := document.Listing{IDPrefix: f.IDPrefix}
+	switch {
+	case f.ParentID != "":
+		listing.ParentID = f.ParentID
+	case len(f.Labels) > 0:
+		listing.Labels = firstLabel(f.Labels)
+	default:
+		listing.DefinitionID, listing.Statuses = f.Workflow, knownStatuses(f.Statuses)
+	}
+	return func(after position, n int) (found []candidate, _ error) {
+		docs, err := q.find(ctx, listing.Query(after.id, n).WithFields(rowFields))
+		for _, r := range q.decodeRows(docs) {
+			found = append(found, candidate{r, position{phase: withoutIndex, id: r.ID}})
+		}
+		return found, err
+	}
+}
+
+// knownStatuses drops the statuses that no run can have. If that leaves none, it returns one that matches nothing.
+func knownStatuses(statuses []string) []string {
+	known := slices.DeleteFunc(slices.Clone(Statuses), func(s string) bool { return !slices.Contains(statuses, s) })
+	if len(known) == 0 && len(statuses) > 0 {
+		return []string{"none"}
+	}
+	return known
+}
+
+// Find returns the runs with these IDs that exist, in ID order.
+func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	docs, err := q.find(ctx, document.Query{Filter: document.AnyID(ids), Fields: rowFields, Sort: document.OnlyID})
+	return q.decodeRows(docs), err
+}
+
+// Children returns up to limit runs of this queue that have one of the parents, ordered by parent and ID.
+func (q *Queue) Children(ctx context.Context, parents []string, limit int) ([]Row, error) {
+	if len(parents) == 0 {
+		return nil, nil
+	}
+	docs, err := q.find(ctx, childrenQuery(parents, limit))
+	return q.decodeRows(docs), err
+}

@@ -1,0 +1,156 @@
+// Package runquery holds the queries with which package flow, the monitor and the command report on the runs of a queue. They share
+// it so that their counts agree. Unless stated, a query reads a bounded number of documents, outside any transaction in ctx.
+package runquery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
+
+var supportOf = hook.Lookup[mongostore.Store, mongostore.Relay, support]().OfStore
+
+// Queue reads the runs of one queue. It is safe for concurrent use.
+type Queue struct {
+	store   *admin.Executions
+	support support
+}
+
+// Open does no network I/O. store must be the result of flow.Engine.Store.
+func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store), supportOf(store)} }
+
+// CreateIndexes builds indexes.Runs, and returns the errors of mongostore.Store.Setup.
+func (q *Queue) CreateIndexes(ctx context.Context) error {
+	return q.support.WrapSetupError(indexes.Create(ctx, q.support.WithOpTimeout, q.support.Executions().Collection, indexes.Runs))
+}
+
+// IsLarge reports whether building an index could take more than a moment. After an error, it assumes so.
+func (q *Queue) IsLarge(ctx context.Context) bool {
+	const maxSmallRuns = 10_000
+	ctx, cancel := q.support.WithOpTimeout(ctx)
+	defer cancel()
+	n, err := q.support.Executions().EstimatedDocumentCount(ctx)
+	return err != nil || n > maxSmallRuns
+}
+
+// LacksIndexes reports whether any of indexes.Runs is missing or still being built. It needs only the privilege find.
+func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
+	for _, index := range indexes.Runs {
+		filter := rawbson.Op(index.Keys[0].Key, "")
+		switch _, err := q.find(ctx, document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, Limit: 1}); {
+		case errors.Is(err, errNoIndex):
+			return true, nil
+		case err != nil:
+			return false, err
+		}
+	}
+	return false, nil
+}
+
+var errNoIndex = errors.New("the index does not exist")
+
+// find returns errNoIndex if the hinted index is missing, because the query could otherwise scan the collection.
+func (q *Queue) find(ctx context.Context, query document.Query) ([]bson.Raw, error) {
+	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
+	defer cancel()
+	opts := options.Find().SetProjection(query.Fields).SetSort(query.Sort).SetHint(query.Hint).SetBatchSize(rawbson.MaxBatchSize)
+	if query.Limit > 0 {
+		opts.SetLimit(int64(query.Limit))
+	}
+	if query.Skip > 0 {
+		opts.SetSkip(int64(query.Skip))
+	}
+	cursor, err := q.support.Executions().Find(ctx, query.Filter, opts)
+	if query.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) {
+		return nil, errNoIndex
+	}
+	return q.readAll(ctx, cursor, err)
+}
+
+func (q *Queue) aggregate(ctx context.Context, stages ...bson.D) ([]bson.Raw, error) {
+	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
+	defer cancel()
+	cursor, err := q.support.Executions().Aggregate(ctx, stages, options.Aggregate().SetBatchSize(rawbson.MaxBatchSize))
+	return q.readAll(ctx, cursor, err)
+}
+
+func (q *Queue) readAll(ctx context.Context, cursor *mongo.Cursor, err error) (docs []bson.Raw, _ error) {
+	if err == nil {
+		docs, err = rawbson.ReadAll(ctx, cursor)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("flow: read %s: %w", q.support.Executions().Name(), err)
+	}
+	return docs, nil
+}
+
+// count counts up to limit.
+func (q *Queue) count(ctx context.Context, filter bson.D, limit int) (int, error) {
+	docs, err := q.aggregate(ctx, rawbson.Op("$match", filter), rawbson.Op("$limit", limit), rawbson.Op("$count", "n"))
+	if len(docs) == 0 {
+		return 0, err
+	}
+	n, _ := rawbson.WholeNumber(docs[0].Lookup("n"))
+	return int(n), nil
+}
+
+// definitions returns the sorted workflow names of all runs, including those of schedules. It reads one index key for each.
+func (q *Queue) definitions(ctx context.Context) (names []string, err error) {
+	docs, err := q.aggregate(ctx, rawbson.Op("$sort", indexes.Ascending("definition_id")), rawbson.Op("$group", rawbson.Op("_id", "$definition_id")))
+	for _, doc := range docs {
+		if name := rawbson.String(doc.Lookup("_id")); name != "" {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names, err
+}
+
+// Workflows returns the sorted names of the workflows that have a stored run.
+func (q *Queue) Workflows(ctx context.Context) ([]string, error) {
+	names, err := q.definitions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	schedules, err := q.schedulesAmong(ctx, names)
+	for _, s := range schedules {
+		names = slices.DeleteFunc(names, func(name string) bool { return name == s.ID })
+	}
+	return names, err
+}
+
+// Count counts the runs of a workflow that have one of the statuses, up to limit. It reads only index keys.
+func (q *Queue) Count(ctx context.Context, workflow string, statuses []string, limit int) (int, error) {
+	return q.count(ctx, bson.D{{Key: "definition_id", Value: workflow}, {Key: "status", Value: rawbson.Op("$in", statuses)}}, limit)
+}
+
+// Statuses lists every status of a run. Do not modify the slice.
+var Statuses = []string{runformat.Running, runformat.Waiting, runformat.Retrying, runformat.Done, runformat.Failed, runformat.Cancelled}
+
+func readTime(v bson.RawValue) time.Time {
+	if seconds, ok := document.ReadSeconds(v); ok {
+		return document.Time(seconds)
+	}
+	return time.Time{}
+}
+
+func invalid(field, reason string) error {
+	return &mongostore.ValidationError{Field: field, Reason: reason}
+}

@@ -1,0 +1,136 @@
+package runquery
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// Schedule is the state of a schedule. Row is its own run.
+type Schedule struct {
+	Row
+	Name string
+	Last time.Time // the latest time that it has handled, or when it was started
+	Next time.Time // zero if it has not stored one, or is stopped
+	// WaitsFor is the ID of the previous run, if SkipOverlap skipped or delays the latest time because of that run. The run may
+	// have finished since.
+	WaitsFor string
+}
+
+// IsStopped reports whether the schedule was cancelled or terminated.
+func (s Schedule) IsStopped() bool { return s.IsFinished() }
+
+// IsOverdue reports whether the next time passed a while ago, although neither a pause nor the previous run delays it.
+func (s Schedule) IsOverdue(now time.Time) bool {
+	return !s.Next.IsZero() && s.PausedAt.IsZero() && now.Sub(s.Next) > admin.OverdueAfter
+}
+
+// heldUpAfter separates a previous run that may never end from one that merely overlaps a frequent schedule.
+const heldUpAfter = time.Hour
+
+// Schedules returns all schedules of the queue, sorted by name. It reads one small document for each.
+func (q *Queue) Schedules(ctx context.Context) ([]Schedule, error) {
+	names, err := q.definitions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return q.schedulesAmong(ctx, names)
+}
+
+func (q *Queue) schedulesAmong(ctx context.Context, workflows []string) (all []Schedule, _ error) {
+	ids := slices.DeleteFunc(slices.Clone(workflows), func(name string) bool { return !strings.HasPrefix(name, runformat.SchedulePrefix) })
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	fields := slices.DeleteFunc(slices.Clone(rowFields), func(e bson.E) bool { return e.Key == "data" })
+	query := document.Query{Filter: document.AnyID(ids), Fields: append(fields, bson.E{Key: "data", Value: 1}), Sort: document.OnlyID}
+	docs, err := q.find(ctx, query)
+	for _, doc := range docs {
+		if s, ok := decodeSchedule(q.decodeRow(doc), rawbson.String(doc.Lookup("data"))); ok {
+			all = append(all, s)
+		}
+	}
+	return all, err
+}
+
+// decodeSchedule reports false for the run of a workflow that is named like a schedule.
+func decodeSchedule(r Row, snapshot string) (s Schedule, ok bool) {
+	var state runformat.State
+	_ = json.Unmarshal([]byte(snapshot), &state) // flow.Engine.Describe reports damage
+	s = Schedule{Row: r, Name: strings.TrimPrefix(r.ID, runformat.SchedulePrefix)}
+	if s.Last, ok = runformat.LastScheduledTime(state.Input); !ok || !r.IsSchedule() || r.Status == runformat.Done {
+		return s, false
+	}
+	if chosen := state.ChosenTime; !chosen.IsZero() && chosen.Before(s.Last) && !s.Last.Equal(state.StartedAt.Truncate(time.Second)) {
+		s.WaitsFor = runformat.ScheduledRunID(s.Name, chosen)
+	}
+	for name, call := range state.Calls {
+		if previous, waits := strings.CutPrefix(name, runformat.PreviousRunPrefix); waits && call.Pending {
+			s.WaitsFor = previous
+		} else if call.Pending && call.Until.After(s.Last) {
+			s.Next = call.Until
+		}
+	}
+	return s, true
+}
+
+// HeldUp returns, by the name of the schedule, the unfinished runs that have kept a schedule from starting others for over an hour.
+func (q *Queue) HeldUp(ctx context.Context, schedules []Schedule) (map[string]Row, error) {
+	names, ids := map[string]string{}, []string{}
+	for _, s := range schedules {
+		if s.WaitsFor != "" && !s.IsStopped() {
+			names[s.WaitsFor], ids = s.Name, append(ids, s.WaitsFor)
+		}
+	}
+	previous, err := q.Find(ctx, ids)
+	held := map[string]Row{}
+	for _, r := range previous {
+		at, _ := ScheduledTime(names[r.ID], r.ID)
+		if r.Err == nil && !r.IsFinished() && q.store.Now().Sub(at) > heldUpAfter {
+			held[names[r.ID]] = r
+		}
+	}
+	return held, err
+}
+
+// ScheduledTime returns the time for which a schedule has started the run with this ID. ok is false for any other ID.
+func ScheduledTime(schedule, id string) (at time.Time, ok bool) {
+	text, hasPrefix := strings.CutPrefix(id, schedule+"@")
+	at, err := time.Parse(time.RFC3339Nano, text)
+	return at, hasPrefix && err == nil
+}
+
+// LatestRuns returns up to limit runs that a schedule has started, latest first.
+func (q *Queue) LatestRuns(ctx context.Context, schedule string, limit int) (latest []Row, _ error) {
+	prefix := schedule + "@"
+	// The IDs of a run's children follow its own. After a batch that ends among those, the next query skips the rest.
+	bound := bson.E{Key: "$lt", Value: prefix + ":"} // the character after the digits
+	for range limit + 1 {
+		filter := rawbson.Op("_id", bson.D{{Key: "$gte", Value: prefix + "0"}, bound})
+		docs, err := q.find(ctx, document.Query{Filter: filter, Fields: rowFields, Sort: rawbson.Op("_id", -1), Limit: 2 * limit})
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range q.decodeRows(docs) {
+			bound = bson.E{Key: "$lt", Value: r.ID}
+			if _, ok := ScheduledTime(schedule, r.ID); ok && len(latest) < limit {
+				latest = append(latest, r)
+			} else if end := strings.IndexByte(r.ID[len(prefix):], 'Z'); end >= 0 && !ok {
+				bound = bson.E{Key: "$lte", Value: r.ID[:len(prefix)+end+1]}
+			}
+		}
+		if len(latest) == limit || len(docs) < 2*limit {
+			break
+		}
+	}
+	return latest, nil
+}

@@ -1,0 +1,208 @@
+package runquery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// The tally counts the runs that finished in the last day, so that a monitor need not read them. Engines compute it from the runs,
+// in the order of finished_at, and replace it by compare-and-swap. No crash or race can therefore count a run twice.
+
+const (
+	// TallyID is the _id of the tally in a queue's counters collection.
+	TallyID = "finished_runs"
+	// FineStep and CoarseStep are the lengths of the periods of the last hour and of the last day.
+	FineStep, CoarseStep = 5 * time.Minute, time.Hour
+
+	tallyDelay     = 30 * time.Second // for commits in flight and for the skew between clocks
+	tallyBatchSize = 10_000
+	maxTallyCounts = 10_000 // keeps the document below 16 MiB
+)
+
+// Count describes the runs of one workflow that finished with one status in one period.
+type Count struct {
+	Start    int64   `bson:"start"`    // of the period, in Unix seconds
+	Workflow string  `bson:"workflow"` // empty for further workflows, if the tally is full
+	Status   string  `bson:"status"`
+	Runs     int64   `bson:"runs"`
+	Timed    int64   `bson:"timed"`       // the runs whose start is known
+	Seconds  float64 `bson:"seconds"`     // the sum of their durations
+	Longest  float64 `bson:"max_seconds"` // the maximum
+}
+
+// Add adds the runs of other to c.
+func (c *Count) Add(other Count) {
+	c.Runs, c.Timed, c.Seconds, c.Longest = c.Runs+other.Runs, c.Timed+other.Timed, c.Seconds+other.Seconds, max(c.Longest, other.Longest)
+}
+
+type tally struct {
+	Until  float64 `bson:"until"` // the runs with a finished_at up to this are counted
+	Counts []Count `bson:"counts"`
+
+	storedUntil any // for the compare-and-swap
+}
+
+// DayStart returns the start of the oldest of the 24 periods of a day, whose last contains now.
+func DayStart(now time.Time) time.Time { return now.Truncate(CoarseStep).Add(-23 * CoarseStep) }
+
+// HourStart returns the start of the oldest of the 12 periods of an hour, whose last contains now.
+func HourStart(now time.Time) time.Time { return now.Truncate(FineStep).Add(-11 * FineStep) }
+
+// readTally starts over if the stored tally is missing, damaged, outdated or from the future.
+func (q *Queue) readTally(ctx context.Context, now time.Time) (t tally, _ error) {
+	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
+	defer cancel()
+	doc, err := q.support.Counters().FindOne(ctx, document.ByID(TallyID)).Raw()
+	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
+		return t, fmt.Errorf("flow: read the tally of finished runs: %w", err)
+	}
+	oldest := document.Seconds(DayStart(now).Add(-time.Microsecond))
+	if err != nil || bson.Unmarshal(doc, &t) != nil || !(t.Until >= oldest && t.Until <= document.Seconds(now.Add(CoarseStep))) {
+		t = tally{Until: oldest}
+	}
+	if until := doc.Lookup("until"); !rawbson.IsMissing(until) {
+		t.storedUntil = until
+	}
+	return t, nil
+}
+
+// UpdateTally adds the runs that have finished since the last update. It reads each of them once, and writes nothing if there is
+// none. If another process updates the tally at the same time, UpdateTally leaves the work to it.
+func (q *Queue) UpdateTally(ctx context.Context) error {
+	now := q.store.Now()
+	end := document.Seconds(now.Add(-tallyDelay))
+	t, err := q.readTally(ctx, now)
+	for isOwn := true; err == nil && isOwn && t.Until < end; {
+		var until float64
+		var counts []Count
+		if until, err = q.nthFinishTime(ctx, t.Until, end, tallyBatchSize, 1); err == nil {
+			until = cmp.Or(until, end)
+			counts, err = q.countFinished(ctx, t.Until, until)
+		}
+		if err != nil || len(counts) == 0 {
+			break
+		}
+		t.Until, t.Counts = until, compact(append(t.Counts, counts...), now)
+		isOwn, err = q.replaceTally(ctx, &t)
+	}
+	return err
+}
+
+func (q *Queue) replaceTally(ctx context.Context, t *tally) (isReplaced bool, _ error) {
+	ctx, cancel := q.support.WithOpTimeout(ctx)
+	defer cancel()
+	filter := append(document.ByID(TallyID), bson.E{Key: "until", Value: rawbson.Op("$eq", t.storedUntil)})
+	update := rawbson.MustMarshal(rawbson.Op("$set", t))
+	res, err := q.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(t.storedUntil == nil))
+	if mongo.IsDuplicateKeyError(err) {
+		return false, nil
+	}
+	t.storedUntil = t.Until
+	return err == nil && res.MatchedCount+res.UpsertedCount > 0, err
+}
+
+func finishedBetween(after, until float64) bson.D {
+	return rawbson.Op("finished_at", bson.D{{Key: "$gt", Value: after}, {Key: "$lte", Value: until}})
+}
+
+// nthFinishTime returns the n-th earliest finished_at in a period, or with an order of -1 the n-th latest. It returns 0 if the period
+// has fewer runs.
+func (q *Queue) nthFinishTime(ctx context.Context, after, until float64, n, order int) (float64, error) {
+	docs, err := q.find(ctx, document.Query{
+		Filter: finishedBetween(after, until), Fields: bson.D{{Key: "_id", Value: 0}, {Key: "finished_at", Value: 1}},
+		Sort: rawbson.Op("finished_at", order), Hint: indexes.Ascending("finished_at", "_id"), Skip: n - 1, Limit: 1,
+	})
+	if len(docs) == 0 {
+		return 0, err
+	}
+	at, _ := docs[0].Lookup("finished_at").AsFloat64OK()
+	return at, nil
+}
+
+// countFinished groups the runs that finished in a period by FineStep.
+func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts []Count, _ error) {
+	op := func(name string, args ...any) bson.D { return rawbson.Op(name, bson.A(args)) }
+	isTimed := rawbson.Op("$isNumber", "$"+startedAtPath)
+	duration := rawbson.Cond(isTimed, op("$max", 0, op("$subtract", "$finished_at", "$"+startedAtPath)), 0)
+	key := bson.D{
+		{Key: "start", Value: op("$multiply", rawbson.Op("$floor", op("$divide", "$finished_at", FineStep.Seconds())), FineStep.Seconds())},
+		{Key: "workflow", Value: "$definition_id"}, {Key: "status", Value: "$status"},
+	}
+	filter := append(finishedBetween(after, until), bson.E{Key: "$expr", Value: op("$ne", "$run.kind", KindSchedule)})
+	docs, err := q.aggregate(ctx, rawbson.Op("$match", filter), rawbson.Op("$group", bson.D{
+		{Key: "_id", Value: key}, {Key: "runs", Value: rawbson.Op("$sum", 1)}, {Key: "timed", Value: rawbson.Op("$sum", rawbson.Cond(isTimed, 1, 0))},
+		{Key: "seconds", Value: rawbson.Op("$sum", duration)}, {Key: "max_seconds", Value: rawbson.Op("$max", duration)},
+	}))
+	for _, doc := range docs {
+		var c Count
+		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // otherwise the runs are damaged
+			counts = append(counts, c)
+		}
+	}
+	return counts, err
+}
+
+// compact drops the periods before the last day, and merges those before the last hour into whole hours.
+func compact(counts []Count, now time.Time) []Count {
+	merged := map[Count]Count{}
+	for _, c := range counts {
+		if c.Start < DayStart(now).Unix() {
+			continue
+		}
+		// A reader's clock may be behind. It must not take a whole hour for one of its short periods.
+		if c.Start < HourStart(now).Truncate(CoarseStep).Add(-CoarseStep).Unix() {
+			c.Start = time.Unix(c.Start, 0).Truncate(CoarseStep).Unix()
+		}
+		key := Count{Start: c.Start, Workflow: c.Workflow, Status: c.Status}
+		if _, exists := merged[key]; !exists && len(merged) >= maxTallyCounts {
+			key.Workflow = ""
+		}
+		sum := cmp.Or(merged[key], key)
+		sum.Add(c)
+		merged[key] = sum
+	}
+	return slices.SortedFunc(maps.Values(merged), func(a, b Count) int {
+		return cmp.Or(cmp.Compare(a.Start, b.Start), cmp.Compare(a.Workflow, b.Workflow), cmp.Compare(a.Status, b.Status))
+	})
+}
+
+// Finished describes the runs that have finished since DayStart.
+type Finished struct {
+	// Counts is sorted. Each period lasts FineStep, except that those before HourStart may last CoarseStep.
+	Counts []Count
+	// GapFrom and GapUntil are zero, or bound a time whose runs are missing from Counts, because no engine has tallied them yet.
+	GapFrom, GapUntil time.Time
+}
+
+// ReadFinished returns the tally, and adds the latest runs that it lacks, up to maxRuns.
+func (q *Queue) ReadFinished(ctx context.Context, now time.Time, maxRuns int) (f Finished, _ error) {
+	t, err := q.readTally(ctx, now)
+	if err != nil {
+		return f, err
+	}
+	end := document.Seconds(now.Truncate(FineStep).Add(FineStep - time.Microsecond))
+	after, err := q.nthFinishTime(ctx, t.Until, end, maxRuns+1, -1)
+	if err != nil {
+		return f, err
+	}
+	if after != 0 {
+		f.GapFrom, f.GapUntil = document.Time(t.Until), document.Time(after)
+	}
+	latest, err := q.countFinished(ctx, cmp.Or(after, t.Until), end)
+	f.Counts = compact(append(t.Counts, latest...), now)
+	return f, err
+}
