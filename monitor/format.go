@@ -67,6 +67,15 @@ func escapeAndTruncate(s string, maxRunes int) string {
 	return b.String()
 }
 
+// escapeErrorText is like escapeAndTruncateLine, but keeps all of the text, its line breaks and its tabs.
+func escapeErrorText(s string) string {
+	lines := strings.Split(strings.ReplaceAll(s, "\r\n", "\n"), "\n")
+	for i, line := range lines {
+		lines[i] = escapeAndTruncate(strings.ReplaceAll(line, "\t", "    "), -1)
+	}
+	return strings.Join(lines, "\n")
+}
+
 // firstLine returns the start of an error text for a table, in which the rest is folded away.
 func firstLine(s string) string {
 	const maxRunes = 140

@@ -3,12 +3,14 @@ package monitor
 import (
 	"cmp"
 	"context"
+	"html/template"
 	"net/http"
 	"net/url"
 	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -17,6 +19,9 @@ import (
 type Options struct {
 	// Outbox, if not nil, adds the pages for this outbox store.
 	Outbox *outbox.Store
+	// Engines adds the pages for the queue of each engine. The engines need not be running. Nil elements and repeated
+	// queues are ignored.
+	Engines []*flow.Engine
 	// Actions lets anyone who can reach the pages requeue dead letters, dead-letter stuck entries, and signal,
 	// cancel and resume runs.
 	Actions bool
@@ -27,6 +32,8 @@ type Options struct {
 	// These cannot be undone, so each asks for confirmation. It has no effect without Actions.
 	// Together with ControlActions, it also lets them override the quotas of a queue's limits.
 	PermanentActions bool
+	// BulkActions also lets them cancel or resume all runs that match a filter, after a preview. It has no effect without Actions.
+	BulkActions bool
 	// Payload returns the text to show for stored application data, so that you can redact or format it. It
 	// is called concurrently. If Payload is nil, JSON is indented and other data is shown as is. IDs, labels,
 	// statuses and errors are not payloads and are always shown. With a custom Codec, the State of a run has only
@@ -35,20 +42,23 @@ type Options struct {
 }
 
 // New returns the monitor's HTTP handler. The handler is safe for concurrent use, and does not contact the
-// database until it serves a request. store may be nil to show only Options.Outbox. If store is the result
-// of flow.Engine.Store, the page of each run shows its steps.
+// database until it serves a request. store may be nil to show only Options.Outbox and Options.Engines. It may also be the
+// result of flow.Engine.Store.
 func New(store *mongostore.Store, opts Options) http.Handler {
-	m := &monitor{opts: opts, executionStore: admin.ForStore(store), outboxStore: admin.ForOutbox(opts.Outbox)}
-	m.runs = openRunQueue(m.executionStore)
+	s := newSite(store, opts)
 	guard := http.NewCrossOriginProtection()
-	guard.SetDenyHandler(http.HandlerFunc(m.denyCrossOrigin))
-	return guard.Handler(m)
+	guard.SetDenyHandler(http.HandlerFunc(s.main.denyCrossOrigin))
+	return guard.Handler(s)
 }
 
+// monitor serves the pages of one part of a site: a queue, or the store that New received together with the outbox.
 type monitor struct {
+	site           *site
 	opts           Options
-	executionStore *admin.Executions // nil if New received no execution store
-	outboxStore    *admin.Deliveries // nil if Options.Outbox is nil
+	scope          string // the query parameter "queue" of the part's URLs; empty for the main part
+	templates      func() *template.Template
+	executionStore *admin.Executions // nil if the part has no execution store
+	outboxStore    *admin.Deliveries // nil if the part has no outbox
 	runs           *runQueue         // nil unless the execution store holds runs
 
 	executionIndexesExist, outboxIndexesExist atomic.Bool // true once the store's indexes are known to exist
@@ -97,6 +107,7 @@ var pageRoutes = map[string]pageRoute{
 	"running":    {"running", (*monitor).requireAnyStoreConfigured, (*monitor).loadInProgress},
 	"stuck":      {"stuck", (*monitor).requireExecutionStoreReady, (*monitor).loadStuckExecutions},
 	"dead":       {"dead", (*monitor).requireExecutionStoreReady, (*monitor).loadDeadLetters},
+	"schedules":  {"schedules", (*monitor).requireRunsReady, (*monitor).loadSchedules},
 	"limits":     {"limits", (*monitor).requireRunsReady, (*monitor).loadLimits},
 	"outbox":     {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadOutbox},
 	"failing":    {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadFailingDeliveries},
@@ -136,7 +147,7 @@ func (m *monitor) servePage(w http.ResponseWriter, r *pageRequest) {
 	case err != nil:
 		m.renderError(w, r, toPageError(err))
 	case page.redirectURL != "":
-		redirect(w, page.redirectURL)
+		redirect(w, m.scoped(page.redirectURL))
 	default:
 		if name != "overview" && name != "limits" { // these have checked
 			_, _ = m.checkForLimits(r.ctx) // an error only hides the tab

@@ -8,13 +8,15 @@ import (
 	"encoding/base64"
 	"html/template"
 	"net/http"
+	"strings"
 )
 
 //go:embed pages
 var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
-	"link": pageURL, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
+	"link": pageURL, "scoped": strings.Clone, "scope": func() string { return "" }, // see scopeTemplates
+	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
 	"groupDigits": groupDigits, "formatPeriod": formatPeriod,
 }).ParseFS(embeddedFiles, "pages/*.html"))
@@ -79,7 +81,7 @@ func setResponseHeaders(w http.ResponseWriter, contentType string) {
 // renderPage buffers the page before sending it, so that a template error cannot produce a partial page.
 func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string, page loadedPage) {
 	var body bytes.Buffer
-	err := templates.ExecuteTemplate(&body, cmp.Or(page.templateName, name)+".html", layoutData{
+	err := m.templates().ExecuteTemplate(&body, cmp.Or(page.templateName, name)+".html", layoutData{
 		Title: page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: m.noticeFor(r.query.Get("done")),
 		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Runs: m.runs != nil, permissions: m.permissions(), Database: m.databaseName(), Refresh: r.refresh, Data: page.templateData,
 	})
@@ -97,7 +99,10 @@ func (m *monitor) renderError(w http.ResponseWriter, r *pageRequest, pageErr *pa
 }
 
 // assetContentTypes lists the embedded files that may be served, with their content types.
-var assetContentTypes = map[string]string{"style.css": "text/css; charset=utf-8", "run.css": "text/css; charset=utf-8", "icon.svg": "image/svg+xml"}
+var assetContentTypes = map[string]string{
+	"style.css": "text/css; charset=utf-8", "run.css": "text/css; charset=utf-8",
+	"runs.css": "text/css; charset=utf-8", "icon.svg": "image/svg+xml",
+}
 
 // assetURL returns an embedded file's URL, with a content hash so that browsers can cache it forever.
 func assetURL(name string) string { return pageURL("", "file", name, "is", assetHash(name)) }

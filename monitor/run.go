@@ -9,33 +9,8 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/limits"
 	"github.com/execstore/mongostore/internal/runformat"
 )
-
-// runQueue is the queue of package flow whose runs the execution store holds.
-type runQueue struct {
-	name           string
-	engine         *flow.Engine // describes and controls runs, but never executes them
-	err            error        // the error of flow.New
-	hasCustomCodec bool
-	limits         *limits.Set // nil if the queue's name is too long to have limits
-}
-
-// openRunQueue returns nil unless store is the result of flow.Engine.Store.
-func openRunQueue(store *admin.Executions) *runQueue {
-	if store == nil {
-		return nil
-	}
-	origin, name := store.Origin()
-	if origin == nil {
-		return nil
-	}
-	q := &runQueue{name: name, hasCustomCodec: store.HasCustomCodec()}
-	q.engine, q.err = flow.New(origin, flow.Options{Queue: name})
-	q.limits, _ = limits.Open(store.Store)
-	return q
-}
 
 // runPage is the page of an execution that is a run.
 type runPage struct {

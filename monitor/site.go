@@ -1,0 +1,111 @@
+package monitor
+
+import (
+	"cmp"
+	"fmt"
+	"html/template"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+)
+
+// site holds the parts of a monitor, and selects one by the query parameter "queue".
+type site struct {
+	main   *monitor   // has the store and the outbox that New received; either may be missing
+	queues []*monitor // includes main if its store holds runs
+}
+
+// unnamedQueueKey stands for the queue without a name, because URLs omit empty parameters. No queue has this name.
+const unnamedQueueKey = "-"
+
+func newSite(store *mongostore.Store, opts Options) *site {
+	s := new(site)
+	s.main = s.addPart(store, opts)
+	s.main.outboxStore = admin.ForOutbox(opts.Outbox)
+	for _, e := range opts.Engines {
+		if e != nil && !slices.ContainsFunc(s.queues, func(m *monitor) bool { return m.executionStore.Store == e.Store() }) {
+			m := s.addPart(e.Store(), opts)
+			m.scope = m.runs.key
+		}
+	}
+	return s
+}
+
+func (s *site) addPart(store *mongostore.Store, opts Options) *monitor {
+	m := &monitor{site: s, opts: opts, executionStore: admin.ForStore(store)}
+	m.templates = sync.OnceValue(m.scopeTemplates)
+	if m.runs = openRunQueue(m.executionStore); m.runs != nil {
+		name := cmp.Or(m.runs.name, unnamedQueueKey)
+		m.runs.key = name
+		for n := 2; s.queueWithKey(m.runs.key) != nil; n++ { // the engines belong to different stores
+			m.runs.key = fmt.Sprintf("%s.%d", name, n)
+		}
+		s.queues = append(s.queues, m)
+	}
+	return m
+}
+
+func (s *site) queueWithKey(key string) *monitor {
+	if i := slices.IndexFunc(s.queues, func(m *monitor) bool { return m.runs.key == key }); i >= 0 {
+		return s.queues[i]
+	}
+	return nil
+}
+
+// sibling returns the part that shows the named queue of m's own store, or nil if the site lacks it. m must hold runs.
+func (m *monitor) sibling(queue string) *monitor {
+	origin, _ := m.executionStore.Origin()
+	for _, other := range m.site.queues {
+		if otherOrigin, name := other.executionStore.Origin(); otherOrigin == origin && name == queue {
+			return other
+		}
+	}
+	return nil
+}
+
+// ServeHTTP passes a request to its part.
+func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	key := r.URL.Query().Get("queue")
+	switch m := s.queueWithKey(key); {
+	case m != nil:
+		m.ServeHTTP(w, r)
+	case key == "":
+		s.main.ServeHTTP(w, r)
+	default:
+		notFound := &pageError{Code: http.StatusNotFound, Title: "Queue not found", Text: "This monitor shows no queue with that name."}
+		s.main.renderError(w, &pageRequest{ctx: r.Context(), now: s.main.now()}, notFound)
+	}
+}
+
+// scopeTemplates returns templates whose links and forms stay in m. Go code builds URLs without the scope, and the templates pass
+// them to scoped.
+func (m *monitor) scopeTemplates() *template.Template {
+	return template.Must(templates.Clone()).Funcs(template.FuncMap{
+		"link":   func(page string, pairs ...string) string { return m.scoped(pageURL(page, pairs...)) },
+		"scoped": m.scoped,
+		"scope":  func() string { return m.scope },
+	})
+}
+
+// scoped makes a result of pageURL stay in m, unless it names a queue already.
+func (m *monitor) scoped(address string) string { return withQueue(address, m.scope) }
+
+// foreignURL makes a result of pageURL lead to m from any part. m must hold runs.
+func (m *monitor) foreignURL(address string) string { return withQueue(address, m.runs.key) }
+
+func withQueue(address, key string) string {
+	address, fragment, hasFragment := strings.Cut(address, "#")
+	if query, _ := url.ParseQuery(strings.TrimPrefix(address, "?")); key != "" && !query.Has("queue") {
+		query.Set("queue", key)
+		address = "?" + query.Encode()
+	}
+	if hasFragment {
+		return address + "#" + fragment
+	}
+	return address
+}
