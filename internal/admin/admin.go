@@ -89,3 +89,17 @@ func UnreadableStore(ctx context.Context) string {
 	collection, _ := ctx.Value(unreadableKey{}).(string)
 	return collection
 }
+
+type unlistedKey struct{}
+
+// WithUnlistedQueues returns a request context that makes the monitor's overview say that queues may be left out. reason is a clause
+// without a final period, such as "this user may not list the collections".
+func WithUnlistedQueues(ctx context.Context, reason string) context.Context {
+	return context.WithValue(ctx, unlistedKey{}, reason)
+}
+
+// UnlistedQueues returns the reason that was passed to WithUnlistedQueues, or "".
+func UnlistedQueues(ctx context.Context) string {
+	reason, _ := ctx.Value(unlistedKey{}).(string)
+	return reason
+}
