@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"strings"
 )
 
 // maxFormBytes limits the body of a POST request. It is large because a form can submit many long IDs.
@@ -40,6 +41,7 @@ var formActions = map[string]formAction{
 	"signal run":    {(*monitor).requireRunsReady, (*monitor).signalRun, nil},
 	"cancel run":    {(*monitor).requireRunsReady, (*monitor).cancelRun, nil},
 	"resume run":    {(*monitor).requireRunsReady, (*monitor).resumeRun, nil},
+	"resume runs":   {(*monitor).requireRunsReady, (*monitor).resumeRuns, nil},
 	"terminate run": {(*monitor).requireRunsReady, (*monitor).terminateRun, (*monitor).describeTerminate},
 
 	"override quota":  {(*monitor).requireRunsReady, (*monitor).changeQuota, (*monitor).describeQuotaChange},
@@ -131,6 +133,9 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 	done, err := action.perform(m, req, selected)
 	if err != nil {
 		return err
+	}
+	if m.runs != nil && strings.Contains(name, "deliver") {
+		done = outboxSummaryPrefix + done
 	}
 	req.query.Set("done", done)
 	redirect(w, "?"+req.query.Encode())

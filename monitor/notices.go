@@ -26,8 +26,10 @@ var runNotices = map[string]notice{
 	"no override":      {"Nothing was changed. The quota has no override.", false},
 }
 
+type countedNotice struct{ one, many, outcome, whyNone string }
+
 // countedNotices maps the verb of a summary such as "requeued 3" to the parts of its notice.
-var countedNotices = map[string]struct{ one, many, outcome, whyNone string }{
+var countedNotices = map[string]countedNotice{
 	"requeued":    {"entry was", "entries were", "requeued for delivery.", "The selected entries are no longer dead letters, or are malformed and can only be discarded."},
 	"gave up":     {"entry was", "entries were", "dead-lettered and can be requeued.", "The entry is no longer pending."},
 	"discarded":   {"dead letter was", "dead letters were", "discarded.", "The selected entries are no longer dead letters."},
@@ -38,14 +40,34 @@ var countedNotices = map[string]struct{ one, many, outcome, whyNone string }{
 	"repaired":    {"field was", "fields were", "repaired.", "No field needs a repair."},
 }
 
+// countedRunNotices replaces countedNotices in a queue.
+var countedRunNotices = map[string]countedNotice{
+	"requeued":    {"dead letter was", "dead letters were", "requeued.", "The selected dead letters are gone, or are malformed and can only be discarded."},
+	"gave up":     {"run was", "runs were", "dead-lettered and can be resumed.", "The run's work is no longer pending."},
+	"discarded":   {"dead letter was", "dead letters were", "discarded.", "The selected dead letters are gone."},
+	"interrupted": {"run was", "runs were", "interrupted. Unfinished work is retried when its lease expires.", "No engine is executing the selected runs."},
+	"paused":      {"run was", "runs were", "paused.", "The run was already paused."},
+	"resumed":     {"run was", "runs were", "resumed.", "The selected runs are not paused."},
+}
+
+// outboxSummaryPrefix exempts a summary from countedRunNotices, because a queue may share its pages with the outbox.
+const outboxSummaryPrefix = "outbox "
+
 // noticeFor turns the "done" query parameter into a notice. The notice is empty for values that no action
 // produces, so that a crafted link cannot put arbitrary text on the page.
 func (m *monitor) noticeFor(done string) notice {
 	if n, ok := runNotices[done]; ok && m.runs != nil {
 		return n
 	}
+	if strings.HasPrefix(done, outcomesSummaryPrefix) && m.runs != nil {
+		return outcomesNotice(done)
+	}
+	done, isAboutOutbox := strings.CutPrefix(done, outboxSummaryPrefix)
 	space := strings.LastIndex(done, " ")
 	parts, known := countedNotices[done[:max(space, 0)]]
+	if forRuns, ok := countedRunNotices[done[:max(space, 0)]]; ok && m.runs != nil && !isAboutOutbox {
+		parts = forRuns
+	}
 	count, err := strconv.Atoi(done[space+1:])
 	switch {
 	case !known || err != nil || count < 0:

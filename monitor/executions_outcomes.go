@@ -1,0 +1,146 @@
+package monitor
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/execstore/mongostore"
+)
+
+// runOutcome is the result of an action on one of many runs. Keep the order stable, because summaries list their counts in it.
+type runOutcome int
+
+const (
+	runNotAttempted runOutcome = iota
+	runResumed
+	runResumedButPaused
+	runCancelled
+	runCancelledByParent
+	runAlreadyCancelled
+	runAlreadyFinished
+	runHasNothingFailed
+	runNotResumable
+	runIsGone
+	runIsSchedule
+	runActionFailed
+	runOutcomeCount
+)
+
+var runOutcomeTexts = [runOutcomeCount]struct{ one, many string }{
+	runNotAttempted:      {"run was left unchanged because the action stopped early", "runs were left unchanged because the action stopped early"},
+	runResumed:           {"run was resumed", "runs were resumed"},
+	runResumedButPaused:  {"run is paused, and retries when its pause ends", "runs are paused, and retry when their pauses end"},
+	runCancelled:         {"run was asked to cancel", "runs were asked to cancel"},
+	runCancelledByParent: {"child was asked to cancel together with its parent", "children were asked to cancel together with their parents"},
+	runAlreadyCancelled:  {"run had already been asked to cancel", "runs had already been asked to cancel"},
+	runAlreadyFinished:   {"run had already finished", "runs had already finished"},
+	runHasNothingFailed:  {"run had no failed work left", "runs had no failed work left"},
+	runNotResumable:      {"run could not be resumed", "runs could not be resumed"},
+	runIsGone:            {"run had been deleted or replaced", "runs had been deleted or replaced"},
+	runIsSchedule:        {"schedule was left unchanged", "schedules were left unchanged"},
+	runActionFailed:      {"run had an error, and may or may not have changed", "runs had an error, and may or may not have changed"},
+}
+
+// runResult has an error for runNotResumable and runActionFailed.
+type runResult struct {
+	ID      string
+	Outcome runOutcome
+	Err     error
+}
+
+// runOutcomeCounts counts runs by their outcome.
+type runOutcomeCounts [runOutcomeCount]int
+
+func countOutcomes(results []runResult) (c runOutcomeCounts) {
+	for _, r := range results {
+		c[r.Outcome]++
+	}
+	return c
+}
+
+func (c runOutcomeCounts) hasChanges() bool {
+	return c[runResumed]+c[runResumedButPaused]+c[runCancelled] > 0
+}
+
+// Sentences describes each outcome that occurred, with runNotAttempted last.
+func (c runOutcomeCounts) Sentences() (all []string) {
+	for i := range c {
+		outcome := (i + 1) % len(c)
+		if n, text := c[outcome], runOutcomeTexts[outcome]; n > 0 {
+			all = append(all, formatQuantity(n, text.one, text.many)+".")
+		}
+	}
+	return all
+}
+
+// formatQuantity is pluralize with grouped digits.
+func formatQuantity(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return groupDigits(n) + " " + many
+}
+
+const outcomesSummaryPrefix = "runs "
+
+// summary returns the value of the query parameter "done".
+func (c runOutcomeCounts) summary() string {
+	return outcomesSummaryPrefix + strings.Trim(fmt.Sprint(c), "[]")
+}
+
+// outcomesNotice returns an empty notice unless done is a result of summary.
+func outcomesNotice(done string) notice {
+	var c runOutcomeCounts
+	fields := strings.Fields(strings.TrimPrefix(done, outcomesSummaryPrefix))
+	for i, field := range fields {
+		n, err := strconv.Atoi(field)
+		if err != nil || n < 0 || i >= len(c) {
+			return notice{}
+		}
+		c[i] = n
+	}
+	text := strings.Join(c.Sentences(), " ")
+	if text != "" && !c.hasChanges() {
+		text = "Nothing was changed. " + text
+	}
+	return notice{text, c.hasChanges()}
+}
+
+// runBatch applies an action to many runs. It stops after a few errors, because during an outage each run would wait for a timeout.
+type runBatch struct{ errorCount atomic.Int32 }
+
+const (
+	runBatchConcurrency = 8
+	maxRunBatchErrors   = 8
+)
+
+// apply sets the outcome of each result to that of act for its index.
+func (b *runBatch) apply(results []runResult, act func(i int) (runOutcome, error)) {
+	var next atomic.Int64
+	var workers sync.WaitGroup
+	for range min(runBatchConcurrency, len(results)) {
+		workers.Go(func() {
+			for i := int(next.Add(1)) - 1; i < len(results) && b.errorCount.Load() < maxRunBatchErrors; i = int(next.Add(1)) - 1 {
+				r := &results[i]
+				if r.Outcome, r.Err = act(i); r.Outcome == runActionFailed && !errors.Is(r.Err, mongostore.ErrDamaged) {
+					b.errorCount.Add(1)
+				}
+			}
+		})
+	}
+	workers.Wait()
+}
+
+// firstActionError returns the first error that leaves a run's state unknown, or nil.
+func firstActionError(results []runResult) error {
+	for _, r := range results {
+		if r.Outcome == runActionFailed {
+			return fmt.Errorf("run %q: %w", r.ID, r.Err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,42 @@
+package monitor_test
+
+import (
+	"errors"
+	"net/http"
+	"net/url"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/tests/monitortest"
+)
+
+func TestResumeSelectedRuns(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	down := errors.New("down")
+	causes := map[string]error{"retrying": down, "paused": down, "failed": mongostore.Permanent(down), "done": nil}
+	for id := range causes {
+		runs.Start(t, id, nil, func(c *flow.Context, _ any) (any, error) { return nil, runs.Step(c, "call", 0, nil, causes[id]) })
+	}
+	runs.Start(t, "waiting", nil, waitForGo)
+	runs.Start(t, "no step", nil, func(*flow.Context, any) (any, error) { return nil, down })
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
+	require.Contains(t, submit(t, pages, "/?page=executions", url.Values{"do": {"pause"}, "entry": {"paused"}}), "1 run was paused.")
+	clear(causes)
+
+	form := url.Values{"all": {"resume runs"}, "shown": {"retrying", "retrying", "paused", "failed", "done", "waiting", "no step", "nobody"}}
+	requireErrorPage(t, post(t, monitor.New(runs.Engine.Store(), monitor.Options{}), "/", form), http.StatusForbidden, "Read-only")
+	pages = monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	require.Contains(t, submit(t, pages, "/?page=executions", form), "2 runs were resumed. 1 run is paused, and retries when its pause ends. "+
+		"1 run had already finished. 1 run had no failed work left. 1 run could not be resumed. 1 run had been deleted or replaced.")
+	runs.Drain(t)
+	for _, id := range []string{"retrying", "failed"} {
+		require.Equal(t, "DONE", runs.Describe(t, id).Summary.Status)
+	}
+	require.Contains(t, submit(t, pages, "/?page=executions", url.Values{"do": {"resume runs"}, "entry": {"failed"}}), "Nothing was changed.")
+	require.NotContains(t, monitortest.Get(t, pages, "/?page=executions&done=runs+1+x").Body, `role="status"`)
+}
