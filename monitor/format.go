@@ -83,7 +83,7 @@ func firstLine(s string) string {
 	if rest != "" {
 		line = strings.TrimSpace(line) + " …"
 	}
-	return escapeAndTruncate(line, maxRunes)
+	return escapeAndTruncate(strings.ReplaceAll(line, "\t", " "), maxRunes)
 }
 
 func collapseSpaces(s string) string { return strings.Join(strings.Fields(s), " ") }
@@ -184,13 +184,15 @@ func formatBytes(bytes int) string {
 	return fmt.Sprintf("%d bytes", bytes)
 }
 
-// statusCSSClass returns the CSS class that colours a status as success or failure, or "" for other statuses.
+// statusCSSClass returns the CSS class that sets the colour and shape of a status, or "" for an unknown status.
 func statusCSSClass(status string) string {
 	switch status {
 	case "FAILED", "dead":
 		return "bad"
 	case "DONE", "completed":
 		return "good"
+	case "RUNNING", "WAITING", "RETRYING", "CANCELLED":
+		return "is-" + strings.ToLower(status)
 	}
 	return ""
 }

@@ -62,7 +62,7 @@ type monitor struct {
 	runs           *runQueue         // nil unless the execution store holds runs
 
 	executionIndexesExist, outboxIndexesExist atomic.Bool // true once the store's indexes are known to exist
-	limitsExist                               atomic.Bool // true once the queue is known to have limits
+	limitsExist, schedulesExist               atomic.Bool // true once the queue is known to have any
 }
 
 // pageRequest holds the parts of an HTTP request that pages need. now is the time at which the request
@@ -149,9 +149,7 @@ func (m *monitor) servePage(w http.ResponseWriter, r *pageRequest) {
 	case page.redirectURL != "":
 		redirect(w, m.scoped(page.redirectURL))
 	default:
-		if name != "overview" && name != "limits" { // these have checked
-			_, _ = m.checkForLimits(r.ctx) // an error only hides the tab
-		}
+		m.checkForOptionalTabs(r.ctx)
 		m.renderPage(w, r, name, page)
 	}
 }

@@ -16,6 +16,7 @@ var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"link": pageURL, "scoped": strings.Clone, "scope": func() string { return "" }, // see scopeTemplates
+	"isQueue":   func() bool { return false },
 	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
 	"groupDigits": groupDigits, "formatPeriod": formatPeriod,
@@ -26,6 +27,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 type layoutData struct {
 	permissions
 	Title      string
+	Switcher   *partSwitcher
 	Tabs       []navTab
 	Now        timeView
 	Search     string // value of the search field
@@ -36,32 +38,6 @@ type layoutData struct {
 	Notice     notice
 	Refresh    autoRefresh
 	Data       any
-}
-
-type navTab struct {
-	Page, Name string
-	Current    bool
-}
-
-func (m *monitor) navTabs(current string) []navTab {
-	tabs := []navTab{{Page: "overview", Name: "Overview"}}
-	if m.executionStore != nil {
-		tabs = append(tabs, navTab{Page: "executions", Name: "Executions"})
-	}
-	tabs = append(tabs, navTab{Page: "running", Name: "In progress"})
-	if m.executionStore != nil {
-		tabs = append(tabs, navTab{Page: "stuck", Name: "Stuck"}, navTab{Page: "dead", Name: "Dead letters"})
-	}
-	if m.limitsExist.Load() {
-		tabs = append(tabs, navTab{Page: "limits", Name: "Limits"})
-	}
-	if m.outboxStore != nil {
-		tabs = append(tabs, navTab{Page: "outbox", Name: "Outbox"})
-	}
-	for i := range tabs {
-		tabs[i].Current = tabs[i].Page == current
-	}
-	return tabs
 }
 
 // contentSecurityPolicy allows only the monitor's own stylesheet, icon and form targets.
@@ -82,7 +58,8 @@ func setResponseHeaders(w http.ResponseWriter, contentType string) {
 func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string, page loadedPage) {
 	var body bytes.Buffer
 	err := m.templates().ExecuteTemplate(&body, cmp.Or(page.templateName, name)+".html", layoutData{
-		Title: page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: m.noticeFor(r.query.Get("done")),
+		Switcher: m.site.newPartSwitcher(m),
+		Title:    page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: m.noticeFor(r.query.Get("done")),
 		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Runs: m.runs != nil, permissions: m.permissions(), Database: m.databaseName(), Refresh: r.refresh, Data: page.templateData,
 	})
 	if err != nil {

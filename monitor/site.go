@@ -50,6 +50,21 @@ func (s *site) addPart(store *mongostore.Store, opts Options) *monitor {
 	return m
 }
 
+func (m *monitor) isEmpty() bool { return m.executionStore == nil && m.outboxStore == nil }
+
+// parts returns the parts that have a store.
+func (s *site) parts() []*monitor {
+	if s.main.isEmpty() || s.main.runs != nil {
+		return s.queues
+	}
+	return append([]*monitor{s.main}, s.queues...)
+}
+
+// hasOverview reports whether the site has a part other than main, and so a first page of its own.
+func (s *site) hasOverview() bool {
+	return slices.ContainsFunc(s.queues, func(m *monitor) bool { return m != s.main })
+}
+
 func (s *site) queueWithKey(key string) *monitor {
 	if i := slices.IndexFunc(s.queues, func(m *monitor) bool { return m.runs.key == key }); i >= 0 {
 		return s.queues[i]
@@ -86,9 +101,10 @@ func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // them to scoped.
 func (m *monitor) scopeTemplates() *template.Template {
 	return template.Must(templates.Clone()).Funcs(template.FuncMap{
-		"link":   func(page string, pairs ...string) string { return m.scoped(pageURL(page, pairs...)) },
-		"scoped": m.scoped,
-		"scope":  func() string { return m.scope },
+		"link":    func(page string, pairs ...string) string { return m.scoped(pageURL(page, pairs...)) },
+		"scoped":  m.scoped,
+		"scope":   func() string { return m.scope },
+		"isQueue": func() bool { return m.runs != nil },
 	})
 }
 

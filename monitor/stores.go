@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -43,24 +42,8 @@ func (m *monitor) requireRunsReady(ctx context.Context) error {
 	return m.requireExecutionStoreReady(ctx)
 }
 
-// databaseName names the data that the pages show, so that operators can tell their monitors apart.
-func (m *monitor) databaseName() string {
-	var names []string
-	if m.executionStore != nil {
-		names = append(names, m.executionStore.Database().Name())
-	}
-	if m.outboxStore != nil {
-		names = append(names, m.outboxStore.Database().Name())
-	}
-	names = slices.Compact(names)
-	if m.runs != nil && m.runs.name != "" {
-		names = append(names, "queue "+m.runs.name)
-	}
-	return strings.Join(names, ", ")
-}
-
 func (m *monitor) requireAnyStoreConfigured(ctx context.Context) error {
-	if m.executionStore == nil && m.outboxStore == nil {
+	if m.isEmpty() {
 		return &pageError{Code: http.StatusNotFound, Title: "No store configured", Text: "The application passed no store to monitor.New."}
 	}
 	return nil

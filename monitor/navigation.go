@@ -1,0 +1,132 @@
+package monitor
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+)
+
+type navTab struct {
+	Page, Name string
+	Current    bool
+}
+
+func (m *monitor) navTabs(current string) (tabs []navTab) {
+	hasExecutions, listName := m.executionStore != nil, "Executions"
+	if m.runs != nil {
+		listName = "Runs"
+	}
+	add := func(isShown bool, page, name string) {
+		if isShown {
+			tabs = append(tabs, navTab{page, name, page == current})
+		}
+	}
+	add(!m.isEmpty(), "overview", "Overview")
+	add(hasExecutions, "executions", listName)
+	add(!m.isEmpty(), "running", "In progress")
+	add(hasExecutions, "stuck", "Stuck")
+	add(hasExecutions, "dead", "Dead letters")
+	add(m.schedulesExist.Load() || current == "schedules", "schedules", "Schedules")
+	add(m.limitsExist.Load(), "limits", "Limits")
+	add(m.outboxStore != nil, "outbox", "Outbox")
+	return tabs
+}
+
+// checkForOptionalTabs ignores errors, which only hide a tab. The overview reports them.
+func (m *monitor) checkForOptionalTabs(ctx context.Context) {
+	_, _ = m.checkForLimits(ctx)
+	if m.runs != nil && m.executionIndexesExist.Load() && !m.schedulesExist.Load() {
+		schedules, _ := m.runs.queries.Schedules(ctx)
+		m.schedulesExist.Store(len(schedules) > 0)
+	}
+}
+
+// partSwitcher links to the parts of a site. Its URLs have their scope already.
+type partSwitcher struct {
+	Fixed, Queues []partLink
+	CurrentQueue  string
+	IsFolded      bool // there are too many queues for one line
+}
+
+type partLink struct {
+	Name, URL string
+	Current   bool
+}
+
+// newPartSwitcher returns nil if there is nothing to switch to. current is nil on the pages that cover all parts.
+func (s *site) newPartSwitcher(current *monitor) *partSwitcher {
+	const maxUnfoldedQueues = 6
+	if !s.hasOverview() {
+		return nil
+	}
+	w := &partSwitcher{IsFolded: len(s.queues) > maxUnfoldedQueues}
+	for _, m := range s.parts() {
+		link := partLink{m.shortName(), m.scoped(pageURL("overview")), m == current}
+		if m.runs == nil {
+			w.Fixed = append(w.Fixed, link)
+			continue
+		}
+		if w.Queues = append(w.Queues, link); link.Current {
+			w.CurrentQueue = link.Name
+		}
+	}
+	return w
+}
+
+// shortName names a part where queues have a heading of their own.
+func (m *monitor) shortName() string {
+	switch {
+	case m.runs == nil && m.outboxStore == nil:
+		return "Store"
+	case m.runs == nil && m.executionStore == nil:
+		return "Outbox"
+	case m.runs == nil:
+		return "Store and outbox"
+	}
+	name := cmp.Or(m.runs.name, "(default)")
+	if slices.ContainsFunc(m.site.queues, func(other *monitor) bool { return other != m && other.runs.name == m.runs.name }) {
+		name += " in " + m.executionStore.Database().Name() + strings.TrimPrefix(m.runs.key, cmp.Or(m.runs.name, unnamedQueueKey))
+	}
+	if m.outboxStore != nil {
+		name += " and outbox"
+	}
+	return name
+}
+
+func (m *monitor) partName() string {
+	name := m.shortName()
+	if m.runs == nil {
+		return name
+	}
+	if rest, isDefault := strings.CutPrefix(name, "(default)"); isDefault {
+		return "Default queue" + rest
+	}
+	return "Queue " + name
+}
+
+// databaseNames names the data that the parts show, so that operators can tell their monitors apart.
+func databaseNames(parts ...*monitor) string {
+	var names []string
+	add := func(name string) {
+		if !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	for _, m := range parts {
+		if m.executionStore != nil {
+			add(m.executionStore.Database().Name())
+		}
+		if m.outboxStore != nil {
+			add(m.outboxStore.Database().Name())
+		}
+	}
+	return strings.Join(names, ", ")
+}
+
+func (m *monitor) databaseName() string {
+	if m.runs != nil && m.runs.name != "" {
+		return databaseNames(m) + ", queue " + m.runs.name
+	}
+	return databaseNames(m)
+}
