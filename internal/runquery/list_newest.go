@@ -105,7 +105,8 @@ func partsAfter(after position, f Filter, kinds []string) (parts []part) {
 	var known, unknown, earlierID bson.D
 	unknownSort := sort
 	if kinds != nil {
-		known, unknown = rawbson.Op("run.kind", rawbson.Op("$in", kinds)), rawbson.Op("run.kind", nil)
+		// A comparison with null would double the ranges to merge.
+		known, unknown = rawbson.Op("run.kind", rawbson.Op("$in", kinds)), rawbson.Op("run.kind", rawbson.Op("$not", rawbson.Op("$gte", "")))
 		unknownSort = slices.Concat(rawbson.Op("run.kind", -1), sort)
 	}
 	if after.id != "" {
@@ -120,7 +121,7 @@ func partsAfter(after position, f Filter, kinds []string) (parts []part) {
 			before = document.Seconds(f.Before)
 		}
 		if after.id != "" {
-			parts = append(parts, part{byTime, slices.Concat(known, rawbson.Op(startedAtPath, after.time), earlierID), sort})
+			parts = append(parts, part{byTime, slices.Concat(known, rawbson.Op(startedAtPath, after.time), earlierID), sort[1:]})
 			before, earlierID = min(before, after.time), nil
 		}
 		period := bson.D{{Key: "$gte", Value: from}, {Key: "$lt", Value: before}}

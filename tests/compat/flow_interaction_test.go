@@ -34,6 +34,7 @@ func testFlowInteractions(t *testing.T, f *fleet) {
 	f.drain("new")
 	requireOnlyScheduleIsPending(t, f.current.App)
 	requireEffectsOnce(t, f.current.App)
+	testReleaseSharesFailingRuns(f)
 	testReleaseCleansUpBesideStreams(f)
 }
 
