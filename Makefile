@@ -69,6 +69,7 @@ CORE_CONTRACT = Commit|Load|Claims|Timers
 CORE_STORE    = TestNothingIsAcknowledged|TestWriteConcernMatchesTopology|TestWriteWhenHelloIsLost|WriteOnlyUser|TestWorkflowContinues
 CORE_OUTBOX   = ^(TestAppend|TestClaim|TestFinish|TestTransaction|TestTransactionalHandlers|TestServerErrorsInATransaction)$$
 CORE_FLOW     = TestCheckpointQueryCost|TestLimitQueryCost|TestTransactionKeepsOnly|TestSignalsBeforeDuring|TestWaitTimesOut|TestChildOutlives
+CORE_RUNS     = AtABoundedCost|TestTallyCounts|TestSchedulesReport
 
 # Non-empty if PKGS or -run selects a subset of the tests; the other modules are then skipped.
 NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
@@ -133,8 +134,8 @@ test/all: ## run the full suite under the race detector; needs Python, and Chrom
 .PHONY: test/core
 test/core: ## run the tests of the stores and flow that depend most on the server's version; CI runs them on MongoDB 8
 	@$(TOOLS)
-	@$(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) -run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
-		$(TESTFLAGS) ./tests/store ./outbox ./flow ./tests/commands ./internal/mongox
+	@$(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) -run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|$(CORE_RUNS)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
+		$(TESTFLAGS) ./tests/store ./outbox ./flow ./tests/commands ./internal/mongox ./internal/runquery
 
 .PHONY: test/sharded test/sharded/quick
 test/sharded test/sharded/quick: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
@@ -142,7 +143,7 @@ test/sharded: ## run the store contract, the outbox and flow suites and the test
 	@echo "mongostore: testing on sharded clusters (the first build takes minutes)"
 	@$(TOOLS)
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-contract -timeout 30m -parallel 6 -run TestContract $(TESTFLAGS) ./tests/store
-	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -p 1 -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox ./flow
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -p 1 -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox ./flow ./internal/runquery
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded -p 1 -timeout 30m -parallel 4 $(TESTFLAGS) ./tests/sharded ./examples/orders
 
 test/sharded/quick: ## run the part of test/sharded that CI runs

@@ -113,7 +113,7 @@ func (q *Queue) count(ctx context.Context, filter bson.D, limit int) (int, error
 
 // definitions returns the sorted workflow names of all runs, including those of schedules. It reads one index key for each.
 func (q *Queue) definitions(ctx context.Context) (names []string, err error) {
-	docs, err := q.aggregate(ctx, rawbson.Op("$sort", indexes.Ascending("definition_id")), rawbson.Op("$group", rawbson.Op("_id", "$definition_id")))
+	docs, err := q.aggregate(ctx, rawbson.Op("$group", rawbson.Op("_id", "$definition_id"))) // after a $sort, shards would send every key
 	for _, doc := range docs {
 		if name := rawbson.String(doc.Lookup("_id")); name != "" {
 			names = append(names, name)

@@ -2,6 +2,7 @@ package mongotest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -63,6 +64,13 @@ func stripDriverFields(command bson.Raw) bson.D {
 // addResult adds the totals of an explain result. They are in the top-level executionStats or, if the
 // pipeline is not fully pushed down, in the $cursor stage and the stages after it.
 func (t *ExplainTotals) addResult(result bson.Raw) error {
+	if shards, ok := result.Lookup("shards").DocumentOK(); ok { // a pipeline behind a router
+		results, err := shards.Values()
+		for _, shard := range results {
+			err = errors.Join(err, t.addResult(shard.Document()))
+		}
+		return err
+	}
 	if stats, ok := result.Lookup("executionStats").DocumentOK(); ok {
 		t.addStats(stats)
 		return nil
