@@ -1,0 +1,20 @@
+package flow_test
+
+import (
+	"fmt"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+func ExampleEngine_Queue() {
+	_, db, done := exampleEngineWithDatabase()
+	defer done()
+	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name()})
+	exampleCheck(err)
+
+	e, err := flow.New(store, flow.Options{Queue: "billing"})
+	exampleCheck(err)
+	fmt.Println(e.Queue())
+	// Output: billing
+}
