@@ -71,7 +71,7 @@ func checkEffects(s *finalState) harness.Check {
 // checkKills shows that the kills have tested the keys.
 func checkKills(s *finalState, want int) harness.Check {
 	kills := countKills(s.calls)
-	c := harness.Check{Summary: fmt.Sprintf("%d kills, each during a tool call, which another process repeated with the same key", kills)}
+	c := harness.Check{Summary: pluralize(kills, "kill") + " during a tool call; another process repeated each such call with the same key"}
 	if kills == 0 && want > 0 {
 		c.Failf("no process was killed")
 	}
@@ -90,4 +90,12 @@ func countKills(calls []call) (n int) {
 		}
 	}
 	return n
+}
+
+// pluralize returns a count with its noun, such as "1 kill" or "2 kills".
+func pluralize(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
 }

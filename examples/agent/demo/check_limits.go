@@ -109,14 +109,17 @@ func checkRate(all []modelCall, quota flow.Quota) harness.Check {
 	}
 	receipt := func(c modelCall) time.Time { return c.received }
 	received, begun := peakInPeriod(calls, quota.Per, receipt), peakInPeriod(calls, quota.Per, modelCall.notBefore)
-	c := harness.Check{Summary: fmt.Sprintf(
-		"at most %d model calls in %v (quota %d), apart from %d repeats after a kill and %d after a lost lease; %d with those",
-		received, quota.Per, quota.Rate, repeats[afterKill], repeats[afterLostLease], peakInPeriod(all, quota.Per, receipt))}
+	c := harness.Check{Summary: fmt.Sprintf("at most %s in any %v (quota %d)",
+		pluralize(received, "new model call"), quota.Per, quota.Rate)}
 	switch {
 	case begun > quota.Rate:
 		c.Failf("the model's rate was exceeded by at least %d", begun-quota.Rate)
 	case received > quota.Rate:
 		c.Summary += fmt.Sprintf("; the %d over the quota may have begun in an earlier period", received-quota.Rate)
+	}
+	if n := len(all) - len(calls); n > 0 {
+		c.Summary += fmt.Sprintf("; repeats are exempt: %d in the whole demo (%d after a kill, %d after a lost lease), peak with them %d",
+			n, repeats[afterKill], repeats[afterLostLease], peakInPeriod(all, quota.Per, receipt))
 	}
 	return c
 }

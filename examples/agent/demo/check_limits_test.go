@@ -66,15 +66,15 @@ func TestRateCheck(t *testing.T) {
 		passes bool
 		want   string
 	}{
-		"NextPeriod":  {[]call{c("a", "1", 10, 10, 20), c("b", "1", 3000, 3010, 3020)}, true, "at most 1 model calls in 3s (quota 1)"},
+		"NextPeriod":  {[]call{c("a", "1", 10, 10, 20), c("b", "1", 3000, 3010, 3020)}, true, "at most 1 new model call in any 3s (quota 1)\n"},
 		"SamePeriod":  {[]call{c("a", "1", 10, 10, 20), c("b", "1", 3000, 3009, 3020)}, false, "exceeded by at least 1"},
 		"NeverQueued": {[]call{input, c("a", "1", 5, 10, 20), neverQueued}, false, "exceeded by at least 1"},
 		"Delayed":     {[]call{c("a", "1", 0, 2900, 2950), c("b", "1", 2950, 3010, 3020)}, true, "the 1 over the quota may have begun"},
-		"AfterKill":   {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 0, 1900, 2000)}, true, "1 repeats after a kill and 0 after"},
-		"LostLease":   {[]call{c("a", "1", 0, 10, 20), c("a", "2", 0, 1000, 1100)}, true, "0 repeats after a kill and 1 after a lost lease; 2"},
-		"BeforeKill":  {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 0, 400, 450)}, false, "apart from 0 repeats"},
-		"NewSlot":     {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 2400, 2500, 2600)}, false, "apart from 0 repeats"},
-		"OtherStep":   {[]call{c("a", "killed", 0, 10, 20), c("b", "2", 0, 2500, 2600)}, false, "apart from 0 repeats"},
+		"AfterKill":   {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 0, 1900, 2000)}, true, "exempt: 1 in the whole demo (1 after a kill, 0"},
+		"LostLease":   {[]call{c("a", "1", 0, 10, 20), c("a", "2", 0, 1000, 1100)}, true, "1 after a lost lease), peak with them 2"},
+		"BeforeKill":  {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 0, 400, 450)}, false, "exceeded by at least 1"},
+		"NewSlot":     {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 2400, 2500, 2600)}, false, "exceeded by at least 1"},
+		"OtherStep":   {[]call{c("a", "killed", 0, 10, 20), c("b", "2", 0, 2500, 2600)}, false, "exceeded by at least 1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -33,7 +33,7 @@ func TestDemo(t *testing.T) {
 	require.NoError(t, runDemo(t.Context(), cfg, harness.NewPlainScreen(&out)), "%s", &out)
 	require.Equal(t, 8, strings.Count(out.String(), "\n  ok   "), "%s", &out)
 	require.Contains(t, out.String(), "ok   10 runs finished")
-	require.Contains(t, out.String(), "ok   1 kills")
+	require.Contains(t, out.String(), "ok   1 kill during")
 }
 
 // Each case changes the calls or the results of a correct service in one way, and a check must detect it.

@@ -100,7 +100,7 @@ func (d *driver) showProgressUntilStalled(ctx context.Context) {
 			last, lastChange = n, time.Now()
 		}
 		calls := d.tools.log()
-		d.out.Progress("%d of %d runs finished · %d tool calls · %d kills", last, d.cfg.runs, len(calls), countKills(calls))
+		d.out.Progress("%d of %d runs finished · %d tool calls · %s", last, d.cfg.runs, len(calls), pluralize(countKills(calls), "kill"))
 		harness.Sleep(ctx, 4*pollInterval)
 	}
 }

@@ -76,7 +76,8 @@ func runDemo(ctx context.Context, cfg config, out *harness.Screen) (err error) {
 	if err != nil {
 		return err
 	}
-	out.Line("agent: %d runs, %d workers, %d kills, database %s", cfg.runs, cfg.workers, cfg.kills, cfg.database)
+	out.Line("agent: %s, %s, %s, database %s",
+		pluralize(cfg.runs, "run"), pluralize(cfg.workers, "worker"), pluralize(cfg.kills, "kill"), cfg.database)
 	state, err := runScenario(ctx, cfg, engine, out)
 	if err != nil {
 		return err
