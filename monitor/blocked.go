@@ -1,6 +1,8 @@
 package monitor
 
 import (
+	"slices"
+
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
 )
@@ -12,23 +14,72 @@ type blockedDescendants struct {
 }
 
 type blockedRow struct {
-	ID      string
-	Parent  string // empty for a child of the page's execution
-	Problem string // completes a sentence whose subject is the descendant
+	runLink
+	Parent  runLink // zero for a child of the page's execution
+	Problem string  // completes a sentence whose subject is the descendant
 	Error   string
 }
 
 func (m *monitor) readBlockedDescendants(r *pageRequest, id string) (b blockedDescendants, err error) {
 	found, complete, err := m.executionStore.BlockedDescendants(r.ctx, id, rowsPerOverviewTable)
 	for _, d := range found {
-		row := blockedRow{ID: d.Summary.ID}
+		row := blockedRow{runLink: runLink{Run: d.Summary.ID, URL: pageURL("execution", "id", d.Summary.ID)}}
 		if row.Problem, row.Error = describeBlockage(d); d.Summary.ParentID != id {
-			row.Parent = d.Summary.ParentID
+			row.Parent = runLink{Run: d.Summary.ParentID, URL: pageURL("execution", "id", d.Summary.ParentID)}
 		}
 		b.Rows = append(b.Rows, row)
 	}
 	b.Incomplete = !complete
 	return b, err
+}
+
+// readBlockedRuns adds the runs that readBlockedDescendants misses: those in other queues, and those that are RUNNING a retry.
+func (m *monitor) readBlockedRuns(r *pageRequest, f *family) (b blockedDescendants, err error) {
+	if len(f.found) == 0 {
+		return b, nil
+	}
+	if b, err = m.readBlockedDescendants(r, f.Root.Run); err != nil {
+		return b, err
+	}
+	if !f.isPartial { // that search also follows the children of a run with the same ID in another queue
+		b.Rows = slices.DeleteFunc(b.Rows, func(row blockedRow) bool { return f.byID[relativeID{m, row.Run}] == nil })
+	}
+	for _, run := range f.found {
+		i := slices.IndexFunc(b.Rows, func(row blockedRow) bool { return row.runLink == run.runLink })
+		switch {
+		case !run.isBlocked():
+		case i >= 0 && run.Failure != nil && !run.IsDeadLettered:
+			b.Rows[i] = f.newBlockedRow(run)
+		case i >= 0:
+		case len(b.Rows) < rowsPerOverviewTable:
+			b.Rows = append(b.Rows, f.newBlockedRow(run))
+		default:
+			b.Incomplete = true
+		}
+	}
+	b.Incomplete = b.Incomplete || f.isPartial && len(f.queues) > 1
+	return b, nil
+}
+
+func (f *family) newBlockedRow(run *relative) blockedRow {
+	row := blockedRow{runLink: run.runLink, Problem: "is paused", Error: run.Problem()}
+	if run.parent != f.Root {
+		row.Parent = run.parent.runLink
+	}
+	switch {
+	case run.IsDeadLettered:
+		row.Problem = "has a dead letter"
+	case run.Failure.IsBlocked():
+		row.Problem = "is blocked by a bug"
+	case run.Failure != nil:
+		row.Problem = "is retrying"
+	default:
+		return row
+	}
+	if !run.PausedAt.IsZero() {
+		row.Problem = "is paused and " + row.Problem
+	}
+	return row
 }
 
 func describeBlockage(d *mongostore.Inspection) (problem, cause string) {

@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"encoding/json"
 	"errors"
 	"net/http"
 
@@ -10,7 +11,7 @@ import (
 
 type executionPage struct {
 	*mongostore.Inspection
-	tickets map[string]runformat.Ticket // of a run, by the name of the pending call
+	Stored runformat.State // of a run; incomplete if that is damaged
 
 	ID           string
 	Updated      timeView
@@ -62,13 +63,25 @@ func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	}
 	r.rememberDefinition(&inspection.Summary)
 	data := &executionPage{
-		Inspection: inspection, ID: id, Updated: r.newTimeView(inspection.Summary.UpdatedAt), Finished: r.newTimeView(inspection.Summary.FinishedAt), Labels: labelLinks(inspection.Summary.Labels(), executionFilter{}.WithLabel),
-		Paused: r.newTimeView(inspection.Summary.PausedAt), WaitReason: m.newExecutionWaitReason(r, inspection), DeadLetters: m.newDeadLetterTable(r, deadLettersFittingInForm(inspection.Dead[:min(len(inspection.Dead), rowsPerPage)])),
+		Inspection: inspection, ID: id, Updated: r.newTimeView(inspection.Summary.UpdatedAt),
+		Finished: r.newTimeView(inspection.Summary.FinishedAt), Paused: r.newTimeView(inspection.Summary.PausedAt),
+		Labels: labelLinks(inspection.Summary.Labels(), executionFilter{}.WithLabel), WaitReason: m.newExecutionWaitReason(r, inspection),
+		DeadLetters: m.newDeadLetterTable(r, deadLettersFittingInForm(inspection.Dead[:min(len(inspection.Dead), rowsPerPage)])),
+	}
+	if m.runs != nil {
+		_ = json.Unmarshal(inspection.Data, &data.Stored) // Engine.Describe reports damage
+		if view := r.query.Get("view"); view != "" {
+			return m.loadStream(r, data, view)
+		}
 	}
 	data.Pending, data.MorePending = m.pendingEntryRows(r, inspection)
 	data.Steps, data.MoreSteps = m.timelineSteps(r, inspection)
 	if len(inspection.Data) > 0 {
 		data.State = m.newPayloadView(m.statePayload(id, inspection), maxShownStateOrDeliveryBytes)
+	}
+	page := loadedPage{title: escapeAndTruncateLine(id), templateData: data}
+	if m.runs != nil {
+		return m.loadRun(r, page, data)
 	}
 	children, err := m.executionStore.List(r.ctx, mongostore.ListOptions{ParentID: id, Limit: rowsPerPreviewTable})
 	if err != nil {
@@ -76,15 +89,9 @@ func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	}
 	data.Children, data.MoreChildren = r.newExecutionRows(children.Items, executionFilter{}), children.Next != ""
 	if len(children.Items) > 0 {
-		if data.Descendants, err = m.readBlockedDescendants(r, id); err != nil {
-			return loadedPage{}, err
-		}
+		data.Descendants, err = m.readBlockedDescendants(r, id)
 	}
-	page := loadedPage{title: escapeAndTruncateLine(id), templateData: data}
-	if m.runs != nil {
-		return m.loadRun(r, page, data)
-	}
-	return page, nil
+	return page, err
 }
 
 func (m *monitor) statePayload(id string, inspection *mongostore.Inspection) Payload {

@@ -1,10 +1,12 @@
 package monitor
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -15,24 +17,37 @@ import (
 // runPage is the page of an execution that is a run.
 type runPage struct {
 	*executionPage
-	Snapshot            runformat.Snapshot
-	ParentIsHere        bool // the parent is in this queue, so the page can link to it
+	Damage              string // if set, the page has only the fields of executionPage, Parent and Family
+	Parent              runLink
+	Family              *family
+	IsSchedule          bool
+	Started             timeView
+	Duration            string
+	Failure             *runFailure // nil unless the run is retrying
+	InProgress          []attemptRow
+	FailedAttempts      []attemptRow // newest first
 	Blocked             *pendingCallRow
 	Start, Deadline     timeView         // of StartOptions.At and Timeout, while they are pending
+	TimedOut            timeView         // the deadline that has cancelled the run
 	Calls               []pendingCallRow // the first pending calls, failing ones first
 	MoreCalls           int
 	LimitCalls          []pendingCallRow // the first waits for slots, which go on while other branches execute
+	Limit               callName         // of StartOptions.Ticket
+	Slots               []slotRow
+	MoreSlots           int
 	Chart               stepChart
 	Input, Result       payloadView
 	Signals             []unreadSignalRow // the oldest unread signals
 	UnreadSignals       int
 	RejectedSignals     []flow.RejectedSignal // the latest
-	Items               []itemRow             // the latest
+	Stream              streamView
 	HasChildrenToCancel bool
-	HidesValues         bool // the values of steps and items are encoded by a custom codec
+	HidesValues         bool // the values of steps are encoded by a custom codec
 	CanResume           bool
 	SignalNames         []string // of the signals that the run waits for
 	SignalKey           string   // deduplicates the signal if the form is submitted twice
+
+	tickets map[string]runformat.Ticket // by the name of the pending call
 }
 
 type pendingCallRow struct {
@@ -50,44 +65,101 @@ type unreadSignalRow struct {
 	Payload payloadView
 }
 
-// loadRun extends the page of an execution. A damaged run keeps that page, which shows the readable fields.
+// loadRun extends the page of an execution.
 func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionPage) (loadedPage, error) {
 	if m.runs.err != nil {
 		return page, m.runs.err
 	}
-	d, err := m.runs.engine.Describe(r.ctx, execution.ID)
+	p := &runPage{executionPage: execution, Parent: m.linkToRun(execution.Stored.Parent.Queue, execution.Summary.ParentID)}
+	page.templateName, page.templateData = "run", p
+	d, err := m.runs.engine.Describe(r.ctx, p.ID)
 	if errors.Is(err, mongostore.ErrDamaged) || errors.Is(err, mongostore.ErrInvalid) {
-		execution.Summary.Err = err
-		return page, nil
-	}
-	if err != nil {
+		page.templateName, p.Damage = "run_damaged", describeDamage(err)
+	} else if err != nil {
 		return page, err
 	}
-	s := runformat.Parse(execution.Data)
-	if slices.ContainsFunc(d.Pending, func(call flow.Pending) bool { return runformat.IsLimitCall(call.Name) }) {
-		execution.tickets = ticketsByCall(execution.Data)
+	// The children are read after the checkpoints, so that each child that has a checkpoint is found.
+	if p.Family, err = m.readFamily(r, p.ID, p.Stored.ChildQueues); err != nil {
+		return page, err
 	}
-	data := &runPage{
-		executionPage: execution, Snapshot: s, ParentIsHere: s.Parent.Queue == m.runs.name, UnreadSignals: d.UnreadSignals, HidesValues: m.runs.hasCustomCodec,
-		Input: m.newRunValueView(execution, Input, bytesOf(s.Input)), Result: m.newRunValueView(execution, Step, bytesOf(s.Result)),
-		CanResume: admin.HasFailedWork(execution.Inspection), SignalKey: rand.Text(),
+	if p.Descendants, err = m.readBlockedRuns(r, p.Family); err != nil || p.Damage != "" {
+		return page, err
 	}
-	data.Items, data.HasChildrenToCancel = m.newItemRows(execution, d.Items), admin.HasChildrenToCancel(execution.Inspection)
-	calls, signalsBySelect := data.extractCalls(r, d.Pending)
+	p.setOutline(r, d)
+	p.setSlots()
+	p.setAttempts(r, d)
+	m.setRunValues(p, d)
+	calls, signalsBySelect := p.extractCalls(r, d.Pending)
 	d.Pending = calls
-	data.setPendingCalls(r, calls, signalsBySelect)
-	data.RejectedSignals = d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]
-	if data.Chart, err = m.newStepChart(r, execution, d); err != nil {
+	p.setPendingCalls(r, calls, signalsBySelect)
+	if p.Chart, err = m.newStepChart(r, p, d); err != nil {
 		return page, err
 	}
+	return page, m.readFailure(r, p)
+}
+
+// describeDamage leaves out the start of the error's text, which speaks of an execution.
+func describeDamage(err error) string {
+	if damaged := new(mongostore.DamagedError); errors.As(err, &damaged) {
+		return damaged.Field + ": " + damaged.Reason
+	}
+	return err.Error()
+}
+
+func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
+	p.IsSchedule, p.tickets, p.SignalKey = isScheduleRun(p.Inspection), ticketsByCall(p.Stored.Tickets), rand.Text()
+	p.Started, p.Duration = r.newTimeView(d.StartedAt), formatRunTime(d.StartedAt, cmp.Or(p.Summary.FinishedAt, r.now))
+	p.CanResume, p.HasChildrenToCancel = admin.HasFailedWork(p.Inspection), admin.HasChildrenToCancel(p.Inspection)
+	if own, parents := p.Stored.Deadline, p.Stored.Parent.Deadline; p.Stored.TimedOut {
+		p.TimedOut = r.newTimeView(slices.MinFunc([]time.Time{cmp.Or(own, parents), cmp.Or(parents, own)}, time.Time.Compare))
+	}
+}
+
+// isScheduleRun is false for the run of a workflow that is only named like a schedule.
+func isScheduleRun(run *mongostore.Inspection) bool {
+	if s := run.Summary; !runformat.IsSchedule(s.ID, s.DefinitionID) || s.Status == runformat.Done {
+		return false
+	}
+	_, ok := runformat.LastScheduledTime(runformat.Parse(run.Data).Input)
+	return ok
+}
+
+// formatRunTime returns "" if the start is unknown.
+func formatRunTime(start, end time.Time) string {
+	switch d := end.Sub(start); {
+	case start.IsZero():
+		return ""
+	case d < time.Minute:
+		return formatElapsed(d)
+	default:
+		return formatDuration(d)
+	}
+}
+
+// Tone returns the CSS classes of the section that explains the run's state.
+func (p *runPage) Tone() string {
+	switch {
+	case p.Summary.Status == runformat.Failed, p.IsSchedule && p.Finished.IsSet():
+		return "bad ended"
+	case len(p.Dead) > 0, p.WaitReason.Stuck != nil, p.Failure != nil && p.Failure.IsFailing:
+		return "bad"
+	case p.Failure != nil, p.Stored.TimedOut:
+		return "warning"
+	}
+	return ""
+}
+
+func (m *monitor) setRunValues(p *runPage, d *flow.Description) {
+	run, s := p.executionPage, &p.Stored
+	p.Input, p.Result = m.newRunValueView(run, Input, bytesOf(s.Input)), m.newRunValueView(run, Step, bytesOf(s.Result))
+	p.Stream, p.HidesValues = m.newStreamView(run, m.describedItems(d.Items), true), m.runs.hasCustomCodec
+	p.UnreadSignals, p.RejectedSignals = d.UnreadSignals, d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]
 	// The snapshot keeps a consumed signal until the next commit. Its signals are all unread only if the counts agree.
 	if d.UnreadSignals == len(s.Signals) {
 		for _, signal := range s.Signals[:min(len(s.Signals), rowsPerPreviewTable)] {
-			data.Signals = append(data.Signals, unreadSignalRow{signal.Name, m.newRunValueView(execution, Step, bytesOf(signal.Payload))})
+			p.Signals = append(p.Signals, unreadSignalRow{signal.Name, m.newRunValueView(run, Step, bytesOf(signal.Payload))})
 		}
 	}
-	page.templateName, page.templateData = "run", data
-	return page, nil
 }
 
 func (m *monitor) newRunValueView(run *executionPage, kind Kind, data []byte) payloadView {
@@ -139,13 +211,15 @@ func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending, signal
 			p.SignalNames = append(p.SignalNames, row.Name)
 		}
 	}
+	slices.Sort(p.SignalNames)
+	p.SignalNames = slices.Compact(p.SignalNames)
 	p.SignalNames = p.SignalNames[:min(len(p.SignalNames), rowsPerPage)]
 	all := slices.Concat(failing, waiting)
 	p.Calls = all[:min(len(all), rowsPerPreviewTable)]
 	p.MoreCalls = len(all) - len(p.Calls)
 }
 
-func (p *executionPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCallRow {
+func (p *runPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCallRow {
 	return pendingCallRow{
 		callName: p.parseCallName(call.Name), Error: call.Error, Attempts: call.Attempts,
 		Since: r.newTimeView(call.Since), Until: r.newTimeView(call.Until), IsPaused: p.Paused.IsSet(),
@@ -154,17 +228,19 @@ func (p *executionPage) newPendingCallRow(r *pageRequest, call flow.Pending) pen
 
 // callName is a parsed flow.Checkpoint.Name.
 type callName struct {
-	Type      string // step, sleep, signal, start, child, limit, select or version
-	Name      string // as the workflow passed it
-	Note      string // distinguishes calls that have the same name
-	IsChild   bool
-	IsMissing bool   // the child is known not to be in this queue
-	LimitURL  string // set for a wait for a slot
+	Type     string  // step, sleep, signal, start, child, limit, select, map, version or previous run
+	Name     string  // as the workflow passed it
+	Note     string  // distinguishes calls that have the same name
+	Child    runLink // set for a child; has no URL if no queue of the site holds that
+	LimitURL string  // set for a wait for a slot
 }
 
-func (p *executionPage) parseCallName(name string) (c callName) {
+func (p *runPage) parseCallName(name string) (c callName) {
 	if runformat.IsLimitCall(name) {
 		return p.parseLimitCall(name)
+	}
+	if id, ok := strings.CutPrefix(name, runformat.PreviousRunPrefix); ok {
+		return callName{Type: "previous run", Name: id, Child: runLink{Run: id, URL: pageURL("execution", "id", id)}}
 	}
 	c.Type, c.Name, _ = strings.Cut(name, " ")
 	if retried, isRetry := map[string]string{"retry": "step", "retry-child": "child"}[c.Type]; isRetry {
@@ -180,8 +256,7 @@ func (p *executionPage) parseCallName(name string) (c callName) {
 			c.Note = ""
 		}
 	case "child":
-		c.IsChild = true
-		c.IsMissing = !p.MoreChildren && !slices.ContainsFunc(p.Children, func(row executionRow) bool { return row.ID == c.Name })
+		c.Child = p.Family.linkToChild(c.Name)
 	}
 	return c
 }

@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -19,7 +20,8 @@ import (
 
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
-		typedName, payload, formKey := r.form.Get("name"), admin.TrimInvisible(r.form.Get("payload")), r.form.Get("key")
+		typedName := cmp.Or(r.form.Get("name"), r.form.Get("other")) // the choice "Another name" has an empty value
+		payload, formKey := admin.TrimInvisible(r.form.Get("payload")), r.form.Get("key")
 		if formKey == "" {
 			return "", invalidFormError("The form has no deduplication key.")
 		}
@@ -93,7 +95,13 @@ func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 func isFinished(e *mongostore.Inspection) bool { return !e.Summary.FinishedAt.IsZero() }
 
 func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirmationPage, error) {
+	consequence := "The run fails at once, without undoing its effects, and cannot be resumed. " +
+		"Its children from StartChild are cancelled, and those from RunChild keep running. " +
+		"To let the run undo its effects, cancel it instead."
 	id, err := m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
+		if isScheduleRun(run) {
+			consequence = "This stops the schedule: it starts no more runs until it is restarted. The runs that it has started continue."
+		}
 		if isFinished(run) {
 			return "", fmt.Errorf("%w: %q is %s", flow.ErrFinished, run.Summary.ID, run.Summary.Status)
 		}
@@ -101,9 +109,7 @@ func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirm
 	})
 	return &confirmationPage{
 		Question: "Terminate “" + escapeAndTruncateLine(id) + "”?", Button: "Terminate", AsksForReason: true, Selected: selected,
-		Consequence: "The run fails at once, without undoing its effects, and cannot be resumed. " +
-			"Its children from StartChild are cancelled, and those from RunChild keep running. " +
-			"To let the run undo its effects, cancel it instead.",
+		Consequence: consequence,
 	}, err
 }
 

@@ -20,14 +20,16 @@ import (
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
-var signalFieldPattern = regexp.MustCompile(`name="(entry|key|name)" value="([^"]*)"`)
+var signalFieldPattern = regexp.MustCompile(`name="(entry|key|name)" value="([^"]*)"( checked)?`)
 
 // signalForm returns the signal form of a run's page as it is prefilled, with the given payload.
 func signalForm(t testing.TB, h http.Handler, id, payload string) url.Values {
 	t.Helper()
 	form := url.Values{"do": {"signal run"}, "payload": {payload}}
 	for _, m := range signalFieldPattern.FindAllStringSubmatch(monitortest.Get(t, h, runURL(id)).Body, -1) {
-		form.Set(m[1], html.UnescapeString(m[2]))
+		if m[1] != "name" || m[3] != "" {
+			form.Set(m[1], html.UnescapeString(m[2]))
+		}
 	}
 	return form
 }

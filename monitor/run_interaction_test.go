@@ -57,16 +57,16 @@ func TestRunPageShowsDelayDeadlineSelectAndItems(t *testing.T) {
 	text := requireTexts(t, pages, "r",
 		"child kid: began 55 min ago. select verdict on signal approve, reject: signal <i>: began 55 min ago, times out in",
 		"deadline: the run times out in 23 h.", "version 2 done", "select first chose signal hello done", "select verdict waiting",
-		`1 <b>answer "draft" 2 <b>answer discards this step's items since 1 3 <b>answer "<script>alert(1)</script>"`, "are cancelled too")
+		`<b>answer discarded item 1 draft <b>answer item 3 <script>alert(1)</script> <b>answer item 4 { "pages": 3 }`, "are cancelled too")
 	require.NotRegexp(t, "deadline +waiting|signal approve waiting", text, "neither is a call on the time axis")
 	body := monitortest.Get(t, pages, runURL("r")).Body
-	require.NotRegexp(t, "<script|<b>|<i>", body)
-	require.Contains(t, body, `<input name="name" value="approve"`)
+	require.NotRegexp(t, "<script|<b>answer|<i>", body)
+	require.Contains(t, body, `name="name" value="approve" checked`)
 
 	runs.Clock.RunFor(t, 23*time.Hour, runs.Engine)
 	requireTexts(t, pages, "r", "The run has timed out, and is being cancelled.")
 	require.NoError(t, runs.Engine.Terminate(t.Context(), "r", ""))
-	requireTexts(t, pages, "r", "An event has yet to cancel the children")
+	requireTexts(t, pages, "r", "An engine has yet to cancel the children")
 }
 
 func TestItemsPassThroughThePayloadOption(t *testing.T) {
@@ -75,7 +75,8 @@ func TestItemsPassThroughThePayloadOption(t *testing.T) {
 	startAgent(t, runs)
 	runs.Clock.RunFor(t, 2*time.Hour, runs.Engine)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Payload: func(monitor.Payload) string { return "redacted" }})
-	require.NotContains(t, requireTexts(t, pages, "r", "1 <b>answer redacted"), "draft")
+	require.NotContains(t, requireTexts(t, pages, "r", "item 1 redacted"), "draft")
+	require.NotContains(t, visibleText(t, pages, runURL("r")+"&view=stream"), "draft")
 }
 
 func TestItemsWithACustomCodecAreHidden(t *testing.T) {
@@ -85,4 +86,5 @@ func TestItemsWithACustomCodecAreHidden(t *testing.T) {
 	runs.Clock.RunFor(t, 2*time.Hour, runs.Engine)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
 	require.NotContains(t, requireTexts(t, pages, "r", "values of items are not shown", "chose signal hello", "version 2"), "draft")
+	require.Contains(t, visibleText(t, pages, runURL("r")+"&view=stream"), "items 3 to 4 The values of items are not shown")
 }

@@ -2,27 +2,126 @@ package monitor
 
 import (
 	"encoding/json"
+	"slices"
+	"strings"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
-// itemRow is an item of a run's stream.
-type itemRow struct {
-	flow.Item
-	Value payloadView
+// streamView is the end of a run's stream.
+type streamView struct {
+	Rows        []*itemRow
+	HasEarlier  bool
+	HidesValues bool // they are encoded by a custom codec
 }
 
-// maxShownItemBytes is small, because a page has up to 100 items.
-const maxShownItemBytes = 1 << 10
+// itemRow is an item, or the text of several that one attempt has emitted in a row.
+type itemRow struct {
+	Step        string
+	First, Last int64 // positions
+	IsDiscarded bool
+	IsText      bool
+	Value       payloadView
 
-func (m *monitor) newItemRows(run *executionPage, items []flow.Item) (rows []itemRow) {
-	for _, item := range items {
-		row := itemRow{Item: item}
-		var value json.RawMessage
-		if !m.runs.hasCustomCodec && item.Decode(&value) == nil { // as in newStepRow
-			row.Value = m.newPayloadView(Payload{Step, run.ID, run.Summary.DefinitionID, value}, maxShownItemBytes)
+	attempt int64
+	field   string // see textOfItem
+	pieces  []string
+	isPiece bool // the item was text before Options.Payload formatted it
+}
+
+const (
+	maxShownItemBytes = 1 << 10
+	maxShownTextBytes = 64 << 10
+)
+
+// textFields are the usual names of a piece of text. Joining other fields, such as URLs, would make them unreadable.
+var textFields = []string{"text", "delta", "content", "token", "chunk"}
+
+// textOfItem accepts a JSON string, and an object that has only one of textFields. field is empty for a string.
+func textOfItem(value []byte) (text, field string, ok bool) {
+	var decoded any
+	_ = json.Unmarshal(value, &decoded) // anything else is no text
+	if object, _ := decoded.(map[string]any); len(object) == 1 {
+		for name, member := range object {
+			if slices.Contains(textFields, strings.ToLower(name)) {
+				field, decoded = name, member
+			}
 		}
-		rows = append(rows, row)
 	}
-	return rows
+	text, ok = decoded.(string)
+	return text, field, ok
+}
+
+// describedItems never decodes with a custom codec, which may decrypt.
+func (m *monitor) describedItems(described []flow.Item) (items []runquery.Item) {
+	for _, item := range described {
+		var value json.RawMessage
+		if !m.runs.hasCustomCodec {
+			_ = item.Decode(&value) // fails if there is no value
+		}
+		items = append(items, runquery.Item{
+			Position: item.Position, Attempt: item.Attempt, Step: item.Step, Discard: item.Discard, JSON: value,
+		})
+	}
+	return items
+}
+
+// newStreamView passes each item to Options.Payload, and joined text once more, because a secret may span several items.
+func (m *monitor) newStreamView(run *executionPage, items []runquery.Item, joinsText bool) streamView {
+	format := func(data []byte) string {
+		return m.formatPayload(Payload{Step, run.ID, run.Summary.DefinitionID, data})
+	}
+	view := streamView{HidesValues: m.runs.hasCustomCodec, HasEarlier: len(items) > 0 && items[0].Position > run.Stored.Stream.Start+1}
+	latest, isDiscarded := map[int64]*itemRow{}, map[int64]bool{}
+	for _, item := range items {
+		if item.Discard {
+			isDiscarded[item.Attempt] = true
+			continue
+		}
+		row := &itemRow{Step: item.Step, First: item.Position, Last: item.Position, attempt: item.Attempt, isPiece: true}
+		if !view.HidesValues && len(item.JSON) > 0 {
+			_, _, row.isPiece = textOfItem(item.JSON)
+			row.setValue(format(item.JSON), joinsText && row.isPiece)
+		}
+		if previous := latest[item.Attempt]; joinsText && previous.isContinuedBy(row) {
+			previous.Last, previous.pieces = row.Last, append(previous.pieces, row.pieces...)
+			continue
+		}
+		view.Rows, latest[item.Attempt] = append(view.Rows, row), row
+	}
+	for _, row := range view.Rows {
+		if row.IsDiscarded = isDiscarded[row.attempt]; len(row.pieces) > 1 {
+			row.setValue(format(row.joinedItem()), true)
+		}
+		if row.IsText { // the end is the part that changes
+			text := row.pieces[0]
+			omitted := len(truncateBytes(text, max(len(text)-maxShownTextBytes, 0)))
+			row.Value = payloadView{text[omitted:], omitted}
+		}
+	}
+	return view
+}
+
+func (row *itemRow) setValue(formatted string, mayBeText bool) {
+	if text, field, ok := textOfItem([]byte(formatted)); ok && mayBeText {
+		row.IsText, row.field, row.pieces = true, field, []string{text}
+		return
+	}
+	shown := truncateBytes(formatted, maxShownItemBytes)
+	row.IsText, row.Value = false, payloadView{shown, len(formatted) - len(shown)}
+}
+
+// isContinuedBy also joins the pieces that are hidden, or that Options.Payload has replaced with the same notice.
+func (row *itemRow) isContinuedBy(next *itemRow) bool {
+	return row != nil && row.isPiece && next.isPiece && row.IsText == next.IsText && row.field == next.field && row.Value == next.Value
+}
+
+// joinedItem returns the row's text in the form of its items.
+func (row *itemRow) joinedItem() []byte {
+	text := strings.Join(row.pieces, "")
+	if row.field == "" {
+		return marshalUnescaped(text)
+	}
+	return marshalUnescaped(map[string]string{row.field: text})
 }

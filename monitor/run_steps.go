@@ -17,6 +17,7 @@ type stepChart struct {
 	Rows               []stepRow
 	Axis               timeAxis
 	Start              timeView
+	Delay              string // from the start of the run to its first call, if that is notable
 	First, Last, Total int    // the rows' numbers from 1, and the number of calls on all pages
 	Oldest, Earlier    string // URLs of other pages; empty if there is none
 	Later, Latest      string
@@ -34,11 +35,26 @@ type stepRow struct {
 	Value    payloadView
 }
 
-// runCall is a checkpoint or a pending call. Exactly one of the two is set.
+// runCall is a call that has returned, or else one that is pending, has an attempt in progress, or both.
 type runCall struct {
 	period
 	checkpoint *flow.Checkpoint
 	pending    *flow.Pending
+	attempt    *flow.Attempt
+}
+
+// isWait reports whether the call has spent most of its time waiting. That is only likely for a child or a step with retries.
+func (c runCall) isWait() bool {
+	const maxWorkTime = 30 * time.Second
+	isLong := c.end.Sub(c.start) > maxWorkTime
+	switch cp := c.checkpoint; {
+	case cp == nil:
+		return c.attempt == nil || c.pending != nil && isLong
+	case cp.Attempts > 1, strings.HasPrefix(cp.Name, "child "), strings.HasPrefix(cp.Name, "retry-child "):
+		return isLong
+	default:
+		return cp.Attempts == 0
+	}
 }
 
 // callsInStartOrder returns the calls to draw on a run's time axis. It leaves out the call that started a child
@@ -50,10 +66,20 @@ func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 		calls = append(calls, runCall{period: period{cp.At.Add(-cp.Duration.Truncate(time.Millisecond)), cp.At}, checkpoint: &d.Checkpoints[i]})
 		names[cp.Name] = true
 	}
+	untilNow := func(since time.Time) period {
+		since = since.Truncate(time.Millisecond)
+		return period{since, since.Add(max(now.Sub(since), 0))}
+	}
 	for i, call := range d.Pending {
-		since := call.Since.Truncate(time.Millisecond)
-		calls = append(calls, runCall{period: period{since, since.Add(max(now.Sub(since), 0))}, pending: &d.Pending[i]})
+		calls = append(calls, runCall{period: untilNow(call.Since), pending: &d.Pending[i]})
 		names[call.Name] = true
+	}
+	for i, attempt := range d.InProgress {
+		if j := slices.IndexFunc(calls, func(c runCall) bool { return c.pending != nil && c.pending.Name == attempt.Name }); j >= 0 {
+			calls[j].attempt = &d.InProgress[i]
+		} else {
+			calls = append(calls, runCall{period: untilNow(attempt.At), attempt: &d.InProgress[i]})
+		}
 	}
 	calls = slices.DeleteFunc(calls, func(c runCall) bool {
 		return c.checkpoint != nil && c.checkpoint.Kind == "result" && names[childCallOf(c.checkpoint.Name)]
@@ -71,7 +97,7 @@ func childCallOf(name string) string {
 }
 
 // newStepChart shows the latest calls, or those from the number in the query parameter "from".
-func (m *monitor) newStepChart(r *pageRequest, run *executionPage, d *flow.Description) (stepChart, error) {
+func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description) (stepChart, error) {
 	calls := callsInStartOrder(d, r.now)
 	latest := max(len(calls)-rowsPerPage, 0) + 1
 	first, err := strconv.Atoi(cmp.Or(r.query.Get("from"), strconv.Itoa(latest)))
@@ -87,11 +113,18 @@ func (m *monitor) newStepChart(r *pageRequest, run *executionPage, d *flow.Descr
 	if len(calls) == 0 {
 		return chart, nil
 	}
-	var periods []period
+	var work, waits []period
 	for _, call := range calls {
-		periods = append(periods, call.period)
+		if call.isWait() {
+			waits = append(waits, call.period)
+		} else {
+			work = append(work, call.period)
+		}
 	}
-	chart.Axis, chart.Start = newTimeAxis(periods), r.newTimeView(calls[0].start)
+	chart.Axis, chart.Start = newTimeAxis(work, waits), r.newTimeView(calls[0].start)
+	if first == 1 && run.Stored.Restarts == 0 && !run.Stored.StartedAt.IsZero() && calls[0].start.Sub(d.StartedAt) >= minWaitBreakLength {
+		chart.Delay = formatRunTime(d.StartedAt, calls[0].start)
+	}
 	for _, call := range calls {
 		row := m.newStepRow(run, call)
 		row.Start, row.Bar = r.newTimeView(call.start), chart.Axis.bar(call.period)
@@ -110,9 +143,17 @@ func (c *stepChart) setPageLinks(id string) {
 	}
 }
 
-func (m *monitor) newStepRow(run *executionPage, call runCall) stepRow {
+func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
+	elapsed := formatElapsed(call.end.Sub(call.start))
+	if a := call.attempt; a != nil {
+		row := stepRow{callName: run.parseCallName(a.Name), Outcome: "in progress", Class: "open good", Duration: elapsed}
+		if a.Number > 1 {
+			row.Outcome, row.Class = "attempt "+strconv.Itoa(a.Number)+" in progress", "open bad"
+		}
+		return row
+	}
 	if p := call.pending; p != nil {
-		row := stepRow{callName: run.parseCallName(p.Name), Outcome: "waiting", Class: "open", Attempts: p.Attempts, Duration: formatElapsed(call.end.Sub(call.start))}
+		row := stepRow{callName: run.parseCallName(p.Name), Outcome: "waiting", Class: "open", Attempts: p.Attempts, Duration: elapsed}
 		if p.Attempts > 0 {
 			row.Outcome, row.Class, row.Error = "retrying", "open bad", p.Error
 		}
@@ -138,7 +179,7 @@ func (m *monitor) newStepRow(run *executionPage, call runCall) stepRow {
 
 // setValue never decodes with a custom codec, which may decrypt. The values of Select and Version are the engine's own, and
 // always JSON. Decode fails if there is no value.
-func (m *monitor) setValue(row *stepRow, run *executionPage, cp *flow.Checkpoint) {
+func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 	var winner string
 	var value json.RawMessage
 	switch {
@@ -156,6 +197,6 @@ func (m *monitor) setValue(row *stepRow, run *executionPage, cp *flow.Checkpoint
 			row.Name = string(value)
 		}
 	case !m.runs.hasCustomCodec && cp.Decode(&value) == nil:
-		row.Value = m.newRunValueView(run, Step, value)
+		row.Value = m.newRunValueView(run.executionPage, Step, value)
 	}
 }

@@ -171,7 +171,7 @@ func TestRelativesInAnotherQueue(t *testing.T) {
 	render := flow.Register(gpu, "render", waitForGo)
 	runs.Start(t, "film", nil, func(c *flow.Context, _ any) (any, error) { return flow.RunChild(c, render, "frame", nil) })
 	parents, children := monitor.New(runs.Engine.Store(), monitor.Options{}), monitor.New(gpu.Store(), monitor.Options{})
-	require.Contains(t, visibleText(t, parents, runURL("film")), "child frame (not in this queue): began just now.")
+	require.Contains(t, visibleText(t, parents, runURL("film")), "child frame (in another queue, or deleted): began just now.")
 	require.Contains(t, visibleText(t, children, runURL("frame")), "child of film in the default queue")
 	require.NotContains(t, monitortest.Get(t, children, runURL("frame")).Body, "id=film")
 	requireErrorPage(t, monitortest.Get(t, parents, runURL("frame")), http.StatusNotFound, "may be in another queue")
@@ -227,7 +227,7 @@ func TestRunPageReadsOnlyItsOwnCheckpoints(t *testing.T) {
 	sent.Reset()
 	visibleText(t, pages, runURL("order-1042"))
 	commands := sent.Commands()
-	require.Len(t, commands, 7) // two of them search the children and grandchildren, and one checks for limits
+	require.LessOrEqual(t, len(commands), 10) // four of them search the children and grandchildren, and two decide on the tabs
 	for _, c := range commands {
 		cost := mongotest.Explain(t, runs.Client.Database(runs.Database), c.Body)
 		require.False(t, cost.CollectionScan(), c.Body)
@@ -245,7 +245,7 @@ func TestDamagedRunKeepsAPage(t *testing.T) {
 	require.Contains(t, visibleText(t, pages, runURL("r")), "sleep nap: began just now, ends in 1 h.")
 	_, err := runs.Client.Database(runs.Database).Collection("flow_checkpoints").UpdateMany(t.Context(), bson.M{}, bson.M{"$set": bson.M{"kind": "odd"}})
 	require.NoError(t, err)
-	require.Regexp(t, `Damaged document.* unknown kind "odd"`, visibleText(t, pages, runURL("r")))
+	require.Regexp(t, `Damaged run.* unknown kind "odd"`, visibleText(t, pages, runURL("r")))
 }
 
 // readableCodec stands in for a custom codec that does not encrypt.

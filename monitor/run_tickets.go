@@ -1,7 +1,6 @@
 package monitor
 
 import (
-	"encoding/json"
 	"strings"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -9,26 +8,20 @@ import (
 
 // ticketsByCall returns the tickets in a run's snapshot by the names of their pending calls. Such a name cannot be parsed,
 // because both the limit and the key may contain spaces.
-func ticketsByCall(snapshot []byte) map[string]runformat.Ticket {
-	var run struct{ Tickets []runformat.Ticket }
-	_ = json.Unmarshal(snapshot, &run) // Engine.Describe reports damage
-	byCall := make(map[string]runformat.Ticket, len(run.Tickets))
-	for _, t := range run.Tickets {
-		byCall[t.CallName()] = t
+func ticketsByCall(tickets []runformat.IssuedTicket) map[string]runformat.Ticket {
+	byCall := map[string]runformat.Ticket{}
+	for _, t := range tickets {
+		byCall[t.CallName()] = t.Ticket
 	}
 	return byCall
 }
 
 // parseLimitCall links to the list of limits if the run took the ticket after the page had read its snapshot.
-func (p *executionPage) parseLimitCall(name string) callName {
-	c := callName{Type: "limit", Name: strings.TrimPrefix(name, runformat.LimitCallPrefix), LimitURL: pageURL("limits")}
+func (p *runPage) parseLimitCall(name string) callName {
 	if t, ok := p.tickets[name]; ok {
-		c.Name, c.LimitURL = t.Limit, limitURL(t.Limit)
-		if t.Key != "" {
-			c.Note = "key " + t.Key
-		}
+		return newLimitName(t)
 	}
-	return c
+	return callName{Type: "limit", Name: strings.TrimPrefix(name, runformat.LimitCallPrefix), LimitURL: pageURL("limits")}
 }
 
 // activePath is the active path of an execution in a listing. Text is escaped.

@@ -50,6 +50,9 @@ const (
 	minBreakLength = 10 * time.Second
 	minBreakRatio  = 10 // a gap is shortened if it is this many times as long as all shorter gaps together
 
+	minWaitBreakLength = time.Second
+	maxWaitRatio       = 2 // the waits that are drawn to scale are at most this many times as long as the work
+
 	maxBreakWidth   percent = 22
 	maxBreaksWidth  percent = 50 // of all breaks together
 	minBarWidth     percent = 0.7
@@ -57,28 +60,38 @@ const (
 )
 
 // newTimeAxis returns the axis for at least one period.
-func newTimeAxis(periods []period) timeAxis {
+func newTimeAxis(work, waits []period) timeAxis {
 	var a timeAxis
-	for _, p := range periods {
+	for _, p := range slices.Concat(work, waits) {
 		a.times = append(a.times, p.start, p.end)
 	}
 	slices.SortFunc(a.times, time.Time.Compare)
 	a.times = slices.CompactFunc(a.times, time.Time.Equal)
-	gaps := make([]time.Duration, len(a.times)-1)
+	gaps := make([]axisGap, len(a.times)-1)
 	for i := range gaps {
-		gaps[i] = a.times[i+1].Sub(a.times[i])
+		isWork := slices.ContainsFunc(work, func(p period) bool { return !p.start.After(a.times[i]) && p.end.After(a.times[i]) })
+		gaps[i] = axisGap{length: a.times[i+1].Sub(a.times[i]), isWork: isWork}
 	}
-	linear, linearLength := linearGaps(gaps)
-	breaks := percent(len(gaps) - len(linear))
+	shortenWaits(gaps)
+	shortenDominantGaps(gaps)
+	var breaks percent
+	var linearLength float64
+	for _, gap := range gaps {
+		if gap.isBreak {
+			breaks++
+		} else {
+			linearLength += float64(gap.length)
+		}
+	}
 	breakWidth := min(maxBreakWidth, maxBreaksWidth/max(breaks, 1))
 	scale := (100 - breaks*breakWidth) / percent(max(linearLength, 1)) // per nanosecond
 	a.positions = make([]percent, len(a.times))
 	for i, gap := range gaps {
-		x, width := a.positions[i], percent(gap)*scale
-		if gap > linear[len(linear)-1] {
+		x, width := a.positions[i], percent(gap.length)*scale
+		if gap.isBreak {
 			width = breakWidth
 			a.Breaks = append(a.Breaks, axisRange{x, width})
-			a.addLabel(&a.Labels, x+width/2, formatElapsed(gap))
+			a.addLabel(&a.Labels, x+width/2, formatElapsed(gap.length))
 		}
 		a.positions[i+1] = x + width
 	}
@@ -86,17 +99,54 @@ func newTimeAxis(periods []period) timeAxis {
 	return a
 }
 
-// linearGaps returns the gaps that are drawn to scale, in ascending order, and their sum in nanoseconds. They
-// include the shortest gap.
-func linearGaps(gaps []time.Duration) (linear []time.Duration, sum float64) {
-	sorted := slices.Sorted(slices.Values(gaps))
-	for i, gap := range sorted {
-		if i > 0 && gap >= minBreakLength && float64(gap) >= minBreakRatio*sum {
-			return sorted[:i], sum
+// axisGap lies between two neighbouring times of an axis.
+type axisGap struct {
+	length          time.Duration
+	isWork, isBreak bool
+}
+
+// shortenWaits leaves the work at least a third of the length that is drawn to scale, however many waits there are.
+func shortenWaits(gaps []axisGap) {
+	var work, waited float64
+	var waits []time.Duration
+	for _, gap := range gaps {
+		if gap.isWork {
+			work += float64(gap.length)
+		} else {
+			waits = append(waits, gap.length)
 		}
-		sum += float64(gap)
 	}
-	return sorted, sum
+	slices.Sort(waits)
+	for _, wait := range waits {
+		if waited += float64(wait); work > 0 && waited > maxWaitRatio*work {
+			minLength := max(wait/2, minWaitBreakLength) // similar waits are drawn alike
+			for i, gap := range gaps {
+				gaps[i].isBreak = !gap.isWork && gap.length >= minLength
+			}
+			return
+		}
+	}
+}
+
+// shortenDominantGaps also shortens work, because a step's time includes its wait for a slot. The shortest gap stays to scale.
+func shortenDominantGaps(gaps []axisGap) {
+	var linear []time.Duration
+	for _, gap := range gaps {
+		if !gap.isBreak {
+			linear = append(linear, gap.length)
+		}
+	}
+	slices.Sort(linear)
+	var sum float64
+	for i, length := range linear {
+		if i > 0 && length >= minBreakLength && float64(length) >= minBreakRatio*sum {
+			for j, gap := range gaps {
+				gaps[j].isBreak = gap.isBreak || gap.length >= length
+			}
+			return
+		}
+		sum += float64(length)
+	}
 }
 
 // addTicks marks round offsets in each stretch between the breaks.

@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -31,7 +32,7 @@ func TestAxisShortensOnlyDominantGaps(t *testing.T) {
 		{[]time.Duration{5 * ms, 48 * time.Hour, 5 * ms}, []percent{39, 22, 39}, []string{"0", "+2 ms", "+4 ms", "+2 ms", "+4 ms"}, []string{"48 h"}},
 	} {
 		periods := consecutivePeriods(c.lengths...)
-		axis := newTimeAxis(periods)
+		axis := newTimeAxis(periods, nil)
 		for i, p := range periods {
 			require.InDelta(t, float64(c.widths[i]), float64(axis.bar(p).Width), 0.01, c.lengths)
 		}
@@ -55,12 +56,38 @@ func TestBarsStayInOrderAndInsideTheAxis(t *testing.T) {
 			lengths[i] = time.Duration(random.Int64() >> random.IntN(64)) // from nothing to centuries
 		}
 		periods := consecutivePeriods(lengths...)
-		axis := newTimeAxis(periods)
+		n := random.IntN(len(periods) + 1)
+		axis := newTimeAxis(periods[:n], periods[n:])
 		var previous axisRange
 		for _, p := range periods {
 			bar := axis.bar(p)
 			require.True(t, bar.X > previous.X-0.01 && bar.Width >= minBarWidth && bar.X+bar.Width < 100.01, "%v in %v", bar, lengths)
 			previous = bar
+		}
+	}
+}
+
+func TestWaitsLeaveSpaceForSteps(t *testing.T) {
+	t.Parallel()
+	const step, s = 200 * time.Millisecond, time.Second
+	for name, lengths := range map[string][]time.Duration{
+		"growing waits": {5 * s, 30 * s, 2 * time.Minute, 10 * time.Minute, time.Hour, 6 * time.Hour},
+		"many waits":    slices.Repeat([]time.Duration{8 * s}, 24),
+		"one wait":      {9 * s},
+	} {
+		var alternating []time.Duration
+		for _, wait := range lengths {
+			alternating = append(alternating, step, wait)
+		}
+		var work, waits []period
+		for pair := range slices.Chunk(consecutivePeriods(alternating...), 2) {
+			work, waits = append(work, pair[0]), append(waits, pair[1])
+		}
+		for _, parallel := range [][]period{nil, {{work[0].start, work[0].start.Add(72 * time.Hour)}}} {
+			axis := newTimeAxis(work, slices.Concat(waits, parallel))
+			for _, p := range work {
+				require.GreaterOrEqual(t, float64(axis.bar(p).Width)*float64(len(work)), 49.9, name)
+			}
 		}
 	}
 }

@@ -1,13 +1,22 @@
 package browser_test
 
 import (
+	"errors"
+	"fmt"
 	"net/http/httptest"
 	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -48,4 +57,88 @@ func TestRunInABrowser(t *testing.T) {
 	require.Equal(t, "terminated by an operator: a duplicate", runs.Describe(t, odd[0]).Summary.Outcome)
 	_, consoleMessages := b.Activity()
 	require.Empty(t, consoleMessages)
+}
+
+// checkRunLayout checks the open page in both widths and themes. It saves screenshots if MONGOSTORE_TEST_SCREENSHOTS names a folder.
+func checkRunLayout(t *testing.T, b *browser, name string) {
+	t.Helper()
+	for _, width := range []int{390, 1200} {
+		b.SetViewport(width, 800, false)
+		require.Equal(t, "false", b.Eval("document.documentElement.scrollWidth > innerWidth"), "%s is wider than %d", name, width)
+		folder := os.Getenv("MONGOSTORE_TEST_SCREENSHOTS")
+		if folder == "" {
+			continue
+		}
+		height, _ := strconv.Atoi(b.Eval("document.documentElement.scrollHeight"))
+		for theme, isDark := range map[string]bool{"light": false, "dark": true} {
+			b.SetViewport(width, height, isDark)
+			require.NoError(t, os.WriteFile(filepath.Join(folder, fmt.Sprintf("%s-%d-%s.png", name, width, theme)), b.Screenshot(), 0o644))
+		}
+	}
+}
+
+func TestAgentRunInABrowser(t *testing.T) {
+	t.Parallel()
+	client, database := mongotest.ReplicaSet(t).Database(t)
+	runs := monitortest.OpenLimitedRuns(t, client, database, monitortest.ServiceLimits())
+	require.NoError(t, runs.Engine.Setup(t.Context()))
+	tools := runs.AddQueue(t, "tools")
+	runs.FillAgent(t, tools)
+	server := httptest.NewServer(monitor.New(nil, monitor.Options{Engines: []*flow.Engine{runs.Engine, tools}, Actions: true}))
+	defer server.Close()
+	b, address := startBrowser(t), server.URL+"/?queue=-&page=execution&id=chat-7"
+	b.Open(address)
+	b.Eval("document.querySelector('#signal').open = true")
+	checkRunLayout(t, b, "run-agent")
+	require.Equal(t, monitortest.AgentDraft, b.Eval("document.querySelector('li:not(.discarded) .prose').innerText"))
+
+	const otherIsVisible = "document.querySelector('[name=other]').checkVisibility()"
+	require.Equal(t, "approve false", b.Eval("document.querySelector(':checked').value + ' ' + "+otherIsVisible))
+	require.Equal(t, "true", b.Eval("(document.querySelector('#another').click(), "+otherIsVisible+")"))
+	b.Eval("document.querySelector('[name=other]').value = 'note', document.querySelector('textarea').value = '1'")
+	b.Click("#signal button")
+	require.Equal(t, "note", b.Eval("document.querySelector('.entries .id').textContent"))
+
+	b.Click(".family ul a")
+	require.Equal(t, "chat-7/page-", b.Eval("document.querySelector('h1').textContent.slice(0, -1)"))
+	b.Open(address + "&view=stream") // without the reloads, which would race with the checks
+	checkRunLayout(t, b, "run-stream")
+	b.Click("#back")
+	require.Contains(t, b.Eval("document.querySelector('#follow').href"), "queue=-&refresh=2&view=stream")
+	_, consoleMessages := b.Activity()
+	require.Empty(t, consoleMessages)
+}
+
+func TestStatesOfRunsInABrowser(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "failed", nil, func(c *flow.Context, _ any) (any, error) {
+		return nil, runs.Step(c, "charge", time.Second, nil, mongostore.Permanent(errors.New("card declined:\ninsufficient funds")))
+	})
+	runs.Start(t, "waiting", nil, func(c *flow.Context, _ any) (any, error) {
+		for i := range 8 {
+			_ = runs.Step(c, fmt.Sprint("poll ", i), time.Duration(100+40*i)*time.Millisecond, nil, nil)
+			_ = flow.Sleep(c, fmt.Sprint("pause ", i), 2*time.Second<<i)
+		}
+		return flow.WaitForSignal[any](c, "go", 0)
+	})
+	runs.Start(t, "retrying", nil, func(c *flow.Context, _ any) (any, error) {
+		_ = runs.Step(c, "plan", 300*time.Millisecond, nil, nil)
+		return nil, runs.Step(c, "ask", 0, nil, errors.New("529 Overloaded"))
+	})
+	runs.Clock.RunFor(t, 11*time.Minute, runs.Engine)
+	require.NoError(t, runs.Engine.Resume(t.Context(), "retrying"))
+	runs.BeginAttempt(t, "ask", 4)
+	runs.Clock.Advance(7 * time.Second)
+	server := httptest.NewServer(monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true}))
+	defer server.Close()
+	b, looks := startBrowser(t), map[string]bool{}
+	for _, id := range []string{"failed", "retrying", "waiting"} {
+		b.Open(server.URL + "/?page=execution&id=" + id)
+		checkRunLayout(t, b, "run-"+id)
+		b.SetViewport(390, 800, false)
+		looks[b.Eval("(s => s.backgroundColor + s.borderLeftWidth)(getComputedStyle(document.querySelector('.state')))")] = true
+	}
+	require.Len(t, looks, 3)
+	require.Equal(t, "true", b.Eval("Math.min(...[...document.querySelectorAll('.bar rect')].map(r => r.getBBox().width)) >= 4"))
 }

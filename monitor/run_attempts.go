@@ -1,0 +1,59 @@
+package monitor
+
+import (
+	"slices"
+
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+// attemptRow is an attempt in progress, or consecutive attempts of a step that have failed with the same error.
+type attemptRow struct {
+	callName
+	First, Last int // the numbers of the attempts
+	At          timeView
+	Error       string
+}
+
+// runFailure is the reason why a run is retrying.
+type runFailure struct {
+	*runquery.Failure
+	Step                        callName
+	Began, Alarm, NextAttemptAt timeView
+	IsFailing                   bool
+}
+
+func (p *runPage) setAttempts(r *pageRequest, d *flow.Description) {
+	newRow := func(a flow.Attempt) attemptRow {
+		return attemptRow{p.parseCallName(a.Name), a.Number, a.Number, r.newTimeView(a.At), a.Error}
+	}
+	for _, a := range d.InProgress {
+		p.InProgress = append(p.InProgress, newRow(a))
+	}
+	for _, a := range slices.Backward(d.FailedAttempts) {
+		row := newRow(a)
+		if n := len(p.FailedAttempts); n > 0 {
+			if later := &p.FailedAttempts[n-1]; later.callName == row.callName && later.Error == row.Error && later.First == row.Last+1 {
+				later.First = row.First
+				continue
+			}
+		}
+		p.FailedAttempts = append(p.FailedAttempts, row)
+	}
+}
+
+// readFailure reads the mark by which all tools count retrying and failing runs. The status is RUNNING during each attempt.
+func (m *monitor) readFailure(r *pageRequest, p *runPage) error {
+	if p.Finished.IsSet() {
+		return nil
+	}
+	rows, err := m.runs.queries.Find(r.ctx, []string{p.ID})
+	if len(rows) == 1 && rows[0].Failure != nil {
+		f := rows[0].Failure
+		p.Failure = &runFailure{
+			Failure: f, Step: p.parseCallName(f.Call), IsFailing: f.IsStuck(r.now),
+			Began: r.newTimeView(f.Since), Alarm: r.newTimeView(f.StuckAt), NextAttemptAt: r.newTimeView(f.RetryAt),
+		}
+	}
+	return err
+}

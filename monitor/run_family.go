@@ -1,0 +1,293 @@
+package monitor
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+// The bounds of a run's tree.
+const (
+	maxFamilyDepth        = 4
+	maxFamilyRows         = 60
+	maxShownChildren      = 20
+	maxShownGrandchildren = 5  // for each parent below the run
+	familyBatchSize       = 50 // the runs that one query for those reads
+)
+
+// family holds the descendants of a run in all queues of the site.
+type family struct {
+	Root         *relative
+	UnreadQueues []string // the queues that could not be searched
+	AbsentQueues []string // those that may hold children, but that the site lacks
+
+	page      *monitor
+	queues    []*monitor
+	found     []*relative // includes those that the tree leaves out
+	byID      map[relativeID]*relative
+	shownRows int
+	isPartial bool // there may be more descendants than found holds
+}
+
+type relativeID struct {
+	queue *monitor
+	id    string
+}
+
+// relative is a run in a tree.
+type relative struct {
+	runquery.Row
+	runLink
+	Duration  string
+	IsFailing bool
+	Shown     []*relative       // the children in the tree
+	Omitted   []omittedChildren // by queue
+
+	queue    *monitor
+	parent   *relative
+	children []*relative
+	cutShort []*monitor // the queues that may hold more children
+	isShown  bool
+}
+
+// runLink leads to a run that may be in another queue.
+type runLink struct {
+	Run   string
+	URL   string // empty if the site lacks the queue
+	Queue string // in words; empty for the page's own queue
+}
+
+type omittedChildren struct {
+	Count     int
+	IsAtLeast bool
+	Queue     string // as in runLink
+	URL       string
+}
+
+func describeQueueName(name string) string {
+	if name == "" {
+		return "the default queue"
+	}
+	return "queue " + name
+}
+
+// linkToQueue makes a result of pageURL lead to the named queue of m's store.
+func (m *monitor) linkToQueue(queue, address string) runLink {
+	if queue == m.runs.name {
+		return runLink{URL: address}
+	}
+	link := runLink{Queue: describeQueueName(queue)}
+	if other := m.sibling(queue); other != nil {
+		link.URL = other.foreignURL(address)
+	}
+	return link
+}
+
+func (m *monitor) linkToRun(queue, id string) runLink {
+	link := m.linkToQueue(queue, pageURL("execution", "id", id))
+	link.Run = id
+	return link
+}
+
+// readFamily reads one generation after the other. The last one only shows which runs have further children.
+func (m *monitor) readFamily(r *pageRequest, id string, childQueues []string) (*family, error) {
+	f := &family{Root: &relative{runLink: runLink{Run: id}, queue: m, isShown: true}, page: m, queues: []*monitor{m}}
+	f.byID = map[relativeID]*relative{{m, id}: f.Root}
+	for _, other := range m.site.queues {
+		if other.runs.name != m.runs.name && m.sibling(other.runs.name) == other {
+			f.queues = append(f.queues, other)
+		}
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(childQueues))) {
+		if m.sibling(name) == nil {
+			f.AbsentQueues = append(f.AbsentQueues, describeQueueName(name))
+		}
+	}
+	for depth, parents := 1, []*relative{f.Root}; len(parents) > 0; depth++ {
+		if depth > maxFamilyDepth+1 {
+			f.isPartial = true
+			break
+		}
+		start := len(f.found)
+		for _, queue := range f.queues {
+			if err := f.searchQueue(r, queue, parents); err != nil {
+				return nil, err
+			}
+		}
+		f.chooseShown(parents, depth)
+		parents = f.found[start:]
+	}
+	return f, nil
+}
+
+// searchQueue adds the children that one queue holds. It returns an error only for the page's own queue.
+func (f *family) searchQueue(r *pageRequest, queue *monitor, parents []*relative) error {
+	name := describeQueueName(queue.runs.name)
+	if slices.Contains(f.UnreadQueues, name) {
+		return nil
+	}
+	err := queue.requireRunsReady(r.ctx)
+	for _, home := range f.queues {
+		var shown, hidden []string
+		for _, p := range parents {
+			if p.queue == home && p.isShown {
+				shown = append(shown, p.Run)
+			} else if p.queue == home {
+				hidden = append(hidden, p.Run)
+			}
+		}
+		if err == nil {
+			err = f.readChildrenOfEach(r, queue, home, shown)
+		}
+		if err == nil && len(hidden) > 0 { // their children matter only if they are blocked
+			_, err = f.readChildren(r, queue, home, hidden, max(maxDisplayedCount-len(f.found), 1))
+		}
+	}
+	if err != nil && queue != f.page {
+		f.UnreadQueues, err = append(f.UnreadQueues, name), nil
+	}
+	return err
+}
+
+// readChildrenOfEach continues after a parent that fills a batch, so that it cannot hide the children of the others.
+func (f *family) readChildrenOfEach(r *pageRequest, queue, home *monitor, parents []string) error {
+	limit := familyBatchSize
+	if len(f.Root.Shown) == 0 { // the parent is the root
+		limit = maxDisplayedCount + 1
+	}
+	for slices.Sort(parents); len(parents) > 0; {
+		last, err := f.readChildren(r, queue, home, parents, limit)
+		if last == "" || err != nil {
+			return err
+		}
+		i := slices.Index(parents, last)
+		if i <= 0 { // otherwise its children may have been cut off by those of earlier parents, and are read again
+			p := f.byID[relativeID{home, parents[0]}]
+			p.cutShort, f.isPartial, i = append(p.cutShort, queue), true, 1
+		}
+		parents = parents[i:]
+	}
+	return nil
+}
+
+// readChildren adds up to limit runs of queue whose parents are in home. If there may be more, it returns the last parent.
+func (f *family) readChildren(r *pageRequest, queue, home *monitor, parents []string, limit int) (last string, _ error) {
+	rows, err := queue.runs.queries.Children(r.ctx, parents, limit)
+	if err != nil {
+		return "", err
+	}
+	if len(rows) == limit {
+		last = cmp.Or(rows[limit-1].ParentID, parents[0]) // a damaged run has no ParentID
+		f.isPartial = f.isPartial || !f.byID[relativeID{home, parents[0]}].isShown
+	}
+	own, err := queue.runs.queries.WithParentIn(r.ctx, home.runs.name, rows)
+	for _, row := range rows {
+		if row.Err != nil && len(parents) == 1 && queue == home {
+			row.ParentID = parents[0]
+			own = append(own, row)
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	for _, row := range own {
+		f.add(r, queue, f.byID[relativeID{home, row.ParentID}], row)
+	}
+	return last, nil
+}
+
+func (f *family) add(r *pageRequest, queue *monitor, parent *relative, row runquery.Row) {
+	id := relativeID{queue, row.ID}
+	if parent == nil || f.byID[id] != nil { // IDs that are used again can form a cycle
+		return
+	}
+	child := &relative{
+		Row: row, runLink: f.page.linkToRun(queue.runs.name, row.ID), queue: queue, parent: parent,
+		Duration: formatRunTime(row.StartedAt, cmp.Or(row.FinishedAt, r.now)), IsFailing: row.Failure.IsStuck(r.now),
+	}
+	f.byID[id], f.found, parent.children = child, append(f.found, child), append(parent.children, child)
+}
+
+// chooseShown gives each parent one child at a time until the tree is full, beginning with those that need attention.
+func (f *family) chooseShown(parents []*relative, depth int) {
+	parents = slices.DeleteFunc(slices.Clone(parents), func(p *relative) bool { return !p.isShown })
+	perParent := maxShownGrandchildren
+	if depth == 1 {
+		perParent = maxShownChildren
+	}
+	for _, p := range parents {
+		slices.SortStableFunc(p.children, func(a, b *relative) int { return cmp.Or(a.rank()-b.rank(), a.StartedAt.Compare(b.StartedAt)) })
+	}
+	for i := 0; i < perParent && depth <= maxFamilyDepth; i++ {
+		for _, p := range parents {
+			if i < len(p.children) && f.shownRows < maxFamilyRows {
+				p.children[i].isShown, p.Shown = true, append(p.Shown, p.children[i])
+				f.shownRows++
+			}
+		}
+	}
+	for _, p := range parents {
+		slices.SortFunc(p.Shown, func(a, b *relative) int { return cmp.Or(a.StartedAt.Compare(b.StartedAt), cmp.Compare(a.Run, b.Run)) })
+		f.noteOmitted(p)
+	}
+}
+
+func (f *family) noteOmitted(p *relative) {
+	for _, queue := range f.queues {
+		link := f.page.linkToQueue(queue.runs.name, pageURL("executions", "parent", escapeFilterValue(p.Run)))
+		omitted := omittedChildren{IsAtLeast: slices.Contains(p.cutShort, queue), Queue: link.Queue, URL: link.URL}
+		for _, child := range p.children {
+			if child.queue == queue && !child.isShown {
+				omitted.Count++
+			}
+		}
+		if omitted.Count > 0 {
+			p.Omitted = append(p.Omitted, omitted)
+		}
+	}
+}
+
+// rank is lowest for the runs that an operator is most likely to search for.
+func (c *relative) rank() int {
+	switch {
+	case c.isBlocked() || c.Err != nil:
+		return 0
+	case c.Status == runformat.Failed:
+		return 1
+	case !c.IsFinished():
+		return 2
+	}
+	return 3
+}
+
+func (c *relative) isBlocked() bool {
+	return c.Failure != nil || c.IsDeadLettered || !c.PausedAt.IsZero()
+}
+
+// Problem returns the run's error, or that of its last attempt.
+func (c *relative) Problem() string {
+	switch {
+	case c.Err != nil:
+		return describeDamage(c.Err)
+	case c.Failure != nil:
+		return c.Failure.Error
+	case c.Status == runformat.Failed:
+		return c.Outcome
+	}
+	return ""
+}
+
+// linkToChild returns a link without a URL if no queue of the site holds the child.
+func (f *family) linkToChild(id string) runLink {
+	for _, queue := range f.queues {
+		if child := f.byID[relativeID{queue, id}]; child != nil && child.parent == f.Root {
+			return child.runLink
+		}
+	}
+	if len(f.Root.cutShort) > 0 {
+		return f.page.linkToRun(f.Root.cutShort[0].runs.name, id)
+	}
+	return runLink{Run: id}
+}

@@ -1,0 +1,49 @@
+package monitor
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// slotRow is a slot of a limit that a run or one of its steps holds or waits for.
+type slotRow struct {
+	Step      callName // zero for the run's own slot
+	Limit     callName
+	IsWaiting bool
+}
+
+// setSlots leaves out the run's own wait, which is a pending call.
+func (p *runPage) setSlots() {
+	if p.Stored.Ticket.Limit != "" {
+		p.Limit = newLimitName(p.Stored.Ticket)
+	}
+	if p.Finished.IsSet() {
+		return
+	}
+	var held, awaited []slotRow
+	for _, t := range p.Stored.Tickets {
+		row := slotRow{Limit: newLimitName(t.Ticket), IsWaiting: t.IsWaiting()}
+		if t.Call != "" {
+			row.Step = p.parseCallName(t.Call)
+		}
+		if !row.IsWaiting {
+			held = append(held, row)
+		} else if t.Call != "" {
+			awaited = append(awaited, row)
+		}
+	}
+	slices.SortStableFunc(held, func(a, b slotRow) int { return cmp.Compare(a.Step.Type, b.Step.Type) })
+	all := slices.Concat(held, awaited)
+	p.Slots = all[:min(len(all), rowsPerOverviewTable)]
+	p.MoreSlots = len(all) - len(p.Slots)
+}
+
+func newLimitName(t runformat.Ticket) callName {
+	c := callName{Type: "limit", Name: t.Limit, LimitURL: limitURL(t.Limit)}
+	if t.Key != "" {
+		c.Note = "key " + t.Key
+	}
+	return c
+}
