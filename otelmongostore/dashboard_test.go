@@ -15,27 +15,71 @@ import (
 	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/otelmongostore"
 	"github.com/execstore/mongostore/outbox"
 )
 
 var identifierPattern = regexp.MustCompile(`[a-z_]{4,}`)
 
+type dashboardPanel struct {
+	Title, Type string
+	Targets     []struct {
+		Expr, LegendFormat string
+		Instant            bool
+	}
+}
+
+func dashboardPanels(t *testing.T) []dashboardPanel {
+	t.Helper()
+	text, err := os.ReadFile("dashboard.json")
+	require.NoError(t, err)
+	var dashboard struct{ Panels []dashboardPanel }
+	require.NoError(t, json.Unmarshal(text, &dashboard))
+	return dashboard.Panels
+}
+
+func TestDashboardShowsEachQueue(t *testing.T) {
+	t.Parallel()
+	var all string
+	for _, panel := range dashboardPanels(t) {
+		for _, target := range panel.Targets {
+			if all += target.Expr; strings.Contains(target.Expr, "messaging_") {
+				continue
+			}
+			require.Regexp(t, `by \([^)]*mongostore_flow_queue`, target.Expr, panel.Title)
+			require.Contains(t, target.LegendFormat, "{{mongostore_flow_queue}}", panel.Title)
+			if panel.Type == "stat" && strings.Contains(target.Expr, ") (mongostore_flow_") {
+				require.True(t, target.Instant, "%s would keep its last value while the queue cannot be read", panel.Title)
+			}
+		}
+	}
+	for name := range prometheusNames(t) {
+		if strings.HasPrefix(name, "mongostore_flow_") && !strings.Contains(name, "duration_seconds_") {
+			require.Contains(t, all, name)
+		}
+	}
+}
+
+// The Prometheus conditions of the recipe must use exported names.
+func TestRecommendedAlertsUseExportedMetrics(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../docs/recipes.md")
+	require.NoError(t, err)
+	names := regexp.MustCompile(`mongostore_flow_\w+`).FindAllString(string(text), -1)
+	require.Contains(t, names, "mongostore_flow_failing")
+	exported := prometheusNames(t)
+	for _, name := range names {
+		require.Contains(t, exported, name)
+	}
+}
+
 // Every metric and label in the dashboard's queries must be exported under that name to Prometheus.
 func TestDashboardQueriesOnlyExportedMetrics(t *testing.T) {
 	t.Parallel()
 	exported := prometheusNames(t)
-	text, err := os.ReadFile("dashboard.json")
-	require.NoError(t, err)
-	var dashboard struct {
-		Panels []struct {
-			Title   string
-			Targets []struct{ Expr, LegendFormat string }
-		}
-	}
-	require.NoError(t, json.Unmarshal(text, &dashboard))
 	queries := 0
-	for _, panel := range dashboard.Panels {
+	for _, panel := range dashboardPanels(t) {
 		for _, target := range panel.Targets {
 			queries++
 			for _, word := range identifierPattern.FindAllString(target.Expr+regexp.MustCompile(`{{.*}}`).FindString(target.LegendFormat), -1) {
@@ -50,7 +94,7 @@ func TestDashboardQueriesOnlyExportedMetrics(t *testing.T) {
 	require.Greater(t, queries, 5)
 }
 
-// prometheusNames returns the exported metric and label names after one successful and one failed delivery.
+// prometheusNames returns the exported metric and label names after one successful and one failed delivery, and one run.
 func prometheusNames(t *testing.T) map[string]bool {
 	f := newFixture(t)
 	registry := prometheus.NewRegistry()
@@ -59,6 +103,11 @@ func prometheusNames(t *testing.T) map[string]bool {
 	f.MeterProvider = sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter))
 	_, err = f.Watch(f.store)
 	require.NoError(t, err)
+	e, err := flow.New(f.store, flow.Options{Queue: "agents"})
+	require.NoError(t, err)
+	_, err = f.WatchEngine(e)
+	require.NoError(t, err)
+	f.FinishRecorder()(flow.FinishedRun{Queue: "agents", Workflow: "answer", Status: "DONE"})
 	bus, err := outbox.NewBus(f.events, outbox.BusConfig{})
 	require.NoError(t, err)
 	fail := func(context.Context, outbox.Event[*placedEvent]) error { return mongostore.Permanent(errors.New("no")) }

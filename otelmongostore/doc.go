@@ -16,7 +16,8 @@
 //
 // With package flow, each attempt of a step joins the trace of the request that started the run:
 //
-//	engine, err := flow.New(store, flow.Options{Interceptor: telemetry.StepInterceptor})
+//	engine, err := flow.New(store, flow.Options{Interceptor: telemetry.StepInterceptor, OnFinish: telemetry.FinishRecorder()})
+//	_, err = telemetry.WatchEngine(engine) // the backlog, and failing runs
 //	_, err = telemetry.WatchLimits(engine) // if it has Options.Limits
 //
 // Names and units follow the semantic conventions for messaging, where those define any. The conventions are

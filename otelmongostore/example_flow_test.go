@@ -11,8 +11,8 @@ import (
 )
 
 func newEngine(store *mongostore.Store) (*flow.Engine, error) {
-	// Trace each attempt of a step.
-	return flow.New(store, flow.Options{Interceptor: telemetry.StepInterceptor})
+	// Trace each attempt of a step, and measure finished runs.
+	return flow.New(store, flow.Options{Interceptor: telemetry.StepInterceptor, OnFinish: telemetry.FinishRecorder()})
 }
 
 // Carry stores the trace context with a run, and StepInterceptor continues the trace.
@@ -54,6 +54,47 @@ func ExampleTelemetry_WatchLimits() {
 		panic(err)
 	}
 	defer func() { _ = gauges.Unregister() }()
+	// Register your workflows here.
+	if err := engine.Run(context.Background()); err != nil {
+		panic(err)
+	}
+}
+
+// Call WatchEngine once for each queue. The attribute mongostore.flow.queue distinguishes them.
+func ExampleTelemetry_WatchEngine() {
+	client, err := mongo.Connect()
+	if err != nil {
+		panic(err)
+	}
+	store, err := mongostore.New(client, mongostore.Config{Logger: slog.Default()})
+	if err != nil {
+		panic(err)
+	}
+	for _, queue := range []string{"agents", "billing"} {
+		engine, err := flow.New(store, flow.Options{Queue: queue})
+		if err != nil {
+			panic(err)
+		}
+		if _, err := telemetry.WatchEngine(engine); err != nil {
+			panic(err)
+		}
+	}
+}
+
+// Each engine records only the runs that it finishes, so set OnFinish in every process.
+func ExampleTelemetry_FinishRecorder() {
+	client, err := mongo.Connect()
+	if err != nil {
+		panic(err)
+	}
+	store, err := mongostore.New(client, mongostore.Config{Logger: slog.Default()})
+	if err != nil {
+		panic(err)
+	}
+	engine, err := flow.New(store, flow.Options{OnFinish: telemetry.FinishRecorder()})
+	if err != nil {
+		panic(err)
+	}
 	// Register your workflows here.
 	if err := engine.Run(context.Background()); err != nil {
 		panic(err)

@@ -46,7 +46,7 @@ func (t Telemetry) startStepSpan(ctx context.Context, step flow.StepInfo) (conte
 	options := []trace.SpanStartOption{
 		trace.WithAttributes(sanitizeAttributes(t.Attributes...)...),
 		trace.WithAttributes(sanitizeAttributes(
-			attribute.String("mongostore.flow.run.id", step.RunID), attribute.String("mongostore.flow.workflow", step.Workflow),
+			attribute.String("mongostore.flow.run.id", step.RunID), attribute.String(workflowKey, step.Workflow),
 			attribute.String("mongostore.flow.step", step.Step), attribute.Int("mongostore.flow.attempt", step.Attempt),
 		)...),
 		trace.WithLinks(linksToValidSpans(trace.SpanContextFromContext(ctx), engineSpan)...),

@@ -73,3 +73,15 @@ func (t Telemetry) propagator() propagation.TextMapPropagator {
 	}
 	return t.Propagator
 }
+
+// These are the keys of the attributes that several metrics and spans share.
+const (
+	storeKey    = "mongostore.store"
+	queueKey    = "mongostore.flow.queue"
+	workflowKey = "mongostore.flow.workflow"
+)
+
+// withAttributes returns the sanitized attributes of a measurement. For equal keys, Telemetry.Attributes take precedence.
+func (t Telemetry) withAttributes(own ...attribute.KeyValue) metric.MeasurementOption {
+	return metric.WithAttributes(append(sanitizeAttributes(own...), sanitizeAttributes(t.Attributes...)...)...)
+}

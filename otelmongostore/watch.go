@@ -19,10 +19,11 @@ type backlogStats struct {
 	oldestDueAt                                                                            time.Time // zero if nothing is due
 }
 
-var backlogGauges = []struct {
-	name, unit, description string
-	value                   func(backlogStats) float64
-}{
+func backlogOf(st mongostore.Stats) backlogStats {
+	return backlogStats{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Paused, st.Dead, st.OldestDue}
+}
+
+var backlogGauges = []gauge[backlogStats]{
 	{"mongostore.due", "{item}", "Number of executions or outbox deliveries that can be claimed now.", func(b backlogStats) float64 { return float64(b.dueCount) }},
 	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlogStats) float64 { return float64(b.leasedCount) }},
 	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlogStats) float64 { return float64(b.longRunningCount) }},
@@ -42,7 +43,7 @@ func ageSeconds(since time.Time) float64 {
 }
 
 // Watch registers gauges that report a store's backlog from Store.Stats whenever metrics are collected. Their
-// attribute mongostore.store is "executions".
+// attribute mongostore.store is "executions". For a queue of package flow, use [Telemetry.WatchEngine].
 //
 //	mongostore.due             executions that a relay can claim now
 //	mongostore.leased          executions that a relay has leased
@@ -60,7 +61,7 @@ func ageSeconds(since time.Time) float64 {
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)
-		return backlogStats{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Paused, st.Dead, st.OldestDue}, err
+		return backlogOf(st), err
 	})
 }
 
@@ -103,16 +104,11 @@ func (c *statsCache[T]) cachedOrFresh(ctx context.Context) (T, error) {
 
 func (t Telemetry) registerBacklogGauges(store string, read func(context.Context) (backlogStats, error)) (metric.Registration, error) {
 	meter := t.meter()
-	observed := make([]metric.Float64Observable, len(backlogGauges))
-	instruments := make([]metric.Observable, len(backlogGauges))
-	for i, g := range backlogGauges {
-		gauge, err := meter.Float64ObservableGauge(g.name, metric.WithUnit(g.unit), metric.WithDescription(g.description))
-		if err != nil {
-			return nil, err
-		}
-		observed[i], instruments[i] = gauge, gauge
+	gauges, err := createGauges(meter, backlogGauges)
+	if err != nil {
+		return nil, err
 	}
-	attributes := metric.WithAttributes(append([]attribute.KeyValue{attribute.String("mongostore.store", store)}, sanitizeAttributes(t.Attributes...)...)...)
+	attributes := t.withAttributes(attribute.String(storeKey, store))
 	stats := &statsCache[backlogStats]{query: read}
 	return meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
 		current, err := stats.cachedOrFresh(ctx)
@@ -120,9 +116,7 @@ func (t Telemetry) registerBacklogGauges(store string, read func(context.Context
 			otel.Handle(err) // returning the error would block the export of all other metrics
 			return nil
 		}
-		for i, g := range backlogGauges {
-			o.ObserveFloat64(observed[i], g.value(current), attributes)
-		}
+		gauges.observe(o, current, attributes)
 		return nil
-	}, instruments...)
+	}, gauges.observables()...)
 }
