@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,7 +25,7 @@ import (
 func testAlertRecipe(t *testing.T, r *recipe) {
 	for name, test := range map[string]func(*testing.T, *recipe){
 		"Healthy": testAlertAcceptsRecentTrouble, "Problems": testAlertReportsProblems, "LongRunning": testAlertReportsLongRunning,
-		"Unreadable": testAlertReportsUnreadable, "RowLimit": testAlertReportsRowLimit, "OldFailures": testAlertSeesPastOldFailures,
+		"Unreadable": testAlertReportsUnreadable, "Outage": testAlertAgreesWithStats, "OldFailures": testAlertSeesPastOldFailures,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -50,6 +51,7 @@ func testAlertReportsProblems(t *testing.T, r *recipe) {
 	clock := mongostoretest.NewClock(time.Now().Add(-2 * time.Hour))
 	db := r.newDatabase(t, r.authServer, clock)
 	s := newAlertStage(db)
+	s.stageBlockedRun()
 	s.stageFailingAndPausedWork()
 	clock.Advance(90 * time.Minute)
 	s.startRuns("failed")
@@ -68,9 +70,10 @@ func testAlertReportsProblems(t *testing.T, r *recipe) {
 		`flow: work is overdue by AGE`,
 		`flow: dead letters: 1`,
 		`flow: paused has been paused for AGE`,
-		`flow: blocked at blocked has been failing for AGE, attempt 2: "workflow \"unknown\" is not registered in this engine"`,
-		`flow: retrying at step charge has been failing for AGE, attempt 1: "refused"`,
-		`flow: attempting at step charge has been failing for AGE, attempt 1: "refused"`,
+		`flow: failing runs: 3, of which blocked: 1`,
+		`flow: blocked (blocked) has been failing for AGE, attempt 2: "workflow \"unknown\" is not registered in this engine"`,
+		`flow: attempting (step charge) has been failing for AGE, attempt 1: "refused"`,
+		`flow: retrying (step charge) has been failing for AGE, attempt 1: "refused"`,
 		`flow: failed failed AGE ago: "declined"`,
 	)
 }
@@ -132,15 +135,48 @@ func testAlertReportsUnreadable(t *testing.T, r *recipe) {
 }
 
 // This test also shows that the program works on a standalone server, where there is no outbox.
-func testAlertReportsRowLimit(t *testing.T, r *recipe) {
-	db := r.newDatabase(t, mongotest.Standalone(t), mongostoretest.NewClock(time.Now()))
-	unknown := flow.Register[string, string](db.engine, "unknown", nil)
-	errs := make([]error, 101)
-	mongotest.Concurrently(len(errs), func(i int) { _, errs[i] = unknown.Start(t.Context(), fmt.Sprint("run-", i), "") })
-	require.NoError(t, errors.Join(errs...))
-	_, err := db.engine.Drain(t.Context())
+func testAlertAgreesWithStats(t *testing.T, r *recipe) {
+	const runs, listed = 12, 10
+	clock := mongostoretest.NewClock(time.Now().Add(-6 * time.Minute))
+	db := r.newDatabase(t, mongotest.Standalone(t), clock)
+	step := flow.StepOptions{Backoff: func(int) time.Duration { return time.Minute }}
+	e, err := flow.New(db.store, flow.Options{LeaseFor: time.Hour, Step: step})
 	require.NoError(t, err)
-	requireAlerts(db, "flow: more than 100 are RETRYING, and the rest were not checked")
+	var hangs atomic.Bool
+	attempting := make(chan struct{}, runs)
+	answer := flow.Register(e, "answer", func(c *flow.Context, _ string) (string, error) {
+		return "", flow.Do(c, "ask", func(context.Context) error {
+			if hangs.Load() {
+				attempting <- struct{}{}
+				<-t.Context().Done()
+			}
+			return errStagedFailure
+		})
+	})
+	answer.Schedule("daily", func(last time.Time) time.Time { return last.Add(24 * time.Hour) }, func(time.Time) string { return "" })
+	want := []string{fmt.Sprintf("flow: failing runs: %d, of which blocked: 0", runs)}
+	for i := range runs {
+		id := fmt.Sprintf("run-%02d", i)
+		_, err := answer.Start(t.Context(), id, "")
+		require.NoError(t, err)
+		want = append(want, "flow: "+id+` (step ask) has been failing for AGE, attempt 1: "refused"`)
+	}
+	_, err = e.Drain(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, e.Cancel(t.Context(), "schedule daily"))
+	_, err = e.Drain(t.Context())
+	require.NoError(t, err)
+
+	clock.Advance(6 * time.Minute)
+	hangs.Store(true)
+	mongotest.RunInBackground(t, e.Run)
+	for range runs { // every run is in its second attempt, so none has the status RETRYING
+		<-attempting
+	}
+	stats, err := e.Stats(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []int64{runs, 0, 1}, []int64{stats.Failing, stats.Blocked, stats.StoppedSchedules})
+	requireAlerts(db, append(want[:1+listed], "flow: stopped schedules: 1")...)
 }
 
 func testAlertSeesPastOldFailures(t *testing.T, r *recipe) {

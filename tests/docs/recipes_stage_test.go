@@ -78,6 +78,13 @@ func (s alertStage) claimDueWork() (*mongostore.Lease, *outbox.Delivery) {
 	return leases[0], deliveries[0]
 }
 
+func (s alertStage) stageBlockedRun() {
+	s.t.Helper()
+	_, err := s.unknown.Start(s.t.Context(), "blocked", "")
+	require.NoError(s.t, err)
+	s.startRuns()
+}
+
 func (s alertStage) stageFailingAndPausedWork() {
 	s.t.Helper()
 	ctx := s.t.Context()
@@ -85,10 +92,8 @@ func (s alertStage) stageFailingAndPausedWork() {
 	lease, delivery := s.claimDueWork()
 	require.NoError(s.t, s.store.Retry(ctx, lease, stagedBackoff, errStagedFailure))
 	require.NoError(s.t, s.events.Retry(ctx, delivery, stagedBackoff, errStagedFailure))
-	_, err := s.unknown.Start(ctx, "blocked", "")
-	require.NoError(s.t, err)
 	s.startRuns("retrying", "attempting", "paused")
-	_, err = s.store.Commit(ctx, &struct{ mongostore.Header }{mongostore.Header{ID: "paused"}}, mongostore.Changes{})
+	_, err := s.store.Commit(ctx, &struct{ mongostore.Header }{mongostore.Header{ID: "paused"}}, mongostore.Changes{})
 	require.NoError(s.t, err)
 	for _, store := range []*mongostore.Store{s.store, s.engine.Store()} {
 		_, err := store.Pause(ctx, "paused")

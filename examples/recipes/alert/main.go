@@ -10,7 +10,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"log/slog"
@@ -30,7 +29,7 @@ import (
 // Adjust these to what your users accept.
 const (
 	maxOverdue   = 5 * time.Minute
-	maxFailing   = 15 * time.Minute
+	maxFailing   = 15 * time.Minute // for entries and deliveries; flow.Options.StuckAfter applies to runs
 	maxPause     = time.Hour
 	failedWindow = time.Hour // how long a FAILED run is reported; keep it above the interval between checks
 )
@@ -38,9 +37,8 @@ const (
 // These bound the cost of a check.
 const (
 	checkTimeout = 30 * time.Second // the only limit on Stats, which reads the backlog, and on the list of FAILED runs
-	maxStuck     = 10               // Stuck returns the oldest first
+	maxStuck     = 10               // Stuck and Failing return the oldest first
 	maxListed    = 1000
-	maxDescribed = 100 // Describe reads all checkpoints of a run
 )
 
 // report collects the problems of one API.
@@ -78,28 +76,40 @@ func (r *report) checkBacklog(oldestDue time.Time, dead, longRunning int64) {
 }
 
 func (r *report) checkFailing(name string, since time.Time, attempts int, lastError string) {
-	if attempts > 0 && isOlder(since, maxFailing) { // a wait has no attempts
+	if attempts > 0 && isOlder(since, maxFailing) {
 		r.addf("%s has been failing for %v, attempt %d: %q", name, age(since), attempts, cmp.Or(lastError, "crash or lost lease"))
 	}
 }
 
-// checkStore checks an execution store, or the store of a workflow queue.
 func (r *report) checkStore(ctx context.Context, store *mongostore.Store) {
-	stats, err := store.Stats(ctx)
-	if r.readFailed(err) {
-		return
+	if stats, err := store.Stats(ctx); !r.readFailed(err) {
+		r.checkEntries(ctx, store, stats)
 	}
+}
+
+// checkEntries checks an execution store, or the store of a workflow queue.
+func (r *report) checkEntries(ctx context.Context, store *mongostore.Store, stats mongostore.Stats) {
 	r.checkBacklog(stats.OldestDue, stats.Dead, stats.LongRunning)
 	if stuck, err := store.Stuck(ctx, mongostore.StuckOptions{Limit: maxStuck}); !r.readFailed(err) {
 		for _, s := range stuck.Items {
 			r.checkFailing(s.Entry.EntryID(), s.Since, s.Attempts, s.LastError)
 		}
 	}
-	if stats.Paused == 0 {
+	if stats.Paused > 0 {
+		r.checkPauses(ctx, store)
+	}
+}
+
+func (r *report) checkPauses(ctx context.Context, store *mongostore.Store) {
+	page, err := store.List(ctx, mongostore.ListOptions{Paused: true, Limit: maxListed})
+	if r.readFailed(err) {
 		return
 	}
-	for _, paused := range r.listAll(ctx, store, "paused", mongostore.ListOptions{Paused: true, Limit: maxListed}) {
-		if isOlder(paused.PausedAt, maxPause) {
+	if page.Next != "" {
+		r.addf("more than %d are paused, and the rest were not checked", maxListed)
+	}
+	for _, paused := range page.Items {
+		if !r.readFailed(paused.Err) && isOlder(paused.PausedAt, maxPause) {
 			r.addf("%s has been paused for %v", paused.ID, age(paused.PausedAt))
 		}
 	}
@@ -118,54 +128,44 @@ func (r *report) checkOutbox(ctx context.Context, events *outbox.Store) {
 	}
 }
 
-// checkRuns finds the runs that keep failing or have failed, which appear in neither Stats nor Stuck.
-func (r *report) checkRuns(ctx context.Context, e *flow.Engine) {
-	retrying := mongostore.ListOptions{Statuses: []string{"RETRYING"}, Limit: maxDescribed}
-	for _, run := range r.listAll(ctx, e.Store(), "RETRYING", retrying) {
-		r.checkPendingCalls(ctx, e, run.ID)
+func (r *report) checkQueue(ctx context.Context, e *flow.Engine) {
+	stats, err := e.Stats(ctx)
+	if r.readFailed(err) {
+		return
 	}
-	// A failing run is RUNNING during each attempt, which may be most of the time. Many RUNNING runs are normal, so take a sample.
-	running := mongostore.ListOptions{Statuses: []string{"RUNNING"}, Limit: maxDescribed}
-	if page, err := e.Store().List(ctx, running); !r.readFailed(err) {
-		for _, run := range page.Items {
-			r.checkPendingCalls(ctx, e, run.ID)
+	r.checkEntries(ctx, e.Store(), stats.Stats)
+	// A list by the status RETRYING would miss the runs that are in an attempt.
+	if stats.Failing > 0 {
+		r.addf("failing runs: %d, of which blocked: %d", stats.Failing, stats.Blocked)
+		r.listFailingRuns(ctx, e)
+	}
+	if stats.StoppedSchedules > 0 {
+		r.addf("stopped schedules: %d", stats.StoppedSchedules)
+	}
+	r.checkFailedRuns(ctx, e)
+}
+
+func (r *report) listFailingRuns(ctx context.Context, e *flow.Engine) {
+	listed := 0
+	for run, err := range e.Failing(ctx) {
+		if r.readFailed(err) {
+			return
+		}
+		r.addf("%s (%s) has been failing for %v, attempt %d: %q", run.Summary.ID, run.Call, age(run.Since), run.Attempts, run.Error)
+		if listed++; listed == maxStuck {
+			return
 		}
 	}
-	// FAILED runs are kept until Options.Retention has passed. If they are an ordinary outcome of some workflows, set DefinitionID.
+}
+
+// checkFailedRuns reports recent FAILED runs. If they are an ordinary outcome of some workflows, set DefinitionID.
+func (r *report) checkFailedRuns(ctx context.Context, e *flow.Engine) {
 	failed := mongostore.ListOptions{Statuses: []string{"FAILED"}, Limit: maxListed}
 	for run, err := range e.Store().All(ctx, failed) { // all pages, because old failures must not hide a new one
 		if !r.readFailed(cmp.Or(err, run.Err)) && !isOlder(run.FinishedAt, failedWindow) {
 			r.addf("%s failed %v ago: %q", run.ID, age(run.FinishedAt), run.Outcome)
 		}
 	}
-}
-
-func (r *report) checkPendingCalls(ctx context.Context, e *flow.Engine, id string) {
-	run, err := e.Describe(ctx, id)
-	if errors.Is(err, mongostore.ErrNotFound) || r.readFailed(err) { // the run may have been deleted since it was listed
-		return
-	}
-	for _, call := range run.Pending {
-		r.checkFailing(id+" at "+call.Name, call.Since, call.Attempts, call.Error)
-	}
-}
-
-// listAll returns the readable rows of one page. A further page is a problem, because its rows go unchecked.
-func (r *report) listAll(ctx context.Context, store *mongostore.Store, state string, opts mongostore.ListOptions) []mongostore.Summary {
-	page, err := store.List(ctx, opts)
-	if r.readFailed(err) {
-		return nil
-	}
-	if page.Next != "" {
-		r.addf("more than %d are %s, and the rest were not checked", opts.Limit, state)
-	}
-	var rows []mongostore.Summary
-	for _, row := range page.Items {
-		if !r.readFailed(row.Err) {
-			rows = append(rows, row)
-		}
-	}
-	return rows
 }
 
 func findProblems(ctx context.Context, db *mongo.Database, store *mongostore.Store, events *outbox.Store, e *flow.Engine) []string {
@@ -185,8 +185,7 @@ func findProblems(ctx context.Context, db *mongo.Database, store *mongostore.Sto
 	r.name = "outbox"
 	r.checkOutbox(ctx, events)
 	r.name = "flow"
-	r.checkStore(ctx, e.Store())
-	r.checkRuns(ctx, e)
+	r.checkQueue(ctx, e)
 	return r.problems
 }
 
