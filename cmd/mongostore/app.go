@@ -65,6 +65,7 @@ var inspectionSubcommands = []subcommand{
 	{"list", "", 0, 0, "list executions by status, definition, parent or labels", listCommand},
 	{"dead", "", 0, 0, "list dead letters", listDeadLettersCommand},
 	{"limits", "[NAME]", 0, 1, "show the limits of a queue: quotas, slots in use and waiting runs", limitsCommand},
+	{"schedules", "", 0, 0, "list the schedules of a queue with their state, next time and last run", schedulesCommand},
 	{"stream", "RUN", 1, 1, "print the items that the steps of a workflow run have emitted", streamCommand},
 	{"monitor", "", 0, 0, "serve the web monitor, by default read-only and on loopback", monitorCommand},
 	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
@@ -202,6 +203,7 @@ var extraArgsHints = map[string]string{
 
 	"limits":     "to change a limit, use `mongostore limits set` or `mongostore limits repair`",
 	"limits set": "to select a key, use -key KEY",
+	"schedules":  "to continue a stopped schedule, use `mongostore schedules restart NAME`",
 }
 
 // validateArgs rejects flags that do not apply to the selected store, and a wrong number of arguments.

@@ -44,13 +44,14 @@ type listRow interface{ tableCells(a *app) []string }
 // execution's event, timer or request for a child. Scripts depend on its JSON field names.
 type pendingOrDeadEntry struct {
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`                // "event", "child", "timer" or "delivery"; "run" for a RETRYING run; "execution" if only the execution is known
+	Kind      string `json:"kind"`                // "event", "child", "timer", "delivery", "run" (a retrying one), or "execution" if only that is known
 	Execution string `json:"execution,omitempty"` // ID of the execution that holds the entry
 	Target    string `json:"target,omitempty"`    // the ID of the event's recipient, the ID of the child, or the timer's name within its execution
-	Handler   string `json:"handler,omitempty"`   // Handler, Type, Key and Status are set only for outbox deliveries
+	Handler   string `json:"handler,omitempty"`   // Handler, Type and Key are set only for outbox deliveries
 	Type      string `json:"type,omitempty"`
 	Key       string `json:"key,omitempty"`
-	Status    string `json:"status,omitempty"`
+	Status    string `json:"status,omitempty"`  // of a delivery or a run
+	Failing   *bool  `json:"failing,omitempty"` // set only for a run: whether it counts in flow.Stats.Failing
 
 	Attempts     int             `json:"attempts"`
 	Error        string          `json:"error,omitempty"`
@@ -123,6 +124,10 @@ func (e pendingOrDeadEntry) deliveryState(a *app) string {
 		return "in progress"
 	case !e.PausedAt.IsZero():
 		return ""
+	case e.Status == runformat.Running:
+		return "retry due or in progress"
+	case e.Status == runformat.Waiting:
+		return "waiting to retry"
 	case e.DueAt.After(now) && e.Attempts > 0:
 		return "retry in " + formatDuration(e.DueAt.Sub(now))
 	case e.DueAt.After(now):

@@ -22,10 +22,15 @@ type executionBackend struct {
 
 	deadByOwner, pendingByOwner entryCache
 	unlistedStatuses            []string // the statuses of -status that no listed row has
+	schedulesToStop             int      // among the runs that checkStoppable has accepted
 }
 
 func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 	s, err := x.Stats(ctx)
+	return x.describeStats(s), err
+}
+
+func (x *executionBackend) describeStats(s mongostore.Stats) storeStats {
 	return storeStats{oldestDueAt: s.OldestDue, counts: []namedStatistic{
 		{"pending", s.Pending, "executions with pending entries (due now or later)", ""},
 		{"due", s.Due, "due (a relay can claim them now)", ""},
@@ -34,7 +39,7 @@ func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 		{"backing_off", s.BackingOff, "backing off until the next attempt", x.app.withQueue("stuck")},
 		{"dead", s.Dead, "dead-lettered entries", x.app.withQueue("dead -causes")},
 		{"paused", s.Paused, "paused", x.app.withQueue("list -paused")},
-	}}, err
+	}}
 }
 
 func newEntry(source mongostore.Entry, attempts int) pendingOrDeadEntry {

@@ -2,16 +2,16 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"iter"
-
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
-// runBackend is the backend of a queue of workflow runs. A run with a failing step has no failing entry: it is RETRYING,
-// and waits for a timer. The subcommands stats and stuck therefore report such runs separately.
+// runBackend is the backend of a queue of workflow runs. A run with a failing step has no failing entry: it waits for a timer.
+// The subcommands stats and stuck therefore report such runs separately.
 type runBackend struct{ *executionBackend }
 
 // backend returns x, or its runBackend if x holds a queue.
@@ -22,34 +22,66 @@ func (x *executionBackend) backend() backend {
 	return x
 }
 
+// runQueries requires that x holds a queue.
+func (x *executionBackend) runQueries() *runquery.Queue { return runquery.Open(x.Store) }
+
 func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
-	s, err := r.executionBackend.readStats(ctx)
-	if err != nil {
-		return s, err
-	}
-	n, err := r.countRetrying(ctx)
-	s.counts = append(s.counts, namedStatistic{"retrying", n, "runs with a failing step, or blocked by a bug", r.app.withQueue("stuck")})
+	counts, err := r.engine.Stats(ctx)
+	s, stuck := r.describeStats(counts.Stats), r.app.withQueue("stuck")
+	s.counts = append(s.counts,
+		namedStatistic{"retrying", counts.Retrying, "runs with a failing step, or blocked by a bug", stuck},
+		namedStatistic{"failing", counts.Failing, "of those need attention (blocked, or failing for StuckAfter)", ""},
+		namedStatistic{"blocked", counts.Blocked, "of those are blocked by a bug", ""},
+		namedStatistic{"stopped_schedules", counts.StoppedSchedules, "stopped schedules", r.app.withQueue("schedules")},
+	)
 	return s, err
 }
 
-func (r runBackend) countRetrying(ctx context.Context) (int64, error) {
-	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
-	defer cancel()
-	return r.app.collection(r.app.names.executions).CountDocuments(ctx, bson.D{{Key: "status", Value: runformat.Retrying}})
-}
-
-// stuckEntries yields the stuck entries, and then the RETRYING runs by ID.
+// stuckEntries yields the failing runs, then the stuck entries, and then the runs that are retrying but not yet failing.
+// It reads the runs once, so that none is missed while it begins to count as failing.
 func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error] {
 	return func(yield func(pendingOrDeadEntry, error) bool) {
+		var recent []pendingOrDeadEntry
+		now := r.Now()
+		for row, err := range r.runQueries().AllRetrying(ctx) {
+			if err != nil {
+				yield(pendingOrDeadEntry{}, err)
+				return
+			}
+			if e := entryFromRetryingRun(row, row.Failure.IsStuck(now)); !*e.Failing {
+				recent = append(recent, e)
+			} else if !yield(e, nil) {
+				return
+			}
+		}
 		for e, err := range r.executionBackend.stuckEntries(ctx) {
 			if !yield(e, err) {
 				return
 			}
 		}
-		for s, err := range r.All(ctx, mongostore.ListOptions{Statuses: []string{runformat.Retrying}}) {
-			if !yield(pendingOrDeadEntry{ID: s.ID, Kind: "run", Execution: s.ID, Target: s.ActivePath, Error: s.Outcome, PausedAt: s.PausedAt}, err) {
-				return
-			}
-		}
+		withoutErrors(recent)(yield)
 	}
+}
+
+func entryFromRetryingRun(row runquery.Row, isFailing bool) pendingOrDeadEntry {
+	f := row.Failure
+	e := pendingOrDeadEntry{
+		ID: row.ID, Kind: "run", Execution: row.ID, Target: f.Call, Status: row.Status, Failing: &isFailing,
+		Attempts: f.Attempts, Error: f.Error, FailingSince: f.Since, PausedAt: row.PausedAt,
+	}
+	if row.Status == runformat.Retrying {
+		e.DueAt = f.RetryAt
+	}
+	return e
+}
+
+// isRetrying reports whether a run is blocked or has a step to retry. Unlike its status, that holds during a retry too.
+func isRetrying(run *mongostore.Inspection) bool {
+	var s runformat.State
+	_ = json.Unmarshal(run.Data, &s) // Summary.Err reports damage
+	attempts := s.Calls[s.Failing.Call].Attempts
+	if s.Failing.Call == runformat.BlockedCall {
+		attempts = s.Blocked.Attempts
+	}
+	return run.Summary.Status == runformat.Retrying || run.Summary.FinishedAt.IsZero() && attempts > 0
 }

@@ -35,7 +35,7 @@ type changeResult struct {
 // applyChange describes the change to the user, performs it if -yes is set, and prints the result.
 func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 	if c.affectedCount == 0 {
-		a.logf("nothing to %s", strings.TrimPrefix(c.commandName, "limits "))
+		a.logf("nothing to %s", c.commandName[strings.LastIndex(c.commandName, " ")+1:])
 	} else {
 		will := "would"
 		if a.changesConfirmed {

@@ -179,12 +179,10 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 // newExecutionBackend opens the execution store with the settings saved by the application's Store.Setup. If a
 // queue is selected, it opens the queue's store, with the settings saved by Engine.Setup.
 func (a *app) newExecutionBackend(ctx context.Context) (*executionBackend, error) {
-	cfg := mongostore.Config{Database: a.dbName, Prefix: a.configPrefix, OpTimeout: operationTimeout, OnDamaged: a.warnDamagedDocument}
-	stored, err := readSettings(ctx, a.collection(a.names.counters))
-	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return nil, err // do not fall back to defaults: they may differ from the application's settings
+	cfg, err := a.readConfig(ctx)
+	if err != nil {
+		return nil, err
 	}
-	stored.applyTo(&cfg)
 	store, err := mongostore.New(a.client, cfg)
 	a.executionStore = store
 	if err != nil || !a.useFlow {

@@ -40,6 +40,9 @@ func (a *app) changeRuns(ctx context.Context, ids []string, c runChange) error {
 	if c.describeEffect != nil {
 		c.effectDescription = c.describeEffect()
 	}
+	if x.schedulesToStop > 0 { // with many runs, the messages about each have scrolled away
+		c.effectDescription += "; this stops " + pluralize(x.schedulesToStop, "schedule", "schedules")
+	}
 	return set.apply(ctx, c.commandName, c.effectDescription)
 }
 
@@ -209,6 +212,11 @@ func describeCancellation(hasQueued, hasDelayed, hasBegun bool) string {
 // checkStoppable is checkUnfinished for cancel and terminate. It points out that those reach further runs.
 func checkStoppable(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 	err := checkUnfinished(ctx, x, run)
+	if s := run.Summary; err == nil && runformat.IsSchedule(s.ID, s.DefinitionID) {
+		restart := x.app.suggest("schedules restart", strings.TrimPrefix(s.ID, runformat.SchedulePrefix))
+		x.app.logf("%s is a schedule: once stopped, it starts no runs until %s", x.app.nameItem(s.ID), restart)
+		x.schedulesToStop++
+	}
 	if err == nil && len(runformat.Parse(run.Data).ChildQueues) > 0 {
 		name := x.app.nameItem(run.Summary.ID)
 		x.app.logf("stopping %s also cancels its unfinished children from StartChild, which may undo their effects", name)

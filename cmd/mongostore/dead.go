@@ -26,6 +26,7 @@ func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
+		defer a.noteOmittedQueues(ctx)
 		emptyMessage := "no dead letters"
 		if filter != (deadLetterFilter{}) {
 			emptyMessage = "no dead letter matches"

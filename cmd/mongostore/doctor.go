@@ -19,30 +19,40 @@ import (
 // therefore call skipCheck or return errNotApplicable.
 type doctorCheck func(context.Context, *checkup) error
 
+// checkScope says whether a check is repeated for each queue.
+type checkScope int
+
+const (
+	once checkScope = iota
+	perQueue
+)
+
 // doctorChecks lists the doctor subcommand's checks in the order they run. Scripts depend on the names.
 var doctorChecks = []struct {
-	name string
-	run  doctorCheck
+	name  string
+	scope checkScope
+	run   doctorCheck
 }{
-	{"server", checkPrimaryReachable},
-	{"shards", routerOnly(checkShardsAvailable)},
-	{"version", checkServerVersion},
-	{"clocks", checkLocalClock},
-	{"database", checkDatabaseHasStore},
-	{"rights", checkPrivileges},
-	{"majority", checkMajorityWrites},
-	{"reads", routerOnly(checkLinearizableReads)},
-	{"shard-keys", routerOnly(checkShardKeys)},
-	{"distribution", routerOnly(checkDistribution)},
-	{"setup", ofExecutions(checkExecutionSetup)},
-	{"settings", ofExecutions(checkApplicationSettings)},
-	{"process-clocks", checkClockSkewBetweenProcesses},
-	{"work", ofExecutions(checkExecutionBacklog)},
-	{"limits", checkLimits},
-	{"forgotten", ofExecutions(checkEntriesInvisibleToRelays)},
-	{"outbox-setup", ofOutbox(checkOutboxSetup)},
-	{"outbox-work", ofOutbox(checkOutboxBacklog)},
-	{"queues", noteUncheckedQueues},
+	{"server", once, checkPrimaryReachable},
+	{"shards", once, routerOnly(checkShardsAvailable)},
+	{"version", once, checkServerVersion},
+	{"clocks", once, checkLocalClock},
+	{"database", perQueue, checkDatabaseHasStore},
+	{"rights", perQueue, ofStores(checkPrivileges)},
+	{"majority", once, checkMajorityWrites},
+	{"reads", once, routerOnly(checkLinearizableReads)},
+	{"shard-keys", perQueue, routerOnly(ofStores(checkShardKeys))},
+	{"distribution", perQueue, routerOnly(ofStores(checkDistribution))},
+	{"setup", perQueue, ofExecutions(checkExecutionSetup)},
+	{"settings", perQueue, ofExecutions(checkApplicationSettings)},
+	{"process-clocks", perQueue, checkClockSkewBetweenProcesses},
+	{"work", perQueue, ofExecutions(checkExecutionBacklog)},
+	{"schedules", perQueue, checkSchedules},
+	{"limits", perQueue, checkLimits},
+	{"forgotten", perQueue, ofExecutions(checkEntriesInvisibleToRelays)},
+	{"outbox-setup", once, ofOutbox(checkOutboxSetup)},
+	{"outbox-work", once, ofOutbox(checkOutboxBacklog)},
+	{"queues", once, noteUncheckedQueues},
 }
 
 const readRoleAdvice = "connect as a user with the read role on the database"
@@ -73,7 +83,9 @@ type checkup struct {
 	limitsErr           error       // the cause if that is unknown
 	isRouter            bool
 	cluster             *shardkey.Cluster // nil unless the server is a router and the user may read its catalog
+	queues              []*checkup        // nil if a flag selects one part
 	currentCheckName    string
+	currentQueue        *string // nil unless the current check concerns a queue
 	findings            []finding
 	skipRemainingChecks bool // true after a failure that makes the remaining checks meaningless
 }
@@ -81,6 +93,7 @@ type checkup struct {
 // finding is one result of the doctor subcommand. Scripts depend on its JSON field names.
 type finding struct {
 	Check   string   `json:"check"`
+	Queue   *string  `json:"queue,omitempty"` // nil unless the finding concerns a queue, whose name may be empty
 	Level   severity `json:"level"`
 	Problem string   `json:"what,omitempty"`
 	Fix     string   `json:"do,omitempty"`
@@ -96,12 +109,17 @@ const (
 )
 
 func (x *checkup) addFinding(level severity, problem, fix string) {
-	x.findings = append(x.findings, finding{Check: x.currentCheckName, Level: level, Problem: redactURIs(problem), Fix: redactURIs(fix)})
+	x.findings = append(x.findings, x.newFinding(level, problem, fix))
+}
+
+func (x *checkup) newFinding(level severity, problem, fix string) finding {
+	return finding{Check: x.currentCheckName, Queue: x.currentQueue, Level: level, Problem: redactURIs(problem), Fix: redactURIs(fix)}
 }
 
 // noteUnchecked reports that all or part of the current check was not made.
 func (x *checkup) noteUnchecked(problem, fix string) {
-	f := finding{Check: x.currentCheckName, Level: severityNote, Problem: redactURIs(problem), Fix: redactURIs(fix), Skipped: true}
+	f := x.newFinding(severityNote, problem, fix)
+	f.Skipped = true
 	if !slices.Contains(x.findings, f) {
 		x.findings = append(x.findings, f)
 	}
@@ -121,16 +139,30 @@ func doctorCommand(*flag.FlagSet) commandFunc {
 			return x.printReport()
 		}
 		x.database = a.client.Database(a.dbName)
-		for _, c := range doctorChecks {
-			if x.skipRemainingChecks {
-				break
-			}
-			if err := x.runCheck(ctx, c.name, c.run); err != nil {
-				return err
-			}
+		if err := x.runChecks(ctx, false); err != nil {
+			return err
+		}
+		if err := x.checkQueues(ctx); err != nil {
+			return err
 		}
 		return x.printReport()
 	}
+}
+
+// runChecks returns an error only if ctx is done.
+func (x *checkup) runChecks(ctx context.Context, onlyPerQueue bool) error {
+	for _, c := range doctorChecks {
+		if x.skipRemainingChecks || onlyPerQueue && c.scope != perQueue {
+			continue
+		}
+		if x.currentQueue = nil; x.useFlow && c.scope == perQueue {
+			x.currentQueue = &x.queueName
+		}
+		if err := x.runCheck(ctx, c.name, c.run); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // runCheck runs one check. If the check returns an error, runCheck records the error as a finding. runCheck
@@ -188,7 +220,7 @@ func (x *checkup) printFindings(level severity, label string) {
 		if f.Level != level || f.Problem == "" {
 			continue
 		}
-		x.printf("%s  %s\n", label, wrapText(f.Check+": "+escapeLine(f.Problem)+".", indent))
+		x.printf("%s  %s\n", label, wrapText(f.Check+f.queueSuffix()+": "+escapeLine(f.Problem)+".", indent))
 		if f.Fix != "" {
 			x.printf("%s-> %s\n", indent, wrapText(escapeLine(f.Fix)+".", indent+"   "))
 		}
@@ -198,7 +230,9 @@ func (x *checkup) printFindings(level severity, label string) {
 // mergeEqualFindings lists the checks that were skipped for the same reason in one finding.
 func mergeEqualFindings(findings []finding) (merged []finding) {
 	for _, f := range findings {
-		i := slices.IndexFunc(merged, func(m finding) bool { return f.Skipped && m.Problem == f.Problem && m.Fix == f.Fix })
+		i := slices.IndexFunc(merged, func(m finding) bool {
+			return f.Skipped && m.Problem == f.Problem && m.Fix == f.Fix && m.queueSuffix() == f.queueSuffix()
+		})
 		if i < 0 {
 			merged = append(merged, f)
 		} else {
@@ -208,14 +242,16 @@ func mergeEqualFindings(findings []finding) (merged []finding) {
 	return merged
 }
 
+// printPassedChecks prints a line for each queue that checkQueues has checked, after one for all other checks.
 func (x *checkup) printPassedChecks() {
-	var names []string
+	var suffixes []string
+	names := map[string][]string{}
 	for _, f := range x.findings {
-		if f.Level == severityOK && f.Problem == "" {
-			names = append(names, f.Check)
+		if suffix := f.queueSuffix(); f.Level == severityOK && f.Problem == "" {
+			suffixes, names[suffix] = append(suffixes, suffix), append(names[suffix], f.Check)
 		}
 	}
-	if len(names) > 0 {
-		x.printf("ok    %s\n", wrapText(strings.Join(names, ", "), "      "))
+	for _, suffix := range slices.Compact(suffixes) {
+		x.printf("ok    %s\n", wrapText(strings.Join(names[suffix], ", ")+suffix, "      "))
 	}
 }

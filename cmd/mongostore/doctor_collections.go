@@ -2,9 +2,7 @@ package main
 
 import (
 	"context"
-	"maps"
 	"slices"
-	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -21,7 +19,10 @@ func checkDatabaseHasStore(ctx context.Context, x *checkup) error {
 		x.skipRemainingChecks = true
 		return err
 	}
-	if x.hasExecutionsCollection() && !x.useOutbox || x.hasOutbox() {
+	if err := x.findQueues(ctx); err != nil {
+		return err
+	}
+	if x.hasExecutionsCollection() && !x.useOutbox || x.hasOutbox() || len(x.queues) > 0 {
 		x.notePrefixWithoutStore()
 		return nil
 	}
@@ -84,7 +85,7 @@ func (x *checkup) readCollections(ctx context.Context) error {
 // store is not worth a note, because an application may use only the other store.
 func (x *checkup) notePrefixWithoutStore() {
 	const problem = " does not exist, so that store was not checked"
-	if name := x.names.executions; x.configPrefix != "" && !x.hasExecutionsCollection() && !x.forbidden[name] {
+	if name := x.names.executions; x.configPrefix != "" && len(x.queues) == 0 && !x.hasExecutionsCollection() && !x.forbidden[name] {
 		x.addFinding(severityNote, name+problem, "check -prefix and MONGOSTORE_PREFIX")
 	}
 	if name := x.names.deliveries; x.outboxPrefix != "outbox_" && !x.useFlow && !x.hasOutbox() && !x.forbidden[name] {
@@ -103,7 +104,7 @@ func (x *checkup) hasOutbox() bool {
 
 // seesNoStore reports whether the user may not read the selected store, and no other store takes its place.
 func (x *checkup) seesNoStore() bool {
-	return x.forbidden[x.selectedCollection()] && !x.hasOutbox()
+	return x.forbidden[x.selectedCollection()] && !x.hasOutbox() && len(x.queues) == 0
 }
 
 // requiredCollections returns the collections on which an application needs privileges.
@@ -130,6 +131,16 @@ func ofExecutions(check doctorCheck) doctorCheck {
 	}
 }
 
+// ofStores leaves a check out if the database has only queues, which are checked separately.
+func ofStores(check doctorCheck) doctorCheck {
+	return func(ctx context.Context, x *checkup) error {
+		if len(x.requiredCollections()) == 0 {
+			return errNotApplicable
+		}
+		return check(ctx, x)
+	}
+}
+
 // ofOutbox restricts a check to a database with an outbox, and leaves it out if a queue is selected.
 func ofOutbox(check doctorCheck) doctorCheck {
 	return func(ctx context.Context, x *checkup) error {
@@ -153,18 +164,4 @@ func (x *checkup) runIfPresent(ctx context.Context, collection string, check doc
 
 func (x *checkup) skipForbidden(collection string) {
 	x.skipCheck("this user may not read "+x.dbName+"."+collection, "if the application uses that collection, "+grantAdvice)
-}
-
-// noteUncheckedQueues names the queues of workflow runs, which doctor checks only if one is selected.
-func noteUncheckedQueues(_ context.Context, x *checkup) error {
-	queues := x.queuesAmong(slices.Collect(maps.Keys(x.collections)))
-	if x.useFlow || len(queues) == 0 {
-		return errNotApplicable
-	}
-	var commands []string
-	for _, queue := range queues {
-		commands = append(commands, "`mongostore doctor "+x.queueFlag(queue)+"`")
-	}
-	x.noteUnchecked("the database also has workflow runs, which were not checked", "run "+strings.Join(commands, " and "))
-	return nil
 }

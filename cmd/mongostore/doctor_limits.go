@@ -88,6 +88,7 @@ func (x *checkup) checkLimit(ctx context.Context, r *limits.Report) error {
 			x.noteStoppedQuota(r.Name, k.Key, k.Use)
 		}
 	}
+	x.noteLongWaits(r)
 	idle, err := x.limits.IdleHolders(ctx, r.Name)
 	if errors.Is(err, mongostore.ErrNotFound) {
 		return nil
@@ -108,6 +109,30 @@ func (x *checkup) noteStoppedQuota(limit, key string, u limits.Use) {
 	}
 	x.addFinding(severityNote, nameQuota(limit, key)+" admits nothing, and "+pluralizeTickets(u.Waiting),
 		"to return to the declared quota, run "+x.suggest(reset, limit))
+}
+
+// longWaitAfter separates a key that may be stuck behind its quota from an ordinary backlog.
+const longWaitAfter = 15 * time.Minute
+
+// noteLongWaits names the keys that have waited longest. It leaves stopped quotas to noteStoppedQuota.
+func (x *checkup) noteLongWaits(r *limits.Report) {
+	keys := slices.DeleteFunc(slices.Clone(r.Keys), func(k limits.KeyUse) bool {
+		return k.Waiting == 0 || x.now().Sub(k.WaitingSince) <= longWaitAfter || k.Quota.Concurrency < 0
+	})
+	if len(keys) == 0 || r.Quota.Concurrency < 0 {
+		return
+	}
+	slices.SortStableFunc(keys, func(a, b limits.KeyUse) int { return a.WaitingSince.Compare(b.WaitingSince) })
+	var waits []string
+	for _, k := range keys {
+		name := "key " + shellQuoteID(k.Key)
+		if k.Key == "" {
+			name = "work without a key"
+		}
+		waits = append(waits, name+" for "+x.formatAge(k.WaitingSince))
+	}
+	x.addFinding(severityNote, "work has been waiting for limit "+shellQuoteID(r.Name)+" for over 15 minutes: "+joinFirst(waits),
+		"run "+x.suggestForLimit("limits", r.Name)+" to see the quotas and the runs that hold the slots, then end those runs or raise the quota")
 }
 
 // reportIdleHolders has one finding per cause. The slots are a problem only if they fill a quota for which tickets wait.

@@ -30,7 +30,7 @@ func TestDoctorFindsLimitsThatNoEngineServes(t *testing.T) {
 
 	s.drain(t)
 	s.now = s.clock.Now
-	require.Contains(t, s.limitFindings(t), "limits ok", "an old backlog with a recent pass")
+	require.Contains(t, s.limitFindings(t), "limits note", "an old backlog with a recent pass")
 	s.clock.Advance(time.Hour)
 	require.NoError(t, s.engine.Cancel(t.Context(), "a2"))
 	s.enqueue(t, "imports", "acme", "a3")
@@ -109,7 +109,7 @@ func TestDoctorFindsIdleHolders(t *testing.T) {
 
 	s.enqueue(t, "imports", "bolt", "panic")
 	s.drain(t)
-	note := s.doctorReport(t, "-flow", exitOK)["limits note"]
+	note := s.doctorReport(t, "-flow", exitProblemFound)["limits note"]
 	require.Contains(t, note, "1 blocked run holds a slot of limit imports (panic)")
 	s.paste(t, note)
 	require.Contains(t, s.doctorReport(t, "-flow", exitOK), "limits ok")
@@ -147,7 +147,7 @@ func testLimitsWithRole(t *testing.T, root *roleFixture) {
 
 	root.requireRun(t, "setup -flow -limits -yes", exitOK)
 	user.withLimits(t).backlog(t)
-	require.Contains(t, user.doctorReport(t, "-flow", exitOK), "limits ok")
+	require.Contains(t, user.doctorReport(t, "-flow", exitOK), "limits note")
 	user.requireRun(t, "limits", exitOK, "holders   2")
 	require.NotContains(t, user.requireRun(t, "limits set imports -key acme -rate 5 -per 1m -yes", exitOK).err, "failed")
 	root.overwrite(t, limitsCollection, "imports", "version", "one")

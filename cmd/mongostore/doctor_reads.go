@@ -24,7 +24,7 @@ const journalIntervalAdvice = "if the shard has one member, start it with --jour
 // for the periodic flush of the journal. The check times such reads, because reading the setting needs a cluster
 // privilege. It reports only notes, because slow reads break no guarantee.
 func checkLinearizableReads(ctx context.Context, x *checkup) error {
-	probes := []shardkey.Probe{{Collection: x.requiredCollections()[0], Filter: matchNothingOnAllShards}}
+	probes := []shardkey.Probe{{Collection: x.probedCollection(), Filter: matchNothingOnAllShards}}
 	if x.cluster != nil && len(x.cluster.Probes) > 0 {
 		probes = x.cluster.Probes
 	}

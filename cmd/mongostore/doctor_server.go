@@ -157,7 +157,7 @@ func checkMajorityOfReplicaSet(ctx context.Context, x *checkup) error {
 	unreachable := x.unreachableMembers(ctx)
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	coll := x.database.Collection(x.requiredCollections()[0], options.Collection().SetWriteConcern(writeconcern.Majority()))
+	coll := x.database.Collection(x.probedCollection(), options.Collection().SetWriteConcern(writeconcern.Majority()))
 	matchNothing := bson.D{{Key: "_id", Value: ""}}
 	_, err := coll.UpdateOne(ctx, matchNothing, bson.D{{Key: "$set", Value: bson.D{{Key: "version", Value: 0}}}})
 	detail := ""

@@ -74,7 +74,7 @@ func checkDistribution(ctx context.Context, x *checkup) error {
 	if x.skipWithoutCatalog() {
 		return nil
 	}
-	if len(x.cluster.Keys) == 0 {
+	if !slices.ContainsFunc(x.shardableCollections(), func(c shardableCollection) bool { return x.cluster.Keys[c.name] != nil }) {
 		return errNotApplicable
 	}
 	for _, c := range x.shardableCollections() {

@@ -128,7 +128,7 @@ func checkMajorityOfEachShard(ctx context.Context, x *checkup) error {
 	update := bson.D{{Key: "$set", Value: bson.D{{Key: "version", Value: 0}}}}
 	majority := options.Collection().SetWriteConcern(writeconcern.Majority())
 	if x.cluster == nil {
-		switch _, err := x.database.Collection(x.requiredCollections()[0], majority).UpdateMany(ctx, matchNothingOnAllShards, update); {
+		switch _, err := x.database.Collection(x.probedCollection(), majority).UpdateMany(ctx, matchNothingOnAllShards, update); {
 		case isShardUnavailable(err):
 			x.reportNoMajority("a shard")
 		case err != nil:

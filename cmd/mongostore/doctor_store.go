@@ -17,6 +17,13 @@ import (
 )
 
 func checkExecutionSetup(ctx context.Context, x *checkup) error {
+	if err := x.checkRequiredSetup(ctx); err != nil || !x.useFlow {
+		return err
+	}
+	return x.noteMissingRunIndexes(ctx)
+}
+
+func (x *checkup) checkRequiredSetup(ctx context.Context) error {
 	others := []string{x.names.counters}
 	if x.useFlow {
 		others = append(others, x.names.checkpoints)

@@ -55,6 +55,9 @@ func (x *checkup) checkBacklog(ctx context.Context, store backend, readSplit wor
 		split, err = readSplit(ctx) // after an error, the overdue work is still reported
 		x.reportOverdueWork(overdue, s.countByName("leased")+s.countByName("processing") > 0, split, hints)
 	}
+	if runs, isQueue := store.(runBackend); isQueue && s.countByName("failing") > 0 {
+		err = x.reportFailingRuns(ctx, runs.executionBackend)
+	}
 	x.reportCounts(s, hints.storeFlag)
 	return err
 }
@@ -81,8 +84,9 @@ func (x *checkup) reportCounts(s storeStats, storeFlag string) {
 	if n := s.countByName("backing_off"); n > 0 {
 		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors; after a fix, `mongostore retry"+storeFlag+" -all -yes` ends the backoffs")
 	}
-	if n := s.countByName("retrying"); n > 0 {
-		x.addFinding(severityNote, pluralize(n, "run is", "runs are")+" retrying a failing step or blocked by a bug", "run `mongostore stuck"+storeFlag+"` to see the errors")
+	if n := s.countByName("retrying") - s.countByName("failing"); n > 0 {
+		x.addFinding(severityNote, pluralize(n, "run is", "runs are")+" retrying a step that began to fail recently",
+			"run `mongostore stuck"+storeFlag+"` to see the errors")
 	}
 	if n := s.countByName("paused"); n > 0 {
 		singular, plural := "execution is", "executions are"

@@ -12,7 +12,6 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -30,8 +29,6 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		case i < 3000: // has a pending event and an overdue timer
 			doc = append(doc, bson.E{Key: "outbox", Value: bson.A{bson.D{{Key: "seq", Value: i + 1}}}}, bson.E{Key: "due_at", Value: now},
 				bson.E{Key: "timers", Value: bson.D{{Key: "a", Value: now - 900}}}, bson.E{Key: "timer_at", Value: now - 900})
-		case i >= 5990:
-			doc[2].Value = runformat.Retrying
 		case i < 3010:
 			doc = append(doc, bson.E{Key: "finished_at", Value: now - 900})
 		}
@@ -76,7 +73,6 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		{"pending work by definition", func() error { _, err := doctor.splitByDefinition(ctx, x); return err }, 3000},
 		{"pending work by handler", func() error { _, err := doctor.splitByHandler(ctx, d); return err }, 1},
 		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
-		{"retrying runs", func() error { _, err := (runBackend{x}).countRetrying(ctx); return err }, 10},
 		{"the limits that runs wait for", func() error { _, err := doctor.reportUnstoredLimits(ctx, nil); return err }, 1},
 		{"a run's indexed tickets", func() error { _, err := x.hasField(ctx, "x-4000", "tickets.limit"); return err }, 1},
 		{"a run in another queue", func() error { require.True(t, a.queueHasRun(ctx, "", "x-0050")); return nil }, 1},

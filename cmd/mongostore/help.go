@@ -18,8 +18,7 @@ const overviewTemplate = `mongostore inspects and repairs the MongoDB data of th
   mongostore dead -causes  count dead letters by cause
 
 Commands ("help all" describes each in a line, and "help COMMAND" in full):
-%s
-Global flags:
+%sGlobal flags:
   -outbox  operate on the events of package outbox instead of executions
   -flow    operate on workflow runs; -queue NAME selects a named queue
   -json    print one JSON value per line
@@ -39,7 +38,7 @@ type commandGroup struct {
 func commandGroups() []commandGroup {
 	inspect, change, runs := commandGroup{title: "Inspect"}, commandGroup{title: "Change"}, commandGroup{title: "Runs"}
 	for _, c := range inspectionSubcommands {
-		if c.argsSynopsis == "RUN" {
+		if c.impliesFlow() {
 			runs.commands = append(runs.commands, c)
 		} else {
 			inspect.commands = append(inspect.commands, c)
@@ -111,13 +110,27 @@ var subcommandHelpDetails = map[string]string{
   are 0. Runs that wait for a limit are not counted; see limits.
 `,
 	"limits": `  Holders have a slot, and starts count against a rate. The keys are the fullest
-  ones, and those with an override. It implies -flow.
+  ones, and those with an override. With NAME, it also lists the runs that hold
+  slots. It implies -flow.
   To change a limit, see "help limits set" and "help limits repair".
   Put -- before a NAME that starts with a dash, or is set or repair.
 `,
 	"limits set": `  The parts of the quota that no flag names stay as they are now. An override
   outlasts deploys. A lower quota stops no run or step that has a slot.
   Example: mongostore limits set imports -key acme -concurrency 10 -yes
+`,
+	"schedules": `  The state is active, stopped, blocked, paused, overdue, or held_up by an
+  unfinished run. It implies -flow. See also "help schedules restart".
+`,
+	"schedules restart": "  The times that have passed get no run. To end a pause, use resume.\n",
+	"doctor": `  It checks the execution store, the outbox and every queue that it finds.
+  With -flow or -queue, it checks only that queue.
+`,
+	"monitor": `  It shows the execution store, the outbox and every queue that it finds, also
+  later. With -outbox, -flow or -queue, it shows only that part.
+`,
+	"stuck": `  With -flow, it first lists the failing runs: those that are blocked, or have a
+  step that has been failing for StuckAfter. Other retrying runs come last.
 `,
 	"limits repair": "  It reads every run of the queue, and is safe while the application runs.\n",
 	"purge":         "  Executions with dead letters are kept until you requeue or discard those.\n",

@@ -22,11 +22,7 @@ func limitsCommand(*flag.FlagSet) commandFunc {
 			return err
 		}
 		if len(names) > 0 {
-			r, err := a.readLimit(ctx, set, names[0])
-			if err != nil {
-				return err
-			}
-			return a.printLimits([]*limits.Report{r}, maxKeysOfOneLimit)
+			return a.showLimit(ctx, set, names[0])
 		}
 		reports, err := set.Reports(ctx)
 		if len(reports) == 0 && (err == nil || isForbiddenAndUnused(ctx, set, err)) {
@@ -36,8 +32,22 @@ func limitsCommand(*flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		return a.printLimits(reports, maxKeysOfEachLimit)
+		return a.printLimits(reports, nil, maxKeysOfEachLimit)
 	}
+}
+
+func (a *app) showLimit(ctx context.Context, set *limits.Set, name string) error {
+	r, err := a.readLimit(ctx, set, name)
+	if err != nil {
+		return err
+	}
+	var slots []limits.Slot
+	if r.Holders > 0 {
+		if slots, err = set.Slots(ctx, name); err != nil {
+			return err
+		}
+	}
+	return a.printLimits([]*limits.Report{r}, slots, maxKeysOfOneLimit)
 }
 
 const storeLimitsAdvice = "an engine stores those in its Options.Limits when it runs"

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"cmp"
+	"slices"
 	"strconv"
 	"time"
 
@@ -19,6 +21,12 @@ type limitRow struct {
 	PassedAt time.Time       `json:"passed_at,omitzero"`
 	Damage   string          `json:"damage,omitempty"`
 	Keys     []keyRow        `json:"keys"`
+	Slots    []slotRow       `json:"slots,omitempty"` // only if the limit is named
+}
+
+type slotRow struct {
+	Run string `json:"run"`
+	Key string `json:"key"`
 }
 
 type declaredQuotas struct {
@@ -48,7 +56,7 @@ type quotaRow struct {
 
 func newQuotaRow(q limits.Quota) *quotaRow { return &quotaRow{q.Concurrency, q.Rate, q.Per.Seconds()} }
 
-func newLimitRow(r *limits.Report) limitRow {
+func newLimitRow(r *limits.Report, slots []limits.Slot) limitRow {
 	newUseRow := func(u limits.Use, isOverridden bool) useRow {
 		row := useRow{Overridden: isOverridden, Holders: u.Holders, Starts: u.Starts, Waiting: u.Waiting, WaitingSince: u.WaitingSince}
 		if r.Declared != nil {
@@ -67,6 +75,9 @@ func newLimitRow(r *limits.Report) limitRow {
 	for _, k := range r.Keys {
 		row.Keys = append(row.Keys, keyRow{k.Key, newUseRow(k.Use, isKeyOverridden(r, k.Key))})
 	}
+	for _, slot := range slots {
+		row.Slots = append(row.Slots, slotRow(slot))
+	}
 	return row
 }
 
@@ -76,12 +87,12 @@ func isKeyOverridden(r *limits.Report, key string) bool {
 	return ok && key != ""
 }
 
-// printLimits prints all reports, and then returns an error if a limit is damaged.
-func (a *app) printLimits(reports []*limits.Report, maxKeys int) error {
+// printLimits prints all reports, and then returns an error if a limit is damaged. slots is nil unless there is one report.
+func (a *app) printLimits(reports []*limits.Report, slots []limits.Slot, maxKeys int) error {
 	var damaged *exitError
 	for i, r := range reports {
 		if a.jsonOutput {
-			if err := a.printJSON(newLimitRow(r)); err != nil {
+			if err := a.printJSON(newLimitRow(r, slots)); err != nil {
 				return err
 			}
 		} else {
@@ -90,6 +101,7 @@ func (a *app) printLimits(reports []*limits.Report, maxKeys int) error {
 			}
 			a.printLimit(r)
 			a.printKeys(r, maxKeys)
+			a.printSlots(r, slots)
 		}
 		switch {
 		case r.Err != nil && damaged == nil:
@@ -209,5 +221,28 @@ func (a *app) printKeys(r *limits.Report, maxKeys int) {
 	_ = t.Flush() // the command ignores write errors in all text output
 	if omitted > 0 {
 		a.printf("  ... %s; use -json to show all\n", pluralize(omitted, "more key", "more keys"))
+	}
+}
+
+// printSlots names the runs that hold slots. Those of the keys that have waited longest come first.
+func (a *app) printSlots(r *limits.Report, slots []limits.Slot) {
+	if len(slots) == 0 {
+		return
+	}
+	waited := map[string]time.Duration{}
+	for _, k := range r.Keys {
+		if k.Waiting > 0 {
+			waited[k.Key] = max(a.now().Sub(k.WaitingSince), 1)
+		}
+	}
+	slices.SortStableFunc(slots, func(a, b limits.Slot) int { return cmp.Compare(waited[b.Key], waited[a.Key]) })
+	a.printf("\n")
+	t := a.newTableWriter([]string{"  KEY", "RUN THAT HOLDS A SLOT"})
+	for _, slot := range slots[:min(len(slots), defaultRowLimit)] {
+		t.addRow([]string{"  " + shellQuoteID(slot.Key), shellQuoteID(slot.Run)})
+	}
+	_ = t.Flush() // the command ignores write errors in all text output
+	if omitted := len(slots) - defaultRowLimit; omitted > 0 {
+		a.printf("  ... %s; use -json to show all\n", pluralize(omitted, "more slot", "more slots"))
 	}
 }

@@ -74,6 +74,10 @@ func TestLimitsShowsQuotasAndTheirUse(t *testing.T) {
   1        -       2        1h 1m   -               acme
   1        -       0        -       -               bolt
   0        -       0        -       admits nothing  "$(printf 'cold\033]0;x\007')"
+
+  KEY   RUN THAT HOLDS A SLOT
+  acme  a1
+  bolt  b1
 `, s.requireRun(t, "limits -flow imports", exitOK).out)
 	s.requireRun(t, "limits", exitOK, shellQuoteID(awkwardLimit)+"\n  total     concurrency 1\n", "\n\nimports\n")
 	require.Len(t, s.requireRun(t, "limits -json", exitOK).jsonLines(t), 2)
@@ -95,9 +99,9 @@ func TestLimitsSaysWhatItLeavesOut(t *testing.T) {
 	}
 	var out strings.Builder
 	a := &app{processEnvironment: processEnvironment{stdout: &out, now: time.Now}}
-	require.NoError(t, a.printLimits([]*limits.Report{r}, maxKeysOfEachLimit))
+	require.NoError(t, a.printLimits([]*limits.Report{r}, nil, maxKeysOfEachLimit))
 	require.Regexp(t, `(?s)more than 10000.*capped.* k4\n[^\n]*unlimited +k8\n  \.\.\. 3 more keys; use -json`, out.String())
-	require.True(t, newLimitRow(r).Capped)
+	require.True(t, newLimitRow(r, nil).Capped)
 }
 
 func TestLimitsSetKeepsTheOtherPartsOfAQuota(t *testing.T) {
@@ -245,7 +249,7 @@ func TestLimitsRepair(t *testing.T) {
 	require.Contains(t, s.doctorReport(t, "-flow", exitProblemFound)["limits bad"], "has lost its declared quotas")
 	s.requireAdmitted(t, "a2", false)
 	s.requireRun(t, "limits imports", exitOK, "total     concurrency 2", "holders   2")
-	require.Contains(t, s.doctorReport(t, "-flow", exitOK), "limits ok")
+	require.Contains(t, s.doctorReport(t, "-flow", exitOK)["limits note"], "key acme for 1h")
 }
 
 func TestRepairReturnsARunToItsLimit(t *testing.T) {
@@ -306,7 +310,7 @@ func TestQueuedRunNamesItsLimit(t *testing.T) {
 	s.requireRun(t, "delete -flow a1 -yes", exitOK)
 }
 
-func TestRetryThatWaitsForASlotIsNotStuck(t *testing.T) {
+func TestRetryThatWaitsForASlotHasNoBackoff(t *testing.T) {
 	t.Parallel()
 	s := newLimitsFixture(t)
 	s.now = s.clock.Now
@@ -316,7 +320,10 @@ func TestRetryThatWaitsForASlotIsNotStuck(t *testing.T) {
 	s.requireRun(t, "limits set imports -stop -yes", exitOK)
 	s.requireRun(t, "retry -flow step -yes", exitOK, "retry: 1 of 1 run")
 	s.drain(t)
-	s.requireRun(t, "stuck -flow", exitOK, "nothing is stuck")
+	s.requireRun(t, "stuck -flow", exitOK, "waiting to retry")
+	s.requireNoChange(t, "retry -flow step", "it waits for a slot")
+	s.requireNoChange(t, "resume -flow step", "it waits for a slot")
+	s.requireNoChange(t, "retry -flow -all", "already due")
 	s.requireRun(t, "show -flow step", exitOK, "why         waiting for limit imports acme\n")
 }
 
@@ -350,7 +357,7 @@ func TestSetupOfLimits(t *testing.T) {
 
 	for line, code := range map[string]int{
 		"stats": exitNotFound, "stats -flow": exitNotFound, "monitor -listen 0": exitNotFound, "doctor": exitProblemFound,
-		"doctor -prefix app_": exitProblemFound, "doctor -prefix app_ -queue slow": exitOK, "after-restore": exitNotFound,
+		"doctor -prefix app_": exitOK, "doctor -prefix app_ -queue slow": exitOK, "after-restore": exitNotFound,
 		"after-restore -prefix app_": exitDryRun, "stuck -prefix app_ -queue slow": exitOK, "show -prefix app_ -queue slow x": exitNotFound,
 	} {
 		r := s.requireRun(t, line, code)

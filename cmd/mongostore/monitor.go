@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -9,10 +8,7 @@ import (
 	"net"
 	"net/http"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
-
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/webserver"
 	"github.com/execstore/mongostore/monitor"
 )
@@ -35,13 +31,16 @@ func monitorCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		opts := monitor.Options{Actions: *actions, ControlActions: *actions, PermanentActions: *actions}
+		opts := monitor.Options{Actions: *actions, ControlActions: *actions, PermanentActions: *actions, BulkActions: *actions}
 		if *hidePayloads {
 			opts.Payload = func(p monitor.Payload) string { return fmt.Sprintf("(%d bytes hidden)", len(p.Data)) }
 		}
 		pages, err := a.newMonitor(ctx, opts)
 		if err != nil {
 			return err
+		}
+		if m, ok := pages.(*databaseMonitor); ok {
+			defer m.close()
 		}
 		listener, err := net.ListenTCP(networkOf(address), address)
 		if err != nil {
@@ -70,8 +69,7 @@ func (a *app) printMonitorStarted(s monitorStarted) error {
 	return nil
 }
 
-// newMonitor returns the pages of the selected store. If the flags select none, they show both the execution store
-// and the outbox, or whichever of them exists.
+// newMonitor returns the pages of the selected store. If the flags select none, they show every part of the database.
 func (a *app) newMonitor(ctx context.Context, opts monitor.Options) (http.Handler, error) {
 	if a.useOutbox {
 		o, err := a.openOutbox(ctx)
@@ -88,61 +86,18 @@ func (a *app) newMonitor(ctx context.Context, opts monitor.Options) (http.Handle
 	case err != nil && (a.useFlow || toExitError(err).exitCode != exitNotFound):
 		return nil, err
 	}
-	pages, pagesErr := a.newMonitorOfBothStores(ctx, x, opts)
-	if pages == nil {
-		return nil, cmp.Or(pagesErr, err)
+	m := &databaseMonitor{app: a, opts: opts, stores: map[string]*mongostore.Store{}}
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	if discoveryErr := m.refresh(ctx); discoveryErr != nil {
+		return nil, discoveryErr
 	}
-	a.noteQueuesNotMonitored(ctx)
-	return pages, nil
-}
-
-// newMonitorOfBothStores leaves out an absent store, and an unreadable store if the other one is readable. x is nil
-// if the execution store is absent. The result is nil if there is nothing to show.
-func (a *app) newMonitorOfBothStores(ctx context.Context, x *executionBackend, opts monitor.Options) (http.Handler, error) {
-	executions, executionsErr := a.probeCollection(ctx, a.names.executions)
-	deliveries, err := a.probeCollection(ctx, a.names.deliveries)
-	if err = cmp.Or(executionsErr, err); err != nil {
+	parts := m.current.Load()
+	if parts.isEmpty() && err != nil {
 		return nil, err
 	}
-	var store *mongostore.Store
-	if x != nil {
-		store = x.Store
+	for _, collection := range parts.unreadable { // that is no error, because the application may not have that store
+		a.logf("this user may not read %s.%s, so that store is not shown if it exists", a.dbName, collection)
 	}
-	if deliveries == collectionPresent {
-		o, err := a.newOutboxBackend()
-		if err != nil {
-			return nil, err
-		}
-		opts.Outbox = o.Store
-	}
-	switch {
-	case store == nil && opts.Outbox == nil:
-		return nil, nil
-	case executions == collectionForbidden && opts.Outbox != nil:
-		return a.noteUnreadableStore(monitor.New(nil, opts), a.names.executions), nil
-	case deliveries == collectionForbidden:
-		return a.noteUnreadableStore(monitor.New(store, opts), a.names.deliveries), nil
-	}
-	return monitor.New(store, opts), nil
-}
-
-// noteUnreadableStore reports a store that the pages leave out, in the log and on the overview. That is no error,
-// because the application may not have that store.
-func (a *app) noteUnreadableStore(pages http.Handler, collection string) http.Handler {
-	a.logf("this user may not read %s.%s, so that store is not shown if it exists", a.dbName, collection)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		pages.ServeHTTP(w, r.WithContext(admin.WithUnreadableStore(r.Context(), collection)))
-	})
-}
-
-func (a *app) noteQueuesNotMonitored(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	names, _, err := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{})
-	if err != nil {
-		a.logf("cannot check whether the database also has workflow runs: %s", toExitError(err).problem)
-	}
-	for _, queue := range a.queuesAmong(names) {
-		a.logf("the database also has workflow runs: see them with `mongostore monitor %s`", a.queueFlag(queue))
-	}
+	return m, nil
 }

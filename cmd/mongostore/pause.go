@@ -104,8 +104,10 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	switch {
 	case s.Err != nil:
 		return nil, s.Err
-	case admin.HasFailedWork(in):
+	case admin.HasFailedWork(in), isRetrying(in) && s.Status != runformat.Waiting:
 		return x.resumeRun(s.ID), nil
+	case isRetrying(in):
+		return nil, needsNoChange(name+" is neither paused nor in a backoff", x.explainWait(in))
 	case s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")
 	case !s.FinishedAt.IsZero():

@@ -78,6 +78,52 @@ func (a *app) queuesAmong(collections []string) (queues []string) {
 	return queues
 }
 
+const partialListingProblem = "this user may not list all collections, so only the queues in its role were found"
+
+// discoverQueues is queuesAmong for a result of listCollectionNames. A partial list may have only the runs of a queue: the role
+// may omit the checkpoints, and an application with that role creates their collection only with the first one.
+func (a *app) discoverQueues(collections []string, isPartial bool) []string {
+	all := slices.Clone(collections)
+	for _, name := range collections {
+		if prefix, ok := strings.CutSuffix(name, "executions"); ok && isPartial {
+			all = append(all, prefix+"checkpoints")
+		}
+	}
+	return slices.Compact(a.queuesAmong(all))
+}
+
+// forQueue returns an app that selects a queue, as -queue does. It shares the connection of a.
+func (a *app) forQueue(name string) *app {
+	q := &app{
+		processEnvironment: a.processEnvironment, client: a.client, dbName: a.dbName, usesDefaultDB: a.usesDefaultDB,
+		configPrefix: a.configPrefix, outboxPrefix: a.outboxPrefix, queueName: name, commands: a.commands, line: a.line,
+	}
+	q.selectStore(true)
+	return q
+}
+
+// suggestForQueues returns a command for each queue, for use in a sentence.
+func (a *app) suggestForQueues(subcommand string, queues []string) string {
+	var commands []string
+	for _, queue := range queues {
+		commands = append(commands, "`mongostore "+a.forQueue(queue).withQueue(subcommand)+"`")
+	}
+	return strings.Join(commands, " and ")
+}
+
+// noteOmittedQueues keeps a report on the execution store from implying that the workflow runs are healthy.
+func (a *app) noteOmittedQueues(ctx context.Context) {
+	if a.useFlow || a.useOutbox {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	names, isPartial, _ := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{}) // on error, name no queue
+	if queues := a.discoverQueues(names, isPartial); len(queues) > 0 {
+		a.logf("workflow runs are not included: see %s", a.suggestForQueues(a.line.cmd.name, queues))
+	}
+}
+
 // executionNotFoundError returns the error for an ID that the selected store lacks. If a queue has a run with
 // that ID, the error names the flag that the user forgot.
 func (a *app) executionNotFoundError(ctx context.Context, id string) error {

@@ -25,7 +25,8 @@ func TestInspectRuns(t *testing.T) {
 	s.requireRun(t, "list -flow -status WAITING", exitOK, "WAITING  order       ok\n")
 	s.requireRun(t, "stats -flow", exitOK, "2  runs with a failing step", "see mongostore stuck -flow")
 	s.requireRun(t, "stats -flow -json", exitOK, `"retrying":2`)
-	s.requireRun(t, "stuck -flow", exitOK, "panic  blocked\n", "retry  retrying at 'step charge'\n    503\\x1b")
+	s.requireRun(t, "stuck -flow", exitOK, "panic  blocked, 1 attempt",
+		"retry  retrying at 'step charge', 1 attempt in 0s, retry in 1h\n    503\\x1b")
 	s.requireRun(t, "stuck -flow -json -limit 1", exitOK, `{"id":"panic","kind":"run","execution":"panic","target":"blocked"`, "truncated")
 	s.requireRun(t, "show -flow ok", exitOK, "why         waiting for signal approval#1\n", "step charge  result after 0s\n    \"receipt\"\n",
 		"signal approval#1  waiting for 0s, deadline in 2d\n", "1 unread signal\n")
@@ -96,7 +97,7 @@ func TestQueueIsSelectedOrSuggested(t *testing.T) {
 	}
 	s.requireRun(t, "-queue slow show r", exitOK, "WAITING")
 	s.requireRun(t, "show absent", exitNotFound, "execution absent not found: run `mongostore list` to")
-	require.Regexp(t, `"check":"queues","level":"note".*doctor -flow. and .mongostore doctor -queue slow`, s.run(t, "doctor", "-json").out)
+	require.Regexp(t, `(?s)"check":"queue-work","queue":"",.*"check":"queue-work","queue":"slow"`, s.run(t, "doctor", "-json").out)
 
 	s.queueVariable = "slow"
 	s.requireRun(t, "show -flow r", exitOK, "WAITING")
@@ -136,7 +137,8 @@ func TestDoctorOnQueue(t *testing.T) {
 	require.Empty(t, s.doctorFindings(t))
 
 	s.start(t, "retry")
-	require.Equal(t, map[any]string{"note": "1 run is retrying a failing step or blocked by a bug: run `mongostore stuck -queue slow` to see the errors\n"}, s.doctorFindings(t))
+	const note = "1 run is retrying a step that began to fail recently: run `mongostore stuck -queue slow` to see the errors\n"
+	require.Equal(t, map[any]string{"note": note}, s.doctorFindings(t))
 
 	earlier, err := flow.New(s.setUpStore(t, mongostore.Config{Clock: mongostoretest.NewClock(time.Now().Add(-time.Hour))}), flow.Options{Queue: "slow"})
 	require.NoError(t, err)

@@ -21,9 +21,10 @@ var remedySubcommands = []subcommand{
 	{"terminate", "RUN...", 1, -1, "make workflow runs fail at once, without undoing their effects", terminateCommand},
 	{"limits set", "NAME", 1, 1, "override the total quota of a limit, or the quota of one key", setLimitCommand},
 	{"limits repair", "NAME", 1, 1, "repair a damaged limit, and restore its holders from the runs", repairLimitCommand},
+	{"schedules restart", "NAME", 1, 1, "continue a schedule that was cancelled or terminated", restartScheduleCommand},
 }
 
-// impliesFlow reports whether the subcommand works only on workflow runs or their limits.
+// impliesFlow reports whether the subcommand works only on workflow runs, or their limits or schedules.
 func (c *subcommand) impliesFlow() bool {
-	return strings.HasPrefix(c.argsSynopsis, "RUN") || strings.HasPrefix(c.name, "limits")
+	return strings.HasPrefix(c.argsSynopsis, "RUN") || strings.HasPrefix(c.name, "limits") || strings.HasPrefix(c.name, "schedules")
 }

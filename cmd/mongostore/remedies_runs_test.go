@@ -31,7 +31,7 @@ func TestRetryPauseAndInterruptRuns(t *testing.T) {
 	require.Equal(t, 2, s.describe(t, "retry").Pending[0].Attempts)
 
 	s.requireChange(t, "pause -flow retry", 1)
-	s.requireRun(t, "stuck -flow", exitOK, "retrying at 'step charge', paused for ")
+	s.requireRun(t, "stuck -flow", exitOK, "retrying at 'step charge', 2 attempts in ", ", paused for ")
 	s.requireRun(t, "show -flow retry", exitOK, "`mongostore resume -flow retry`")
 	s.requireRun(t, "cancel retry", exitDryRun, "run retry is paused")
 	s.requireNoChange(t, "retry -flow -all", "skipping 1 paused run")

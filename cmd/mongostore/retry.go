@@ -37,20 +37,28 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 	}
 	set, seen := &changeSet{app: a}, map[string]bool{}
 	var paused, active, interrupted int
+	var runs []pendingOrDeadEntry
 	for e, err := range filterByCause(labelRunningEntries(store.stuckEntries(ctx)), cause) {
 		switch {
 		case err != nil:
 			return err
 		case !e.PausedAt.IsZero():
 			paused++
-		case e.Kind != "run" && (e.LeasedUntil.After(a.now()) || !e.DueAt.After(a.now())):
+		case e.Kind == "run" && e.Status != runformat.Waiting: // a WAITING run needs a slot, and has no backoff
+			runs = append(runs, e)
+		case e.LeasedUntil.After(a.now()) || !e.DueAt.After(a.now()):
 			active++
 		case e.Error == texts.Interrupted: // its backoff gives the interrupted handler time to stop
 			seen[e.Execution] = true
 			interrupted++
-		case e.Execution == "" || !seen[e.Execution]: // a run can be both stuck and RETRYING
+		case e.Execution == "" || !seen[e.Execution]:
 			seen[e.Execution] = true
 			set.changes = append(set.changes, store.retryNow(e))
+		}
+	}
+	for _, run := range runs {
+		if !seen[run.ID] { // the backoff of its stuck entry comes first
+			set.changes = append(set.changes, store.retryNow(run))
 		}
 	}
 	if cause != "" && len(set.changes)+paused+active+interrupted == 0 {
@@ -96,6 +104,8 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 	switch {
 	case !in.Summary.PausedAt.IsZero():
 		return nil, cannotChange(a.nameItem(id)+" is paused", "use "+a.suggest("resume", id))
+	case in.LeasedUntil.After(now) && x.engine != nil && isRetrying(in): // another step may be in a backoff
+		return x.resumeRun(id), nil
 	case in.LeasedUntil.After(now):
 		return nil, a.alreadyInProgress(id)
 	case hasDueEntry: // only the store can tell whether the entry is in a backoff
@@ -105,7 +115,7 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 		return x.retryNow(pendingOrDeadEntry{Execution: id}), nil
 	case len(in.Dead) > 0:
 		return nil, cannotChange(a.nameItem(id)+" has dead letters, which are not retried", "use "+a.suggestForDeadLetters("requeue", id))
-	case x.engine != nil && in.Summary.Status == runformat.Retrying:
+	case x.engine != nil && isRetrying(in) && in.Summary.Status != runformat.Waiting:
 		return x.resumeRun(id), nil
 	case x.engine != nil && admin.EndedWithFailedCall(in.Data):
 		return nil, cannotChange(a.nameItem(id)+" has finished as FAILED", "to reopen it, use "+a.suggest("resume", id))

@@ -18,7 +18,8 @@ func testEveryCommand(t *testing.T, s *roleFixture) {
 	user, covered := s.application(t), map[string]bool{}
 	requireRun := func(line string, code int, want ...string) {
 		t.Helper()
-		covered[strings.Fields(line)[0]] = true
+		words := strings.Fields(line + " -")
+		covered[words[0]], covered[words[0]+" "+words[1]] = true, true
 		user.requireRun(t, line, code, want...)
 	}
 	for _, store := range []string{"", " -outbox", " -flow"} {
@@ -84,11 +85,15 @@ func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
 		_, err := workflow.Start(t.Context(), id, id)
 		require.NoError(t, err)
 	}
+	workflow.Schedule("sync", nextHalfHour, func(time.Time) string { return "" })
 	_, err = engine.Drain(t.Context())
 	require.NoError(t, err)
-	return withFlag("-flow", "stats", "stats -running", "stuck", "show retry", "stream waiting", "stream -follow fail", "list", "dead"),
-		withFlag("-flow", "signal waiting approval true", "cancel cancelled", "terminate terminated", "terminate deleted", "delete deleted",
-			"resume fail", "retry retry", "pause waiting", "resume waiting", "purge -older 0s")
+	require.NoError(t, engine.Terminate(t.Context(), "schedule sync", "by mistake"))
+	return withFlag("-flow", "schedules", "stats", "stats -running", "stuck", "show retry", "stream waiting",
+			"stream -follow fail", "list", "dead"),
+		append([]string{"schedules restart sync"}, withFlag("-flow", "signal waiting approval true", "cancel cancelled",
+			"terminate terminated", "terminate deleted", "delete deleted",
+			"resume fail", "retry retry", "pause waiting", "resume waiting", "purge -older 0s")...)
 }
 
 func withFlag(flag string, lines ...string) []string {

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -26,6 +28,7 @@ func TestDocumentedRole(t *testing.T) {
 		"MonitorNamesUnreadableStore": testMonitorNamesUnreadableStore,
 		"MissingStoreIsReported":      testMissingStoreIsReported,
 		"Limits":                      testLimitsWithRole,
+		"Queues":                      testQueuesWithRole,
 		"EveryCommand":                testEveryCommand,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -39,9 +42,11 @@ func testDoctorFindsDeadDeliveries(t *testing.T, s *roleFixture) {
 	s.deadDeliveries(t, "e-1", "e-2", "e-3")
 	report := s.application(t).doctorReport(t, "", exitProblemFound)
 	require.Contains(t, report["outbox-work bad"], "3 dead letters need attention")
-	require.Contains(t, report["queues note"], "mongostore doctor -flow")
+	require.Contains(t, report["queues note"], "may not list all collections")
 	require.Contains(t, report["setup note"], "the options of collections and indexes")
 	require.Contains(t, report["outbox-setup note"], "the options of collections and indexes")
+	require.Contains(t, report, "queue-work ok")
+	maps.DeleteFunc(report, func(key, _ string) bool { return strings.HasPrefix(key, queueCheckPrefix) })
 	require.Equal(t, []string{"clocks", "database", "forgotten", "majority", "process-clocks", "rights", "server", "settings", "version", "work"}, passedChecks(report))
 }
 
@@ -82,7 +87,9 @@ func testDoctorFailsIfItSeesNothing(t *testing.T, s *roleFixture) {
 	require.Contains(t, report["database bad"], "requires a login")
 	require.Subset(t, []string{"clocks", "server", "version"}, passedChecks(report))
 
-	for flags, collections := range map[string][]string{"": s.role.Flow, "-outbox": s.role.Executions, "-flow": s.role.Outbox, "-db other": s.role.Executions} {
+	for flags, collections := range map[string][]string{
+		"": {"unrelated"}, "-outbox": s.role.Executions, "-flow": s.role.Outbox, "-db other": s.role.Executions,
+	} {
 		report = s.userOf(t, collections).doctorReport(t, flags, exitProblemFound)
 		require.Contains(t, report["database bad"], "this user may not read", flags)
 		require.Equal(t, []string{"clocks", "server", "version"}, passedChecks(report), flags)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -62,6 +63,17 @@ func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 	if w != nil || s.WriteConcern.J != nil {
 		cfg.WriteConcern = &writeconcern.WriteConcern{W: w, Journal: s.WriteConcern.J}
 	}
+}
+
+// readConfig returns the application's Config, with the stored settings of the selected queue or the execution store.
+func (a *app) readConfig(ctx context.Context) (mongostore.Config, error) {
+	cfg := mongostore.Config{Database: a.dbName, Prefix: a.configPrefix, OpTimeout: operationTimeout, OnDamaged: a.warnDamagedDocument}
+	stored, err := readSettings(ctx, a.collection(a.names.counters))
+	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
+		return cfg, err // do not fall back to defaults: they may differ from the application's settings
+	}
+	stored.applyTo(&cfg)
+	return cfg, nil
 }
 
 // newStoreWithPrefix opens the store or queue with the given collection prefix, with the application's settings.

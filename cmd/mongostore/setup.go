@@ -142,6 +142,7 @@ func (a *app) planSetup(ctx context.Context, opts setupOptions) (setupPlan, erro
 			return setupPlan{}, err
 		}
 		plan.setUp, plan.shard = engine.Setup, engine.Shard
+		plan.collections[0].indexes = slices.Concat(indexes.Executions, indexes.Runs)
 		return a.addLimitsToSetup(ctx, plan, engine.Store(), opts.limits)
 	}
 	return plan, nil
@@ -158,7 +159,7 @@ func (a *app) addLimitsToSetup(ctx context.Context, plan setupPlan, runs *mongos
 	if set == nil {
 		return plan, err
 	}
-	plan.collections[0].indexes = slices.Concat(indexes.Executions, indexes.Tickets)
+	plan.collections[0].indexes = slices.Concat(plan.collections[0].indexes, indexes.Tickets)
 	plan.collections = append(plan.collections, indexedCollection{a.names.limits, a.names.limitNotifications, indexes.Limits})
 	withLimits := func(setUpQueue func(context.Context) error) func(context.Context) error {
 		return func(ctx context.Context) error {

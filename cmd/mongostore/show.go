@@ -141,6 +141,9 @@ func (d executionDetails) print(a *app) {
 	for _, key := range slices.Sorted(maps.Keys(d.Labels)) {
 		field("label", key+"="+d.Labels[key])
 	}
+	if d.runDetails != nil && !d.StartedAt.IsZero() {
+		field("started", formatTime(d.StartedAt)+", "+a.formatAge(d.StartedAt)+" ago")
+	}
 	if !d.UpdatedAt.IsZero() {
 		field("updated", fmt.Sprintf("%s, %s ago, version %d", formatTime(d.UpdatedAt), a.formatAge(d.UpdatedAt), d.Version))
 	}

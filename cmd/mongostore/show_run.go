@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +15,9 @@ import (
 
 // runDetails is what the show subcommand adds for a workflow run. Scripts depend on the JSON field names.
 type runDetails struct {
+	StartedAt       time.Time        `json:"started_at,omitzero"`
+	InProgress      []attemptRow     `json:"in_progress,omitempty"`
+	FailedAttempts  []attemptRow     `json:"failed_attempts,omitempty"`
 	Checkpoints     []checkpointRow  `json:"checkpoints"`
 	PendingCalls    []pendingCall    `json:"pending_calls"`
 	UnreadSignals   int              `json:"unread_signals"`
@@ -21,6 +25,13 @@ type runDetails struct {
 	Items           []itemRow        `json:"items,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
+}
+
+type attemptRow struct {
+	Name   string    `json:"name"`
+	Number int       `json:"attempt"`
+	At     time.Time `json:"at"`
+	Error  string    `json:"error,omitempty"`
 }
 
 type rejectedSignal struct {
@@ -55,6 +66,13 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 		return err
 	}
 	d.runDetails = &runDetails{Checkpoints: []checkpointRow{}, PendingCalls: []pendingCall{}, UnreadSignals: run.UnreadSignals}
+	d.StartedAt = run.StartedAt
+	for _, attempt := range run.InProgress {
+		d.InProgress = append(d.InProgress, attemptRow(attempt))
+	}
+	for _, attempt := range run.FailedAttempts {
+		d.FailedAttempts = append(d.FailedAttempts, attemptRow(attempt))
+	}
 	for _, cp := range run.Checkpoints {
 		row := checkpointRow{Name: cp.Name, Kind: cp.Kind, Error: cp.Error, Attempts: cp.Attempts, At: cp.At, Seconds: cp.Duration.Seconds()}
 		_ = cp.Decode(&row.Value) // Value stays empty if there is none, or if it needs the application's Codec
@@ -154,7 +172,7 @@ func (d executionDetails) awaitedCalls() string {
 	return joinFirst(append(selects, others...))
 }
 
-// print writes the latest checkpoints, the pending calls, the signals and the latest items.
+// print writes the latest checkpoints and attempts, the pending calls, the signals and the latest items.
 func (d *runDetails) print(a *app) {
 	const maxRows = 20
 	if len(d.Checkpoints) > 0 {
@@ -171,6 +189,7 @@ func (d *runDetails) print(a *app) {
 		}
 		a.printCall(formatTime(cp.At)+"  "+cp.Name+"  "+summary, cp.Error+string(cp.Value))
 	}
+	d.printAttempts(a)
 	if len(d.PendingCalls) > 0 {
 		a.printf("\npending calls\n")
 	}
@@ -198,6 +217,21 @@ func (d *runDetails) print(a *app) {
 	}
 	for _, item := range d.Items {
 		a.printf("%s", item.line(a))
+	}
+}
+
+func (d *runDetails) printAttempts(a *app) {
+	if len(d.FailedAttempts) > 0 {
+		a.printf("\nlatest failed attempts, oldest first\n")
+	}
+	for _, attempt := range d.FailedAttempts {
+		a.printCall(fmt.Sprintf("%s  %s  attempt %d", formatTime(attempt.At), attempt.Name, attempt.Number), attempt.Error)
+	}
+	if len(d.InProgress) > 0 {
+		a.printf("\nsteps in progress\n")
+	}
+	for _, attempt := range d.InProgress {
+		a.printCall(fmt.Sprintf("%s  attempt %d, running for %s", attempt.Name, attempt.Number, a.formatAge(attempt.At)), "")
 	}
 }
 

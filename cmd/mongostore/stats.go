@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,6 +22,7 @@ func statsCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
+		defer a.noteOmittedQueues(ctx)
 		if *running {
 			return a.printInProgress(ctx, store, *limit)
 		}
@@ -83,6 +85,9 @@ func watchCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
+// countsWithoutColumn would not fit into the 80 columns of watch.
+var countsWithoutColumn = []string{"completed", "long_running", "failing", "blocked", "stopped_schedules"}
+
 // printStatsLine prints one line of counts, and repeats the header every 20 lines.
 func (a *app) printStatsLine(s storeStats, lineIndex int) error {
 	if a.jsonOutput {
@@ -100,7 +105,7 @@ func (a *app) printStatsLine(s storeStats, lineIndex int) error {
 		fmt.Fprintf(&line, "  %*v", max(minWidth, len(name)), value)
 	}
 	for _, c := range s.counts {
-		if c.name != "completed" && c.name != "long_running" && c.name != "paused" { // two would not fit; paused comes last
+		if !slices.Contains(countsWithoutColumn, c.name) && c.name != "paused" { // paused comes last
 			addColumn(c.name, minWidth, c.value)
 		}
 	}

@@ -16,11 +16,25 @@ func listStuckEntriesCommand(flags *flag.FlagSet) commandFunc {
 			return err
 		}
 		defer a.noteLimits(ctx, store)
+		defer a.noteOmittedQueues(ctx)
 		const emptyMessage = "nothing is stuck"
 		if *causes {
 			return a.printCauseCounts(*limit, emptyMessage, labelRunningEntries(store.stuckEntries(ctx)), func(e pendingOrDeadEntry) time.Time { return e.FailingSince })
 		}
-		return printItems(a, *limit, emptyMessage, store.stuckEntries(ctx), func(e pendingOrDeadEntry) { e.print(a) })
+		return printItems(a, *limit, emptyMessage, store.stuckEntries(ctx), a.newStuckPrinter())
+	}
+}
+
+// newStuckPrinter returns a function that prints entries, with a heading before the runs that do not count as failing yet.
+func (a *app) newStuckPrinter() func(pendingOrDeadEntry) {
+	separator, hasHeading := "", false
+	return func(e pendingOrDeadEntry) {
+		if e.Failing != nil && !*e.Failing && !hasHeading {
+			a.printf("%sretrying for less than StuckAfter, so not counted as failing:\n", separator)
+			hasHeading = true
+		}
+		e.print(a)
+		separator = "\n"
 	}
 }
 

@@ -1,0 +1,179 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/monitor"
+)
+
+// discoveryInterval is the minimum time between two searches for stores and queues.
+const discoveryInterval = 5 * time.Second
+
+// databaseMonitor serves the execution store, the outbox and the queues, including those that are created while it runs.
+type databaseMonitor struct {
+	app     *app
+	opts    monitor.Options
+	current atomic.Pointer[monitoredParts]
+
+	mu           sync.Mutex // held during a discovery, and guards the following fields
+	discoveredAt time.Time
+	stores       map[string]*mongostore.Store // by their settings
+}
+
+// monitoredParts is the result of one discovery.
+type monitoredParts struct {
+	store      *mongostore.Store // nil if it is left out
+	hasOutbox  bool
+	queues     []monitoredQueue
+	unreadable []string // the main collections of stores that the user may not read, and that may not exist
+	unlisted   string   // why queues may be missing
+	pages      http.Handler
+}
+
+type monitoredQueue struct {
+	name   string
+	origin *mongostore.Store
+}
+
+func (p *monitoredParts) isEmpty() bool { return p.store == nil && !p.hasOutbox && len(p.queues) == 0 }
+
+func (m *databaseMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	m.refreshIfDue(context.WithoutCancel(r.Context()))
+	p := m.current.Load()
+	ctx := admin.WithUnreadableStore(r.Context(), strings.Join(p.unreadable, " or "))
+	p.pages.ServeHTTP(w, r.WithContext(admin.WithUnlistedQueues(ctx, p.unlisted)))
+}
+
+// refreshIfDue keeps the known parts after an error. Concurrent requests do not wait for it.
+func (m *databaseMonitor) refreshIfDue(ctx context.Context) {
+	if !m.mu.TryLock() {
+		return
+	}
+	defer m.mu.Unlock()
+	if m.app.now().Sub(m.discoveredAt) < discoveryInterval {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	if err := m.refresh(ctx); err != nil {
+		known := *m.current.Load()
+		known.unlisted = "the search for new queues failed: " + redactURIs(toExitError(err).problem)
+		m.current.Store(&known)
+	}
+}
+
+// refresh replaces the pages only if the parts have changed, because the pages cache what they know about each.
+func (m *databaseMonitor) refresh(ctx context.Context) error {
+	p, err := m.discover(ctx)
+	if m.discoveredAt = m.app.now(); err != nil {
+		return err
+	}
+	if old := m.current.Load(); old != nil && old.store == p.store && old.hasOutbox == p.hasOutbox && slices.Equal(old.queues, p.queues) {
+		p.pages = old.pages
+	} else if p.pages, err = m.newPages(p); err != nil {
+		return err
+	}
+	m.current.Store(p)
+	return nil
+}
+
+func (m *databaseMonitor) discover(ctx context.Context) (*monitoredParts, error) {
+	a, p := m.app, new(monitoredParts)
+	names, isPartial, err := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{})
+	if err != nil && !mongox.IsRejection(err) {
+		return nil, err
+	}
+	if isPartial {
+		p.unlisted = partialListingProblem
+	}
+	for _, name := range a.discoverQueues(names, isPartial) {
+		origin, err := m.openStore(ctx, a.forQueue(name))
+		if err != nil {
+			return nil, err
+		}
+		p.queues = append(p.queues, monitoredQueue{name, origin})
+	}
+	states := map[string]collectionState{}
+	for _, name := range []string{a.names.executions, a.names.deliveries} {
+		if slices.Contains(names, name) {
+			states[name] = collectionPresent
+		} else if isPartial {
+			if states[name], err = a.probeCollection(ctx, name); err != nil {
+				return nil, err
+			}
+		}
+		if states[name] == collectionForbidden {
+			p.unreadable = append(p.unreadable, name)
+		}
+	}
+	p.hasOutbox = states[a.names.deliveries] == collectionPresent
+	// If nothing is readable, the store's pages explain the missing privilege.
+	if state := states[a.names.executions]; state == collectionPresent || state == collectionForbidden && p.isEmpty() {
+		p.store, err = m.openStore(ctx, a)
+		return p, err
+	}
+	return p, nil
+}
+
+// openStore returns a store with the stored settings of the part that a selects. Queues share a store if their settings allow it,
+// because the pages link a run to its relatives only among the queues of one store.
+func (m *databaseMonitor) openStore(ctx context.Context, a *app) (*mongostore.Store, error) {
+	cfg, err := a.readConfig(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if a.useFlow { // a queue inherits neither
+		cfg.RelayKinds, cfg.FinishedStatuses = 0, nil
+	}
+	key := fmt.Sprintf("%v %q", cfg.RelayKinds, cfg.FinishedStatuses)
+	if c := cfg.WriteConcern; c != nil {
+		key += fmt.Sprintf(" %#v %t %t", c.W, c.Journal != nil, c.Journal != nil && *c.Journal)
+	}
+	if m.stores[key] == nil {
+		if m.stores[key], err = mongostore.New(a.client, cfg); err != nil {
+			delete(m.stores, key)
+		}
+	}
+	return m.stores[key], err
+}
+
+func (m *databaseMonitor) newPages(p *monitoredParts) (http.Handler, error) {
+	opts := m.opts
+	if p.hasOutbox {
+		o, err := m.app.newOutboxBackend()
+		if err != nil {
+			return nil, err
+		}
+		opts.Outbox = o.Store
+	}
+	for _, q := range p.queues {
+		engine, err := flow.New(q.origin, flow.Options{Queue: q.name})
+		if err != nil {
+			return nil, err
+		}
+		opts.Engines = append(opts.Engines, engine)
+	}
+	return monitor.New(p.store, opts), nil
+}
+
+// close sends the notifications that actions have left unsent. If that fails, workers find the work by polling.
+func (m *databaseMonitor) close() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, store := range m.stores {
+		_ = store.Close(context.Background())
+	}
+}

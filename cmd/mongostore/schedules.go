@@ -1,0 +1,181 @@
+package main
+
+import (
+	"context"
+	"flag"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+// The states of a schedule. Scripts depend on them.
+const (
+	scheduleActive  = "active"
+	scheduleStopped = "stopped"
+	scheduleBlocked = "blocked"
+	schedulePaused  = "paused"
+	scheduleHeldUp  = "held_up"
+	scheduleOverdue = "overdue"
+)
+
+// scheduleRow is the output of the schedules subcommand. Scripts depend on its JSON field names.
+type scheduleRow struct {
+	Name       string    `json:"name"`
+	ID         string    `json:"id"` // of the schedule's own run
+	State      string    `json:"state"`
+	Next       time.Time `json:"next,omitzero"`
+	Error      string    `json:"error,omitempty"`
+	WaitsFor   string    `json:"waits_for,omitempty"` // the run that holds it up
+	LastRun    string    `json:"last_run,omitempty"`
+	LastStatus string    `json:"last_status,omitempty"`
+}
+
+// readSchedules returns the schedules of the queue by name, without their last runs.
+func (x *executionBackend) readSchedules(ctx context.Context) (rows []scheduleRow, _ error) {
+	all, err := x.runQueries().Schedules(ctx)
+	if err != nil || len(all) == 0 {
+		return nil, err
+	}
+	heldUp, err := x.runQueries().HeldUp(ctx, all)
+	for _, s := range all {
+		rows = append(rows, newScheduleRow(s, heldUp[s.Name].ID, x.app.now()))
+	}
+	return rows, err
+}
+
+func newScheduleRow(s runquery.Schedule, heldUpBy string, now time.Time) scheduleRow {
+	row := scheduleRow{Name: s.Name, ID: s.ID, State: scheduleActive, Next: s.Next, WaitsFor: heldUpBy}
+	switch {
+	case s.IsStopped():
+		row.State, row.Error = scheduleStopped, s.Outcome
+	case s.Failure.IsBlocked():
+		row.State, row.Error = scheduleBlocked, s.Failure.Error
+	case !s.PausedAt.IsZero():
+		row.State = schedulePaused
+	case s.IsOverdue(now):
+		row.State = scheduleOverdue
+	case heldUpBy != "":
+		row.State = scheduleHeldUp
+	}
+	return row
+}
+
+// diagnose says why a schedule starts no runs, and how to fix that.
+func (s scheduleRow) diagnose(a *app) (level severity, problem, fix string) {
+	name := "schedule " + shellQuoteID(s.Name)
+	switch s.State {
+	case scheduleStopped:
+		return severityBad, name + " was cancelled or terminated, and starts no runs",
+			"run " + a.suggest("schedules restart -yes", s.Name) + ", or if the application no longer has it, " + a.suggest("delete -yes", s.ID)
+	case scheduleBlocked:
+		return severityBad, name + " is blocked, and starts no runs: " + summarizeError(s.Error),
+			"deploy a fix, then run " + a.suggest("retry -yes", s.ID) + "; if the application no longer has it, run " +
+				a.suggest("terminate -yes", s.ID) + " and " + a.suggest("delete -yes", s.ID)
+	case scheduleOverdue:
+		return severityBad, name + " has been overdue for " + a.formatAge(s.Next),
+			"check that some process calls Engine.Run for this queue and has a free worker; see " + a.suggest("show", s.ID)
+	case schedulePaused:
+		return severityNote, name + " is paused, and starts no runs", "to end the pause, run " + a.suggest("resume -yes", s.ID)
+	case scheduleHeldUp:
+		return severityNote, name + " starts no runs until its run " + shellQuoteID(s.WaitsFor) + " has finished",
+			"run " + a.suggest("show", s.WaitsFor) + " to see why that run is unfinished"
+	}
+	return severityOK, "", ""
+}
+
+func schedulesCommand(*flag.FlagSet) commandFunc {
+	return func(ctx context.Context, a *app, _ []string) error {
+		x, err := a.openExecutions(ctx)
+		if err != nil {
+			return err
+		}
+		rows, err := x.readSchedules(ctx)
+		if err != nil {
+			return err
+		}
+		for i := range rows {
+			latest, err := x.runQueries().LatestRuns(ctx, rows[i].Name, 1)
+			if err != nil {
+				return err
+			}
+			if len(latest) > 0 {
+				rows[i].LastRun, rows[i].LastStatus = latest[0].ID, latest[0].Status
+			}
+		}
+		return a.printSchedules(rows)
+	}
+}
+
+func (a *app) printSchedules(rows []scheduleRow) error {
+	t := a.newTableWriter([]string{"NAME", "STATE", "NEXT", "LAST RUN"})
+	err := printItems(a, 0, "the queue has no schedules; an engine stores its own when it runs", withoutErrors(rows), func(s scheduleRow) {
+		next, last := "-", "-"
+		if !s.Next.IsZero() {
+			next = formatTime(s.Next)
+		}
+		if s.LastRun != "" {
+			last = escapeLine(s.LastStatus) + " " + shellQuoteID(s.LastRun)
+		}
+		t.addRow([]string{shellQuoteID(s.Name), s.State, next, last})
+	})
+	_ = t.Flush() // the command ignores write errors in all text output
+	for _, s := range rows {
+		if level, problem, fix := s.diagnose(a); level != severityOK && !a.jsonOutput {
+			a.logf("%s; %s", problem, fix)
+		}
+	}
+	return err
+}
+
+func restartScheduleCommand(*flag.FlagSet) commandFunc {
+	return func(ctx context.Context, a *app, args []string) error {
+		x, err := a.openExecutions(ctx)
+		if err != nil {
+			return err
+		}
+		s, err := x.findSchedule(ctx, args[0])
+		if err != nil {
+			return err
+		}
+		c := plannedChange{
+			commandName: "schedules restart", singularNoun: "schedule", pluralNoun: "schedules", doneCount: new(atomic.Int64),
+			effectDescription: "be restarted, without runs for the times that have passed",
+			perform: func(ctx context.Context) (int64, error) {
+				if err := x.engine.RestartSchedule(ctx, s.Name); err != nil {
+					return 0, err
+				}
+				return 1, nil
+			},
+		}
+		switch level, problem, fix := s.diagnose(a); {
+		case s.State == scheduleStopped:
+			c.affectedCount = 1
+		case level == severityOK:
+			a.logf("schedule %s is not stopped", shellQuoteID(s.Name))
+		default:
+			return &exitError{exitProblemFound, "only a stopped schedule can be restarted, but " + problem, fix}
+		}
+		return a.applyChange(ctx, c)
+	}
+}
+
+// findSchedule also accepts the ID of the schedule's own run, which other subcommands print.
+func (x *executionBackend) findSchedule(ctx context.Context, name string) (scheduleRow, error) {
+	rows, err := x.readSchedules(ctx)
+	if err != nil {
+		return scheduleRow{}, err
+	}
+	var names, ids []string
+	for _, s := range rows {
+		names, ids = append(names, s.Name), append(ids, s.ID)
+	}
+	for _, candidates := range [][]string{names, ids} {
+		if i := slices.Index(candidates, name); i >= 0 {
+			return rows[i], nil
+		}
+	}
+	problem := "schedule " + shellQuoteID(name) + " not found" + didYouMean(nearestName(name, names))
+	return scheduleRow{}, &exitError{exitNotFound, problem, "run `mongostore " + x.app.withQueue("schedules") + "` to list the schedules"}
+}

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+func nextHalfHour(after time.Time) time.Time { return after.Add(30 * time.Minute) }
+
+func (s *flowFixture) requireSchedule(t *testing.T, state string, doctorCode int) (findings string) {
+	t.Helper()
+	require.Equal(t, state, s.requireRun(t, "schedules -json", exitOK).jsonLines(t)[0]["state"])
+	report := s.doctorReport(t, "", doctorCode)
+	return report["queue-schedules bad"] + report["queue-schedules note"]
+}
+
+func TestStoppedScheduleIsReportedAndRestarted(t *testing.T) {
+	t.Parallel()
+	const name = "-it's nightly"
+	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
+	s.order.Schedule(name, nextHalfHour, func(time.Time) string { return "ok" })
+	s.startInPast(t)
+	require.Contains(t, s.requireSchedule(t, "overdue", exitProblemFound), "has been overdue for 2h")
+	s.drain(t)
+	require.Empty(t, s.requireSchedule(t, "active", exitOK))
+	require.Regexp(t, `LAST RUN\n.*nightly'  active  20.*Z  WAITING .*nightly@20`, s.requireRun(t, "schedules", exitOK).out)
+	s.requireRefusal(t, "schedules restart absent", exitNotFound, "`mongostore schedules -flow`")
+	require.Contains(t, s.run(t, "schedules", "restart", "-yes", "--", name).err, "is not stopped\nmongostore: nothing to restart")
+
+	require.Zero(t, s.run(t, "pause", "-flow", "-yes", "schedule "+name).code)
+	s.paste(t, s.requireSchedule(t, "paused", exitOK))
+
+	s.stdin = s.requireRun(t, "list -flow -status WAITING -ids", exitOK).out
+	s.requireRun(t, "cancel -", exitDryRun, "is a schedule", "; this stops 1 schedule")
+	s.requireRun(t, "cancel - -yes", exitOK, "is a schedule", "; this stops 1 schedule")
+	s.drain(t)
+	s.requireRun(t, "stats -flow -json", exitOK, `"stopped_schedules":1`)
+	require.Equal(t, exitDryRun, s.run(t, "schedules", "restart", "schedule "+name).code)
+	s.paste(t, s.requireSchedule(t, "stopped", exitProblemFound))
+	s.drain(t)
+	require.Empty(t, s.requireSchedule(t, "active", exitOK))
+}
+
+func TestHeldUpAndBlockedSchedules(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
+	hasBug := false
+	next := func(after time.Time) time.Time {
+		if hasBug {
+			panic("no time zone")
+		}
+		return nextHalfHour(after)
+	}
+	s.order.ScheduleWith("sync", next, func(time.Time) string { return "ok" }, flow.ScheduleOptions{SkipOverlap: true})
+	for range 2 {
+		s.startInPast(t)
+		s.clock.Advance(30 * time.Minute)
+	}
+	s.drain(t)
+	require.Contains(t, s.paste(t, s.requireSchedule(t, "held_up", exitOK)).out, "waiting for signal approval")
+
+	hasBug = true
+	s.clock.Advance(30 * time.Minute)
+	s.drain(t)
+	findings := s.requireSchedule(t, "blocked", exitProblemFound)
+	require.Contains(t, findings, "no time zone")
+	s.requireRefusal(t, "schedules restart sync", exitProblemFound, "is blocked")
+	hasBug = false
+	s.paste(t, findings)
+	s.drain(t)
+	s.requireSchedule(t, "held_up", exitOK)
+}

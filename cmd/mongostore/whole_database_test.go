@@ -1,0 +1,128 @@
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/monitor"
+)
+
+func TestDoctorChecksEveryQueue(t *testing.T) {
+	t.Parallel()
+	s, cfg := newFixture(t, mongotest.Standalone(t)), mongostore.Config{Prefix: "app_"}
+	s.withPastQueue(t, cfg, "").startInPast(t, "ok")
+	s.withPastQueue(t, cfg, "mail").startInPast(t, "retry")
+	require.NoError(t, s.coll("app_flow_executions").Indexes().DropOne(t.Context(), indexes.FailingRuns.Name))
+
+	var all []string
+	for _, f := range s.requireRun(t, "doctor -prefix app_ -json", exitProblemFound).jsonLines(t) {
+		if check := f["check"].(string); f["level"] != "ok" || check == "majority" || strings.HasSuffix(check, "work") {
+			all = append(all, fmt.Sprint(check, " ", f["level"], " ", f["queue"]))
+		}
+	}
+	require.Equal(t, []string{"majority ok <nil>", "queue-setup note ", "queue-work ok ", "queue-work bad mail"}, all)
+	s.requireRun(t, "doctor -prefix app_", exitProblemFound, "BAD   queue-work (mail): 1 run has", "note  queue-setup (default queue):")
+	report := s.doctorReport(t, "-prefix app_", exitProblemFound)
+	require.Contains(t, s.paste(t, report["queue-work bad"]).out, "retry  retrying")
+	require.Contains(t, s.paste(t, report["queue-setup note"]).err, "is missing 1 index (run_failing)")
+	require.NotContains(t, s.doctorReport(t, "-prefix app_ -flow", exitOK), "setup note")
+
+	s.setUpStore(t, cfg)
+	require.Contains(t, s.doctorReport(t, "-prefix app_", exitProblemFound), "work ok")
+	for _, name := range []string{"stats", "stuck", "dead"} {
+		want := fmt.Sprintf("runs are not included: see `mongostore %s -prefix app_ -flow` and `mongostore %[1]s -prefix app_ -queue mail`", name)
+		require.Contains(t, s.requireRun(t, name+" -prefix app_", exitOK).err, want)
+	}
+}
+
+func TestMonitorNoticesNewParts(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.Standalone(t))
+	s.withPastQueue(t, mongostore.Config{Codec: taggedCodec{}}, "mail").startInPast(t, "ok")
+	var sent mongotest.Commands
+	now := time.Now()
+	env := processEnvironment{now: func() time.Time { return now }, getenv: func(string) string { return "" }}
+	a := &app{processEnvironment: env, dbName: s.db.Name()}
+	a.client = mongotest.Connect(t, s.uri, options.Client().SetMonitor(sent.Monitor()))
+	a.selectStore(false)
+	pages, err := a.newMonitor(t.Context(), monitor.Options{})
+	require.NoError(t, err)
+	m := pages.(*databaseMonitor)
+	defer m.close()
+	status := func(query string) int {
+		w := httptest.NewRecorder()
+		pages.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/?"+query, nil))
+		return w.Code
+	}
+	require.Equal(t, []int{200, 200}, []int{status("queue=mail"), status("queue=mail&page=execution&id=ok")})
+
+	s.setUpStore(t, mongostore.Config{})
+	s.withPastQueue(t, mongostore.Config{}, "").startInPast(t, "ok")
+	s.withPastQueue(t, mongostore.Config{WriteConcern: writeconcern.W1()}, "fast").startInPast(t, "ok")
+	sent.Reset()
+	require.Equal(t, http.StatusNotFound, status("queue=fast"))
+	require.Empty(t, sent.Commands())
+	now = now.Add(discoveryInterval)
+	require.Equal(t, []int{200, 200, 200}, []int{status("queue=fast"), status("queue=-"), status("page=executions")})
+	found := m.current.Load()
+	require.Empty(t, found.unlisted)
+	require.Same(t, found.queues[0].origin, found.queues[2].origin, "runs link to their relatives in other queues")
+	require.NotSame(t, found.queues[0].origin, found.queues[1].origin, "a queue keeps its write concern")
+
+	a.client = mongotest.Connect(t, s.uri)
+	require.NoError(t, a.client.Disconnect(t.Context()))
+	now = now.Add(discoveryInterval)
+	require.Equal(t, http.StatusOK, status("queue=fast"))
+	require.Contains(t, m.current.Load().unlisted, "the search for new queues failed")
+}
+
+func testQueuesWithRole(t *testing.T, s *roleFixture) {
+	s.withPastQueue(t, mongostore.Config{}, "").startInPast(t, "panic")
+	for _, user := range []*fixture{s.application(t), s.userOf(t, s.role.Flow)} {
+		report := user.doctorReport(t, "", exitProblemFound)
+		require.Contains(t, report["queue-work bad"], "1 run is blocked by a bug")
+		require.Contains(t, report["queues note"], "may not list all collections")
+		require.Contains(t, report, "majority ok")
+		require.NotContains(t, report, "database bad")
+		m := user.startMonitor(t)
+		m.requireStatus(http.StatusOK, "?queue=-&page=execution&id=panic", nil)
+		m.requireStatus(http.StatusOK, "?queue=-", nil)
+	}
+	user := s.userOf(t, s.role.Executions, []string{"flow_checkpoints"})
+	require.Contains(t, user.doctorReport(t, "", exitProblemFound)["queue-database bad"], "may not read")
+}
+
+func TestLongWaitAndHoldersAreNamed(t *testing.T) {
+	t.Parallel()
+	s := newLimitsFixture(t)
+	s.backlog(t)
+	note := s.doctorReport(t, "", exitOK)["queue-limits note"]
+	require.Regexp(t, "limit imports for over 15 minutes: key acme for 1h[^,]*: run", note)
+	require.Regexp(t, `HOLDS A SLOT\n  acme +a1\n  bolt +b1\n`, s.paste(t, note).out)
+	s.requireRun(t, "limits imports -json", exitOK, `"slots":[{"run":"a1","key":"acme"},{"run":"b1","key":"bolt"}]`)
+}
+
+func TestDoctorChecksQueuesOfShardedCluster(t *testing.T) {
+	t.Parallel()
+	if !mongotest.WantsSharded() {
+		t.Skip("needs a sharded cluster")
+	}
+	s := newFixture(t, mongotest.Sharded(t))
+	queue := s.withPastQueue(t, mongostore.Config{}, "mail")
+	require.NoError(t, queue.engine.Shard(t.Context()))
+	report := s.doctorReport(t, "", exitOK)
+	require.Contains(t, report["queue-shard-keys ok"], "flow_mail_checkpoints is sharded by")
+	require.Subset(t, passedChecks(report), []string{"shards", "majority", "queue-distribution"})
+	require.NotContains(t, passedChecks(report), "shard-keys", "the database has no other store")
+}
