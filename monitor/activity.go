@@ -1,6 +1,8 @@
 package monitor
 
 import (
+	"cmp"
+
 	"github.com/execstore/mongostore/internal/admin"
 )
 
@@ -24,6 +26,7 @@ type leasedRow struct {
 	Attempt        int
 	Since          timeView // unset if a relay of an earlier release holds the lease
 	IsPaused       bool
+	Steps          string // those of a run that are known to be in progress, escaped
 }
 
 // loadInProgress shows the executions even if the outbox cannot be read.
@@ -38,7 +41,10 @@ func (m *monitor) loadInProgress(r *pageRequest) (loadedPage, error) {
 		if err != nil {
 			return page, err
 		}
-		data.Executions, data.MoreExecutions = m.newLeasedRows(r, leased), !complete
+		data.MoreExecutions = !complete
+		if data.Executions, err = m.readLeasedRows(r, leased); err != nil {
+			return page, err
+		}
 	}
 	if m.outboxStore != nil {
 		if err := m.readDeliveriesInProgress(r, data, maxInProgressRows); err != nil {
@@ -56,6 +62,23 @@ func (m *monitor) readDeliveriesInProgress(r *pageRequest, data *inProgressPage,
 	claimed, complete, err := m.outboxStore.InProgress(r.ctx, limit)
 	data.Deliveries, data.MoreDeliveries = r.newDeliveryRows(claimed), !complete
 	return err
+}
+
+// readLeasedRows adds the steps in progress to the first runs.
+func (m *monitor) readLeasedRows(r *pageRequest, leased []admin.Leased) ([]leasedRow, error) {
+	rows := m.newLeasedRows(r, leased)
+	if m.runs == nil {
+		return rows, nil
+	}
+	return rows, cmp.Or(readConcurrently(min(len(rows), rowsPerPage), func(i int) error {
+		attempts, err := m.runs.queries.ReadAttempts(r.ctx, rows[i].ID)
+		var names []string
+		for _, a := range attempts {
+			names = append(names, shortCallName(a.Name))
+		}
+		rows[i].Steps = joinNames(names)
+		return err
+	})...)
 }
 
 func (m *monitor) newLeasedRows(r *pageRequest, leased []admin.Leased) (rows []leasedRow) {

@@ -14,6 +14,8 @@ import (
 type causeListing[T any] struct {
 	read    func(cursor string, limit int) (items []T, next string, err error)
 	causeOf func(T) string
+	// isListed applies the listing's other filters. If it is nil, all items are listed.
+	isListed func(T) bool
 	// rowsThatFit returns how many leading rows the page can show. If it is nil, the page can show all.
 	rowsThatFit func(rows []T) int
 	params      []string // the page and its other filters, as alternating names and values
@@ -88,6 +90,9 @@ func (l causeListing[T]) interpretFilter(r *pageRequest, window []T) causeFilter
 
 func (l causeListing[T]) filter(items []T, f causeFilter) (matching []T, positions []int) {
 	for i, item := range items {
+		if l.isListed != nil && !l.isListed(item) {
+			continue
+		}
 		if f.isGroup && l.groupOf(item) == f.text || !f.isGroup && causes.Matches(l.causeOf(item), f.text) {
 			matching, positions = append(matching, item), append(positions, i)
 		}
@@ -115,6 +120,7 @@ func (l causeListing[T]) groupOf(item T) string {
 }
 
 func (l causeListing[T]) summarize(window []T, filter causeFilter, after, next string) *causeSummary {
+	window, _ = l.filter(window, causeFilter{})
 	s := &causeSummary{Filter: filter.text, Examined: len(window), IsLater: after != "", Unfiltered: l.url(causeFilter{}, "")}
 	if next != "" {
 		s.NextWindow = l.url(filter, next)

@@ -8,8 +8,10 @@
 //
 // # Runs
 //
-// Pass the result of flow.Engine.Store to see the runs of that engine's queue. The page of a run shows its
-// steps on a time axis, and the calls that it waits for. If the queue has limits, another page shows their quotas and use.
+// Options.Engines adds the queue of each engine. The first page then lists the problems of all parts, which are the store with the
+// outbox, and each queue. It says that nothing is stuck only if it could check them all. A queue has pages for its runs, failing
+// runs, schedules and limits, and an overview with the finished runs of the last day, by workflow. The page of a run shows its
+// steps on a time axis, and the calls that it waits for. To show a single queue, you can also pass flow.Engine.Store to [New].
 //
 // # Access control
 //
@@ -18,17 +20,20 @@
 //
 // The pages are read-only unless Options.Actions is set, which adds buttons such as requeue. Options.ControlActions
 // adds retry, interrupt, pause and resume, and Options.PermanentActions adds discard, terminate and repair.
-// With all three, operators can also override the quotas of limits.
+// Options.BulkActions adds cancelling and resuming all runs that match a filter.
+// With the first three, operators can also override the quotas of limits.
 // The buttons send POST requests, and [http.CrossOriginProtection] rejects requests from other sites.
 //
 // # Mounting
 //
 // The handler works at any path, with or without [http.StripPrefix], and behind a proxy that rewrites paths.
-// It ignores the path and selects the page by query parameters.
+// It ignores the path and selects the page by query parameters. The parameter "queue" names a queue of Options.Engines, or is "-"
+// for the queue without a name.
 //
 // # Database load
 //
 // Counts and summaries of causes stop at 1,000, so the cost of a page does not grow with the stored data. The
-// page of a run is an exception, because it reads all checkpoints of that run. For each limit, the overview reads its
-// holders, and the Limits page up to 20,000 waiting runs.
+// page of a run is an exception, because it reads all checkpoints of that run. For each limit, the overviews and the
+// Limits pages read its holders and up to 20,000 waiting runs. The charts read a stored tally, and up to 5,000 runs that it lacks.
+// The first page reads up to six parts concurrently.
 package monitor

@@ -19,10 +19,13 @@ type entryView struct {
 	Preview   string // the start of the payload
 	EntryID   string // as the command accepts it
 	Key       string // identifies the entry in an HTML form
+
+	CancelsChildren bool // the entry of a terminated run
 }
 
 func (m *monitor) newEntryView(r *pageRequest, e mongostore.Entry) entryView {
 	row := entryView{Execution: admin.ExecutionIDOf(e), EntryID: e.EntryID(), Key: encodeEntryIdentityForForm(e)}
+	row.CancelsChildren = admin.CancelsChildren(e)
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
 		row.Kind, row.Target, row.Preview = "event", e.TargetID, m.previewPayload(r, Emitted, e.ExecutionID, e.Event)

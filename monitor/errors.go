@@ -34,14 +34,40 @@ func toPageError(err error) *pageError {
 	return p
 }
 
+// unlessBadID drops the errors which mean that nothing has an ID.
+func unlessBadID(err error) error {
+	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
+		return nil
+	}
+	return err
+}
+
+const (
+	notSetUpTitle = "Not set up"
+	notFoundTitle = "Execution not found"
+	damagedTitle  = "Damaged document"
+)
+
+// inWordsOfRuns returns the error page as a queue shows it.
+func (p pageError) inWordsOfRuns() *pageError {
+	switch p.Title {
+	case notFoundTitle:
+		p.Title, p.Text = "Run not found", "No run of this queue has this ID. It may have been deleted, or may belong to another queue."
+		p.Detail = ""
+	case damagedTitle:
+		p.Text = "Repair the run first, on its page or with “mongostore repair”."
+	}
+	return &p
+}
+
 func classifyStoreErrorAsPageError(err error) *pageError {
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
-		return &pageError{Code: http.StatusNotFound, Title: "Execution not found", Text: "No execution has this ID. It may have been deleted, may not exist yet, or may be an event target that is not an execution."}
+		return &pageError{Code: http.StatusNotFound, Title: notFoundTitle, Text: "No execution has this ID. It may have been deleted, may not exist yet, or may be an event target that is not an execution."}
 	case errors.Is(err, mongostore.ErrInvalid):
 		return invalidRequestError("A parameter is invalid, or the cursor belongs to a different listing.")
 	case errors.Is(err, mongostore.ErrDamaged):
-		return &pageError{Code: http.StatusInternalServerError, Title: "Damaged document", Text: "Repair the execution first, on its page or with “mongostore repair”."}
+		return &pageError{Code: http.StatusInternalServerError, Title: damagedTitle, Text: "Repair the execution first, on its page or with “mongostore repair”."}
 	case errors.Is(err, mongostore.ErrLeaseLost):
 		return &pageError{Code: http.StatusConflict, Title: "Delivery is not pending", Text: "The delivery is being processed, is waiting behind another, or has already finished."}
 	case mongox.HasCode(err, mongox.CodeUnauthorized):

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -32,4 +33,11 @@ func mount(mux *http.ServeMux, password string, store *mongostore.Store, events 
 func ExampleNew() {
 	var store *mongostore.Store // your application's store
 	mount(http.DefaultServeMux, "a long secret", store, nil)
+}
+
+// One monitor shows several queues. Its first page lists the problems of all of them.
+func ExampleOptions_engines() {
+	var orders, imports *flow.Engine // your application's engines
+	pages := monitor.New(nil, monitor.Options{Engines: []*flow.Engine{orders, imports}, Actions: true})
+	http.Handle("/runs/", operatorsOnly("a long secret", pages))
 }

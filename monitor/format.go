@@ -86,6 +86,23 @@ func firstLine(s string) string {
 	return escapeAndTruncate(strings.ReplaceAll(line, "\t", " "), maxRunes)
 }
 
+// joinNames lists the first few names on one line.
+func joinNames(names []string) string {
+	var shown []string
+	for _, name := range names[:min(len(names), rowsPerOverviewTable)] {
+		shown = append(shown, escapeAndTruncateLine(name))
+	}
+	if rest := len(names) - len(shown); rest > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(shown, ", "), rest)
+	}
+	return strings.Join(shown, ", ")
+}
+
+// shortCallName turns the name of a call, such as "step charge#1", into that of its step.
+func shortCallName(call string) string {
+	return strings.TrimSuffix(strings.TrimPrefix(call, "step "), "#1")
+}
+
 func collapseSpaces(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // truncateBytes returns at most maxBytes leading bytes of s, without splitting a character.

@@ -53,6 +53,8 @@ type limitPage struct {
 	Pager         paginationLinks
 	Idle          []limits.IdleHolder
 	MoreIdle      int
+	Holding       []holderRow
+	MoreHolding   int
 	TotalForm     quotaForm
 	KeyForm       *quotaForm // for the query parameter "key"
 	Hints         []filterHint
@@ -97,6 +99,9 @@ func (m *monitor) loadLimit(r *pageRequest, name string) (loadedPage, error) {
 		}
 		data.Idle = idle[:min(len(idle), rowsPerPage)]
 		data.MoreIdle = len(idle) - len(data.Idle)
+		if err := m.readHoldersOfFullKeys(r, data); err != nil {
+			return loadedPage{}, err
+		}
 	}
 	return loadedPage{title: "Limit " + escapeAndTruncateLine(name), templateName: "limit", templateData: data}, nil
 }
@@ -210,45 +215,6 @@ func (p *limitPage) setKeyForm(typed string) error {
 	form := newQuotaForm(p.Report, key)
 	p.KeyForm = &form
 	return nil
-}
-
-// readLimitFindings adds the limits that need an operator to the overview. A backlog is none of those, so it is not counted.
-func (m *monitor) readLimitFindings(r *pageRequest, data *overviewPage) {
-	if exist, _ := m.checkForLimits(r.ctx); !exist { // a read-only role may lack the counters
-		return
-	}
-	damaged, withIdleHolders, err := m.findLimitProblems(r.ctx)
-	if err != nil {
-		data.Findings = append(data.Findings, finding{"The limits cannot be read", pageURL("limits")})
-		return
-	}
-	data.addFinding(len(damaged), "limit is damaged", "limits are damaged", firstLimitURL(damaged))
-	data.addFinding(len(withIdleHolders), "limit has idle holders", "limits have idle holders", firstLimitURL(withIdleHolders))
-}
-
-func (m *monitor) findLimitProblems(ctx context.Context) (damaged, withIdleHolders []string, _ error) {
-	stored, err := m.runs.limits.Store().List(ctx, mongostore.ListOptions{Limit: rowsPerPage})
-	if err != nil {
-		return nil, nil, err
-	}
-	for _, l := range stored.Items {
-		switch idle, err := m.runs.limits.IdleHolders(ctx, l.ID); {
-		case errors.Is(err, mongostore.ErrDamaged):
-			damaged = append(damaged, l.ID)
-		case err != nil:
-			return nil, nil, err
-		case len(idle) > 0:
-			withIdleHolders = append(withIdleHolders, l.ID)
-		}
-	}
-	return damaged, withIdleHolders, nil
-}
-
-func firstLimitURL(names []string) string {
-	if len(names) == 0 {
-		return ""
-	}
-	return limitURL(names[0])
 }
 
 // limitURL encodes the name as a filter value, because it also passes through a form.

@@ -20,7 +20,7 @@ type Options struct {
 	// Outbox, if not nil, adds the pages for this outbox store.
 	Outbox *outbox.Store
 	// Engines adds the pages for the queue of each engine. The engines need not be running. Nil elements and repeated
-	// queues are ignored.
+	// queues are ignored. The first page then summarizes the store, the outbox and all queues.
 	Engines []*flow.Engine
 	// Actions lets anyone who can reach the pages requeue dead letters, dead-letter stuck entries, and signal,
 	// cancel and resume runs.
@@ -61,8 +61,9 @@ type monitor struct {
 	outboxStore    *admin.Deliveries // nil if the part has no outbox
 	runs           *runQueue         // nil unless the execution store holds runs
 
-	executionIndexesExist, outboxIndexesExist atomic.Bool // true once the store's indexes are known to exist
-	limitsExist, schedulesExist               atomic.Bool // true once the queue is known to have any
+	executionIndexesExist, outboxIndexesExist atomic.Bool  // true once the store's indexes are known to exist
+	limitsExist, schedulesExist               atomic.Bool  // true once the queue is known to have any
+	schedulesCheckedInMinute                  atomic.Int64 // since the Unix epoch
 }
 
 // pageRequest holds the parts of an HTTP request that pages need. now is the time at which the request
@@ -73,6 +74,7 @@ type pageRequest struct {
 	form  url.Values // the body of a POST request
 	now   time.Time
 
+	isSiteWide  bool // the page covers all parts
 	showsRuns   bool // the executions are runs of package flow
 	refresh     autoRefresh
 	definitions map[string]string // by execution ID; only those that the page has read
@@ -172,6 +174,8 @@ func (m *monitor) now() time.Time {
 		return m.executionStore.Now()
 	case m.outboxStore != nil:
 		return m.outboxStore.Now()
+	case len(m.site.queues) > 0:
+		return m.site.queues[0].now()
 	}
 	return time.Now()
 }

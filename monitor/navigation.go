@@ -36,7 +36,11 @@ func (m *monitor) navTabs(current string) (tabs []navTab) {
 // checkForOptionalTabs ignores errors, which only hide a tab. The overview reports them.
 func (m *monitor) checkForOptionalTabs(ctx context.Context) {
 	_, _ = m.checkForLimits(ctx)
-	if m.runs != nil && m.executionIndexesExist.Load() && !m.schedulesExist.Load() {
+	if m.runs == nil || !m.executionIndexesExist.Load() || m.schedulesExist.Load() {
+		return
+	}
+	// Most queues have no schedule, so only the overview checks for one every time.
+	if minute := m.now().Unix() / 60; m.schedulesCheckedInMinute.Swap(minute) != minute {
 		schedules, _ := m.runs.queries.Schedules(ctx)
 		m.schedulesExist.Store(len(schedules) > 0)
 	}
@@ -61,6 +65,7 @@ func (s *site) newPartSwitcher(current *monitor) *partSwitcher {
 		return nil
 	}
 	w := &partSwitcher{IsFolded: len(s.queues) > maxUnfoldedQueues}
+	w.Fixed = []partLink{{"All", pageURL(sitePageName), current == nil}}
 	for _, m := range s.parts() {
 		link := partLink{m.shortName(), m.scoped(pageURL("overview")), m == current}
 		if m.runs == nil {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -16,64 +16,64 @@ const (
 )
 
 type overviewPage struct {
-	Findings      []finding // most urgent first; the first is the headline
+	Findings      findingList
+	QuietHeadline string // the headline if there is no problem
 	Stats         mongostore.Stats
 	StatsComplete bool // false if Stats covers only the first maxDisplayedCount pending executions
 	Oldest        timeView
 	Overdue       bool // the oldest entry has been due for over admin.OverdueAfter
-	Retrying      int  // the number of RETRYING runs
 	Stuck         stuckTable
 	InProgress    inProgressPage
 	Paused        pausedTable
 	Finished      []executionRow
 	Statuses      []admin.NameCount
 
-	Handlers          *handlerTable // nil if the outbox is not configured or cannot be read
-	UncheckedHandlers string        // the URL of the handlers that were not checked for overdue deliveries, if any
-	OutboxError       *pageError    // set if the outbox cannot be read
+	Handlers    *handlerTable // nil if the outbox is not configured or cannot be read
+	OutboxError *pageError    // set if the outbox cannot be read
 
-	Unreadable string // the main collection of a store that the command leaves out for lack of privileges
+	// Only a queue has these.
+	Failures        runquery.FailureCounts
+	FailuresUnknown bool
+	Failing         failingRunTable
+	Charts          *finishedCharts
+	Workflows       *workflowTable
+
+	stuck      []mongostore.Stuck
+	stuckCount int // includes deliveries
+	failing    []runquery.Row
+	finished   *runquery.Finished
 }
 
-// finding is something that needs an operator's attention.
-type finding struct{ Text, URL string }
-
-// addFinding adds a finding such as "3 runs are retrying", unless count is 0.
-func (p *overviewPage) addFinding(count int, one, many, url string) {
-	switch {
-	case count == 1:
-		p.Findings = append(p.Findings, finding{"1 " + one, url})
-	case count > maxDisplayedCount:
-		p.Findings = append(p.Findings, finding{"More than 1,000 " + many, url})
-	case count > 0:
-		p.Findings = append(p.Findings, finding{formatCount(count) + " " + many, url})
-	}
-}
-
-// loadOverview loads the summary of the execution store and the outbox. If only the outbox cannot be read,
-// the executions are still shown.
+// loadOverview loads the summary of one part. If only the outbox cannot be read, the executions are still shown.
 func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
-	data := &overviewPage{Unreadable: admin.UnreadableStore(r.ctx)}
-	v := loadedPage{title: "Overview", templateData: data}
+	data := new(overviewPage)
+	page := loadedPage{title: "Overview", templateData: data}
 	if m.executionStore != nil {
-		if err := m.requireExecutionStoreReady(r.ctx); err != nil {
-			return v, err
-		}
-		for _, read := range []func(*pageRequest, *overviewPage) error{m.readStuckSummary, m.readExecutionCounts, m.readExecutionActivity} {
+		for _, read := range []func(*pageRequest, *overviewPage) error{m.readExecutionFindings, m.readExecutionTables, m.readExecutionActivity} {
 			if err := read(r, data); err != nil {
-				return v, err
+				return page, err
 			}
 		}
-		m.readLimitFindings(r, data)
 	}
-	if m.outboxStore != nil {
-		if err := m.readOutboxSummary(r, data); err != nil {
-			data.OutboxError = toPageError(err)
-			data.Findings = append(data.Findings, finding{Text: "The outbox cannot be read"})
-			v.httpStatus = data.OutboxError.Code
+	if m.readOutboxFindings(r, data); data.OutboxError != nil {
+		page.httpStatus = data.OutboxError.Code
+	}
+	if m.runs != nil {
+		page.templateName = "overview_runs"
+		m.readRunTables(r, data)
+	}
+	if !m.site.hasOverview() { // otherwise this is not the first page
+		unreadableName := "the execution store"
+		if m.executionStore != nil {
+			unreadableName = "the outbox"
 		}
+		data.Findings.addUnshownParts(r.ctx, unreadableName)
 	}
-	return v, nil
+	if m.runs != nil {
+		data.Findings.sort()
+	}
+	data.QuietHeadline = data.Findings.quietHeadline(data.Failures.Retrying)
+	return page, nil
 }
 
 func isOverdue(due timeView) bool {
@@ -83,37 +83,64 @@ func isOverdue(due timeView) bool {
 // countWithRest returns the number of items on a page, plus 1 if there is a next page.
 func countWithRest[T any](items []T, next string) int { return len(items) + min(len(next), 1) }
 
-func (m *monitor) readStuckSummary(r *pageRequest, data *overviewPage) error {
+func (m *monitor) readExecutionFindings(r *pageRequest, data *overviewPage) error {
+	if err := m.requireExecutionStoreReady(r.ctx); err != nil {
+		return err
+	}
 	stuck, next, err := m.executionStore.StuckRows(r.ctx, "", maxDisplayedCount)
 	if err != nil {
 		return err
 	}
-	shown := stuck[:min(len(stuck), rowsPerOverviewTable)]
-	if err := m.executionStore.AddStuckPayloads(r.ctx, shown); err != nil {
-		return err
+	noun, overdueCause, stuckCause := "execution", "no running relay serves its definition", ""
+	if m.runs != nil {
+		noun, overdueCause = "run", "no engine is running"
 	}
-	data.Stuck.Rows = m.newStuckRows(r, shown)
-	data.addFinding(countWithRest(stuck, next), "execution is stuck", "executions are stuck", pageURL("stuck"))
-	return nil
-}
-
-func (m *monitor) readExecutionCounts(r *pageRequest, data *overviewPage) (err error) {
+	if len(stuck) > 0 {
+		stuckCause = "Longest: " + firstLine(causeOfStuck(stuck[0]))
+	}
+	data.stuck, data.stuckCount = stuck[:min(len(stuck), rowsPerOverviewTable)], countWithRest(stuck, next)
+	data.Findings.addCount(urgencyFailing, data.stuckCount, noun+" is stuck", noun+"s are stuck", pageURL("stuck"), stuckCause)
 	if data.Stats, data.StatsComplete, err = m.executionStore.FirstStats(r.ctx, maxDisplayedCount); err != nil {
 		return err
 	}
-	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, maxDisplayedCount+1); err != nil {
-		return err
-	}
-	if i := slices.IndexFunc(data.Statuses, func(s admin.NameCount) bool { return s.Name == runformat.Retrying }); i >= 0 && m.runs != nil {
-		data.Retrying = data.Statuses[i].Count
-		data.addFinding(data.Retrying, "run is retrying", "runs are retrying", pageURL("executions", "status", runformat.Retrying))
-	}
 	data.Oldest = r.newTimeView(data.Stats.OldestDue)
 	if data.Overdue = isOverdue(data.Oldest); data.Overdue {
-		data.Findings = append(data.Findings, finding{Text: "Work is overdue"})
+		data.Findings.add(urgencyOverdue, "Work is overdue", "", "The oldest work became due "+data.Oldest.Relative()+". Either "+overdueCause+
+			", or there are too few workers. Run “mongostore doctor” for the cause.")
 	}
-	data.addFinding(int(data.Stats.Dead), "execution has dead letters", "executions have dead letters", pageURL("dead"))
+	data.Findings.addCount(urgencyDead, int(data.Stats.Dead), noun+" has dead letters", noun+"s have dead letters", pageURL("dead"), "")
+	if m.runs != nil {
+		m.readRunFindings(r, data)
+	}
+	if data.finished != nil {
+		data.Charts = newFinishedCharts(r.now)
+		data.Charts.add(*data.finished)
+	}
 	return nil
+}
+
+func (m *monitor) readExecutionTables(r *pageRequest, data *overviewPage) (err error) {
+	if err := m.executionStore.AddStuckPayloads(r.ctx, data.stuck); err != nil {
+		return err
+	}
+	if data.Stuck.Rows = m.newStuckRows(r, data.stuck); m.runs == nil {
+		data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, maxDisplayedCount+1)
+	}
+	return err
+}
+
+func (m *monitor) readRunTables(r *pageRequest, data *overviewPage) {
+	for _, run := range data.failing[:min(len(data.failing), rowsPerOverviewTable)] {
+		data.Failing.Rows = append(data.Failing.Rows, r.newFailingRunRow(run))
+	}
+	if data.finished == nil || data.FailuresUnknown { // a finding says so
+		return
+	}
+	if table, err := m.readWorkflowTable(r, data); err != nil {
+		data.Findings.addUnreadable("The workflows", "", err)
+	} else {
+		data.Workflows = table
+	}
 }
 
 // readExecutionActivity reads the leased, paused and finished executions. It also corrects the first two counts in
@@ -129,7 +156,9 @@ func (m *monitor) readExecutionActivity(r *pageRequest, data *overviewPage) erro
 		if err != nil {
 			return err
 		}
-		data.InProgress.Executions = m.newLeasedRows(r, leased)
+		if data.InProgress.Executions, err = m.readLeasedRows(r, leased); err != nil {
+			return err
+		}
 	}
 	if pausedCount > 0 {
 		paused, err := m.executionStore.Paused(r.ctx, rowsPerOverviewTable)
@@ -146,6 +175,16 @@ func (m *monitor) readExecutionActivity(r *pageRequest, data *overviewPage) erro
 	return nil
 }
 
+func (m *monitor) readOutboxFindings(r *pageRequest, data *overviewPage) {
+	if m.outboxStore == nil {
+		return
+	}
+	if err := m.readOutboxSummary(r, data); err != nil {
+		data.OutboxError = toPageError(err)
+		data.Findings.addUnreadable("The outbox", "", err)
+	}
+}
+
 func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err error) {
 	if err := m.readDeliveriesInProgress(r, &data.InProgress, rowsPerOverviewTable); err != nil {
 		return err
@@ -157,18 +196,21 @@ func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err err
 	if data.Handlers, err = m.readHandlerTable(r, "", rowsPerPreviewTable); err != nil {
 		return err
 	}
-	data.addFinding(countWithRest(failing.Items, failing.Next), "delivery is failing", "deliveries are failing", pageURL("failing"))
+	failingCount := countWithRest(failing.Items, failing.Next)
+	data.stuckCount += failingCount
+	data.Findings.addCount(urgencyFailing, failingCount, "delivery is failing", "deliveries are failing", pageURL("failing"), "")
 	if err := m.findOverdueDeliveries(r, data); err != nil {
 		return err
 	}
-	data.addFinding(data.Handlers.Dead, "delivery is dead-lettered", "deliveries are dead-lettered", pageURL("deliveries", "status", "dead"))
+	data.Findings.addCount(urgencyDead, data.Handlers.Dead, "delivery is dead-lettered", "deliveries are dead-lettered",
+		pageURL("deliveries", "status", "dead"), "")
 	return nil
 }
 
-// findOverdueDeliveries also checks the handlers that the table leaves out. If it cannot check all, it sets UncheckedHandlers.
+// findOverdueDeliveries also checks the handlers that the table leaves out. If it cannot check all, it adds a note.
 func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) error {
 	const maxCheckedHandlers = 50 // each needs two queries
-	overdue := finding{"Deliveries are overdue", pageURL("outbox")}
+	overdue := finding{urgency: urgencyOverdue, Text: "Deliveries are overdue", URL: pageURL("outbox")}
 	if slices.ContainsFunc(data.Handlers.Rows, func(h handlerRow) bool { return isOverdue(h.Oldest) }) {
 		data.Findings = append(data.Findings, overdue)
 		return nil
@@ -192,7 +234,8 @@ func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) erro
 		}
 	}
 	if len(names) > limit {
-		data.UncheckedHandlers = pageURL("outbox", "handlers", names[limit-1])
+		const text = "Only the first 50 handlers were checked for overdue deliveries"
+		data.Findings.add(urgencyUnchecked, text, pageURL("outbox", "handlers", names[limit-1]), "")
 	}
 	return nil
 }

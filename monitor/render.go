@@ -16,7 +16,7 @@ var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"link": pageURL, "scoped": strings.Clone, "scope": func() string { return "" }, // see scopeTemplates
-	"isQueue":   func() bool { return false },
+	"isQueue": func() bool { return false }, "joinNames": joinNames,
 	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
 	"groupDigits": groupDigits, "formatPeriod": formatPeriod,
@@ -27,6 +27,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 type layoutData struct {
 	permissions
 	Title      string
+	IsSiteWide bool // the page covers all parts
 	Switcher   *partSwitcher
 	Tabs       []navTab
 	Now        timeView
@@ -57,11 +58,7 @@ func setResponseHeaders(w http.ResponseWriter, contentType string) {
 // renderPage buffers the page before sending it, so that a template error cannot produce a partial page.
 func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string, page loadedPage) {
 	var body bytes.Buffer
-	err := m.templates().ExecuteTemplate(&body, cmp.Or(page.templateName, name)+".html", layoutData{
-		Switcher: m.site.newPartSwitcher(m),
-		Title:    page.title, Tabs: m.navTabs(pageRoutes[name].navTabName), Now: r.newTimeView(r.now), Search: r.query.Get("prefix"), Notice: m.noticeFor(r.query.Get("done")),
-		Executions: m.executionStore != nil, Outbox: m.outboxStore != nil, Runs: m.runs != nil, permissions: m.permissions(), Database: m.databaseName(), Refresh: r.refresh, Data: page.templateData,
-	})
+	err := m.templates().ExecuteTemplate(&body, cmp.Or(page.templateName, name)+".html", m.newLayoutData(r, name, page))
 	if err != nil {
 		http.Error(w, "Cannot render the page: "+err.Error(), http.StatusInternalServerError)
 		return
@@ -71,7 +68,24 @@ func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string,
 	_, _ = body.WriteTo(w) // fails only if the client has disconnected
 }
 
+func (m *monitor) newLayoutData(r *pageRequest, name string, page loadedPage) layoutData {
+	d := layoutData{
+		Title: page.title, Now: r.newTimeView(r.now), Notice: m.noticeFor(r.query.Get("done")), Refresh: r.refresh, Data: page.templateData,
+		permissions: m.permissions(), IsSiteWide: r.isSiteWide || m.isEmpty() && m.site.hasOverview(),
+	}
+	if d.IsSiteWide {
+		d.Switcher, d.Database, d.Search = m.site.newPartSwitcher(nil), databaseNames(m.site.parts()...), r.query.Get("id")
+		return d
+	}
+	d.Switcher, d.Tabs, d.Database, d.Search = m.site.newPartSwitcher(m), m.navTabs(pageRoutes[name].navTabName), m.databaseName(), r.query.Get("prefix")
+	d.Executions, d.Outbox, d.Runs = m.executionStore != nil, m.outboxStore != nil, m.runs != nil
+	return d
+}
+
 func (m *monitor) renderError(w http.ResponseWriter, r *pageRequest, pageErr *pageError) {
+	if m.runs != nil {
+		pageErr = pageErr.inWordsOfRuns()
+	}
 	m.renderPage(w, r, "problem", loadedPage{title: pageErr.Title, httpStatus: pageErr.Code, templateData: pageErr})
 }
 

@@ -83,18 +83,73 @@ func (m *monitor) sibling(queue string) *monitor {
 	return nil
 }
 
+const sitePageName = "all"
+
+// sitePages are the pages that cover all parts. Only a site that hasOverview has them.
+var sitePages = map[string]func(*site, *pageRequest) (loadedPage, error){sitePageName: (*site).loadOverview, "search": (*site).loadSearch}
+
 // ServeHTTP passes a request to its part.
 func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	key := r.URL.Query().Get("queue")
+	query := r.URL.Query()
+	key, name := query.Get("queue"), cmp.Or(query.Get("page"), sitePageName)
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	isUnscopedPage := key == "" && isRead && s.hasOverview() && !query.Has("file") && !query.Has("text")
 	switch m := s.queueWithKey(key); {
 	case m != nil:
 		m.ServeHTTP(w, r)
-	case key == "":
-		s.main.ServeHTTP(w, r)
-	default:
+	case key != "":
 		notFound := &pageError{Code: http.StatusNotFound, Title: "Queue not found", Text: "This monitor shows no queue with that name."}
-		s.main.renderError(w, &pageRequest{ctx: r.Context(), now: s.main.now()}, notFound)
+		s.main.renderError(w, &pageRequest{ctx: r.Context(), now: s.main.now(), isSiteWide: s.hasOverview()}, notFound)
+	case isUnscopedPage && sitePages[name] != nil:
+		s.servePage(w, r, name)
+	case isUnscopedPage && s.main.lacksPage(name):
+		redirect(w, s.substituteURL(query))
+	default:
+		s.main.ServeHTTP(w, r)
 	}
+}
+
+func (s *site) servePage(w http.ResponseWriter, r *http.Request, name string) {
+	req := &pageRequest{ctx: r.Context(), query: r.URL.Query(), now: s.main.now(), isSiteWide: true}
+	var page loadedPage
+	var err error
+	if req.refresh, err = parseAutoRefresh(req.query); err == nil {
+		page, err = sitePages[name](s, req)
+	}
+	switch {
+	case err != nil:
+		s.main.renderError(w, req, toPageError(err))
+	case page.redirectURL != "":
+		redirect(w, page.redirectURL)
+	default:
+		s.main.renderPage(w, req, name, page)
+	}
+}
+
+// lacksPage reports whether every queue has the page, but m does not.
+func (m *monitor) lacksPage(name string) bool {
+	switch pageRoutes[name].navTabName {
+	case "overview", "running":
+		return m.isEmpty()
+	case "executions", "stuck", "dead":
+		return m.executionStore == nil
+	case "schedules", "limits":
+		return m.runs == nil
+	}
+	return false
+}
+
+// substituteURL serves the URLs of a monitor that used to show a single queue.
+func (s *site) substituteURL(query url.Values) string {
+	switch page := query.Get("page"); {
+	case page == "overview":
+		query.Set("page", sitePageName)
+	case page == "execution" && len(s.queues) > 1:
+		query.Set("page", "search")
+	default:
+		query.Set("queue", cmp.Or(s.queueWithKey(unnamedQueueKey), s.queues[0]).runs.key)
+	}
+	return "?" + query.Encode()
 }
 
 // scopeTemplates returns templates whose links and forms stay in m. Go code builds URLs without the scope, and the templates pass

@@ -59,7 +59,7 @@ func requireIndexesExist(ctx context.Context, store admin.Queries, indexesExist 
 	missing := store.MissingIndexes(ctx)
 	if len(missing) > 0 {
 		text := fmt.Sprintf("The database has no index %s. To avoid collection scans, the pages are disabled until it is set up. Run %s.", strings.Join(missing, ", "), setup)
-		return &pageError{Code: http.StatusServiceUnavailable, Title: "Not set up", Text: text}
+		return &pageError{Code: http.StatusServiceUnavailable, Title: notSetUpTitle, Text: text}
 	}
 	indexesExist.Store(missing != nil)
 	return nil

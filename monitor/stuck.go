@@ -35,6 +35,9 @@ func (row stuckEntryRow) IsInterrupted() bool {
 }
 
 func (m *monitor) loadStuckExecutions(r *pageRequest) (loadedPage, error) {
+	if m.runs != nil {
+		return m.loadStuckRuns(r)
+	}
 	listing := causeListing[mongostore.Stuck]{
 		read: func(cursor string, limit int) ([]mongostore.Stuck, string, error) {
 			return m.executionStore.StuckRows(r.ctx, cursor, limit)

@@ -1,0 +1,86 @@
+package monitor
+
+import (
+	"cmp"
+	"slices"
+)
+
+// urgency orders findings, most urgent first.
+type urgency int
+
+const (
+	urgencyUnreadable urgency = iota // it may hide anything else
+	urgencyOverdue                   // no work at all may be done
+	urgencyBlocked
+	urgencyFailing
+	urgencyDead
+	urgencySchedule
+	urgencyLimit
+
+	urgencyUnchecked // a note: there may be findings that the page lacks
+	urgencyRetrying  // a note: it may become a finding
+	urgencyNote
+)
+
+// finding is something that needs an operator's attention, or a note.
+type finding struct {
+	urgency   urgency
+	Text, URL string
+	Detail    string // one line, escaped
+	Part      string // set only on the site's overview
+}
+
+type findingList []finding
+
+func (l *findingList) add(u urgency, text, url, detail string) {
+	*l = append(*l, finding{urgency: u, Text: text, URL: url, Detail: detail})
+}
+
+// addCount adds a finding such as "3 runs are retrying", unless count is 0.
+func (l *findingList) addCount(u urgency, count int, one, many, url, detail string) {
+	switch {
+	case count == 1:
+		l.add(u, "1 "+one, url, detail)
+	case count > maxDisplayedCount:
+		l.add(u, "More than 1,000 "+many, url, detail)
+	case count > 0:
+		l.add(u, formatCount(count)+" "+many, url, detail)
+	}
+}
+
+func (l *findingList) addUnreadable(subject, url string, err error) {
+	p := toPageError(err)
+	l.add(urgencyUnreadable, subject+" cannot be read", url, p.Title+". "+cmp.Or(p.Text, firstLine(p.Detail)))
+}
+
+func (l findingList) sort() {
+	slices.SortStableFunc(l, func(a, b finding) int { return cmp.Compare(a.urgency, b.urgency) })
+}
+
+func (l findingList) between(first, last urgency) findingList {
+	return slices.DeleteFunc(slices.Clone(l), func(f finding) bool { return f.urgency < first || f.urgency > last })
+}
+
+// Problems returns the findings that are not notes.
+func (l findingList) Problems() findingList { return l.between(urgencyUnreadable, urgencyLimit) }
+
+// Notes returns the findings that need no action.
+func (l findingList) Notes() findingList { return l.between(urgencyUnchecked, urgencyNote) }
+
+// IsIncomplete reports whether something was left unchecked.
+func (l findingList) IsIncomplete() bool {
+	return len(l.between(urgencyUnchecked, urgencyUnchecked)) > 0
+}
+
+// quietHeadline is the headline of a page without problems.
+func (l findingList) quietHeadline(retrying int) string {
+	switch {
+	case l.IsIncomplete():
+		return "Not everything could be checked"
+	case retrying == 1:
+		return "1 run is retrying, but is not stuck yet"
+	case retrying > 0:
+		return formatCount(retrying) + " runs are retrying, but none is stuck yet"
+	}
+	return "Nothing is stuck"
+}

@@ -1,0 +1,159 @@
+package monitor
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+// finishedCharts shows the finished runs of one or more queues.
+type finishedCharts struct {
+	Hour, Day         finishedChart
+	GapFrom, GapUntil timeView // unset unless runs of that time are missing
+	MissingQueues     []string // their tallies could not be read
+}
+
+type finishedChart struct {
+	Name, Title, StepName string
+	Total                 outcomeCounts
+	Periods               []chartPeriod
+
+	step           time.Duration
+	periodsPerTick int
+}
+
+type outcomeCounts struct{ Done, Failed, Cancelled int }
+
+func (c *outcomeCounts) add(count runquery.Count) {
+	switch count.Status {
+	case runformat.Done:
+		c.Done += int(count.Runs)
+	case runformat.Failed:
+		c.Failed += int(count.Runs)
+	case runformat.Cancelled:
+		c.Cancelled += int(count.Runs)
+	}
+}
+
+// Sum returns the number of finished runs.
+func (c outcomeCounts) Sum() int { return c.Done + c.Failed + c.Cancelled }
+
+// Text describes the counts in words.
+func (c outcomeCounts) Text() string {
+	return fmt.Sprintf("%s done, %s failed, %s cancelled", groupDigits(c.Done), groupDigits(c.Failed), groupDigits(c.Cancelled))
+}
+
+type chartPeriod struct {
+	outcomeCounts
+	HasGap bool
+	start  time.Time
+}
+
+// Clock formats the start of the period in UTC.
+func (p chartPeriod) Clock() string { return p.start.UTC().Format("15:04") }
+
+func newFinishedCharts(now time.Time) *finishedCharts {
+	c := &finishedCharts{
+		Hour: finishedChart{Name: "hour", Title: "Last hour", StepName: "5 minutes", step: runquery.FineStep, periodsPerTick: 3},
+		Day:  finishedChart{Name: "day", Title: "Last day", StepName: "hour", step: runquery.CoarseStep, periodsPerTick: 6},
+	}
+	c.GapFrom.requestTime, c.GapUntil.requestTime = now, now
+	for chart, start := range map[*finishedChart]time.Time{&c.Hour: runquery.HourStart(now), &c.Day: runquery.DayStart(now)} {
+		for ; !start.After(now); start = start.Add(chart.step) {
+			chart.Periods = append(chart.Periods, chartPeriod{start: start})
+		}
+	}
+	return c
+}
+
+func (c *finishedCharts) add(f runquery.Finished) {
+	c.Hour.add(f)
+	c.Day.add(f)
+	if f.GapUntil.IsZero() {
+		return
+	}
+	if !c.GapFrom.IsSet() || f.GapFrom.Before(c.GapFrom.shownTime) {
+		c.GapFrom.shownTime = f.GapFrom
+	}
+	if f.GapUntil.After(c.GapUntil.shownTime) {
+		c.GapUntil.shownTime = f.GapUntil
+	}
+}
+
+func (c *finishedChart) add(f runquery.Finished) {
+	for _, count := range f.Counts {
+		if since := time.Unix(count.Start, 0).Sub(c.Periods[0].start); since >= 0 {
+			// A queue is read a moment after the chart's time, when a new period may have begun.
+			c.Periods[min(int(since/c.step), len(c.Periods)-1)].add(count)
+			c.Total.add(count)
+		}
+	}
+	for i, p := range c.Periods {
+		// GapFrom itself is tallied, and may be the last microsecond of a period.
+		if !f.GapUntil.Before(p.start) && f.GapFrom.Add(time.Millisecond).Before(p.start.Add(c.step)) {
+			c.Periods[i].HasGap = true
+		}
+	}
+}
+
+// HasGap reports whether Total is too low.
+func (c finishedChart) HasGap() (hasGap bool) {
+	for _, p := range c.Periods {
+		hasGap = hasGap || p.HasGap
+	}
+	return hasGap
+}
+
+// Scale returns the number of runs at the top of the chart.
+func (c finishedChart) Scale() int {
+	highest := 1
+	for _, p := range c.Periods {
+		highest = max(highest, p.Sum())
+	}
+	unit := 1
+	for unit*10 < highest {
+		unit *= 10
+	}
+	return (highest + unit - 1) / unit * unit
+}
+
+// Heights are pixels and widths are percentages, so that the text keeps its size on any screen.
+const (
+	chartBaseline    = 124.0
+	chartBarsHeight  = 100.0
+	minSegmentHeight = 4.0 // one failure among thousands of runs stays visible
+)
+
+type chartBar struct {
+	chartPeriod
+	X, Width, Center string
+	HasTick          bool
+	Segments         []chartSegment
+}
+
+type chartSegment struct{ Class, Y, Height string }
+
+// Bars lays the periods out. Failed runs are at the bottom, where their heights are easiest to compare.
+func (c finishedChart) Bars() (bars []chartBar) {
+	slot, scale := 100/float64(len(c.Periods)), float64(c.Scale())
+	percent := func(slots float64) string { return fmt.Sprintf("%.2f%%", slots*slot) }
+	for i, p := range c.Periods {
+		bar := chartBar{chartPeriod: p, X: percent(float64(i) + 0.15), Width: percent(0.7), Center: percent(float64(i) + 0.5)}
+		bar.HasTick = i%c.periodsPerTick == c.periodsPerTick/2
+		y := chartBaseline
+		stack := func(class string, runs int) {
+			if runs > 0 {
+				height := max(float64(runs)/scale*chartBarsHeight, minSegmentHeight)
+				y -= height
+				bar.Segments = append(bar.Segments, chartSegment{class, fmt.Sprintf("%.1f", y), fmt.Sprintf("%.1f", height)})
+			}
+		}
+		stack("failed", p.Failed)
+		stack("done", p.Done)
+		stack("cancelled", p.Cancelled)
+		bars = append(bars, bar)
+	}
+	return bars
+}

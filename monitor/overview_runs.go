@@ -1,0 +1,119 @@
+package monitor
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+const (
+	maxUntalliedRuns = 5000 // the finished runs that a page reads if engines have not tallied them
+	maxNamedFindings = 3    // of one kind, such as stopped schedules; a further finding counts the rest
+)
+
+// readRunFindings turns each error into a finding, so that the other checks still run.
+func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
+	if err := m.readFailures(r, data); err != nil {
+		data.FailuresUnknown = true
+		data.Findings.addUnreadable("The failing runs", pageURL("stuck"), err)
+	}
+	if err := m.readScheduleFindings(r, &data.Findings); err != nil {
+		data.Findings.addUnreadable("The schedules", pageURL("schedules"), err)
+	}
+	if err := m.readLimitFindings(r, &data.Findings); err != nil {
+		data.Findings.addUnreadable("The limits", pageURL("limits"), err)
+	}
+	if finished, err := m.runs.queries.ReadFinished(r.ctx, r.now, maxUntalliedRuns); err != nil {
+		data.Findings.addUnreadable("The counts of finished runs", "", err)
+	} else {
+		data.finished = &finished
+	}
+	if lacks, err := m.runs.queries.LacksIndexes(r.ctx); err != nil {
+		data.Findings.addUnreadable("The indexes of runs", "", err)
+	} else if lacks {
+		const advice = "Runs are listed by ID, and a failing run is not counted during its attempts. Run “mongostore setup -flow” for this queue."
+		data.Findings.add(urgencyUnchecked, "Indexes of runs are missing or still being built", "", advice)
+	}
+}
+
+func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
+	if data.Failures, err = m.runs.queries.CountFailures(r.ctx, maxDisplayedCount+1); err != nil {
+		return err
+	}
+	c := data.Failures
+	if c.Failing > 0 {
+		data.failing, _, err = m.runs.queries.Failing(r.ctx, "", maxDisplayedCount, maxDisplayedCount+1)
+	}
+	data.Findings.addCount(urgencyBlocked, c.Blocked, "run is blocked by a bug", "runs are blocked by a bug",
+		pageURL("stuck", "only", onlyBlocked), describeMainCause(data.failing, true))
+	data.Findings.addCount(urgencyFailing, c.Failing-c.Blocked, "run has a step that keeps failing", "runs have a step that keeps failing",
+		pageURL("stuck", "only", onlySteps), describeMainCause(data.failing, false))
+	data.Findings.addCount(urgencyRetrying, c.Retrying-c.Failing, "run is retrying a step that failed recently",
+		"runs are retrying a step that failed recently", pageURL("executions", "status", runformat.Retrying), "")
+	if c.IsPartial {
+		data.Findings.add(urgencyUnchecked, "Only about 1,000 retrying runs were checked, so more may be failing or blocked", pageURL("stuck"), "")
+	}
+	return err
+}
+
+// describeMainCause returns an error of the most frequent cause among the blocked runs, or among the others.
+func describeMainCause(failing []runquery.Row, isBlocked bool) string {
+	rows := slices.DeleteFunc(slices.Clone(failing), func(row runquery.Row) bool { return row.Failure.IsBlocked() != isBlocked })
+	listing := causeListing[runquery.Row]{causeOf: causeOfFailingRun, groups: map[string]string{}}
+	counts, main, mainCount := map[string]int{}, "", 0
+	for _, row := range rows {
+		group := listing.groupOf(row)
+		if counts[group]++; counts[group] > mainCount {
+			main, mainCount = firstLine(causeOfFailingRun(row)), counts[group]
+		}
+	}
+	if len(counts) > 1 {
+		return fmt.Sprintf("%s (and %s)", main, pluralize(len(counts)-1, "other cause", "other causes"))
+	}
+	return main
+}
+
+func (m *monitor) readScheduleFindings(r *pageRequest, findings *findingList) error {
+	schedules, err := m.runs.queries.Schedules(r.ctx)
+	if err != nil {
+		return err
+	}
+	m.schedulesExist.Store(len(schedules) > 0)
+	m.schedulesCheckedInMinute.Store(r.now.Unix() / 60)
+	heldUp, err := m.runs.queries.HeldUp(r.ctx, schedules)
+	var problems, paused findingList
+	for _, s := range schedules {
+		add := func(to *findingList, u urgency, state, detail string) {
+			to.add(u, fmt.Sprintf("The schedule “%s” %s", escapeAndTruncateLine(s.Name), state), pageURL("schedules"), detail)
+		}
+		switch previous, isHeldUp := heldUp[s.Name]; {
+		case s.IsStopped():
+			add(&problems, urgencySchedule, "has stopped", "It was cancelled or terminated, and starts no runs until it is restarted.")
+		case !s.PausedAt.IsZero():
+			add(&paused, urgencyNote, "is paused", "")
+		case s.Failure.IsBlocked():
+			add(&problems, urgencySchedule, "is blocked", firstLine(s.Failure.Error))
+		case s.IsDeadLettered:
+			add(&problems, urgencySchedule, "is dead-lettered", "")
+		case isHeldUp:
+			add(&problems, urgencySchedule, "is held up", "Its previous run, "+escapeAndTruncateLine(previous.ID)+", has not finished.")
+		case s.IsOverdue(r.now):
+			add(&problems, urgencySchedule, "is overdue", "Its next run was due "+r.newTimeView(s.Next).Relative()+".")
+		}
+	}
+	findings.addFirst(problems, "more schedule starts no runs", "more schedules start no runs", pageURL("schedules"))
+	findings.addFirst(paused, "more schedule is paused", "more schedules are paused", pageURL("schedules"))
+	return err
+}
+
+// addFirst adds the first few of a kind of findings, and one that counts the rest.
+func (l *findingList) addFirst(all findingList, one, many, url string) {
+	if len(all) <= maxNamedFindings+1 {
+		*l = append(*l, all...)
+		return
+	}
+	*l = append(*l, all[:maxNamedFindings]...)
+	l.addCount(all[0].urgency, len(all)-maxNamedFindings, one, many, url, "")
+}

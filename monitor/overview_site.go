@@ -1,0 +1,133 @@
+package monitor
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+
+	"github.com/execstore/mongostore/internal/admin"
+)
+
+// siteOverviewPage is the first page of a site with several parts.
+type siteOverviewPage struct {
+	Headline string
+	Findings findingList
+	Parts    []partRow
+	Charts   *finishedCharts // nil if no tally could be read
+}
+
+type partRow struct {
+	*overviewPage
+	Name, URL            string
+	IsQueue, HasFigures  bool
+	Stuck, Dead, Backlog int // of the execution store and the outbox together
+}
+
+func (m *monitor) newPartRequest(ctx context.Context) *pageRequest {
+	return &pageRequest{ctx: ctx, now: m.now(), showsRuns: m.runs != nil}
+}
+
+func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
+	parts, data := s.parts(), new(siteOverviewPage)
+	summaries := make([]overviewPage, len(parts))
+	errs := readConcurrently(len(parts), func(i int) error { return parts[i].readSummary(r.ctx, &summaries[i]) })
+	page := loadedPage{title: "Overview", templateName: "site", templateData: data}
+	retrying, failed := 0, 0
+	for i, m := range parts {
+		summary := &summaries[i]
+		if errs[i] != nil {
+			summary.Findings.addPartError(m, toPageError(errs[i]))
+		}
+		if (errs[i] != nil || m.executionStore == nil) && (summary.OutboxError != nil || m.outboxStore == nil) {
+			failed++
+		}
+		for _, f := range summary.Findings {
+			f.Part, f.URL = m.partName(), m.scoped(cmp.Or(f.URL, pageURL("overview")))
+			data.Findings = append(data.Findings, f)
+		}
+		data.Parts = append(data.Parts, m.newPartRow(summary, errs[i] == nil && summary.OutboxError == nil))
+		retrying += summary.Failures.Retrying
+	}
+	if failed == len(parts) { // as for a single part, a probe must not get 200 during an outage
+		page.httpStatus = http.StatusServiceUnavailable
+	}
+	data.Findings.addUnshownParts(r.ctx, "that store")
+	data.Findings.sort()
+	data.Headline = data.Findings.quietHeadline(retrying)
+	if n := len(data.Findings.Problems()); n > 0 {
+		data.Headline = pluralize(n, "problem needs", "problems need") + " attention"
+	}
+	data.Charts = newSiteCharts(r, parts, summaries)
+	return page, nil
+}
+
+// readSummary reads a part's findings and figures. It returns the error of the execution store, and reads the outbox regardless.
+func (m *monitor) readSummary(ctx context.Context, data *overviewPage) (err error) {
+	r := m.newPartRequest(ctx)
+	if m.executionStore != nil {
+		err = m.readExecutionFindings(r, data)
+	}
+	m.readOutboxFindings(r, data)
+	return err
+}
+
+func (l *findingList) addPartError(m *monitor, p *pageError) {
+	subject := "The store"
+	if m.runs != nil {
+		subject = "The queue"
+	}
+	if p.Title == notSetUpTitle {
+		l.add(urgencyUnreadable, subject+" is not set up", "", p.Text)
+	} else {
+		l.addUnreadable(subject, "", p)
+	}
+}
+
+// addUnshownParts adds the notes of the command about the parts that it has left out.
+func (l *findingList) addUnshownParts(ctx context.Context, unreadableName string) {
+	if collection := admin.UnreadableStore(ctx); collection != "" {
+		text := "The database user may not read " + escapeAndTruncateLine(collection) + ", so " + unreadableName + " is not shown if it exists"
+		l.add(urgencyUnchecked, text, "", "")
+	}
+	if reason := admin.UnlistedQueues(ctx); reason != "" {
+		l.add(urgencyUnchecked, "The queues could not be listed, so some may be missing here", "", escapeAndTruncate(collapseSpaces(reason), 1000))
+	}
+}
+
+func (m *monitor) newPartRow(summary *overviewPage, hasFigures bool) partRow {
+	row := partRow{
+		overviewPage: summary, Name: m.partName(), URL: m.scoped(pageURL("overview")), IsQueue: m.runs != nil, HasFigures: hasFigures,
+		Stuck: summary.stuckCount + summary.Failures.Failing, Dead: int(summary.Stats.Dead), Backlog: int(summary.Stats.Due),
+	}
+	if summary.Handlers != nil {
+		row.Dead += summary.Handlers.Dead
+		for _, h := range summary.Handlers.Rows {
+			row.Backlog += h.Due
+		}
+	}
+	return row
+}
+
+// IsBacklogPartial reports whether more work may be due than Backlog.
+func (row partRow) IsBacklogPartial() bool {
+	isCut := row.Stats.Due >= maxDisplayedCount && !row.StatsComplete || row.Handlers != nil && row.Handlers.Next != ""
+	return isCut && row.Backlog <= maxDisplayedCount
+}
+
+func newSiteCharts(r *pageRequest, parts []*monitor, summaries []overviewPage) *finishedCharts {
+	var charts *finishedCharts
+	var missing []string
+	for i, m := range parts {
+		switch finished := summaries[i].finished; {
+		case finished != nil:
+			charts = cmp.Or(charts, newFinishedCharts(r.now))
+			charts.add(*finished)
+		case m.runs != nil:
+			missing = append(missing, m.shortName())
+		}
+	}
+	if charts != nil {
+		charts.MissingQueues = missing
+	}
+	return charts
+}

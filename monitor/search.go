@@ -1,0 +1,71 @@
+package monitor
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore/internal/admin"
+)
+
+// searchPage lists the parts that have an ID. Its URLs have their scope already.
+type searchPage struct {
+	ID         string
+	Matches    []partLink
+	Unreadable findingList
+	Listings   []partLink // the search for the ID as a prefix
+}
+
+// loadSearch looks for the query parameter "id" in all parts, and opens the match if it is certainly the only one.
+func (s *site) loadSearch(r *pageRequest) (loadedPage, error) {
+	data, parts := &searchPage{ID: r.query.Get("id")}, s.parts()
+	if admin.TrimInvisible(data.ID) == "" {
+		return loadedPage{redirectURL: pageURL(sitePageName)}, nil
+	}
+	found := make([]string, len(parts))
+	errs := readConcurrently(len(parts), func(i int) (err error) {
+		found[i], err = parts[i].findPageOfID(r, data.ID)
+		return err
+	})
+	for i, m := range parts {
+		if found[i] != "" {
+			data.Matches = append(data.Matches, partLink{Name: m.partName(), URL: m.scoped(found[i])})
+		} else if errs[i] != nil {
+			data.Unreadable.addUnreadable(m.partName(), m.scoped(pageURL("overview")), errs[i])
+		}
+		if m.executionStore != nil {
+			data.Listings = append(data.Listings, partLink{Name: m.partName(), URL: m.scoped(pageURL("executions", "prefix", data.ID))})
+		}
+	}
+	if len(data.Matches) == 1 && len(data.Unreadable) == 0 {
+		return loadedPage{redirectURL: data.Matches[0].URL}, nil
+	}
+	data.Unreadable.addUnshownParts(r.ctx, "that store")
+	return loadedPage{title: "Search", templateData: data}, nil
+}
+
+// findPageOfID returns the URL of the execution, entry or delivery with this ID, or "". It needs no index but that of _id.
+func (m *monitor) findPageOfID(r *pageRequest, typed string) (_ string, firstErr error) {
+	for _, text := range readingsOf(typed) {
+		if m.outboxStore != nil && strings.Contains(text, ":") {
+			d, err := m.outboxStore.Delivery(r.ctx, text)
+			if d != nil {
+				return pageURL("delivery", "id", text), nil
+			}
+			firstErr = cmp.Or(firstErr, unlessBadID(err))
+		}
+		for _, id := range slices.Compact([]string{text, admin.ExecutionIDOfEntryID(text)}) {
+			if id == "" || m.executionStore == nil {
+				continue
+			}
+			summary, err := m.executionStore.FindSummary(r.ctx, id)
+			if summary != nil {
+				return pageURL("execution", "id", id), nil
+			}
+			if unlessBadID(err) != nil {
+				return "", err
+			}
+		}
+	}
+	return "", firstErr
+}

@@ -1,0 +1,146 @@
+package monitor
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+// stuckRunsPage is the Stuck page of a queue. It lists the failing runs, and then those whose entry is stuck.
+type stuckRunsPage struct {
+	Counts  runquery.FailureCounts
+	Filter  string // describes the filter other than the cause
+	Causes  *causeSummary
+	Failing failingRunTable
+	Entries stuckTable
+	Pager   paginationLinks
+}
+
+// Younger returns the number of runs that are retrying, but not failing yet.
+func (p *stuckRunsPage) Younger() int { return p.Counts.Retrying - p.Counts.Failing }
+
+type failingRunTable struct {
+	Rows    []failingRunRow
+	Buttons []bulkButton
+}
+
+type failingRunRow struct {
+	runquery.Row
+	Step, Cause string // Step is empty if the run is blocked
+	Since, Next timeView
+}
+
+// IsRunning reports whether the next attempt is ready to run or in progress.
+func (row failingRunRow) IsRunning() bool { return row.Status == runformat.Running }
+
+// stuckItem has exactly one of its fields.
+type stuckItem struct {
+	run   *runquery.Row
+	entry *mongostore.Stuck
+}
+
+func (item stuckItem) cause() string {
+	if item.run != nil {
+		return causeOfFailingRun(*item.run)
+	}
+	return causeOfStuck(*item.entry)
+}
+
+func causeOfFailingRun(row runquery.Row) string { return cmp.Or(row.Failure.Error, causeUnknown) }
+
+// The values of the query parameter "only".
+const (
+	onlyBlocked = "blocked"
+	onlySteps   = "steps"
+)
+
+// stuckRunFilter leaves out the stuck entries, unless it is zero.
+type stuckRunFilter struct{ only, workflow string }
+
+func (f stuckRunFilter) matches(item stuckItem) bool {
+	return f == stuckRunFilter{} || item.run != nil && (f.workflow == "" || item.run.DefinitionID == f.workflow) &&
+		(f.only == "" || item.run.Failure.IsBlocked() == (f.only == onlyBlocked))
+}
+
+func (f stuckRunFilter) describe() string {
+	text := map[string]string{"": "failing runs", onlyBlocked: "blocked runs", onlySteps: "runs with a failing step"}[f.only]
+	switch {
+	case f.workflow != "":
+		return text + " of the workflow “" + escapeAndTruncateLine(f.workflow) + "”"
+	case f.only != "":
+		return text
+	}
+	return ""
+}
+
+func (m *monitor) loadStuckRuns(r *pageRequest) (_ loadedPage, err error) {
+	filter := stuckRunFilter{r.query.Get("only"), unescapeFilterValue(r.query.Get("definition"))}
+	if !slices.Contains([]string{"", onlyBlocked, onlySteps}, filter.only) {
+		return loadedPage{}, invalidRequestError(`The parameter "only" must be "blocked" or "steps".`)
+	}
+	listing := causeListing[stuckItem]{
+		read:    func(cursor string, limit int) ([]stuckItem, string, error) { return m.readStuckItems(r, cursor, limit) },
+		causeOf: stuckItem.cause, isListed: filter.matches,
+		params: []string{"page", "stuck", "only", filter.only, "definition", escapeFilterValue(filter.workflow)},
+	}
+	data := &stuckRunsPage{Filter: filter.describe()}
+	var items []stuckItem
+	if items, data.Causes, data.Pager, err = listing.load(r); err != nil {
+		return loadedPage{}, err
+	}
+	if data.Counts, err = m.runs.queries.CountFailures(r.ctx, maxDisplayedCount+1); err != nil {
+		return loadedPage{}, err
+	}
+	var entries []mongostore.Stuck
+	for _, item := range items {
+		if item.run != nil {
+			data.Failing.Rows = append(data.Failing.Rows, r.newFailingRunRow(*item.run))
+		} else {
+			entries = append(entries, *item.entry)
+		}
+	}
+	err = m.executionStore.AddStuckPayloads(r.ctx, entries)
+	data.Failing.Buttons = m.bulkButtons(bulkButton{"resume runs", "Retry", false})
+	data.Entries = stuckTable{m.newStuckRows(r, entries), m.bulkButtons(bulkButton{"retry", "Retry", false})}
+	return loadedPage{title: "Stuck", templateName: "stuck_runs", templateData: data}, err
+}
+
+// A cursor without a prefix is one of the stuck entries, as in earlier releases. No cursor of a store has a dot.
+const (
+	failingRunsCursorPrefix = "runs."
+	firstStuckEntryCursor   = "entries."
+)
+
+func (m *monitor) readStuckItems(r *pageRequest, cursor string, limit int) (items []stuckItem, next string, _ error) {
+	if after, isInRuns := strings.CutPrefix(cursor, failingRunsCursorPrefix); isInRuns || cursor == "" {
+		runs, next, err := m.runs.queries.Failing(r.ctx, after, limit, maxDisplayedCount+1)
+		for i := range runs {
+			items = append(items, stuckItem{run: &runs[i]})
+		}
+		if err != nil || next != "" {
+			return items, failingRunsCursorPrefix + next, err
+		}
+		cursor = firstStuckEntryCursor
+	}
+	entries, next, err := m.executionStore.StuckRows(r.ctx, strings.TrimPrefix(cursor, firstStuckEntryCursor), max(limit-len(items), 1))
+	if len(items) == limit && len(entries) > 0 {
+		return items, firstStuckEntryCursor, err
+	}
+	for i := range entries {
+		items = append(items, stuckItem{entry: &entries[i]})
+	}
+	return items, next, err
+}
+
+func (r *pageRequest) newFailingRunRow(run runquery.Row) failingRunRow {
+	f := run.Failure
+	row := failingRunRow{Row: run, Cause: causeOfFailingRun(run), Since: r.newTimeView(f.Since), Next: r.newTimeView(f.RetryAt)}
+	if !f.IsBlocked() {
+		row.Step = shortCallName(f.Call)
+	}
+	return row
+}
