@@ -2,8 +2,10 @@ package monitor
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
@@ -29,6 +31,9 @@ func (p *runPage) setAttempts(r *pageRequest, d *flow.Description) {
 	}
 	for _, a := range d.InProgress {
 		p.InProgress = append(p.InProgress, newRow(a))
+	}
+	if len(d.FailedAttempts) == 1 && p.Summary.Status == runformat.Failed && strings.HasSuffix(p.Summary.Outcome, d.FailedAttempts[0].Error) {
+		return // the page shows that error at its top
 	}
 	for _, a := range slices.Backward(d.FailedAttempts) {
 		row := newRow(a)

@@ -180,17 +180,18 @@ func (f *family) readChildren(r *pageRequest, queue, home *monitor, parents []st
 	}
 	if len(rows) == limit {
 		last = cmp.Or(rows[limit-1].ParentID, parents[0]) // a damaged run has no ParentID
+		// Nothing reads on after the children of hidden parents.
 		f.isPartial = f.isPartial || !f.byID[relativeID{home, parents[0]}].isShown
 	}
 	own, err := queue.runs.queries.WithParentIn(r.ctx, home.runs.name, rows)
+	if err != nil {
+		return "", err
+	}
 	for _, row := range rows {
-		if row.Err != nil && len(parents) == 1 && queue == home {
+		if row.Err != nil && len(parents) == 1 && queue == home { // otherwise the parent of a damaged run is unknown
 			row.ParentID = parents[0]
 			own = append(own, row)
 		}
-	}
-	if err != nil {
-		return "", err
 	}
 	for _, row := range own {
 		f.add(r, queue, f.byID[relativeID{home, row.ParentID}], row)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/flow"
@@ -16,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
-// registerTree returns a workflow whose input has the number of children of each child, and so on.
+// registerTree returns a workflow that starts a child for each element of its input, with that element as the input.
 func registerTree(e *flow.Engine) (w *flow.Workflow[[]any, any]) {
 	w = flow.Register(e, "tree", func(c *flow.Context, children []any) (any, error) {
 		return nil, flow.ForEach(c, children, 100, func(c *flow.Context, i int, child any) error {
@@ -53,8 +54,13 @@ func TestChildThatRunsARetryIsBlocked(t *testing.T) {
 	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) { return flow.RunChild(c, child, "kid", nil) })
 	runs.Clock.Advance(time.Second)
 	require.NoError(t, runs.Engine.Resume(t.Context(), "kid"))
-	requireTexts(t, monitor.New(runs.Engine.Store(), monitor.Options{}), "r",
-		"A child is blocked kid is retrying: overloaded", "Children kid w RUNNING retrying 1 s overloaded")
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
+	requireTexts(t, pages, "r", "A child is blocked kid is retrying: overloaded", "Children kid w RUNNING retrying 1 s overloaded")
+
+	stored := runs.Client.Database(runs.Database).Collection("flow_executions")
+	_, err := stored.UpdateByID(t.Context(), "kid", bson.M{"$set": bson.M{"status": 7}})
+	require.NoError(t, err)
+	requireTexts(t, pages, "r", "Children kid damaged")
 }
 
 func TestTreeSpansQueues(t *testing.T) {

@@ -63,7 +63,8 @@ func TestRunPageShowsAFirstAttemptOnTheAxis(t *testing.T) {
 	runs.BeginAttempt(t, "ask", 1)
 	runs.Clock.Advance(3 * time.Second)
 	pages := withAllRunActions(runs.Engine)
-	requireTexts(t, pages, "r", "In progress step ask: attempt 1 has been running for 3 s.", "1 h after the run started", "step ask in progress 3 s")
+	requireTexts(t, pages, "r",
+		"In progress step ask: attempt 1 has been running for 3 s.", "1 h after the run started", "step ask in progress 3 s")
 	require.Contains(t, monitortest.Get(t, pages, runURL("r")).Body, `<rect class="open good"`)
 }
 
@@ -131,7 +132,8 @@ func TestRunPageShowsSlotsAndATimeout(t *testing.T) {
 	pages := withAllRunActions(runs.Engine)
 	requireTexts(t, pages, "r", "limit imports key a: has waited", "after the run may begin")
 	runs.Drain(t)
-	requireTexts(t, pages, "r", "The run holds a slot of limit imports key a. step ask waits for a slot of limit model key b.", "times out in 1 h")
+	requireTexts(t, pages, "r",
+		"The run holds a slot of limit imports key a. step ask waits for a slot of limit model key b.", "times out in 1 h")
 	runs.Clock.RunFor(t, 90*time.Minute, runs.Engine)
 	text := requireTexts(t, pages, "r", "CANCELLED timed out", "duration 1 h limit imports key a", "deadline: passed 30 min ago.")
 	require.NotContains(t, text, "a slot")

@@ -173,6 +173,9 @@ func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
 	default:
 		row.Outcome = cp.Kind
 	}
+	if row.Class == "good" && slices.Contains([]string{"sleep", "signal", "select"}, row.Type) { // so that the steps stand out
+		row.Class = "waited"
+	}
 	m.setValue(&row, run, cp)
 	return row
 }

@@ -1,8 +1,6 @@
 package monitor
 
-import (
-	"strconv"
-)
+import "strconv"
 
 // maxFollowedItems is large, because a model emits about one item per word.
 const maxFollowedItems = 2000

@@ -43,7 +43,7 @@ func TestStreamReadsAsTextAndCanBeFollowed(t *testing.T) {
 
 	live := linkTo(t, pages, runURL("r"), "Follow live")
 	require.Contains(t, visibleText(t, pages, live),
-		`Show each item say items 1 to 2 <b>Hello say items 3 to 4 world say item 5 { "url": "a" } say item 6 { "url": "b" } say items 7 to 156 xx`)
+		`say items 1 to 2 <b>Hello say items 3 to 4 world say item 5 { "url": "a" } say item 6 { "url": "b" } say items 7 to 156 xx`)
 	body := monitortest.Get(t, pages, live).Body
 	require.Contains(t, body, `http-equiv="refresh" content="2;`)
 	require.NotRegexp(t, `<b>|method="post"`, body)

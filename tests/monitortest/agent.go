@@ -57,13 +57,14 @@ func (r *Runs) FillAgent(t testing.TB, tools *flow.Engine) {
 			return nil
 		})
 	})
+	draft := r.newDrafter()
 	agent := flow.Register(r.Engine, "agent", func(c *flow.Context, _ any) (any, error) {
 		_ = flow.Do(c, "plan", func(ctx context.Context) error {
 			r.Clock.Advance(420 * ms)
 			return flow.Emit(ctx, map[string]string{"stage": "research"})
 		})
 		_, _ = flow.RunChild(c, research, "chat-7/research", nil)
-		_ = flow.Do(c, "draft", r.newDrafter(c), flow.StepOptions{Backoff: func(int) time.Duration { return 40 * time.Second }})
+		_ = flow.Do(c, "draft", draft, flow.StepOptions{Backoff: func(int) time.Duration { return 40 * time.Second }})
 		_ = r.Step(c, "moderate", 230*ms, "ok", nil)
 		_, err := flow.Select(c, "review", 48*time.Hour, flow.OnSignal[any]("approve"), flow.OnSignal[any]("reject"))
 		return nil, err
@@ -76,18 +77,14 @@ func (r *Runs) FillAgent(t testing.TB, tools *flow.Engine) {
 }
 
 // newDrafter returns a step that streams AgentDraft. Its first two attempts fail.
-func (r *Runs) newDrafter(c *flow.Context) func(context.Context) error {
+func (r *Runs) newDrafter() func(context.Context) error {
+	attempt := 0
 	return func(ctx context.Context) error {
-		d, err := r.Engine.Describe(context.Background(), c.RunID())
-		if err != nil {
-			return err
-		}
-		failures := len(d.FailedAttempts)
-		if failures == 1 {
+		if attempt++; attempt == 2 {
 			return errors.New("POST https://model.example/v1/messages: 529 Overloaded\n{\"type\": \"overloaded_error\"}")
 		}
 		for i, word := range strings.SplitAfter(AgentDraft, " ") {
-			if failures == 0 && i == 6 {
+			if attempt == 1 && i == 6 {
 				return errors.New("read tcp 10.0.3.7:51234: connection reset by peer")
 			}
 			r.Clock.Advance(30 * time.Millisecond)
