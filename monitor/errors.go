@@ -63,11 +63,13 @@ func (p pageError) inWordsOfRuns() *pageError {
 func classifyStoreErrorAsPageError(err error) *pageError {
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
-		return &pageError{Code: http.StatusNotFound, Title: notFoundTitle, Text: "No execution has this ID. It may have been deleted, may not exist yet, or may be an event target that is not an execution."}
+		return &pageError{Code: http.StatusNotFound, Title: notFoundTitle, Text: "No execution has this ID. " +
+			"It may have been deleted, may not exist yet, or may be an event target that is not an execution."}
 	case errors.Is(err, mongostore.ErrInvalid):
 		return invalidRequestError("A parameter is invalid, or the cursor belongs to a different listing.")
 	case errors.Is(err, mongostore.ErrDamaged):
-		return &pageError{Code: http.StatusInternalServerError, Title: damagedTitle, Text: "Repair the execution first, on its page or with “mongostore repair”."}
+		return &pageError{Code: http.StatusInternalServerError, Title: damagedTitle,
+			Text: "Repair the execution first, on its page or with “mongostore repair”."}
 	case errors.Is(err, mongostore.ErrLeaseLost):
 		return &pageError{Code: http.StatusConflict, Title: "Delivery is not pending", Text: "The delivery is being processed, is waiting behind another, or has already finished."}
 	case mongox.HasCode(err, mongox.CodeUnauthorized):

@@ -48,15 +48,16 @@ func (m *monitor) readLimitFindings(r *pageRequest, findings *findingList) error
 			withIdleHolders = append(withIdleHolders, l.ID)
 		}
 	}
-	findings.addLimits(damaged, "limit is damaged", "limits are damaged")
-	findings.addLimits(withoutQuotas, "limit has lost its quotas", "limits have lost their quotas")
-	findings.addLimits(withIdleHolders, "limit has idle holders", "limits have idle holders")
+	findings.addLimits(damaged, "limit is damaged", "limits are damaged", "admits nothing until it is repaired")
+	findings.addLimits(withoutQuotas, "limit has lost its quotas", "limits have lost their quotas", "admits nothing until an engine starts")
+	findings.addLimits(withIdleHolders, "limit has idle holders", "limits have idle holders",
+		"paused, blocked or dead-lettered runs keep slots")
 	return err
 }
 
-func (l *findingList) addLimits(names []string, one, many string) {
+func (l *findingList) addLimits(names []string, one, many, effect string) {
 	if len(names) > 0 {
-		l.addCount(urgencyLimit, len(names), one, many, limitURL(names[0]), joinNames(names))
+		l.addCount(urgencyLimit, len(names), one, many, limitURL(names[0]), joinNames(names)+": "+effect+".")
 	}
 }
 

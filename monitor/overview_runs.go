@@ -33,7 +33,8 @@ func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
 	if lacks, err := m.runs.queries.LacksIndexes(r.ctx); err != nil {
 		data.Findings.addUnreadable("The indexes of runs", "", err)
 	} else if lacks {
-		const advice = "Runs are listed by ID, and a failing run is not counted during its attempts. Run “mongostore setup -flow” for this queue."
+		const advice = "Runs are listed by ID, and a failing run is not counted during its attempts. " +
+			"Run “mongostore setup -flow” for this queue."
 		data.Findings.add(urgencyUnchecked, "Indexes of runs are missing or still being built", "", advice)
 	}
 }
@@ -53,7 +54,7 @@ func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
 	data.Findings.addCount(urgencyRetrying, c.Retrying-c.Failing, "run is retrying a step that failed recently",
 		"runs are retrying a step that failed recently", pageURL("executions", "status", runformat.Retrying), "")
 	if c.IsPartial {
-		data.Findings.add(urgencyUnchecked, "Only about 1,000 retrying runs were checked, so more may be failing or blocked", pageURL("stuck"), "")
+		data.Findings.add(urgencyUnchecked, "Only about 1,000 retrying runs were checked, so more may be failing", pageURL("stuck"), "")
 	}
 	return err
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -120,7 +122,8 @@ func TestOverviewAdmitsGapsAndCaps(t *testing.T) {
 	var docs []any
 	for i := range 5100 {
 		at := document.Seconds(runs.Clock.Now()) - 1 - float64(i)/2
-		docs = append(docs, bson.M{"_id": fmt.Sprint(i), "version": 1, "definition_id": fmt.Sprint("w", i%25), "status": "DONE", "finished_at": at})
+		workflow := fmt.Sprint("w", i%25)
+		docs = append(docs, bson.M{"_id": fmt.Sprint(i), "version": 1, "definition_id": workflow, "status": "DONE", "finished_at": at})
 	}
 	_, err := runs.Client.Database(runs.Database).Collection("flow_executions").InsertMany(t.Context(), docs)
 	require.NoError(t, err)
@@ -147,4 +150,19 @@ func TestOverviewReportsSchedules(t *testing.T) {
 	}
 	runs.Clock.Advance(2 * time.Hour)
 	requireText(t, pages, "/", "Work is overdue", "The schedule “held” is held up", "The schedule “late” is overdue")
+}
+
+func TestFailingRunsAreShownWithoutTheirIndexes(t *testing.T) {
+	t.Parallel()
+	client, database := mongotest.ReplicaSet(t).Database(t)
+	runs := monitortest.OpenRuns(t, client, database, nil)
+	require.NoError(t, runs.Engine.Store().Setup(t.Context())) // as an earlier release did
+	pages := monitor.New(nil, monitor.Options{Engines: []*flow.Engine{runs.Engine}})
+	requireText(t, pages, "/", "Not everything could be checked Default queue Indexes of runs are missing", "partly checked")
+	runs.Start(t, "bug", nil, func(*flow.Context, any) (any, error) { panic("bug") })
+	for _, index := range indexes.Runs { // the engine has built them
+		require.NoError(t, client.Database(database).Collection("flow_executions").Indexes().DropWithKey(t.Context(), index.Keys))
+	}
+	requireText(t, pages, "/?queue=-", "1 run is blocked", "Indexes of runs are missing", "bug | 0 | 0 | 1 | 1")
+	requireText(t, pages, "/?queue=-&page=stuck", "bug | bug | blocked")
 }

@@ -90,7 +90,7 @@ func (l *findingList) addUnshownParts(ctx context.Context, unreadableName string
 		l.add(urgencyUnchecked, text, "", "")
 	}
 	if reason := admin.UnlistedQueues(ctx); reason != "" {
-		l.add(urgencyUnchecked, "The queues could not be listed, so some may be missing here", "", escapeAndTruncate(collapseSpaces(reason), 1000))
+		l.add(urgencyUnchecked, "The queues could not be listed, so some may be missing", "", escapeAndTruncate(collapseSpaces(reason), 1000))
 	}
 }
 

@@ -50,7 +50,8 @@ func (m *monitor) readWorkflowTable(r *pageRequest, data *overviewPage) (*workfl
 	table := &workflowTable{rows[:min(len(rows), maxWorkflowRows)], len(rows), data.Failures.IsPartial}
 	errs := readConcurrently(len(table.Rows), func(i int) (err error) {
 		row := rows[i]
-		for status, n := range map[string]*int{runformat.Running: &row.Running, runformat.Waiting: &row.Waiting, runformat.Retrying: &row.Retrying} {
+		counts := map[string]*int{runformat.Running: &row.Running, runformat.Waiting: &row.Waiting, runformat.Retrying: &row.Retrying}
+		for status, n := range counts {
 			if *n, err = m.runs.queries.Count(r.ctx, row.Name, []string{status}, maxDisplayedCount+1); err != nil {
 				return err
 			}

@@ -77,7 +77,8 @@ func (m *monitor) newLayoutData(r *pageRequest, name string, page loadedPage) la
 		d.Switcher, d.Database, d.Search = m.site.newPartSwitcher(nil), databaseNames(m.site.parts()...), r.query.Get("id")
 		return d
 	}
-	d.Switcher, d.Tabs, d.Database, d.Search = m.site.newPartSwitcher(m), m.navTabs(pageRoutes[name].navTabName), m.databaseName(), r.query.Get("prefix")
+	d.Switcher, d.Tabs = m.site.newPartSwitcher(m), m.navTabs(pageRoutes[name].navTabName)
+	d.Database, d.Search = m.databaseName(), r.query.Get("prefix")
 	d.Executions, d.Outbox, d.Runs = m.executionStore != nil, m.outboxStore != nil, m.runs != nil
 	return d
 }

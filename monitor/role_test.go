@@ -83,6 +83,10 @@ func testRoleWithLimits(t *testing.T, server *mongotest.Server, role mongotest.R
 	pages := pagesWith(append(queue, "flow__limits_executions", "flow__limits_bell")...)
 	require.Contains(t, submit(t, pages, importsURL, confirmedOverride("7", "", "")), "total 7 at once")
 
+	pages = pagesWith("flow_executions")
+	text := requireText(t, pages, "/", "The limits cannot be read", "The counts of finished runs cannot be read", "Retrying 0")
+	require.NotContains(t, text, "Nothing is stuck")
+
 	pages = pagesWith(queue...)
 	requireText(t, pages, "/", "The limits cannot be read")
 	requireText(t, pages, runURL("acme-3"), "for a slot")

@@ -37,7 +37,8 @@ func TestSiteOverviewListsEveryProblem(t *testing.T) {
 	s.FillProblems(t)
 	require.Regexp(t, "5 problems need attention Default queue 1 run is blocked by a bug .*nil map.* "+
 		"Default queue 3 runs have a step that keeps failing POST .*Overloaded.* Default queue The schedule “nightly” has stopped .*"+
-		"Queue imports The key “acme” has waited 16 min behind the limit “imports” 3 waiting, 2 slots in use.* Queue imports 1 limit has idle.*"+
+		"Queue imports The key “acme” has waited 16 min behind the limit “imports” 3 waiting, 2 slots in use.* "+
+		"Queue imports 1 limit has idle.*"+
 		"1 run is retrying a step that failed recently.*Store and outbox \\| ok.*Default queue \\| 3 problems \\| 0 \\| 5 \\| 4 \\| 0",
 		requireText(t, pages, "/"))
 	require.NotContains(t, requireText(t, pages, linkTo(t, pages, "/", "1 run is blocked"), "invoice-7 | invoice | blocked"), "chat-1")
@@ -71,7 +72,8 @@ func TestSiteOverviewIsNotWellIfAnythingIsUnchecked(t *testing.T) {
 	requireText(t, newSitePages(s, notSetUp), "/", "1 problem needs attention Queue fresh The queue is not set up", "Queue imports | ok")
 	s.Orders.Start(t, "bug", nil, func(*flow.Context, any) (any, error) { panic("bug") })
 	pages := newSitePages(s, unreadable.Engine)
-	requireText(t, pages, "/", "2 problems need attention Default queue in gone.2 The queue cannot be read", "1 run is blocked", "The charts lack")
+	requireText(t, pages, "/", "2 problems need attention Default queue in gone.2 The queue cannot be read",
+		"1 run is blocked", "The charts lack")
 	requireText(t, pages, "/?page=search&id=bug", "Parts with this ID", "in gone.2 cannot be read")
 	nothing := monitor.New(nil, monitor.Options{Engines: []*flow.Engine{unreadable.Engine}})
 	require.Equal(t, http.StatusServiceUnavailable, monitortest.Get(t, nothing, "/").Code)
