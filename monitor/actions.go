@@ -5,7 +5,6 @@ import (
 	"context"
 	"net/http"
 	"net/url"
-	"strings"
 )
 
 // maxFormBytes limits the body of a POST request. It is large because a form can submit many long IDs.
@@ -44,6 +43,8 @@ var formActions = map[string]formAction{
 	"resume runs":   {(*monitor).requireRunsReady, (*monitor).resumeRuns, nil},
 	"terminate run": {(*monitor).requireRunsReady, (*monitor).terminateRun, (*monitor).describeTerminate},
 
+	"restart schedule": {(*monitor).requireRunsReady, (*monitor).restartSchedule, nil},
+
 	"override quota":  {(*monitor).requireRunsReady, (*monitor).changeQuota, (*monitor).describeQuotaChange},
 	"remove override": {(*monitor).requireRunsReady, (*monitor).changeQuota, (*monitor).describeQuotaChange},
 }
@@ -51,6 +52,7 @@ var formActions = map[string]formAction{
 // controlActions are the keys of formActions that need Options.ControlActions.
 var controlActions = map[string]bool{
 	"retry": true, "interrupt": true, "pause": true, "resume": true, "retry deliveries": true, "interrupt deliveries": true,
+	"restart schedule": true,
 	// These need PermanentActions too. A program that withholds any action does not let its operators lift a limit.
 	"override quota": true, "remove override": true,
 }
@@ -108,6 +110,9 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 	}
 	req.form = r.PostForm
 	name, selected := parseActionForm(req.form)
+	if bulk := bulkActions[name]; bulk != nil {
+		return m.performBulkAction(w, req, bulk)
+	}
 	action, known := formActions[name]
 	switch {
 	case !known || len(selected) == 0:
@@ -134,10 +139,7 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 	if err != nil {
 		return err
 	}
-	if m.runs != nil && strings.Contains(name, "deliver") {
-		done = outboxSummaryPrefix + done
-	}
-	req.query.Set("done", done)
+	req.query.Set("done", m.qualifySummary(req, name, done))
 	redirect(w, "?"+req.query.Encode())
 	return nil
 }

@@ -50,6 +50,7 @@ type executionFilter struct {
 	Statuses                   []string // sorted
 	Definition, Parent, Prefix string
 	Labels                     map[string]string
+	Period                     startPeriod // only for runs
 }
 
 func (f executionFilter) listOptions(limit int, cursor string) mongostore.ListOptions {
@@ -59,6 +60,9 @@ func (f executionFilter) listOptions(limit int, cursor string) mongostore.ListOp
 }
 
 func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
+	if m.runs != nil {
+		return m.loadRunList(r)
+	}
 	f, hints, err := m.interpretExecutionFilter(r)
 	if err != nil {
 		return loadedPage{}, err
@@ -91,6 +95,7 @@ func sortedSet(values []string) []string {
 // alternating names and values.
 func (f executionFilter) listingURL(extra ...string) string {
 	query := []string{"definition", escapeFilterValue(f.Definition), "parent", escapeFilterValue(f.Parent), "prefix", escapeFilterValue(f.Prefix)}
+	query = append(query, "period", f.Period.Preset, "from", f.Period.FromField(), "until", f.Period.UntilField())
 	for _, status := range f.Statuses {
 		query = append(query, "status", escapeFilterValue(status))
 	}

@@ -27,6 +27,7 @@ const (
 	runIsGone
 	runIsSchedule
 	runActionFailed
+	runResumedByParent
 	runOutcomeCount
 )
 
@@ -41,6 +42,7 @@ var runOutcomeTexts = [runOutcomeCount]struct{ one, many string }{
 	runHasNothingFailed:  {"run had no failed work left", "runs had no failed work left"},
 	runNotResumable:      {"run could not be resumed", "runs could not be resumed"},
 	runIsGone:            {"run had been deleted or replaced", "runs had been deleted or replaced"},
+	runResumedByParent:   {"child was continuing with its parent", "children were continuing with their parents"},
 	runIsSchedule:        {"schedule was left unchanged", "schedules were left unchanged"},
 	runActionFailed:      {"run had an error, and may or may not have changed", "runs had an error, and may or may not have changed"},
 }

@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // filterInterpreter finds the filter that an operator means. It reads each field on its own, and
@@ -19,14 +21,23 @@ type filterInterpreter struct {
 	r      *pageRequest
 	filter executionFilter
 	hints  []filterHint
+
+	typedDefinition string
 }
 
 func (m *monitor) interpretExecutionFilter(r *pageRequest) (executionFilter, []filterHint, error) {
 	if countFilterValues(r.query) > maxFilterValues {
 		return executionFilter{}, nil, invalidRequestError(fmt.Sprintf("A filter takes at most %d statuses and labels.", maxFilterValues))
 	}
-	in := &filterInterpreter{m: m, r: r}
-	in.filter.Definition = unescapeFilterValue(r.query.Get("definition")) // set early, because the links in hints about statuses need it
+	in := &filterInterpreter{m: m, r: r, typedDefinition: r.query.Get("definition")}
+	if m.runs != nil {
+		period, err := parseStartPeriod(r.query)
+		if err != nil {
+			return in.filter, nil, err
+		}
+		in.filter.Period, in.typedDefinition = period, cmp.Or(in.typedDefinition, r.query.Get("workflow"))
+	}
+	in.filter.Definition = unescapeFilterValue(in.typedDefinition) // set early, because the links in hints about statuses need it
 	for _, interpret := range []func() error{in.interpretIDs, in.interpretLabels, in.interpretStatuses, in.interpretDefinition} {
 		if err := interpret(); err != nil {
 			return in.filter, nil, err
@@ -55,10 +66,10 @@ func (in *filterInterpreter) matches(f executionFilter) (bool, error) {
 }
 
 // interpretText returns the first reading of typed that matches an execution when used as the given parameter.
-// An empty reading does not filter, so it always matches.
+// An empty reading does not filter, so it always matches. So does each status that a run can have.
 func (in *filterInterpreter) interpretText(param, typed string) (string, bool, error) {
 	return firstMatching(readingsOf(typed), func(value string) (bool, error) {
-		if value == "" {
+		if value == "" || param == "status" && in.m.runs != nil && slices.Contains(runquery.Statuses, value) {
 			return true, nil
 		}
 		return in.matches(executionFilter{}.copyWith(param, value))
@@ -77,12 +88,22 @@ func (in *filterInterpreter) interpretIDs() (err error) {
 }
 
 func (in *filterInterpreter) hint(format, value string) *filterHint {
-	in.hints = append(in.hints, filterHint{Text: fmt.Sprintf(format, escapeAndTruncateLine(value))})
+	in.hints = append(in.hints, filterHint{Text: fmt.Sprintf(in.inOwnTerms(format), escapeAndTruncateLine(value))})
 	return &in.hints[len(in.hints)-1]
 }
 
+var runTermsReplacer = strings.NewReplacer("execution", "run", "definition", "workflow")
+
+// inOwnTerms words a hint for a queue, if the page shows one.
+func (in *filterInterpreter) inOwnTerms(text string) string {
+	if in.m.runs == nil {
+		return text
+	}
+	return runTermsReplacer.Replace(text)
+}
+
 func (in *filterInterpreter) interpretDefinition() (err error) {
-	typed := in.r.query.Get("definition")
+	typed := in.typedDefinition
 	var found bool
 	if in.filter.Definition, found, err = in.interpretText("definition", typed); found || err != nil {
 		return err
@@ -92,7 +113,7 @@ func (in *filterInterpreter) interpretDefinition() (err error) {
 	if name := findIgnoringCase(known, typed); name != "" {
 		hint.Suggestion, hint.URL = name, in.filter.With("definition", name)
 	} else if strings.Contains(typed, ",") {
-		hint.Text += " The filter takes one definition."
+		hint.Text += in.inOwnTerms(" The filter takes one definition.")
 	}
 	return err
 }
@@ -122,6 +143,9 @@ func (in *filterInterpreter) interpretStatuses() error {
 		return nil
 	}
 	known, err := admin.NamesOf(in.m.executionStore.Statuses(in.r.ctx, admin.MaxHintNames, 0))
+	if in.m.runs != nil {
+		known = runquery.Statuses
+	}
 	for _, status := range unknown {
 		hint := in.hint("No execution has the status “%s”.", status)
 		if name := findIgnoringCase(known, status); name != "" {

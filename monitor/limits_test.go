@@ -96,7 +96,7 @@ func TestListDoesNotSplitTheNamesOfPendingCalls(t *testing.T) {
 	require.NoError(t, err)
 	body := monitortest.Get(t, monitor.New(runs.Engine.Store(), monitor.Options{}), "/?page=executions").Body
 	require.Contains(t, body, ">limit imports Acme, Inc</a>")
-	require.Contains(t, body, ">signal a, limit b#1</span>")
+	require.Contains(t, body, ">signal a, limit b</td>")
 }
 
 func TestQueuedRunIsNeitherFailingNorStuck(t *testing.T) {

@@ -21,6 +21,15 @@ var runNotices = map[string]notice{
 	"already asked":  {"Nothing was changed. The run had already been asked to cancel.", false},
 	"nothing failed": {"Nothing was changed. The run has no failed or dead-lettered work.", false},
 
+	"schedule restarted":            {"The schedule was restarted. It continues with its next time.", true},
+	"schedule restarted but paused": {"The schedule was restarted, but starts no runs until it is resumed.", true},
+	"schedule not stopped":          {"Nothing was changed. The schedule is not stopped.", false},
+	"schedule paused 1":             {"The schedule was paused.", true},
+	"schedule paused 0":             {"Nothing was changed. The schedule was already paused.", false},
+	"schedule resumed 1":            {"The schedule was resumed.", true},
+	"schedule resumed 0":            {"Nothing was changed. The schedule is not paused.", false},
+	"schedule resumed":              {"The schedule is due again.", true},
+
 	"overridden":       {"The quota was overridden.", true},
 	"override removed": {"The override was removed. The declared quota applies again.", true},
 	"no override":      {"Nothing was changed. The quota has no override.", false},
@@ -52,6 +61,17 @@ var countedRunNotices = map[string]countedNotice{
 
 // outboxSummaryPrefix exempts a summary from countedRunNotices, because a queue may share its pages with the outbox.
 const outboxSummaryPrefix = "outbox "
+
+// qualifySummary makes the notice of an action name the schedule or the delivery that it has changed, instead of a run.
+func (m *monitor) qualifySummary(r *pageRequest, action, done string) string {
+	if _, ok := runNotices["schedule "+done]; ok && r.query.Get("page") == "schedules" {
+		return "schedule " + done
+	}
+	if m.runs != nil && strings.Contains(action, "deliver") {
+		return outboxSummaryPrefix + done
+	}
+	return done
+}
 
 // noticeFor turns the "done" query parameter into a notice. The notice is empty for values that no action
 // produces, so that a crafted link cannot put arbitrary text on the page.

@@ -1,6 +1,167 @@
 package monitor
 
+import (
+	"cmp"
+	"errors"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+const (
+	schedulesPerPage = 20
+	runsPerSchedule  = 5
+)
+
+type schedulesPage struct {
+	Rows  []scheduleRow
+	Pager paginationLinks
+}
+
+type scheduleRow struct {
+	runquery.Schedule
+	State                 string // in words; the template compares it
+	IsBad                 bool
+	NextTime, LastTime    timeView
+	Paused, Stopped       timeView
+	FailingSince, RetryAt timeView
+	Runs                  []scheduledRunRow
+}
+
+type scheduledRunRow struct {
+	runListRow
+	Time string // for which it was scheduled
+}
+
+// loadSchedules lists the schedules that need attention first, so that none of them hides on a later page.
 func (m *monitor) loadSchedules(r *pageRequest) (loadedPage, error) {
+	skip, err := strconv.Atoi(cmp.Or(r.query.Get("after"), "0"))
+	if err != nil || skip < 0 {
+		return loadedPage{}, invalidRequestError(`The parameter "after" must be the number of schedules to skip.`)
+	}
+	rows, err := m.readScheduleRows(r)
+	if err != nil {
+		return loadedPage{}, err
+	}
+	rows, next := rows[min(skip, len(rows)):], ""
+	if len(rows) > schedulesPerPage {
+		rows, next = rows[:schedulesPerPage], strconv.Itoa(skip+schedulesPerPage)
+	}
+	for i := range rows {
+		if err := m.readScheduledRuns(r, &rows[i]); err != nil {
+			return loadedPage{}, err
+		}
+	}
+	pager := newPaginationLinks(r, next, func(after string) string { return pageURL("schedules", "after", after) })
+	return loadedPage{title: "Schedules", templateData: schedulesPage{rows, pager}}, nil
+}
+
+func (m *monitor) readScheduleRows(r *pageRequest) ([]scheduleRow, error) {
 	schedules, err := m.runs.queries.Schedules(r.ctx)
-	return loadedPage{title: "Schedules", templateData: schedules}, err
+	if err != nil {
+		return nil, err
+	}
+	heldUp, err := m.runs.queries.HeldUp(r.ctx, schedules)
+	if err != nil {
+		return nil, err
+	}
+	var ids []string
+	for _, s := range schedules {
+		ids = append(ids, s.WaitsFor)
+	}
+	previous, err := m.runs.queries.Find(r.ctx, sortedSet(ids))
+	isUnfinished := map[string]bool{}
+	for _, run := range previous {
+		isUnfinished[run.ID] = !run.IsFinished()
+	}
+	var bad, others []scheduleRow
+	for _, s := range schedules {
+		row := scheduleRow{Schedule: s, NextTime: r.newTimeView(s.Next), Paused: r.newTimeView(s.PausedAt), Stopped: r.newTimeView(s.FinishedAt)}
+		if s.Failure != nil {
+			row.FailingSince, row.RetryAt = r.newTimeView(s.Failure.Since), r.newTimeView(s.Failure.RetryAt)
+		}
+		_, isHeldUp := heldUp[s.Name]
+		if row.State, row.IsBad = describeSchedule(s, r.now, isHeldUp, isUnfinished[s.WaitsFor]); row.IsBad {
+			bad = append(bad, row)
+		} else {
+			others = append(others, row)
+		}
+	}
+	return slices.Concat(bad, others), err
+}
+
+func describeSchedule(s runquery.Schedule, now time.Time, isHeldUp, overlaps bool) (state string, isBad bool) {
+	switch {
+	case s.IsStopped():
+		return "Stopped", true
+	case s.IsDeadLettered:
+		return "Dead-lettered", true
+	case s.Failure.IsBlocked():
+		return "Blocked", true
+	case s.Failure != nil:
+		return "Failing", true
+	case !s.PausedAt.IsZero():
+		return "Paused", false
+	case s.IsOverdue(now):
+		return "Overdue", true
+	case isHeldUp:
+		return "Held up", true
+	case overlaps && s.Next.IsZero():
+		return "Waiting", false
+	case overlaps:
+		return "Skipping", false
+	}
+	return "Active", false
+}
+
+func (m *monitor) readScheduledRuns(r *pageRequest, row *scheduleRow) error {
+	runs, err := m.runs.queries.LatestRuns(r.ctx, row.Name, runsPerSchedule)
+	last := row.Last
+	if last.Equal(row.StartedAt.Round(time.Millisecond).Truncate(time.Second)) { // the schedule began then, which was no scheduled time
+		last = time.Time{}
+	}
+	for _, run := range runs {
+		at, _ := runquery.ScheduledTime(row.Name, run.ID)
+		if at.After(last) {
+			last = at
+		}
+		row.Runs = append(row.Runs, scheduledRunRow{r.newRunListRow(run, executionFilter{}), at.UTC().Format("2006-01-02 15:04:05 UTC")})
+	}
+	row.LastTime = r.newTimeView(last)
+	return err
+}
+
+var errScheduleNotFound = &pageError{
+	Code: http.StatusNotFound, Title: "Schedule not found", Text: "Nothing was changed. No schedule has this ID. It may have been deleted.",
+}
+
+func (m *monitor) restartSchedule(r *pageRequest, selected []string) (string, error) {
+	if len(selected) != 1 {
+		return "", invalidFormError("The form must name exactly one schedule.")
+	}
+	run, err := m.executionStore.FindSummary(r.ctx, unescapeFilterValue(selected[0]))
+	switch {
+	case err != nil:
+		return "", err
+	case run != nil && run.Err != nil:
+		return "", run.Err
+	case run == nil || !runformat.IsSchedule(run.ID, run.DefinitionID):
+		return "", errScheduleNotFound
+	case run.FinishedAt.IsZero():
+		return "schedule not stopped", nil
+	}
+	switch err := m.runs.engine.RestartSchedule(r.ctx, strings.TrimPrefix(run.ID, runformat.SchedulePrefix)); {
+	case errors.Is(err, mongostore.ErrNotFound):
+		return "", errScheduleNotFound
+	case !run.PausedAt.IsZero():
+		return "schedule restarted but paused", err
+	default:
+		return "schedule restarted", err
+	}
 }

@@ -1,0 +1,27 @@
+package flow
+
+import (
+	"context"
+
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+func init() {
+	hook.Register(hook.Provider[Engine, Engine, runquery.CancelIf]{OfStore: func(e *Engine) runquery.CancelIf { return e.cancelIf }})
+}
+
+// cancelIf implements runquery.CancelIf. After a separate check, Cancel could reach a new run with the same ID.
+func (e *Engine) cancelIf(ctx context.Context, id string, check func(string, string, *runformat.State) error) error {
+	ctx, err := checkIDAndContext(ctx, id)
+	if err != nil {
+		return err
+	}
+	return e.cancel(ctx, e.queue, id, func(r *run) error {
+		if err := check(r.DefinitionID, r.Status, &r.State); err != nil || !isFinished(r.Status) {
+			return err
+		}
+		return r.finishedError()
+	})
+}

@@ -1,0 +1,243 @@
+package monitor
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+// bulkAction acts on the runs that a preview has found.
+type bulkAction struct {
+	Verb, Label string
+	Cancels     bool
+	statuses    []string // that are searched unless the filter names some
+	appliesTo   func(runquery.Row) bool
+	perform     func(*monitor, context.Context, bulkTarget) (runOutcome, error)
+}
+
+var (
+	unfinishedStatuses = []string{runformat.Retrying, runformat.Running, runformat.Waiting}
+
+	bulkCancel = &bulkAction{
+		Verb: "cancel", Label: "Cancel", Cancels: true, statuses: unfinishedStatuses,
+		appliesTo: func(run runquery.Row) bool { return !run.IsFinished() }, perform: (*monitor).cancelTarget,
+	}
+	bulkResume = &bulkAction{
+		Verb: "resume", Label: "Resume", statuses: append([]string{runformat.Failed}, unfinishedStatuses...),
+		appliesTo: needsResume, perform: (*monitor).resumeTarget,
+	}
+	// bulkActions maps the form field "do" to its action.
+	bulkActions = map[string]*bulkAction{"cancel" + bulkFormSuffix: bulkCancel, "resume" + bulkFormSuffix: bulkResume}
+)
+
+const bulkFormSuffix = " previewed runs"
+
+// FormName returns the value of the form field "do".
+func (a *bulkAction) FormName() string { return a.Verb + bulkFormSuffix }
+
+// statusesFor returns the statuses of the runs that match f and that the action may change. There may be none.
+func (a *bulkAction) statusesFor(f executionFilter) []string {
+	switch {
+	case len(f.Statuses) == 0:
+		return a.statuses
+	case !a.Cancels: // a run with any status can be dead-lettered
+		return f.Statuses
+	}
+	return slices.DeleteFunc(slices.Clone(a.statuses), func(s string) bool { return !f.HasStatus(s) })
+}
+
+func (a *bulkAction) previewURL(f executionFilter, after string) string {
+	return f.listingURL("preview", a.Verb, "after", after)
+}
+
+// offeredURL returns the URL of the preview, or "" if the filter's statuses make the action pointless.
+func (a *bulkAction) offeredURL(f executionFilter) string {
+	if len(f.Statuses) > 0 && !slices.ContainsFunc(a.statuses, f.HasStatus) {
+		return ""
+	}
+	return a.previewURL(f, "")
+}
+
+// phraseFor returns the text that an operator must type to cancel runs although the filter leaves out no unfinished run.
+func (a *bulkAction) phraseFor(f executionFilter) string {
+	if a.Cancels && !f.namesRuns() && !f.Period.IsSet() && len(a.statusesFor(f)) == len(a.statuses) {
+		return "cancel all"
+	}
+	return ""
+}
+
+// bulkTarget identifies a previewed run, and distinguishes it from a later run with the same ID.
+type bulkTarget struct {
+	id, generation string
+	startedAt      int64 // in Unix milliseconds; 0 if it is unknown, or so recent that a later run could share it
+	depth          int   // the number of its ancestors in the same preview
+}
+
+func newBulkTarget(run runquery.Target, depth int, now time.Time) bulkTarget {
+	t := bulkTarget{id: run.ID, generation: run.Generation, depth: depth}
+	if startedAt := unixMilli(run.StartedAt); !run.StartedAt.IsZero() && startedAt < now.UnixMilli() {
+		t.startedAt = startedAt
+	}
+	return t
+}
+
+// unixMilli rounds, because a listing reads the time from a floating-point number.
+func unixMilli(t time.Time) int64 { return t.Round(time.Millisecond).UnixMilli() }
+
+// is reports whether a stored run is the previewed one. ContinueAsNew changes a run's generation, but not its start time.
+func (t bulkTarget) is(generation string, startedAt time.Time) bool {
+	return generation == t.generation || t.startedAt != 0 && unixMilli(startedAt) == t.startedAt
+}
+
+// encode uses Base64, which a browser submits unchanged. Percent-encoding could triple the size of an ID.
+func (t bulkTarget) encode() string {
+	return fmt.Sprintf("%d %d %s %s", t.depth, t.startedAt, t.generation, base64.RawURLEncoding.EncodeToString([]byte(t.id)))
+}
+
+// decodeBulkTargets groups the targets by their depth.
+func decodeBulkTargets(values []string) (map[int][]bulkTarget, error) {
+	if len(values) == 0 || len(values) > maxBulkRuns {
+		return nil, invalidFormError(fmt.Sprintf(`The field "entry" must name 1 to %s runs.`, groupDigits(maxBulkRuns)))
+	}
+	byDepth, seen := map[int][]bulkTarget{}, map[string]bool{}
+	for _, value := range values {
+		var t bulkTarget
+		_, err := fmt.Sscanf(value, "%d %d %s %s", &t.depth, &t.startedAt, &t.generation, &t.id)
+		id, idErr := base64.RawURLEncoding.DecodeString(t.id)
+		if t.id = string(id); err != nil || idErr != nil || seen[t.id] {
+			return nil, invalidFormError(`The field "entry" must come from a preview.`)
+		}
+		byDepth[t.depth], seen[t.id] = append(byDepth[t.depth], t), true
+	}
+	return byDepth, nil
+}
+
+// bulkReportPage says what a bulk action has done.
+type bulkReportPage struct {
+	Action                     *bulkAction
+	Counts                     runOutcomeCounts
+	Problems                   []runResult // the first that have an error
+	HasMoreProblems            bool
+	NextURL, AgainURL, BackURL string
+}
+
+// performBulkAction responds with a report instead of a redirect, because a URL cannot carry the errors.
+func (m *monitor) performBulkAction(w http.ResponseWriter, r *pageRequest, action *bulkAction) error {
+	if err := m.requireBulkActions(); err != nil {
+		return err
+	}
+	if err := m.requireRunsReady(r.ctx); err != nil {
+		return err
+	}
+	byDepth, err := decodeBulkTargets(r.form["entry"])
+	if err != nil {
+		return err
+	}
+	f, _, err := m.interpretExecutionFilter(r)
+	if err != nil {
+		return err
+	}
+	if phrase := action.phraseFor(f); phrase != "" && !strings.EqualFold(collapseSpaces(tidy(r.form.Get("phrase"))), phrase) {
+		return invalidFormError("To cancel runs without a filter, go back and type “" + phrase + "”.")
+	}
+	var batch runBatch
+	var results []runResult
+	// Parents come first. One whose child was cancelled before it could fail with that error, or start another child.
+	for _, depth := range slices.Sorted(maps.Keys(byDepth)) {
+		targets, first := byDepth[depth], len(results)
+		for _, t := range targets {
+			results = append(results, runResult{ID: t.id})
+		}
+		batch.apply(results[first:], func(i int) (runOutcome, error) { return action.perform(m, r.ctx, targets[i]) })
+	}
+	m.renderPage(w, r, "executions", newBulkReport(r, action, f, results))
+	return nil
+}
+
+func newBulkReport(r *pageRequest, action *bulkAction, f executionFilter, results []runResult) loadedPage {
+	p := &bulkReportPage{Action: action, Counts: countOutcomes(results), BackURL: f.listingURL()}
+	page := loadedPage{title: "Nothing was changed", templateName: "runs_report", templateData: p}
+	for _, outcome := range []runOutcome{runActionFailed, runNotResumable} {
+		for _, result := range results {
+			if result.Outcome == outcome {
+				p.Problems = append(p.Problems, result)
+			}
+		}
+	}
+	p.Problems, p.HasMoreProblems = p.Problems[:min(len(p.Problems), rowsPerPage)], len(p.Problems) > rowsPerPage
+	if next := r.form.Get("next"); next != "" {
+		p.NextURL = action.previewURL(f, next)
+	}
+	switch err := firstActionError(results); {
+	case err != nil:
+		page.title, page.httpStatus = "The action is incomplete", toPageError(err).Code
+		p.AgainURL = action.previewURL(f, r.query.Get("after"))
+	case p.Counts.hasChanges() && action.Cancels:
+		page.title = "Cancellation requested"
+	case p.Counts.hasChanges():
+		page.title = "Runs resumed"
+	}
+	return page
+}
+
+var (
+	cancellerOf = hook.Lookup[flow.Engine, flow.Engine, runquery.CancelIf]().OfStore
+	errSkipRun  = errors.New("the run needs no cancellation")
+)
+
+func (m *monitor) cancelTarget(ctx context.Context, t bulkTarget) (outcome runOutcome, _ error) {
+	err := cancellerOf(m.runs.engine)(ctx, t.id, func(workflow, status string, run *runformat.State) error {
+		switch {
+		case !t.is(run.Generation.Hex(), run.StartedAt):
+			outcome = runIsGone
+		case runformat.IsSchedule(t.id, workflow):
+			outcome = runIsSchedule
+		case t.depth > 0 && run.Parent.Cancelled:
+			outcome = runCancelledByParent
+		case slices.Contains(runformat.FinishedStatuses, status):
+			outcome = runAlreadyFinished
+		case run.Cancel:
+			outcome = runAlreadyCancelled
+		default:
+			return nil
+		}
+		return errSkipRun
+	})
+	switch {
+	case err == nil:
+		return runCancelled, nil
+	case errors.Is(err, errSkipRun):
+		return outcome, nil
+	case errors.Is(err, mongostore.ErrNotFound):
+		return runIsGone, nil
+	}
+	return runActionFailed, err
+}
+
+func (m *monitor) resumeTarget(ctx context.Context, t bulkTarget) (runOutcome, error) {
+	found, err := m.runs.queries.FindTargets(ctx, []string{t.id})
+	switch run, exists := found[t.id]; {
+	case err != nil:
+		return runActionFailed, err
+	case !exists || run.Err == nil && !t.is(run.Generation, run.StartedAt):
+		return runIsGone, nil
+	default:
+		outcome, err := m.resumeListedRun(ctx, run.Row)
+		if t.depth > 0 && outcome == runHasNothingFailed {
+			outcome = runResumedByParent
+		}
+		return outcome, err
+	}
+}

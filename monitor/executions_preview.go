@@ -1,0 +1,191 @@
+package monitor
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+const (
+	// maxBulkRuns keeps a form with IDs of 1,024 bytes below maxFormBytes, and below net/url's limit of 10,000 values.
+	maxBulkRuns = 2000
+	// maxBulkListings bounds the search for those runs. Each listing examines about maxExaminedRuns.
+	maxBulkListings = 5
+)
+
+// bulkPreviewPage asks whether to cancel or resume the runs in Targets.
+type bulkPreviewPage struct {
+	Action                *bulkAction
+	Question, Button      string
+	Conditions            []string
+	Hints                 []filterHint
+	Targets               []string // encoded bulkTargets
+	Workflows             []admin.NameCount
+	OtherWorkflows        int // the runs that Workflows leaves out
+	Examples              []runListRow
+	Children              int // among Targets
+	AlreadyAsked, Damaged int // matching runs that are not among Targets
+	IsLaterRound          bool
+	Phrase                string // that the operator must type, if any
+	Next                  string // the cursor after the last run that was examined
+	NextURL, BackURL      string
+	WithChildrenURL       string // set if the filter leaves out children
+}
+
+var errBulkActionsDisabled = &pageError{
+	Code: http.StatusForbidden, Title: "Bulk actions are disabled",
+	Text: "Nothing was changed. Set Options.BulkActions where your application mounts the monitor.",
+}
+
+func (m *monitor) requireBulkActions() error {
+	switch {
+	case !m.opts.Actions:
+		return errReadOnly
+	case !m.opts.BulkActions:
+		return errBulkActionsDisabled
+	}
+	return nil
+}
+
+func (m *monitor) loadBulkPreview(r *pageRequest) (loadedPage, error) {
+	r.refresh = autoRefresh{} // a reload would change the runs while the operator reads about them
+	if err := m.requireBulkActions(); err != nil {
+		return loadedPage{}, err
+	}
+	action := bulkActions[r.query.Get("preview")+bulkFormSuffix]
+	if action == nil {
+		return loadedPage{}, invalidRequestError(`The parameter "preview" must be "cancel" or "resume".`)
+	}
+	f, hints, err := m.interpretExecutionFilter(r)
+	if err != nil {
+		return loadedPage{}, err
+	}
+	p := &bulkPreviewPage{
+		Action: action, Conditions: f.describe(), Hints: hints, Phrase: action.phraseFor(f),
+		BackURL: f.listingURL(), Next: r.query.Get("after"), IsLaterRound: r.query.Get("after") != "",
+	}
+	filter := f.runFilter(r.now)
+	filter.Statuses = action.statusesFor(f)
+	targets, err := m.findBulkTargets(r, p, filter)
+	if err != nil {
+		return loadedPage{}, err
+	}
+	p.setTargets(r, targets, f)
+	if p.Next != "" {
+		p.NextURL = action.previewURL(f, p.Next)
+	}
+	if filter.TopLevel {
+		f.Statuses = filter.Statuses
+		p.WithChildrenURL = action.previewURL(f, "")
+	}
+	return loadedPage{title: p.Question, templateName: "runs_preview", templateData: p}, nil
+}
+
+// findBulkTargets searches from p.Next on, advances that cursor, and counts the runs that it leaves out.
+func (m *monitor) findBulkTargets(r *pageRequest, p *bulkPreviewPage, filter runquery.Filter) (targets []runquery.Target, _ error) {
+	if len(filter.Statuses) == 0 {
+		p.Next = ""
+		return nil, nil
+	}
+	seen := map[string]bool{} // a listing starts over if its index is dropped
+	for range maxBulkListings {
+		page, err := m.runs.queries.List(r.ctx, filter, p.Next, maxBulkRuns-len(targets), maxExaminedRuns+1)
+		if err != nil {
+			return nil, err
+		}
+		var ids []string
+		for _, run := range page.Rows {
+			if !seen[run.ID] && (run.Err != nil || p.Action.appliesTo(run) && !run.IsSchedule()) {
+				ids, seen[run.ID] = append(ids, run.ID), true
+			}
+		}
+		found, err := m.runs.queries.FindTargets(r.ctx, ids)
+		if err != nil {
+			return nil, err
+		}
+		for _, id := range ids {
+			switch t, exists := found[id]; {
+			case !exists || !filter.Matches(t.Row): // it has changed since the listing
+			case t.Err != nil || t.Generation == "":
+				p.Damaged++
+			case p.Action.Cancels && t.IsAskedToCancel:
+				p.AlreadyAsked++
+			case p.Action.appliesTo(t.Row):
+				targets = append(targets, t)
+			}
+		}
+		if p.Next = page.Next; p.Next == "" || len(targets) == maxBulkRuns {
+			break
+		}
+	}
+	return targets, nil
+}
+
+func (p *bulkPreviewPage) setTargets(r *pageRequest, targets []runquery.Target, f executionFilter) {
+	p.Button = p.Action.Label + " " + formatQuantity(len(targets), "run", "runs")
+	if p.Question = p.Button + "?"; len(targets) == 0 {
+		p.Question = "No runs to " + p.Action.Verb
+	}
+	byWorkflow, parents := map[string]int{}, map[string]string{}
+	for _, t := range targets {
+		byWorkflow[t.DefinitionID]++
+		if parents[t.ID] = ""; t.ParentID != "" && t.Kind != runquery.KindTop {
+			parents[t.ID] = t.ParentID
+			p.Children++
+		}
+	}
+	for i, t := range targets {
+		p.Targets = append(p.Targets, newBulkTarget(t, countAncestors(parents, t.ID), r.now).encode())
+		if i < rowsPerPreviewTable {
+			row := r.newRunListRow(t.Row, f)
+			row.ShowsParent = true
+			p.Examples = append(p.Examples, row)
+		}
+	}
+	names := slices.SortedFunc(maps.Keys(byWorkflow), func(a, b string) int { return cmp.Or(byWorkflow[b]-byWorkflow[a], cmp.Compare(a, b)) })
+	for i, name := range names {
+		if i < 2*rowsPerPreviewTable {
+			p.Workflows = append(p.Workflows, admin.NameCount{Name: name, Count: byWorkflow[name]})
+		} else {
+			p.OtherWorkflows += byWorkflow[name]
+		}
+	}
+}
+
+// countAncestors counts the ancestors of a run that are keys of parents. Reused IDs can form a cycle.
+func countAncestors(parents map[string]string, id string) (n int) {
+	for ; n < len(parents); n++ {
+		id = parents[id]
+		if _, isSelected := parents[id]; !isSelected {
+			break
+		}
+	}
+	return n
+}
+
+// describe returns the filter's conditions in words.
+func (f executionFilter) describe() (conditions []string) {
+	add := func(text, value string) {
+		if value != "" {
+			conditions = append(conditions, text+" “"+escapeAndTruncateLine(value)+"”")
+		}
+	}
+	add("the workflow is", f.Definition)
+	if len(f.Statuses) > 0 {
+		conditions = append(conditions, "the status is "+escapeAndTruncateLine(strings.Join(f.Statuses, " or ")))
+	}
+	for _, name := range slices.Sorted(maps.Keys(f.Labels)) {
+		conditions = append(conditions, "the label “"+escapeAndTruncateLine(name)+"” is “"+escapeAndTruncateLine(f.Labels[name])+"”")
+	}
+	add("the ID starts with", f.Prefix)
+	add("the parent is", f.Parent)
+	for _, condition := range f.Period.describe() {
+		conditions = append(conditions, "the run "+condition)
+	}
+	return conditions
+}

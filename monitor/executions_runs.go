@@ -1,0 +1,209 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+const (
+	maxExaminedRuns   = 2000 // by one listing
+	maxFoldedChildren = 10   // of one run
+)
+
+// runListPage replaces executionsPage in a queue.
+type runListPage struct {
+	Filter                         executionFilter
+	Statuses, Presets, Workflows   []string // the choices of the filter
+	Hints                          []filterHint
+	Rows                           []runListRow
+	Pager                          paginationLinks
+	IsCutShort, IsByID, LacksIndex bool
+	SetupCommand                   string
+	CancelURL, ResumeURL           string // of the previews, if they are offered
+}
+
+// runListRow is a run in a listing. If its document is damaged, only ID and Err are set.
+type runListRow struct {
+	runquery.Row
+	Started      timeView
+	Duration     string
+	Labels       []labelLink
+	WorkflowURL  string
+	ShowsParent  bool
+	WaitsFor     string
+	FailingSince timeView
+	FailingCall  string
+	Children     foldedChildren
+}
+
+// foldedChildren holds the first children of a run, by ID.
+type foldedChildren struct {
+	Rows             []runListRow
+	HasMore          bool
+	Failed, Retrying int // among Rows
+}
+
+func (m *monitor) loadRunList(r *pageRequest) (loadedPage, error) {
+	if r.query.Has("preview") {
+		return m.loadBulkPreview(r)
+	}
+	f, hints, err := m.interpretExecutionFilter(r)
+	if err != nil {
+		return loadedPage{}, err
+	}
+	page, err := m.runs.queries.List(r.ctx, f.runFilter(r.now), r.query.Get("after"), rowsPerPage, maxExaminedRuns)
+	if err != nil {
+		return loadedPage{}, err
+	}
+	if len(page.Rows) == 0 && len(hints) > 0 {
+		if target, err := m.findPageOfPastedID(r, r.query.Get("prefix")); target != "" || err != nil {
+			return loadedPage{redirectURL: target}, err
+		}
+	}
+	data := &runListPage{
+		Filter: f, Hints: hints, Statuses: runquery.Statuses, Presets: []string{"hour", "day", "week"},
+		IsCutShort: page.IsCutShort, IsByID: page.IsByID, LacksIndex: page.LacksIndex, SetupCommand: "mongostore setup -flow",
+		Pager: newPaginationLinks(r, page.Next, func(after string) string { return f.listingURL("after", after) }),
+	}
+	if m.runs.name != "" {
+		data.SetupCommand = "mongostore setup -queue " + m.runs.name
+	}
+	if m.requireBulkActions() == nil && (len(page.Rows) > 0 || page.Next != "") {
+		data.CancelURL, data.ResumeURL = bulkCancel.offeredURL(f), bulkResume.offeredURL(f)
+	}
+	if data.Rows, err = m.readRunListRows(r, page.Rows, f); err != nil {
+		return loadedPage{}, err
+	}
+	data.Workflows, err = m.runs.queries.Workflows(r.ctx)
+	data.Workflows = data.Workflows[:min(len(data.Workflows), rowsPerPage)]
+	return loadedPage{title: "Runs", templateName: "runs", templateData: data}, err
+}
+
+// runFilter includes children only if f has a condition besides the period.
+func (f executionFilter) runFilter(now time.Time) runquery.Filter {
+	filter := runquery.Filter{Workflow: f.Definition, IDPrefix: f.Prefix, ParentID: f.Parent, Statuses: f.Statuses, Labels: f.Labels}
+	filter.TopLevel = !f.namesRuns() && len(f.Statuses) == 0
+	filter.From, filter.Before = f.Period.bounds(now)
+	return filter
+}
+
+// namesRuns reports whether f has a condition besides the statuses and the period.
+func (f executionFilter) namesRuns() bool {
+	return f.Definition != "" || f.Prefix != "" || f.Parent != "" || len(f.Labels) > 0
+}
+
+// WithPreset returns the URL of the listing with another period.
+func (f executionFilter) WithPreset(preset string) string {
+	f.Period = startPeriod{Preset: preset}
+	return f.listingURL()
+}
+
+func (m *monitor) readRunListRows(r *pageRequest, runs []runquery.Row, f executionFilter) (rows []runListRow, _ error) {
+	var ids []string
+	for _, run := range runs {
+		ids = append(ids, run.ID)
+	}
+	children, err := m.readFirstChildren(r.ctx, ids)
+	for _, run := range runs {
+		row := r.newRunListRow(run, f)
+		row.ShowsParent, row.Children = run.ParentID != f.Parent, r.foldChildren(children[run.ID], f)
+		rows = append(rows, row)
+	}
+	return rows, err
+}
+
+// readFirstChildren returns up to maxFoldedChildren+1 children of each parent. If a query ends among the children of one parent,
+// the next one skips the rest of those.
+func (m *monitor) readFirstChildren(ctx context.Context, parents []string) (map[string][]runquery.Row, error) {
+	const batchSize = 3 * (maxFoldedChildren + 1)
+	children := map[string][]runquery.Row{}
+	for parents = sortedSet(parents); len(parents) > 0; {
+		batch, err := m.runs.queries.Children(ctx, parents, batchSize)
+		if err != nil {
+			return nil, err
+		}
+		delete(children, parents[0]) // the previous batch may have ended with some of them
+		last := 0
+		for _, child := range batch {
+			if i, ok := slices.BinarySearch(parents, child.ParentID); ok && len(children[child.ParentID]) <= maxFoldedChildren {
+				children[child.ParentID], last = append(children[child.ParentID], child), i
+			}
+		}
+		if len(batch) < batchSize {
+			break
+		}
+		if last == 0 || len(children[parents[last]]) > maxFoldedChildren {
+			last++
+		}
+		parents = parents[last:]
+	}
+	return children, nil
+}
+
+func (r *pageRequest) foldChildren(children []runquery.Row, f executionFilter) (folded foldedChildren) {
+	for _, child := range children[:min(len(children), maxFoldedChildren)] {
+		switch {
+		case child.Kind == runquery.KindTop: // its parent is a run with the same ID in another queue
+			continue
+		case child.Status == runformat.Failed:
+			folded.Failed++
+		case child.Failure != nil:
+			folded.Retrying++
+		}
+		folded.Rows = append(folded.Rows, r.newRunListRow(child, f))
+	}
+	folded.HasMore = len(children) > maxFoldedChildren
+	return folded
+}
+
+func (r *pageRequest) newRunListRow(run runquery.Row, f executionFilter) runListRow {
+	row := runListRow{
+		Row: run, Started: r.newTimeView(run.StartedAt), Duration: formatRunDuration(run, r.now), WaitsFor: describeCalls(run.ActivePath),
+		Labels: labelLinks(run.Labels(), f.WithLabel), WorkflowURL: f.With("definition", run.DefinitionID),
+	}
+	if run.Failure != nil {
+		row.FailingSince, row.FailingCall = r.newTimeView(run.Failure.Since), describeCalls(run.Failure.Call)
+	}
+	return row
+}
+
+// WaitsForSlot reports whether the run's first pending call is a wait for a slot of a limit.
+func (r runListRow) WaitsForSlot() bool { return runformat.IsLimitCall(r.ActivePath) }
+
+// formatRunDuration returns the time from a run's start to its end, or to now. It is empty if either is unknown.
+func formatRunDuration(run runquery.Row, now time.Time) string {
+	end := now
+	if run.IsFinished() {
+		end = run.FinishedAt
+	}
+	switch d := max(end.Sub(run.StartedAt), 0); {
+	case run.StartedAt.IsZero() || end.IsZero():
+		return ""
+	case d < time.Second:
+		return fmt.Sprintf("%d ms", d.Round(time.Millisecond).Milliseconds())
+	default:
+		return formatDuration(d)
+	}
+}
+
+var (
+	firstSignalPattern  = regexp.MustCompile(`((?:^|, )signal .*?)#1\b`)
+	resumedStepPattern  = regexp.MustCompile(`(^|, )retry \d+ `)
+	resumedChildPattern = regexp.MustCompile(`(^|, )retry-child \d+ `)
+)
+
+// describeCalls removes the counters that only distinguish the checkpoints from a list of calls.
+func describeCalls(calls string) string {
+	if calls == runformat.StartCall {
+		return "its start time"
+	}
+	calls = resumedChildPattern.ReplaceAllString(resumedStepPattern.ReplaceAllString(calls, "${1}step "), "${1}child ")
+	return strings.TrimSpace(firstSignalPattern.ReplaceAllString(calls, "$1"))
+}

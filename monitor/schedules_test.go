@@ -1,0 +1,97 @@
+package monitor_test
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/tests/monitortest"
+)
+
+const schedulesURL = "/?page=schedules"
+
+func inAnHour(last time.Time) time.Time { return last.Add(time.Hour) }
+
+func noScheduleInput(time.Time) any { return nil }
+
+func TestSchedulesPage(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.FillSchedules(t)
+	readOnly := monitor.New(runs.Engine.Store(), monitor.Options{})
+	require.Regexp(t, "blocked Blocked.*no exchange rate.*held Held up.*until held@2026-03-12T10:00:00Z has finished.*"+
+		"stopped Stopped Next time none.*was cancelled 10 min ago.*RestartSchedule.*"+
+		`active Active Next time in 49 min 58 s 2026-03-12 17:00:00 UTC Last time 10 min 2 s ago .*Duration( \S+ 1[2-6]:00:00 UTC DONE 2 s){5} All runs `+
+		"paused Paused Next time none", visibleText(t, readOnly, schedulesURL))
+	require.NotContains(t, monitortest.Get(t, readOnly, schedulesURL).Body, `method="post"`)
+
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
+	restart := formOfButton(t, monitortest.Get(t, pages, schedulesURL).Body, "Restart")
+	requireErrorPage(t, post(t, readOnly, schedulesURL, restart), http.StatusForbidden, "Read-only")
+	requireErrorPage(t, post(t, monitor.New(runs.Engine.Store(), bulkOptions), schedulesURL, restart), http.StatusForbidden, "Control actions")
+	requireErrorPage(t, postFromSite(t, pages, schedulesURL, restart, "cross-site"), http.StatusForbidden, "another site")
+	for _, id := range []string{"stopped", "schedule nobody", "active@2026-03-12T10:00:00Z"} {
+		requireErrorPage(t, post(t, pages, schedulesURL, url.Values{"do": restart["do"], "entry": {id}}), http.StatusNotFound, "Schedule not found")
+	}
+	require.Regexp(t, "The schedule was restarted.*stopped Active", submit(t, pages, schedulesURL, restart))
+	require.Contains(t, submit(t, pages, schedulesURL, restart), "Nothing was changed. The schedule is not stopped.")
+	for _, c := range [][2]string{{"Resume", "was resumed"}, {"Retry now", "is due again"}, {"Pause", "was paused"}} {
+		form := formOfButton(t, monitortest.Get(t, pages, schedulesURL).Body, c[0])
+		require.Contains(t, submit(t, pages, schedulesURL, form), "The schedule "+c[1])
+	}
+	runs.Clock.Advance(time.Hour)
+	require.Regexp(t, "active Overdue.*Check that an engine", visibleText(t, pages, schedulesURL))
+	runs.Drain(t)
+	require.Contains(t, visibleText(t, pages, runListURL+"&prefix=stopped@"), "stopped@2026-03-12T17:00:00Z")
+}
+
+func TestSchedulesThatOverlapOrAreDeadLettered(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	w, inAMinute := flow.Register(runs.Engine, "w", waitForGo), func(last time.Time) time.Time { return last.Add(time.Minute) }
+	w.ScheduleWith("skips", inAMinute, noScheduleInput, flow.ScheduleOptions{SkipOverlap: true})
+	w.ScheduleWith("waits", inAMinute, noScheduleInput, flow.ScheduleOptions{SkipOverlap: true, CatchUp: time.Hour})
+	runs.Drain(t)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	require.Regexp(t, "skips Active Next time in 1 min .* Last time none No run", visibleText(t, pages, schedulesURL))
+	for range 2 {
+		runs.Clock.Advance(time.Minute)
+		runs.Drain(t)
+	}
+	require.Regexp(t, "skips Skipping.*until skips@.*waits Waiting Next time after the previous run", visibleText(t, pages, schedulesURL))
+
+	runs.Clock.Advance(30 * time.Second)
+	timers, err := runs.Engine.Store().Inspect(t.Context(), "schedule waits")
+	require.NoError(t, err)
+	require.NoError(t, runs.Engine.Store().Bury(t.Context(), mongostore.Entry(timers.Timers[0]), errors.New("crashes")))
+	require.Regexp(t, "waits Dead-lettered.*skips", visibleText(t, pages, schedulesURL))
+	require.NotContains(t, submit(t, pages, schedulesURL, formOfButton(t, monitortest.Get(t, pages, schedulesURL).Body, "Resume")), "Dead-lettered")
+}
+
+func TestSchedulesArePaginatedAndStayText(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
+	require.Contains(t, visibleText(t, pages, schedulesURL), "has no schedules")
+	w, names := flow.Register(runs.Engine, "w", waitForGo), monitortest.OddNames()
+	for i := range 21 {
+		name := names[i%len(names)]
+		w.Schedule(fmt.Sprintf("%02d%.800s", i, name), inAnHour, noScheduleInput)
+	}
+	runs.Drain(t)
+	last := fmt.Sprintf("schedule 20%.800s", names[20%len(names)])
+	require.NoError(t, runs.Engine.Terminate(t.Context(), last, "<script>"))
+	first := monitortest.Get(t, pages, schedulesURL).Body
+	require.NotRegexp(t, "<script|<img|\u202e|\x1b", first)
+	require.Regexp(t, "Schedules 19.*First page", visibleText(t, pages, addressOfLink(t, first, "Next page")))
+	require.Contains(t, submit(t, pages, schedulesURL, formOfButton(t, first, "Restart")), "was restarted")
+	requireErrorPage(t, monitortest.Get(t, pages, schedulesURL+"&after=-1"), http.StatusBadRequest, "after")
+}
