@@ -43,7 +43,7 @@ func (s *flowFixture) startInPast(t *testing.T, inputs ...string) {
 	require.NoError(t, err)
 }
 
-// requireAgreement checks that Engine.Stats, stats, stuck and doctor report the same runs of the queue "mail".
+// requireAgreement checks that Engine.Stats, stats, stuck, doctor and the monitor report the same runs of the queue "mail".
 func (s *flowFixture) requireAgreement(t *testing.T, blocked, failingSteps, recent []string) {
 	t.Helper()
 	failing := slices.Concat(blocked, failingSteps)
@@ -61,6 +61,11 @@ func (s *flowFixture) requireAgreement(t *testing.T, blocked, failingSteps, rece
 	}
 	require.ElementsMatch(t, failing, listed[true])
 	require.ElementsMatch(t, recent, listed[false])
+
+	_, page := s.startMonitor(t).request("?queue=mail&page=stuck", nil)
+	for _, id := range failing {
+		require.Regexp(t, `[?;]id=`+id+`[&"]`, page)
+	}
 
 	for flags, check := range map[string]string{"": "queue-work", "-queue mail": "work"} {
 		report := s.doctorReport(t, flags, min(len(failing), exitProblemFound))

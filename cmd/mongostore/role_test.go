@@ -119,5 +119,5 @@ func testMissingStoreIsReported(t *testing.T, s *roleFixture) {
 	require.NoError(t, s.coll("executions").Drop(t.Context()))
 	user := s.application(t)
 	user.requireRun(t, "stuck", exitNotFound, "executions does not exist", "-flow")
-	user.startMonitor(t).requireStatus(http.StatusNotFound, "?page=executions", nil)
+	user.startMonitor(t).requireStatus(http.StatusSeeOther, "?page=executions", nil) // to the runs of the queue
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -75,4 +76,10 @@ func TestHeldUpAndBlockedSchedules(t *testing.T) {
 	s.paste(t, findings)
 	s.drain(t)
 	s.requireSchedule(t, "held_up", exitOK)
+
+	_, removal, _ := strings.Cut(findings, "no longer has it")
+	s.paste(t, removal)
+	_, removal, _ = strings.Cut(s.requireSchedule(t, "stopped", exitProblemFound), "no longer has it")
+	s.paste(t, removal)
+	s.requireRun(t, "schedules", exitOK, "the queue has no schedules")
 }

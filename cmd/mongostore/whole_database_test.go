@@ -65,7 +65,7 @@ func TestMonitorNoticesNewParts(t *testing.T) {
 		pages.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/?"+query, nil))
 		return w.Code
 	}
-	require.Equal(t, []int{200, 200}, []int{status("queue=mail"), status("queue=mail&page=execution&id=ok")})
+	require.Equal(t, []int{200, 200}, []int{status(""), status("queue=mail&page=execution&id=ok")})
 
 	s.setUpStore(t, mongostore.Config{})
 	s.withPastQueue(t, mongostore.Config{}, "").startInPast(t, "ok")
@@ -97,7 +97,9 @@ func testQueuesWithRole(t *testing.T, s *roleFixture) {
 		require.NotContains(t, report, "database bad")
 		m := user.startMonitor(t)
 		m.requireStatus(http.StatusOK, "?queue=-&page=execution&id=panic", nil)
-		m.requireStatus(http.StatusOK, "?queue=-", nil)
+		_, page := m.request("", nil)
+		require.Contains(t, page, "blocked")
+		require.Contains(t, page, partialListingProblem)
 	}
 	user := s.userOf(t, s.role.Executions, []string{"flow_checkpoints"})
 	require.Contains(t, user.doctorReport(t, "", exitProblemFound)["queue-database bad"], "may not read")
