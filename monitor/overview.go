@@ -95,7 +95,9 @@ func (m *monitor) readExecutionFindings(r *pageRequest, data *overviewPage) erro
 	if m.runs != nil {
 		noun, overdueCause = "run", "no engine is running"
 	}
-	if len(stuck) > 0 {
+	if len(stuck) > 0 && m.runs != nil {
+		stuckCause = "Longest: " + firstLine(stuckItem{entry: &stuck[0]}.cause())
+	} else if len(stuck) > 0 {
 		stuckCause = "Longest: " + firstLine(causeOfStuck(stuck[0]))
 	}
 	data.stuck, data.stuckCount = stuck[:min(len(stuck), rowsPerOverviewTable)], countWithRest(stuck, next)

@@ -47,7 +47,10 @@ func (item stuckItem) cause() string {
 	if item.run != nil {
 		return causeOfFailingRun(*item.run)
 	}
-	return causeOfStuck(*item.entry)
+	if cause := causeOfStuck(*item.entry); cause != causeHung {
+		return cause
+	}
+	return "a step has not returned"
 }
 
 func causeOfFailingRun(row runquery.Row) string { return cmp.Or(row.Failure.Error, causeUnknown) }

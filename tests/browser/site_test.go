@@ -1,6 +1,7 @@
 package browser_test
 
 import (
+	"errors"
 	"fmt"
 	"net/http/httptest"
 	"os"
@@ -22,13 +23,18 @@ func TestSiteInABrowser(t *testing.T) {
 	s := monitortest.NewSite(t)
 	s.FillHistory(t, 6)
 	s.FillProblems(t)
+	_, err := flow.Register(s.Orders.Engine, "export", func(*flow.Context, any) (any, error) { return nil, nil }).Start(t.Context(), "e-1", nil)
+	require.NoError(t, err)
+	pending, err := s.Orders.Engine.Store().PendingOutbox(t.Context(), 0)
+	require.NoError(t, err)
+	require.NoError(t, s.Orders.Engine.Store().Bury(t.Context(), pending[0], errors.New("the process crashed 5 times")))
 	opts := monitor.Options{Outbox: s.Outbox, Engines: s.Engines(), Actions: true, ControlActions: true, PermanentActions: true}
 	server := httptest.NewServer(monitor.New(s.Store, opts))
 	defer server.Close()
 	b := startBrowser(t)
 	for name, query := range map[string]string{
-		"site": "", "queue": "?queue=-", "stuck": "?queue=-&page=stuck", "search": "?page=search&id=chat",
-		"limit": "?queue=imports&page=limits&name=imports&key=acme",
+		"site": "", "queue": "?queue=-", "stuck": "?queue=-&page=stuck", "search": "?page=search&id=order-",
+		"limit": "?queue=imports&page=limits&name=imports&key=acme", "dead": "?queue=-&page=dead",
 	} {
 		b.Open(server.URL + "/" + query)
 		requireFitsAllScreens(t, b, name)
