@@ -74,7 +74,7 @@ func TestBulkCancelActsOnlyOnThePreviewedRuns(t *testing.T) {
 	require.NoError(t, runs.Engine.Delete(t.Context(), "deleted"))
 	start("rerun", "rerun at once", "new")
 	require.NoError(t, runs.Engine.Cancel(t.Context(), "asked"))
-	require.Regexp(t, "(?s)2 runs were asked to cancel.*1 run had already been asked.*1 run had already finished.*3 runs had been deleted or replaced",
+	require.Regexp(t, "(?s)2 runs were asked to cancel.*1 run had already been asked.*1 run had already finished.*3 runs had been deleted",
 		submitPreview(t, pages, address, form))
 	require.Contains(t, submitPreview(t, pages, address, form), "<h1>Nothing was changed")
 	require.Regexp(t, `Cancel 3 runs\?.*Left out: 3 that have already been asked`, visibleText(t, pages, address))
@@ -107,11 +107,12 @@ func TestBulkCancelOfChildrenAndSchedules(t *testing.T) {
 		requireErrorPage(t, post(t, pages, unfiltered, form), http.StatusBadRequest, "type “cancel all”")
 	}
 	form.Set("phrase", "Cancel all ")
-	require.Regexp(t, "(?s)2 runs were asked to cancel.*1 child was asked to cancel together", submitPreview(t, pages, address, form))
+	require.Regexp(t, "(?s)2 runs were asked to cancel.*1 child was asked to cancel with its parent", submitPreview(t, pages, address, form))
 	runs.Drain(t)
-	for id, status := range map[string]string{"parent": "CANCELLED", "attached": "CANCELLED", "detached": "CANCELLED", "schedule nightly": "WAITING"} {
-		require.Equal(t, status, runs.Describe(t, id).Summary.Status, id)
+	for _, id := range []string{"parent", "attached", "detached"} {
+		require.Equal(t, "CANCELLED", runs.Describe(t, id).Summary.Status, id)
 	}
+	require.Equal(t, "WAITING", runs.Describe(t, "schedule nightly").Summary.Status)
 }
 
 func TestBulkResume(t *testing.T) {
@@ -120,7 +121,9 @@ func TestBulkResume(t *testing.T) {
 	down := errors.New("down")
 	causes := map[string]error{"retrying": down, "failed": mongostore.Permanent(down), "rerun": mongostore.Permanent(down)}
 	causes["child"] = mongostore.Permanent(down)
-	w := flow.Register(runs.Engine, "w", func(c *flow.Context, id string) (any, error) { return nil, runs.Step(c, "call", 0, nil, causes[id]) })
+	w := flow.Register(runs.Engine, "w", func(c *flow.Context, id string) (any, error) {
+		return nil, runs.Step(c, "call", 0, nil, causes[id])
+	})
 	start := func(ids ...string) {
 		for _, id := range ids {
 			_, err := w.Start(t.Context(), id, id, flow.StartOptions{Rerun: true})
@@ -137,7 +140,7 @@ func TestBulkResume(t *testing.T) {
 	form := previewForm(t, pages, address, "Resume 6 runs")
 	start("rerun")
 	clear(causes)
-	require.Regexp(t, "(?s)3 runs were resumed.*1 run could not be resumed.*1 run had been deleted or replaced.*1 child was continuing.*no step",
+	require.Regexp(t, "(?s)3 runs were resumed.*1 run could not be resumed.*1 run had been deleted.*1 child was continuing.*no step",
 		submitPreview(t, pages, address, form))
 	runs.Drain(t)
 	for id, status := range map[string]string{"retrying": "DONE", "failed": "DONE", "parent": "DONE", "rerun": "FAILED"} {
@@ -145,10 +148,29 @@ func TestBulkResume(t *testing.T) {
 	}
 }
 
+func TestBulkCancelStaysInItsQueue(t *testing.T) {
+	t.Parallel()
+	client, database := mongotest.ReplicaSet(t).Database(t)
+	runs := monitortest.OpenRuns(t, client, database, nil)
+	other := *runs
+	var err error
+	other.Engine, err = flow.New(runs.Store, flow.Options{Queue: "other"})
+	require.NoError(t, err)
+	runs.Start(t, "r", nil, waitForGo)
+	other.Start(t, "r", nil, waitForGo)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, BulkActions: true, Engines: []*flow.Engine{other.Engine}})
+	address := addressOfLink(t, monitortest.Get(t, pages, runListURL+"&queue=other&prefix=r").Body, "Cancel matching runs…")
+	require.Contains(t, addressOfLink(t, confirmPreview(t, pages, address, "Cancel 1 run"), "Back to the list"), "queue=other")
+	require.Equal(t, "RUNNING", other.Describe(t, "r").Summary.Status)
+	require.Equal(t, "WAITING", runs.Describe(t, "r").Summary.Status)
+}
+
 func TestRejectedBulkActionsChangeNothing(t *testing.T) {
 	t.Parallel()
 	runs := monitortest.NewRuns(t, nil)
-	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) { return nil, runs.Step(c, "call", 0, nil, errors.New("down")) })
+	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) {
+		return nil, runs.Step(c, "call", 0, nil, errors.New("down"))
+	})
 	pages, before := monitor.New(runs.Engine.Store(), bulkOptions), runs.Describe(t, "r").Summary.Version
 	for address, button := range map[string]string{cancelPreviewURL + "&prefix=r": "Cancel 1 run", resumePreviewURL: "Resume 1 run"} {
 		form := previewForm(t, pages, address, button)

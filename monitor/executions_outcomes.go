@@ -32,11 +32,11 @@ const (
 )
 
 var runOutcomeTexts = [runOutcomeCount]struct{ one, many string }{
-	runNotAttempted:      {"run was left unchanged because the action stopped early", "runs were left unchanged because the action stopped early"},
+	runNotAttempted:      {"run is unchanged because the action stopped early", "runs are unchanged because the action stopped early"},
 	runResumed:           {"run was resumed", "runs were resumed"},
 	runResumedButPaused:  {"run is paused, and retries when its pause ends", "runs are paused, and retry when their pauses end"},
 	runCancelled:         {"run was asked to cancel", "runs were asked to cancel"},
-	runCancelledByParent: {"child was asked to cancel together with its parent", "children were asked to cancel together with their parents"},
+	runCancelledByParent: {"child was asked to cancel with its parent", "children were asked to cancel with their parents"},
 	runAlreadyCancelled:  {"run had already been asked to cancel", "runs had already been asked to cancel"},
 	runAlreadyFinished:   {"run had already finished", "runs had already finished"},
 	runHasNothingFailed:  {"run had no failed work left", "runs had no failed work left"},

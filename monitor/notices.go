@@ -51,10 +51,10 @@ var countedNotices = map[string]countedNotice{
 
 // countedRunNotices replaces countedNotices in a queue.
 var countedRunNotices = map[string]countedNotice{
-	"requeued":    {"dead letter was", "dead letters were", "requeued.", "The selected dead letters are gone, or are malformed and can only be discarded."},
+	"requeued":    {"dead letter was", "dead letters were", "requeued.", "The selected dead letters are gone or malformed."},
 	"gave up":     {"run was", "runs were", "dead-lettered and can be resumed.", "The run's work is no longer pending."},
 	"discarded":   {"dead letter was", "dead letters were", "discarded.", "The selected dead letters are gone."},
-	"interrupted": {"run was", "runs were", "interrupted. Unfinished work is retried when its lease expires.", "No engine is executing the selected runs."},
+	"interrupted": {"run was", "runs were", "interrupted, and will be retried after a lease expires.", "No selected run is in progress."},
 	"paused":      {"run was", "runs were", "paused.", "The run was already paused."},
 	"resumed":     {"run was", "runs were", "resumed.", "The selected runs are not paused."},
 }

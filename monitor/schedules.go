@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
@@ -108,7 +109,7 @@ func describeSchedule(s runquery.Schedule, now time.Time, isHeldUp, overlaps boo
 		return "Failing", true
 	case !s.PausedAt.IsZero():
 		return "Paused", false
-	case s.IsOverdue(now):
+	case s.IsOverdue(now), s.Next.IsZero() && s.Status == runformat.Running && now.Sub(s.UpdatedAt) > admin.OverdueAfter: // after a restart
 		return "Overdue", true
 	case isHeldUp:
 		return "Held up", true

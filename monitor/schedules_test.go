@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
@@ -29,7 +28,8 @@ func TestSchedulesPage(t *testing.T) {
 	readOnly := monitor.New(runs.Engine.Store(), monitor.Options{})
 	require.Regexp(t, "blocked Blocked.*no exchange rate.*held Held up.*until held@2026-03-12T10:00:00Z has finished.*"+
 		"stopped Stopped Next time none.*was cancelled 10 min ago.*RestartSchedule.*"+
-		`active Active Next time in 49 min 58 s 2026-03-12 17:00:00 UTC Last time 10 min 2 s ago .*Duration( \S+ 1[2-6]:00:00 UTC DONE 2 s){5} All runs `+
+		`active Active Next time in 49 min 58 s 2026-03-12 17:00:00 UTC Last time 10 min 2 s ago .*`+
+		`Duration( \S+ 1[2-6]:00:00 UTC DONE 2 s){5} All runs.*`+
 		"paused Paused Next time none", visibleText(t, readOnly, schedulesURL))
 	require.NotContains(t, monitortest.Get(t, readOnly, schedulesURL).Body, `method="post"`)
 
@@ -39,7 +39,8 @@ func TestSchedulesPage(t *testing.T) {
 	requireErrorPage(t, post(t, monitor.New(runs.Engine.Store(), bulkOptions), schedulesURL, restart), http.StatusForbidden, "Control actions")
 	requireErrorPage(t, postFromSite(t, pages, schedulesURL, restart, "cross-site"), http.StatusForbidden, "another site")
 	for _, id := range []string{"stopped", "schedule nobody", "active@2026-03-12T10:00:00Z"} {
-		requireErrorPage(t, post(t, pages, schedulesURL, url.Values{"do": restart["do"], "entry": {id}}), http.StatusNotFound, "Schedule not found")
+		form := url.Values{"do": restart["do"], "entry": {id}}
+		requireErrorPage(t, post(t, pages, schedulesURL, form), http.StatusNotFound, "Schedule not found")
 	}
 	require.Regexp(t, "The schedule was restarted.*stopped Active", submit(t, pages, schedulesURL, restart))
 	require.Contains(t, submit(t, pages, schedulesURL, restart), "Nothing was changed. The schedule is not stopped.")
@@ -48,7 +49,7 @@ func TestSchedulesPage(t *testing.T) {
 		require.Contains(t, submit(t, pages, schedulesURL, form), "The schedule "+c[1])
 	}
 	runs.Clock.Advance(time.Hour)
-	require.Regexp(t, "active Overdue.*Check that an engine", visibleText(t, pages, schedulesURL))
+	require.Regexp(t, "active Overdue.*Check that an engine.*stopped Overdue", visibleText(t, pages, schedulesURL))
 	runs.Drain(t)
 	require.Contains(t, visibleText(t, pages, runListURL+"&prefix=stopped@"), "stopped@2026-03-12T17:00:00Z")
 }
@@ -69,11 +70,12 @@ func TestSchedulesThatOverlapOrAreDeadLettered(t *testing.T) {
 	require.Regexp(t, "skips Skipping.*until skips@.*waits Waiting Next time after the previous run", visibleText(t, pages, schedulesURL))
 
 	runs.Clock.Advance(30 * time.Second)
-	timers, err := runs.Engine.Store().Inspect(t.Context(), "schedule waits")
+	stored, err := runs.Engine.Store().Inspect(t.Context(), "schedule waits")
 	require.NoError(t, err)
-	require.NoError(t, runs.Engine.Store().Bury(t.Context(), mongostore.Entry(timers.Timers[0]), errors.New("crashes")))
+	require.NoError(t, runs.Engine.Store().Bury(t.Context(), stored.Timers[0], errors.New("crashes")))
 	require.Regexp(t, "waits Dead-lettered.*skips", visibleText(t, pages, schedulesURL))
-	require.NotContains(t, submit(t, pages, schedulesURL, formOfButton(t, monitortest.Get(t, pages, schedulesURL).Body, "Resume")), "Dead-lettered")
+	resume := formOfButton(t, monitortest.Get(t, pages, schedulesURL).Body, "Resume")
+	require.NotContains(t, submit(t, pages, schedulesURL, resume), "Dead-lettered")
 }
 
 func TestSchedulesArePaginatedAndStayText(t *testing.T) {

@@ -28,7 +28,9 @@ func serveSwitchableMonitor(t *testing.T, runs *monitortest.Runs) *switchableMon
 		false: monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true, BulkActions: true}),
 		true:  monitor.New(runs.Engine.Store(), monitor.Options{}),
 	}
-	m.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { byMode[m.isReadOnly.Load()].ServeHTTP(w, r) }))
+	m.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		byMode[m.isReadOnly.Load()].ServeHTTP(w, r)
+	}))
 	t.Cleanup(m.Close)
 	return m
 }
