@@ -74,7 +74,7 @@ func TestSiteOverviewIsNotWellIfAnythingIsUnchecked(t *testing.T) {
 	pages := newSitePages(s, unreadable.Engine)
 	requireText(t, pages, "/", "2 problems need attention Default queue in gone.2 The queue cannot be read",
 		"1 run is blocked", "The charts lack")
-	requireText(t, pages, "/?page=search&id=bug", "Parts with this ID", "in gone.2 cannot be read")
+	requireText(t, pages, "/?page=search&id=bug", "Where this ID exists", "in gone.2 cannot be read")
 	nothing := monitor.New(nil, monitor.Options{Engines: []*flow.Engine{unreadable.Engine}})
 	require.Equal(t, http.StatusServiceUnavailable, monitortest.Get(t, nothing, "/").Code)
 }
@@ -102,7 +102,7 @@ func TestSiteRoutes(t *testing.T) {
 		require.Equal(t, c.want, monitortest.Get(t, c.pages, "/"+c.from).Header.Get("Location"), c.from)
 	}
 	requireText(t, queues, "/", "All Queues (default) imports", "Nothing is stuck")
-	requireText(t, all, "/?page=search&id=both", "Parts with this ID both Default queueQueue imports")
+	requireText(t, all, "/?page=search&id=both", "Where this ID exists both Default queueQueue imports")
 	requireText(t, all, "/?page=search&id=%ff%00", "ID not found")
 	requireText(t, all, "/?page=overview", "Executions by status")
 	requireText(t, all, "/?page=executions", "order-1")

@@ -103,7 +103,7 @@ func serveForgedForm(w http.ResponseWriter, r *http.Request) {
 	_ = form.Execute(w, r.URL.Query()) // fails only if the client has disconnected
 }
 
-// TestScreenshots takes the screenshots for docs/monitor.md, except that of a run.
+// TestScreenshots takes the screenshots of the store for docs/monitor.md.
 func TestScreenshots(t *testing.T) {
 	t.Parallel()
 	s := monitortest.NewShop(t)
@@ -116,7 +116,6 @@ func TestScreenshots(t *testing.T) {
 		width, height int
 		dark          bool
 	}{
-		{"monitor-overview.png", "", 1080, 840, false},
 		{"monitor-execution.png", "?page=execution&id=order-1002", 1080, 840, true},
 		{"monitor-phone.png", "?page=dead", 390, 800, false},
 	} {

@@ -5,10 +5,7 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"net/url"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
@@ -59,24 +56,6 @@ func TestRunInABrowser(t *testing.T) {
 	require.Empty(t, consoleMessages)
 }
 
-// checkRunLayout checks the open page in both widths and themes. It saves screenshots if MONGOSTORE_TEST_SCREENSHOTS names a folder.
-func checkRunLayout(t *testing.T, b *browser, name string) {
-	t.Helper()
-	for _, width := range []int{390, 1200} {
-		b.SetViewport(width, 800, false)
-		require.Equal(t, "false", b.Eval("document.documentElement.scrollWidth > innerWidth"), "%s is wider than %d", name, width)
-		folder := os.Getenv("MONGOSTORE_TEST_SCREENSHOTS")
-		if folder == "" {
-			continue
-		}
-		height, _ := strconv.Atoi(b.Eval("document.documentElement.scrollHeight"))
-		for theme, isDark := range map[string]bool{"light": false, "dark": true} {
-			b.SetViewport(width, height, isDark)
-			require.NoError(t, os.WriteFile(filepath.Join(folder, fmt.Sprintf("%s-%d-%s.png", name, width, theme)), b.Screenshot(), 0o644))
-		}
-	}
-}
-
 func TestAgentRunInABrowser(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.ReplicaSet(t).Database(t)
@@ -89,7 +68,7 @@ func TestAgentRunInABrowser(t *testing.T) {
 	b, address := startBrowser(t), server.URL+"/?queue=-&page=execution&id=chat-7"
 	b.Open(address)
 	b.Eval("document.querySelector('#signal').open = true")
-	checkRunLayout(t, b, "run-agent")
+	requireFitsAllScreens(t, b, "run-agent")
 	require.Equal(t, monitortest.AgentDraft, b.Eval("document.querySelector('li:not(.discarded) .prose').innerText"))
 
 	const otherIsVisible = "document.querySelector('[name=other]').checkVisibility()"
@@ -102,7 +81,7 @@ func TestAgentRunInABrowser(t *testing.T) {
 	b.Click(".family ul a")
 	require.Equal(t, "chat-7/page-", b.Eval("document.querySelector('h1').textContent.slice(0, -1)"))
 	b.Open(address + "&view=stream") // without the reloads, which would race with the checks
-	checkRunLayout(t, b, "run-stream")
+	requireFitsAllScreens(t, b, "run-stream")
 	b.Click("#back")
 	require.Contains(t, b.Eval("document.querySelector('#follow').href"), "queue=-&refresh=2&view=stream")
 	_, consoleMessages := b.Activity()
@@ -135,7 +114,7 @@ func TestStatesOfRunsInABrowser(t *testing.T) {
 	b, looks := startBrowser(t), map[string]bool{}
 	for _, id := range []string{"failed", "retrying", "waiting"} {
 		b.Open(server.URL + "/?page=execution&id=" + id)
-		checkRunLayout(t, b, "run-"+id)
+		requireFitsAllScreens(t, b, "run-"+id)
 		b.SetViewport(390, 800, false)
 		looks[b.Eval("(s => s.backgroundColor + s.borderLeftWidth)(getComputedStyle(document.querySelector('.state')))")] = true
 	}

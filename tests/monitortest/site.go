@@ -25,12 +25,20 @@ type Site struct {
 func NewSite(t testing.TB) *Site {
 	t.Helper()
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "site", func(client *mongo.Client, database string) {
-		SetUpShop(t, client, database)
-		for _, e := range openSite(t, client, database).Engines() {
-			require.NoError(t, e.Setup(t.Context()))
-		}
+		SetUpSite(t, client, database)
 	})
 	return openSite(t, client, database)
+}
+
+// SetUpSite is like NewSite, in a database of the caller.
+func SetUpSite(t testing.TB, client *mongo.Client, database string) *Site {
+	t.Helper()
+	SetUpShop(t, client, database)
+	s := openSite(t, client, database)
+	for _, e := range s.Engines() {
+		require.NoError(t, e.Setup(t.Context()))
+	}
+	return s
 }
 
 func openSite(t testing.TB, client *mongo.Client, database string) *Site {
