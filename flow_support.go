@@ -169,8 +169,8 @@ func (flowSupport) ValidateLabels(field string, labels map[string]string) error 
 }
 
 // WrapSetupError converts an error of package indexes or shardkey as Setup does.
-func (f flowSupport) WrapSetupError(err error) error {
-	return wrapSetupErr(f.Checkpoints().Collection, err)
+func (flowSupport) WrapSetupError(coll *mongox.DurableCollection, err error) error {
+	return wrapSetupErr(coll.Collection, err)
 }
 
 // CheckRun compares a loaded run with its document, without transferring the snapshot. It joins a session in ctx.

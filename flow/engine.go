@@ -199,10 +199,7 @@ func (e *Engine) Drain(ctx context.Context) (int, error) {
 	if err := e.maintain(ctx); err != nil {
 		return 0, err
 	}
-	if err := e.buildDeferredIndexes(ctx); err != nil {
-		return 0, err
-	}
-	defer e.tallyAfterDrain(ctx)
+	defer e.serveMonitorsAfterDrain(ctx)
 	if isClosed(e.servesLimits) {
 		return e.limitServer.Drain(ctx, e.relay.Drain)
 	}

@@ -48,9 +48,10 @@ func (a *activation) noteFailedAttempt(s *step) {
 // removed it. While the replay may yet reach the stored failure, that counts too. stateMu must be held.
 func (a *activation) longestFailing(r *run, mayReachMore bool) (f runformat.Failing) {
 	if stored := a.initial.Failing; mayReachMore && r.failedCall(stored.Call).Attempts > 0 {
-		if stored.Call != runformat.BlockedCall || a.runningAttempts == nil { // an attempt shows that the bug is gone
-			f = stored
-		}
+		f = stored
+	}
+	if f.Call == runformat.BlockedCall {
+		return f
 	}
 	for name := range a.failingSteps {
 		call := r.failedCall(name)
@@ -66,9 +67,13 @@ func (a *activation) longestFailing(r *run, mayReachMore bool) (f runformat.Fail
 	return f
 }
 
-// blockedSince describes a bug. It is stuck at once, because no retry fixes it.
-func blockedSince(since time.Time) runformat.Failing {
-	return runformat.Failing{Call: runformat.BlockedCall, Since: since, StuckAt: since}
+// failingSince describes the bug. It is stuck at once, unless a deploy in progress explains it.
+func (e *bugError) failingSince(since time.Time) runformat.Failing {
+	f := runformat.Failing{Call: runformat.BlockedCall, Since: since, StuckAt: since}
+	if e.needsNewerCode {
+		f.StuckAt = since.Add(unknownWorkflowGrace)
+	}
+	return f
 }
 
 // failedCall returns the state of a call that will be retried, or else a state without attempts.

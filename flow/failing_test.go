@@ -111,7 +111,8 @@ func TestBlockedRunCountsAsFailingAtOnceUntilItsFixRuns(t *testing.T) {
 		fixed := f.engineThatStalls()
 		fixed.SetTimeSlice(60 * time.Millisecond)
 		pass, reached, open := newGate(f)
-		registerOneStep(fixed, func(context.Context) error { pass(); return nil })
+		var steps stepJournal
+		registerProcedure(fixed, "w", func(c *flow.Context) error { return errors.Join(steps.do(c, "quick"), steps.do(c, "slow", pass)) })
 		drained := f.drainAside(fixed)
 		f.awaitClosed(reached)
 		pollUntil(f, "the run no longer counts as blocked", func() bool {
@@ -120,6 +121,46 @@ func TestBlockedRunCountsAsFailingAtOnceUntilItsFixRuns(t *testing.T) {
 		})
 		open()
 		f.awaitClosed(drained)
+	})
+}
+
+func TestRunStaysBlockedDuringTheSlowStepThatHasTheBug(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engineThatStalls()
+		e.SetTimeSlice(60 * time.Millisecond)
+		pass, reached, open := newGate(f)
+		var isRetry atomic.Bool
+		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
+			c.SetLabel("retry", fmt.Sprint(isRetry.Load()))
+			return flow.Do(c, "s", func(context.Context) error {
+				if isRetry.Swap(true) {
+					pass()
+				}
+				return flow.Sleep(c, "inside a step", time.Second)
+			})
+		}), "r", 0)
+		f.drain(e)
+		require.NoError(t, e.Resume(f.ctx(), "r"))
+		drained := f.drainAside(e)
+		f.awaitClosed(reached)
+
+		pollUntil(f, "the activation has saved its progress", func() bool { return f.describe(e, "r").Summary.Labels()["retry"] == "true" })
+
+		f.requireFailing(e, 1, "r blocked")
+		open()
+		f.awaitClosed(drained)
+	})
+}
+
+func TestRunOfAnUnknownWorkflowCountsAsFailingAfterAMinute(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		old := f.engine(flow.Options{})
+		start(f, registerProcedure(f.engine(flow.Options{}), "added", func(*flow.Context) error { return nil }), "r", 0)
+
+		f.clock.RunFor(t, 59*time.Second, old)
+		f.requireFailing(old, 1)
+		f.clock.RunFor(t, time.Second, old)
+		f.requireFailing(old, 1, "r blocked")
 	})
 }
 

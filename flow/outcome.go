@@ -144,7 +144,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		r.Labels = maps.Clone(a.labels)
 	}
 	if r.Failing = a.longestFailing(r, !a.madeProgress && (a.mustYield || a.failure != nil)); bug != nil {
-		r.Failing = blockedSince(r.Blocked.Since)
+		r.Failing = bug.failingSince(r.Blocked.Since)
 	}
 	switch isUnseen := func(s signal) bool { return s.Number > a.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) }; {
 	case bug == nil && o.returned && o.status == "":

@@ -10,8 +10,9 @@ import (
 )
 
 // RestartSchedule continues a schedule that Cancel or Terminate has stopped. name is the one that was passed to Schedule; this
-// engine need not have the schedule. The times that have passed meanwhile get no run. If the schedule is not stopped,
-// RestartSchedule does nothing. It does not end a pause; use the Resume method of Engine.Store for that.
+// engine need not have the schedule. The times that have passed meanwhile get no run, and next gets the current time, as
+// in a new schedule. If the schedule is not stopped, RestartSchedule does nothing. It does not end a pause; use the Resume method of
+// Engine.Store for that.
 //
 // Returns ErrNotFound if no schedule has this name. Returns ErrInvalid if name is invalid or ctx has an open transaction.
 func (e *Engine) RestartSchedule(ctx context.Context, name string) error {

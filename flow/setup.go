@@ -12,6 +12,7 @@ import (
 // Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same
 // errors. Run and Drain call it, unless their database user lacks the privileges. Call it yourself from a deploy job in
 // that case, or if you start runs in transactions before any engine has run. Call it again when Options.Limits gets its first limit.
+// Run and Drain do not delay any run for the indexes that only Stats and the monitor need.
 func (e *Engine) Setup(ctx context.Context) error {
 	ctx, err := withoutTransaction(ctx)
 	if err != nil {
@@ -32,19 +33,19 @@ func (e *Engine) setUpForExecution(ctx context.Context) error {
 		return err
 	}
 	if err := e.setUpCheckpoints(ctx); err != nil {
-		return supportOf(e.runs).WrapSetupError(err)
+		return supportOf(e.runs).WrapSetupError(e.checkpoints.coll, err)
 	}
 	return e.setUpLimits(ctx)
 }
 
 // setUpOnce calls Setup until it has succeeded. If the database user lacks the privileges, it leaves the setup to a deploy job.
-// In a large queue it defers the indexes that only monitors need, because an upgrade must not stop the runs while those build.
+// Unless the queue is empty, it defers the indexes that only monitors need, because an upgrade must not stop the runs while those build.
 func (e *Engine) setUpOnce(ctx context.Context) error {
 	if e.isSetUp.Load() {
 		return nil
 	}
 	err := e.setUpForExecution(ctx)
-	if err == nil && e.queries.IsLarge(ctx) {
+	if err == nil && !e.queries.IsEmpty(ctx) {
 		e.lacksRunIndexes.Store(true)
 	} else if err == nil {
 		err = e.queries.CreateIndexes(ctx)
@@ -56,13 +57,15 @@ func (e *Engine) setUpOnce(ctx context.Context) error {
 	return err
 }
 
-func (e *Engine) buildDeferredIndexes(ctx context.Context) error {
+// buildDeferredIndexes only logs an error, because no run depends on those indexes.
+func (e *Engine) buildDeferredIndexes(ctx context.Context) {
 	if !e.lacksRunIndexes.Load() {
-		return nil
+		return
 	}
 	err := e.unlessUnauthorized(e.queries.CreateIndexes(ctx))
-	e.lacksRunIndexes.Store(err != nil)
-	return err
+	if e.lacksRunIndexes.Store(err != nil); err != nil && ctx.Err() == nil {
+		e.log.Warn("flow: failed to build the indexes for listing runs; will retry", "queue", e.name, "error", err)
+	}
 }
 
 func (e *Engine) unlessUnauthorized(err error) error {
@@ -106,5 +109,5 @@ func (e *Engine) Shard(ctx context.Context) error {
 		return e.queries.CreateIndexes(ctx)
 	}
 	request := shardkey.Request{Collection: e.checkpoints.coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
-	return supportOf(e.runs).WrapSetupError(shardkey.Shard(ctx, e.root.WithOpTimeout, shardRuns, request))
+	return supportOf(e.runs).WrapSetupError(e.checkpoints.coll, shardkey.Shard(ctx, e.root.WithOpTimeout, shardRuns, request))
 }

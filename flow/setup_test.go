@@ -1,7 +1,7 @@
 package flow_test
 
 import (
-	"fmt"
+	"context"
 	"testing"
 	"time"
 
@@ -14,18 +14,13 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func TestRunExecutesRunsWhileALargeQueueGetsItsNewIndexes(t *testing.T) {
+// A build also waits while a member of the replica set is down.
+func TestUpgradeExecutesRunsWhileTheNewIndexesBuild(t *testing.T) {
 	t.Parallel()
 	f := &fixture{t: t, server: mongotest.Standalone(t)}
 	f.client, f.db = f.server.Database(t)
 	before := f.engineOn(f.client, mongostore.Config{}, flow.Options{})
 	require.NoError(t, before.Store().Setup(t.Context())) // as an earlier release leaves the queue
-	old := make([]bson.D, 10_001)
-	for i := range old {
-		old[i] = bson.D{{Key: "_id", Value: fmt.Sprint(i)}}
-	}
-	_, err := f.client.Database(f.db).Collection("flow_executions").InsertMany(t.Context(), old)
-	require.NoError(t, err)
 	proxy, built := mongotest.NewProxy(t, f.server.Addr(t)), make(chan struct{})
 	proxy.OnRequest(mongotest.Always(mongotest.Hold(built), "createIndexes"))
 	e := f.engineOn(f.server.Client(t, mongotest.Through(proxy)), mongostore.Config{}, flow.Options{})
@@ -36,8 +31,19 @@ func TestRunExecutesRunsWhileALargeQueueGetsItsNewIndexes(t *testing.T) {
 		return lacks
 	}
 
-	f.run(e)
+	start(f, w, "drained", 0)
+	ctx, cancel := context.WithCancel(f.ctx())
+	go func() {
+		defer cancel()
+		for proxy.Seen("createIndexes") == 0 && ctx.Err() == nil {
+			time.Sleep(5 * time.Millisecond)
+		}
+	}()
+	_, err := e.Drain(ctx)
+	require.NoError(t, err)
+	f.requireStatus(e, "drained", "DONE")
 
+	f.run(e)
 	result(f, start(f, w, "new", 0))
 	require.True(t, lacksIndexes())
 	close(built)

@@ -15,16 +15,19 @@ type Stats struct {
 	// Stats counts the due, leased, paused and dead-lettered runs.
 	mongostore.Stats
 	// Retrying is the number of runs that are blocked, or have a step that has failed and will be retried. Unlike the status
-	// RETRYING, it includes the runs whose next attempt is due, waiting for a slot or in progress.
+	// RETRYING, it includes the runs whose next attempt is due, waiting for a slot or in progress. While a run keeps executing,
+	// its first failure or its recovery counts within about 10 seconds.
 	Retrying int64
 	// Failing is the number of those that need attention: they are blocked, or a step has been failing for the
-	// Options.StuckAfter of the engine that last tried it. Engine.Failing lists them.
+	// Options.StuckAfter of the engine that last tried it. A run that only needs newer code, as during a deploy, counts
+	// after a minute. A pause changes nothing. Engine.Failing lists them.
 	Failing int64
 	// Blocked is the number of failing runs that a bug blocks.
 	Blocked int64
 	// OldestFailure is the earliest FailingRun.Since, or zero if no run is failing.
 	OldestFailure time.Time
-	// StoppedSchedules is the number of schedules that were cancelled or terminated, and not deleted. See Engine.RestartSchedule.
+	// StoppedSchedules is the number of schedules that were cancelled or terminated, until they are restarted, deleted or past
+	// Options.Retention. See Engine.RestartSchedule.
 	StoppedSchedules int64
 }
 

@@ -33,7 +33,7 @@ func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
 	if lacks, err := m.runs.queries.LacksIndexes(r.ctx); err != nil {
 		data.Findings.addUnreadable("The indexes of runs", "", err)
 	} else if lacks {
-		const advice = "Runs are listed by ID, and a failing run is not counted during its attempts. " +
+		const advice = "Runs are listed by ID, and some failing runs may not be counted. " +
 			"Run “mongostore setup -flow” for this queue."
 		data.Findings.add(urgencyUnchecked, "Indexes of runs are missing or still being built", "", advice)
 	}

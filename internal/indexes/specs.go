@@ -45,7 +45,7 @@ var (
 	Tickets = []Spec{OldestTickets, OtherTickets}
 )
 
-// The indexes for listing the runs of a queue. Without them, lists are in ID order, and only suspended runs count as failing.
+// The indexes for listing the runs of a queue. Without them, lists are in ID order, and a retry that waits for a slot is not counted.
 var (
 	// RunsByStart serves every filter by workflow and status, because the server merges the ranges of an $in.
 	RunsByStart = Spec{Name: "run_started", Keys: Ascending("definition_id", "status", "run.kind", "run.started_at", "_id")}

@@ -60,7 +60,8 @@ func (s *Set) Setup(ctx context.Context) error {
 	if err := s.store.Setup(ctx); err != nil {
 		return err
 	}
-	return s.runs.WrapSetupError(indexes.Create(ctx, s.runs.WithOpTimeout, s.runs.Executions().Collection, indexes.Tickets))
+	runs := s.runs.Executions()
+	return s.runs.WrapSetupError(runs, indexes.Create(ctx, s.runs.WithOpTimeout, runs.Collection, indexes.Tickets))
 }
 
 // Exists reports whether an engine has ever declared a limit for the queue. It needs no privilege on the limits' collections.

@@ -20,6 +20,7 @@ import (
 type FailureCounts struct {
 	Retrying, Failing, Blocked int
 	OldestFailure              time.Time
+	RetryingByWorkflow         map[string]int
 	FailingByWorkflow          map[string]int
 	IsPartial                  bool // there may be more
 }
@@ -29,8 +30,9 @@ const failureBatchSize = 1001
 // CountFailures reads every run that is retrying, or if maxRuns is positive, about twice that many at most.
 func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts, err error) {
 	now := q.store.Now()
-	c.FailingByWorkflow = map[string]int{}
+	c.RetryingByWorkflow, c.FailingByWorkflow = map[string]int{}, map[string]int{}
 	c.IsPartial, err = q.scanRetrying(ctx, position{}, maxRuns, func(r Row, _ position) bool {
+		c.RetryingByWorkflow[r.DefinitionID]++
 		if c.Retrying++; !r.Failure.IsStuck(now) {
 			return true
 		}
@@ -50,14 +52,25 @@ var failingDigest = cursor.Digest("failing runs")
 // Failing returns a page of the runs that CountFailures counts as failing when it gets maxRuns, longest stuck first. next is the
 // cursor of the next page, or empty. Returns ErrInvalid for a foreign cursor.
 func (q *Queue) Failing(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
+	now := q.store.Now()
+	return q.pageOfRetrying(ctx, after, limit, maxRuns, func(r Row) bool { return r.Failure.IsStuck(now) })
+}
+
+// Retrying is like Failing, for all runs that CountFailures counts as retrying.
+func (q *Queue) Retrying(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
+	return q.pageOfRetrying(ctx, after, limit, maxRuns, func(Row) bool { return true })
+}
+
+func (q *Queue) pageOfRetrying(
+	ctx context.Context, after string, limit, maxRuns int, isWanted func(Row) bool,
+) (rows []Row, next string, _ error) {
 	last, err := decodePosition(after, failingDigest)
 	if err != nil {
 		return nil, "", err
 	}
-	now := q.store.Now()
 	_, err = q.scanRetrying(ctx, last, maxRuns, func(r Row, at position) bool {
 		switch {
-		case !r.Failure.IsStuck(now):
+		case !isWanted(r):
 		case len(rows) == limit:
 			next = last.encode(failingDigest)
 		default:
@@ -79,8 +92,19 @@ func (q *Queue) AllFailing(ctx context.Context) iter.Seq2[Row, error] {
 	}
 }
 
+// AllRetrying iterates over the runs that CountFailures counts as retrying without a bound. They include those of AllFailing, in the
+// same order. An error ends the iteration.
+func (q *Queue) AllRetrying(ctx context.Context) iter.Seq2[Row, error] {
+	return func(yield func(Row, error) bool) {
+		if _, err := q.scanRetrying(ctx, position{}, 0, func(r Row, _ position) bool { return yield(r, nil) }); err != nil {
+			yield(Row{}, err)
+		}
+	}
+}
+
 // scanRetrying passes each run that has a Failure to visit, until that returns false. It first reads the index of failing runs, and
-// then the RETRYING runs that earlier releases have left out of it. If maxRuns is positive, it bounds each of the two parts.
+// then the RETRYING runs that earlier releases have left out of it. Without that index, it reads the RETRYING and then the
+// RUNNING runs. If maxRuns is positive, it bounds each of the two parts.
 func (q *Queue) scanRetrying(ctx context.Context, at position, maxRuns int, visit func(Row, position) bool) (isPartial bool, _ error) {
 	size := failureBatchSize
 	if maxRuns > 0 {
@@ -108,6 +132,8 @@ func (q *Queue) scanRetrying(ctx context.Context, at position, maxRuns int, visi
 		case hasMore && maxRuns <= 0:
 		case at.phase == byTime:
 			at = position{phase: withoutTime}
+		case at.phase == withoutIndex:
+			at = position{phase: runningWithoutIndex}
 		default:
 			return isPartial, nil
 		}
@@ -119,6 +145,9 @@ func retryingQuery(after position, limit int) document.Query {
 	laterID := bson.E{Key: "_id", Value: rawbson.Op("$gt", after.id)}
 	if after.phase != byTime {
 		filter := bson.D{{Key: "status", Value: runformat.Retrying}, laterID}
+		if after.phase == runningWithoutIndex {
+			filter[0].Value = runformat.Running
+		}
 		return document.Query{Filter: filter, Fields: rowFields, Sort: document.OnlyID, Limit: limit}
 	}
 	// An earlier release that finishes a run leaves it in the index.

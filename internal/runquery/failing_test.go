@@ -33,7 +33,8 @@ func TestFailingRunsAgreeWithTheirCountsAtABoundedCost(t *testing.T) {
 	counts, err := f.CountFailures(t.Context(), 0)
 	require.NoError(t, err)
 	require.Equal(t, runquery.FailureCounts{
-		Retrying: 1501, Failing: 1301, OldestFailure: now.Add(-12*time.Hour - time.Minute), FailingByWorkflow: map[string]int{"w": 1301},
+		Retrying: 1501, Failing: 1301, OldestFailure: now.Add(-12*time.Hour - time.Minute),
+		RetryingByWorkflow: map[string]int{"w": 1501}, FailingByWorkflow: map[string]int{"w": 1301},
 	}, counts)
 	f.requireCost(1003)
 
@@ -55,5 +56,5 @@ func TestFailingRunsAgreeWithTheirCountsAtABoundedCost(t *testing.T) {
 	f.dropRunIndexes()
 	counts, err = f.CountFailures(t.Context(), 0)
 	require.NoError(t, err)
-	require.Equal(t, 501, counts.Retrying, "the runs with the status RETRYING")
+	require.Equal(t, 1001, counts.Retrying, "all but the WAITING runs")
 }

@@ -20,9 +20,10 @@ type position struct {
 type phase int
 
 const (
-	byTime       phase = iota // by a time and then by ID
-	withoutTime               // the runs that lack that time, by ID
-	withoutIndex              // all runs, by ID
+	byTime              phase = iota // by a time and then by ID
+	withoutTime                      // the runs that lack that time, by ID
+	withoutIndex                     // all runs, by ID
+	runningWithoutIndex              // after those, for failing runs: the RUNNING ones, by ID
 )
 
 func (p position) encode(digest []byte) string {
@@ -41,7 +42,7 @@ func decodePosition(text string, digest []byte) (p position, _ error) {
 	at, id, _ := strings.Cut(rest, " ")
 	n, err := strconv.Atoi(name)
 	seconds, timeErr := strconv.ParseFloat(at, 64)
-	if err != nil || timeErr != nil || math.IsNaN(seconds) || phase(n) < byTime || phase(n) > withoutIndex {
+	if err != nil || timeErr != nil || math.IsNaN(seconds) || phase(n) < byTime || phase(n) > runningWithoutIndex {
 		return p, invalid("cursor", "must be a cursor of this listing")
 	}
 	return position{phase(n), seconds, id}, nil

@@ -38,16 +38,16 @@ func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store),
 
 // CreateIndexes builds indexes.Runs, and returns the errors of mongostore.Store.Setup.
 func (q *Queue) CreateIndexes(ctx context.Context) error {
-	return q.support.WrapSetupError(indexes.Create(ctx, q.support.WithOpTimeout, q.support.Executions().Collection, indexes.Runs))
+	runs := q.support.Executions()
+	return q.support.WrapSetupError(runs, indexes.Create(ctx, q.support.WithOpTimeout, runs.Collection, indexes.Runs))
 }
 
-// IsLarge reports whether building an index could take more than a moment. After an error, it assumes so.
-func (q *Queue) IsLarge(ctx context.Context) bool {
-	const maxSmallRuns = 10_000
+// IsEmpty reports whether the queue is known to have no runs. Only then does an index build not wait for every voting member.
+func (q *Queue) IsEmpty(ctx context.Context) bool {
 	ctx, cancel := q.support.WithOpTimeout(ctx)
 	defer cancel()
 	n, err := q.support.Executions().EstimatedDocumentCount(ctx)
-	return err != nil || n > maxSmallRuns
+	return err == nil && n == 0
 }
 
 // LacksIndexes reports whether any of indexes.Runs is missing or still being built. It needs only the privilege find.

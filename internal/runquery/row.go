@@ -42,7 +42,7 @@ func (f *Failure) IsBlocked() bool { return f != nil && f.Call == runformat.Bloc
 
 // IsStuck reports whether the failure needs attention, so that its run counts as failing.
 func (f *Failure) IsStuck(now time.Time) bool {
-	return f.IsBlocked() || f != nil && !f.StuckAt.IsZero() && !f.StuckAt.After(now)
+	return f != nil && !f.StuckAt.IsZero() && !f.StuckAt.After(now)
 }
 
 // neverStuck stands for a zero StuckAt, which must sort last.

@@ -24,7 +24,7 @@ type FlowSupport[Store, Config any] interface {
 	Decode(data []byte, isJSON bool, v any) error
 	Carry(ctx context.Context, id string) map[string]string
 	ValidateLabels(field string, labels map[string]string) error
-	WrapSetupError(err error) error
+	WrapSetupError(coll *mongox.DurableCollection, err error) error
 }
 
 // PurgeHook lets package flow delete the checkpoints of the runs that Store.Purge deletes.

@@ -14,10 +14,7 @@ const tallyInterval = time.Minute
 // no command while no run finishes.
 func (e *Engine) serveMonitorsUntilDone(ctx context.Context) {
 	for hadFinishedRuns := true; ; {
-		if err := e.buildDeferredIndexes(ctx); err != nil && ctx.Err() == nil {
-			e.log.Warn("flow: failed to build the indexes for listing runs; will retry", "queue", e.name, "error", err)
-		}
-		if !wait.For(ctx, tallyInterval) {
+		if e.buildDeferredIndexes(ctx); !wait.For(ctx, tallyInterval) {
 			return
 		}
 		hasFinishedRuns := e.hasFinishedRuns.Swap(false)
@@ -36,8 +33,18 @@ func (e *Engine) tally(ctx context.Context) {
 	}
 }
 
-// tallyAfterDrain serves the programs that never call Run. A custom clock indicates a test, which needs no tally.
-func (e *Engine) tallyAfterDrain(ctx context.Context) {
+// maxIndexWaitAfterDrain bounds the wait for a build, which the server then continues alone.
+const maxIndexWaitAfterDrain = 5 * time.Second
+
+// serveMonitorsAfterDrain is for the programs that never call Run. A custom clock indicates a test, which needs no tally.
+func (e *Engine) serveMonitorsAfterDrain(ctx context.Context) {
+	if e.lacksRunIndexes.Load() && ctx.Err() == nil {
+		buildCtx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // the server would abort the build at a deadline
+		defer cancel()
+		defer context.AfterFunc(ctx, cancel)()
+		defer time.AfterFunc(maxIndexWaitAfterDrain, cancel).Stop()
+		e.buildDeferredIndexes(buildCtx)
+	}
 	if !e.root.HasCustomClock() && time.Since(e.drainTalliedAt) >= tallyInterval && e.hasFinishedRuns.Swap(false) {
 		e.drainTalliedAt = time.Now()
 		e.tally(ctx)
