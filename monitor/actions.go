@@ -52,7 +52,7 @@ var formActions = map[string]formAction{
 // controlActions are the keys of formActions that need Options.ControlActions.
 var controlActions = map[string]bool{
 	"retry": true, "interrupt": true, "pause": true, "resume": true, "retry deliveries": true, "interrupt deliveries": true,
-	"restart schedule": true,
+	"restart schedule": true, "resume runs": true,
 	// These need PermanentActions too. A program that withholds any action does not let its operators lift a limit.
 	"override quota": true, "remove override": true,
 }

@@ -70,11 +70,11 @@ func (m *monitor) readLeasedRows(r *pageRequest, leased []admin.Leased) ([]lease
 	if m.runs == nil {
 		return rows, nil
 	}
-	return rows, cmp.Or(readConcurrently(min(len(rows), rowsPerPage), func(i int) error {
+	return rows, cmp.Or(callConcurrently(min(len(rows), rowsPerPage), func(i int) error {
 		attempts, err := m.runs.queries.ReadAttempts(r.ctx, rows[i].ID)
 		var names []string
 		for _, a := range attempts {
-			names = append(names, shortCallName(a.Name))
+			names = append(names, describeStep(a.Name))
 		}
 		rows[i].Steps = joinNames(names)
 		return err

@@ -74,7 +74,7 @@ func TestRetryingRunsAreNotHidden(t *testing.T) {
 		return nil, runs.Step(c, "charge", 0, nil, errors.New("declined"))
 	})
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
-	require.Regexp(t, "(?s)<h1>1 run is retrying, but is not stuck yet</h1>.*RETRYING\">1 run is retrying",
+	require.Regexp(t, "(?s)<h1>1 run is retrying, but is not stuck yet</h1>.*only=retrying&amp;page=stuck\">1 run is retrying",
 		monitortest.Get(t, pages, "/").Body)
 	require.Contains(t, visibleText(t, pages, "/"), "Retrying1")
 	require.Contains(t, visibleText(t, pages, runURL("parent")), "A child is blocked child is retrying: declined")

@@ -107,7 +107,8 @@ func TestBulkCancelOfChildrenAndSchedules(t *testing.T) {
 		requireErrorPage(t, post(t, pages, unfiltered, form), http.StatusBadRequest, "type “cancel all”")
 	}
 	form.Set("phrase", "Cancel all ")
-	require.Regexp(t, "(?s)2 runs were asked to cancel.*1 child was asked to cancel with its parent", submitPreview(t, pages, address, form))
+	require.Regexp(t, "(?s)2 runs were asked to cancel.*1 child was asked to cancel with its parent.*only after it is resumed, fixed",
+		submitPreview(t, pages, address, form))
 	runs.Drain(t)
 	for _, id := range []string{"parent", "attached", "detached"} {
 		require.Equal(t, "CANCELLED", runs.Describe(t, id).Summary.Status, id)

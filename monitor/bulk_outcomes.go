@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"github.com/execstore/mongostore"
@@ -73,18 +72,10 @@ func (c runOutcomeCounts) Sentences() (all []string) {
 	for i := range c {
 		outcome := (i + 1) % len(c)
 		if n, text := c[outcome], runOutcomeTexts[outcome]; n > 0 {
-			all = append(all, formatQuantity(n, text.one, text.many)+".")
+			all = append(all, pluralize(n, text.one, text.many)+".")
 		}
 	}
 	return all
-}
-
-// formatQuantity is pluralize with grouped digits.
-func formatQuantity(n int, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return groupDigits(n) + " " + many
 }
 
 const outcomesSummaryPrefix = "runs "
@@ -115,26 +106,24 @@ func outcomesNotice(done string) notice {
 // runBatch applies an action to many runs. It stops after a few errors, because during an outage each run would wait for a timeout.
 type runBatch struct{ errorCount atomic.Int32 }
 
-const (
-	runBatchConcurrency = 8
-	maxRunBatchErrors   = 8
-)
+const maxRunBatchErrors = 8
 
 // apply sets the outcome of each result to that of act for its index.
 func (b *runBatch) apply(results []runResult, act func(i int) (runOutcome, error)) {
-	var next atomic.Int64
-	var workers sync.WaitGroup
-	for range min(runBatchConcurrency, len(results)) {
-		workers.Go(func() {
-			for i := int(next.Add(1)) - 1; i < len(results) && b.errorCount.Load() < maxRunBatchErrors; i = int(next.Add(1)) - 1 {
-				r := &results[i]
-				if r.Outcome, r.Err = act(i); r.Outcome == runActionFailed && !errors.Is(r.Err, mongostore.ErrDamaged) {
-					b.errorCount.Add(1)
-				}
-			}
-		})
+	errs := callConcurrently(len(results), func(i int) (err error) {
+		if b.errorCount.Load() >= maxRunBatchErrors {
+			return nil
+		}
+		results[i].Outcome = runActionFailed // if act panics
+		results[i].Outcome, err = act(i)
+		if results[i].Outcome == runActionFailed && !errors.Is(err, mongostore.ErrDamaged) {
+			b.errorCount.Add(1)
+		}
+		return err
+	})
+	for i, err := range errs {
+		results[i].Err = err
 	}
-	workers.Wait()
 }
 
 // firstActionError returns the first error that leaves a run's state unknown, or nil.

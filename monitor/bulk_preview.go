@@ -127,7 +127,7 @@ func (m *monitor) findBulkTargets(r *pageRequest, p *bulkPreviewPage, filter run
 }
 
 func (p *bulkPreviewPage) setTargets(r *pageRequest, targets []runquery.Target, f executionFilter) {
-	p.Button = p.Action.Label + " " + formatQuantity(len(targets), "run", "runs")
+	p.Button = p.Action.Label + " " + pluralize(len(targets), "run", "runs")
 	if p.Question = p.Button + "?"; len(targets) == 0 {
 		p.Question = "No runs to " + p.Action.Verb
 	}

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/url"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -30,7 +31,11 @@ func TestResumeSelectedRuns(t *testing.T) {
 
 	form := url.Values{"all": {"resume runs"}, "shown": {"retrying", "retrying", "paused", "failed", "done", "waiting", "no step", "nobody"}}
 	requireErrorPage(t, post(t, monitor.New(runs.Engine.Store(), monitor.Options{}), "/", form), http.StatusForbidden, "Read-only")
-	pages = monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	runs.Clock.Advance(time.Hour)
+	withoutControl := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, BulkActions: true})
+	requireErrorPage(t, post(t, withoutControl, "/", form), http.StatusForbidden, "Control actions are disabled")
+	require.Contains(t, monitortest.Get(t, pages, "/?page=stuck").Body, "resume runs")
+	require.NotContains(t, monitortest.Get(t, withoutControl, "/?page=stuck").Body, "resume runs")
 	require.Contains(t, submit(t, pages, "/?page=executions", form), "2 runs were resumed. 1 run is paused, and retries when its pause ends. "+
 		"1 run had already finished. 1 run had no failed work left. 1 run could not be resumed. 1 run had been deleted or replaced.")
 	runs.Drain(t)

@@ -5,13 +5,13 @@ import (
 	"sync"
 )
 
-// maxConcurrentReads leaves most of the application's connection pool to the application.
-const maxConcurrentReads = 6
+// maxConcurrentCalls leaves most of the application's connection pool to the application.
+const maxConcurrentCalls = 6
 
-// readConcurrently calls read for each index below n, and returns the error of each call. A panic becomes an error, because
+// callConcurrently calls f for each index below n, and returns the error of each call. A panic becomes an error, because
 // net/http would not recover it.
-func readConcurrently(n int, read func(i int) error) []error {
-	errs, slots := make([]error, n), make(chan struct{}, maxConcurrentReads)
+func callConcurrently(n int, f func(i int) error) []error {
+	errs, slots := make([]error, n), make(chan struct{}, maxConcurrentCalls)
 	var wg sync.WaitGroup
 	for i := range n {
 		slots <- struct{}{}
@@ -22,7 +22,7 @@ func readConcurrently(n int, read func(i int) error) []error {
 				}
 				<-slots
 			}()
-			errs[i] = read(i)
+			errs[i] = f(i)
 		})
 	}
 	wg.Wait()

@@ -25,7 +25,7 @@ import (
 // maxDocumentsByPage does not depend on the number of runs. The overviews read the most, because no engine has tallied the runs.
 var maxDocumentsByPage = map[string]int64{
 	"page=all": 22_000, "page=overview": 22_000, "page=limits": 12_000, "page=search&id=nothing": 10,
-	"page=stuck": 6000, "page=stuck&cause=503": 6000, "page=stuck&only=blocked": 6000,
+	"page=stuck": 6000, "page=stuck&cause=503": 6000, "page=stuck&only=blocked": 6000, "page=stuck&only=retrying": 6000,
 	"page=running": 2000, "page=paused": 2000, "page=dead": 2000, "page=finished": 200, "page=schedules": 200,
 	"page=executions": 2000, "page=executions&status=FAILED": 2000, "page=executions&status=CANCELLED": 200,
 	"page=executions&workflow=w3&status=WAITING,DONE": 2000, "page=executions&period=hour": 2000, "page=executions&prefix=x": 2000,

@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"cmp"
 	"fmt"
 	"net/url"
 	"strconv"
@@ -98,11 +99,6 @@ func joinNames(names []string) string {
 	return strings.Join(shown, ", ")
 }
 
-// shortCallName turns the name of a call, such as "step charge#1", into that of its step.
-func shortCallName(call string) string {
-	return strings.TrimSuffix(strings.TrimPrefix(call, "step "), "#1")
-}
-
 func collapseSpaces(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // truncateBytes returns at most maxBytes leading bytes of s, without splitting a character.
@@ -116,7 +112,13 @@ func truncateBytes(s string, maxBytes int) string {
 	return s[:maxBytes]
 }
 
-var pluralize = admin.Pluralize[int]
+// pluralize returns n with the words that agree with it, as in "1 run is".
+func pluralize(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return groupDigits(n) + " " + many
+}
 
 // formatCount formats an integer of any type, and shows values above maxDisplayedCount as "1,000+".
 func formatCount(n any) string {
@@ -146,6 +148,11 @@ func (m timeView) IsSet() bool { return !m.shownTime.IsZero() }
 
 // InFuture reports whether the time is after the time of the request.
 func (m timeView) InFuture() bool { return m.shownTime.After(m.requestTime) }
+
+// IsOverdue reports whether work that became due at this time should have been done by now.
+func (m timeView) IsOverdue() bool {
+	return m.IsSet() && m.requestTime.Sub(m.shownTime) > admin.OverdueAfter
+}
 
 // Exact formats the time in UTC with milliseconds.
 func (m timeView) Exact() string { return m.shownTime.UTC().Format("2006-01-02 15:04:05.000 UTC") }
@@ -189,6 +196,22 @@ func formatDuration(d time.Duration) string {
 		return text
 	}
 	return fmt.Sprintf("%d s", d/time.Second)
+}
+
+// formatRunTime is like formatDuration, but also formats the fractions of a second that most runs take.
+func formatRunTime(d time.Duration) string {
+	if d < time.Minute {
+		return formatElapsed(d)
+	}
+	return formatDuration(d)
+}
+
+// formatRunDuration returns the time from a run's start to its end, or to now if that is zero. It is empty if the start is unknown.
+func formatRunDuration(start, end, now time.Time) string {
+	if start.IsZero() {
+		return ""
+	}
+	return formatRunTime(cmp.Or(end, now).Sub(start))
 }
 
 func formatBytes(bytes int) string {

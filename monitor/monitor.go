@@ -25,7 +25,7 @@ type Options struct {
 	// Actions lets anyone who can reach the pages requeue dead letters, dead-letter stuck entries, and signal,
 	// cancel and resume runs.
 	Actions bool
-	// ControlActions also lets them retry entries at once, interrupt handlers, and pause and resume executions.
+	// ControlActions also lets them retry entries and failing runs at once, interrupt handlers, and pause and resume executions.
 	// Lists offer no retry for interrupted work, whose old handler may still be running. It has no effect without Actions.
 	ControlActions bool
 	// PermanentActions also lets them discard dead letters, terminate runs and repair damaged executions.

@@ -76,10 +76,6 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 	return page, nil
 }
 
-func isOverdue(due timeView) bool {
-	return due.IsSet() && due.requestTime.Sub(due.shownTime) > admin.OverdueAfter
-}
-
 // countWithRest returns the number of items on a page, plus 1 if there is a next page.
 func countWithRest[T any](items []T, next string) int { return len(items) + min(len(next), 1) }
 
@@ -94,10 +90,15 @@ func (m *monitor) readExecutionFindings(r *pageRequest, data *overviewPage) erro
 	noun, overdueCause, stuckCause := "execution", "no running relay serves its definition", ""
 	if m.runs != nil {
 		noun, overdueCause = "run", "no engine is running"
+		m.readRunFindings(r, data)
+		isFailing := idSetOf(data.failing)
+		stuck = slices.DeleteFunc(stuck, func(s mongostore.Stuck) bool { return isFailing[admin.ExecutionIDOf(s.Entry)] })
 	}
-	if len(stuck) > 0 && m.runs != nil {
-		stuckCause = "Longest: " + firstLine(stuckItem{entry: &stuck[0]}.cause())
-	} else if len(stuck) > 0 {
+	switch {
+	case len(stuck) == 0:
+	case m.runs != nil && !stuck[0].RunningSince.IsZero():
+		stuckCause = "A step has been running for " + r.newTimeView(stuck[0].RunningSince).Age() + "."
+	default:
 		stuckCause = "Longest: " + firstLine(causeOfStuck(stuck[0]))
 	}
 	data.stuck, data.stuckCount = stuck[:min(len(stuck), rowsPerOverviewTable)], countWithRest(stuck, next)
@@ -106,14 +107,11 @@ func (m *monitor) readExecutionFindings(r *pageRequest, data *overviewPage) erro
 		return err
 	}
 	data.Oldest = r.newTimeView(data.Stats.OldestDue)
-	if data.Overdue = isOverdue(data.Oldest); data.Overdue {
+	if data.Overdue = data.Oldest.IsOverdue(); data.Overdue {
 		data.Findings.add(urgencyOverdue, "Work is overdue", "", "The oldest work became due "+data.Oldest.Relative()+". Either "+overdueCause+
 			", or there are too few workers. Run “mongostore doctor” for the cause.")
 	}
 	data.Findings.addCount(urgencyDead, int(data.Stats.Dead), noun+" has dead letters", noun+"s have dead letters", pageURL("dead"), "")
-	if m.runs != nil {
-		m.readRunFindings(r, data)
-	}
 	if data.finished != nil {
 		data.Charts = newFinishedCharts(r.now)
 		data.Charts.add(*data.finished)
@@ -213,7 +211,7 @@ func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err err
 func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) error {
 	const maxCheckedHandlers = 50 // each needs two queries
 	overdue := finding{urgency: urgencyOverdue, Text: "Deliveries are overdue", URL: pageURL("outbox")}
-	if slices.ContainsFunc(data.Handlers.Rows, func(h handlerRow) bool { return isOverdue(h.Oldest) }) {
+	if slices.ContainsFunc(data.Handlers.Rows, func(h handlerRow) bool { return h.Oldest.IsOverdue() }) {
 		data.Findings = append(data.Findings, overdue)
 		return nil
 	}
@@ -230,7 +228,7 @@ func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) erro
 		if err != nil {
 			return err
 		}
-		if isOverdue(r.newTimeView(first.OldestDue)) {
+		if r.newTimeView(first.OldestDue).IsOverdue() {
 			data.Findings = append(data.Findings, overdue)
 			return nil
 		}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
@@ -52,7 +51,7 @@ func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
 	data.Findings.addCount(urgencyFailing, c.Failing-c.Blocked, "run has a step that keeps failing", "runs have a step that keeps failing",
 		pageURL("stuck", "only", onlySteps), describeMainCause(data.failing, false))
 	data.Findings.addCount(urgencyRetrying, c.Retrying-c.Failing, "run is retrying a step that failed recently",
-		"runs are retrying a step that failed recently", pageURL("executions", "status", runformat.Retrying), "")
+		"runs are retrying a step that failed recently", retryingRunsURL(""), "")
 	if c.IsPartial {
 		data.Findings.add(urgencyUnchecked, "Only about 1,000 retrying runs were checked, so more may be failing", pageURL("stuck"), "")
 	}

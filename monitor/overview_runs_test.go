@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"html"
 	"net/url"
 	"regexp"
 	"strings"
@@ -33,7 +34,7 @@ func TestQueueOverviewAgreesWithStatsAndTheStuckPage(t *testing.T) {
 	require.Equal(t, []int64{5, 4, 1}, []int64{stats.Retrying, stats.Failing, stats.Blocked})
 	text := requireText(t, pages, "/", "3 problems need attention", "Retrying 5", "Failing 4 including 1 blocked",
 		"Last hour 4 done 1 failed 0 cancelled", "Last day 11 done 2 failed 0 cancelled",
-		"chat | 0 | 0 | 4 | 3 | 0 | 0 | 0 | – | – invoice | 0 | 0 | 1 | 1 |", "refund | 0 | 0 | 0 | 0 | 2 | 1 | 0 | 2.0 s | 3.0 s")
+		"chat | 0 | 0 | 4 | 3 | 0 | 0 | 0 | – | – invoice | 0 | 0 | 1 | 1 |", "refund | 0 | 0 | 0 | 0 | 2 | 1 | 0 | 2 s | 3 s")
 	require.NotContains(t, text, `\n`)
 	require.Contains(t, monitortest.Get(t, pages, "/").Body, `href="?definition=refund&amp;page=executions&amp;status=FAILED"`)
 	text = requireText(t, pages, "/?page=stuck", "4 runs are failing, including 1 blocked", "3 POST https://llm.example",
@@ -44,7 +45,17 @@ func TestQueueOverviewAgreesWithStatsAndTheStuckPage(t *testing.T) {
 	form := formOfButton(t, monitortest.Get(t, pages, "/?page=stuck&only=steps").Body, "Retry all on this page")
 	submit(t, pages, "/?page=stuck", form)
 	require.Equal(t, 3, strings.Count(requireText(t, pages, "/?page=stuck", "4 runs are failing"), "due or in progress"))
-	requireText(t, pages, "/", "Retrying 5")
+	requireText(t, pages, "/", "Retrying 5", "chat | 3 | 0 | 4 | 3 |")
+	require.NotContains(t, monitortest.Get(t, pages, "/").Body, "status=RETRYING")
+	for _, link := range [][2]string{
+		{"/", "5</a>"}, {"/", "1 run is retrying"}, {"/?page=stuck", "All retrying"}, {"/?page=executions&status=RETRYING", "All retrying"},
+	} {
+		requireText(t, pages, linkTo(t, pages, link[0], link[1]), "chat-1 |", "chat-2 |", "chat-3 |", "chat-4 |", "invoice-7 |")
+	}
+	byWorkflow := linkTo(t, pages, "/?page=executions&status=RETRYING&definition=chat", "All retrying")
+	require.Contains(t, monitortest.Get(t, pages, "/").Body, html.EscapeString(byWorkflow[1:])+`">4</a>`)
+	require.NotContains(t, requireText(t, pages, byWorkflow, "chat-1 |", "chat-4 |"), "invoice-7")
+	requireText(t, pages, "/?page=stuck&only=blocked&definition=chat", "There are no blocked runs of the workflow “chat” now.")
 }
 
 func TestQueuePagesSpeakOfRuns(t *testing.T) {
@@ -165,4 +176,41 @@ func TestFailingRunsAreShownWithoutTheirIndexes(t *testing.T) {
 	}
 	requireText(t, pages, "/?queue=-", "1 run is blocked", "Indexes of runs are missing", "bug | 0 | 0 | 1 | 1")
 	requireText(t, pages, "/?queue=-&page=stuck", "bug | bug | blocked")
+}
+
+func TestFailingAndLongRunningRunIsCountedOnce(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	pages := monitor.New(nil, monitor.Options{Engines: []*flow.Engine{runs.Engine}})
+	runs.Start(t, "both", nil, func(*flow.Context, any) (any, error) { panic("bug") })
+	require.NoError(t, runs.Engine.Resume(t.Context(), "both"))
+	_, err := flow.Register(runs.Engine, "wait", waitForGo).Start(t.Context(), "slow", nil)
+	require.NoError(t, err)
+	_, err = runs.Engine.Store().Claim(t.Context(), mongostore.ClaimOptions{Limit: 2})
+	require.NoError(t, err)
+	marker := document.MarkLongRunning(nil, document.Seconds(runs.Clock.Now().Add(-time.Hour)), false)
+	_, err = runs.Client.Database(runs.Database).Collection("flow_executions").UpdateMany(t.Context(), bson.M{}, marker)
+	require.NoError(t, err)
+	requireText(t, pages, "/", "1 run is blocked", "1 run is stuck A step has been running for 1 h.", "2 problems | 0 | 1 | 2 | 0")
+	for _, page := range []string{"overview", "stuck"} {
+		body := monitortest.Get(t, pages, "/?queue=-&page="+page).Body
+		body, _, _ = strings.Cut(body, "Longest in progress")
+		require.Equal(t, 1, strings.Count(body, `">both</a></td><td data-of="Work`), page)
+		require.Equal(t, 1, strings.Count(body, `">slow</a>`), page)
+		require.Contains(t, body, "wake")
+		require.NotRegexp(t, "wake|outbox:", regexp.MustCompile(`(?s)<details class="work">.*?</details>`).ReplaceAllString(body, ""))
+	}
+}
+
+func TestDamagedRowsSpeakOfRuns(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, func(*flow.Context, any) (any, error) { return nil, nil })
+	damage := bson.M{"$set": bson.M{"version": "x"}}
+	_, err := runs.Client.Database(runs.Database).Collection("flow_executions").UpdateByID(t.Context(), "r", damage)
+	require.NoError(t, err)
+	for _, page := range []string{"overview", "executions", "finished"} {
+		text := requireText(t, monitor.New(runs.Engine.Store(), allActions), "/?page="+page, "damaged field version")
+		require.NotRegexp(t, storeWordsPattern, text)
+	}
 }

@@ -3,7 +3,6 @@ package monitor
 import (
 	"cmp"
 	"context"
-	"net/http"
 
 	"github.com/execstore/mongostore/internal/admin"
 )
@@ -30,26 +29,25 @@ func (m *monitor) newPartRequest(ctx context.Context) *pageRequest {
 func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
 	parts, data := s.parts(), new(siteOverviewPage)
 	summaries := make([]overviewPage, len(parts))
-	errs := readConcurrently(len(parts), func(i int) error { return parts[i].readSummary(r.ctx, &summaries[i]) })
+	errs := callConcurrently(len(parts), func(i int) error { return parts[i].readSummary(r.ctx, &summaries[i]) })
 	page := loadedPage{title: "Overview", templateName: "site", templateData: data}
-	retrying, failed := 0, 0
+	retrying := 0
 	for i, m := range parts {
 		summary := &summaries[i]
+		problem := summary.OutboxError
 		if errs[i] != nil {
-			summary.Findings.addPartError(m, toPageError(errs[i]))
+			problem = toPageError(errs[i])
+			summary.Findings.addPartError(m, problem)
 		}
-		if (errs[i] != nil || m.executionStore == nil) && (summary.OutboxError != nil || m.outboxStore == nil) {
-			failed++
+		if problem != nil { // a probe must not get 200 while anything is unreadable
+			page.httpStatus = cmp.Or(page.httpStatus, problem.Code)
 		}
 		for _, f := range summary.Findings {
 			f.Part, f.URL = m.partName(), m.scoped(cmp.Or(f.URL, pageURL("overview")))
 			data.Findings = append(data.Findings, f)
 		}
-		data.Parts = append(data.Parts, m.newPartRow(summary, errs[i] == nil && summary.OutboxError == nil))
+		data.Parts = append(data.Parts, m.newPartRow(summary, problem == nil))
 		retrying += summary.Failures.Retrying
-	}
-	if failed == len(parts) { // as for a single part, a probe must not get 200 during an outage
-		page.httpStatus = http.StatusServiceUnavailable
 	}
 	data.Findings.addUnshownParts(r.ctx, "that store")
 	data.Findings.sort()

@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -11,12 +10,12 @@ import (
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
-const maxWorkflowRows = 20 // each needs three queries
+const maxWorkflowRows = 20 // each needs two queries
 
 type workflowTable struct {
 	Rows           []*workflowRow
 	Total          int
-	IsFailingLower bool // more runs may be failing
+	IsFailingLower bool // more runs may be retrying or failing
 }
 
 type workflowRow struct {
@@ -34,7 +33,7 @@ func (m *monitor) readWorkflowTable(r *pageRequest, data *overviewPage) (*workfl
 	}
 	byName := map[string]*workflowRow{}
 	for _, name := range names {
-		byName[name] = &workflowRow{Name: name, Failing: data.Failures.FailingByWorkflow[name]}
+		byName[name] = &workflowRow{Name: name, Retrying: data.Failures.RetryingByWorkflow[name], Failing: data.Failures.FailingByWorkflow[name]}
 	}
 	for _, count := range data.finished.Counts {
 		if count.Workflow != "" {
@@ -45,12 +44,12 @@ func (m *monitor) readWorkflowTable(r *pageRequest, data *overviewPage) (*workfl
 		}
 	}
 	rows := slices.SortedFunc(maps.Values(byName), func(a, b *workflowRow) int {
-		return cmp.Or(b.Failing-a.Failing, b.Failed-a.Failed, b.Sum()-a.Sum(), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(b.Failing-a.Failing, b.Retrying-a.Retrying, b.Failed-a.Failed, b.Sum()-a.Sum(), cmp.Compare(a.Name, b.Name))
 	})
 	table := &workflowTable{rows[:min(len(rows), maxWorkflowRows)], len(rows), data.Failures.IsPartial}
-	errs := readConcurrently(len(table.Rows), func(i int) (err error) {
+	errs := callConcurrently(len(table.Rows), func(i int) (err error) {
 		row := rows[i]
-		counts := map[string]*int{runformat.Running: &row.Running, runformat.Waiting: &row.Waiting, runformat.Retrying: &row.Retrying}
+		counts := map[string]*int{runformat.Running: &row.Running, runformat.Waiting: &row.Waiting}
 		for status, n := range counts {
 			if *n, err = m.runs.queries.Count(r.ctx, row.Name, []string{status}, maxDisplayedCount+1); err != nil {
 				return err
@@ -79,7 +78,7 @@ func (row *workflowRow) Cells() (cells []workflowCell) {
 	list := func(status string) string { return pageURL("executions", "definition", name, "status", status) }
 	add("Running", row.Running, formatCount(row.Running), list(runformat.Running), false)
 	add("Waiting", row.Waiting, formatCount(row.Waiting), list(runformat.Waiting), false)
-	add("Retrying", row.Retrying, formatCount(row.Retrying), list(runformat.Retrying), false)
+	add("Retrying", row.Retrying, formatCount(row.Retrying), retryingRunsURL(row.Name), false)
 	add("Failing", row.Failing, formatCount(row.Failing), pageURL("stuck", "definition", name), true)
 	add("Done", row.Done, groupDigits(row.Done), list(runformat.Done), false)
 	add("Failed", row.Failed, groupDigits(row.Failed), list(runformat.Failed), true)
@@ -95,13 +94,8 @@ func (row *workflowRow) Mean() string {
 func (row *workflowRow) Longest() string { return row.formatSeconds(row.durations.Longest) }
 
 func (row *workflowRow) formatSeconds(seconds float64) string {
-	switch {
-	case row.durations.Timed == 0:
+	if row.durations.Timed == 0 {
 		return ""
-	case seconds < 1:
-		return fmt.Sprintf("%.0f ms", seconds*1000)
-	case seconds < 10:
-		return fmt.Sprintf("%.1f s", seconds)
 	}
-	return formatDuration(time.Duration(seconds * float64(time.Second)).Round(time.Second))
+	return formatRunTime(time.Duration(seconds * float64(time.Second)))
 }

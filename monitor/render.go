@@ -19,7 +19,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"isQueue": func() bool { return false }, "joinNames": joinNames,
 	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
-	"groupDigits": groupDigits, "formatPeriod": formatPeriod,
+	"groupDigits": groupDigits, "formatPeriod": formatPeriod, "describeDamage": describeDamage,
 }).ParseFS(embeddedFiles, "pages/*.html"))
 
 // layoutData is the value passed to every page template. Its Data field is specific to the page, and the

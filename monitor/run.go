@@ -21,6 +21,7 @@ type runPage struct {
 	Parent              runLink
 	Family              *family
 	IsSchedule          bool
+	IsIdle              bool // the run has not changed for so long that an engine should have handled its due work
 	Started             timeView
 	Duration            string
 	Failure             *runFailure // nil unless the run is retrying
@@ -58,6 +59,7 @@ type pendingCallRow struct {
 	Signals      []string // the first that a Select waits for
 	MoreSignals  int
 	IsPaused     bool // the run is paused, so nothing happens at Until
+	IsOverdue    bool // an engine should have handled Until by now
 }
 
 type unreadSignalRow struct {
@@ -101,14 +103,16 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 // describeDamage leaves out the start of the error's text, which speaks of an execution.
 func describeDamage(err error) string {
 	if damaged := new(mongostore.DamagedError); errors.As(err, &damaged) {
-		return damaged.Field + ": " + damaged.Reason
+		return "damaged field " + damaged.Field + ": " + damaged.Reason
 	}
 	return err.Error()
 }
 
 func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.IsSchedule, p.tickets, p.SignalKey = isScheduleRun(p.Inspection), ticketsByCall(p.Stored.Tickets), rand.Text()
-	p.Started, p.Duration = r.newTimeView(d.StartedAt), formatRunTime(d.StartedAt, cmp.Or(p.Summary.FinishedAt, r.now))
+	p.Started, p.Duration = r.newTimeView(d.StartedAt), formatRunDuration(d.StartedAt, p.Summary.FinishedAt, r.now)
+	// An action, such as the end of a pause, can release work that became due long ago.
+	p.IsIdle = p.Updated.IsOverdue() && !p.Paused.IsSet() && !r.query.Has("done")
 	p.CanResume, p.HasChildrenToCancel = admin.HasFailedWork(p.Inspection), admin.HasChildrenToCancel(p.Inspection)
 	if own, parents := p.Stored.Deadline, p.Stored.Parent.Deadline; p.Stored.TimedOut {
 		p.TimedOut = r.newTimeView(slices.MinFunc([]time.Time{cmp.Or(own, parents), cmp.Or(parents, own)}, time.Time.Compare))
@@ -124,16 +128,9 @@ func isScheduleRun(run *mongostore.Inspection) bool {
 	return ok
 }
 
-// formatRunTime returns "" if the start is unknown.
-func formatRunTime(start, end time.Time) string {
-	switch d := end.Sub(start); {
-	case start.IsZero():
-		return ""
-	case d < time.Minute:
-		return formatElapsed(d)
-	default:
-		return formatDuration(d)
-	}
+// HasPanicked reports whether a panic blocks the run.
+func (p *runPage) HasPanicked() bool {
+	return p.Failure != nil && p.Failure.IsBlocked() && strings.HasPrefix(p.Failure.Error, "panic: ")
 }
 
 // Tone returns the CSS classes of the section that explains the run's state.
@@ -223,6 +220,7 @@ func (p *runPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCa
 	return pendingCallRow{
 		callName: p.parseCallName(call.Name), Error: call.Error, Attempts: call.Attempts,
 		Since: r.newTimeView(call.Since), Until: r.newTimeView(call.Until), IsPaused: p.Paused.IsSet(),
+		IsOverdue: p.IsIdle && r.newTimeView(call.Until).IsOverdue(),
 	}
 }
 

@@ -206,7 +206,7 @@ func (f *family) add(r *pageRequest, queue *monitor, parent *relative, row runqu
 	}
 	child := &relative{
 		Row: row, runLink: f.page.linkToRun(queue.runs.name, row.ID), queue: queue, parent: parent,
-		Duration: formatRunTime(row.StartedAt, cmp.Or(row.FinishedAt, r.now)), IsFailing: row.Failure.IsStuck(r.now),
+		Duration: formatRunDuration(row.StartedAt, row.FinishedAt, r.now), IsFailing: row.Failure.IsStuck(r.now),
 	}
 	f.byID[id], f.found, parent.children = child, append(f.found, child), append(parent.children, child)
 }

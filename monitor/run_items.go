@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -27,7 +28,8 @@ type itemRow struct {
 	attempt int64
 	field   string // see textOfItem
 	pieces  []string
-	isPiece bool // the item was text before Options.Payload formatted it
+	singles []*itemRow // the items of the row, if they may be shown one by one
+	isPiece bool       // the item was text before Options.Payload formatted it
 }
 
 const (
@@ -68,6 +70,7 @@ func (m *monitor) describedItems(described []flow.Item) (items []runquery.Item) 
 }
 
 // newStreamView passes each item to Options.Payload, and joined text once more, because a secret may span several items.
+// If that changes the text, it stays joined regardless of joinsText.
 func (m *monitor) newStreamView(run *executionPage, items []runquery.Item, joinsText bool) streamView {
 	format := func(data []byte) string {
 		return m.formatPayload(Payload{Step, run.ID, run.Summary.DefinitionID, data})
@@ -80,20 +83,34 @@ func (m *monitor) newStreamView(run *executionPage, items []runquery.Item, joins
 			continue
 		}
 		row := &itemRow{Step: item.Step, First: item.Position, Last: item.Position, attempt: item.Attempt, isPiece: true}
+		var formatted string
 		if !view.HidesValues && len(item.JSON) > 0 {
 			_, _, row.isPiece = textOfItem(item.JSON)
-			row.setValue(format(item.JSON), joinsText && row.isPiece)
+			formatted = format(item.JSON)
 		}
-		if previous := latest[item.Attempt]; joinsText && previous.isContinuedBy(row) {
-			previous.Last, previous.pieces = row.Last, append(previous.pieces, row.pieces...)
+		single := *row
+		single.setValue(formatted, false)
+		row.setValue(formatted, row.isPiece)
+		row.singles = []*itemRow{&single}
+		if previous := latest[item.Attempt]; previous.isContinuedBy(row) {
+			previous.Last, previous.pieces, previous.singles = row.Last, append(previous.pieces, row.pieces...), append(previous.singles, &single)
 			continue
 		}
 		view.Rows, latest[item.Attempt] = append(view.Rows, row), row
 	}
 	for _, row := range view.Rows {
-		if row.IsDiscarded = isDiscarded[row.attempt]; len(row.pieces) > 1 {
-			row.setValue(format(row.joinedItem()), true)
+		if len(row.pieces) > 1 {
+			joined := strings.Join(row.pieces, "")
+			if row.setValue(format(row.joinedItem()), true); !row.IsText || row.pieces[0] != joined {
+				row.singles = nil // they would show the text that was redacted
+			}
 		}
+	}
+	if !joinsText {
+		view.Rows = splitIntoItems(view.Rows)
+	}
+	for _, row := range view.Rows {
+		row.IsDiscarded = isDiscarded[row.attempt]
 		if row.IsText { // the end is the part that changes
 			text := row.pieces[0]
 			omitted := len(truncateBytes(text, max(len(text)-maxShownTextBytes, 0)))
@@ -101,6 +118,16 @@ func (m *monitor) newStreamView(run *executionPage, items []runquery.Item, joins
 		}
 	}
 	return view
+}
+
+func splitIntoItems(rows []*itemRow) (items []*itemRow) {
+	for _, row := range rows {
+		if items = append(items, row.singles...); row.singles == nil {
+			items = append(items, row)
+		}
+	}
+	slices.SortFunc(items, func(a, b *itemRow) int { return cmp.Compare(a.First, b.First) })
+	return items
 }
 
 func (row *itemRow) setValue(formatted string, mayBeText bool) {

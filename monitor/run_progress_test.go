@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"regexp"
 	"strings"
 	"testing"
@@ -155,4 +156,24 @@ func TestSignalFormOffersAwaitedNamesAndAcceptsAnother(t *testing.T) {
 		require.Contains(t, submit(t, pages, runURL("r"), form), fmt.Sprint("Unread signals: ", i+1))
 	}
 	require.Contains(t, strings.ReplaceAll(visibleText(t, pages, runURL("r")), "payload 1", ""), "Unread signals: 2 approve note")
+}
+
+func TestRunPageSuspectsTheEngineOnlyIfWorkIsOverdue(t *testing.T) {
+	t.Parallel()
+	const advice = "heck that an engine is running"
+	runs := monitortest.NewRuns(t, nil)
+	pages := monitor.New(runs.Engine.Store(), allActions)
+	runs.Start(t, "bug", nil, func(*flow.Context, any) (any, error) { panic("bug") })
+	runs.Start(t, "sleep", nil, func(c *flow.Context, _ any) (any, error) { return nil, flow.Sleep(c, "nap", time.Hour) })
+	requireTexts(t, pages, "bug", "log has the stack trace", "A signal with the wrong payload type stays unread.")
+	runs.Clock.Advance(time.Hour + time.Second)
+	require.NoError(t, runs.Engine.Resume(t.Context(), "bug"))
+	for _, id := range []string{"bug", "sleep"} {
+		require.NotContains(t, requireTexts(t, pages, id), advice)
+	}
+	runs.Clock.Advance(2 * time.Minute)
+	requireTexts(t, pages, "bug", advice)
+	require.NotContains(t, requireTexts(t, pages, "sleep", advice), "stack trace")
+	submit(t, pages, runURL("sleep"), url.Values{"do": {"pause"}, "entry": {"sleep"}})
+	require.NotContains(t, submit(t, pages, runURL("sleep"), url.Values{"do": {"resume"}, "entry": {"sleep"}}), advice)
 }

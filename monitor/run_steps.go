@@ -123,7 +123,7 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 	}
 	chart.Axis, chart.Start = newTimeAxis(work, waits), r.newTimeView(calls[0].start)
 	if first == 1 && run.Stored.Restarts == 0 && !run.Stored.StartedAt.IsZero() && calls[0].start.Sub(d.StartedAt) >= minWaitBreakLength {
-		chart.Delay = formatRunTime(d.StartedAt, calls[0].start)
+		chart.Delay = formatRunDuration(d.StartedAt, calls[0].start, r.now)
 	}
 	for _, call := range calls {
 		row := m.newStepRow(run, call)

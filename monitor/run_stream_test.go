@@ -63,7 +63,7 @@ func TestJoinedTextIsRedacted(t *testing.T) {
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Payload: func(p monitor.Payload) string {
 		return strings.NewReplacer("4242-4242", "[card]", `"pin"`, `"[whole item]"`).Replace(string(p.Data))
 	}})
-	for _, view := range []string{"", "&view=stream"} {
+	for _, view := range []string{"", "&view=stream", "&view=items"} {
 		require.Contains(t, visibleText(t, pages, runURL("r")+view), "items 1 to 3 card [card], [whole item]")
 	}
 }

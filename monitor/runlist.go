@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"context"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -26,6 +25,7 @@ type runListPage struct {
 	Pager                          paginationLinks
 	IsCutShort, IsByID, LacksIndex bool
 	SetupCommand                   string
+	RetryingURL                    string // set if the filter has the status RETRYING, which a run leaves for each attempt
 	CancelURL, ResumeURL           string // of the previews, if they are offered
 }
 
@@ -71,6 +71,9 @@ func (m *monitor) loadRunList(r *pageRequest) (loadedPage, error) {
 		Filter: f, Hints: hints, Statuses: runquery.Statuses, Presets: []string{"hour", "day", "week"},
 		IsCutShort: page.IsCutShort, IsByID: page.IsByID, LacksIndex: page.LacksIndex, SetupCommand: "mongostore setup -flow",
 		Pager: newPaginationLinks(r, page.Next, func(after string) string { return f.listingURL("after", after) }),
+	}
+	if f.HasStatus(runformat.Retrying) {
+		data.RetryingURL = retryingRunsURL(f.Definition)
 	}
 	if m.runs.name != "" {
 		data.SetupCommand = "mongostore setup -queue " + m.runs.name
@@ -165,8 +168,9 @@ func (r *pageRequest) foldChildren(children []runquery.Row, f executionFilter) (
 
 func (r *pageRequest) newRunListRow(run runquery.Row, f executionFilter) runListRow {
 	row := runListRow{
-		Row: run, Started: r.newTimeView(run.StartedAt), Duration: formatRunDuration(run, r.now), WaitsFor: describeCalls(run.ActivePath),
-		Labels: labelLinks(run.Labels(), f.WithLabel), WorkflowURL: f.With("definition", run.DefinitionID),
+		Row: run, Started: r.newTimeView(run.StartedAt), Duration: formatRunDuration(run.StartedAt, run.FinishedAt, r.now),
+		WaitsFor: describeCalls(run.ActivePath),
+		Labels:   labelLinks(run.Labels(), f.WithLabel), WorkflowURL: f.With("definition", run.DefinitionID),
 	}
 	if run.Failure != nil {
 		row.FailingSince, row.FailingCall = r.newTimeView(run.Failure.Since), describeCalls(run.Failure.Call)
@@ -176,22 +180,6 @@ func (r *pageRequest) newRunListRow(run runquery.Row, f executionFilter) runList
 
 // WaitsForSlot reports whether the run's first pending call is a wait for a slot of a limit.
 func (r runListRow) WaitsForSlot() bool { return runformat.IsLimitCall(r.ActivePath) }
-
-// formatRunDuration returns the time from a run's start to its end, or to now. It is empty if either is unknown.
-func formatRunDuration(run runquery.Row, now time.Time) string {
-	end := now
-	if run.IsFinished() {
-		end = run.FinishedAt
-	}
-	switch d := max(end.Sub(run.StartedAt), 0); {
-	case run.StartedAt.IsZero() || end.IsZero():
-		return ""
-	case d < time.Second:
-		return fmt.Sprintf("%d ms", d.Round(time.Millisecond).Milliseconds())
-	default:
-		return formatDuration(d)
-	}
-}
 
 var (
 	firstSignalPattern  = regexp.MustCompile(`((?:^|, )signal .*?)#1\b`)
@@ -207,3 +195,6 @@ func describeCalls(calls string) string {
 	calls = resumedChildPattern.ReplaceAllString(resumedStepPattern.ReplaceAllString(calls, "${1}step "), "${1}child ")
 	return strings.TrimSpace(firstSignalPattern.ReplaceAllString(calls, "$1"))
 }
+
+// describeStep is describeCalls for a column that has only steps.
+func describeStep(call string) string { return strings.TrimPrefix(describeCalls(call), "step ") }

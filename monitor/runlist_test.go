@@ -55,7 +55,7 @@ func TestRunList(t *testing.T) {
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
 	text := visibleText(t, pages, runListURL)
 	require.Regexp(t, "chat-blocked.*blocked by a bug.*chat-retrying.*529 Overloaded step ask model, 1 failed attempt, for 2 min.*"+
-		`chat-failed tenant acme chat FAILED 3 min \d+ s ago 2 s .*the prompt is too long.*chat-done.*`+
+		`chat-failed tenant acme chat FAILED 3 min \d+ s ago 2\.4 s .*the prompt is too long.*chat-done.*`+
 		"batch-1 index WAITING.*signal go 2 children.*batch-7.*More than 10 children, at least 1 failed.*page-09.*All children", text)
 	require.NotRegexp(t, `\\n|page-10|child of|matching runs|[Dd]efinition|#1`, text)
 

@@ -23,7 +23,7 @@ func (s *site) loadSearch(r *pageRequest) (loadedPage, error) {
 		return loadedPage{redirectURL: pageURL(sitePageName)}, nil
 	}
 	found := make([]string, len(parts))
-	errs := readConcurrently(len(parts), func(i int) (err error) {
+	errs := callConcurrently(len(parts), func(i int) (err error) {
 		found[i], err = parts[i].findPageOfID(r, data.ID)
 		return err
 	})

@@ -20,6 +20,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/outbox"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
@@ -69,14 +70,30 @@ func TestSiteOverviewIsNotWellIfAnythingIsUnchecked(t *testing.T) {
 			require.Regexp(t, "(?s)<h1>Not everything could be checked</h1>.*"+want, monitortest.Do(t, pages, r).Body)
 		}
 	}
-	requireText(t, newSitePages(s, notSetUp), "/", "1 problem needs attention Queue fresh The queue is not set up", "Queue imports | ok")
+	requireFailedOverview(t, newSitePages(s, notSetUp), "1 problem needs attention", "The queue is not set up", `"status good">ok`)
 	s.Orders.Start(t, "bug", nil, func(*flow.Context, any) (any, error) { panic("bug") })
 	pages := newSitePages(s, unreadable.Engine)
-	requireText(t, pages, "/", "2 problems need attention Default queue in gone.2 The queue cannot be read",
-		"1 run is blocked", "The charts lack")
+	requireFailedOverview(t, pages, "2 problems need attention", "The queue cannot be read", "1 run is blocked", "The charts lack")
 	requireText(t, pages, "/?page=search&id=bug", "Where this ID exists", "in gone.2 cannot be read")
-	nothing := monitor.New(nil, monitor.Options{Engines: []*flow.Engine{unreadable.Engine}})
-	require.Equal(t, http.StatusServiceUnavailable, monitortest.Get(t, nothing, "/").Code)
+	requireFailedOverview(t, monitor.New(nil, monitor.Options{Engines: []*flow.Engine{unreadable.Engine}}), "The queue cannot be read")
+
+	store, err := mongostore.New(client, mongostore.Config{Database: "gone"})
+	require.NoError(t, err)
+	requireFailedOverview(t, monitor.New(store, monitor.Options{Engines: s.Engines()}), "The store cannot be read", "1 run is blocked")
+	box, err := outbox.New(client, outbox.Config{Database: "gone"})
+	require.NoError(t, err)
+	pages = monitor.New(s.Store, monitor.Options{Outbox: box, Engines: s.Engines()})
+	requireFailedOverview(t, pages, "The outbox cannot be read", "1 run is blocked")
+}
+
+// requireFailedOverview checks that the first page has an error status, and still shows the texts.
+func requireFailedOverview(t *testing.T, pages http.Handler, want ...string) {
+	t.Helper()
+	page := monitortest.Get(t, pages, "/")
+	require.GreaterOrEqual(t, page.Code, http.StatusInternalServerError)
+	for _, text := range want {
+		require.Contains(t, page.Body, text)
+	}
 }
 
 func TestSiteRoutes(t *testing.T) {
@@ -109,7 +126,7 @@ func TestSiteRoutes(t *testing.T) {
 	requireErrorPage(t, monitortest.Get(t, queues, "/?queue=other"), http.StatusNotFound, "Queue not found")
 	requireErrorPage(t, monitortest.Get(t, queues, "/?queue=-&page=execution&id=only"), http.StatusNotFound, "Run not found")
 	requireErrorPage(t, post(t, queues, "/", url.Values{"do": {"cancel run"}, "entry": {"both"}}), http.StatusNotFound, "Nothing was changed")
-	require.NotContains(t, monitortest.Get(t, monitor.New(s.Orders.Engine.Store(), allActions), "/").Body, `aria-label="Parts"`)
+	require.NotContains(t, monitortest.Get(t, monitor.New(s.Orders.Engine.Store(), allActions), "/").Body, `aria-label="Stores and queues"`)
 }
 
 var (

@@ -6,18 +6,20 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // stuckRunsPage is the Stuck page of a queue. It lists the failing runs, and then those whose entry is stuck.
 type stuckRunsPage struct {
-	Counts  runquery.FailureCounts
-	Filter  string // describes the filter other than the cause
-	Causes  *causeSummary
-	Failing failingRunTable
-	Entries stuckTable
-	Pager   paginationLinks
+	Counts        runquery.FailureCounts
+	Filter        string // describes the filter other than the cause
+	ListsRetrying bool
+	Causes        *causeSummary
+	Failing       failingRunTable
+	Entries       stuckTable
+	Pager         paginationLinks
 }
 
 // Younger returns the number of runs that are retrying, but not failing yet.
@@ -37,10 +39,11 @@ type failingRunRow struct {
 // IsRunning reports whether the next attempt is ready to run or in progress.
 func (row failingRunRow) IsRunning() bool { return row.Status == runformat.Running }
 
-// stuckItem has exactly one of its fields.
+// stuckItem has either a run or an entry.
 type stuckItem struct {
-	run   *runquery.Row
-	entry *mongostore.Stuck
+	run         *runquery.Row
+	entry       *mongostore.Stuck
+	isDuplicate bool // the entry belongs to a run that is listed as failing
 }
 
 func (item stuckItem) cause() string {
@@ -57,20 +60,28 @@ func causeOfFailingRun(row runquery.Row) string { return cmp.Or(row.Failure.Erro
 
 // The values of the query parameter "only".
 const (
-	onlyBlocked = "blocked"
-	onlySteps   = "steps"
+	onlyBlocked  = "blocked"
+	onlySteps    = "steps"
+	onlyRetrying = "retrying" // also lists the runs that are not failing yet
 )
+
+// retryingRunsURL returns the URL of the runs that count as retrying. workflow may be empty.
+func retryingRunsURL(workflow string) string {
+	return pageURL("stuck", "only", onlyRetrying, "definition", escapeFilterValue(workflow))
+}
 
 // stuckRunFilter leaves out the stuck entries, unless it is zero.
 type stuckRunFilter struct{ only, workflow string }
 
 func (f stuckRunFilter) matches(item stuckItem) bool {
-	return f == stuckRunFilter{} || item.run != nil && (f.workflow == "" || item.run.DefinitionID == f.workflow) &&
-		(f.only == "" || item.run.Failure.IsBlocked() == (f.only == onlyBlocked))
+	return f == stuckRunFilter{} && !item.isDuplicate || item.run != nil && (f.workflow == "" || item.run.DefinitionID == f.workflow) &&
+		(f.only == "" || f.only == onlyRetrying || item.run.Failure.IsBlocked() == (f.only == onlyBlocked))
 }
 
 func (f stuckRunFilter) describe() string {
-	text := map[string]string{"": "failing runs", onlyBlocked: "blocked runs", onlySteps: "runs with a failing step"}[f.only]
+	text := map[string]string{
+		"": "failing runs", onlyBlocked: "blocked runs", onlySteps: "runs with a failing step", onlyRetrying: "retrying runs",
+	}[f.only]
 	switch {
 	case f.workflow != "":
 		return text + " of the workflow “" + escapeAndTruncateLine(f.workflow) + "”"
@@ -82,15 +93,22 @@ func (f stuckRunFilter) describe() string {
 
 func (m *monitor) loadStuckRuns(r *pageRequest) (_ loadedPage, err error) {
 	filter := stuckRunFilter{r.query.Get("only"), unescapeFilterValue(r.query.Get("definition"))}
-	if !slices.Contains([]string{"", onlyBlocked, onlySteps}, filter.only) {
-		return loadedPage{}, invalidRequestError(`The parameter "only" must be "blocked" or "steps".`)
+	if !slices.Contains([]string{"", onlyBlocked, onlySteps, onlyRetrying}, filter.only) {
+		return loadedPage{}, invalidRequestError(`The parameter "only" must be "blocked", "steps" or "retrying".`)
 	}
 	listing := causeListing[stuckItem]{
 		read:    func(cursor string, limit int) ([]stuckItem, string, error) { return m.readStuckItems(r, cursor, limit) },
 		causeOf: stuckItem.cause, isListed: filter.matches,
 		params: []string{"page", "stuck", "only", filter.only, "definition", escapeFilterValue(filter.workflow)},
 	}
-	data := &stuckRunsPage{Filter: filter.describe()}
+	data, title := &stuckRunsPage{Filter: filter.describe(), ListsRetrying: filter.only == onlyRetrying}, "Stuck"
+	if data.ListsRetrying {
+		title = "Retrying"
+		listing.read = func(cursor string, limit int) ([]stuckItem, string, error) {
+			runs, next, err := m.runs.queries.Retrying(r.ctx, cursor, limit, maxDisplayedCount+1)
+			return itemsOfRuns(runs), next, err
+		}
+	}
 	var items []stuckItem
 	if items, data.Causes, data.Pager, err = listing.load(r); err != nil {
 		return loadedPage{}, err
@@ -109,7 +127,7 @@ func (m *monitor) loadStuckRuns(r *pageRequest) (_ loadedPage, err error) {
 	err = m.executionStore.AddStuckPayloads(r.ctx, entries)
 	data.Failing.Buttons = m.bulkButtons(bulkButton{"resume runs", "Retry", false})
 	data.Entries = stuckTable{m.newStuckRows(r, entries), m.bulkButtons(bulkButton{"retry", "Retry", false})}
-	return loadedPage{title: "Stuck", templateName: "stuck_runs", templateData: data}, err
+	return loadedPage{title: title, templateName: "stuck_runs", templateData: data}, err
 }
 
 // A cursor without a prefix is one of the stuck entries, as in earlier releases. No cursor of a store has a dot.
@@ -121,10 +139,7 @@ const (
 func (m *monitor) readStuckItems(r *pageRequest, cursor string, limit int) (items []stuckItem, next string, _ error) {
 	if after, isInRuns := strings.CutPrefix(cursor, failingRunsCursorPrefix); isInRuns || cursor == "" {
 		runs, next, err := m.runs.queries.Failing(r.ctx, after, limit, maxDisplayedCount+1)
-		for i := range runs {
-			items = append(items, stuckItem{run: &runs[i]})
-		}
-		if err != nil || next != "" {
+		if items = itemsOfRuns(runs); err != nil || next != "" {
 			return items, failingRunsCursorPrefix + next, err
 		}
 		cursor = firstStuckEntryCursor
@@ -133,17 +148,37 @@ func (m *monitor) readStuckItems(r *pageRequest, cursor string, limit int) (item
 	if len(items) == limit && len(entries) > 0 {
 		return items, firstStuckEntryCursor, err
 	}
+	if err != nil || len(entries) == 0 {
+		return items, next, err
+	}
+	failing, _, err := m.runs.queries.Failing(r.ctx, "", maxDisplayedCount, maxDisplayedCount+1) // including those of earlier pages
+	isFailing := idSetOf(failing)
 	for i := range entries {
-		items = append(items, stuckItem{entry: &entries[i]})
+		items = append(items, stuckItem{entry: &entries[i], isDuplicate: isFailing[admin.ExecutionIDOf(entries[i].Entry)]})
 	}
 	return items, next, err
+}
+
+func itemsOfRuns(runs []runquery.Row) (items []stuckItem) {
+	for i := range runs {
+		items = append(items, stuckItem{run: &runs[i]})
+	}
+	return items
+}
+
+func idSetOf(runs []runquery.Row) map[string]bool {
+	ids := map[string]bool{}
+	for _, run := range runs {
+		ids[run.ID] = true
+	}
+	return ids
 }
 
 func (r *pageRequest) newFailingRunRow(run runquery.Row) failingRunRow {
 	f := run.Failure
 	row := failingRunRow{Row: run, Cause: causeOfFailingRun(run), Since: r.newTimeView(f.Since), Next: r.newTimeView(f.RetryAt)}
 	if !f.IsBlocked() {
-		row.Step = shortCallName(f.Call)
+		row.Step = describeStep(f.Call)
 	}
 	return row
 }

@@ -122,3 +122,17 @@ func TestSchedulesInABrowser(t *testing.T) {
 	b.Click("[value=resume]")
 	require.Equal(t, "The schedule was resumed.", b.Eval(noticeText))
 }
+
+func TestRetryingRunsInABrowser(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.FillRunList(t)
+	m, b := serveSwitchableMonitor(t, runs), startBrowser(t)
+	b.Open(m.URL + "/?page=executions&status=RETRYING")
+	b.Click("a[href*='only=retrying']")
+	requirePageFits(t, b, "retrying")
+	b.Open(m.URL + "/?page=stuck")
+	m.requireButtonIsGuarded(t, b, "button[name=all]")
+	b.Click("button[name=all]")
+	require.Contains(t, b.Eval(noticeText), "resumed.")
+}
