@@ -102,7 +102,8 @@ func TestListDoesNotSplitTheNamesOfPendingCalls(t *testing.T) {
 func TestQueuedRunIsNeitherFailingNorStuck(t *testing.T) {
 	t.Parallel()
 	runs, pages := newFilledLimits(t)
-	require.Equal(t, "/?name=imports&page=limits", linkTo(t, pages, "/", "1 limit has idle holders"))
+	require.Equal(t, "/?name=imports&page=limits", linkTo(t, pages, "/", "The paused run “acme-1” holds a slot of the limit “imports”"))
+	requireText(t, pages, "/", "Nothing is stuck") // the other slot of the key is in use
 	_, err := runs.Engine.Store().Resume(t.Context(), "acme-1")
 	require.NoError(t, err)
 	requireText(t, pages, "/", "Nothing is stuck", "Due now 0 no backlog", "Retrying 0")
@@ -159,7 +160,7 @@ func TestDamagedLimit(t *testing.T) {
 	stored := runs.Client.Database(runs.Database).Collection("flow__limits_executions")
 	_, err := stored.UpdateByID(t.Context(), "imports", bson.M{"$set": bson.M{"data": "{"}})
 	require.NoError(t, err)
-	requireText(t, pages, "/", "1 limit is damaged")
+	requireText(t, pages, "/", "The limit “imports” is damaged")
 	requireText(t, pages, limitsURL, "imports | damaged, admits nothing | – | – | 5 | 14 min", "model | 1 per 1h")
 	text := requireText(t, pages, importsURL, "Damaged limit", "acme | – | – | – | 3 | 14 min")
 	require.NotRegexp(t, "unlimited|Override", text)

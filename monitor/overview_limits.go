@@ -1,90 +1,95 @@
 package monitor
 
 import (
-	"errors"
 	"fmt"
 	"slices"
-	"time"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/limits"
 )
 
-// longLimitWait separates a key that is stuck behind its limit from an ordinary backlog.
-const longLimitWait = 15 * time.Minute
-
 // readLimitFindings adds the limits that need an operator.
 func (m *monitor) readLimitFindings(r *pageRequest, findings *findingList) error {
-	if exist, err := m.checkForLimits(r.ctx); !exist {
-		return err
+	if m.runs.limits == nil {
+		return nil
 	}
-	stored, err := m.runs.limits.Store().List(r.ctx, mongostore.ListOptions{Limit: rowsPerPage})
-	if err != nil {
-		return err
+	d, err := m.runs.limits.Diagnose(r.ctx, r.now, rowsPerPage)
+	if d.HasLimits {
+		m.limitsExist.Store(true)
 	}
-	if stored.Next != "" {
+	var ofLimits, waits, notes findingList // a limit's own problem must not hide behind the waits of many keys
+	for _, f := range d.Findings {
+		switch text, url, detail := r.describeLimitFinding(f); {
+		case !f.IsProblem:
+			notes.add(urgencyNote, text, url, detail)
+		case f.Kind == limits.LongWait:
+			waits.add(urgencyLimit, text, url, detail)
+		default:
+			ofLimits.add(urgencyLimit, text, url, detail)
+		}
+	}
+	rest := "waited over " + formatDuration(limits.LongWaitAfter) + " for a limit"
+	findings.addFirst(ofLimits, "more problem with limits", "more problems with limits", pageURL("limits"))
+	findings.addFirst(waits, "more key has "+rest, "more keys have "+rest, pageURL("limits"))
+	findings.addFirst(notes, "more note on limits", "more notes on limits", pageURL("limits"))
+	for _, name := range d.Capped {
+		text := fmt.Sprintf("Only %s of the runs that wait for the limit %s were checked", groupDigits(limits.MaxCountedRuns), quoteName(name))
+		findings.add(urgencyUnchecked, text, limitURL(name), "")
+	}
+	if d.IsPartial {
 		findings.add(urgencyUnchecked, fmt.Sprintf("Only the first %d limits were checked", rowsPerPage), pageURL("limits"), "")
 	}
-	var damaged, withoutQuotas, withIdleHolders []string
-	for _, l := range stored.Items {
-		var report *limits.Report
-		var idle []limits.IdleHolder
-		if report, err = m.runs.limits.Report(r.ctx, l.ID); err == nil && report.Holders > 0 {
-			idle, err = m.runs.limits.IdleHolders(r.ctx, l.ID)
-		}
-		if errors.Is(err, mongostore.ErrNotFound) { // deleted since the listing
-			err = nil
-			continue
-		}
-		if err != nil {
-			break
-		}
-		switch findings.addLongWaits(r, report); {
-		case report.Err != nil:
-			damaged = append(damaged, l.ID)
-		case report.Declared == nil:
-			withoutQuotas = append(withoutQuotas, l.ID)
-		case len(idle) > 0:
-			withIdleHolders = append(withIdleHolders, l.ID)
-		}
-	}
-	findings.addLimits(damaged, "limit is damaged", "limits are damaged", "admits nothing until it is repaired")
-	findings.addLimits(withoutQuotas, "limit has lost its quotas", "limits have lost their quotas", "admits nothing until an engine starts")
-	findings.addLimits(withIdleHolders, "limit has idle holders", "limits have idle holders",
-		"paused, blocked or dead-lettered runs keep slots")
 	return err
 }
 
-func (l *findingList) addLimits(names []string, one, many, effect string) {
-	if len(names) > 0 {
-		l.addCount(urgencyLimit, len(names), one, many, limitURL(names[0]), joinNames(names)+": "+effect+".")
+func quoteName(name string) string { return "“" + escapeAndTruncateLine(name) + "”" }
+
+func (r *pageRequest) describeLimitFinding(f limits.Finding) (text, url, detail string) {
+	limit, url := "limit "+quoteName(f.Report.Name), limitURL(f.Report.Name)
+	if f.Key != "" {
+		url = limitURL(f.Report.Name, "key", escapeFilterValue(f.Key))
 	}
+	switch f.Kind {
+	case limits.Damaged:
+		return "The " + limit + " is damaged", url, "It admits nothing until it is repaired."
+	case limits.Undeclared:
+		return "The " + limit + " has lost its quotas", url, "It admits nothing until an engine that has it starts."
+	case limits.Unstored:
+		return "Runs wait for the " + limit + ", which no engine has stored", pageURL("execution", "id", f.Run),
+			"Start an engine for this queue that has the limit in Options.Limits."
+	case limits.Unserved:
+		return "No engine is serving the " + limit, url,
+			groupDigits(f.Report.Waiting) + " waiting. Check that an engine for this queue is running, with the limit in Options.Limits."
+	case limits.QuotaStopped:
+		quota := "The total quota of the "
+		if f.Key != "" {
+			quota = "The quota of the key " + quoteName(f.Key) + " in the "
+		}
+		return quota + limit + " admits nothing", url, fmt.Sprintf("%s waiting, for up to %s.", groupDigits(f.Waiting), r.newTimeView(f.WaitingSince).Age())
+	case limits.LongWait:
+		subject := "Runs without a key"
+		if f.Key != "" {
+			subject = "Runs with the key " + quoteName(f.Key)
+		}
+		detail = fmt.Sprintf("%s waiting, %s in use. Quota of the key: %s. Total quota: %s.",
+			groupDigits(f.Waiting), pluralize(f.Holders, "slot", "slots"), formatQuota(f.Quota), formatQuota(f.Report.Quota))
+		if len(f.Idle) > 0 {
+			detail = describeIdleHolders(f.Idle) + ". " + detail
+		}
+		return fmt.Sprintf("%s have waited %s for the %s", subject, r.newTimeView(f.WaitingSince).Age(), limit), url, detail
+	case limits.IdleSlots:
+		if f.IsProblem {
+			detail = "Other runs are waiting, and cannot start until a slot is free."
+		}
+	}
+	return describeIdleHolders(f.Idle) + " of the " + limit, url, detail
 }
 
-// addLongWaits names the keys that have waited longest.
-func (l *findingList) addLongWaits(r *pageRequest, report *limits.Report) {
-	keys := slices.DeleteFunc(slices.Clone(report.Keys), func(k limits.KeyUse) bool {
-		return k.WaitingSince.IsZero() || r.now.Sub(k.WaitingSince) <= longLimitWait
-	})
-	slices.SortStableFunc(keys, func(a, b limits.KeyUse) int { return a.WaitingSince.Compare(b.WaitingSince) })
-	limit := "the limit “" + escapeAndTruncateLine(report.Name) + "”"
-	var waits findingList
-	for _, k := range keys {
-		subject := "Work without a key"
-		if k.Key != "" {
-			subject = "The key “" + escapeAndTruncateLine(k.Key) + "”"
-		}
-		detail := fmt.Sprintf("%s waiting, %s in use.", groupDigits(k.Waiting), pluralize(k.Holders, "slot", "slots"))
-		if report.Declared != nil {
-			detail += fmt.Sprintf(" Its quota: %s. Total quota: %s.", formatQuota(k.Quota), formatQuota(report.Quota))
-		}
-		text := fmt.Sprintf("%s has waited %s behind %s", subject, r.newTimeView(k.WaitingSince).Age(), limit)
-		waits.add(urgencyLimit, text, limitURL(report.Name, "key", escapeFilterValue(k.Key)), detail)
+// describeIdleHolders names the first run, and counts the others.
+func describeIdleHolders(idle []limits.IdleHolder) string {
+	subject := "The " + idle[0].Cause() + " run " + quoteName(idle[0].Run)
+	runs := slices.CompactFunc(slices.Clone(idle), func(a, b limits.IdleHolder) bool { return a.Run == b.Run })
+	if len(runs) == 1 {
+		return subject + " holds a slot"
 	}
-	rest := fmt.Sprintf("waited over %s behind %s", formatDuration(longLimitWait), limit)
-	l.addFirst(waits, "more key has "+rest, "more keys have "+rest, limitURL(report.Name))
-	if report.IsCapped {
-		text := fmt.Sprintf("Only %s of the runs that wait for %s were checked", groupDigits(limits.MaxCountedRuns), limit)
-		l.add(urgencyUnchecked, text, limitURL(report.Name), "")
-	}
+	return subject + " and " + pluralize(len(runs)-1, "other idle run", "other idle runs") + " hold slots"
 }

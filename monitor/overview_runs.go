@@ -76,36 +76,41 @@ func describeMainCause(failing []runquery.Row, isBlocked bool) string {
 }
 
 func (m *monitor) readScheduleFindings(r *pageRequest, findings *findingList) error {
-	schedules, err := m.runs.queries.Schedules(r.ctx)
+	schedules, err := m.runs.queries.CheckSchedules(r.ctx, r.now)
 	if err != nil {
 		return err
 	}
 	m.schedulesExist.Store(len(schedules) > 0)
 	m.schedulesCheckedInMinute.Store(r.now.Unix() / 60)
-	heldUp, err := m.runs.queries.HeldUp(r.ctx, schedules)
 	var problems, paused findingList
 	for _, s := range schedules {
-		add := func(to *findingList, u urgency, state, detail string) {
-			to.add(u, fmt.Sprintf("The schedule “%s” %s", escapeAndTruncateLine(s.Name), state), pageURL("schedules"), detail)
-		}
-		switch previous, isHeldUp := heldUp[s.Name]; {
-		case s.IsStopped():
-			add(&problems, urgencySchedule, "has stopped", "It was cancelled or terminated, and starts no runs until it is restarted.")
-		case !s.PausedAt.IsZero():
-			add(&paused, urgencyNote, "is paused", "")
-		case s.Failure.IsBlocked():
-			add(&problems, urgencySchedule, "is blocked", firstLine(s.Failure.Error))
-		case s.IsDeadLettered:
-			add(&problems, urgencySchedule, "is dead-lettered", "")
-		case isHeldUp:
-			add(&problems, urgencySchedule, "is held up", "Its previous run, "+escapeAndTruncateLine(previous.ID)+", has not finished.")
-		case s.IsOverdue(r.now):
-			add(&problems, urgencySchedule, "is overdue", "Its next run was due "+r.newTimeView(s.Next).Relative()+".")
+		text, detail := r.describeSchedule(s)
+		if s.IsProblem {
+			problems.add(urgencySchedule, text, pageURL("schedules"), detail)
+		} else if s.State == runquery.SchedulePaused {
+			paused.add(urgencyNote, text, pageURL("schedules"), detail)
 		}
 	}
 	findings.addFirst(problems, "more schedule starts no runs", "more schedules start no runs", pageURL("schedules"))
 	findings.addFirst(paused, "more schedule is paused", "more schedules are paused", pageURL("schedules"))
-	return err
+	return nil
+}
+
+func (r *pageRequest) describeSchedule(s runquery.CheckedSchedule) (text, detail string) {
+	subject := "The schedule " + quoteName(s.Name)
+	switch s.State {
+	case runquery.ScheduleStopped:
+		return subject + " has stopped", "It was cancelled or terminated, and starts no runs until it is restarted."
+	case runquery.ScheduleDamaged:
+		detail = firstLine(s.Err.Error())
+	case runquery.ScheduleBlocked:
+		detail = firstLine(s.Failure.Error)
+	case runquery.ScheduleHeldUp:
+		detail = "Its previous run, " + escapeAndTruncateLine(s.WaitsFor) + ", has not finished."
+	case runquery.ScheduleOverdue:
+		detail = "It was due " + r.newTimeView(s.DueAt()).Relative() + "."
+	}
+	return subject + " is " + spellScheduleState(s.State), detail
 }
 
 // addFirst adds the first few of a kind of findings, and one that counts the rest.

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
@@ -26,9 +25,9 @@ type schedulesPage struct {
 }
 
 type scheduleRow struct {
-	runquery.Schedule
-	State                 string // in words; the template compares it
-	IsBad                 bool
+	runquery.CheckedSchedule
+	Label                 string // the state in words
+	LastHasRun            bool   // false if the last time was skipped, or its run was deleted
 	NextTime, LastTime    timeView
 	Paused, Stopped       timeView
 	FailingSince, RetryAt timeView
@@ -64,31 +63,15 @@ func (m *monitor) loadSchedules(r *pageRequest) (loadedPage, error) {
 }
 
 func (m *monitor) readScheduleRows(r *pageRequest) ([]scheduleRow, error) {
-	schedules, err := m.runs.queries.Schedules(r.ctx)
-	if err != nil {
-		return nil, err
-	}
-	heldUp, err := m.runs.queries.HeldUp(r.ctx, schedules)
-	if err != nil {
-		return nil, err
-	}
-	var ids []string
-	for _, s := range schedules {
-		ids = append(ids, s.WaitsFor)
-	}
-	previous, err := m.runs.queries.Find(r.ctx, sortedSet(ids))
-	isUnfinished := map[string]bool{}
-	for _, run := range previous {
-		isUnfinished[run.ID] = !run.IsFinished()
-	}
+	schedules, err := m.runs.queries.CheckSchedules(r.ctx, r.now)
 	var bad, others []scheduleRow
 	for _, s := range schedules {
-		row := scheduleRow{Schedule: s, NextTime: r.newTimeView(s.Next), Paused: r.newTimeView(s.PausedAt), Stopped: r.newTimeView(s.FinishedAt)}
+		row := scheduleRow{CheckedSchedule: s, Label: strings.ToUpper(s.State[:1]) + spellScheduleState(s.State)[1:]}
+		row.NextTime, row.Paused, row.Stopped = r.newTimeView(s.Next), r.newTimeView(s.PausedAt), r.newTimeView(s.FinishedAt)
 		if s.Failure != nil {
 			row.FailingSince, row.RetryAt = r.newTimeView(s.Failure.Since), r.newTimeView(s.Failure.RetryAt)
 		}
-		_, isHeldUp := heldUp[s.Name]
-		if row.State, row.IsBad = describeSchedule(s, r.now, isHeldUp, isUnfinished[s.WaitsFor]); row.IsBad {
+		if s.IsProblem {
 			bad = append(bad, row)
 		} else {
 			others = append(others, row)
@@ -97,29 +80,7 @@ func (m *monitor) readScheduleRows(r *pageRequest) ([]scheduleRow, error) {
 	return slices.Concat(bad, others), err
 }
 
-func describeSchedule(s runquery.Schedule, now time.Time, isHeldUp, overlaps bool) (state string, isBad bool) {
-	switch {
-	case s.IsStopped():
-		return "Stopped", true
-	case s.IsDeadLettered:
-		return "Dead-lettered", true
-	case s.Failure.IsBlocked():
-		return "Blocked", true
-	case s.Failure != nil:
-		return "Failing", true
-	case !s.PausedAt.IsZero():
-		return "Paused", false
-	case s.IsOverdue(now), s.Next.IsZero() && s.Status == runformat.Running && now.Sub(s.UpdatedAt) > admin.OverdueAfter: // after a restart
-		return "Overdue", true
-	case isHeldUp:
-		return "Held up", true
-	case overlaps && s.Next.IsZero():
-		return "Waiting", false
-	case overlaps:
-		return "Skipping", false
-	}
-	return "Active", false
-}
+var spellScheduleState = strings.NewReplacer(runquery.ScheduleHeldUp, "held up", runquery.ScheduleDeadLettered, "dead-lettered").Replace
 
 func (m *monitor) readScheduledRuns(r *pageRequest, row *scheduleRow) error {
 	runs, err := m.runs.queries.LatestRuns(r.ctx, row.Name, runsPerSchedule)
@@ -129,8 +90,8 @@ func (m *monitor) readScheduledRuns(r *pageRequest, row *scheduleRow) error {
 	}
 	for _, run := range runs {
 		at, _ := runquery.ScheduledTime(row.Name, run.ID)
-		if at.After(last) {
-			last = at
+		if !at.Before(last) {
+			last, row.LastHasRun = at, true
 		}
 		row.Runs = append(row.Runs, scheduledRunRow{r.newRunListRow(run, executionFilter{}), at.UTC().Format("2006-01-02 15:04:05 UTC")})
 	}

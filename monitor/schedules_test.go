@@ -27,10 +27,10 @@ func TestSchedulesPage(t *testing.T) {
 	runs.FillSchedules(t)
 	readOnly := monitor.New(runs.Engine.Store(), monitor.Options{})
 	require.Regexp(t, "blocked Blocked.*no exchange rate.*held Held up.*until held@2026-03-12T10:00:00Z has finished.*"+
-		"stopped Stopped Next time none.*was cancelled 10 min ago.*RestartSchedule.*"+
-		`active Active Next time in 49 min 58 s 2026-03-12 17:00:00 UTC Last time 10 min 2 s ago .*`+
+		"stopped Stopped Next run none.*was cancelled 10 min ago.*RestartSchedule.*"+
+		`active Active Next run in 49 min 58 s 2026-03-12 17:00:00 UTC Last run 10 min 2 s ago .*`+
 		`Duration( \S+ 1[2-6]:00:00 UTC DONE 2 s){5} All runs.*`+
-		"paused Paused Next time none", visibleText(t, readOnly, schedulesURL))
+		"paused Paused Next run none", visibleText(t, readOnly, schedulesURL))
 	require.NotContains(t, monitortest.Get(t, readOnly, schedulesURL).Body, `method="post"`)
 
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
@@ -62,12 +62,12 @@ func TestSchedulesThatOverlapOrAreDeadLettered(t *testing.T) {
 	w.ScheduleWith("waits", inAMinute, noScheduleInput, flow.ScheduleOptions{SkipOverlap: true, CatchUp: time.Hour})
 	runs.Drain(t)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
-	require.Regexp(t, "skips Active Next time in 1 min .* Last time none No run", visibleText(t, pages, schedulesURL))
+	require.Regexp(t, "skips Active Next run in 1 min .* Last run none No run", visibleText(t, pages, schedulesURL))
 	for range 2 {
 		runs.Clock.Advance(time.Minute)
 		runs.Drain(t)
 	}
-	require.Regexp(t, "skips Skipping.*until skips@.*waits Waiting Next time after the previous run", visibleText(t, pages, schedulesURL))
+	require.Regexp(t, "skips Skipping Next time.* Last time.*until skips@.*waits Waiting Next run after the previous run", visibleText(t, pages, schedulesURL))
 
 	runs.Clock.Advance(30 * time.Second)
 	stored, err := runs.Engine.Store().Inspect(t.Context(), "schedule waits")

@@ -36,15 +36,14 @@ func TestSiteOverviewListsEveryProblem(t *testing.T) {
 	pages := newSitePages(s)
 	requireText(t, pages, "/", "All Store and outbox Queues (default) imports", "Nothing is stuck", "Queue imports | ok")
 	s.FillProblems(t)
-	require.Regexp(t, "5 problems need attention Default queue 1 run is blocked by a bug .*nil map.* "+
+	require.Regexp(t, "4 problems need attention Default queue 1 run is blocked by a bug .*nil map.* "+
 		"Default queue 3 runs have a step that keeps failing POST .*Overloaded.* Default queue The schedule “nightly” has stopped .*"+
-		"Queue imports The key “acme” has waited 16 min behind the limit “imports” 3 waiting, 2 slots in use.* "+
-		"Queue imports 1 limit has idle.*"+
+		"Queue imports Runs with the key “acme” have waited 16 min for the limit “imports” The paused run “acme-1” holds a slot. 3 waiting.*"+
 		"1 run is retrying a step that failed recently.*Store and outbox \\| ok.*Default queue \\| 3 problems \\| 0 \\| 5 \\| 4 \\| 0",
 		requireText(t, pages, "/"))
 	require.NotContains(t, requireText(t, pages, linkTo(t, pages, "/", "1 run is blocked"), "invoice-7 | invoice | blocked"), "chat-1")
 	require.NotContains(t, requireText(t, pages, linkTo(t, pages, "/", "3 runs have"), "chat-1 | chat | ask model"), "invoice-7")
-	requireText(t, pages, linkTo(t, pages, "/", "The key “acme”"), "Override the quota of the key acme",
+	requireText(t, pages, linkTo(t, pages, "/", "Runs with the key “acme”"), "Override the quota of the key acme",
 		"Started acme-1 | acme | import | WAITING paused | 16 min ago acme-2 | acme")
 	requireText(t, pages, linkTo(t, pages, "/", "The schedule"), "nightly")
 	requireText(t, pages, "/?queue=-&page=dead", "Overview Runs In progress Stuck Dead letters Schedules")

@@ -28,6 +28,7 @@ func (x *executionBackend) runQueries() *runquery.Queue { return runquery.Open(x
 func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
 	counts, err := r.engine.Stats(ctx)
 	s, stuck := r.describeStats(counts.Stats), r.app.withQueue("stuck")
+	s.counts[0].description = "runs with pending work (due now or later)"
 	s.counts = append(s.counts,
 		namedStatistic{"retrying", counts.Retrying, "runs with a failing step, or blocked by a bug", stuck},
 		namedStatistic{"failing", counts.Failing, "of those need attention (blocked, or failing for StuckAfter)", ""},

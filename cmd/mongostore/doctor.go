@@ -80,10 +80,10 @@ type checkup struct {
 	settings            *storedSettings
 	settingsErr         error       // the cause if the settings could not be read
 	limits              *limits.Set // nil unless the selected queue has limits
-	limitsErr           error       // the cause if that is unknown
 	isRouter            bool
 	cluster             *shardkey.Cluster // nil unless the server is a router and the user may read its catalog
 	queues              []*checkup        // nil if a flag selects one part
+	queueNames          []string          // also those that -outbox leaves unchecked
 	currentCheckName    string
 	currentQueue        *string // nil unless the current check concerns a queue
 	findings            []finding

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -9,7 +8,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -20,17 +18,20 @@ func TestDoctorFindsLimitsThatNoEngineServes(t *testing.T) {
 	s := newLimitsFixture(t)
 	s.enqueue(t, "imports", "acme", "a1", "a2")
 	require.Contains(t, s.doctorReport(t, "-flow", exitProblemFound)["limits bad"], "runs wait for limit imports, which no engine has stored")
+	m := s.startMonitor(t)
+	m.requireText("", "Runs wait for the limit “imports”, which no engine has stored")
 
 	_, err := s.engine.Drain(t.Context()) // an hour ago
 	require.NoError(t, err)
 	problem := s.doctorReport(t, "-flow", exitProblemFound)["limits bad"]
 	require.Contains(t, problem, "no engine is serving limit imports, for which 1 run or step waits")
 	require.Contains(t, problem, "PollEvery")
+	m.requireText("", "No engine is serving the limit “imports”")
 	s.paste(t, problem)
 
 	s.drain(t)
 	s.now = s.clock.Now
-	require.Contains(t, s.limitFindings(t), "limits note", "an old backlog with a recent pass")
+	require.Equal(t, []string{"limits bad"}, s.limitFindings(t), "only the long wait remains of an old backlog with a recent pass")
 	s.clock.Advance(time.Hour)
 	require.NoError(t, s.engine.Cancel(t.Context(), "a2"))
 	s.enqueue(t, "imports", "acme", "a3")
@@ -45,18 +46,23 @@ func TestDoctorFindsALimitThatOnlyAStarterDeclares(t *testing.T) {
 	s.enqueue(t, "imports", "acme", "a1", "a2")
 	problem := s.doctorReport(t, "-flow", exitProblemFound)["limits bad"]
 	require.Equal(t, 1, strings.Count(problem, "runs wait for limit imports, which no engine has stored"), problem)
+	s.startMonitor(t).requireText("", "Runs wait for the limit “imports”, which no engine has stored")
 	s.now = s.clock.Now
 	require.Empty(t, s.limitFindings(t), "the tickets are new")
 }
 
-func TestDoctorReportsAFailedLookForUnstoredLimits(t *testing.T) {
+func TestIdleHolderAndTheWaitThatItCausesAreOneFinding(t *testing.T) {
 	t.Parallel()
 	s := newLimitsFixture(t)
-	x := &checkup{app: &app{}, database: s.db, collections: map[string]*mongo.CollectionSpecification{"flow_executions": {}}}
-	x.selectStore(true)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	require.ErrorIs(t, checkLimits(ctx, x), context.Canceled)
+	s.backlog(t)
+	s.requireRun(t, "pause -flow -yes a1", exitOK)
+	require.Equal(t, []string{"limits bad"}, s.limitFindings(t))
+	problem := s.doctorReport(t, "-flow", exitProblemFound)["limits bad"]
+	require.Regexp(t, `runs with the key acme have waited 1h.* for the limit imports, and 1 paused run \(a1\) holds a slot`, problem)
+	page := s.startMonitor(t).requireText("", "Runs with the key “acme” have waited")
+	require.Equal(t, 1, strings.Count(page, "The paused run “a1” holds a slot"))
+	require.Contains(t, page, "1 problem needs")
+	s.paste(t, problem)
 }
 
 // limitFindings returns the levels of the check "limits", whatever the other checks make of the fixture's clock.
@@ -94,23 +100,23 @@ func TestDoctorFindsIdleHolders(t *testing.T) {
 	s.enqueue(t, "imports", "acme", "-paused")
 	s.drain(t)
 	s.requireRun(t, "pause -flow -yes -- -paused", exitOK)
-	require.Contains(t, s.doctorReport(t, "-flow", exitOK)["limits note"], "1 paused run holds a slot of limit imports (-paused): ")
+	require.Contains(t, s.doctorReport(t, "-flow", exitOK)["limits note"], "1 paused run (-paused) holds a slot of limit imports: ")
 	s.enqueue(t, "imports", "acme", "behind")
 	problem := s.doctorReport(t, "-flow", exitProblemFound)["limits bad"]
-	require.Contains(t, problem, "fill a quota for which others wait")
+	require.Contains(t, problem, "other runs cannot start until a slot is free")
 	s.paste(t, problem)
 	require.Contains(t, s.doctorReport(t, "-flow", exitOK), "limits ok")
 
 	require.NoError(t, s.engine.Signal(t.Context(), "-paused", "other", 1, ""))
 	require.NoError(t, s.engine.Store().Bury(t.Context(), pendingEntries(s.inspect(t, "-paused"))[0].storeEntry, errors.New("crashed")))
 	problem = s.doctorReport(t, "-flow", exitProblemFound)["limits bad"]
-	require.Contains(t, problem, "1 dead-lettered run holds a slot")
+	require.Contains(t, problem, "1 dead-lettered run (-paused) holds a slot")
 	s.paste(t, problem)
 
 	s.enqueue(t, "imports", "bolt", "panic")
 	s.drain(t)
 	note := s.doctorReport(t, "-flow", exitProblemFound)["limits note"]
-	require.Contains(t, note, "1 blocked run holds a slot of limit imports (panic)")
+	require.Contains(t, note, "1 blocked run (panic) holds a slot of limit imports")
 	s.paste(t, note)
 	require.Contains(t, s.doctorReport(t, "-flow", exitOK), "limits ok")
 }
@@ -134,7 +140,8 @@ func (s *limitsFixture) requireMissingSetupIsFixed(t *testing.T, user *fixture) 
 	require.Contains(t, report["setup note"], "flow__limits_bell does not exist")
 	user.requireRun(t, "limits imports", exitOK, "waiting   2,")
 	s.paste(t, report["setup bad"])
-	require.NotContains(t, user.doctorReport(t, "-flow", exitOK)["setup note"], "bell")
+	require.NotContains(t, user.run(t, "doctor", "-flow").out, "does not exist")
+	require.NotContains(t, user.doctorReport(t, "-flow", exitProblemFound), "setup bad") // the backlog remains
 }
 
 func testLimitsWithRole(t *testing.T, root *roleFixture) {
@@ -147,7 +154,7 @@ func testLimitsWithRole(t *testing.T, root *roleFixture) {
 
 	root.requireRun(t, "setup -flow -limits -yes", exitOK)
 	user.withLimits(t).backlog(t)
-	require.Contains(t, user.doctorReport(t, "-flow", exitOK), "limits note")
+	require.Contains(t, user.doctorReport(t, "-flow", exitProblemFound)["limits bad"], "have waited")
 	user.requireRun(t, "limits", exitOK, "holders   2")
 	require.NotContains(t, user.requireRun(t, "limits set imports -key acme -rate 5 -per 1m -yes", exitOK).err, "failed")
 	root.overwrite(t, limitsCollection, "imports", "version", "one")

@@ -15,12 +15,16 @@ import (
 
 const queueCheckPrefix = "queue-"
 
-// findQueues sets x.queues from x.collections.
+// findQueues sets x.queueNames and x.queues from x.collections.
 func (x *checkup) findQueues(ctx context.Context) (err error) {
-	if x.useFlow || x.useOutbox {
+	if x.useFlow {
 		return nil
 	}
-	for _, name := range x.discoverQueues(slices.Collect(maps.Keys(x.collections)), x.knowsOnlyNames) {
+	x.queueNames, err = x.discoverQueues(ctx, slices.Collect(maps.Keys(x.collections)), x.knowsOnlyNames)
+	if err != nil || x.useOutbox {
+		return err
+	}
+	for _, name := range x.queueNames {
 		x.queues = append(x.queues, &checkup{app: x.forQueue(name), database: x.database, isRouter: x.isRouter})
 	}
 	if x.cluster == nil || len(x.queues) == 0 {
@@ -53,8 +57,7 @@ func (x *checkup) checkQueues(ctx context.Context) error {
 
 // noteUncheckedQueues reports the queues that doctor leaves out, or cannot find.
 func noteUncheckedQueues(_ context.Context, x *checkup) error {
-	queues := x.discoverQueues(slices.Collect(maps.Keys(x.collections)), x.knowsOnlyNames)
-	switch {
+	switch queues := x.queueNames; {
 	case x.useFlow:
 		return errNotApplicable
 	case x.useOutbox && len(queues) > 0:

@@ -20,9 +20,9 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 			failing.add(row)
 		}
 	}
-	list, retry := "run `mongostore "+x.withQueue("stuck")+"` to list the runs; ", "`mongostore "+x.withQueue("retry -all -yes")+"`"
+	list := "run `mongostore " + x.withQueue("stuck") + "` to list the runs; "
 	if blocked.count > 0 {
-		fix := list + "deploy a fix, then run " + retry
+		fix := list + "deploy a fix, then run " + blocked.suggestRetry(x.app)
 		if !blocked.example.IsSchedule() {
 			fix += ", or end a run as in " + x.suggest("terminate -yes", blocked.example.ID)
 		}
@@ -30,7 +30,7 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 	}
 	if failing.count > 0 {
 		problem := pluralize(failing.count, "run has", "runs have") + " a step that has been failing for longer than flow.Options.StuckAfter"
-		x.addFinding(severityBad, problem+failing.describe(x.app), list+"once the cause is fixed, "+retry+" ends the backoffs")
+		x.addFinding(severityBad, problem+failing.describe(x.app), list+"once the cause is fixed, "+failing.suggestRetry(x.app)+" ends the backoffs")
 	}
 	return nil
 }
@@ -49,6 +49,14 @@ func (g *failureGroup) add(row runquery.Row) {
 		g.example = row
 	}
 	g.causes.add(summarizeError(row.Failure.Error), row.Failure.Since)
+}
+
+// suggestRetry names a single run, because -all also ends the backoffs of the other runs in the queue.
+func (g *failureGroup) suggestRetry(a *app) string {
+	if g.count == 1 {
+		return a.suggest("retry -yes", g.example.ID)
+	}
+	return "`mongostore " + a.withQueue("retry -all -yes") + "`"
 }
 
 func (g *failureGroup) describe(a *app) string {

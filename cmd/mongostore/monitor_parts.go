@@ -99,7 +99,11 @@ func (m *databaseMonitor) discover(ctx context.Context) (*monitoredParts, error)
 	if isPartial {
 		p.unlisted = partialListingProblem
 	}
-	for _, name := range a.discoverQueues(names, isPartial) {
+	queues, err := a.discoverQueues(ctx, names, isPartial)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range queues {
 		origin, err := m.openStore(ctx, a.forQueue(name))
 		if err != nil {
 			return nil, err

@@ -161,3 +161,22 @@ func TestMonitorRejectsUnsafeAndInvalidFlags(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "secret", access.Password)
 }
+
+func (m servedMonitor) requireText(page, want string) (body string) {
+	m.t.Helper()
+	_, body = m.request(page, nil)
+	_, body, _ = strings.Cut(body, "<main>")
+	require.Contains(m.t, body, want)
+	return body
+}
+
+func TestActionsFlagEnablesBulkActions(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "a", "b")
+	const list = "?queue=-&page=executions&status=WAITING"
+	require.NotContains(t, s.startMonitor(t).requireText(list, "WAITING"), "preview")
+	m := s.startMonitor(t, "-actions")
+	m.requireText(list, "preview")
+	m.requireText(list+"&preview=cancel", `method="post"`)
+}

@@ -2,15 +2,20 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"flag"
 	"regexp"
 	"slices"
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -66,30 +71,60 @@ var limitsPrefixPattern = regexp.MustCompile(`flow_([A-Za-z0-9]+_)?` + runformat
 // only the subcommands for limits may open them.
 func isLimitsPrefix(prefix string) bool { return limitsPrefixPattern.MatchString(prefix) }
 
-// queuesAmong returns the sorted names of the queues that have the selected Config.Prefix.
-func (a *app) queuesAmong(collections []string) (queues []string) {
-	for _, name := range collections {
-		rest, hasPrefix := strings.CutPrefix(name, a.configPrefix)
-		if more, queue, ok := parseCheckpointsName(rest); ok && hasPrefix && more == "" {
-			queues = append(queues, queue)
-		}
-	}
-	slices.Sort(queues)
-	return queues
+// queueWithPrefix returns the name of the queue whose collections would have this prefix under the selected Config.Prefix.
+func (a *app) queueWithPrefix(prefix string) (queue string, ok bool) {
+	rest, hasPrefix := strings.CutPrefix(prefix, a.configPrefix)
+	more, queue, ok := parseCheckpointsName(rest + "checkpoints")
+	return queue, ok && hasPrefix && more == ""
 }
 
 const partialListingProblem = "this user may not list all collections, so only the queues in its role were found"
 
-// discoverQueues is queuesAmong for a result of listCollectionNames. A partial list may have only the runs of a queue: the role
-// may omit the checkpoints, and an application with that role creates their collection only with the first one.
-func (a *app) discoverQueues(collections []string, isPartial bool) []string {
-	all := slices.Clone(collections)
+// discoverQueues returns the sorted names of the queues that have the selected Config.Prefix, from a result of listCollectionNames.
+// A queue may have only its runs in the list: no engine may have called Setup, or the role may omit the checkpoints.
+func (a *app) discoverQueues(ctx context.Context, collections []string, isPartial bool) (queues []string, _ error) {
 	for _, name := range collections {
-		if prefix, ok := strings.CutSuffix(name, "executions"); ok && isPartial {
-			all = append(all, prefix+"checkpoints")
+		prefix, isQueue := strings.CutSuffix(name, "checkpoints")
+		prefix, isStore := strings.CutSuffix(prefix, "executions")
+		queue, ok := a.queueWithPrefix(prefix)
+		if ok && isStore && !slices.Contains(collections, prefix+"checkpoints") {
+			var err error
+			if isQueue, err = a.holdsRuns(ctx, name, isPartial); err != nil {
+				return nil, err
+			}
+		}
+		if ok && isQueue {
+			queues = append(queues, queue)
 		}
 	}
-	return slices.Compact(a.queuesAmong(all))
+	slices.Sort(queues)
+	return queues, nil
+}
+
+// holdsRuns reads one document, to distinguish a queue from a plain store with a similar prefix. An unreadable collection counts as
+// a queue, so that it is reported.
+func (a *app) holdsRuns(ctx context.Context, collection string, ifEmpty bool) (bool, error) {
+	doc, err := a.collection(collection).FindOne(ctx, bson.D{}, options.FindOne().SetProjection(bson.M{"run.kind": 1, "data": 1})).Raw()
+	switch {
+	case errors.Is(err, mongo.ErrNoDocuments):
+		return ifEmpty, nil
+	case mongox.HasCode(err, mongox.CodeUnauthorized):
+		return true, nil
+	case err != nil:
+		return false, err
+	}
+	var snapshot struct{ Generation bson.ObjectID } // earlier releases store no kind
+	isValid := json.Unmarshal([]byte(rawbson.String(doc.Lookup("data"))), &snapshot) == nil
+	return !rawbson.IsMissing(doc.Lookup("run", "kind")) || isValid && !snapshot.Generation.IsZero(), nil
+}
+
+// probeQueues returns the queues that it finds within probeTimeout, for use in hints.
+func (a *app) probeQueues(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	names, isPartial, _ := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{})
+	queues, _ := a.discoverQueues(ctx, names, isPartial)
+	return queues
 }
 
 // forQueue returns an app that selects a queue, as -queue does. It shares the connection of a.
@@ -116,10 +151,7 @@ func (a *app) noteOmittedQueues(ctx context.Context) {
 	if a.useFlow || a.useOutbox {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	names, isPartial, _ := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{}) // on error, name no queue
-	if queues := a.discoverQueues(names, isPartial); len(queues) > 0 {
+	if queues := a.probeQueues(ctx); len(queues) > 0 {
 		a.logf("workflow runs are not included: see %s", a.suggestForQueues(a.line.cmd.name, queues))
 	}
 }
@@ -133,8 +165,7 @@ func (a *app) executionNotFoundError(ctx context.Context, id string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	names, _, _ := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{}) // on error, suggest no queue
-	for _, queue := range a.queuesAmong(names) {
+	for _, queue := range a.probeQueues(ctx) {
 		if a.queueHasRun(ctx, queue, id) {
 			return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "use " + a.queueFlag(queue) + " for the workflow run with this ID"}
 		}

@@ -69,10 +69,10 @@ func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err er
 	slices.Sort(collections)
 	for _, name := range collections {
 		prefix, isStore := strings.CutSuffix(name, "executions")
-		switch {
+		switch _, isQueue := a.queueWithPrefix(prefix); {
 		case !isStore, isLimitsPrefix(prefix): // limits have no events or children
 			continue
-		case prefix != a.configPrefix && len(a.queuesAmong([]string{prefix + "checkpoints"})) == 0:
+		case prefix != a.configPrefix && !isQueue:
 			if slices.Contains(collections, prefix+"counters") {
 				a.logf("%s.%s has another prefix, and needs a call of its own with -prefix", a.dbName, name)
 			}

@@ -10,16 +10,6 @@ import (
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
-// The states of a schedule. Scripts depend on them.
-const (
-	scheduleActive  = "active"
-	scheduleStopped = "stopped"
-	scheduleBlocked = "blocked"
-	schedulePaused  = "paused"
-	scheduleHeldUp  = "held_up"
-	scheduleOverdue = "overdue"
-)
-
 // scheduleRow is the output of the schedules subcommand. Scripts depend on its JSON field names.
 type scheduleRow struct {
 	Name       string    `json:"name"`
@@ -27,59 +17,58 @@ type scheduleRow struct {
 	State      string    `json:"state"`
 	Next       time.Time `json:"next,omitzero"`
 	Error      string    `json:"error,omitempty"`
-	WaitsFor   string    `json:"waits_for,omitempty"` // the run that holds it up
+	WaitsFor   string    `json:"waits_for,omitempty"` // the unfinished run that it waits or skips for
 	LastRun    string    `json:"last_run,omitempty"`
 	LastStatus string    `json:"last_status,omitempty"`
+
+	isProblem bool
+	dueAt     time.Time
 }
 
 // readSchedules returns the schedules of the queue by name, without their last runs.
 func (x *executionBackend) readSchedules(ctx context.Context) (rows []scheduleRow, _ error) {
-	all, err := x.runQueries().Schedules(ctx)
-	if err != nil || len(all) == 0 {
-		return nil, err
-	}
-	heldUp, err := x.runQueries().HeldUp(ctx, all)
+	all, err := x.runQueries().CheckSchedules(ctx, x.app.now())
 	for _, s := range all {
-		rows = append(rows, newScheduleRow(s, heldUp[s.Name].ID, x.app.now()))
+		row := scheduleRow{Name: s.Name, ID: s.ID, State: s.State, Next: s.Next, isProblem: s.IsProblem, dueAt: s.DueAt()}
+		switch s.State {
+		case runquery.ScheduleDamaged:
+			row.Error = s.Err.Error()
+		case runquery.ScheduleStopped:
+			row.Error = s.Outcome
+		case runquery.ScheduleBlocked:
+			row.Error = s.Failure.Error
+		case runquery.ScheduleHeldUp, runquery.ScheduleWaiting, runquery.ScheduleSkipping:
+			row.WaitsFor = s.WaitsFor
+		}
+		rows = append(rows, row)
 	}
 	return rows, err
 }
 
-func newScheduleRow(s runquery.Schedule, heldUpBy string, now time.Time) scheduleRow {
-	row := scheduleRow{Name: s.Name, ID: s.ID, State: scheduleActive, Next: s.Next, WaitsFor: heldUpBy}
-	switch {
-	case s.IsStopped():
-		row.State, row.Error = scheduleStopped, s.Outcome
-	case s.Failure.IsBlocked():
-		row.State, row.Error = scheduleBlocked, s.Failure.Error
-	case !s.PausedAt.IsZero():
-		row.State = schedulePaused
-	case s.IsOverdue(now):
-		row.State = scheduleOverdue
-	case heldUpBy != "":
-		row.State = scheduleHeldUp
-	}
-	return row
-}
-
 // diagnose says why a schedule starts no runs, and how to fix that.
 func (s scheduleRow) diagnose(a *app) (level severity, problem, fix string) {
-	name := "schedule " + shellQuoteID(s.Name)
+	name, level := "schedule "+shellQuoteID(s.Name), badOrNote(s.isProblem)
 	switch s.State {
-	case scheduleStopped:
-		return severityBad, name + " was cancelled or terminated, and starts no runs",
+	case runquery.ScheduleDamaged:
+		return level, name + " is damaged, and starts no runs: " + summarizeError(s.Error),
+			"run " + a.suggest("repair -yes", s.ID) + "; if that fails, run " + a.suggest("delete -yes", s.ID) + " and restart an engine"
+	case runquery.ScheduleStopped:
+		return level, name + " was cancelled or terminated, and starts no runs",
 			"run " + a.suggest("schedules restart -yes", s.Name) + ", or if the application no longer has it, " + a.suggest("delete -yes", s.ID)
-	case scheduleBlocked:
-		return severityBad, name + " is blocked, and starts no runs: " + summarizeError(s.Error),
+	case runquery.ScheduleDeadLettered:
+		return level, name + " is dead-lettered, and starts no runs",
+			"fix the cause, then run " + a.suggest("resume -yes", s.ID) + "; see " + a.suggest("show", s.ID)
+	case runquery.ScheduleBlocked:
+		return level, name + " is blocked, and starts no runs: " + summarizeError(s.Error),
 			"deploy a fix, then run " + a.suggest("retry -yes", s.ID) + "; if the application no longer has it, run " +
 				a.suggest("terminate -yes", s.ID) + " and " + a.suggest("delete -yes", s.ID)
-	case scheduleOverdue:
-		return severityBad, name + " has been overdue for " + a.formatAge(s.Next),
+	case runquery.ScheduleOverdue:
+		return level, name + " has been overdue for " + a.formatAge(s.dueAt),
 			"check that some process calls Engine.Run for this queue and has a free worker; see " + a.suggest("show", s.ID)
-	case schedulePaused:
-		return severityNote, name + " is paused, and starts no runs", "to end the pause, run " + a.suggest("resume -yes", s.ID)
-	case scheduleHeldUp:
-		return severityNote, name + " starts no runs until its run " + shellQuoteID(s.WaitsFor) + " has finished",
+	case runquery.SchedulePaused:
+		return level, name + " is paused, and starts no runs", "to end the pause, run " + a.suggest("resume -yes", s.ID)
+	case runquery.ScheduleHeldUp:
+		return level, name + " starts no runs until its run " + shellQuoteID(s.WaitsFor) + " has finished",
 			"run " + a.suggest("show", s.WaitsFor) + " to see why that run is unfinished"
 	}
 	return severityOK, "", ""
@@ -150,7 +139,7 @@ func restartScheduleCommand(*flag.FlagSet) commandFunc {
 			},
 		}
 		switch level, problem, fix := s.diagnose(a); {
-		case s.State == scheduleStopped:
+		case s.State == runquery.ScheduleStopped:
 			c.affectedCount = 1
 		case level == severityOK:
 			a.logf("schedule %s is not stopped", shellQuoteID(s.Name))

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -18,6 +19,7 @@ func (s *flowFixture) requireSchedule(t *testing.T, state string, doctorCode int
 	t.Helper()
 	require.Equal(t, state, s.requireRun(t, "schedules -json", exitOK).jsonLines(t)[0]["state"])
 	report := s.doctorReport(t, "", doctorCode)
+	require.Equal(t, doctorCode != exitOK, report["queue-schedules bad"] != "")
 	return report["queue-schedules bad"] + report["queue-schedules note"]
 }
 
@@ -64,7 +66,7 @@ func TestHeldUpAndBlockedSchedules(t *testing.T) {
 		s.clock.Advance(30 * time.Minute)
 	}
 	s.drain(t)
-	require.Contains(t, s.paste(t, s.requireSchedule(t, "held_up", exitOK)).out, "waiting for signal approval")
+	require.Contains(t, s.paste(t, s.requireSchedule(t, "held_up", exitProblemFound)).out, "waiting for signal approval")
 
 	hasBug = true
 	s.clock.Advance(30 * time.Minute)
@@ -75,11 +77,52 @@ func TestHeldUpAndBlockedSchedules(t *testing.T) {
 	hasBug = false
 	s.paste(t, findings)
 	s.drain(t)
-	s.requireSchedule(t, "held_up", exitOK)
+	s.requireSchedule(t, "held_up", exitProblemFound)
 
 	_, removal, _ := strings.Cut(findings, "no longer has it")
 	s.paste(t, removal)
 	_, removal, _ = strings.Cut(s.requireSchedule(t, "stopped", exitProblemFound), "no longer has it")
 	s.paste(t, removal)
 	s.requireRun(t, "schedules", exitOK, "the queue has no schedules")
+}
+
+func TestDoctorAndMonitorAgreeOnSchedules(t *testing.T) {
+	t.Parallel()
+	const id = "schedule sync"
+	for _, c := range []struct {
+		state, label string
+		stage        func(*testing.T, *flowFixture)
+	}{
+		{"damaged", "Damaged", func(t *testing.T, s *flowFixture) { s.overwrite(t, "flow_executions", id, "version", "x") }},
+		{"damaged", "Damaged", func(t *testing.T, s *flowFixture) { s.overwrite(t, "flow_executions", id, "data", "{") }},
+		{"dead_lettered", "Dead-lettered", func(t *testing.T, s *flowFixture) {
+			in, err := s.engine.Store().Inspect(t.Context(), id)
+			require.NoError(t, err)
+			require.NoError(t, s.engine.Store().Bury(t.Context(), in.Timers[0], errors.New("crashed")))
+		}},
+		{"overdue", "Overdue", func(t *testing.T, s *flowFixture) {
+			require.NoError(t, s.engine.Terminate(t.Context(), id, ""))
+			require.NoError(t, s.engine.RestartSchedule(t.Context(), "sync"))
+		}},
+	} {
+		t.Run(c.state, func(t *testing.T) {
+			t.Parallel()
+			s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
+			s.order.Schedule("sync", func(last time.Time) time.Time { return last.Add(24 * time.Hour) }, func(time.Time) string { return "ok" })
+			s.startInPast(t)
+			c.stage(t, s)
+			finding := s.requireSchedule(t, c.state, exitProblemFound)
+			m := s.startMonitor(t)
+			m.requireText("", "The schedule “sync” is "+strings.ToLower(c.label))
+			m.requireText("?queue=-&page=schedules", `class="status bad">`+c.label)
+			if _, removal, ok := strings.Cut(finding, "if that fails"); ok {
+				s.paste(t, removal)
+				s.requireRun(t, "schedules", exitOK, "the queue has no schedules")
+			} else if c.state == "dead_lettered" {
+				s.paste(t, finding)
+				s.drain(t)
+				s.requireSchedule(t, "active", exitOK)
+			}
+		})
+	}
 }

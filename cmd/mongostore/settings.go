@@ -67,23 +67,31 @@ func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 
 // readConfig returns the application's Config, with the stored settings of the selected queue or the execution store.
 func (a *app) readConfig(ctx context.Context) (mongostore.Config, error) {
-	cfg := mongostore.Config{Database: a.dbName, Prefix: a.configPrefix, OpTimeout: operationTimeout, OnDamaged: a.warnDamagedDocument}
-	stored, err := readSettings(ctx, a.collection(a.names.counters))
-	if err != nil && !mongox.HasCode(err, mongox.CodeUnauthorized) {
-		return cfg, err // do not fall back to defaults: they may differ from the application's settings
+	cfg, err := a.readConfigAt(ctx, a.names.prefix)
+	cfg.Prefix, cfg.OnDamaged = a.configPrefix, a.warnDamagedDocument
+	if mongox.HasCode(err, mongox.CodeUnauthorized) { // after other errors, defaults could differ from the application's settings
+		return cfg, nil
 	}
-	stored.applyTo(&cfg)
-	return cfg, nil
+	return cfg, err
+}
+
+// readConfigAt returns the Config of the store with the given collection prefix. After an error, it has the default settings.
+func (a *app) readConfigAt(ctx context.Context, prefix string) (mongostore.Config, error) {
+	cfg := mongostore.Config{Database: a.dbName, Prefix: prefix, OpTimeout: operationTimeout}
+	stored, err := readSettings(ctx, a.collection(prefix+"counters"))
+	if err == nil {
+		stored.applyTo(&cfg)
+	}
+	return cfg, err
 }
 
 // newStoreWithPrefix opens the store or queue with the given collection prefix, with the application's settings.
 func (a *app) newStoreWithPrefix(ctx context.Context, prefix string, onDamaged func(*mongostore.DamagedError)) (*mongostore.Store, error) {
-	stored, err := readSettings(ctx, a.collection(prefix+"counters"))
+	cfg, err := a.readConfigAt(ctx, prefix)
 	if err != nil {
 		return nil, err
 	}
-	cfg := mongostore.Config{Database: a.dbName, Prefix: prefix, OpTimeout: operationTimeout, OnDamaged: onDamaged}
-	stored.applyTo(&cfg)
+	cfg.OnDamaged = onDamaged
 	return mongostore.New(a.client, cfg)
 }
 

@@ -9,12 +9,15 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/monitor"
 )
 
@@ -34,6 +37,9 @@ func TestDoctorChecksEveryQueue(t *testing.T) {
 	require.Equal(t, []string{"majority ok <nil>", "queue-setup note ", "queue-work ok ", "queue-work bad mail"}, all)
 	s.requireRun(t, "doctor -prefix app_", exitProblemFound, "BAD   queue-work (mail): 1 run has", "note  queue-setup (default queue):")
 	report := s.doctorReport(t, "-prefix app_", exitProblemFound)
+	require.Contains(t, report["queue-work bad"], "`mongostore retry ", "a single run is named")
+	require.NotContains(t, report["queue-work bad"], "-all")
+	s.requireRun(t, "stats -prefix app_ -flow", exitOK, "runs with pending work")
 	require.Contains(t, s.paste(t, report["queue-work bad"]).out, "retry  retrying")
 	require.Contains(t, s.paste(t, report["queue-setup note"]).err, "is missing 1 index (run_failing)")
 	require.NotContains(t, s.doctorReport(t, "-prefix app_ -flow", exitOK), "setup note")
@@ -44,6 +50,28 @@ func TestDoctorChecksEveryQueue(t *testing.T) {
 		want := fmt.Sprintf("runs are not included: see `mongostore %s -prefix app_ -flow` and `mongostore %[1]s -prefix app_ -queue mail`", name)
 		require.Contains(t, s.requireRun(t, name+" -prefix app_", exitOK).err, want)
 	}
+}
+
+func TestQueueWhoseWorkerNeverStartedIsFound(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.Standalone(t))
+	s.setUpStore(t, mongostore.Config{})
+	commit(t, s.openStore(t, mongostore.Config{Prefix: "flow_plain_"}), order{Header: mongostore.Header{ID: "o"}}, changesEmittingTo("x"))
+	s.setUpStore(t, mongostore.Config{Prefix: "flow_empty_"})
+	s.requireRun(t, "doctor", exitOK)
+
+	store := s.openStore(t, mongostore.Config{Clock: mongostoretest.NewClock(time.Now().Add(-time.Hour))})
+	e, err := flow.New(store, flow.Options{Queue: "mail"})
+	require.NoError(t, err)
+	_, err = flow.Register(e, "send", func(*flow.Context, int) (int, error) { return 0, nil }).Start(t.Context(), "a", 0)
+	require.NoError(t, err)
+	s.requireRun(t, "doctor", exitProblemFound, "BAD   queue-work (mail)")
+	require.NotRegexp(t, "queue=(plain|empty)|Nothing is stuck", s.startMonitor(t).requireText("", "queue=mail"))
+	s.requireRun(t, "after-restore", exitDryRun, "flow_mail_counters")
+
+	_, err = s.coll("flow_mail_executions").UpdateByID(t.Context(), "a", bson.M{"$unset": bson.M{"run": ""}}) // as an earlier release starts it
+	require.NoError(t, err)
+	s.requireRun(t, "show a", exitNotFound, "use -queue mail")
 }
 
 func TestMonitorNoticesNewParts(t *testing.T) {
@@ -109,8 +137,8 @@ func TestLongWaitAndHoldersAreNamed(t *testing.T) {
 	t.Parallel()
 	s := newLimitsFixture(t)
 	s.backlog(t)
-	note := s.doctorReport(t, "", exitOK)["queue-limits note"]
-	require.Regexp(t, "limit imports for over 15 minutes: key acme for 1h[^,]*: run", note)
+	note := s.doctorReport(t, "", exitProblemFound)["queue-limits bad"]
+	require.Regexp(t, "runs with the key acme have waited 1h.* for the limit imports: run", note)
 	require.Regexp(t, `HOLDS A SLOT\n  acme +a1\n  bolt +b1\n`, s.paste(t, note).out)
 	s.requireRun(t, "limits imports -json", exitOK, `"slots":[{"run":"a1","key":"acme"},{"run":"b1","key":"bolt"}]`)
 }

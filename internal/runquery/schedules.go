@@ -9,33 +9,25 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// Schedule is the state of a schedule. Row is its own run.
+// Schedule is the stored state of a schedule. Row is its own run, whose Err is also set if the snapshot cannot be decoded.
 type Schedule struct {
 	Row
 	Name string
 	Last time.Time // the latest time that it has handled, or when it was started
 	Next time.Time // zero if it has not stored one, or is stopped
-	// WaitsFor is the ID of the previous run, if SkipOverlap skipped or delays the latest time because of that run. The run may
-	// have finished since.
-	WaitsFor string
+
+	awaitedRun string // the previous run, if the schedule polls it
+	chosenRun  string // the latest run that SkipOverlap has recorded, if that is for a time before Last
 }
 
 // IsStopped reports whether the schedule was cancelled or terminated.
-func (s Schedule) IsStopped() bool { return s.IsFinished() }
-
-// IsOverdue reports whether the next time passed a while ago, although neither a pause nor the previous run delays it.
-func (s Schedule) IsOverdue(now time.Time) bool {
-	return !s.Next.IsZero() && s.PausedAt.IsZero() && now.Sub(s.Next) > admin.OverdueAfter
-}
-
-// heldUpAfter separates a previous run that may never end from one that merely overlaps a frequent schedule.
-const heldUpAfter = time.Hour
+func (s Schedule) IsStopped() bool { return s.Err == nil && s.IsFinished() }
 
 // Schedules returns all schedules of the queue, sorted by name. It reads one small document for each.
 func (q *Queue) Schedules(ctx context.Context) ([]Schedule, error) {
@@ -55,51 +47,49 @@ func (q *Queue) schedulesAmong(ctx context.Context, workflows []string) (all []S
 	query := document.Query{Filter: document.AnyID(ids), Fields: append(fields, bson.E{Key: "data", Value: 1}), Sort: document.OnlyID}
 	docs, err := q.find(ctx, query)
 	for _, doc := range docs {
-		if s, ok := decodeSchedule(q.decodeRow(doc), rawbson.String(doc.Lookup("data"))); ok {
+		s, ok := decodeSchedule(q.decodeRow(doc), doc)
+		if ok && s.Err != nil { // only a workflow has several runs
+			n, err := q.count(ctx, rawbson.Op("definition_id", s.ID), 2)
+			if err != nil {
+				return nil, err
+			}
+			ok = n < 2
+		}
+		if ok {
 			all = append(all, s)
 		}
 	}
 	return all, err
 }
 
-// decodeSchedule reports false for the run of a workflow that is named like a schedule.
-func decodeSchedule(r Row, snapshot string) (s Schedule, ok bool) {
-	var state runformat.State
-	_ = json.Unmarshal([]byte(snapshot), &state) // flow.Engine.Describe reports damage
-	s = Schedule{Row: r, Name: strings.TrimPrefix(r.ID, runformat.SchedulePrefix)}
-	if s.Last, ok = runformat.LastScheduledTime(state.Input); !ok || !r.IsSchedule() || r.Status == runformat.Done {
+// decodeSchedule reports false for the run of a workflow that is named like a schedule. It reads doc, because a damaged Row is empty.
+func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
+	if rawbson.String(doc.Lookup("definition_id")) != r.ID || rawbson.String(doc.Lookup("status")) == runformat.Done {
 		return s, false
 	}
+	var state runformat.State
+	err := json.Unmarshal([]byte(rawbson.String(doc.Lookup("data"))), &state)
+	s = Schedule{Row: r, Name: strings.TrimPrefix(r.ID, runformat.SchedulePrefix)}
+	if s.Last, ok = runformat.LastScheduledTime(state.Input); !ok && err == nil {
+		return s, false
+	}
+	if s.Err == nil && err != nil {
+		s.Err = &mongostore.DamagedError{ExecutionID: r.ID, Field: "data", Reason: err.Error()}
+	}
+	if s.Err != nil {
+		return s, true
+	}
 	if chosen := state.ChosenTime; !chosen.IsZero() && chosen.Before(s.Last) && !s.Last.Equal(state.StartedAt.Truncate(time.Second)) {
-		s.WaitsFor = runformat.ScheduledRunID(s.Name, chosen)
+		s.chosenRun = runformat.ScheduledRunID(s.Name, chosen)
 	}
 	for name, call := range state.Calls {
 		if previous, waits := strings.CutPrefix(name, runformat.PreviousRunPrefix); waits && call.Pending {
-			s.WaitsFor = previous
+			s.awaitedRun = previous
 		} else if call.Pending && call.Until.After(s.Last) {
 			s.Next = call.Until
 		}
 	}
 	return s, true
-}
-
-// HeldUp returns, by the name of the schedule, the unfinished runs that have kept a schedule from starting others for over an hour.
-func (q *Queue) HeldUp(ctx context.Context, schedules []Schedule) (map[string]Row, error) {
-	names, ids := map[string]string{}, []string{}
-	for _, s := range schedules {
-		if s.WaitsFor != "" && !s.IsStopped() {
-			names[s.WaitsFor], ids = s.Name, append(ids, s.WaitsFor)
-		}
-	}
-	previous, err := q.Find(ctx, ids)
-	held := map[string]Row{}
-	for _, r := range previous {
-		at, _ := ScheduledTime(names[r.ID], r.ID)
-		if r.Err == nil && !r.IsFinished() && q.store.Now().Sub(at) > heldUpAfter {
-			held[names[r.ID]] = r
-		}
-	}
-	return held, err
 }
 
 // ScheduledTime returns the time for which a schedule has started the run with this ID. ok is false for any other ID.

@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
@@ -28,17 +30,15 @@ func TestSchedulesReportTheirTimesAndTheRunThatHoldsThemUp(t *testing.T) {
 	f.insert(children...)
 	f.sent.Reset()
 
-	schedules, err := f.Schedules(t.Context())
+	schedules, err := f.CheckSchedules(t.Context(), f.clock.Now())
 	require.NoError(t, err)
 	require.Len(t, schedules, 3)
 	require.Equal(t, began.Add(3*time.Hour), schedules[0].Next)
-	require.False(t, schedules[0].IsOverdue(began.Add(3*time.Hour+time.Second)))
-	require.True(t, schedules[0].IsOverdue(began.Add(4*time.Hour)))
-	held, err := f.HeldUp(t.Context(), schedules)
-	require.NoError(t, err)
-	require.Len(t, held, 2)
-	require.Equal(t, "skipping@2024-01-01T01:00:00Z", held["skipping"].ID)
-	require.Equal(t, "waiting@2024-01-01T01:00:00Z", held["waiting"].ID)
+	require.Equal(t, []string{"active", "held_up!", "held_up!"}, f.scheduleStates(f.clock.Now()))
+	require.Equal(t, "active", f.scheduleStates(began.Add(3*time.Hour + time.Second))[0])
+	require.Equal(t, "overdue!", f.scheduleStates(began.Add(4 * time.Hour))[0])
+	require.Equal(t, "skipping@2024-01-01T01:00:00Z", schedules[1].WaitsFor)
+	require.Equal(t, "waiting@2024-01-01T01:00:00Z", schedules[2].WaitsFor)
 	latest, err := f.LatestRuns(t.Context(), "overlapping", 5)
 	require.NoError(t, err)
 	require.Equal(t, []string{"overlapping@2024-01-01T02:00:00Z", "overlapping@2024-01-01T01:00:00Z"}, idsOf(latest))
@@ -52,4 +52,63 @@ func TestSchedulesReportTheirTimesAndTheRunThatHoldsThemUp(t *testing.T) {
 	page, err := f.List(t.Context(), runquery.Filter{Statuses: []string{"WAITING"}}, "", 10, 100)
 	require.NoError(t, err)
 	require.Len(t, page.Rows, 4, "the schedules' own runs are left out")
+}
+
+// scheduleStates marks each problem with "!".
+func (f *fixture) scheduleStates(now time.Time) (states []string) {
+	f.t.Helper()
+	schedules, err := f.CheckSchedules(f.t.Context(), now)
+	require.NoError(f.t, err)
+	for _, s := range schedules {
+		states = append(states, s.State+map[bool]string{true: "!"}[s.IsProblem])
+	}
+	return states
+}
+
+func scheduleEndlessRuns(e *flow.Engine, name string, opts flow.ScheduleOptions) {
+	w := flow.Register(e, name, func(c *flow.Context, _ int) (any, error) { return flow.WaitForSignal[any](c, "go", 0) })
+	w.ScheduleWith(name, func(last time.Time) time.Time { return last.Add(time.Hour) }, func(time.Time) int { return 0 }, opts)
+}
+
+func TestRestartedScheduleIsNotHeldUp(t *testing.T) {
+	f := newFixture(t)
+	scheduleEndlessRuns(f.e, "report", flow.ScheduleOptions{})
+	f.clock.RunFor(t, 90*time.Minute, f.e)
+	require.NoError(t, f.e.Terminate(t.Context(), "schedule report", ""))
+	require.NoError(t, f.e.RestartSchedule(t.Context(), "report"))
+	require.Equal(t, []string{"active"}, f.scheduleStates(f.clock.Now()))
+	require.Equal(t, []string{"overdue!"}, f.scheduleStates(f.clock.Now().Add(time.Hour)), "no engine has picked it up")
+	f.clock.RunFor(t, 3*time.Hour, f.e)
+	require.Equal(t, []string{"active"}, f.scheduleStates(f.clock.Now()))
+}
+
+func TestScheduleWithoutSkipOverlapIsNoLongerHeldUp(t *testing.T) {
+	f := newFixture(t)
+	scheduleEndlessRuns(f.e, "report", flow.ScheduleOptions{SkipOverlap: true})
+	f.clock.RunFor(t, 150*time.Minute, f.e)
+	require.Equal(t, []string{"held_up!"}, f.scheduleStates(f.clock.Now()))
+	origin, _ := admin.ForStore(f.e.Store()).Origin()
+	deployed, err := flow.New(origin, flow.Options{})
+	require.NoError(t, err)
+	scheduleEndlessRuns(deployed, "report", flow.ScheduleOptions{})
+	f.clock.RunFor(t, time.Hour, deployed)
+	require.Equal(t, []string{"active"}, f.scheduleStates(f.clock.Now()))
+}
+
+func TestDamagedSchedulesAreKept(t *testing.T) {
+	f := newFixture(t)
+	scheduleEndlessRuns(f.e, "a", flow.ScheduleOptions{})
+	scheduleEndlessRuns(f.e, "b", flow.ScheduleOptions{})
+	f.clock.RunFor(t, time.Second, f.e)
+	for _, id := range []string{"schedule c", "schedule d"} {
+		f.insert(storedRun{id: id, workflow: id, status: "WAITING"})
+	}
+	f.insert(storedRun{id: "another", workflow: "schedule d", status: "DONE"})
+	for name, damage := range map[string]bson.M{"a": {"version": "x"}, "b": {"data": "{"}, "c": {"version": "x"}, "d": {"data": "{"}} {
+		_, err := f.db.Collection("flow_executions").UpdateByID(t.Context(), "schedule "+name, bson.M{"$set": damage})
+		require.NoError(t, err)
+	}
+	f.sent.Reset()
+	require.Equal(t, []string{"damaged!", "damaged!"}, f.scheduleStates(f.clock.Now()), "c and d are workflows")
+	f.requireCost(10)
 }

@@ -103,4 +103,5 @@ func (s *Site) FillProblems(t testing.TB) {
 	require.NoError(t, orders.Engine.Terminate(t.Context(), "schedule nightly", "by mistake"))
 	s.Clock.Advance(6 * time.Minute)
 	start(chat, "chat-4")
+	s.Imports.Drain(t) // an engine still serves the limits
 }

@@ -1,0 +1,168 @@
+package limits
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/execstore/mongostore"
+)
+
+// This file decides which limits need an operator. The monitor and the command only word the findings, so that they agree.
+
+const (
+	// LongWaitAfter separates a key that is stuck behind its quota from an ordinary backlog.
+	LongWaitAfter = 15 * time.Minute
+	// passOverdueAfter is how long tickets may wait without a pass. The stored time of the latest pass lags by up to 30 s.
+	passOverdueAfter = 2 * time.Minute
+)
+
+// FindingKind says what is wrong with a limit.
+type FindingKind int
+
+// The kinds of findings.
+const (
+	Damaged      FindingKind = iota
+	Undeclared               // a repair has lost the quotas
+	Unstored                 // runs wait for a limit that no engine has stored
+	Unserved                 // runs wait, and no engine has made a pass lately
+	QuotaStopped             // runs wait for a quota that admits nothing
+	LongWait                 // the runs of a key have waited for over LongWaitAfter
+	IdleSlots                // idle runs hold slots, and no LongWait names them
+)
+
+// Finding is a problem of a limit, or a note.
+type Finding struct {
+	Kind      FindingKind
+	IsProblem bool
+	Report    *Report      // for Unstored, it has only Name
+	KeyUse                 // for LongWait and QuotaStopped; the latter has the empty key for the total quota
+	Idle      []IdleHolder // for IdleSlots, and for a LongWait that they cause
+	Run       string       // for Unstored, one of the waiting runs
+}
+
+// Diagnosis is the result of Diagnose.
+type Diagnosis struct {
+	HasLimits bool      // as Exists reports
+	Findings  []Finding // by limit; the longest waits of a limit come first
+	Capped    []string  // the limits whose Report.IsCapped
+	IsPartial bool      // there are more limits than were checked
+}
+
+// Diagnose checks up to maxLimits limits, or all if that is 0. After an error, it also returns the findings so far.
+// If the queue has never had a limit, it needs no privilege on the limits' collections.
+func (s *Set) Diagnose(ctx context.Context, now time.Time, maxLimits int) (d Diagnosis, err error) {
+	var stored map[string]string
+	if d.HasLimits, err = s.Exists(ctx); d.HasLimits {
+		stored, err = s.statuses(ctx)
+	}
+	if err != nil {
+		return d, err
+	}
+	names := slices.Sorted(maps.Keys(stored))
+	if d.IsPartial = maxLimits > 0 && len(names) > maxLimits; d.IsPartial {
+		names = names[:maxLimits]
+	}
+	for _, name := range names {
+		var idle []IdleHolder
+		r, err := s.Report(ctx, name)
+		if err == nil && r.Holders > 0 {
+			idle, err = s.IdleHolders(ctx, name)
+		}
+		if errors.Is(err, mongostore.ErrNotFound) { // deleted since the listing
+			continue
+		} else if err != nil {
+			return d, err
+		}
+		if d.Findings = append(d.Findings, r.diagnose(idle, now)...); r.IsCapped {
+			d.Capped = append(d.Capped, name)
+		}
+	}
+	unstored, err := s.findUnstored(ctx, stored, now)
+	d.Findings = append(d.Findings, unstored...)
+	return d, err
+}
+
+func (r *Report) diagnose(idle []IdleHolder, now time.Time) (all []Finding) {
+	switch {
+	case r.Err != nil:
+		return []Finding{{Kind: Damaged, IsProblem: true, Report: r}}
+	case r.Declared == nil: // without waiters, the application may no longer use the limit
+		return []Finding{{Kind: Undeclared, IsProblem: r.Waiting > 0, Report: r}}
+	case r.hasWaitedOver(passOverdueAfter, now) && now.Sub(r.PassedAt) > passOverdueAfter:
+		all = append(all, Finding{Kind: Unserved, IsProblem: true, Report: r})
+	}
+	keys := slices.DeleteFunc(slices.Clone(r.Keys), func(k KeyUse) bool { return k.Waiting == 0 })
+	slices.SortStableFunc(keys, func(a, b KeyUse) int { return a.WaitingSince.Compare(b.WaitingSince) })
+	if r.Quota.Concurrency < 0 && r.Waiting > 0 {
+		keys = []KeyUse{{Use: r.Use}} // it explains the waits of all keys
+	}
+	named := map[IdleHolder]bool{}
+	for _, k := range keys {
+		switch isLong := k.hasWaitedOver(LongWaitAfter, now); {
+		case k.Quota.Concurrency < 0:
+			all = append(all, Finding{Kind: QuotaStopped, IsProblem: isLong, Report: r, KeyUse: k})
+		case isLong:
+			f := Finding{Kind: LongWait, IsProblem: true, Report: r, KeyUse: k, Idle: r.idleAheadOf(k, idle)}
+			for _, h := range f.Idle {
+				named[h] = true
+			}
+			all = append(all, f)
+		}
+	}
+	return append(all, r.diagnoseIdle(idle, named)...)
+}
+
+func (u Use) hasWaitedOver(d time.Duration, now time.Time) bool {
+	return u.Waiting > 0 && now.Sub(u.WaitingSince) > d
+}
+
+func (u Use) isFilledBy(holders int) bool {
+	return u.Waiting > 0 && u.Quota.Concurrency > 0 && holders >= u.Quota.Concurrency
+}
+
+// idleAheadOf returns the idle holders whose slots the runs of a key could have.
+func (r *Report) idleAheadOf(k KeyUse, idle []IdleHolder) (ahead []IdleHolder) {
+	switch {
+	case k.isFilledBy(k.Holders):
+		for _, h := range idle {
+			if h.Key == k.Key {
+				ahead = append(ahead, h)
+			}
+		}
+	case r.isFilledBy(r.Holders):
+		return idle
+	}
+	return ahead
+}
+
+// diagnoseIdle reports the holders that are not yet named. They are a problem only if idle runs have all slots of an awaited quota.
+func (r *Report) diagnoseIdle(idle []IdleHolder, named map[IdleHolder]bool) (all []Finding) {
+	counts, isFilled := map[string]int{}, map[string]bool{}
+	for _, h := range idle {
+		counts[h.Key]++
+	}
+	for _, k := range r.Keys {
+		isFilled[k.Key] = r.isFilledBy(len(idle)) || k.isFilledBy(counts[k.Key])
+	}
+	for _, isProblem := range []bool{true, false} {
+		holders := slices.DeleteFunc(slices.Clone(idle), func(h IdleHolder) bool { return named[h] || isFilled[h.Key] != isProblem })
+		if len(holders) > 0 {
+			all = append(all, Finding{Kind: IdleSlots, IsProblem: isProblem, Report: r, Idle: holders})
+		}
+	}
+	return all
+}
+
+// Cause returns "paused", "dead-lettered" or "blocked", whichever an operator must resolve first.
+func (h IdleHolder) Cause() string {
+	switch {
+	case h.IsPaused:
+		return "paused"
+	case h.IsDead:
+		return "dead-lettered"
+	}
+	return "blocked"
+}
