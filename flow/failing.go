@@ -47,14 +47,14 @@ func (a *activation) noteFailedAttempt(s *step) {
 // longestFailing returns the next value of r.Failing. A step counts only if the replay has reached it, because a deploy may have
 // removed it. While the replay may yet reach the stored failure, that counts too. stateMu must be held.
 func (a *activation) longestFailing(r *run, mayReachMore bool) (f runformat.Failing) {
-	if stored := a.initial.Failing; mayReachMore && r.failedCall(stored.Call).Attempts > 0 {
+	if stored := a.initial.Failing; mayReachMore && r.RetriedCall(stored.Call).Attempts > 0 {
 		f = stored
 	}
 	if f.Call == runformat.BlockedCall {
 		return f
 	}
 	for name := range a.failingSteps {
-		call := r.failedCall(name)
+		call := r.RetriedCall(name)
 		since := cmp.Or(call.FailedAt, call.Since)
 		if call.Attempts == 0 || f.Call != "" && cmp.Or(since.Compare(f.Since), cmp.Compare(name, f.Call)) > 0 {
 			continue
@@ -76,17 +76,6 @@ func (e *bugError) failingSince(since time.Time) runformat.Failing {
 	return f
 }
 
-// failedCall returns the state of a call that will be retried, or else a state without attempts.
-func (r *run) failedCall(name string) callState {
-	if name == runformat.BlockedCall {
-		return r.Blocked
-	}
-	if call := r.Calls[name]; !call.Cancelled {
-		return call
-	}
-	return callState{}
-}
-
 func (r *run) startedAt() time.Time { return cmp.Or(r.StartedAt, r.Generation.Timestamp()) }
 
 // RunField implements document.Run.
@@ -98,7 +87,7 @@ func (r *run) RunField(queue string) document.RunField {
 	case runformat.IsSchedule(r.ID, r.DefinitionID):
 		f.Kind = runquery.KindSchedule
 	}
-	if call := r.failedCall(r.Failing.Call); call.Attempts > 0 {
+	if call := r.RetriedCall(r.Failing.Call); call.Attempts > 0 {
 		f.Failure = &runquery.Failure{Failing: r.Failing, Attempts: call.Attempts, Error: call.Error, RetryAt: call.Until}
 	}
 	return f.Encode()

@@ -64,7 +64,8 @@ func (r *pageRequest) describeLimitFinding(f limits.Finding) (text, url, detail 
 		if f.Key != "" {
 			quota = "The quota of the key " + quoteName(f.Key) + " in the "
 		}
-		return quota + limit + " admits nothing", url, fmt.Sprintf("%s waiting, for up to %s.", groupDigits(f.Waiting), r.newTimeView(f.WaitingSince).Age())
+		return quota + limit + " admits nothing", url,
+			fmt.Sprintf("%s waiting, for up to %s.", groupDigits(f.Waiting), r.newTimeView(f.WaitingSince).Age())
 	case limits.LongWait:
 		subject := "Runs without a key"
 		if f.Key != "" {

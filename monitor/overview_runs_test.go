@@ -160,7 +160,7 @@ func TestOverviewReportsSchedules(t *testing.T) {
 		runs.Drain(t)
 	}
 	runs.Clock.Advance(2 * time.Hour)
-	requireText(t, pages, "/", "Work is overdue", "The schedule “held” is held up", "The schedule “late” is overdue")
+	requireText(t, pages, "/", "Work is overdue", "The schedule “held” is overdue", "The schedule “late” is overdue")
 }
 
 func TestFailingRunsAreShownWithoutTheirIndexes(t *testing.T) {

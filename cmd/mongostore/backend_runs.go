@@ -80,9 +80,5 @@ func entryFromRetryingRun(row runquery.Row, isFailing bool) pendingOrDeadEntry {
 func isRetrying(run *mongostore.Inspection) bool {
 	var s runformat.State
 	_ = json.Unmarshal(run.Data, &s) // Summary.Err reports damage
-	attempts := s.Calls[s.Failing.Call].Attempts
-	if s.Failing.Call == runformat.BlockedCall {
-		attempts = s.Blocked.Attempts
-	}
-	return run.Summary.Status == runformat.Retrying || run.Summary.FinishedAt.IsZero() && attempts > 0
+	return run.Summary.Status == runformat.Retrying || run.Summary.FinishedAt.IsZero() && s.RetriedCall(s.Failing.Call).Attempts > 0
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/limits"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -58,6 +59,8 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 	require.NoError(t, err)
 	d, err := a.newOutboxBackend()
 	require.NoError(t, err)
+	set, err := limits.Open(x.Store)
+	require.NoError(t, err)
 	doctor := &checkup{app: a, database: client.Database(a.dbName)}
 	ctx, before := t.Context(), purgeFilter{finishedBefore: time.Now()}
 	for _, q := range []struct {
@@ -73,7 +76,8 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		{"pending work by definition", func() error { _, err := doctor.splitByDefinition(ctx, x); return err }, 3000},
 		{"pending work by handler", func() error { _, err := doctor.splitByHandler(ctx, d); return err }, 1},
 		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
-		{"the limits that runs wait for", func() error { _, err := doctor.reportUnstoredLimits(ctx, nil); return err }, 1},
+		{"the limits that runs wait for", func() error { _, err := set.Diagnose(ctx, time.Now(), 0); return err }, 1},
+		{"whether a store is a queue", func() error { _, err := a.holdsRuns(ctx, "flow_executions", false); return err }, 1},
 		{"a run's indexed tickets", func() error { _, err := x.hasField(ctx, "x-4000", "tickets.limit"); return err }, 1},
 		{"a run in another queue", func() error { require.True(t, a.queueHasRun(ctx, "", "x-0050")); return nil }, 1},
 		{"an execution among IDs", func() error { _, err := a.hasAnyExecution(ctx, []string{"absent", "x-5000"}); return err }, 1},

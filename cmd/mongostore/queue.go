@@ -104,7 +104,8 @@ func (a *app) discoverQueues(ctx context.Context, collections []string, isPartia
 // holdsRuns reads one document, to distinguish a queue from a plain store with a similar prefix. An unreadable collection counts as
 // a queue, so that it is reported.
 func (a *app) holdsRuns(ctx context.Context, collection string, ifEmpty bool) (bool, error) {
-	doc, err := a.collection(collection).FindOne(ctx, bson.D{}, options.FindOne().SetProjection(bson.M{"run.kind": 1, "data": 1})).Raw()
+	opts := options.FindOne().SetHint(document.OnlyID).SetProjection(bson.M{"run.kind": 1, "data": 1})
+	doc, err := a.collection(collection).FindOne(ctx, bson.D{}, opts).Raw()
 	switch {
 	case errors.Is(err, mongo.ErrNoDocuments):
 		return ifEmpty, nil
