@@ -102,7 +102,8 @@ func TestListDoesNotSplitTheNamesOfPendingCalls(t *testing.T) {
 func TestQueuedRunIsNeitherFailingNorStuck(t *testing.T) {
 	t.Parallel()
 	runs, pages := newFilledLimits(t)
-	require.Equal(t, "/?name=imports&page=limits", linkTo(t, pages, "/", "The paused run “acme-1” holds a slot of the limit “imports”"))
+	require.Equal(t, "/?name=imports&page=limits",
+		linkTo(t, pages, "/", "The paused run “acme-1” holds a slot of the limit “imports”"))
 	requireText(t, pages, "/", "Nothing is stuck") // the other slot of the key is in use
 	_, err := runs.Engine.Store().Resume(t.Context(), "acme-1")
 	require.NoError(t, err)

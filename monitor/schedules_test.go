@@ -31,7 +31,8 @@ func TestSchedulesPage(t *testing.T) {
 		`active Active Next run in 49 min 58 s 2026-03-12 17:00:00 UTC Last run 10 min 2 s ago .*`+
 		`Duration( \S+ 1[2-6]:00:00 UTC DONE 2 s){5} All runs.*`+
 		"paused Paused Next run none", visibleText(t, readOnly, schedulesURL))
-	requireText(t, readOnly, "/", "The schedule “held” is held up", "The schedule “blocked” is blocked", "The schedule “stopped” has stopped")
+	requireText(t, readOnly, "/", "The schedule “held” is held up",
+		"The schedule “blocked” is blocked", "The schedule “stopped” has stopped")
 	require.NotContains(t, monitortest.Get(t, readOnly, schedulesURL).Body, `method="post"`)
 
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
@@ -68,7 +69,8 @@ func TestSchedulesThatOverlapOrAreDeadLettered(t *testing.T) {
 		runs.Clock.Advance(time.Minute)
 		runs.Drain(t)
 	}
-	require.Regexp(t, "skips Skipping Next time.* Last time.*until skips@.*waits Waiting Next run after the previous run", visibleText(t, pages, schedulesURL))
+	require.Regexp(t, "skips Skipping Next time.* Last time.*until skips@.*waits Waiting Next run after the previous run",
+		visibleText(t, pages, schedulesURL))
 
 	runs.Clock.Advance(30 * time.Second)
 	stored, err := runs.Engine.Store().Inspect(t.Context(), "schedule waits")

@@ -30,7 +30,8 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 	}
 	if failing.count > 0 {
 		problem := pluralize(failing.count, "run has", "runs have") + " a step that has been failing for longer than flow.Options.StuckAfter"
-		x.addFinding(severityBad, problem+failing.describe(x.app), list+"once the cause is fixed, "+failing.suggestRetry(x.app)+" ends the backoffs")
+		x.addFinding(severityBad, problem+failing.describe(x.app),
+			list+"once the cause is fixed, "+failing.suggestRetry(x.app)+" ends the backoffs")
 	}
 	return nil
 }

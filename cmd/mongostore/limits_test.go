@@ -249,7 +249,7 @@ func TestLimitsRepair(t *testing.T) {
 	require.Contains(t, s.doctorReport(t, "-flow", exitProblemFound)["limits bad"], "has lost its declared quotas")
 	s.requireAdmitted(t, "a2", false)
 	s.requireRun(t, "limits imports", exitOK, "total     concurrency 2", "holders   2")
-	require.Contains(t, s.doctorReport(t, "-flow", exitOK)["limits note"], "key acme for 1h")
+	require.Regexp(t, "^[^\n]*have waited[^\n]*\n?$", s.doctorReport(t, "-flow", exitProblemFound)["limits bad"], "only the backlog remains")
 }
 
 func TestRepairReturnsARunToItsLimit(t *testing.T) {

@@ -71,7 +71,11 @@ func TestHeldUpAndBlockedSchedules(t *testing.T) {
 	hasBug = true
 	s.clock.Advance(30 * time.Minute)
 	s.drain(t)
+	require.Contains(t, s.requireSchedule(t, "blocked", exitOK), "no time zone", "only a note until the failure is stuck")
+	now := s.now
+	s.now = func() time.Time { return s.clock.Now().Add(61 * time.Second) }
 	findings := s.requireSchedule(t, "blocked", exitProblemFound)
+	s.now = now
 	require.Contains(t, findings, "no time zone")
 	s.requireRefusal(t, "schedules restart sync", exitProblemFound, "is blocked")
 	hasBug = false
@@ -115,10 +119,10 @@ func TestDoctorAndMonitorAgreeOnSchedules(t *testing.T) {
 			m := s.startMonitor(t)
 			m.requireText("", "The schedule “sync” is "+strings.ToLower(c.label))
 			m.requireText("?queue=-&page=schedules", `class="status bad">`+c.label)
-			if _, removal, ok := strings.Cut(finding, "if that fails"); ok {
+			if _, removal, _ := strings.Cut(finding, "if that fails"); strings.Contains(finding, "JSON") {
 				s.paste(t, removal)
 				s.requireRun(t, "schedules", exitOK, "the queue has no schedules")
-			} else if c.state == "dead_lettered" {
+			} else if c.state != "overdue" {
 				s.paste(t, finding)
 				s.drain(t)
 				s.requireSchedule(t, "active", exitOK)
