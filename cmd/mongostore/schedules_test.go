@@ -71,9 +71,8 @@ func TestHeldUpAndBlockedSchedules(t *testing.T) {
 	hasBug = true
 	s.clock.Advance(30 * time.Minute)
 	s.drain(t)
-	require.Contains(t, s.requireSchedule(t, "blocked", exitOK), "no time zone", "only a note until the failure is stuck")
 	now := s.now
-	s.now = func() time.Time { return s.clock.Now().Add(61 * time.Second) }
+	s.now = s.clock.Now // the failure would otherwise be in the future
 	findings := s.requireSchedule(t, "blocked", exitProblemFound)
 	s.now = now
 	require.Contains(t, findings, "no time zone")

@@ -112,3 +112,16 @@ func TestDamagedSchedulesAreKept(t *testing.T) {
 	require.Equal(t, []string{"damaged!", "damaged!"}, f.scheduleStates(f.clock.Now()), "c and d are workflows")
 	f.requireCost(10)
 }
+
+func TestScheduleThatAnEngineLacksIsNotAProblemAtFirst(t *testing.T) {
+	f := newFixture(t)
+	scheduleEndlessRuns(f.e, "report", flow.ScheduleOptions{})
+	f.clock.RunFor(t, time.Second, f.e)
+	origin, _ := admin.ForStore(f.e.Store()).Origin()
+	older, err := flow.New(origin, flow.Options{})
+	require.NoError(t, err)
+	flow.Register(older, "other", func(*flow.Context, int) (int, error) { return 0, nil })
+	f.clock.RunFor(t, time.Hour, older)
+	require.Equal(t, []string{"blocked"}, f.scheduleStates(f.clock.Now()))
+	require.Equal(t, []string{"blocked!"}, f.scheduleStates(f.clock.Now().Add(2*time.Minute)))
+}
