@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"regexp"
 	"testing"
 	"time"
 
@@ -95,8 +96,8 @@ func TestSchedulesArePaginatedAndStayText(t *testing.T) {
 	last := fmt.Sprintf("schedule 20%.800s", names[20%len(names)])
 	require.NoError(t, runs.Engine.Terminate(t.Context(), last, "<script>"))
 	first := monitortest.Get(t, pages, schedulesURL).Body
-	require.NotRegexp(t, "<script|<img|\x1b", first)
-	require.NotContains(t, visibleText(t, pages, schedulesURL), "\u202e") // a hidden field keeps the ID unchanged
+	withoutIDs := regexp.MustCompile(`name="entry" value="[^"<]*"`).ReplaceAllString(first, "") // a hidden field keeps the ID unchanged
+	require.NotRegexp(t, "<script|<img|\u202e|\x1b", withoutIDs)
 	require.Regexp(t, "Schedules 19.*First page", visibleText(t, pages, addressOfLink(t, first, "Next page")))
 	require.Contains(t, submit(t, pages, schedulesURL, formOfButton(t, first, "Restart")), "was restarted")
 	requireErrorPage(t, monitortest.Get(t, pages, schedulesURL+"&after=-1"), http.StatusBadRequest, "after")
