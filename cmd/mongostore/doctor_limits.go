@@ -85,7 +85,7 @@ func (x *checkup) describeLimitFinding(f limits.Finding) (problem, fix string) {
 	case limits.Unserved:
 		return "no engine is serving " + limit + ", for which " + pluralizeTickets(f.Report.Waiting),
 			"check that some process calls Engine.Run for this queue with Options.Limits and a PollEvery well below 2 minutes, " +
-				"and read its log; see " + x.suggestForLimit("limits", name)
+				"and read its log; see " + x.suggestForLimit(name)
 	case limits.QuotaStopped:
 		reset := "limits set -reset -yes"
 		if f.Key != "" {
@@ -116,7 +116,7 @@ func (x *checkup) describeLongWait(f limits.Finding) (problem, fix string) {
 		holders, fix := x.describeIdleHolders(f.Idle)
 		return problem + ", and " + holders, fix
 	}
-	return problem, "run " + x.suggestForLimit("limits", f.Report.Name) +
+	return problem, "run " + x.suggestForLimit(f.Report.Name) +
 		" to see the quotas and the runs that hold the slots, then end those runs or raise the quota"
 }
 

@@ -114,8 +114,8 @@ func (a *app) commandForLimit(subcommand, name string) string {
 	return a.commandFor(subcommand, name)
 }
 
-func (a *app) suggestForLimit(subcommand, name string) string {
-	return "`" + a.commandForLimit(subcommand, name) + "`"
+func (a *app) suggestForLimit(name string) string {
+	return "`" + a.commandForLimit("limits", name) + "`"
 }
 
 func (a *app) damagedLimitError(r *limits.Report) *exitError {

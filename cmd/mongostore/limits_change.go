@@ -258,7 +258,7 @@ func (a *app) repairLimit(ctx context.Context, set *limits.Set, name string) (in
 		a.logf("%s", undeclaredLimitError(name))
 	}
 	if slices.Contains(done.Fields, "data") {
-		a.logf("any overrides that were unreadable are lost; check them with %s", a.suggestForLimit("limits", name))
+		a.logf("any overrides that were unreadable are lost; check them with %s", a.suggestForLimit(name))
 	}
 	return 1, nil
 }

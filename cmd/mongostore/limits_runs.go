@@ -37,7 +37,7 @@ func (x *executionBackend) limitWait(in *mongostore.Inspection) string {
 		return ""
 	}
 	name := waiting[0].Limit
-	return "it waits for a slot of limit " + shellQuoteID(name) + "; see " + x.app.suggestForLimit("limits", name)
+	return "it waits for a slot of limit " + shellQuoteID(name) + "; see " + x.app.suggestForLimit(name)
 }
 
 // beginsWithLimitWait reports whether the first pending call of a WAITING run is a wait for a slot. The later ones cannot be told

@@ -25,8 +25,10 @@ import (
 const (
 	// TallyID is the _id of the tally in a queue's counters collection.
 	TallyID = "finished_runs"
-	// FineStep and CoarseStep are the lengths of the periods of the last hour and of the last day.
-	FineStep, CoarseStep = 5 * time.Minute, time.Hour
+	// FineStep is the length of the periods of the last hour.
+	FineStep = 5 * time.Minute
+	// CoarseStep is the length of the periods of the last day.
+	CoarseStep = time.Hour
 
 	tallyDelay     = 30 * time.Second // for commits in flight and for the skew between clocks
 	tallyBatchSize = 10_000

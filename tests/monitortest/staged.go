@@ -21,13 +21,18 @@ const (
 	// StagedOutageRuns runs in "agents" have been failing at the step "call model" for 7 to 9 minutes.
 	StagedOutageRuns = 36
 	// StagedPausedRun, in "agents", has held the only slot of StagedTenant in StagedLimit for 95 minutes.
-	StagedPausedRun, StagedTenant, StagedLimit = "sync-6180", "globex", "tenant-syncs"
+	StagedPausedRun = "sync-6180"
+	StagedTenant    = "globex"
+	StagedLimit     = "tenant-syncs"
 	// StagedSchedule, in "billing", was cancelled five hours ago.
 	StagedSchedule = "collect-payments"
 	// StagedBatchRuns waiting runs in "agents" have StagedBatch as their StagedBatchLabel, and must be cancelled.
-	StagedBatchLabel, StagedBatch, StagedBatchRuns = "batch", "b-2291", 500
+	StagedBatchRuns  = 500
+	StagedBatchLabel = "batch"
+	StagedBatch      = "b-2291"
 	// StagedOtherBatch has runs of the same workflow that must keep waiting.
-	StagedOtherBatch, StagedOtherBatchRuns = "b-2292", 12
+	StagedOtherBatch     = "b-2292"
+	StagedOtherBatchRuns = 12
 )
 
 // Staged is a test fixture: a running AI-agent service with a day of history and five incidents.
