@@ -51,7 +51,11 @@ func (a *activation) longestFailing(r *run, mayReachMore bool) (f runformat.Fail
 		f = stored
 	}
 	if f.Call == runformat.BlockedCall {
-		return f
+		// An attempt shows that this engine has the newer code. Any other bug may be inside the attempt.
+		if neededNewerCode := f.StuckAt.After(f.Since); !neededNewerCode || a.runningAttempts == nil {
+			return f
+		}
+		f = runformat.Failing{}
 	}
 	for name := range a.failingSteps {
 		call := r.RetriedCall(name)

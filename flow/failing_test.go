@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/limits"
 )
 
 var retryEveryMinute = flow.StepOptions{Backoff: func(int) time.Duration { return time.Minute }}
@@ -161,6 +162,40 @@ func TestRunOfAnUnknownWorkflowCountsAsFailingAfterAMinute(t *testing.T) {
 		f.requireFailing(old, 1)
 		f.clock.RunFor(t, time.Second, old)
 		f.requireFailing(old, 1, "r blocked")
+	})
+}
+
+func TestDeployOfANewWorkflowRaisesNoAlarm(t *testing.T) {
+	withLimits(t, func(t *testing.T, f *fixture) {
+		opts := concurrencyOf(1)
+		limit := slices.Collect(maps.Keys(opts.Limits))[0]
+		opts.LeaseFor = time.Hour
+		old, deployed := f.engine(opts), f.engine(opts)
+		deployed.SetTimeSlice(60 * time.Millisecond)
+		pass, reached, open := newGate(f)
+		w := registerOneStep(deployed, func(context.Context) error { pass(); return nil })
+		for _, id := range []string{"a", "b"} {
+			_, err := w.Start(f.ctx(), id, 0, flow.StartOptions{Ticket: flow.Ticket{Limit: limit}})
+			require.NoError(t, err)
+		}
+		f.drain(old)
+		set, err := limits.Open(old.Store())
+		require.NoError(t, err)
+		diagnosis, err := set.Diagnose(f.ctx(), f.clock.Now(), 0)
+		require.NoError(t, err)
+		require.Empty(t, diagnosis.Findings)
+		f.requireFailing(old, 1)
+
+		f.clock.Advance(2 * time.Second)
+		drained := f.drainAside(deployed)
+		f.awaitClosed(reached)
+
+		pollUntil(f, "the slow first step has ended the block", func() bool {
+			stats, err := old.Stats(f.ctx())
+			return err == nil && stats.Retrying == 0
+		})
+		open()
+		f.awaitClosed(drained)
 	})
 }
 

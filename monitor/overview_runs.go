@@ -50,8 +50,8 @@ func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
 		pageURL("stuck", "only", onlyBlocked), describeMainCause(data.failing, true))
 	data.Findings.addCount(urgencyFailing, c.Failing-c.Blocked, "run has a step that keeps failing", "runs have a step that keeps failing",
 		pageURL("stuck", "only", onlySteps), describeMainCause(data.failing, false))
-	data.Findings.addCount(urgencyRetrying, c.Retrying-c.Failing, "run is retrying a step that failed recently",
-		"runs are retrying a step that failed recently", retryingRunsURL(""), "")
+	data.Findings.addCount(urgencyRetrying, c.Retrying-c.Failing, "run is retrying after a recent failure",
+		"runs are retrying after a recent failure", retryingRunsURL(""), "")
 	if c.IsPartial {
 		data.Findings.add(urgencyUnchecked, "Only about 1,000 retrying runs were checked, so more may be failing", pageURL("stuck"), "")
 	}

@@ -39,7 +39,7 @@ func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
 			problem = toPageError(errs[i])
 			summary.Findings.addPartError(m, problem)
 		}
-		if problem != nil { // a probe must not get 200 while anything is unreadable
+		if problem != nil { // a probe must not get 200 while a store or queue is unreadable
 			page.httpStatus = cmp.Or(page.httpStatus, problem.Code)
 		}
 		for _, f := range summary.Findings {
@@ -70,12 +70,12 @@ func (m *monitor) readSummary(ctx context.Context, data *overviewPage) (err erro
 }
 
 func (l *findingList) addPartError(m *monitor, p *pageError) {
-	subject := "The store"
+	subject, alternative := "The store", " If the application has only queues, it passes nil as the store to monitor.New."
 	if m.runs != nil {
-		subject = "The queue"
+		subject, alternative = "The queue", ""
 	}
 	if p.Title == notSetUpTitle {
-		l.add(urgencyUnreadable, subject+" is not set up", "", p.Text)
+		l.add(urgencyUnreadable, subject+" is not set up", "", p.Text+alternative)
 	} else {
 		l.addUnreadable(subject, "", p)
 	}

@@ -40,7 +40,7 @@ func TestSiteOverviewListsEveryProblem(t *testing.T) {
 		"Default queue 3 runs have a step that keeps failing POST .*Overloaded.* Default queue The schedule “nightly” has stopped .*"+
 		"Queue imports Runs with the key “acme” have waited 16 min for the limit “imports” "+
 		"The paused run “acme-1” holds a slot. 3 waiting.*"+
-		"1 run is retrying a step that failed recently.*Store and outbox \\| ok.*Default queue \\| 3 problems \\| 0 \\| 5 \\| 4 \\| 0",
+		"1 run is retrying after a recent failure.*Store and outbox \\| ok.*Default queue \\| 3 problems \\| 0 \\| 5 \\| 4 \\| 0",
 		requireText(t, pages, "/"))
 	require.NotContains(t, requireText(t, pages, linkTo(t, pages, "/", "1 run is blocked"), "invoice-7 | invoice | blocked"), "chat-1")
 	require.NotContains(t, requireText(t, pages, linkTo(t, pages, "/", "3 runs have"), "chat-1 | chat | ask model"), "invoice-7")

@@ -34,7 +34,7 @@ var runGauges = []gauge[flow.Stats]{
 // gauges of [Telemetry.Watch], which then count runs, and these:
 //
 //	mongostore.flow.retrying            runs that are blocked or retrying a step, also during an attempt
-//	mongostore.flow.failing             those that are blocked, or have a step that has been failing for StuckAfter
+//	mongostore.flow.failing             those that need attention, as in flow.Stats
 //	mongostore.flow.blocked             those that a bug blocks
 //	mongostore.flow.oldest_failure.age  how long the oldest failing run has been failing, in seconds; 0 if there is none
 //	mongostore.flow.stopped_schedules   schedules that were cancelled or terminated

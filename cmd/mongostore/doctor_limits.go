@@ -34,6 +34,9 @@ func checkLimits(ctx context.Context, x *checkup) error {
 	}
 	d, err := set.Diagnose(ctx, x.now(), 0)
 	x.reportLimitFindings(d.Findings)
+	for _, name := range d.Capped {
+		x.noteUnchecked("only some of the many runs that wait for limit "+shellQuoteID(name)+" were checked", "run "+x.suggestForLimit(name))
+	}
 	switch isForbidden := mongox.HasCode(err, mongox.CodeUnauthorized); {
 	case isForbidden && d.HasLimits: // exit code 0 would imply that they are healthy
 		x.addFinding(severityBad, "cannot read the limits of this queue: "+toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)

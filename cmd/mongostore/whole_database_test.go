@@ -142,17 +142,3 @@ func TestLongWaitAndHoldersAreNamed(t *testing.T) {
 	require.Regexp(t, `HOLDS A SLOT\n  acme +a1\n  bolt +b1\n`, s.paste(t, note).out)
 	s.requireRun(t, "limits imports -json", exitOK, `"slots":[{"run":"a1","key":"acme"},{"run":"b1","key":"bolt"}]`)
 }
-
-func TestDoctorChecksQueuesOfShardedCluster(t *testing.T) {
-	t.Parallel()
-	if !mongotest.WantsSharded() {
-		t.Skip("needs a sharded cluster")
-	}
-	s := newFixture(t, mongotest.Sharded(t))
-	queue := s.withPastQueue(t, mongostore.Config{}, "mail")
-	require.NoError(t, queue.engine.Shard(t.Context()))
-	report := s.doctorReport(t, "", exitOK)
-	require.Contains(t, report["queue-shard-keys ok"], "flow_mail_checkpoints is sharded by")
-	require.Subset(t, passedChecks(report), []string{"shards", "majority", "queue-distribution"})
-	require.NotContains(t, passedChecks(report), "shard-keys", "the database has no other store")
-}

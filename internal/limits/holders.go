@@ -20,6 +20,7 @@ type holdingRun struct {
 	updatedAt        time.Time
 	status           string
 	isBlocked        bool
+	stuckAt          time.Time // from when a blocked run needs an operator; a deploy may unblock it before
 	isPaused, isDead bool
 	isLeased         bool              // a step may be running
 	states           map[string]string // by ticket
@@ -39,7 +40,7 @@ func (r holdingRun) mayPredate(h holder) bool {
 }
 
 var holdingRunFields = append(
-	include("version", "updated_at", "status", "paused_at", "dead_at",
+	include("version", "updated_at", "status", "paused_at", "dead_at", "run.failing.stuck_at",
 		"tickets.states", "tickets.own", "lease.token", "lease.until", "lease.revoked_until"),
 	bson.E{Key: "blocked", Value: rawbson.Op("$eq", bson.A{"$active_path", runformat.BlockedCall})})
 
@@ -68,6 +69,8 @@ func parseHoldingRun(doc bson.Raw, now time.Time) holdingRun {
 	updatedAt, _ := document.ReadSeconds(doc.Lookup("updated_at"))
 	r.updatedAt = document.Time(updatedAt)
 	r.isBlocked, _ = doc.Lookup("blocked").BooleanOK()
+	stuckAt, _ := document.ReadSeconds(rawbson.Field(rawbson.LookupNested(doc, "run", "failing"), "stuck_at"))
+	r.stuckAt = document.Time(stuckAt)
 	_, r.isPaused = document.PausedSince(doc)
 	lease := document.LeaseOf(doc)
 	revokedUntil, _ := document.ReadSeconds(rawbson.LookupNested(doc, "lease", "revoked_until")) // an interrupted step may still run

@@ -142,8 +142,10 @@ func (s *Set) IdleHolders(ctx context.Context, name string) (idle []IdleHolder, 
 		return nil, fmt.Errorf("flow: read the holders of limit %q: %w", name, err)
 	}
 	for _, h := range l.Holders {
-		if r := runs[h.Run]; r.states[h.Ticket] != "" && !r.isFinished() && (r.isPaused || r.isBlocked || r.isDead) {
-			idle = append(idle, IdleHolder{Run: h.Run, Key: h.Key, IsPaused: r.isPaused, IsBlocked: r.isBlocked, IsDead: r.isDead})
+		r := runs[h.Run]
+		isBlocked := r.isBlocked && !r.stuckAt.After(s.now())
+		if r.states[h.Ticket] != "" && !r.isFinished() && (r.isPaused || isBlocked || r.isDead) {
+			idle = append(idle, IdleHolder{Run: h.Run, Key: h.Key, IsPaused: r.isPaused, IsBlocked: isBlocked, IsDead: r.isDead})
 		}
 	}
 	slices.SortFunc(idle, func(a, b IdleHolder) int { return cmp.Or(cmp.Compare(a.Run, b.Run), cmp.Compare(a.Key, b.Key)) })

@@ -1,6 +1,7 @@
 package runquery
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -17,7 +18,7 @@ const (
 	ScheduleBlocked      = "blocked"
 	SchedulePaused       = "paused"
 	ScheduleOverdue      = "overdue"
-	ScheduleHeldUp       = "held_up"  // it has been waiting or skipping for a run that was scheduled over an hour ago
+	ScheduleHeldUp       = "held_up"  // it has been waiting or skipping for a run that started over an hour ago
 	ScheduleWaiting      = "waiting"  // its next run starts when the previous one has finished
 	ScheduleSkipping     = "skipping" // it skips its times until the previous run has finished
 	ScheduleActive       = "active"
@@ -66,7 +67,7 @@ func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []Checke
 			c.WaitsFor = s.chosenRun
 		}
 		previous, exists := runs[c.WaitsFor]
-		c.State, c.IsProblem = c.classify(now, exists && previous.Err == nil && !previous.IsFinished())
+		c.State, c.IsProblem = c.classify(now, exists && previous.Err == nil && !previous.IsFinished(), previous.StartedAt)
 		all = append(all, c)
 	}
 	return all, nil
@@ -82,8 +83,8 @@ func (s Schedule) DueAt() time.Time {
 	return s.Next
 }
 
-func (s CheckedSchedule) classify(now time.Time, overlaps bool) (state string, isProblem bool) {
-	previous, _ := ScheduledTime(s.Name, s.WaitsFor)
+func (s CheckedSchedule) classify(now time.Time, overlaps bool, previousStart time.Time) (state string, isProblem bool) {
+	scheduled, _ := ScheduledTime(s.Name, s.WaitsFor)
 	switch {
 	case s.Err != nil:
 		return ScheduleDamaged, true
@@ -99,7 +100,7 @@ func (s CheckedSchedule) classify(now time.Time, overlaps bool) (state string, i
 		return ScheduleBlocked, false
 	case !s.DueAt().IsZero() && now.Sub(s.DueAt()) > admin.OverdueAfter:
 		return ScheduleOverdue, true
-	case overlaps && now.Sub(previous) > heldUpAfter:
+	case overlaps && now.Sub(cmp.Or(previousStart, scheduled)) > heldUpAfter:
 		return ScheduleHeldUp, true
 	case overlaps && s.Next.IsZero():
 		return ScheduleWaiting, false

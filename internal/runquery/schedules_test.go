@@ -125,3 +125,16 @@ func TestScheduleThatAnEngineLacksIsNotAProblemAtFirst(t *testing.T) {
 	require.Equal(t, []string{"blocked"}, f.scheduleStates(f.clock.Now()))
 	require.Equal(t, []string{"blocked!"}, f.scheduleStates(f.clock.Now().Add(2*time.Minute)))
 }
+
+func TestScheduleThatCatchesUpIsNotHeldUp(t *testing.T) {
+	f := newFixture(t)
+	w := flow.Register(f.e, "w", func(c *flow.Context, _ time.Time) (any, error) { return nil, flow.Sleep(c, "work", time.Minute) })
+	hourly, same := func(last time.Time) time.Time { return last.Add(time.Hour) }, func(at time.Time) time.Time { return at }
+	w.ScheduleWith("billing", hourly, same, flow.ScheduleOptions{SkipOverlap: true, CatchUp: 24 * time.Hour})
+	f.clock.RunFor(t, time.Second, f.e)
+	f.clock.Advance(5 * time.Hour)
+
+	f.clock.RunFor(t, 5*time.Second, f.e)
+
+	require.Equal(t, []string{"waiting"}, f.scheduleStates(f.clock.Now()))
+}

@@ -16,6 +16,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -114,6 +115,22 @@ func testDoctorReportsLayout(t *testing.T, doctor doctorProgram) {
 		require.NoError(t, err)
 	}
 	require.Contains(t, doctor.run(t, cluster, db, 0)["process-clocks note"], "or a shard outage delayed")
+	requireDoctorChecksQueues(t, doctor, cluster)
+}
+
+func requireDoctorChecksQueues(t *testing.T, doctor doctorProgram, cluster *mongotest.ShardedCluster) {
+	t.Helper()
+	db := cluster.Database(0)
+	store, err := mongostore.New(cluster.Client(), mongostore.Config{Database: db})
+	require.NoError(t, err)
+	e, err := flow.New(store, flow.Options{Queue: "mail"})
+	require.NoError(t, err)
+	require.NoError(t, e.Shard(t.Context()))
+	report := doctor.run(t, cluster, db, 0)
+	require.Contains(t, report["queue-shard-keys ok"], "flow_mail_checkpoints is sharded by")
+	require.Contains(t, report, "majority ok")
+	require.Contains(t, report, "queue-distribution ok")
+	require.NotContains(t, report, "shard-keys ok", "the database has no other store")
 }
 
 func testDoctorNamesUnavailableShards(t *testing.T, doctor doctorProgram) {
