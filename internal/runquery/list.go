@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 )
 
-// Filter selects runs. Zero fields do not filter. The runs of schedules match only if Workflow or IDPrefix is set.
+// Filter selects runs. Zero fields do not filter.
 type Filter struct {
 	Workflow, IDPrefix, ParentID string
 	Statuses                     []string
@@ -37,7 +37,7 @@ func (f Filter) Matches(r Row) bool {
 	return (f.Workflow == "" || r.DefinitionID == f.Workflow) && strings.HasPrefix(r.ID, f.IDPrefix) &&
 		(f.ParentID == "" || r.ParentID == f.ParentID) && (len(f.Statuses) == 0 || slices.Contains(f.Statuses, r.Status)) &&
 		(!f.hasPeriod() || !r.StartedAt.IsZero() && !r.StartedAt.Before(f.From) && (f.Before.IsZero() || r.StartedAt.Before(f.Before))) &&
-		(!f.TopLevel || r.Kind != KindChild) && (!r.IsSchedule() || f.Workflow != "" || f.IDPrefix != "")
+		(!f.TopLevel || r.Kind != KindChild)
 }
 
 func (f Filter) hasPeriod() bool { return !f.From.IsZero() || !f.Before.IsZero() }

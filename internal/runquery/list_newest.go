@@ -28,7 +28,7 @@ func (q *Queue) newestFirst(ctx context.Context, f Filter, maxExamined int) (sou
 			return q.mergeRanges(ctx, f, indexes.RunsByLabel, []bson.D{rawbson.Op("labels", label)}, nil), err
 		}
 	}
-	workflows, statuses, kinds := []string{f.Workflow}, knownStatuses(f.Statuses), []string{KindTop}
+	workflows, statuses, kinds := []string{f.Workflow}, knownStatuses(f.Statuses), []string{KindTop, KindSchedule}
 	if len(statuses) == 0 {
 		statuses = Statuses
 	}
@@ -38,8 +38,6 @@ func (q *Queue) newestFirst(ctx context.Context, f Filter, maxExamined int) (sou
 	var err error
 	if f.Workflow == "" {
 		workflows, err = q.definitions(ctx)
-	} else {
-		kinds = append(kinds, KindSchedule)
 	}
 	var ranges []bson.D
 	for some := range slices.Chunk(workflows, maxMergedRanges/(len(statuses)*len(kinds))) {

@@ -51,7 +51,7 @@ func TestSchedulesReportTheirTimesAndTheRunThatHoldsThemUp(t *testing.T) {
 
 	page, err := f.List(t.Context(), runquery.Filter{Statuses: []string{"WAITING"}}, "", 10, 100)
 	require.NoError(t, err)
-	require.Len(t, page.Rows, 4, "the schedules' own runs are left out")
+	require.Len(t, page.Rows, 7, "the schedules' own runs are listed too")
 }
 
 // scheduleStates marks each problem with "!".
