@@ -111,7 +111,8 @@ func newStoredRun(i int, now time.Time) bson.M {
 	seconds, field := document.Seconds(at), runquery.Field{Kind: runquery.KindTop, StartedAt: at, Version: 1}
 	doc := bson.M{
 		"_id": fmt.Sprintf("x-%07d", i), "definition_id": fmt.Sprint("w", i%7), "version": 1, "status": "WAITING", "parent_id": nil,
-		"data": `{"id":"x","generation":"65920080aaaaaaaaaaaaaaaa","input":{}}`, "updated_at": seconds, "labels": bson.A{"owner=bob", fmt.Sprint("size=", i%2)},
+		"data": `{"id":"x","generation":"65920080aaaaaaaaaaaaaaaa","input":{}}`, "updated_at": seconds,
+		"labels": bson.A{"owner=bob", fmt.Sprint("size=", i%2)},
 	}
 	switch i % 10 {
 	case 0:

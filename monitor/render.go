@@ -17,7 +17,8 @@ var embeddedFiles embed.FS
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"link": pageURL, "scoped": strings.Clone, "scope": func() string { return "" }, // see scopeTemplates
 	"isQueue": func() bool { return false }, "joinNames": joinNames,
-	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue, "formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
+	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue,
+	"formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
 	"groupDigits": groupDigits, "formatPeriod": formatPeriod, "describeDamage": describeDamage,
 }).ParseFS(embeddedFiles, "pages/*.html"))

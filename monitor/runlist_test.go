@@ -119,6 +119,9 @@ func TestRunListSaysWhenItIsIncomplete(t *testing.T) {
 	require.Regexp(t, "order of their IDs.*mongostore setup -flow.*r00048", visibleText(t, pages, runListURL))
 }
 
+// valueAttributes must keep a name unchanged, or the form would submit another one.
+var valueAttributes = regexp.MustCompile(` value="[^"<]*"`)
+
 func TestOddNamesInTheRunListStayText(t *testing.T) {
 	t.Parallel()
 	runs := monitortest.NewRuns(t, nil)
@@ -127,7 +130,9 @@ func TestOddNamesInTheRunListStayText(t *testing.T) {
 	for _, id := range ids {
 		list := monitortest.Get(t, pages, runListURL+"&workflow="+url.QueryEscape(id)).Body
 		address := addressOfLink(t, list, "Cancel matching runs…")
-		require.NotRegexp(t, "<script|<img|\u202e|\x1b", list+monitortest.Get(t, pages, address).Body)
+		both := list + monitortest.Get(t, pages, address).Body
+		require.NotRegexp(t, "<script|<img", both)
+		require.NotRegexp(t, "\u202e|\x1b", valueAttributes.ReplaceAllString(both, ""))
 		require.Contains(t, confirmPreview(t, pages, address, "Cancel 1 run"), "1 run was asked to cancel.", id)
 	}
 }

@@ -44,7 +44,7 @@ type listRow interface{ tableCells(a *app) []string }
 // execution's event, timer or request for a child. Scripts depend on its JSON field names.
 type pendingOrDeadEntry struct {
 	ID        string `json:"id"`
-	Kind      string `json:"kind"`                // "event", "child", "timer", "delivery", "run" (a retrying one), or "execution" if only that is known
+	Kind      string `json:"kind"`                // "event", "child", "timer", "delivery", "run" (a retrying one) or "execution"
 	Execution string `json:"execution,omitempty"` // ID of the execution that holds the entry
 	Target    string `json:"target,omitempty"`    // the ID of the event's recipient, the ID of the child, or the timer's name within its execution
 	Handler   string `json:"handler,omitempty"`   // Handler, Type and Key are set only for outbox deliveries

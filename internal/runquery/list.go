@@ -62,7 +62,9 @@ type Page struct {
 // Returns ErrInvalid if f is invalid, or if the cursor after belongs to another filter.
 func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExamined int) (*Page, error) {
 	// Without statuses, List validates its options and sends no command.
-	none := mongostore.ListOptions{DefinitionID: f.Workflow, IDPrefix: f.IDPrefix, ParentID: f.ParentID, Labels: f.Labels, Statuses: []string{}}
+	none := mongostore.ListOptions{
+		DefinitionID: f.Workflow, IDPrefix: f.IDPrefix, ParentID: f.ParentID, Labels: f.Labels, Statuses: []string{},
+	}
 	if _, err := q.store.List(ctx, none); err != nil {
 		return nil, err
 	}

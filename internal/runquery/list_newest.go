@@ -41,7 +41,9 @@ func (q *Queue) newestFirst(ctx context.Context, f Filter, maxExamined int) (sou
 	}
 	var ranges []bson.D
 	for some := range slices.Chunk(workflows, maxMergedRanges/(len(statuses)*len(kinds))) {
-		ranges = append(ranges, bson.D{{Key: "definition_id", Value: rawbson.Op("$in", some)}, {Key: "status", Value: rawbson.Op("$in", statuses)}})
+		ranges = append(ranges, bson.D{
+			{Key: "definition_id", Value: rawbson.Op("$in", some)}, {Key: "status", Value: rawbson.Op("$in", statuses)},
+		})
 	}
 	return q.mergeRanges(ctx, f, indexes.RunsByStart, ranges, kinds), err
 }
@@ -71,8 +73,9 @@ func (q *Queue) mergeRanges(ctx context.Context, f Filter, index indexes.Spec, r
 		for _, part := range partsAfter(after, f, kinds) {
 			var rows []Row
 			for _, r := range ranges {
-				query := document.Query{Filter: slices.Concat(r, part.filter), Fields: rowFields, Sort: part.sort, Hint: index.Keys, Limit: n - len(found)}
-				docs, err := q.find(ctx, query)
+				docs, err := q.find(ctx, document.Query{
+					Filter: slices.Concat(r, part.filter), Fields: rowFields, Sort: part.sort, Hint: index.Keys, Limit: n - len(found),
+				})
 				if err != nil {
 					return nil, err
 				}

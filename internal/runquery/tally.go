@@ -146,7 +146,8 @@ func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts
 	}
 	filter := append(finishedBetween(after, until), bson.E{Key: "$expr", Value: op("$ne", "$run.kind", KindSchedule)})
 	docs, err := q.aggregate(ctx, rawbson.Op("$match", filter), rawbson.Op("$group", bson.D{
-		{Key: "_id", Value: key}, {Key: "runs", Value: rawbson.Op("$sum", 1)}, {Key: "timed", Value: rawbson.Op("$sum", rawbson.Cond(isTimed, 1, 0))},
+		{Key: "_id", Value: key}, {Key: "runs", Value: rawbson.Op("$sum", 1)},
+		{Key: "timed", Value: rawbson.Op("$sum", rawbson.Cond(isTimed, 1, 0))},
 		{Key: "seconds", Value: rawbson.Op("$sum", duration)}, {Key: "max_seconds", Value: rawbson.Op("$max", duration)},
 	}))
 	for _, doc := range docs {
