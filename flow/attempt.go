@@ -35,10 +35,12 @@ func (c *Context) attempt(s *step) *checkpoint {
 	a := c.activation
 	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1, yieldsToCancel: c.yieldsToCancel(s)}
 	defer a.countAttempt()()
-	defer a.noteAttempt(try)()
 	a.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
-	cp := c.recordOutcome(try, runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept))
+	end := a.noteAttempt(try)
+	err := runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept)
+	end()
+	cp := c.recordOutcome(try, err)
 	a.addUnresolvedAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
 	return cp
 }
