@@ -167,7 +167,7 @@ func sortedByName(pending []Pending) []Pending {
 func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	r.cancelTimer(ch)
 	r.Status, r.Outcome, r.ActivePath = status, message, ""
-	r.Calls, r.Blocked, r.FailedSteps, r.Failure = nil, callState{}, nil, runformat.Failure{}
+	r.Calls, r.Blocked, r.FailedSteps, r.Failure = r.callsAfterEnd(), callState{}, nil, runformat.Failure{}
 	r.Failing = runformat.Failing{}
 	r.dropTickets(ticket.IsWaiting)
 	if r.ParentID != "" {

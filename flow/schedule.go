@@ -21,8 +21,8 @@ import (
 // from the time, so that next is deterministic: the ID is what keeps a retry from starting a second run.
 //
 // Each scheduled time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed
-// while no engine was running or the schedule was paused, only the latest gets a run. If a run cannot be started, because its
-// ID is taken or its input is invalid, the schedule is blocked until its next time. It then logs the error and skips that run.
+// while no engine was running or the schedule was paused or stopped, only the latest gets a run. If a run cannot be started, because
+// its ID is taken or its input is invalid, the schedule is blocked until its next time. It then logs the error and skips that run.
 //
 // If a deploy changes next, the new function applies from when an engine with it starts, or within an hour after the last
 // engine with the old function has stopped. The new function's times before that moment get no run. The time for which
@@ -136,7 +136,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	}
 	// All effects are in this call. Starting a run is idempotent, so it needs no checkpoint.
 	c.confirmHistory()
-	reached, err := s.startDueRuns(a.ctx, first, kind, a.initial.BusyPeriods)
+	reached, err := s.startDueRuns(a.ctx, a.initial, first, kind)
 	c.stopIf(err)
 	return continueSchedule(a, reached)
 }
@@ -151,9 +151,9 @@ func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 
 // startDueRuns starts the runs for first, which has passed, and for the later times that have passed too. It returns a
 // *bugError only if it has started none, so that the retries of a blocked schedule do not start the same runs again.
-func (s *schedule) startDueRuns(ctx context.Context, first time.Time, kind timeKind, busy []period) (schedulePosition, error) {
+func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, kind timeKind) (schedulePosition, error) {
 	now := s.engine.now()
-	due, reached := s.dueTimes(first, kind, now, busy)
+	due, reached := s.dueTimes(r, first, kind, now)
 	for i, at := range due {
 		var bug *bugError
 		switch err := s.startRun(ctx, at); {

@@ -151,7 +151,7 @@ func (s *schedule) replaceOlderPlan(r *run, own schedulePosition) (first time.Ti
 // are deleted. It leaves the generation, the event and the timer alone, because an activation may be in progress. The
 // schedule's own run is due anyway, and its next activation sleeps until the new plan.
 func (s *schedule) advance(ctx context.Context, read *run, first time.Time, kind timeKind) error {
-	reached, err := s.startDueRuns(ctx, first, kind, read.BusyPeriods)
+	reached, err := s.startDueRuns(ctx, read, first, kind)
 	if err != nil {
 		return err
 	}

@@ -17,25 +17,90 @@ func (f *fixture) requireStoppedSchedules(e *flow.Engine, want int) {
 	require.EqualValues(f.t, want, stats.StoppedSchedules)
 }
 
-func TestRestartScheduleSkipsTheTimesWhileItWasStopped(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var runs stepJournal
-		e, operator := engineWithSchedule(f, &runs, scheduleEvery(time.Hour)), f.engine(flow.Options{})
-		for _, stop := range []func() error{
-			func() error { return operator.Cancel(f.ctx(), "schedule report") },
-			func() error { return operator.Terminate(f.ctx(), "schedule report", "") },
-		} {
-			f.clock.RunFor(t, time.Hour, e)
-			require.NoError(t, stop())
-			f.clock.RunFor(t, 3*time.Hour, e)
-			f.requireStoppedSchedules(operator, 1)
-			require.NoError(t, operator.RestartSchedule(f.ctx(), "report"))
-			require.NoError(t, operator.RestartSchedule(f.ctx(), "report"))
-			f.requireStoppedSchedules(operator, 0)
-		}
-		f.clock.RunFor(t, time.Hour, e)
+// withEachStop runs test once for each way to stop the schedule "report".
+func withEachStop(t *testing.T, test func(t *testing.T, f *fixture, stop func(*flow.Engine))) {
+	t.Parallel()
+	for name, stop := range map[string]func(*fixture, *flow.Engine) error{
+		"Cancel":    func(f *fixture, e *flow.Engine) error { return e.Cancel(f.ctx(), "schedule report") },
+		"Terminate": func(f *fixture, e *flow.Engine) error { return e.Terminate(f.ctx(), "schedule report", "") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				test(t, f, func(e *flow.Engine) {
+					require.NoError(t, stop(f, e))
+					f.drain(e)
+				})
+			})
+		})
+	}
+}
 
-		require.Equal(t, []string{"report@2024-01-01T01:00:00Z", "report@2024-01-01T05:00:00Z", "report@2024-01-01T09:00:00Z"}, runs.all())
+func TestRestartedScheduleRunsItsMissedTimes(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		opts  flow.ScheduleOptions
+		hours []string
+	}{
+		"Default":     {flow.ScheduleOptions{}, []string{"01", "05", "06"}},
+		"SkipOverlap": {flow.ScheduleOptions{SkipOverlap: true}, []string{"01", "05", "06"}},
+		"CatchUp":     {flow.ScheduleOptions{CatchUp: 3 * time.Hour}, []string{"01", "03", "04", "05", "06"}},
+		"Both":        {flow.ScheduleOptions{CatchUp: 3 * time.Hour, SkipOverlap: true}, []string{"01", "03", "04", "05", "06"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withEachStop(t, func(t *testing.T, f *fixture, stop func(*flow.Engine)) {
+				var runs stepJournal
+				e, operator := f.engine(flow.Options{}), f.engine(flow.Options{})
+				flow.Register(e, "report", func(c *flow.Context, at time.Time) (int, error) {
+					return 0, runs.do(c, at.Format("15"))
+				}).ScheduleWith("report", scheduleEvery(time.Hour), scheduledTime, c.opts)
+				f.clock.RunFor(t, 90*time.Minute, e)
+				stop(e)
+				f.clock.RunFor(t, 4*time.Hour, e)
+				f.requireStoppedSchedules(operator, 1)
+
+				require.NoError(t, operator.RestartSchedule(f.ctx(), "report"))
+				require.NoError(t, operator.RestartSchedule(f.ctx(), "report"))
+				f.requireStoppedSchedules(operator, 0)
+				f.clock.RunFor(t, time.Hour, e)
+
+				require.ElementsMatch(t, c.hours, runs.all())
+			})
+		})
+	}
+}
+
+func TestStoppedScheduleMissesTimesAlthoughAnEngineRuns(t *testing.T) {
+	withEachStop(t, func(t *testing.T, f *fixture, stop func(*flow.Engine)) {
+		var runs stepJournal
+		e := addSchedule(f, f.engine(flow.Options{LeaseFor: 24 * time.Hour}), &runs, scheduleEvery(time.Hour), scheduledTime)
+		probe := registerProcedure(e, "probe", func(*flow.Context) error { return nil })
+		f.drain(e)
+		stop(e)
+		f.run(e)
+		result(f, start(f, probe, "the engine runs", 0))
+		f.clock.Advance(210 * time.Minute)
+
+		require.NoError(t, e.RestartSchedule(f.ctx(), "report"))
+
+		pollUntil(f, "a missed time has a run", func() bool { return len(runs.all()) > 0 })
+		require.Equal(t, []string{"report@2024-01-01T03:00:00Z"}, runs.all())
+		_, err := e.Describe(f.ctx(), "report@2024-01-01T02:00:00Z")
+		require.ErrorIs(t, err, mongostore.ErrNotFound)
+	})
+}
+
+func TestScheduleThatChangedWhileStoppedSkipsItsEarlierTimes(t *testing.T) {
+	withEachStop(t, func(t *testing.T, f *fixture, stop func(*flow.Engine)) {
+		var runs stepJournal
+		before, deployed := engineWithSchedule(f, &runs, monthlyOn(1)), engineWithSchedule(f, &runs, monthlyOn(5))
+		f.clock.RunFor(t, untilDay(f, time.February, 6), before)
+		stop(before)
+		f.drain(deployed)
+
+		require.NoError(t, deployed.RestartSchedule(f.ctx(), "report"))
+		f.clock.RunFor(t, untilDay(f, time.March, 6), deployed)
+
+		require.Equal(t, []string{"report@2024-02-01T00:00:00Z", "report@2024-03-05T00:00:00Z"}, runs.all())
 	})
 }
 

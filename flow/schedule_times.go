@@ -116,7 +116,7 @@ func (s *schedule) skipTimesBefore(first, changedAt time.Time) schedulePosition 
 const maxScheduledStarts = 100
 
 // dueTimes returns the times from first until now that get a run, and the position after them.
-func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time, busy []period) (due []time.Time, p schedulePosition) {
+func (s *schedule) dueTimes(r *run, first time.Time, kind timeKind, now time.Time) (due []time.Time, p schedulePosition) {
 	s.mu.Lock()
 	seenPausedAt := s.seenPausedAt
 	s.mu.Unlock()
@@ -124,8 +124,9 @@ func (s *schedule) dueTimes(first time.Time, kind timeKind, now time.Time, busy 
 		p = s.positionAt(at)
 		// A time had an engine if one started before the next time. Of the times before that start, only the last qualifies.
 		hadEngine := p.next.After(s.activeSince) ||
-			slices.ContainsFunc(busy, func(b period) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
-		if isLatest := !p.isDue(now); isLatest || s.catchesUpOn(at, now) || at.After(seenPausedAt) && hadEngine {
+			slices.ContainsFunc(r.BusyPeriods, func(b period) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
+		wasActive := at.After(seenPausedAt) && p.next.After(r.StartedAt.Truncate(time.Second)) // RestartSchedule sets StartedAt
+		if isLatest := !p.isDue(now); isLatest || s.catchesUpOn(at, now) || wasActive && hadEngine {
 			due = append(due, at)
 		}
 	}

@@ -21,7 +21,7 @@ var runNotices = map[string]notice{
 	"already asked":  {"Nothing was changed. The run had already been asked to cancel.", false},
 	"nothing failed": {"Nothing was changed. The run has no failed or dead-lettered work.", false},
 
-	"schedule restarted":            {"The schedule was restarted. It continues with its next time.", true},
+	"schedule restarted":            {"The schedule was restarted.", true},
 	"schedule restarted but paused": {"The schedule was restarted, but starts no runs until it is resumed.", true},
 	"schedule not stopped":          {"Nothing was changed. The schedule is not stopped.", false},
 	"schedule paused 1":             {"The schedule was paused.", true},

@@ -122,7 +122,7 @@ var subcommandHelpDetails = map[string]string{
 	"schedules": `  The state is active, stopped, blocked, paused, overdue, or held_up by an
   unfinished run. It implies -flow. See also "help schedules restart".
 `,
-	"schedules restart": "  The times that have passed get no run. To end a pause, use resume.\n",
+	"schedules restart": "  The latest missed time gets a run, and so do those within CatchUp.\n  To end a pause, use resume.\n",
 	"doctor": `  It checks the execution store, the outbox and every queue that it finds.
   With -flow or -queue, it checks only that queue.
 `,

@@ -130,7 +130,7 @@ func restartScheduleCommand(*flag.FlagSet) commandFunc {
 		}
 		c := plannedChange{
 			commandName: "schedules restart", singularNoun: "schedule", pluralNoun: "schedules", doneCount: new(atomic.Int64),
-			effectDescription: "be restarted, without runs for the times that have passed",
+			effectDescription: "be restarted, with runs for the latest missed time and those within CatchUp",
 			perform: func(ctx context.Context) (int64, error) {
 				if err := x.engine.RestartSchedule(ctx, s.Name); err != nil {
 					return 0, err

@@ -111,7 +111,7 @@ func TestDoctorAndMonitorAgreeOnSchedules(t *testing.T) {
 		t.Run(c.state, func(t *testing.T) {
 			t.Parallel()
 			s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
-			s.order.Schedule("sync", func(last time.Time) time.Time { return last.Add(24 * time.Hour) }, func(time.Time) string { return "ok" })
+			s.order.Schedule("sync", func(last time.Time) time.Time { return last.Add(2 * time.Hour) }, func(time.Time) string { return "ok" })
 			s.startInPast(t)
 			c.stage(t, s)
 			finding := s.requireSchedule(t, c.state, exitProblemFound)

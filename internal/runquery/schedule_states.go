@@ -62,7 +62,7 @@ func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []Checke
 	}
 	for _, s := range schedules {
 		c := CheckedSchedule{Schedule: s, WaitsFor: s.awaitedRun}
-		// The chosen time outlasts a restart and the removal of SkipOverlap, but the last time has a run then.
+		// The chosen time outlasts the removal of SkipOverlap, but the last time has a run then.
 		if _, hasLastRun := runs[s.lastRun()]; c.WaitsFor == "" && !hasLastRun {
 			c.WaitsFor = s.chosenRun
 		}
@@ -77,8 +77,11 @@ func (s Schedule) lastRun() string { return runformat.ScheduledRunID(s.Name, s.L
 
 // DueAt returns when an engine should next execute the schedule, or zero if that is unknown.
 func (s Schedule) DueAt() time.Time {
-	if s.Next.IsZero() && s.Status == runformat.Running { // after a restart, no engine has computed the next time yet
+	switch {
+	case s.Next.IsZero() && s.Status == runformat.Running: // no engine has computed the next time yet
 		return s.UpdatedAt
+	case !s.Next.IsZero() && s.Next.Before(s.StartedAt): // that time passed before a restart
+		return s.StartedAt
 	}
 	return s.Next
 }

@@ -79,7 +79,7 @@ func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 	if s.Err != nil {
 		return s, true
 	}
-	if chosen := state.ChosenTime; !chosen.IsZero() && chosen.Before(s.Last) && !s.Last.Equal(state.StartedAt.Truncate(time.Second)) {
+	if chosen := state.ChosenTime; !chosen.IsZero() && chosen.Before(s.Last) {
 		s.chosenRun = runformat.ScheduledRunID(s.Name, chosen)
 	}
 	for name, call := range state.Calls {

@@ -75,6 +75,7 @@ func TestRestartedScheduleIsNotHeldUp(t *testing.T) {
 	scheduleEndlessRuns(f.e, "report", flow.ScheduleOptions{})
 	f.clock.RunFor(t, 90*time.Minute, f.e)
 	require.NoError(t, f.e.Terminate(t.Context(), "schedule report", ""))
+	f.clock.Advance(3 * time.Hour)
 	require.NoError(t, f.e.RestartSchedule(t.Context(), "report"))
 	require.Equal(t, []string{"active"}, f.scheduleStates(f.clock.Now()))
 	require.Equal(t, []string{"overdue!"}, f.scheduleStates(f.clock.Now().Add(time.Hour)), "no engine has picked it up")
