@@ -90,6 +90,8 @@ type Engine struct {
 	nextHourlyWork   time.Time
 	drainTalliedAt   time.Time // by the system's clock
 	scanned          scanProgress
+
+	hasIndexWaitExpired bool // see maxIndexWaitAfterDrain
 }
 
 type support = hook.FlowSupport[mongostore.Store, mongostore.Config]

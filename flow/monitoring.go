@@ -33,17 +33,18 @@ func (e *Engine) tally(ctx context.Context) {
 	}
 }
 
-// maxIndexWaitAfterDrain bounds the wait for a build, which the server then continues alone.
+// maxIndexWaitAfterDrain bounds the wait for a build, which the server then continues alone. Later calls of Drain do not wait.
 const maxIndexWaitAfterDrain = 5 * time.Second
 
 // serveMonitorsAfterDrain is for the programs that never call Run. A custom clock indicates a test, which needs no tally.
 func (e *Engine) serveMonitorsAfterDrain(ctx context.Context) {
-	if e.lacksRunIndexes.Load() && ctx.Err() == nil {
+	if e.lacksRunIndexes.Load() && !e.hasIndexWaitExpired && ctx.Err() == nil {
 		buildCtx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // the server would abort the build at a deadline
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()
 		defer time.AfterFunc(maxIndexWaitAfterDrain, cancel).Stop()
 		e.buildDeferredIndexes(buildCtx)
+		e.hasIndexWaitExpired = buildCtx.Err() != nil && ctx.Err() == nil
 	}
 	if !e.root.HasCustomClock() && time.Since(e.drainTalliedAt) >= tallyInterval && e.hasFinishedRuns.Swap(false) {
 		e.drainTalliedAt = time.Now()

@@ -50,6 +50,24 @@ func TestUpgradeExecutesRunsWhileTheNewIndexesBuild(t *testing.T) {
 	pollUntil(f, "the indexes exist", func() bool { return !lacksIndexes() })
 }
 
+func TestOnlyOneDrainWaitsForTheNewIndexes(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits until Drain leaves the build to the server")
+	f := &fixture{t: t, server: mongotest.Standalone(t)}
+	f.client, f.db = f.server.Database(t)
+	require.NoError(t, f.engineOn(f.client, mongostore.Config{}, flow.Options{}).Store().Setup(t.Context()))
+	proxy, built := mongotest.NewProxy(t, f.server.Addr(t)), make(chan struct{})
+	defer close(built)
+	proxy.OnRequest(mongotest.Always(mongotest.Hold(built), "createIndexes"))
+	e := f.engineOn(f.server.Client(t, mongotest.Through(proxy)), mongostore.Config{}, flow.Options{})
+	start(f, registerProcedure(e, "w", func(*flow.Context) error { return nil }), "r", 0)
+
+	f.drain(e)
+	f.drain(e)
+
+	require.LessOrEqual(t, proxy.Seen("createIndexes"), 1)
+}
+
 func TestDrainTalliesTheRunsThatHaveFinished(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{})
