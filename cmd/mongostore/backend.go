@@ -51,6 +51,7 @@ type pendingOrDeadEntry struct {
 	Type      string `json:"type,omitempty"`
 	Key       string `json:"key,omitempty"`
 	Status    string `json:"status,omitempty"`  // of a delivery or a run
+	Call      string `json:"call,omitempty"`    // set only for a run: its failing call; Target has all its pending calls
 	Failing   *bool  `json:"failing,omitempty"` // set only for a run: whether it counts in flow.Stats.Failing
 
 	Attempts     int             `json:"attempts"`
@@ -85,10 +86,10 @@ func (e pendingOrDeadEntry) withoutPayload() pendingOrDeadEntry {
 func (e pendingOrDeadEntry) statusSummary(a *app) string {
 	var words []string
 	switch {
-	case e.Kind == "run" && e.Target == runformat.BlockedCall:
+	case e.Kind == "run" && e.Call == runformat.BlockedCall:
 		words = append(words, "blocked")
 	case e.Kind == "run":
-		words = append(words, "retrying at "+shellQuoteID(e.Target))
+		words = append(words, "retrying at "+shellQuoteID(e.Call))
 	case e.Target != "" && e.Kind != "timer": // a timer's Target is its name, which the printed ID already contains
 		words = append(words, "for "+shellQuoteID(e.Target))
 	}

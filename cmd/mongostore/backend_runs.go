@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"iter"
@@ -38,10 +39,15 @@ func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
 	return s, err
 }
 
-// stuckEntries yields the failing runs, then the stuck entries, and then the runs that are retrying but not yet failing.
+// stuckEntries yields the stuck entries, then the failing runs, and then the runs that are retrying but not yet failing.
 // It reads the runs once, so that none is missed while it begins to count as failing.
 func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error] {
 	return func(yield func(pendingOrDeadEntry, error) bool) {
+		for e, err := range r.executionBackend.stuckEntries(ctx) {
+			if !yield(e, err) {
+				return
+			}
+		}
 		var recent []pendingOrDeadEntry
 		now := r.Now()
 		for row, err := range r.runQueries().AllRetrying(ctx) {
@@ -55,11 +61,6 @@ func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEnt
 				return
 			}
 		}
-		for e, err := range r.executionBackend.stuckEntries(ctx) {
-			if !yield(e, err) {
-				return
-			}
-		}
 		withoutErrors(recent)(yield)
 	}
 }
@@ -67,8 +68,8 @@ func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEnt
 func entryFromRetryingRun(row runquery.Row, isFailing bool) pendingOrDeadEntry {
 	f := row.Failure
 	e := pendingOrDeadEntry{
-		ID: row.ID, Kind: "run", Execution: row.ID, Target: f.Call, Status: row.Status, Failing: &isFailing,
-		Attempts: f.Attempts, Error: f.Error, FailingSince: f.Since, PausedAt: row.PausedAt,
+		ID: row.ID, Kind: "run", Execution: row.ID, Status: row.Status, Call: f.Call, Failing: &isFailing,
+		Target: cmp.Or(row.ActivePath, f.Call), Attempts: f.Attempts, Error: f.Error, FailingSince: f.Since, PausedAt: row.PausedAt,
 	}
 	if row.Status == runformat.Retrying {
 		e.DueAt = f.RetryAt

@@ -123,7 +123,7 @@ func TestToolsAgreeThroughoutAnOutage(t *testing.T) {
 	go func() { _, err := s.engine.Drain(t.Context()); drained <- err }()
 	<-began
 	s.requireAgreement(t, blocked, failing, recent)
-	s.requireRun(t, "stuck -queue mail -json", exitOK, `"target":"step model","status":"RUNNING","failing":true`)
+	s.requireRun(t, "stuck -queue mail -json", exitOK, `"target":"step model","status":"RUNNING","call":"step model","failing":true`)
 	s.stdin = s.requireRun(t, "stuck -queue mail -ids", exitOK).out
 	for _, line := range []string{"retry -", "resume -", "retry -all"} {
 		s.requireRun(t, line+" -queue mail", exitDryRun, "4 runs in database")
@@ -136,6 +136,25 @@ func TestToolsAgreeThroughoutAnOutage(t *testing.T) {
 	require.NoError(t, <-drained)
 	s.drain(t)
 	s.requireAgreement(t, nil, nil, nil)
+}
+
+func TestStuckRunHasAllPendingCallsAsItsTarget(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
+	w := flow.Register(s.engine, "ask", func(c *flow.Context, _ int) (int, error) {
+		return 0, flow.Parallel(c,
+			func(c *flow.Context) error { return flow.Sleep(c, "rest", 24*time.Hour) },
+			func(c *flow.Context) error {
+				return flow.Do(c, "model", func(context.Context) error { return errors.New("503") })
+			})
+	})
+	_, err := w.Start(t.Context(), "a", 0)
+	require.NoError(t, err)
+	s.startInPast(t)
+
+	row := s.requireRun(t, "stuck -flow -json", exitOK).jsonLines(t)[0]
+	require.Regexp(t, "^sleep .*rest, step .*model$", row["target"])
+	require.Regexp(t, "^step .*model$", row["call"])
 }
 
 func TestShowPrintsStepsInProgress(t *testing.T) {
