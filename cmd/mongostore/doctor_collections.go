@@ -20,6 +20,7 @@ func checkDatabaseHasStore(ctx context.Context, x *checkup) error {
 		return err
 	}
 	if err := x.findQueues(ctx); err != nil {
+		x.skipRemainingChecks = len(x.requiredCollections()) == 0 && len(x.queues) == 0
 		return err
 	}
 	if x.hasExecutionsCollection() && !x.useOutbox || x.hasOutbox() || len(x.queues) > 0 {

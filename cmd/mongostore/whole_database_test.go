@@ -142,3 +142,16 @@ func TestLongWaitAndHoldersAreNamed(t *testing.T) {
 	require.Regexp(t, `HOLDS A SLOT\n  acme +a1\n  bolt +b1\n`, s.paste(t, note).out)
 	s.requireRun(t, "limits imports -json", exitOK, `"slots":[{"run":"a1","key":"acme"},{"run":"b1","key":"bolt"}]`)
 }
+
+func TestDoctorReportsThatItCannotFindTheQueues(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
+	cluster := mongotest.Start(t, mongotest.Options{})
+	client := cluster.Client()
+	s := &fixture{uri: cluster.URI(), client: client, db: client.Database("shop")}
+	require.NoError(t, s.db.CreateCollection(t.Context(), "flow_executions"))
+	const maxTimeMSExpired = 50
+	mongotest.FailCommand(t, client, mongotest.FailPoint{Commands: []string{"find"}, ErrorCode: maxTimeMSExpired, AppName: driverAppName})
+
+	s.requireRun(t, "doctor", exitProblemFound, "BAD")
+}
