@@ -108,7 +108,7 @@ func (x *checkup) noteMissingRunIndexes(ctx context.Context) error {
 	isLacking, err := runs.runQueries().LacksIndexes(ctx)
 	if isLacking {
 		x.addFinding(severityNote, x.dbName+"."+x.names.executions+" lacks indexes for monitoring, or is still building them, "+
-			"so runs may not be listed by start time, or counted as failing during a retry", "run "+x.setupCommandFor(false, ""))
+			"so runs may not be listed by start time, or counted as failing while they wait for a slot", "run "+x.setupCommandFor(false, ""))
 	}
 	return err
 }

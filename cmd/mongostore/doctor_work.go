@@ -85,7 +85,7 @@ func (x *checkup) reportCounts(s storeStats, storeFlag string) {
 		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors; after a fix, `mongostore retry"+storeFlag+" -all -yes` ends the backoffs")
 	}
 	if n := s.countByName("retrying") - s.countByName("failing"); n > 0 {
-		x.addFinding(severityNote, pluralize(n, "run is", "runs are")+" retrying a step that began to fail recently",
+		x.addFinding(severityNote, pluralize(n, "run is", "runs are")+" retrying, but not counted as failing",
 			"run `mongostore stuck"+storeFlag+"` to see the errors")
 	}
 	if n := s.countByName("paused"); n > 0 {

@@ -119,7 +119,7 @@ var subcommandHelpDetails = map[string]string{
   outlasts deploys. A lower quota stops no run or step that has a slot.
   Example: mongostore limits set imports -key acme -concurrency 10 -yes
 `,
-	"schedules": `  The state is active, stopped, blocked, paused, overdue, or held_up by an
+	"schedules": `  States include active, stopped, blocked, paused, overdue, and held_up by an
   unfinished run. It implies -flow. See also "help schedules restart".
 `,
 	"schedules restart": "  The latest missed time gets a run, and so do those within CatchUp.\n  To end a pause, use resume.\n",
@@ -129,7 +129,7 @@ var subcommandHelpDetails = map[string]string{
 	"monitor": `  It shows the execution store, the outbox and every queue that it finds, also
   later. With -outbox, -flow or -queue, it shows only that part.
 `,
-	"stuck": `  With -flow, it first lists the failing runs: those that are blocked, or have a
+	"stuck": `  With -flow, it also lists the failing runs: those that are blocked, or have a
   step that has been failing for StuckAfter. Other retrying runs come last.
 `,
 	"limits repair": "  It reads every run of the queue, and is safe while the application runs.\n",

@@ -137,7 +137,7 @@ func TestDoctorOnQueue(t *testing.T) {
 	require.Empty(t, s.doctorFindings(t))
 
 	s.start(t, "retry")
-	const note = "1 run is retrying a step that began to fail recently: run `mongostore stuck -queue slow` to see the errors\n"
+	const note = "1 run is retrying, but not counted as failing: run `mongostore stuck -queue slow` to see the errors\n"
 	require.Equal(t, map[any]string{"note": note}, s.doctorFindings(t))
 
 	earlier, err := flow.New(s.setUpStore(t, mongostore.Config{Clock: mongostoretest.NewClock(time.Now().Add(-time.Hour))}), flow.Options{Queue: "slow"})

@@ -30,7 +30,7 @@ func (a *app) newStuckPrinter() func(pendingOrDeadEntry) {
 	separator, hasHeading := "", false
 	return func(e pendingOrDeadEntry) {
 		if e.Failing != nil && !*e.Failing && !hasHeading {
-			a.printf("%sretrying for less than StuckAfter, so not counted as failing:\n", separator)
+			a.printf("%sretrying, but not counted as failing:\n", separator)
 			hasHeading = true
 		}
 		e.print(a)
