@@ -13,6 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // This file has the admin queries for leased, paused, recently finished and blocked executions. Leases are not indexed,
@@ -144,12 +145,14 @@ func (q adminQueries) RecentlyFinished(ctx context.Context, after string, limit 
 const maxDescendantDepth = 10
 
 // FindBlockedDescendants returns up to limit blocked descendants (children, grandchildren and so on) of an execution. A
-// descendant is blocked if it has a dead letter, is stuck or paused, or has blockedStatus, unless that is empty. Those
-// with dead letters come first, then the closest generations.
+// descendant is blocked if it has a dead letter, is stuck or paused, or is a retrying run; isRetrying is nil
+// unless the store holds runs. Those with dead letters come first, then the closest generations.
 //
 // The bool is false if there may be more. The search ends after 1,000 descendants or ten generations. It then reads up
 // to 1,000 executions each that have dead letters, are stuck or are paused, and adds those whose parent it has found.
-func (q adminQueries) FindBlockedDescendants(ctx context.Context, id, blockedStatus string, limit int) ([]*Inspection, bool, error) {
+func (q adminQueries) FindBlockedDescendants(
+	ctx context.Context, id string, isRetrying func(*Inspection) bool, limit int,
+) ([]*Inspection, bool, error) {
 	if err := validateRequiredText("id", id); err != nil {
 		return nil, false, err
 	}
@@ -157,15 +160,17 @@ func (q adminQueries) FindBlockedDescendants(ctx context.Context, id, blockedSta
 	if err != nil {
 		return nil, false, wrapDriverError("list the descendants of", id, err)
 	}
-	has := func(doc bson.Raw, field string) bool { return doc.Lookup(field).Type != 0 }
-	isBlocked := func(status string) bool { return status != "" && status == blockedStatus }
+	has := func(doc bson.Raw, path ...string) bool { return doc.Lookup(path...).Type != 0 }
+	mayRetry := func(doc bson.Raw) bool {
+		return has(doc, "run", "failing") || rawbson.String(doc.Lookup("status")) == runformat.Retrying
+	}
 	var found []*Inspection
 	var dead, others []string
 	for _, doc := range docs {
 		switch {
 		case has(doc, "dead_at"):
 			dead = append(dead, rawbson.String(doc.Lookup("_id")))
-		case has(doc, "stuck_at"), has(doc, "paused_at"), isBlocked(rawbson.String(doc.Lookup("status"))):
+		case has(doc, "stuck_at"), has(doc, "paused_at"), isRetrying != nil && mayRetry(doc):
 			others = append(others, rawbson.String(doc.Lookup("_id")))
 		}
 	}
@@ -178,7 +183,7 @@ func (q adminQueries) FindBlockedDescendants(ctx context.Context, id, blockedSta
 		case errors.Is(err, ErrNotFound) || errors.Is(err, ErrInvalid):
 		case err != nil:
 			return nil, false, err
-		case len(in.Dead) > 0 || in.Stuck != nil || !in.Summary.PausedAt.IsZero() || isBlocked(in.Summary.Status):
+		case len(in.Dead) > 0 || in.Stuck != nil || !in.Summary.PausedAt.IsZero() || isRetrying != nil && isRetrying(in):
 			found = append(found, in)
 		}
 	}

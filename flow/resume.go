@@ -67,6 +67,11 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 	case isFinished(r.Status):
 		return e.resumeFinished(ctx, e.queue, r)
 	}
+	return e.retryNow(ctx, id)
+}
+
+// retryNow implements runquery.RetryNow.
+func (e *Engine) retryNow(ctx context.Context, id string) error {
 	return e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
 		if isFinished(r.Status) {
 			return r.finishedError()

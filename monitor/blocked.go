@@ -33,7 +33,7 @@ func (m *monitor) readBlockedDescendants(r *pageRequest, id string) (b blockedDe
 	return b, err
 }
 
-// readBlockedRuns adds the runs that readBlockedDescendants misses: those in other queues, and those that are RUNNING a retry.
+// readBlockedRuns adds the runs in other queues, which readBlockedDescendants misses.
 func (m *monitor) readBlockedRuns(r *pageRequest, f *family) (b blockedDescendants, err error) {
 	if len(f.found) == 0 {
 		return b, nil
@@ -90,7 +90,7 @@ func describeBlockage(d *mongostore.Inspection) (problem, cause string) {
 	case why.Stuck != nil:
 		problem, cause = "is stuck", causeOfStuck(*why.Stuck)
 	case why.IsRetrying:
-		problem, cause = "is retrying", d.Summary.Outcome
+		problem, cause = "is retrying", why.RetryError
 	default:
 		return "is paused", ""
 	}

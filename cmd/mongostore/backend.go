@@ -66,6 +66,8 @@ type pendingOrDeadEntry struct {
 	Content      json.RawMessage `json:"content,omitempty"` // the event's payload, or the child execution's input
 
 	storeEntry mongostore.Entry
+
+	isDeadLetteredRun bool
 }
 
 // withoutPayload drops the entry's payload and error text, to save memory when many entries are requeued.

@@ -3,10 +3,8 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"iter"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
@@ -68,18 +66,11 @@ func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEnt
 func entryFromRetryingRun(row runquery.Row, isFailing bool) pendingOrDeadEntry {
 	f := row.Failure
 	e := pendingOrDeadEntry{
-		ID: row.ID, Kind: "run", Execution: row.ID, Status: row.Status, Call: f.Call, Failing: &isFailing,
+		ID: row.ID, Kind: "run", Execution: row.ID, Status: row.Status, Call: f.Call, Failing: &isFailing, isDeadLetteredRun: row.IsDeadLettered,
 		Target: cmp.Or(row.ActivePath, f.Call), Attempts: f.Attempts, Error: f.Error, FailingSince: f.Since, PausedAt: row.PausedAt,
 	}
 	if row.Status == runformat.Retrying {
 		e.DueAt = f.RetryAt
 	}
 	return e
-}
-
-// isRetrying reports whether a run is blocked or has a step to retry. Unlike its status, that holds during a retry too.
-func isRetrying(run *mongostore.Inspection) bool {
-	var s runformat.State
-	_ = json.Unmarshal(run.Data, &s) // Summary.Err reports damage
-	return run.Summary.Status == runformat.Retrying || run.Summary.FinishedAt.IsZero() && s.RetriedCall(s.Failing.Call).Attempts > 0
 }

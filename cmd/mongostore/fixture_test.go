@@ -21,6 +21,8 @@ func TestMain(m *testing.M) { mongotest.Main(m) }
 
 // fixture is a test database and the environment in which the command runs against it.
 type fixture struct {
+	onLog func(stderr string) // the command waits for it
+
 	uri             string
 	client          *mongo.Client
 	db              *mongo.Database
@@ -63,7 +65,7 @@ func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput fun
 	if s.db != nil {
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}
-	out, errs := &mongotest.LogBuffer{OnWrite: onOutput}, &mongotest.LogBuffer{}
+	out, errs := &mongotest.LogBuffer{OnWrite: onOutput}, &mongotest.LogBuffer{OnWrite: s.onLog}
 	w := processEnvironment{stdin: strings.NewReader(s.stdin), stdout: out, stderr: errs, terminalColumns: s.terminalColumns, stderrIsTerminal: s.terminalColumns > 0, getenv: func(name string) string { return env[name] }, now: s.now}
 	if w.now == nil {
 		w.now = time.Now

@@ -86,11 +86,11 @@ func (x *executionBackend) reindexTickets(ctx context.Context, id string, wasRep
 		return false, err
 	}
 	a := x.app
-	if len(in.Dead) > 0 { // Resume would requeue them instead
+	if len(in.Dead) > 0 {
 		a.logf("%s has dead letters, and may not get a slot until %s", a.nameItem(id), a.suggest("resume", id))
 		return false, nil
 	}
-	if err := x.engine.Resume(ctx, id); errors.Is(err, flow.ErrFinished) {
+	if err := retrierOf(x.engine)(ctx, id); errors.Is(err, flow.ErrFinished) {
 		return false, nil
 	} else if err != nil {
 		return false, err

@@ -104,9 +104,11 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	switch {
 	case s.Err != nil:
 		return nil, s.Err
-	case admin.HasFailedWork(in), isRetrying(in) && s.Status != runformat.Waiting:
+	case len(in.Dead) > 0, admin.EndedWithFailedCall(in.Data):
 		return x.resumeRun(s.ID), nil
-	case isRetrying(in):
+	case admin.IsRetrying(in) && s.Status != runformat.Waiting:
+		return x.retryRun(s.ID), nil
+	case admin.IsRetrying(in):
 		return nil, needsNoChange(name+" is neither paused nor in a backoff", x.explainWait(in))
 	case s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")
@@ -117,11 +119,16 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 }
 
 func (x *executionBackend) resumeRun(id string) itemChange {
-	return x.app.changeByID(func(ctx context.Context, id string) (bool, error) {
-		err := x.engine.Resume(ctx, id)
+	return x.app.changeByID(forUnfinishedRun(x.engine.Resume), id, cannotChange(x.app.nameItem(id)+" has finished meanwhile", ""))
+}
+
+// forUnfinishedRun adapts a method of the engine for changeByID.
+func forUnfinishedRun(method func(context.Context, string) error) func(context.Context, string) (bool, error) {
+	return func(ctx context.Context, id string) (bool, error) {
+		err := method(ctx, id)
 		if errors.Is(err, flow.ErrFinished) {
 			return false, nil
 		}
 		return true, err
-	}, id, cannotChange(x.app.nameItem(id)+" has finished meanwhile", ""))
+	}
 }

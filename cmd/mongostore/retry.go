@@ -6,8 +6,11 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -36,7 +39,7 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 		return err
 	}
 	set, seen := &changeSet{app: a}, map[string]bool{}
-	var paused, active, interrupted int
+	var paused, dead, active, interrupted int
 	var runs []pendingOrDeadEntry
 	for e, err := range filterByCause(labelRunningEntries(store.stuckEntries(ctx)), cause) {
 		switch {
@@ -44,6 +47,8 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 			return err
 		case !e.PausedAt.IsZero():
 			paused++
+		case e.isDeadLetteredRun && e.Status != runformat.Retrying:
+			dead++
 		case e.Kind == "run" && e.Status != runformat.Waiting: // a WAITING run needs a slot, and has no backoff
 			runs = append(runs, e)
 		case e.LeasedUntil.After(a.now()) || !e.DueAt.After(a.now()):
@@ -61,12 +66,15 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 			set.changes = append(set.changes, store.retryNow(run))
 		}
 	}
-	if cause != "" && len(set.changes)+paused+active+interrupted == 0 {
+	if cause != "" && len(set.changes)+paused+dead+active+interrupted == 0 {
 		return &exitError{exitNotFound, "no failing work matches", "run `mongostore " + a.withStore("stuck -causes") + "` to list the causes"}
 	}
 	singular, plural := a.itemNouns()
 	if paused > 0 {
 		a.logf("skipping %s: see `mongostore %s`", pluralize(paused, "paused "+singular, "paused "+plural), a.withQueue("list -paused"))
+	}
+	if dead > 0 {
+		a.logf("skipping %s: see `mongostore %s`", pluralize(dead, "dead-lettered run", "dead-lettered runs"), a.withQueue("dead"))
 	}
 	if active > 0 {
 		a.logf("skipping %s already due or in progress", pluralize(active, singular+" that is", plural+" that are"))
@@ -92,10 +100,19 @@ func (a *app) alreadyInProgress(id string) error {
 }
 
 func (x *executionBackend) retryNow(e pendingOrDeadEntry) itemChange {
-	if e.Kind == "run" {
+	switch {
+	case e.isDeadLetteredRun: // the timer of its backoff was buried
 		return x.resumeRun(e.ID)
+	case e.Kind == "run":
+		return x.retryRun(e.ID)
 	}
 	return x.app.changeByID(x.RetryNow, e.Execution, x.app.notBackingOff(e.Execution))
+}
+
+var retrierOf = hook.Lookup[flow.Engine, flow.Engine, runquery.RetryNow]().OfStore
+
+func (x *executionBackend) retryRun(id string) itemChange {
+	return x.app.changeByID(forUnfinishedRun(retrierOf(x.engine)), id, needsNoChange(x.app.nameItem(id)+" has finished meanwhile", ""))
 }
 
 func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, error) {
@@ -104,8 +121,8 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 	switch {
 	case !in.Summary.PausedAt.IsZero():
 		return nil, cannotChange(a.nameItem(id)+" is paused", "use "+a.suggest("resume", id))
-	case in.LeasedUntil.After(now) && x.engine != nil && isRetrying(in): // another step may be in a backoff
-		return x.resumeRun(id), nil
+	case in.LeasedUntil.After(now) && x.engine != nil && admin.IsRetrying(in): // another step may be in a backoff
+		return x.retryRun(id), nil
 	case in.LeasedUntil.After(now):
 		return nil, a.alreadyInProgress(id)
 	case hasDueEntry: // only the store can tell whether the entry is in a backoff
@@ -115,8 +132,8 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 		return x.retryNow(pendingOrDeadEntry{Execution: id}), nil
 	case len(in.Dead) > 0:
 		return nil, cannotChange(a.nameItem(id)+" has dead letters, which are not retried", "use "+a.suggestForDeadLetters("requeue", id))
-	case x.engine != nil && isRetrying(in) && in.Summary.Status != runformat.Waiting:
-		return x.resumeRun(id), nil
+	case x.engine != nil && admin.IsRetrying(in) && in.Summary.Status != runformat.Waiting:
+		return x.retryRun(id), nil
 	case x.engine != nil && admin.EndedWithFailedCall(in.Data):
 		return nil, cannotChange(a.nameItem(id)+" has finished as FAILED", "to reopen it, use "+a.suggest("resume", id))
 	}

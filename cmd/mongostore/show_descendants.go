@@ -31,7 +31,7 @@ func (a *app) newBlockedDescendant(in *mongostore.Inspection) blockedDescendant 
 		e := entryFromStuckReport(*why.Stuck)
 		b.Entry, b.Error = e.ID, e.Error
 	} else if a.useFlow && why.IsRetrying {
-		b.Error = s.Outcome
+		b.Error = why.RetryError
 	}
 	switch {
 	case why.IsPaused:

@@ -2,7 +2,9 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"slices"
 
@@ -16,6 +18,17 @@ var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSup
 // HasFailedWork reports whether flow.Engine.Resume has anything to retry.
 func HasFailedWork(run *mongostore.Inspection) bool {
 	return len(run.Dead) > 0 || run.Summary.Status == runformat.Retrying || EndedWithFailedCall(run.Data)
+}
+
+// IsRetrying reports whether a run is blocked or has a step to retry. Unlike its status, that holds during a retry too.
+func IsRetrying(run *mongostore.Inspection) bool {
+	return run.Summary.Status == runformat.Retrying || run.Summary.FinishedAt.IsZero() && retriedCall(run).Attempts > 0
+}
+
+func retriedCall(run *mongostore.Inspection) runformat.CallState {
+	var s runformat.State
+	_ = json.Unmarshal(run.Data, &s) // Summary.Err reports damage
+	return s.RetriedCall(s.Failing.Call)
 }
 
 // EndedWithFailedCall reports whether a run is FAILED with the error of a step or child that flow.Engine.Resume can
@@ -53,11 +66,11 @@ func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.
 // BlockedDescendants returns up to limit descendants of an execution that have a dead letter, are stuck or paused,
 // or are retrying runs. complete is false if there may be more.
 func (e *Executions) BlockedDescendants(ctx context.Context, id string, limit int) (_ []*mongostore.Inspection, complete bool, _ error) {
-	blockedStatus := ""
+	var isRetrying func(*mongostore.Inspection) bool
 	if origin, _ := e.Origin(); origin != nil {
-		blockedStatus = runformat.Retrying
+		isRetrying = IsRetrying
 	}
-	return e.FindBlockedDescendants(ctx, id, blockedStatus, limit)
+	return e.FindBlockedDescendants(ctx, id, isRetrying, limit)
 }
 
 // Blockage holds all conditions that keep an execution from making progress. Several can hold at once.
@@ -65,11 +78,15 @@ type Blockage struct {
 	Dead                 *mongostore.DeadLetter // the first one
 	Stuck                *mongostore.Stuck
 	IsPaused, IsRetrying bool
+	RetryError           string // set if IsRetrying
 }
 
 // BlockageOf explains a result of BlockedDescendants.
 func BlockageOf(in *mongostore.Inspection) Blockage {
-	b := Blockage{Stuck: in.Stuck, IsPaused: !in.Summary.PausedAt.IsZero(), IsRetrying: in.Summary.Status == runformat.Retrying}
+	b := Blockage{Stuck: in.Stuck, IsPaused: !in.Summary.PausedAt.IsZero(), IsRetrying: IsRetrying(in)}
+	if b.IsRetrying {
+		b.RetryError = cmp.Or(in.Summary.Outcome, retriedCall(in).Error)
+	}
 	if len(in.Dead) > 0 {
 		b.Dead = &in.Dead[0]
 	}

@@ -21,6 +21,10 @@ type Target struct {
 // may be called more than once. Package flow registers it with package hook.
 type CancelIf func(ctx context.Context, id string, check func(workflow, status string, state *runformat.State) error) error
 
+// RetryNow is flow.Engine.Resume, but it neither requeues dead letters nor reopens a run that has failed since the caller read it.
+// Package flow registers it with package hook.
+type RetryNow func(ctx context.Context, id string) error
+
 // FindTargets returns the runs with these IDs that exist, by ID. The server searches each snapshot, which may be too large to
 // fetch. The patterns cannot match inside a string, where quotes are escaped.
 func (q *Queue) FindTargets(ctx context.Context, ids []string) (map[string]Target, error) {

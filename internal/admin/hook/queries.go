@@ -77,7 +77,7 @@ type ActivityQueries[Summary, Entry, Page, Inspection any] interface {
 	InProgress(ctx context.Context, limit int) (leased []Leased[Summary, Entry], complete bool, err error)
 	Paused(ctx context.Context, limit int) ([]Summary, error)
 	RecentlyFinished(ctx context.Context, cursor string, limit int) (*Page, error)
-	FindBlockedDescendants(ctx context.Context, id, blockedStatus string, limit int) (found []*Inspection, complete bool, err error)
+	FindBlockedDescendants(ctx context.Context, id string, isRetrying func(*Inspection) bool, limit int) ([]*Inspection, bool, error)
 }
 
 // Leased is an execution that a relay is working on.

@@ -10,6 +10,7 @@ import (
 
 func init() {
 	hook.Register(hook.Provider[Engine, Engine, runquery.CancelIf]{OfStore: func(e *Engine) runquery.CancelIf { return e.cancelIf }})
+	hook.Register(hook.Provider[Engine, Engine, runquery.RetryNow]{OfStore: func(e *Engine) runquery.RetryNow { return e.retryNow }})
 }
 
 // cancelIf implements runquery.CancelIf. After a separate check, Cancel could reach a new run with the same ID.
