@@ -3,14 +3,13 @@ package flow
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // RestartSchedule continues a schedule that Cancel or Terminate has stopped. name is the one that was passed to Schedule; this
-// engine need not have the schedule. The times that have passed meanwhile count as missed: the latest gets a run, and so do
+// engine need not have the schedule. The past times that have no run yet count as missed: the latest gets a run, and so do
 // those within ScheduleOptions.CatchUp. If the schedule is not stopped, RestartSchedule does nothing. It does not end a pause;
 // use the Resume method of Engine.Store for that.
 //
@@ -35,12 +34,12 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 			return errUnchanged
 		}
 		replaced = r.generationID()
-		h, err := e.checkpoints.readHistory(ctx, replaced, nil)
+		planned, since, err := e.readPlan(ctx, r, last)
 		if err != nil {
 			return err
 		}
 		fresh := e.newRun(id, id, r.Input)
-		fresh.Calls = schedulePosition{next: plannedTime(last, r.Calls, h.byName)}.calls(e.now())
+		fresh.Calls = schedulePosition{next: planned}.calls(since)
 		fresh.ChosenTime, fresh.ChangedAt = r.ChosenTime, r.ChangedAt
 		return e.replace(ctx, r, ch, fresh)
 	})
@@ -48,17 +47,4 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 		e.afterRerun(ctx, restarted, replaced)
 	}
 	return unlessUnchanged(err)
-}
-
-// callsAfterEnd returns the calls that a finished run keeps. A schedule keeps its plan, so that a restart detects a changed next.
-func (r *run) callsAfterEnd() (kept map[string]callState) {
-	if !runformat.IsSchedule(r.ID, r.DefinitionID) {
-		return nil
-	}
-	for name, call := range r.Calls {
-		if strings.HasPrefix(name, sleepPrefix) {
-			kept = withKey(kept, name, callState{Since: call.Since})
-		}
-	}
-	return kept
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -101,6 +102,66 @@ func TestScheduleThatChangedWhileStoppedSkipsItsEarlierTimes(t *testing.T) {
 		f.clock.RunFor(t, untilDay(f, time.March, 6), deployed)
 
 		require.Equal(t, []string{"report@2024-02-01T00:00:00Z", "report@2024-03-05T00:00:00Z"}, runs.all())
+	})
+}
+
+func TestChangeOfAStoppedScheduleAppliesFromItsFirstDeploy(t *testing.T) {
+	withEachStop(t, testChangeWhileInactive)
+}
+
+func TestChangeOfAPausedScheduleAppliesFromItsFirstDeploy(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		testChangeWhileInactive(t, f, func(e *flow.Engine) {
+			_, err := e.Store().Pause(f.ctx(), "schedule report")
+			require.NoError(t, err)
+		})
+	})
+}
+
+func testChangeWhileInactive(t *testing.T, f *fixture, stop func(*flow.Engine)) {
+	var runs stepJournal
+	deploy := func(month time.Month, day, scheduledDay int) *flow.Engine {
+		f.clock.Advance(untilDay(f, month, day))
+		e := f.engine(flow.Options{Retention: 365 * 24 * time.Hour})
+		flow.Register(e, "report", func(c *flow.Context, at time.Time) (int, error) {
+			return 0, runs.do(c, at.Format("Jan 2"))
+		}).ScheduleWith("report", monthlyOn(scheduledDay), scheduledTime, flow.ScheduleOptions{CatchUp: 365 * 24 * time.Hour})
+		f.drain(e)
+		return e
+	}
+	continueOn := func(e *flow.Engine) {
+		_, err := e.Store().Resume(f.ctx(), "schedule report")
+		require.NoError(t, err)
+		require.NoError(t, e.RestartSchedule(f.ctx(), "report"))
+		f.drain(e)
+	}
+
+	stop(deploy(time.January, 2, 1))
+	deploy(time.January, 6, 5) // before the planned time
+	continueOn(deploy(time.March, 6, 5))
+	require.ElementsMatch(t, []string{"Feb 5", "Mar 5"}, runs.all())
+
+	stop(deploy(time.March, 7, 5))
+	deploy(time.April, 10, 9) // after it
+	continueOn(deploy(time.June, 10, 9))
+	require.ElementsMatch(t, []string{"Feb 5", "Mar 5", "Apr 5", "May 9", "Jun 9"}, runs.all())
+}
+
+func TestRestartScheduleDiscardsADamagedCheckpoint(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var runs stepJournal
+		e := engineWithSchedule(f, &runs, scheduleEvery(time.Hour))
+		f.drain(e)
+		require.NoError(t, e.Cancel(f.ctx(), "schedule report"))
+		f.drain(e)
+		damaged, err := f.client.Database(f.db).Collection("flow_checkpoints").UpdateMany(f.ctx(), bson.M{}, bson.M{"$set": bson.M{"kind": 7}})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, damaged.ModifiedCount)
+
+		require.NoError(t, e.RestartSchedule(f.ctx(), "report"))
+		f.clock.RunFor(t, time.Hour, e)
+
+		require.Equal(t, []string{"report@2024-01-01T01:00:00Z"}, runs.all())
 	})
 }
 

@@ -131,7 +131,7 @@ func (s *schedule) dueTimes(r *run, first time.Time, kind timeKind, now time.Tim
 		}
 	}
 	if kind == timeMissedByOld {
-		due, p = append(due, first), s.skipTimesBeforeChange(first)
+		due, p = append(due, first), s.positionAfter(r, first, kind)
 	} else {
 		advance(first)
 	}

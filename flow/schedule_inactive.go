@@ -1,0 +1,87 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// This file keeps the plan of a stopped or paused schedule current, because no activation does.
+
+// callsAfterEnd returns the calls that a finished run keeps. A schedule keeps its plan, so that a restart detects a changed next.
+func (r *run) callsAfterEnd() (kept map[string]callState) {
+	if !runformat.IsSchedule(r.ID, r.DefinitionID) {
+		return nil
+	}
+	for name, call := range r.Calls {
+		if strings.HasPrefix(name, sleepPrefix) {
+			kept = withKey(kept, name, callState{Since: call.Since})
+		}
+	}
+	return kept
+}
+
+// readPlan returns the result of plannedTime, and when that plan was stored. It ignores damaged checkpoints, because a restart
+// is the remedy for those.
+func (e *Engine) readPlan(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
+	stored, err := e.checkpoints.read(ctx, r.generationID())
+	if err != nil && !errors.Is(err, mongostore.ErrDamaged) {
+		return planned, since, err
+	}
+	checkpoints := map[string]*checkpoint{}
+	for _, cp := range stored {
+		checkpoints[cp.name] = cp
+	}
+	planned = plannedTime(last, r.Calls, checkpoints)
+	name := sleepPrefix + planned.Format(time.RFC3339Nano)
+	if cp := checkpoints[name]; cp != nil {
+		since = cp.at
+	}
+	return planned, cmp.Or(r.Calls[name].Since, since), nil
+}
+
+// storeChangeIfInactive applies a changed next to a stopped or paused schedule. Otherwise the engine that continues the schedule
+// would take its own start for the deploy, and skip the times in between.
+func (s *schedule) storeChangeIfInactive(ctx context.Context) error {
+	read, stored, err := s.engine.inspect(ctx, s.id)
+	if err == nil && (isFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
+		err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
+			if r.Generation != read.Generation { // it has continued meanwhile
+				return errUnchanged
+			}
+			return s.applyChange(ctx, r)
+		})
+	}
+	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) {
+		return nil
+	}
+	return unlessUnchanged(err)
+}
+
+func (s *schedule) applyChange(ctx context.Context, r *run) error {
+	p, _ := s.storedPosition(r)
+	planned, _, err := s.engine.readPlan(ctx, r, p.last)
+	if err != nil {
+		return err
+	}
+	if planned.IsZero() || p.next.IsZero() || planned.Equal(p.next) || !r.ChangedAt.IsZero() || s.hasJitter(p.last, p.next) {
+		return errUnchanged
+	}
+	first, kind := s.reconcile(p.last, p.next, planned)
+	if kind == timeMissedByOld { // the plan stays, because it still needs its run
+		r.ChangedAt = s.firstActiveAt
+		return nil
+	}
+	if kind == timeBeforeChange {
+		p = s.skipTimesBeforeChange(first)
+	}
+	if r.Input, r.Calls = scheduleInput(p.last), p.calls(s.engine.now()); isFinished(r.Status) {
+		r.Calls = r.callsAfterEnd()
+	}
+	return nil
+}
