@@ -211,20 +211,17 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 		existing, err := e.create(ctx, r)
 		if existing != nil {
 			p, _ = s.storedPosition(existing)
-			if err := s.storeChangeIfInactive(ctx); err != nil {
-				return err
-			}
 		}
 		s.setCheckAt(p.next)
-		switch {
-		case errors.Is(err, mongostore.ErrExists), existing != nil && isFinished(existing.Status):
+		isTaken := errors.Is(err, mongostore.ErrExists)
+		if isTaken || existing != nil && isFinished(existing.Status) {
 			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; "+
 				"call Engine.RestartSchedule, or delete that run and restart", "run", s.id)
-			continue
-		case existing != nil:
+		}
+		if existing != nil {
 			err = e.wakeSchedules(ctx, s)
 		}
-		if err != nil {
+		if err != nil && !isTaken {
 			return err
 		}
 	}
@@ -234,6 +231,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 // wakeSchedules makes schedules recompute their next time, because an engine with older code may have stored it.
 func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (failures error) {
 	for _, s := range schedules {
+		failures = errors.Join(failures, s.storeChangeIfInactive(ctx))
 		err := e.update(ctx, s.id, "", func(r *run, ch *mongostore.Changes) error {
 			if isFinished(r.Status) || r.DefinitionID != s.id {
 				return errUnchanged

@@ -49,7 +49,7 @@ func (e *Engine) readPlan(ctx context.Context, r *run, last time.Time) (planned,
 // would take its own start for the deploy, and skip the times in between.
 func (s *schedule) storeChangeIfInactive(ctx context.Context) error {
 	read, stored, err := s.engine.inspect(ctx, s.id)
-	if err == nil && (isFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
+	if err == nil && read.DefinitionID == s.id && (isFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
 		err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
 			if r.Generation != read.Generation { // it has continued meanwhile
 				return errUnchanged
@@ -69,17 +69,20 @@ func (s *schedule) applyChange(ctx context.Context, r *run) error {
 	if err != nil {
 		return err
 	}
-	if planned.IsZero() || p.next.IsZero() || planned.Equal(p.next) || !r.ChangedAt.IsZero() || s.hasJitter(p.last, p.next) {
+	if planned.IsZero() || p.next.IsZero() || planned.Equal(p.next) && r.ChangedAt.IsZero() || s.hasJitter(p.last, p.next) {
 		return errUnchanged
 	}
 	first, kind := s.reconcile(p.last, p.next, planned)
 	if kind == timeMissedByOld { // the plan stays, because it still needs its run
-		r.ChangedAt = s.firstActiveAt
+		if !s.noteChange(r, planned) {
+			return errUnchanged
+		}
 		return nil
 	}
 	if kind == timeBeforeChange {
 		p = s.skipTimesBeforeChange(first)
 	}
+	r.ChangedAt, r.ChangedNext = time.Time{}, time.Time{}
 	if r.Input, r.Calls = scheduleInput(p.last), p.calls(s.engine.now()); isFinished(r.Status) {
 		r.Calls = r.callsAfterEnd()
 	}

@@ -159,7 +159,7 @@ func (s *schedule) advance(ctx context.Context, read *run, first time.Time, kind
 		if !r.isAt(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
 			return errUnchanged
 		}
-		r.Input, r.Calls, r.ChangedAt = scheduleInput(reached.last), reached.calls(s.engine.now()), time.Time{}
+		r.Input, r.Calls = scheduleInput(reached.last), reached.calls(s.engine.now())
 		return nil
 	})
 	if unlessUnchanged(err) == nil || errors.Is(err, mongostore.ErrNotFound) {

@@ -22,7 +22,7 @@ func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kin
 	if previous, ok := s.findOverlap(c, last, chosen); ok {
 		storeChosenTime(c, previous)
 		if s.opts.CatchUp > 0 {
-			s.storeChange(c, kind)
+			s.storeChange(c, first, kind)
 			suspendUntilNextPoll(c, s.runID(previous))
 		}
 		passed.add(chosen)
@@ -70,11 +70,9 @@ func storeChosenTime(c *Context, at time.Time) {
 }
 
 // storeChange records since when a changed next applies, because another engine may end the wait for the previous run.
-func (s *schedule) storeChange(c *Context, kind timeKind) {
+func (s *schedule) storeChange(c *Context, first time.Time, kind timeKind) {
 	c.stopIf(c.activation.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
-		mustCommit = kind == timeMissedByOld && r.ChangedAt.IsZero()
-		r.ChangedAt = s.firstActiveAt
-		return mustCommit, false, nil
+		return kind == timeMissedByOld && s.noteChange(r, first), false, nil
 	}))
 }
 

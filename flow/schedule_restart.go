@@ -40,7 +40,7 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 		}
 		fresh := e.newRun(id, id, r.Input)
 		fresh.Calls = schedulePosition{next: planned}.calls(since)
-		fresh.ChosenTime, fresh.ChangedAt = r.ChosenTime, r.ChangedAt
+		fresh.ChosenTime, fresh.ChangedAt, fresh.ChangedNext = r.ChosenTime, r.ChangedAt, r.ChangedNext
 		return e.replace(ctx, r, ch, fresh)
 	})
 	if err == nil {

@@ -145,6 +145,19 @@ func testChangeWhileInactive(t *testing.T, f *fixture, stop func(*flow.Engine)) 
 	deploy(time.April, 10, 9) // after it
 	continueOn(deploy(time.June, 10, 9))
 	require.ElementsMatch(t, []string{"Feb 5", "Mar 5", "Apr 5", "May 9", "Jun 9"}, runs.all())
+
+	stop(deploy(time.June, 11, 9))
+	deploy(time.July, 10, 3)
+	continueOn(deploy(time.July, 25, 20)) // a second change has its own deploy
+	require.Equal(t, []string{"Jul 9"}, runs.all()[5:])
+
+	survivor := deploy(time.July, 26, 20)
+	stop(survivor)
+	deploy(time.July, 27, 28) // and withdrawn
+	f.clock.Advance(2 * time.Hour)
+	f.drain(survivor)
+	continueOn(deploy(time.September, 21, 20))
+	require.ElementsMatch(t, []string{"Aug 20", "Sep 20"}, runs.all()[6:])
 }
 
 func TestRestartScheduleDiscardsADamagedCheckpoint(t *testing.T) {

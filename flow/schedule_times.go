@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"cmp"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -163,7 +162,28 @@ func (s *schedule) positionAfter(r *run, at time.Time, kind timeKind) schedulePo
 	if kind == timeOnSchedule {
 		return s.positionAt(at)
 	}
-	return s.skipTimesBefore(at, cmp.Or(r.ChangedAt, s.firstActiveAt))
+	if s.hasNotedChange(r, at) {
+		return s.skipTimesBefore(at, r.ChangedAt)
+	}
+	return s.skipTimesBeforeChange(at)
+}
+
+// noteChange records in r since when this engine's next applies, because another engine may start the run for the old plan.
+func (s *schedule) noteChange(r *run, planned time.Time) (isNew bool) {
+	if s.hasNotedChange(r, planned) {
+		return false
+	}
+	r.ChangedAt, r.ChangedNext = s.firstActiveAt, s.skipTimesBeforeChange(planned).next
+	return true
+}
+
+// hasNotedChange reports whether ChangedAt belongs to this plan and this engine's next, rather than to an earlier change.
+func (s *schedule) hasNotedChange(r *run, planned time.Time) bool {
+	if r.ChangedAt.Before(planned) {
+		return false
+	}
+	p := s.skipTimesBefore(planned, r.ChangedAt)
+	return p.next.Equal(r.ChangedNext) || s.hasJitter(p.last, p.next)
 }
 
 // timeRange summarizes consecutive times of a schedule, of which a long outage can leave millions.

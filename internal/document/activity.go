@@ -38,7 +38,9 @@ func RecentlyFinishedQuery(at float64, before string, limit int) Query {
 }
 
 // troubleFields projects an execution's parent, and the fields that show whether it needs attention.
-var troubleFields = bson.D{e("parent_id", 1), e("status", 1), e("dead_at", 1), e("stuck_at", 1), e("paused_at", 1), e("run.failing.call", 1)}
+var troubleFields = bson.D{
+	e("parent_id", 1), e("status", 1), e("dead_at", 1), e("stuck_at", 1), e("paused_at", 1), e("run.failing.call", 1),
+}
 
 // ChildrenQuery returns a query for the children of the given executions, with troubleFields.
 func ChildrenQuery(parents []string, limit int) Query {

@@ -94,7 +94,8 @@ type GenerationState struct {
 	ChildrenCancelled bool                 `json:"children_cancelled,omitempty"` // the run's cancellation has reached those children
 	ChildrenAbandoned bool                 `json:"children_abandoned,omitempty"` // its failure has cancelled some, so it cannot be resumed
 	Maps              map[string]MapState  `json:"maps,omitempty"`               // by the name of the call
-	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see storeChange
+	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see noteChange
+	ChangedNext       time.Time            `json:"changed_next,omitzero"`        // its first time from ChangedAt on
 	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see noteSignalsBefore
 	Failing           Failing              `json:"failing,omitzero"`
 	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
