@@ -49,13 +49,13 @@ const (
 )
 
 // inWordsOfRuns returns the error page as a queue shows it.
-func (p pageError) inWordsOfRuns() *pageError {
+func (p pageError) inWordsOfRuns(m *monitor) *pageError {
 	switch p.Title {
 	case notFoundTitle:
 		p.Title, p.Text = "Run not found", "No run of this queue has this ID. It may have been deleted, or may belong to another queue."
 		p.Detail = ""
 	case damagedTitle:
-		p.Text = "Repair the run first, on its page or with “mongostore repair”."
+		p.Text = "Repair the run first, on its page or with " + m.suggestCommand("repair") + "."
 	}
 	return &p
 }

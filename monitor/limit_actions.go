@@ -132,7 +132,7 @@ func (m *monitor) readQuotaChange(r *pageRequest, selected []string) (c quotaCha
 	case err != nil:
 		return c, err
 	case c.report.Err != nil:
-		return c, explainLimitError(c.report.Err)
+		return c, m.explainLimitError(c.report.Err)
 	case c.report.Declared == nil:
 		text := "Nothing was changed. Start an engine that has this limit in Options.Limits first."
 		return c, &pageError{Code: http.StatusConflict, Title: "The limit has no quotas", Text: text}
@@ -179,7 +179,7 @@ func (m *monitor) changeQuota(r *pageRequest, selected []string) (string, error)
 	case errors.Is(err, mongostore.ErrInvalid):
 		return "", &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed.", Detail: err.Error()}
 	case err != nil:
-		return "", explainLimitError(err)
+		return "", m.explainLimitError(err)
 	case c.quota == nil:
 		return "override removed", nil
 	}

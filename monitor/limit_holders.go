@@ -26,7 +26,7 @@ func (m *monitor) readHoldersOfFullKeys(r *pageRequest, data *limitPage) error {
 	}
 	holders, err := m.runs.limits.HoldingRuns(r.ctx, data.Name)
 	if err != nil {
-		return explainLimitError(err)
+		return m.explainLimitError(err)
 	}
 	holders = slices.DeleteFunc(holders, func(h limits.HoldingRun) bool { return ranks[h.Key] == 0 })
 	slices.SortStableFunc(holders, func(a, b limits.HoldingRun) int { return ranks[a.Key] - ranks[b.Key] })

@@ -74,7 +74,7 @@ func (m *monitor) loadLimits(r *pageRequest) (loadedPage, error) {
 	for _, report := range reports {
 		rows = append(rows, r.newLimitView(report))
 	}
-	return loadedPage{title: "Limits", templateData: rows}, explainLimitError(err)
+	return loadedPage{title: "Limits", templateData: rows}, m.explainLimitError(err)
 }
 
 func (m *monitor) loadLimit(r *pageRequest, name string) (loadedPage, error) {
@@ -95,7 +95,7 @@ func (m *monitor) loadLimit(r *pageRequest, name string) (loadedPage, error) {
 	if report.Holders > 0 {
 		idle, err := m.runs.limits.IdleHolders(r.ctx, name)
 		if err != nil {
-			return loadedPage{}, explainLimitError(err)
+			return loadedPage{}, m.explainLimitError(err)
 		}
 		data.Idle = idle[:min(len(idle), rowsPerPage)]
 		data.MoreIdle = len(idle) - len(data.Idle)
@@ -117,7 +117,7 @@ func (m *monitor) readLimit(ctx context.Context, name string) (*limits.Report, e
 		return nil, errLimitNotFound
 	}
 	report, err := m.runs.limits.Report(ctx, name)
-	return report, explainLimitError(err)
+	return report, m.explainLimitError(err)
 }
 
 var errLimitNotFound = &pageError{
@@ -126,12 +126,12 @@ var errLimitNotFound = &pageError{
 }
 
 // explainLimitError replaces the error pages whose advice is for executions.
-func explainLimitError(err error) error {
+func (m *monitor) explainLimitError(err error) error {
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return errLimitNotFound
 	case errors.Is(err, mongostore.ErrDamaged):
-		text := "Repair the limit first, with “mongostore limits repair”."
+		text := "Repair the limit first, with " + m.suggestCommand("limits repair") + "."
 		return &pageError{Code: http.StatusInternalServerError, Title: "Damaged limit", Text: text, Detail: err.Error()}
 	}
 	return err

@@ -32,8 +32,7 @@ func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
 	if lacks, err := m.runs.queries.LacksIndexes(r.ctx); err != nil {
 		data.Findings.addUnreadable("The indexes of runs", "", err)
 	} else if lacks {
-		const advice = "Runs are listed by ID, and some failing runs may not be counted. " +
-			"Run “mongostore setup -flow” for this queue."
+		advice := "Runs are listed by ID, and some failing runs may not be counted. Run " + m.suggestCommand("setup") + "."
 		data.Findings.add(urgencyUnchecked, "Indexes of runs are missing or still being built", "", advice)
 	}
 }

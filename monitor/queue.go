@@ -32,3 +32,16 @@ func openRunQueue(store *admin.Executions) *runQueue {
 	q.limits, _ = limits.Open(store.Store)
 	return q
 }
+
+// suggestCommand returns a quoted command line that selects the store or queue of m. Without the flag, a command could change
+// an execution that has the ID of a run.
+func (m *monitor) suggestCommand(subcommand string) string {
+	switch {
+	case m.runs == nil:
+	case m.runs.name == "":
+		subcommand += " -flow"
+	default:
+		subcommand += " -queue " + m.runs.name
+	}
+	return "“mongostore " + subcommand + "”"
+}

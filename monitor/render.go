@@ -16,7 +16,7 @@ var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"link": pageURL, "scoped": strings.Clone, "scope": func() string { return "" }, // see scopeTemplates
-	"isQueue": func() bool { return false }, "joinNames": joinNames,
+	"isQueue": func() bool { return false }, "command": strings.Clone, "joinNames": joinNames,
 	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue,
 	"formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
@@ -86,7 +86,7 @@ func (m *monitor) newLayoutData(r *pageRequest, name string, page loadedPage) la
 
 func (m *monitor) renderError(w http.ResponseWriter, r *pageRequest, pageErr *pageError) {
 	if m.runs != nil {
-		pageErr = pageErr.inWordsOfRuns()
+		pageErr = pageErr.inWordsOfRuns(m)
 	}
 	m.renderPage(w, r, "problem", loadedPage{title: pageErr.Title, httpStatus: pageErr.Code, templateData: pageErr})
 }

@@ -20,7 +20,7 @@ func (m *monitor) requireExecutionStoreReady(ctx context.Context) error {
 	}
 	setup := "“mongostore setup”, or call Store.Setup of package mongostore"
 	if m.runs != nil {
-		setup = "“mongostore setup -flow” for this queue, or call Engine.Setup of package flow"
+		setup = m.suggestCommand("setup") + ", or call Engine.Setup of package flow"
 	}
 	return requireIndexesExist(ctx, m.executionStore, &m.executionIndexesExist, setup)
 }
