@@ -177,3 +177,12 @@ func TestRunPageSuspectsTheEngineOnlyIfWorkIsOverdue(t *testing.T) {
 	submit(t, pages, runURL("sleep"), url.Values{"do": {"pause"}, "entry": {"sleep"}})
 	require.NotContains(t, submit(t, pages, runURL("sleep"), url.Values{"do": {"resume"}, "entry": {"sleep"}}), advice)
 }
+
+func TestMapIsNotShownAsDoneWhileItsItemsWait(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) {
+		return flow.Map(c, "pages", []any{nil}, 2, func(c *flow.Context, _ int, item any) (any, error) { return waitForGo(c, item) })
+	})
+	requireTexts(t, withAllRunActions(runs.Engine), "r", "map pages limit 2 started")
+}

@@ -192,6 +192,7 @@ func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 			row.Note = "chose " + winner
 		}
 	case row.Type == "map":
+		row.Outcome = "started" // the items have rows of their own
 		if cp.Decode(&value) == nil {
 			row.Note = "limit " + string(value)
 		}
