@@ -40,7 +40,8 @@ var formActions = map[string]formAction{
 	"signal run":    {(*monitor).requireRunsReady, (*monitor).signalRun, nil},
 	"cancel run":    {(*monitor).requireRunsReady, (*monitor).cancelRun, nil},
 	"resume run":    {(*monitor).requireRunsReady, (*monitor).resumeRun, nil},
-	"resume runs":   {(*monitor).requireRunsReady, (*monitor).resumeRuns, nil},
+	"resume runs":   {(*monitor).requireRunsReady, (*monitor).retryRuns, nil},
+	"retry run":     {(*monitor).requireRunsReady, (*monitor).retryRun, nil},
 	"terminate run": {(*monitor).requireRunsReady, (*monitor).terminateRun, (*monitor).describeTerminate},
 
 	"restart schedule": {(*monitor).requireRunsReady, (*monitor).restartSchedule, nil},

@@ -27,12 +27,15 @@ const (
 	runIsSchedule
 	runActionFailed
 	runResumedByParent
+	runIsDeadLettered
+	runRetried
 	runOutcomeCount
 )
 
 var runOutcomeTexts = [runOutcomeCount]struct{ one, many string }{
 	runNotAttempted:      {"run is unchanged because the action stopped early", "runs are unchanged because the action stopped early"},
 	runResumed:           {"run was resumed", "runs were resumed"},
+	runRetried:           {"run is due again", "runs are due again"},
 	runResumedButPaused:  {"run is paused, and retries when its pause ends", "runs are paused, and retry when their pauses end"},
 	runCancelled:         {"run was asked to cancel", "runs were asked to cancel"},
 	runCancelledByParent: {"child was asked to cancel with its parent", "children were asked to cancel with their parents"},
@@ -42,6 +45,7 @@ var runOutcomeTexts = [runOutcomeCount]struct{ one, many string }{
 	runNotResumable:      {"run could not be resumed", "runs could not be resumed"},
 	runIsGone:            {"run had been deleted or replaced", "runs had been deleted or replaced"},
 	runResumedByParent:   {"child was continuing with its parent", "children were continuing with their parents"},
+	runIsDeadLettered:    {"run is dead-lettered, and must be resumed instead", "runs are dead-lettered, and must be resumed instead"},
 	runIsSchedule:        {"schedule was left unchanged", "schedules were left unchanged"},
 	runActionFailed:      {"run had an error, and may or may not have changed", "runs had an error, and may or may not have changed"},
 }
@@ -64,7 +68,7 @@ func countOutcomes(results []runResult) (c runOutcomeCounts) {
 }
 
 func (c runOutcomeCounts) hasChanges() bool {
-	return c[runResumed]+c[runResumedButPaused]+c[runCancelled] > 0
+	return c[runResumed]+c[runRetried]+c[runResumedButPaused]+c[runCancelled] > 0
 }
 
 // Sentences describes each outcome that occurred, with runNotAttempted last.

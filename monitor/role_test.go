@@ -62,7 +62,7 @@ func TestDocumentedRole(t *testing.T) {
 			require.Less(t, page.Code, http.StatusBadRequest, address)
 		}
 		submit(t, pages, runURL("order-1042"), signalForm(t, pages, "order-1042", "true"))
-		for _, action := range []string{"resume run", "cancel run", "terminate run"} {
+		for _, action := range []string{"retry run", "resume run", "cancel run", "terminate run"} {
 			submit(t, pages, runURL("order-1042"), url.Values{"do": {action}, "entry": {"order-1042"}, "confirmed": {"yes"}})
 		}
 		requireText(t, pages, limitsURL, "No engine has stored a limit")

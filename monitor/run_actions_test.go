@@ -134,7 +134,7 @@ func TestResumeRun(t *testing.T) {
 		})
 		require.Contains(t, visibleText(t, pages, runURL(id)), c.before)
 		isFixed = true
-		require.Contains(t, pressButton(t, pages, id, "resume run"), "is due again")
+		require.Contains(t, pressButton(t, pages, id, map[bool]string{true: "resume run", false: "retry run"}[id == "failed"]), "is due again")
 		runs.Drain(t)
 		require.Regexp(t, "DONE.*"+c.after, visibleText(t, pages, runURL(id)))
 	}

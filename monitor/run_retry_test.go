@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
-func TestResumeSelectedRuns(t *testing.T) {
+func TestRetrySelectedRuns(t *testing.T) {
 	t.Parallel()
 	runs := monitortest.NewRuns(t, nil)
 	down := errors.New("down")
@@ -36,12 +36,41 @@ func TestResumeSelectedRuns(t *testing.T) {
 	requireErrorPage(t, post(t, withoutControl, "/", form), http.StatusForbidden, "Control actions are disabled")
 	require.Contains(t, monitortest.Get(t, pages, "/?page=stuck").Body, "resume runs")
 	require.NotContains(t, monitortest.Get(t, withoutControl, "/?page=stuck").Body, "resume runs")
-	require.Contains(t, submit(t, pages, "/?page=executions", form), "2 runs were resumed. 1 run is paused, and retries when its pause ends. "+
-		"1 run had already finished. 1 run had no failed work left. 1 run could not be resumed. 1 run had been deleted or replaced.")
+	require.Contains(t, submit(t, pages, "/?page=executions", form), "1 run is paused, and retries when its pause ends. "+
+		"3 runs had already finished. 1 run had no failed work left. 1 run had been deleted or replaced. 1 run is due again.")
 	runs.Drain(t)
-	for _, id := range []string{"retrying", "failed"} {
-		require.Equal(t, "DONE", runs.Describe(t, id).Summary.Status)
+	for id, status := range map[string]string{"retrying": "DONE", "failed": "FAILED"} {
+		require.Equal(t, status, runs.Describe(t, id).Summary.Status)
 	}
 	require.Contains(t, submit(t, pages, "/?page=executions", url.Values{"do": {"resume runs"}, "entry": {"failed"}}), "Nothing was changed.")
 	require.NotContains(t, monitortest.Get(t, pages, "/?page=executions&done=runs+1+x").Body, `role="status"`)
+}
+
+func TestRetryFromAStalePageResumesNoRun(t *testing.T) {
+	t.Parallel()
+	for page, button := range map[string]string{"/?page=stuck": "Retry all on this page", runURL("r"): "Retry now"} {
+		t.Run(button, func(t *testing.T) {
+			t.Parallel()
+			runs := monitortest.NewRuns(t, nil)
+			store, cause := runs.Engine.Store(), errors.New("down")
+			runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) { return nil, runs.Step(c, "charge", 0, nil, cause) })
+			runs.Clock.Advance(time.Hour)
+			pages := monitor.New(store, monitor.Options{Actions: true, ControlActions: true})
+			form := formOfButton(t, monitortest.Get(t, pages, page).Body, button)
+
+			leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
+			require.NoError(t, err)
+			require.Len(t, leases, 1)
+			require.NoError(t, store.Retry(t.Context(), leases[0], time.Minute, errors.New("disk full")))
+			submit(t, pages, runURL("r"), formOfButton(t, monitortest.Get(t, pages, runURL("r")).Body, "Move to dead letters"))
+			require.Contains(t, submit(t, pages, page, form), "Nothing was changed. 1 run is dead-lettered, and must be resumed instead.")
+			require.Contains(t, visibleText(t, pages, runURL("r")), "Dead-lettered")
+
+			cause = mongostore.Permanent(errors.New("declined"))
+			pressButton(t, pages, "r", "resume run")
+			runs.Drain(t)
+			require.Contains(t, submit(t, pages, page, form), "Nothing was changed. 1 run had already finished.")
+			require.Equal(t, "FAILED", runs.Describe(t, "r").Summary.Status)
+		})
+	}
 }

@@ -1,0 +1,71 @@
+package monitor
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+var retrierOf = hook.Lookup[flow.Engine, flow.Engine, runquery.RetryNow]().OfStore
+
+// retryRun ends the backoff of one run.
+func (m *monitor) retryRun(r *pageRequest, selected []string) (string, error) {
+	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
+		outcome, err := m.endBackoff(r.ctx, run.Summary.ID)
+		if done, ok := map[runOutcome]string{runRetried: "resumed", runResumedButPaused: "still paused"}[outcome]; ok {
+			return done, err
+		}
+		return countOutcomes([]runResult{{Outcome: outcome}}).summary(), err
+	})
+}
+
+// retryRuns ends the backoffs of the selected runs. After an error, its error page says what has happened to the others.
+func (m *monitor) retryRuns(r *pageRequest, selected []string) (string, error) {
+	var results []runResult
+	for _, id := range sortedSet(selectedIDs(selected)) {
+		results = append(results, runResult{ID: id})
+	}
+	new(runBatch).apply(results, func(i int) (runOutcome, error) { return m.endBackoff(r.ctx, results[i].ID) })
+	counts := countOutcomes(results)
+	if err := firstActionError(results); err != nil {
+		problem := *toPageError(err)
+		problem.Text = strings.Join(counts.Sentences(), " ")
+		return "", &problem
+	}
+	return counts.summary(), nil
+}
+
+// endBackoff avoids Engine.Resume, which would reopen a run that has failed since the operator loaded the page.
+func (m *monitor) endBackoff(ctx context.Context, id string) (runOutcome, error) {
+	rows, err := m.runs.queries.Find(ctx, []string{id})
+	switch {
+	case err != nil:
+		return runActionFailed, err
+	case len(rows) == 0:
+		return runIsGone, nil
+	case rows[0].Err != nil:
+		return runActionFailed, rows[0].Err
+	case rows[0].IsFinished():
+		return runAlreadyFinished, nil
+	case rows[0].IsDeadLettered:
+		return runIsDeadLettered, nil
+	case rows[0].Failure == nil:
+		return runHasNothingFailed, nil
+	}
+	switch err := retrierOf(m.runs.engine)(ctx, id); {
+	case errors.Is(err, mongostore.ErrNotFound):
+		return runIsGone, nil
+	case errors.Is(err, flow.ErrFinished):
+		return runAlreadyFinished, nil
+	case err != nil:
+		return runActionFailed, err
+	case !rows[0].PausedAt.IsZero():
+		return runResumedButPaused, nil
+	}
+	return runRetried, nil
+}
