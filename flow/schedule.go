@@ -27,7 +27,8 @@ import (
 // If a deploy changes next, the new function applies from when an engine with it starts, or within an hour after the last
 // engine with the old function has stopped. The new function's times before that moment get no run. The time for which
 // the old function was waiting gets a run if it had passed by that moment. If the new function is not deterministic, the
-// engine cannot recognize that case, and starts a run for the latest missed time instead.
+// engine cannot recognize that case, and starts a run for the latest missed time instead. Functions cannot be compared, so
+// one that returns the time for which the schedule is waiting counts as unchanged, and its past times count as missed.
 //
 // The schedule is itself a run, with the ID "schedule <name>", so every engine may call Schedule. To remove a
 // schedule, take it out of the code, and then Terminate and Delete that run.
@@ -96,9 +97,10 @@ type schedule struct {
 	// When the first and the current call of Run or Drain began. They are constant during a call.
 	firstActiveAt, activeSince time.Time
 
-	mu           sync.Mutex
-	checkAt      time.Time // the next time that could become overdue; zero if none is known
-	seenPausedAt time.Time // when the schedule's run was last found paused; Store.Resume leaves no trace
+	mu            sync.Mutex
+	checkAt       time.Time // the next time that could become overdue; zero if none is known
+	seenPausedAt  time.Time // when the schedule's run was last found paused; Store.Resume leaves no trace
+	seenChangedAt time.Time // see appliesSince
 }
 
 // beginSchedules notes that a call of Run or Drain begins.

@@ -158,6 +158,16 @@ func testChangeWhileInactive(t *testing.T, f *fixture, stop func(*flow.Engine)) 
 	f.drain(survivor)
 	continueOn(deploy(time.September, 21, 20))
 	require.ElementsMatch(t, []string{"Aug 20", "Sep 20"}, runs.all()[6:])
+
+	stop(deploy(time.September, 22, 20))
+	deploy(time.October, 21, 5)
+	survivor = deploy(time.December, 10, 5)
+	deploy(time.December, 11, 25) // withdrawn after it has replaced the record of the change
+	deploy(time.December, 12, 20) // and this one has removed that record
+	deploy(time.December, 13, 5)
+	f.drain(survivor)
+	continueOn(deploy(time.December, 14, 5))
+	require.ElementsMatch(t, []string{"Oct 20", "Nov 5", "Dec 5"}, runs.all()[8:])
 }
 
 func TestRestartScheduleDiscardsADamagedCheckpoint(t *testing.T) {

@@ -162,19 +162,32 @@ func (s *schedule) positionAfter(r *run, at time.Time, kind timeKind) schedulePo
 	if kind == timeOnSchedule {
 		return s.positionAt(at)
 	}
-	if s.hasNotedChange(r, at) {
-		return s.skipTimesBefore(at, r.ChangedAt)
-	}
-	return s.skipTimesBeforeChange(at)
+	return s.skipTimesBefore(at, s.appliesSince(r, at))
 }
 
 // noteChange records in r since when this engine's next applies, because another engine may start the run for the old plan.
 func (s *schedule) noteChange(r *run, planned time.Time) (isNew bool) {
-	if s.hasNotedChange(r, planned) {
+	since := s.appliesSince(r, planned)
+	if since.Equal(r.ChangedAt) && s.hasNotedChange(r, planned) {
 		return false
 	}
-	r.ChangedAt, r.ChangedNext = s.firstActiveAt, s.skipTimesBeforeChange(planned).next
+	r.ChangedAt, r.ChangedNext = since, s.skipTimesBefore(planned, since).next
 	return true
+}
+
+// appliesSince returns when the first engine with this engine's next started, after the old plan had passed. It remembers what r
+// records, because a deploy that is withdrawn again replaces that record.
+func (s *schedule) appliesSince(r *run, planned time.Time) time.Time {
+	isNoted := s.hasNotedChange(r, planned)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.seenChangedAt.Before(planned) { // it belongs to an earlier plan
+		s.seenChangedAt = s.firstActiveAt
+	}
+	if isNoted && r.ChangedAt.Before(s.seenChangedAt) {
+		s.seenChangedAt = r.ChangedAt
+	}
+	return s.seenChangedAt
 }
 
 // hasNotedChange reports whether ChangedAt belongs to this plan and this engine's next, rather than to an earlier change.
