@@ -69,14 +69,11 @@ func (m *monitor) loadRunList(r *pageRequest) (loadedPage, error) {
 	}
 	data := &runListPage{
 		Filter: f, Hints: hints, Statuses: runquery.Statuses, Presets: []string{"hour", "day", "week"},
-		IsCutShort: page.IsCutShort, IsByID: page.IsByID, LacksIndex: page.LacksIndex, SetupCommand: "mongostore setup -flow",
+		IsCutShort: page.IsCutShort, IsByID: page.IsByID, LacksIndex: page.LacksIndex, SetupCommand: "mongostore setup " + m.runs.flag(),
 		Pager: newPaginationLinks(r, page.Next, func(after string) string { return f.listingURL("after", after) }),
 	}
 	if f.HasStatus(runformat.Retrying) {
 		data.RetryingURL = retryingRunsURL(f.Definition)
-	}
-	if m.runs.name != "" {
-		data.SetupCommand = "mongostore setup -queue " + m.runs.name
 	}
 	if m.requireBulkActions() == nil && (len(page.Rows) > 0 || page.Next != "") {
 		data.CancelURL, data.ResumeURL = bulkCancel.offeredURL(f), bulkResume.offeredURL(f)
