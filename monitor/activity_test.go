@@ -77,7 +77,7 @@ func TestRetryingRunsAreNotHidden(t *testing.T) {
 	require.Regexp(t, "(?s)<h1>1 run is retrying, but is not stuck yet</h1>.*only=retrying&amp;page=stuck\">1 run is retrying",
 		monitortest.Get(t, pages, "/").Body)
 	require.Contains(t, visibleText(t, pages, "/"), "Retrying1")
-	require.Contains(t, visibleText(t, pages, runURL("parent")), "A child is held up child is retrying: declined")
+	require.Contains(t, visibleText(t, pages, runURL("parent")), "A child needs attention child is retrying: declined")
 	_, err := runs.Engine.Store().Pause(t.Context(), "child")
 	require.NoError(t, err)
 	require.Contains(t, visibleText(t, pages, runURL("parent")), "child is paused and is retrying: declined")

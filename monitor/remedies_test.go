@@ -154,7 +154,7 @@ func TestRunRemedies(t *testing.T) {
 	require.NoError(t, runs.Engine.Signal(t.Context(), "child", "go", nil, ""))
 	runs.Clock.Advance(time.Hour)
 	runs.Drain(t)
-	require.Contains(t, visibleText(t, pages, runURL("parent")), "A child is held up child is paused.")
+	require.Contains(t, visibleText(t, pages, runURL("parent")), "A child needs attention child is paused.")
 	require.Contains(t, press("child", "Resume"), "Ready to run")
 	requireErrorPage(t, discardAllDeadLetters(t, store, pages), http.StatusConflict, "the run “child” would wait forever")
 

@@ -55,7 +55,7 @@ func TestChildThatRunsARetryIsBlocked(t *testing.T) {
 	runs.Clock.Advance(time.Second)
 	require.NoError(t, runs.Engine.Resume(t.Context(), "kid"))
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
-	requireTexts(t, pages, "r", "A child is held up kid is retrying: overloaded", "Children kid w RUNNING retrying 1 s overloaded")
+	requireTexts(t, pages, "r", "A child needs attention kid is retrying: overloaded", "Children kid w RUNNING retrying 1 s overloaded")
 
 	stored := runs.Client.Database(runs.Database).Collection("flow_executions")
 	_, err := stored.UpdateByID(t.Context(), "kid", bson.M{"$set": bson.M{"status": 7}})
@@ -86,7 +86,7 @@ func TestTreeSpansQueues(t *testing.T) {
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Engines: []*flow.Engine{gpu, other, notSetUp}})
 	for i, queue := range []string{"", "&queue=other", "&queue=gpu"} {
 		text := visibleText(t, pages, runURL("film")+queue)
-		require.Regexp(t, fmt.Sprintf("A child is held up frame-%d( in queue gpu)? is blocked by a bug: panic: no GPU", i), text)
+		require.Regexp(t, fmt.Sprintf("A child needs attention frame-%d( in queue gpu)? is blocked by a bug: panic: no GPU", i), text)
 		require.Equal(t, strings.Count(text, "frame-"), strings.Count(text, fmt.Sprint("frame-", i)), text)
 		require.Contains(t, text, "children in queue new are not shown, because it could not be read")
 	}

@@ -185,4 +185,7 @@ func TestMapIsNotShownAsDoneWhileItsItemsWait(t *testing.T) {
 		return flow.Map(c, "pages", []any{nil}, 2, func(c *flow.Context, _ int, item any) (any, error) { return waitForGo(c, item) })
 	})
 	requireTexts(t, withAllRunActions(runs.Engine), "r", "map pages limit 2 started")
+	require.NoError(t, runs.Engine.Signal(t.Context(), "r", "go", nil, ""))
+	runs.Drain(t)
+	requireTexts(t, withAllRunActions(runs.Engine), "r", "map pages limit 2 done")
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // stepChart is one page of a run's calls, in start order and on one time axis.
@@ -192,7 +193,9 @@ func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 			row.Note = "chose " + winner
 		}
 	case row.Type == "map":
-		row.Outcome = "started" // the items have rows of their own
+		if run.Summary.Status != runformat.Done { // only the start of a Map has a checkpoint
+			row.Outcome = "started"
+		}
 		if cp.Decode(&value) == nil {
 			row.Note = "limit " + string(value)
 		}

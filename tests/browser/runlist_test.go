@@ -134,5 +134,5 @@ func TestRetryingRunsInABrowser(t *testing.T) {
 	b.Open(m.URL + "/?page=stuck")
 	m.requireButtonIsGuarded(t, b, "button[name=all]")
 	b.Click("button[name=all]")
-	require.Contains(t, b.Eval(noticeText), "resumed.")
+	require.Contains(t, b.Eval(noticeText), "due again.")
 }
