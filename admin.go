@@ -36,6 +36,9 @@ func init() {
 // Clock returns Config.Clock.
 func (q adminQueries) Clock() Clock { return q.cfg.Clock }
 
+// Prefix returns the prefix of the store's collections.
+func (q adminQueries) Prefix() string { return q.cfg.Prefix }
+
 // Database returns a handle that reads from the primary with local read concern, to see writes at once.
 func (q adminQueries) Database() *mongo.Database {
 	return q.client.Database(q.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))

@@ -48,14 +48,16 @@ const (
 	damagedTitle  = "Damaged document"
 )
 
-// inWordsOfRuns returns the error page as a queue shows it.
-func (p pageError) inWordsOfRuns(m *monitor) *pageError {
-	switch p.Title {
-	case notFoundTitle:
+// inWordsOf returns the error page as the store or queue of m shows it.
+func (p pageError) inWordsOf(m *monitor) *pageError {
+	switch {
+	case p.Title == notFoundTitle && m.runs != nil:
 		p.Title, p.Text = "Run not found", "No run of this queue has this ID. It may have been deleted, or may belong to another queue."
 		p.Detail = ""
-	case damagedTitle:
+	case p.Title == damagedTitle && m.runs != nil:
 		p.Text = "Repair the run first, on its page or with " + m.suggestCommand("repair") + "."
+	case p.Title == damagedTitle && m.executionStore != nil:
+		p.Text = "Repair the execution first, on its page or with " + m.suggestCommand("repair") + "."
 	}
 	return &p
 }
@@ -68,8 +70,7 @@ func classifyStoreErrorAsPageError(err error) *pageError {
 	case errors.Is(err, mongostore.ErrInvalid):
 		return invalidRequestError("A parameter is invalid, or the cursor belongs to a different listing.")
 	case errors.Is(err, mongostore.ErrDamaged):
-		return &pageError{Code: http.StatusInternalServerError, Title: damagedTitle,
-			Text: "Repair the execution first, on its page or with “mongostore repair”."}
+		return &pageError{Code: http.StatusInternalServerError, Title: damagedTitle, Text: "Repair the document first."}
 	case errors.Is(err, mongostore.ErrLeaseLost):
 		return &pageError{Code: http.StatusConflict, Title: "Delivery is not pending", Text: "The delivery is being processed, is waiting behind another, or has already finished."}
 	case mongox.HasCode(err, mongox.CodeUnauthorized):

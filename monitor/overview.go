@@ -109,7 +109,7 @@ func (m *monitor) readExecutionFindings(r *pageRequest, data *overviewPage) erro
 	data.Oldest = r.newTimeView(data.Stats.OldestDue)
 	if data.Overdue = data.Oldest.IsOverdue(); data.Overdue {
 		data.Findings.add(urgencyOverdue, "Work is overdue", "", "The oldest work became due "+data.Oldest.Relative()+". Either "+overdueCause+
-			", or there are too few workers. Run “mongostore doctor” for the cause.")
+			", or there are too few workers. Run "+m.suggestCommand("doctor")+" for the cause.")
 	}
 	data.Findings.addCount(urgencyDead, int(data.Stats.Dead), noun+" has dead letters", noun+"s have dead letters", pageURL("dead"), "")
 	if data.finished != nil {

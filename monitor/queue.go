@@ -32,15 +32,3 @@ func openRunQueue(store *admin.Executions) *runQueue {
 	q.limits, _ = limits.Open(store.Store)
 	return q
 }
-
-// flag selects the queue in a command. -flow would select the queue in the operator's MONGOSTORE_QUEUE.
-func (q *runQueue) flag() string { return "-queue=" + q.name }
-
-// suggestCommand returns a quoted command line that selects the store or queue of m. Without the flag, a command could change
-// an execution that has the ID of a run.
-func (m *monitor) suggestCommand(subcommand string) string {
-	if m.runs != nil {
-		subcommand += " " + m.runs.flag()
-	}
-	return "“mongostore " + subcommand + "”"
-}

@@ -85,9 +85,7 @@ func (m *monitor) newLayoutData(r *pageRequest, name string, page loadedPage) la
 }
 
 func (m *monitor) renderError(w http.ResponseWriter, r *pageRequest, pageErr *pageError) {
-	if m.runs != nil {
-		pageErr = pageErr.inWordsOfRuns(m)
-	}
+	pageErr = pageErr.inWordsOf(m)
 	m.renderPage(w, r, "problem", loadedPage{title: pageErr.Title, httpStatus: pageErr.Code, templateData: pageErr})
 }
 

@@ -24,7 +24,6 @@ type runListPage struct {
 	Rows                           []runListRow
 	Pager                          paginationLinks
 	IsCutShort, IsByID, LacksIndex bool
-	SetupCommand                   string
 	RetryingURL                    string // set if the filter has the status RETRYING, which a run leaves for each attempt
 	CancelURL, ResumeURL           string // of the previews, if they are offered
 }
@@ -69,7 +68,7 @@ func (m *monitor) loadRunList(r *pageRequest) (loadedPage, error) {
 	}
 	data := &runListPage{
 		Filter: f, Hints: hints, Statuses: runquery.Statuses, Presets: []string{"hour", "day", "week"},
-		IsCutShort: page.IsCutShort, IsByID: page.IsByID, LacksIndex: page.LacksIndex, SetupCommand: "mongostore setup " + m.runs.flag(),
+		IsCutShort: page.IsCutShort, IsByID: page.IsByID, LacksIndex: page.LacksIndex,
 		Pager: newPaginationLinks(r, page.Next, func(after string) string { return f.listingURL("after", after) }),
 	}
 	if f.HasStatus(runformat.Retrying) {

@@ -18,18 +18,19 @@ func (m *monitor) requireExecutionStoreReady(ctx context.Context) error {
 	if m.executionStore == nil {
 		return &pageError{Code: http.StatusNotFound, Title: "No execution store", Text: "This monitor shows only the outbox. An application passes the execution store to monitor.New."}
 	}
-	setup := "“mongostore setup”, or call Store.Setup of package mongostore"
+	method := "Store.Setup of package mongostore"
 	if m.runs != nil {
-		setup = m.suggestCommand("setup") + ", or call Engine.Setup of package flow"
+		method = "Engine.Setup of package flow"
 	}
-	return requireIndexesExist(ctx, m.executionStore, &m.executionIndexesExist, setup)
+	return requireIndexesExist(ctx, m.executionStore, &m.executionIndexesExist, m.suggestCommand("setup")+", or call "+method)
 }
 
 func (m *monitor) requireOutboxStoreReady(ctx context.Context) error {
 	if m.outboxStore == nil {
 		return &pageError{Code: http.StatusNotFound, Title: "No outbox store", Text: "This monitor shows no outbox. An application adds one with Options.Outbox."}
 	}
-	return requireIndexesExist(ctx, m.outboxStore, &m.outboxIndexesExist, "“mongostore setup -outbox”, or call Store.Setup of package outbox")
+	setup := m.suggestOutboxCommand("setup") + ", or call Store.Setup of package outbox"
+	return requireIndexesExist(ctx, m.outboxStore, &m.outboxIndexesExist, setup)
 }
 
 func (m *monitor) requireRunsReady(ctx context.Context) error {

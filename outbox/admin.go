@@ -35,6 +35,9 @@ func init() {
 
 func (q adminQueries) Clock() mongostore.Clock { return q.cfg.Clock }
 
+// Prefix returns the prefix of the store's collections.
+func (q adminQueries) Prefix() string { return q.cfg.Prefix }
+
 // Database returns the store's database, configured to read from the primary with local read concern.
 func (q adminQueries) Database() *mongo.Database {
 	return q.client.Database(q.cfg.Database, options.Database().SetReadPreference(readpref.Primary()).SetReadConcern(readconcern.Local()))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/shellword"
 )
 
 func discardCommand(flags *flag.FlagSet) commandFunc {
@@ -24,7 +25,7 @@ func discardCommand(flags *flag.FlagSet) commandFunc {
 		}
 		var causes []string // -cause matches substrings, so it may select more than the user expects
 		for _, c := range found.causes.sorted() {
-			causes = append(causes, fmt.Sprintf("%s (%d)", shellQuote(truncate(c.Cause, 200)), c.Count))
+			causes = append(causes, fmt.Sprintf("%s (%d)", shellword.Quote(truncate(c.Cause, 200)), c.Count))
 		}
 		a.logf("selected, by cause: %s", joinFirst(causes))
 		c := a.changeDeadLetters("discard", found.letters, store.discard, "not discarded (no longer dead-lettered)")

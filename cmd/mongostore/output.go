@@ -17,6 +17,8 @@ import (
 	"unicode/utf8"
 
 	"go.mongodb.org/mongo-driver/v2/event"
+
+	"github.com/execstore/mongostore/internal/shellword"
 )
 
 func (a *app) printf(format string, args ...any) { fmt.Fprintf(a.stdout, format, args...) }
@@ -126,7 +128,7 @@ func (a *app) printID(item any) error {
 	if !ok {
 		return usageErrorf("-ids cannot be used here, because the rows have no IDs")
 	}
-	_, err := fmt.Fprintln(a.stdout, shellQuote(identified.itemID()))
+	_, err := fmt.Fprintln(a.stdout, shellword.Quote(identified.itemID()))
 	return err
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/shellword"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -61,7 +62,7 @@ func TestPrintedIDIsOneWordInEveryShell(t *testing.T) {
 				t.Parallel()
 				words := strings.Split(runInShell(t, shell, locale, script.String()), "\x00")
 				for i, id := range ids {
-					require.Equal(t, id, restoreWord(words[i]), shellQuoteID(id))
+					require.Equal(t, id, shellword.Restore(words[i]), shellQuoteID(id))
 				}
 				require.Equal(t, []string{""}, words[len(ids):])
 			})
@@ -93,7 +94,7 @@ func TestPrintedIDsAreReadFromStdin(t *testing.T) {
 		`$'a\xe2\x80\xaeb\n'`: "a\u202eb\n",
 	}
 	for _, id := range awkwardIDs(t) {
-		printed[shellQuote(id)] = id
+		printed[shellword.Quote(id)] = id
 	}
 	for line, id := range printed {
 		ids, err := parseIDs([]byte(line + "\n"))
@@ -115,7 +116,7 @@ func TestQuotingStaysReadable(t *testing.T) {
 
 func TestWrappingKeepsCommandsAndIDsWhole(t *testing.T) {
 	t.Parallel()
-	for _, word := range []string{"`mongostore requeue -all -yes -db shop`.", shellQuote("it's a  b"), shellQuote("a  b\tc")} {
+	for _, word := range []string{"`mongostore requeue -all -yes -db shop`.", shellword.Quote("it's a  b"), shellword.Quote("a  b\tc")} {
 		require.Contains(t, wrapText("the run's "+strings.Repeat("a", 60)+" "+word+" isn't split", ""), "\n"+word+" isn't")
 	}
 }

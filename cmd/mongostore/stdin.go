@@ -12,6 +12,8 @@ import (
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/execstore/mongostore/internal/shellword"
 )
 
 const (
@@ -137,7 +139,7 @@ func parseIDLine(line string) (id string, ok bool) {
 	switch {
 	case printfPattern.MatchString(line):
 		id, ok = unescapeSingleQuoted(line[len(`"$(printf '`) : len(line)-len(`)"`)])
-		return restoreWord(id), ok
+		return shellword.Restore(id), ok
 	case strings.HasPrefix(line, `"`):
 		err := json.Unmarshal([]byte(line), &id)
 		return id, err == nil && id != ""

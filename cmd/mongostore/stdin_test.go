@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/shellword"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -38,7 +39,7 @@ func TestParseIDs(t *testing.T) {
 	want := []string{"o-1", "a b", "it's", " x ", "a\nb'\\\u202eé", "😀", `say "hi"`, "-", strings.Repeat("long ", 20_000)}
 	var printed string
 	for _, id := range want {
-		printed += "\r\n  " + shellQuote(id) + "\t\r\n"
+		printed += "\r\n  " + shellword.Quote(id) + "\t\r\n"
 	}
 	for _, text := range []string{
 		printed, "\ufeff" + printed, strings.ReplaceAll(printed, "\r", ""), strings.ReplaceAll(printed, "\n", ""),
@@ -108,11 +109,11 @@ func TestIDsArePipedBetweenCommands(t *testing.T) {
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.NoError(t, store.Retry(t.Context(), leases[0], 0, errors.New("refused")))
-	require.Equal(t, shellQuote(id)+"\n", s.run(t, "list", "-ids").out)
+	require.Equal(t, shellword.Quote(id)+"\n", s.run(t, "list", "-ids").out)
 
 	s.stdin = s.run(t, "stuck", "-ids").out
 	for i := 2; i <= entries; i++ {
-		s.stdin += shellQuote(fmt.Sprintf("outbox:%s:%d", id, i)) + "\r\n"
+		s.stdin += shellword.Quote(fmt.Sprintf("outbox:%s:%d", id, i)) + "\r\n"
 	}
 	s.requireDryRunThenChange(t, entries, "bury", "-", "-cause", "Gateway Timeout")
 	s.requireRun(t, "dead -cause gateway", exitOK, "-cause is case-sensitive, and must be a part of the error (did you mean Gateway?)")

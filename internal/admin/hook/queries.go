@@ -14,6 +14,7 @@ type Queries[Clock any] interface {
 	Clock() Clock
 	Now() time.Time
 	Database() *mongo.Database
+	Prefix() string
 	MissingIndexes(ctx context.Context) []string
 	Pending(ctx context.Context) ([]Pending, error)
 }

@@ -1,0 +1,76 @@
+package main
+
+import (
+	"html"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/outbox"
+)
+
+func getPage(t *testing.T, pages http.Handler, page string) *httptest.ResponseRecorder {
+	t.Helper()
+	w := httptest.NewRecorder()
+	pages.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/?page="+page, nil))
+	return w
+}
+
+// pasteFromPage runs a subcommand as a page suggests it, in an environment that selects other stores.
+func (s *fixture) pasteFromPage(t *testing.T, pages http.Handler, page, subcommand string, more ...string) runResult {
+	t.Helper()
+	body := html.UnescapeString(getPage(t, pages, page).Body.String())
+	match := regexp.MustCompile(`“mongostore (` + subcommand + `[^”]*)”`).FindStringSubmatch(body)
+	require.NotNil(t, match, body)
+	words := strings.Split(runInShell(t, "sh", "C", `printf '%s\000' `+match[1]), "\x00")
+	env := map[string]string{
+		"MONGOSTORE_URI": s.uri, "MONGOSTORE_DB": "not.valid", "MONGOSTORE_PREFIX": "other_", "MONGOSTORE_OUTBOX_PREFIX": "other_",
+		"MONGOSTORE_QUEUE": "other",
+	}
+	out := new(mongotest.LogBuffer)
+	process := processEnvironment{stdout: out, stderr: out, getenv: func(name string) string { return env[name] }, now: time.Now}
+	code := run(t.Context(), process, append(words[:len(words)-1], more...))
+	return runResult{code: code, out: out.String()}
+}
+
+func TestMonitorSuggestsSetupOfItsOwnStores(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.ReplicaSet(t))
+	events, err := outbox.New(s.client, outbox.Config{Database: s.db.Name(), Prefix: "-yes"})
+	require.NoError(t, err)
+	store := s.openStore(t, mongostore.Config{Prefix: "it's <b>; `echo`_"})
+	e, err := flow.New(store, flow.Options{Queue: "mail"})
+	require.NoError(t, err)
+	pages := monitor.New(store, monitor.Options{Outbox: events, Engines: []*flow.Engine{e}})
+	for _, page := range []string{"executions", "outbox", "executions&queue=mail"} {
+		r := s.pasteFromPage(t, pages, page, "setup", "-yes")
+		require.Zero(t, r.code, r.out)
+		require.Equal(t, http.StatusOK, getPage(t, pages, page).Code, page)
+	}
+}
+
+func TestMonitorSuggestsCommandsForItsOwnQueue(t *testing.T) {
+	t.Parallel()
+	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
+	s.order.Schedule("report", nextHalfHour, func(time.Time) string { return "ok" })
+	s.startInPast(t)
+	e, err := flow.New(s.openStore(t, mongostore.Config{}), flow.Options{})
+	require.NoError(t, err)
+	pages := monitor.New(e.Store(), monitor.Options{})
+	require.Contains(t, s.pasteFromPage(t, pages, "overview", "doctor").out, "schedule report")
+
+	require.NoError(t, e.Terminate(t.Context(), "schedule report", "obsolete"))
+	r := s.pasteFromPage(t, pages, "schedules", "delete", "-yes", "schedule report")
+	require.Zero(t, r.code, r.out)
+	_, err = e.Describe(t.Context(), "schedule report")
+	require.ErrorIs(t, err, mongostore.ErrNotFound)
+}
