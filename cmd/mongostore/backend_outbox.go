@@ -101,7 +101,8 @@ func idsOf(batch []pendingOrDeadEntry) (ids []string) {
 func (d *outboxBackend) moveToDeadLetters(ctx context.Context, e pendingOrDeadEntry, cause error) error {
 	err := d.Bury(ctx, &outbox.Delivery{ID: e.ID}, cause)
 	if errors.Is(err, mongostore.ErrLeaseLost) {
-		return &exitError{exitNotFound, "cannot bury " + shellQuoteID(e.ID) + ", which is being processed or is waiting behind another delivery", "check with `mongostore show -outbox` and try again"}
+		problem := "cannot bury " + shellQuoteID(e.ID) + ", which is being processed or is waiting behind another delivery"
+		return &exitError{exitNotFound, problem, "check with `mongostore " + d.app.withOutbox("show") + "` and try again"}
 	}
 	return err
 }

@@ -45,10 +45,10 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-func isNotFound(err error) bool { return toExitError(err).exitCode == exitNotFound }
+func (a *app) isNotFound(err error) bool { return a.toExitError(err).exitCode == exitNotFound }
 
 func (x *executionBackend) explainMissingEntry(ctx context.Context, id string, notFound error) error {
-	if !isNotFound(notFound) {
+	if !x.app.isNotFound(notFound) {
 		return notFound
 	}
 	in, err := x.Inspect(ctx, id)
@@ -69,7 +69,7 @@ func (x *executionBackend) explainMissingEntry(ctx context.Context, id string, n
 }
 
 func (d *outboxBackend) explainMissingEntry(ctx context.Context, id string, notFound error) error {
-	if !isNotFound(notFound) {
+	if !d.app.isNotFound(notFound) {
 		return notFound
 	}
 	found, err := d.Named(ctx, id)

@@ -203,7 +203,9 @@ func (a *app) newOutboxBackend() (*outboxBackend, error) {
 	return &outboxBackend{Deliveries: admin.ForOutbox(store), app: a, deliveriesColl: a.collection(a.names.deliveries)}, nil
 }
 
-func (a *app) warnDamagedDocument(damage *mongostore.DamagedError) { a.logf("%s", toExitError(damage)) }
+func (a *app) warnDamagedDocument(damage *mongostore.DamagedError) {
+	a.logf("%s", a.toExitError(damage))
+}
 
 // verifyCollectionExists pings the primary, verifies that the collection exists, and warns of missing indexes.
 func (a *app) verifyCollectionExists(ctx context.Context, name string, wantIndexes []indexes.Spec) error {

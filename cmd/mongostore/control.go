@@ -72,7 +72,7 @@ func (a *app) skipIfRunRejects(id string, err error) error {
 	case errors.Is(err, flow.ErrTooManySignals):
 		return cannotChange(a.nameItem(id)+" has too many unread signals", "check the signal's name, and that an engine runs this queue")
 	case errors.Is(err, flow.ErrFinished), errors.Is(err, mongostore.ErrDamaged), errors.Is(err, mongostore.ErrNotFound):
-		return &skipError{*toExitError(err)}
+		return &skipError{*a.toExitError(err)}
 	}
 	return err
 }

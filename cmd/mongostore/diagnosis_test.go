@@ -103,7 +103,7 @@ func TestUnavailableMembersAreDiagnosed(t *testing.T) {
 		"rs.initiate":               {{Addr: "db1:27017", Kind: description.ServerKindRSGhost}},
 	} {
 		desc := description.Topology{Kind: description.TopologyKindReplicaSetNoPrimary, SetName: "rs0", Servers: servers}
-		require.ErrorContains(t, toExitError(topology.ServerSelectionError{Desc: desc}), want)
+		require.ErrorContains(t, new(app).toExitError(topology.ServerSelectionError{Desc: desc}), want)
 	}
 }
 

@@ -131,7 +131,7 @@ func doctorCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, _ []string) error {
 		x := &checkup{app: a, currentCheckName: "server"}
 		if err := a.connect(ctx); err != nil {
-			f := toExitError(err)
+			f := x.toExitError(err)
 			if f.exitCode != exitServerError {
 				return err
 			}
@@ -179,9 +179,9 @@ func (x *checkup) runCheck(ctx context.Context, name string, check doctorCheck) 
 		return ctx.Err()
 	case errors.Is(err, errNotApplicable):
 	case mongox.HasCode(err, mongox.CodeUnauthorized) && !x.skipRemainingChecks: // if doctor stops here, it must not exit with 0
-		x.skipCheck(toExitError(err).problem, readRoleAdvice)
+		x.skipCheck(x.toExitError(err).problem, readRoleAdvice)
 	case err != nil:
-		f := toExitError(err)
+		f := x.toExitError(err)
 		x.addFinding(severityBad, f.problem, f.suggestedFix)
 	case len(x.findings) == before:
 		x.addFinding(severityOK, "", "")

@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"slices"
-	"strings"
 
 	"github.com/execstore/mongostore/internal/limits"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -39,7 +37,7 @@ func checkLimits(ctx context.Context, x *checkup) error {
 	}
 	switch isForbidden := mongox.HasCode(err, mongox.CodeUnauthorized); {
 	case isForbidden && d.HasLimits: // exit code 0 would imply that they are healthy
-		x.addFinding(severityBad, "cannot read the limits of this queue: "+toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
+		x.addFinding(severityBad, "cannot read the limits of this queue: "+x.toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
 		return nil
 	case isForbidden, err == nil && !d.HasLimits && len(d.Findings) == 0: // the check "rights" reports the former
 		return errNotApplicable
@@ -121,35 +119,4 @@ func (x *checkup) describeLongWait(f limits.Finding) (problem, fix string) {
 	}
 	return problem, "run " + x.suggestForLimit(f.Report.Name) +
 		" to see the quotas and the runs that hold the slots, then end those runs or raise the quota"
-}
-
-// describeIdleHolders names the runs by cause, and suggests a command for the first of each.
-func (x *checkup) describeIdleHolders(idle []limits.IdleHolder) (problem, fix string) {
-	idle = slices.CompactFunc(slices.Clone(idle), func(a, b limits.IdleHolder) bool { return a.Run == b.Run })
-	var groups, fixes []string
-	for _, cause := range []struct{ name, advice, subcommand string }{
-		{"paused", "end the pause with ", "resume"},
-		{"dead-lettered", "fix the cause, then run ", "resume"},
-		{"blocked", "deploy a fix, or run ", "terminate"},
-	} {
-		var quoted []string
-		for _, h := range idle {
-			if h.Cause() != cause.name {
-				continue
-			}
-			if quoted = append(quoted, shellQuoteID(h.Run)); len(quoted) == 1 {
-				fixes = append(fixes, cause.advice+x.suggest(cause.subcommand+" -yes", h.Run))
-			}
-		}
-		if len(quoted) > 0 {
-			groups = append(groups, pluralize(len(quoted), cause.name+" run", cause.name+" runs")+" ("+joinFirst(quoted)+")")
-		}
-	}
-	if len(idle) > len(fixes) {
-		fixes = append(fixes, "do likewise for the others")
-	}
-	if len(idle) == 1 {
-		return groups[0] + " holds a slot", fixes[0]
-	}
-	return strings.Join(groups, " and ") + " hold slots", strings.Join(fixes, "; ")
 }

@@ -39,7 +39,7 @@ func checkLinearizableReads(ctx context.Context, x *checkup) error {
 		}
 		switch {
 		case errs[i] != nil:
-			failure := toExitError(errs[i])
+			failure := x.toExitError(errs[i])
 			x.skipCheck("a read on "+shard+" failed: "+failure.problem, failure.suggestedFix)
 		case delays[i] > maxLinearizableReadDelay:
 			problem := fmt.Sprintf("a linearizable read on %s waits %d ms, which slows loads and workflows", shard, delays[i].Milliseconds())

@@ -147,7 +147,7 @@ func checkMajorityWrites(ctx context.Context, x *checkup) error {
 	}
 	err := check(ctx, x)
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		x.skipCheck(toExitError(err).problem, "connect as a user who may write to the stores")
+		x.skipCheck(x.toExitError(err).problem, "connect as a user who may write to the stores")
 		return nil
 	}
 	return err

@@ -37,14 +37,15 @@ func checkOutboxBacklog(ctx context.Context, x *checkup) error {
 		return err
 	}
 	byHandler := func(ctx context.Context) (workSplit, error) { return x.splitByHandler(ctx, store) }
-	return x.checkBacklog(ctx, store, byHandler, backlogHints{x.withOutbox(""), "some process runs a bus (Bus.Run) with the handlers shown by `mongostore list -outbox -status pending`"})
+	worker := "some process runs a bus (Bus.Run) with the handlers shown by `mongostore " + x.withOutbox("list") + " -status pending`"
+	return x.checkBacklog(ctx, store, byHandler, backlogHints{x.withOutbox(""), worker})
 }
 
 // checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix.
 func (x *checkup) checkBacklog(ctx context.Context, store backend, readSplit workSplitReader, hints backlogHints) error {
 	s, err := store.readStats(ctx)
 	if mongox.HasCode(err, mongox.CodeUnauthorized) { // the store exists, so exit code 0 would imply that its work is healthy
-		x.addFinding(severityBad, "cannot read the work of this store: "+toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
+		x.addFinding(severityBad, "cannot read the work of this store: "+x.toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
 		return nil
 	}
 	if err != nil {

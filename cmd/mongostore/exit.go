@@ -49,7 +49,7 @@ func (a *app) reportError(err error) int {
 	if err == nil || errors.Is(err, flag.ErrHelp) {
 		return exitOK
 	}
-	f := toExitError(err)
+	f := a.toExitError(err)
 	if f.problem != "" {
 		a.logf("%s", f.Error())
 	}
@@ -74,7 +74,7 @@ func (a *app) logf(format string, args ...any) {
 }
 
 // toExitError translates any error into a message and exit code for the operator.
-func toExitError(err error) *exitError {
+func (a *app) toExitError(err error) *exitError {
 	var known *exitError
 	var selectionErr topology.ServerSelectionError
 	const privilegesHint = "see the required privileges in docs/reference.md#privileges"
@@ -98,7 +98,7 @@ func toExitError(err error) *exitError {
 	case errors.Is(err, outbox.ErrNoTransactions):
 		return &exitError{exitServerError, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
 	case errors.Is(err, mongostore.ErrDamaged):
-		return &exitError{exitProblemFound, err.Error(), "try `mongostore repair ID`, or see docs/runbook.md#a-document-is-damaged"}
+		return &exitError{exitProblemFound, err.Error(), "try " + a.suggest("repair", "ID") + ", or see docs/runbook.md#a-document-is-damaged"}
 	case errors.Is(err, flow.ErrFinished):
 		return &exitError{exitProblemFound, strings.TrimPrefix(err.Error(), "flow: "), ""}
 	case errors.Is(err, mongostore.ErrNotFound):
@@ -108,7 +108,8 @@ func toExitError(err error) *exitError {
 	case errors.Is(err, mongostore.ErrUnknownOutcome):
 		return &exitError{exitServerError, "the server's reply was lost, so the change may or may not have been applied", "run the command again"}
 	case errors.Is(err, context.DeadlineExceeded):
-		return &exitError{exitServerError, "timed out waiting for the server", "check its load, and run `mongostore doctor` to find missing indexes"}
+		return &exitError{exitServerError, "timed out waiting for the server",
+			"check its load, and run `mongostore " + a.withStore("doctor") + "` to find missing indexes"}
 	}
 	return &exitError{exitServerError, err.Error(), ""}
 }

@@ -30,7 +30,7 @@ type filterExplainer interface {
 func (a *app) explainFailure(ctx context.Context, err error) error {
 	code := exitOK
 	if err != nil {
-		code = toExitError(err).exitCode
+		code = a.toExitError(err).exitCode
 	}
 	if a.openedStore != nil && (code == exitOK || code == exitNotFound) {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -45,7 +45,7 @@ func (a *app) explainFailure(ctx context.Context, err error) error {
 	switch {
 	case note == "":
 	case code == exitUsage || code == exitNotFound || code == exitDryRun:
-		return &exitError{code, toExitError(err).Error() + " (" + note + ")", ""}
+		return &exitError{code, a.toExitError(err).Error() + " (" + note + ")", ""}
 	case a.foundNothing:
 		a.logf("%s", note)
 	}

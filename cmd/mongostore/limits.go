@@ -47,7 +47,11 @@ func (a *app) showLimit(ctx context.Context, set *limits.Set, name string) error
 			return err
 		}
 	}
-	return a.printLimits([]*limits.Report{r}, slots, maxKeysOfOneLimit)
+	err = a.printLimits([]*limits.Report{r}, slots, maxKeysOfOneLimit)
+	if err == nil && len(slots) > 0 && !a.jsonOutput {
+		a.noteIdleHolders(ctx, set, name)
+	}
+	return err
 }
 
 const storeLimitsAdvice = "an engine stores those in its Options.Limits when it runs"

@@ -236,7 +236,7 @@ func TestLimitsRepair(t *testing.T) {
 
 	s.overwrite(t, limitsCollection, "imports", "data", "{")
 	r := s.requireRun(t, "limits", exitProblemFound, "admits nothing (damaged)\n  waiting   2,", "limit imports is damaged")
-	require.NotContains(t, r.err, "repair ID")
+	require.NotContains(t, r.err, "`mongostore repair")
 	require.NotContains(t, s.requireRun(t, "limits imports -json", exitProblemFound, `"damage":`).out, "quota")
 	s.requireRefusal(t, "limits set imports -stop", exitProblemFound, "limits repair -yes -flow imports")
 	s.requireRun(t, "limits repair imports", exitDryRun, "is damaged")
@@ -363,4 +363,14 @@ func TestSetupOfLimits(t *testing.T) {
 		r := s.requireRun(t, line, code)
 		require.NotRegexp(t, `\blimits\b|__limits_(executions|counters|bell|\b)`, r.out+r.err, line)
 	}
+}
+
+func TestLimitNamesItsIdleHolders(t *testing.T) {
+	t.Parallel()
+	s := newLimitsFixture(t)
+	s.backlog(t)
+	s.requireRun(t, "pause -flow -yes a1", exitOK)
+	require.Empty(t, s.requireRun(t, "limits imports -json", exitOK).err)
+	s.paste(t, s.requireRun(t, "limits imports", exitOK, "1 paused run (a1) holds a slot").err)
+	require.Empty(t, s.requireRun(t, "limits imports", exitOK).err)
 }

@@ -83,7 +83,7 @@ func (a *app) newMonitor(ctx context.Context, opts monitor.Options) (http.Handle
 	switch {
 	case err == nil && a.useFlow:
 		return monitor.New(x.Store, opts), nil
-	case err != nil && (a.useFlow || toExitError(err).exitCode != exitNotFound):
+	case err != nil && (a.useFlow || a.toExitError(err).exitCode != exitNotFound):
 		return nil, err
 	}
 	m := &databaseMonitor{app: a, opts: opts, stores: map[string]*mongostore.Store{}}

@@ -70,7 +70,7 @@ func (m *databaseMonitor) refreshIfDue(ctx context.Context) {
 	defer cancel()
 	if err := m.refresh(ctx); err != nil {
 		known := *m.current.Load()
-		known.unlisted = "the search for new queues failed: " + redactURIs(toExitError(err).problem)
+		known.unlisted = "the search for new queues failed: " + redactURIs(m.app.toExitError(err).problem)
 		m.current.Store(&known)
 	}
 }

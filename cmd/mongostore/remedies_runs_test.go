@@ -81,3 +81,12 @@ func TestDiscardAndDeleteStrandNoRun(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, checkpoints)
 }
+
+func TestRepairOfADamagedRunIsSuggestedInItsQueue(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{Prefix: "shop_"}, "mail")
+	s.start(t, "ok")
+	s.overwrite(t, "shop_flow_mail_executions", "ok", "version", "broken")
+	s.requireRun(t, "show ok -prefix shop_ -queue mail", exitProblemFound, "`mongostore repair -prefix shop_ -queue mail ")
+	s.requireRun(t, "cancel ok -yes -prefix shop_ -queue mail", exitProblemFound, "`mongostore repair -prefix shop_ -queue mail ")
+}

@@ -72,7 +72,7 @@ func watchCommand(flags *flag.FlagSet) commandFunc {
 			case ctx.Err() != nil:
 				return nil
 			case err != nil:
-				a.logf("%s", toExitError(err)) // keep polling, because the server may recover
+				a.logf("%s", a.toExitError(err)) // keep polling, because the server may recover
 			default:
 				if err := a.printStatsLine(s, lines); err != nil {
 					return err
