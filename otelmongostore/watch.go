@@ -2,10 +2,8 @@ package otelmongostore
 
 import (
 	"context"
-	"sync"
 	"time"
 
-	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
 
@@ -56,8 +54,9 @@ func ageSeconds(since time.Time) float64 {
 // Stats cover the whole database, so all processes report the same values: call Watch in one process, or
 // aggregate with max. The cost of Stats grows with the backlog, so Watch spends at most 5% of the time
 // querying, and reports the cached result in between. If the query fails or takes more than 5 s, nothing is
-// reported and the error goes to otel.Handle. Unregister the returned registration before disconnecting the
-// client. Returns an error if the MeterProvider cannot register the gauges.
+// reported and the error goes to otel.Handle. The queries for one MeterProvider run concurrently, so their timeouts
+// do not add up. Unregister the returned registration before disconnecting the client. Returns an error if the
+// MeterProvider cannot register the gauges.
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)
@@ -75,33 +74,6 @@ func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error)
 	})
 }
 
-const (
-	statsTimeout                  = 5 * time.Second // kept short, because a slow Stats query delays all metrics of the process
-	statsCacheTTLToQueryTimeRatio = 20              // a result is cached 20 times as long as its query took, so queries use at most 5% of the time
-)
-
-// statsCache rate-limits Stats queries by caching the last result.
-type statsCache[T any] struct {
-	query func(context.Context) (T, error)
-
-	mu        sync.Mutex
-	cached    T
-	cachedErr error
-	expiresAt time.Time
-}
-
-func (c *statsCache[T]) cachedOrFresh(ctx context.Context) (T, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if start := time.Now(); !start.Before(c.expiresAt) {
-		ctx, cancel := context.WithTimeout(ctx, statsTimeout)
-		defer cancel()
-		c.cached, c.cachedErr = c.query(ctx)
-		c.expiresAt = time.Now().Add(statsCacheTTLToQueryTimeRatio * time.Since(start))
-	}
-	return c.cached, c.cachedErr
-}
-
 func (t Telemetry) registerBacklogGauges(store string, read func(context.Context) (backlogStats, error)) (metric.Registration, error) {
 	meter := t.meter()
 	gauges, err := createGauges(meter, backlogGauges)
@@ -109,14 +81,9 @@ func (t Telemetry) registerBacklogGauges(store string, read func(context.Context
 		return nil, err
 	}
 	attributes := t.withAttributes(attribute.String(storeKey, store))
-	stats := &statsCache[backlogStats]{query: read}
-	return meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
-		current, err := stats.cachedOrFresh(ctx)
-		if err != nil {
-			otel.Handle(err) // returning the error would block the export of all other metrics
-			return nil
+	return watch(meter, gauges.observables(), read, func(o metric.Observer, current backlogStats, ok bool) {
+		if ok {
+			gauges.observe(o, current, attributes)
 		}
-		gauges.observe(o, current, attributes)
-		return nil
-	}, gauges.observables()...)
+	})
 }

@@ -1,11 +1,9 @@
 package otelmongostore
 
 import (
-	"context"
 	"errors"
 	"slices"
 
-	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
 
@@ -55,17 +53,14 @@ func (t Telemetry) WatchEngine(engine *flow.Engine) (metric.Registration, error)
 		return nil, err
 	}
 	attributes := t.withAttributes(attribute.String(storeKey, "flow"), attribute.String(queueKey, engine.Queue()))
-	stats := &statsCache[flow.Stats]{query: engine.Stats}
-	return meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
-		current, err := stats.cachedOrFresh(ctx)
-		if err != nil {
-			otel.Handle(err) // returning the error would block the export of all other metrics
+	instruments := slices.Concat(backlog.observables(), runs.observables(), []metric.Observable{unreadable})
+	return watch(meter, instruments, engine.Stats, func(o metric.Observer, current flow.Stats, ok bool) {
+		if !ok {
 			o.ObserveFloat64(unreadable, 1, attributes)
-			return nil
+			return
 		}
 		o.ObserveFloat64(unreadable, 0, attributes)
 		backlog.observe(o, backlogOf(current.Stats), attributes)
 		runs.observe(o, current, attributes)
-		return nil
-	}, slices.Concat(backlog.observables(), runs.observables(), []metric.Observable{unreadable})...)
+	})
 }

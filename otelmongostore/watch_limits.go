@@ -1,9 +1,6 @@
 package otelmongostore
 
 import (
-	"context"
-
-	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
 
@@ -62,12 +59,7 @@ func (t Telemetry) WatchLimits(engine *flow.Engine) (metric.Registration, error)
 		observed[i], instruments[i] = gauge, gauge
 	}
 	common := metric.WithAttributes(sanitizeAttributes(t.Attributes...)...)
-	stats := &statsCache[[]flow.LimitStats]{query: engine.LimitStats}
-	return meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
-		limits, err := stats.cachedOrFresh(ctx)
-		if err != nil {
-			otel.Handle(err) // returning the error would block the export of all other metrics
-		}
+	return watch(meter, instruments, engine.LimitStats, func(o metric.Observer, limits []flow.LimitStats, _ bool) {
 		for _, limit := range limits {
 			name := metric.WithAttributes(sanitizeAttributes(attribute.String("mongostore.flow.limit", limit.Name))...)
 			for i, g := range limitGauges {
@@ -76,6 +68,5 @@ func (t Telemetry) WatchLimits(engine *flow.Engine) (metric.Registration, error)
 				}
 			}
 		}
-		return nil
-	}, instruments...)
+	})
 }
