@@ -61,12 +61,11 @@ func TestDashboardShowsEachQueue(t *testing.T) {
 	}
 }
 
-// The Prometheus conditions of the recipe must use exported names.
 func TestRecommendedAlertsUseExportedMetrics(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../docs/recipes.md")
+	text, err := os.ReadFile("alerts.yml")
 	require.NoError(t, err)
-	names := regexp.MustCompile(`mongostore_flow_\w+`).FindAllString(string(text), -1)
+	names := regexp.MustCompile(`mongostore_\w+`).FindAllString(string(text), -1)
 	require.Contains(t, names, "mongostore_flow_failing")
 	exported := prometheusNames(t)
 	for _, name := range names {
