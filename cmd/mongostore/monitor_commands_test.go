@@ -74,3 +74,21 @@ func TestMonitorSuggestsCommandsForItsOwnQueue(t *testing.T) {
 	_, err = e.Describe(t.Context(), "schedule report")
 	require.ErrorIs(t, err, mongostore.ErrNotFound)
 }
+
+func TestMonitorLogsNoRepairCommandOfAnotherQueue(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "beta")
+	s.withPastQueue(t, mongostore.Config{}, "alpha").start(t, "ok")
+	s.start(t, "ok")
+	s.overwrite(t, "flow_beta_executions", "ok", "dead", []int{5})
+	s.overwrite(t, "flow_beta_executions", "ok", "dead_at", time.Now())
+	log := new(mongotest.LogBuffer)
+	process := processEnvironment{stdout: log, stderr: log, getenv: func(string) string { return "" }, now: time.Now}
+	a := &app{processEnvironment: process, dbName: s.db.Name(), client: s.client}
+	a.selectStore(false)
+	pages, err := a.newMonitor(t.Context(), monitor.Options{})
+	require.NoError(t, err)
+	getPage(t, pages, "dead&queue=beta")
+	require.Contains(t, log.String(), `damaged execution "ok"`)
+	require.NotContains(t, log.String(), "mongostore repair")
+}

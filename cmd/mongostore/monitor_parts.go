@@ -142,6 +142,8 @@ func (m *databaseMonitor) openStore(ctx context.Context, a *app) (*mongostore.St
 	if a.useFlow { // a queue inherits neither
 		cfg.RelayKinds, cfg.FinishedStatuses = 0, nil
 	}
+	// A shared store cannot tell which queue's flags a repair would need.
+	cfg.OnDamaged = func(damage *mongostore.DamagedError) { a.logf("%s: see docs/runbook.md#a-document-is-damaged", damage) }
 	key := fmt.Sprintf("%v %q", cfg.RelayKinds, cfg.FinishedStatuses)
 	if c := cfg.WriteConcern; c != nil {
 		key += fmt.Sprintf(" %#v %t %t", c.W, c.Journal != nil, c.Journal != nil && *c.Journal)
