@@ -55,8 +55,8 @@ func ageSeconds(since time.Time) float64 {
 // aggregate with max. The cost of Stats grows with the backlog, so Watch spends at most 5% of the time
 // querying, and reports the cached result in between. If the query fails or takes more than 5 s, nothing is
 // reported and the error goes to otel.Handle. The queries for one MeterProvider run concurrently, so their timeouts
-// do not add up. Unregister the returned registration before disconnecting the client. Returns an error if the
-// MeterProvider cannot register the gauges.
+// do not add up; for that, set a global provider before the first Watch. Unregister the returned registration
+// before disconnecting the client. Returns an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)

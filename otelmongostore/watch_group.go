@@ -22,7 +22,7 @@ const (
 type watchGroup struct {
 	meter metric.Meter
 
-	mu         sync.Mutex // also guards the results and expiry times of the watchers
+	mu         sync.Mutex // also guards the results and state of the watchers
 	watchers   []*watcher
 	quietUntil time.Time // keeps the later callbacks of a collection from waiting again
 }
@@ -57,7 +57,7 @@ func (g *watchGroup) refresh(ctx context.Context) {
 	defer cancel()
 	var queries sync.WaitGroup
 	for _, w := range g.watchers {
-		if !start.Before(w.expiresAt) {
+		if w.expiresAt.IsZero() || w.isObserved && !start.Before(w.expiresAt) {
 			queries.Go(func() {
 				w.query(ctx)
 				w.expiresAt = time.Now().Add(cacheFactor * time.Since(start))
@@ -83,9 +83,10 @@ func (g *watchGroup) remove(w *watcher) {
 // watcher is the registration of one query.
 type watcher struct {
 	metric.Registration
-	group     *watchGroup
-	query     func(context.Context) // stores its result
-	expiresAt time.Time
+	group      *watchGroup
+	query      func(context.Context) // stores its result
+	expiresAt  time.Time
+	isObserved bool // stays false if a view drops all its gauges
 }
 
 // Unregister also ends the queries that the other watchers of the group start for w.
@@ -105,6 +106,7 @@ func watch[T any](
 	g.add(w)
 	registration, err := meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
 		g.mu.Lock()
+		w.isObserved = true
 		g.refresh(ctx)
 		current, err := cached, cachedErr
 		g.mu.Unlock()

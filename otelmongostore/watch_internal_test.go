@@ -21,9 +21,10 @@ type watchFixture struct {
 	reader sdkmetric.Reader
 }
 
-func newWatchFixture(t *testing.T) watchFixture {
+func newWatchFixture(t *testing.T, views ...sdkmetric.View) watchFixture {
 	reader := sdkmetric.NewManualReader()
-	return watchFixture{Telemetry{MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader))}, t, reader}
+	provider := sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader), sdkmetric.WithView(views...))
+	return watchFixture{Telemetry{MeterProvider: provider}, t, reader}
 }
 
 // watch registers a store that reports the number of its queries as mongostore.due.
@@ -103,6 +104,26 @@ func TestCollectionQueriesOnlyItsRegisteredStores(t *testing.T) {
 		require.Equal(t, map[string]int{"late": 2}, f.collect())
 		require.EqualValues(t, 1, *earlyQueries)
 		require.Zero(t, *foreignQueries)
+	})
+}
+
+func TestQueryOfDroppedGaugesIsNotRepeated(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		drop := sdkmetric.Stream{Aggregation: sdkmetric.AggregationDrop{}}
+		f := newWatchFixture(t, sdkmetric.NewView(sdkmetric.Instrument{Name: "dropped"}, drop))
+		dropped, err := f.meter().Float64ObservableGauge("dropped")
+		require.NoError(t, err)
+		queries := 0
+		query := func(context.Context) (int, error) { queries++; return 0, nil }
+		_, err = watch(f.meter(), []metric.Observable{dropped}, query, func(metric.Observer, int, bool) {})
+		require.NoError(t, err)
+		f.watch("kept", time.Second)
+		for i := range 3 {
+			require.Equal(t, i+1, f.collect()["kept"])
+			time.Sleep(time.Minute)
+		}
+		require.LessOrEqual(t, queries, 1)
 	})
 }
 
