@@ -162,6 +162,10 @@ test/otel: ## test the otelmongostore module
 	@$(TOOLS)
 	@cd otelmongostore && ../$(WITHMONGO) -only replicaset -memory -- $(TEST) otel $(RACE) $(TESTFLAGS) ./...
 
+.PHONY: test/alerts
+test/alerts: ## test the Prometheus rules of otelmongostore; needs promtool
+	@promtool test rules otelmongostore/alerts_test.yml
+
 .PHONY: test/browser
 test/browser: ## test the monitor and the agent example's page in Chromium
 	@echo "mongostore: testing the module tests/browser"

@@ -1,43 +1,50 @@
 # Prometheus alert rules for the metrics of otelmongostore. docs/recipes.md says how to respond.
-# A query that times out is repeated after 100 s, so a shorter "for" could alert on a single election.
+# If Telemetry.Attributes tells your stores apart, add those labels to each "by".
+#
+# After a query times out, its gauges are absent for 100 s. last_over_time keeps that gap from resetting an alert,
+# and "for" keeps it from raising one. Both assume a scrape interval of at most a minute.
 groups:
   - name: mongostore
     rules:
       - alert: MongostoreWorkOverdue
-        expr: max by (job, mongostore_store, mongostore_flow_queue) (mongostore_oldest_due_age_seconds) > 300
-        for: 3m
+        expr: max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_oldest_due_age_seconds[4m])) > 300
+        for: 5m
       - alert: MongostoreDeadLetters
-        expr: max by (job, mongostore_store, mongostore_flow_queue) (mongostore_dead) > 0
-        for: 3m
+        expr: max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[4m])) > 0
+        for: 5m
       - alert: MongostoreHandlerHangs
-        expr: max by (job, mongostore_store, mongostore_flow_queue) (mongostore_long_running) > 0
-        for: 3m
-      # No process reports any store, or one store that was reported within a day is missing.
+        expr: max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_long_running[4m])) > 0
+        for: 5m
+      # No process reports any store, or one store that was reported within a day is missing. Silence it for a retired queue.
       - alert: MongostoreGaugesMissing
         expr: |
           absent(mongostore_dead)
           or group by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[1d]))
             unless group by (job, mongostore_store, mongostore_flow_queue) (mongostore_dead)
-        for: 3m
+        for: 5m
 
   - name: mongostore-flow
     rules:
       - alert: MongostoreRunsFailing
-        expr: max by (job, mongostore_flow_queue) (mongostore_flow_failing) > 0
-        for: 3m
+        expr: max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_failing[4m])) > 0
+        for: 5m
       - alert: MongostoreScheduleStopped
-        expr: max by (job, mongostore_flow_queue) (mongostore_flow_stopped_schedules) > 0
-        for: 3m
+        expr: max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_stopped_schedules[4m])) > 0
+        for: 5m
       - alert: MongostoreQueueUnreadable
-        expr: max by (job, mongostore_flow_queue) (mongostore_flow_unreadable) > 0
-        for: 3m
-      # The counter appears with the first failure, which increase does not count. A failed scrape is no new counter.
+        expr: max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_unreadable[4m])) > 0
+        for: 5m
+      # A process's counter appears with its first failure, which increase does not count. The other conditions find a counter
+      # that is new or changed during a gap, one that has reappeared after a restart, and one in a process that has just started.
       # Remove this rule if FAILED is an ordinary outcome.
       - alert: MongostoreRunFailed
         expr: |
           group by (job, mongostore_flow_queue, mongostore_flow_workflow) (
             increase(mongostore_flow_finished_total{mongostore_flow_status="FAILED"}[5m]) > 0
-            or mongostore_flow_finished_total{mongostore_flow_status="FAILED"}
-              unless mongostore_flow_finished_total offset 5m
-              unless on (job, instance) up offset 5m == 0
+            or (mongostore_flow_finished_total{mongostore_flow_status="FAILED"}
+              unless mongostore_flow_finished_total == last_over_time(mongostore_flow_finished_total[1d] offset 5m))
+            or (mongostore_flow_finished_total{mongostore_flow_status="FAILED"}
+              unless mongostore_flow_finished_total offset 5m and on (job, instance) up offset 5m == 1)
+            or (mongostore_flow_finished_total{mongostore_flow_status="FAILED"}
+              and on (job, instance) time() - process_start_time_seconds < 600)
           )

@@ -1,0 +1,59 @@
+# Run with "make test/alerts". The samples are one minute apart, as with Prometheus's default settings.
+rule_files: [alerts.yml]
+tests:
+  - name: each gauge raises its alert, and clears it
+    interval: 1m
+    input_series:
+      - {series: mongostore_oldest_due_age_seconds, values: 301x9 1x9}
+      - {series: mongostore_dead, values: 1x9 0x9}
+      - {series: mongostore_long_running, values: 1x9 0x9}
+      - {series: mongostore_flow_failing, values: 1x9 0x9}
+      - {series: mongostore_flow_stopped_schedules, values: 1x9 0x9}
+      - {series: mongostore_flow_unreadable, values: 1x9 0x9}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: "{}", value: 6}]}
+      - {expr: ALERTS, eval_time: 10m}
+
+  - name: short gaps neither raise nor reset an alert
+    interval: 1m
+    input_series:
+      - {series: mongostore_dead, values: 5 stale _ 5 stale _ 5 stale _ 5}
+      - {series: mongostore_flow_unreadable, values: 0 1 1 0 1 1 0 1 1 0}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[1h])
+        eval_time: 9m
+        exp_samples: [{labels: '{alertname="MongostoreDeadLetters", alertstate="firing"}', value: 5}]
+
+  - name: a missing store alerts, but a replaced process does not
+    interval: 1m
+    input_series:
+      - {series: 'mongostore_dead{mongostore_store="outbox", instance="old"}', values: 0 stale}
+      - {series: 'mongostore_dead{mongostore_store="flow", instance="old"}', values: 0 stale}
+      - {series: 'mongostore_dead{mongostore_store="flow", instance="new"}', values: _ _ 0x9}
+    alert_rule_test:
+      - {alertname: MongostoreGaugesMissing, eval_time: 8m, exp_alerts: [{exp_labels: {mongostore_store: outbox}}]}
+
+  - name: only new failed runs alert
+    interval: 1m
+    input_series:
+      - {series: 'mongostore_flow_finished_total{mongostore_flow_status="FAILED", job="first"}', values: _x30 1x30}
+      - {series: 'mongostore_flow_finished_total{mongostore_flow_status="FAILED", job="second"}', values: 1x29 2x30}
+      - {series: 'mongostore_flow_finished_total{mongostore_flow_status="FAILED", job="in a gap"}', values: 3x19 stale _x9 9x30}
+      - {series: 'mongostore_flow_finished_total{mongostore_flow_status="FAILED", job="only a gap"}', values: 3x19 stale _x9 3x30}
+      - {series: 'mongostore_flow_finished_total{mongostore_flow_status="FAILED", job="restart"}', values: 1x60}
+      - {series: 'process_start_time_seconds{job="restart"}', values: 0x29 1790x30}
+      - {series: 'mongostore_flow_finished_total{mongostore_flow_status="FAILED", job="long after a restart"}', values: 1x9 stale _x19 1x30}
+      - {series: 'process_start_time_seconds{job="long after a restart"}', values: 0x9 590x50}
+      - {series: 'up{job="long after a restart"}', values: 1x60}
+      - {series: 'mongostore_flow_finished_total{mongostore_flow_status="DONE", job="done"}', values: 0+1x60}
+    alert_rule_test:
+      - {alertname: MongostoreRunFailed, eval_time: 29m}
+      - alertname: MongostoreRunFailed
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {job: first}
+          - exp_labels: {job: second}
+          - exp_labels: {job: in a gap}
+          - exp_labels: {job: restart}
+          - exp_labels: {job: long after a restart}
+      - {alertname: MongostoreRunFailed, eval_time: 45m}
