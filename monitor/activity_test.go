@@ -51,6 +51,9 @@ func TestPagesShowWhatIsHappening(t *testing.T) {
 	require.Equal(t, "/?id=dead&page=execution", linkURL(monitortest.Get(t, pages, runURL("root")).Body, "dead"))
 	s.Clock.Advance(time.Hour)
 	require.Regexp(t, "Work is overdue.*Deliveries are overdue", visibleText(t, pages, "/"))
+	e := monitortest.NewRuns(t, nil).Engine
+	site := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Engines: []*flow.Engine{e}})
+	require.Regexp(t, "Deliveries are overdue.*mongostore doctor -outbox -db=", visibleText(t, site, "/"))
 }
 
 func TestFinishedExecutionsAreListedNewestFirst(t *testing.T) {

@@ -1,6 +1,9 @@
 package monitor
 
 import (
+	"slices"
+	"strings"
+
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/shellword"
 )
@@ -8,17 +11,30 @@ import (
 // A suggested command has every flag that selects its store, even an empty one. Otherwise a default or the operator's
 // environment could select another store that has the same IDs.
 
-// suggestCommand returns a command line for the execution store or queue of m, in quotation marks.
-func (m *monitor) suggestCommand(subcommand string) string {
+// commandLine returns a command for the execution store or queue of m.
+func (m *monitor) commandLine(subcommand string, args ...string) string {
+	flags := storeFlags(m.executionStore, "prefix")
 	if origin, queue := m.executionStore.Origin(); origin != nil {
-		return quoteCommand(subcommand + storeFlags(admin.ForStore(origin), "prefix") + formatFlag("queue", queue))
+		flags = storeFlags(admin.ForStore(origin), "prefix") + formatFlag("queue", queue)
 	}
-	return quoteCommand(subcommand + storeFlags(m.executionStore, "prefix"))
+	words := []string{"mongostore " + subcommand + flags}
+	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
+		words = append(words, "--")
+	}
+	for _, arg := range args {
+		words = append(words, shellword.Quote(arg))
+	}
+	return strings.Join(words, " ")
+}
+
+// suggestCommand returns commandLine for use in a sentence. A sentence does not keep the spaces of an ID, so it has placeholders.
+func (m *monitor) suggestCommand(subcommand string, placeholders ...string) string {
+	return "“" + m.commandLine(subcommand, placeholders...) + "”"
 }
 
 // suggestOutboxCommand is suggestCommand for the outbox.
 func (m *monitor) suggestOutboxCommand(subcommand string) string {
-	return quoteCommand(subcommand + " -outbox" + storeFlags(m.outboxStore, "outbox-prefix"))
+	return "“mongostore " + subcommand + " -outbox" + storeFlags(m.outboxStore, "outbox-prefix") + "”"
 }
 
 func storeFlags(store admin.Queries, prefixFlag string) string {
@@ -27,5 +43,3 @@ func storeFlags(store admin.Queries, prefixFlag string) string {
 
 // formatFlag uses "=", because a value may look like a flag.
 func formatFlag(name, value string) string { return " -" + name + "=" + shellword.Quote(value) }
-
-func quoteCommand(args string) string { return "“mongostore " + args + "”" }

@@ -55,9 +55,9 @@ func (p pageError) inWordsOf(m *monitor) *pageError {
 		p.Title, p.Text = "Run not found", "No run of this queue has this ID. It may have been deleted, or may belong to another queue."
 		p.Detail = ""
 	case p.Title == damagedTitle && m.runs != nil:
-		p.Text = "Repair the run first, on its page or with " + m.suggestCommand("repair") + "."
+		p.Text = "Repair the run first, on its page or with " + m.suggestCommand("repair", "ID") + "."
 	case p.Title == damagedTitle && m.executionStore != nil:
-		p.Text = "Repair the execution first, on its page or with " + m.suggestCommand("repair") + "."
+		p.Text = "Repair the execution first, on its page or with " + m.suggestCommand("repair", "ID") + "."
 	}
 	return &p
 }

@@ -205,7 +205,7 @@ func (m *monitor) repairExecution(r *pageRequest, selected []string) (string, er
 	fields, err := m.executionStore.Repair(r.ctx, unescapeFilterValue(selected[0]))
 	if errors.Is(err, mongostore.ErrDamaged) {
 		text := "The execution's state is unreadable, and a repair never changes it. Restore the document from a backup, " +
-			"or remove it with " + m.suggestCommand("delete") + "."
+			"or remove it with " + m.suggestCommand("delete", "ID") + "."
 		if len(fields) > 0 {
 			text += " These fields were repaired: " + strings.Join(fields, ", ") + "."
 		}

@@ -131,7 +131,7 @@ func (m *monitor) explainLimitError(err error) error {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return errLimitNotFound
 	case errors.Is(err, mongostore.ErrDamaged):
-		text := "Repair the limit first, with " + m.suggestCommand("limits repair") + "."
+		text := "Repair the limit first, with " + m.suggestCommand("limits repair", "NAME") + "."
 		return &pageError{Code: http.StatusInternalServerError, Title: "Damaged limit", Text: text, Detail: err.Error()}
 	}
 	return err

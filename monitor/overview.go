@@ -211,6 +211,7 @@ func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err err
 func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) error {
 	const maxCheckedHandlers = 50 // each needs two queries
 	overdue := finding{urgency: urgencyOverdue, Text: "Deliveries are overdue", URL: pageURL("outbox")}
+	overdue.Detail = "Run " + m.suggestOutboxCommand("doctor") + " for the cause."
 	if slices.ContainsFunc(data.Handlers.Rows, func(h handlerRow) bool { return h.Oldest.IsOverdue() }) {
 		data.Findings = append(data.Findings, overdue)
 		return nil

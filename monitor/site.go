@@ -158,7 +158,7 @@ func (m *monitor) scopeTemplates() *template.Template {
 	return template.Must(templates.Clone()).Funcs(template.FuncMap{
 		"link":    func(page string, pairs ...string) string { return m.scoped(pageURL(page, pairs...)) },
 		"scoped":  m.scoped,
-		"command": m.suggestCommand,
+		"command": m.commandLine,
 		"scope":   func() string { return m.scope },
 		"isQueue": func() bool { return m.runs != nil },
 	})

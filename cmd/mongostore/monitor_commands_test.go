@@ -4,7 +4,9 @@ import (
 	"html"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -26,19 +28,19 @@ func getPage(t *testing.T, pages http.Handler, page string) *httptest.ResponseRe
 }
 
 // pasteFromPage runs a subcommand as a page suggests it, in an environment that selects other stores.
-func (s *fixture) pasteFromPage(t *testing.T, pages http.Handler, page, subcommand string, more ...string) runResult {
+func (s *fixture) pasteFromPage(t *testing.T, pages http.Handler, page, subcommand string, flags ...string) runResult {
 	t.Helper()
-	body := html.UnescapeString(getPage(t, pages, page).Body.String())
-	match := regexp.MustCompile(`“mongostore (` + subcommand + `[^”]*)”`).FindStringSubmatch(body)
+	body := getPage(t, pages, page).Body.String()
+	match := regexp.MustCompile(`[“>]mongostore (` + subcommand + `[^”<]*)`).FindStringSubmatch(body)
 	require.NotNil(t, match, body)
-	words := strings.Split(runInShell(t, "sh", "C", `printf '%s\000' `+match[1]), "\x00")
+	words := strings.Split(runInShell(t, "sh", "C", `printf '%s\000' `+html.UnescapeString(match[1])), "\x00")
 	env := map[string]string{
 		"MONGOSTORE_URI": s.uri, "MONGOSTORE_DB": "not.valid", "MONGOSTORE_PREFIX": "other_", "MONGOSTORE_OUTBOX_PREFIX": "other_",
 		"MONGOSTORE_QUEUE": "other",
 	}
 	out := new(mongotest.LogBuffer)
 	process := processEnvironment{stdout: out, stderr: out, getenv: func(name string) string { return env[name] }, now: time.Now}
-	code := run(t.Context(), process, append(words[:len(words)-1], more...))
+	code := run(t.Context(), process, slices.Insert(words[:len(words)-1], len(strings.Fields(subcommand)), flags...))
 	return runResult{code: code, out: out.String()}
 }
 
@@ -61,17 +63,23 @@ func TestMonitorSuggestsSetupOfItsOwnStores(t *testing.T) {
 func TestMonitorSuggestsCommandsForItsOwnQueue(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
-	s.order.Schedule("report", nextHalfHour, func(time.Time) string { return "ok" })
+	const name, id = "-it's  <b>", "schedule -it's  <b>"
+	s.order.Schedule(name, nextHalfHour, func(time.Time) string { return "ok" })
 	s.startInPast(t)
 	e, err := flow.New(s.openStore(t, mongostore.Config{}), flow.Options{})
 	require.NoError(t, err)
 	pages := monitor.New(e.Store(), monitor.Options{})
-	require.Contains(t, s.pasteFromPage(t, pages, "overview", "doctor").out, "schedule report")
+	require.Contains(t, s.pasteFromPage(t, pages, "overview", "doctor").out, "overdue")
 
-	require.NoError(t, e.Terminate(t.Context(), "schedule report", "obsolete"))
-	r := s.pasteFromPage(t, pages, "schedules", "delete", "-yes", "schedule report")
-	require.Zero(t, r.code, r.out)
-	_, err = e.Describe(t.Context(), "schedule report")
+	s.overwrite(t, "flow_executions", id, "version", "broken")
+	s.pasteFromPage(t, pages, "execution&id="+url.QueryEscape(id), "repair", "-yes")
+	for _, subcommand := range []string{"schedules restart", "delete"} {
+		require.NoError(t, e.Terminate(t.Context(), id, "obsolete"))
+		require.Equal(t, exitDryRun, s.pasteFromPage(t, pages, "schedules", subcommand).code)
+		r := s.pasteFromPage(t, pages, "schedules", subcommand, "-yes")
+		require.Zero(t, r.code, r.out)
+	}
+	_, err = e.Describe(t.Context(), id)
 	require.ErrorIs(t, err, mongostore.ErrNotFound)
 }
 
