@@ -36,7 +36,7 @@ groups:
         for: 5m
       # A process's counter appears with its first failure, which increase does not count. The other conditions find a counter
       # that is new or changed during a gap, one that has reappeared after a restart, and one in a process that has just started.
-      # Remove this rule if FAILED is an ordinary outcome.
+      # A Prometheus without history reports the old failures once. Remove this rule if FAILED is an ordinary outcome.
       - alert: MongostoreRunFailed
         expr: |
           group by (job, mongostore_flow_queue, mongostore_flow_workflow) (
