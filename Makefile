@@ -303,5 +303,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 		$(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) --enable-only lll --new-from-rev $(LINE_LIMIT_SINCE) ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint cover test/all test/large test/install test/driver test/sharded/quick test/faults test/bench demo demo/agent ## run the CI checks on one MongoDB version, without Docker
+verify: fmt/check vet lint cover test/all test/large test/install test/driver test/sharded/quick test/faults test/bench demo demo/agent ## run the CI checks on one MongoDB version, without Docker or promtool
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench

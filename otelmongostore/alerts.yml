@@ -7,13 +7,19 @@ groups:
   - name: mongostore
     rules:
       - alert: MongostoreWorkOverdue
-        expr: max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_oldest_due_age_seconds[4m])) > 300
+        expr: |
+          (max by (job, mongostore_store, mongostore_flow_queue) (mongostore_oldest_due_age_seconds)
+            or max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_oldest_due_age_seconds[4m]))) > 300
         for: 5m
       - alert: MongostoreDeadLetters
-        expr: max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[4m])) > 0
+        expr: |
+          (max by (job, mongostore_store, mongostore_flow_queue) (mongostore_dead)
+            or max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[4m]))) > 0
         for: 5m
       - alert: MongostoreHandlerHangs
-        expr: max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_long_running[4m])) > 0
+        expr: |
+          (max by (job, mongostore_store, mongostore_flow_queue) (mongostore_long_running)
+            or max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_long_running[4m]))) > 0
         for: 5m
       # No process reports any store, or one store that was reported within a day is missing. Silence it for a retired queue.
       - alert: MongostoreGaugesMissing
@@ -26,13 +32,19 @@ groups:
   - name: mongostore-flow
     rules:
       - alert: MongostoreRunsFailing
-        expr: max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_failing[4m])) > 0
+        expr: |
+          (max by (job, mongostore_flow_queue) (mongostore_flow_failing)
+            or max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_failing[4m]))) > 0
         for: 5m
       - alert: MongostoreScheduleStopped
-        expr: max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_stopped_schedules[4m])) > 0
+        expr: |
+          (max by (job, mongostore_flow_queue) (mongostore_flow_stopped_schedules)
+            or max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_stopped_schedules[4m]))) > 0
         for: 5m
       - alert: MongostoreQueueUnreadable
-        expr: max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_unreadable[4m])) > 0
+        expr: |
+          (max by (job, mongostore_flow_queue) (mongostore_flow_unreadable)
+            or max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_unreadable[4m]))) > 0
         for: 5m
       # A process's counter appears with its first failure, which increase does not count. The other conditions find a counter
       # that is new or changed during a gap, one that has reappeared after a restart, and one in a process that has just started.

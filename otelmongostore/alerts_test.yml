@@ -57,3 +57,11 @@ tests:
           - exp_labels: {job: restart}
           - exp_labels: {job: long after a restart}
       - {alertname: MongostoreRunFailed, eval_time: 45m}
+
+  - name: the last value of a replaced process raises no alert
+    interval: 1m
+    input_series:
+      - {series: 'mongostore_dead{instance="old"}', values: 1 1 1 stale}
+      - {series: 'mongostore_dead{instance="new"}', values: _ _ _ 0x9}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 10m}
