@@ -18,7 +18,7 @@ func (m *monitor) commandLine(subcommand string, args ...string) string {
 		flags = storeFlags(admin.ForStore(origin), "prefix") + formatFlag("queue", queue)
 	}
 	words := []string{"mongostore " + subcommand + flags}
-	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
+	if slices.ContainsFunc(args, shellword.NeedsSeparator) {
 		words = append(words, "--")
 	}
 	for _, arg := range args {

@@ -60,7 +60,11 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		}
 	}
 	if err == nil && !a.changesConfirmed && c.affectedCount > 0 {
-		return &exitError{exitDryRun, "nothing was changed", "run again with -yes to apply"}
+		flag := "-yes"
+		if a.line.hasSeparator {
+			flag += " before --"
+		}
+		return &exitError{exitDryRun, "nothing was changed", "run again with " + flag + " to apply"}
 	}
 	return err
 }

@@ -20,9 +20,10 @@ type commandLine struct {
 	cmd   *subcommand // nil while the flags before the subcommand are parsed
 	flags *flag.FlagSet
 
-	args       []string
-	stdinIndex []int             // the positions in args of each "-" before "--"
-	given      map[string]string // the last value of each flag
+	args         []string
+	stdinIndex   []int             // the positions in args of each "-" before "--"
+	given        map[string]string // the last value of each flag
+	hasSeparator bool              // "--" precedes some of args
 
 	// suspicion is a likely typing error in input that is nevertheless valid. It is reported only if the
 	// command fails or finds nothing, because stored text may look the same.
@@ -56,7 +57,7 @@ func (c *commandLine) parse(words []string) (rest []string, err error) {
 		case word == "--" && c.cmd == nil:
 			return words[1:], nil
 		case word == "--":
-			c.args = append(c.args, words[1:]...)
+			c.args, c.hasSeparator = append(c.args, words[1:]...), true
 			return nil, nil
 		case len(word) > 1 && word[0] == '-':
 			if words, err = c.parseFlag(words); err != nil {

@@ -1,6 +1,10 @@
 package main
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/execstore/mongostore/internal/shellword"
+)
 
 // withStore adds the flags that select the current store to the arguments of a suggested command. Without them,
 // the command could change another store.
@@ -40,7 +44,7 @@ func (a *app) givenFlags(names ...string) (flags string) {
 // commandFor returns the command line that applies a subcommand to an ID in the selected store.
 func (a *app) commandFor(subcommand, id string) string {
 	separator := " "
-	if strings.HasPrefix(id, "-") {
+	if shellword.NeedsSeparator(id) {
 		separator = " -- "
 	}
 	return "mongostore " + a.withStore(subcommand) + separator + shellQuoteID(id)

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -26,6 +27,12 @@ func Quote(text string) string {
 		return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 	}
 	return `"$(printf '` + printfFormat(protectWord(text)) + `')"` // the four shells have no other escapes in common
+}
+
+// NeedsSeparator reports whether "--" must precede an argument, because the command would take it for a flag.
+func NeedsSeparator(arg string) bool {
+	first, _ := utf8.DecodeRuneInString(arg)
+	return unicode.Is(unicode.Dash, first)
 }
 
 func isPrintable(text string) bool {
