@@ -176,7 +176,7 @@ func normalizeValue(current any, text string) (string, error) {
 
 // checkWordAfterBool handles "-yes false", which sets -yes and has the argument "false".
 func (c *commandLine) checkWordAfterBool(name, word string) error {
-	isWord := slices.Contains([]string{"true", "false", "yes", "no", "on", "off"}, strings.ToLower(word))
+	isWord := isBoolWord(word)
 	const advice = "-%[1]s takes no separate value; write -%[1]s or -%[1]s=false"
 	switch {
 	case isWord && c.cmd != nil && c.cmd.changesData():
@@ -185,6 +185,10 @@ func (c *commandLine) checkWordAfterBool(name, word string) error {
 		c.suspect(advice, name)
 	}
 	return nil
+}
+
+func isBoolWord(word string) bool {
+	return slices.Contains([]string{"true", "false", "yes", "no", "on", "off"}, strings.ToLower(word))
 }
 
 var flagNamePattern = regexp.MustCompile(`^[A-Za-z][\w-]{0,29}$`)

@@ -44,7 +44,7 @@ func (a *app) givenFlags(names ...string) (flags string) {
 // commandFor returns the command line that applies a subcommand to an ID in the selected store.
 func (a *app) commandFor(subcommand, id string) string {
 	separator := " "
-	if shellword.NeedsSeparator(id) {
+	if shellword.NeedsSeparator(id) || isBoolWord(id) {
 		separator = " -- "
 	}
 	return "mongostore " + a.withStore(subcommand) + separator + shellQuoteID(id)

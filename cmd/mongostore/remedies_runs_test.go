@@ -90,3 +90,11 @@ func TestRepairOfADamagedRunIsSuggestedInItsQueue(t *testing.T) {
 	s.requireRun(t, "show ok -prefix shop_ -queue mail", exitProblemFound, "`mongostore repair -prefix shop_ -queue mail ")
 	s.requireRun(t, "cancel ok -yes -prefix shop_ -queue mail", exitProblemFound, "`mongostore repair -prefix shop_ -queue mail ")
 }
+
+func TestSuggestedCommandTakesAnIDThatLooksLikeTheValueOfAFlag(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "On")
+	s.requireRefusal(t, "delete On -flow", exitProblemFound, "`mongostore cancel -flow -- On`")
+	s.requireRun(t, "cancel -yes -flow -- On", exitOK)
+}
