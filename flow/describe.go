@@ -172,9 +172,20 @@ func (q *queue) inspect(ctx context.Context, id string) (*run, *mongostore.Inspe
 	if stored.Summary.Err != nil {
 		return nil, nil, stored.Summary.Err
 	}
-	r := new(run)
-	if err := json.Unmarshal(stored.Data, r); err != nil {
-		return nil, nil, &mongostore.DamagedError{ExecutionID: id, Field: "data", Reason: "cannot be decoded: " + err.Error()}
+	r, err := decodeRun(id, stored.Data)
+	if err != nil {
+		return nil, nil, err
 	}
 	return r, stored, nil
+}
+
+func decodeRun(id string, snapshot []byte) (*run, error) {
+	var r *run
+	switch err := json.Unmarshal(snapshot, &r); {
+	case err != nil:
+		return nil, &mongostore.DamagedError{ExecutionID: id, Field: "data", Reason: "cannot be decoded: " + err.Error()}
+	case r == nil:
+		return nil, &mongostore.DamagedError{ExecutionID: id, Field: "data", Reason: "is null"}
+	}
+	return r, nil
 }

@@ -11,6 +11,12 @@ import (
 func init() {
 	hook.Register(hook.Provider[Engine, Engine, runquery.CancelIf]{OfStore: func(e *Engine) runquery.CancelIf { return e.cancelIf }})
 	hook.Register(hook.Provider[Engine, Engine, runquery.RetryNow]{OfStore: func(e *Engine) runquery.RetryNow { return e.retryNow }})
+	hook.Register(hook.Provider[Engine, Engine, runquery.CheckSnapshot]{OfStore: func(*Engine) runquery.CheckSnapshot { return checkSnapshot }})
+}
+
+func checkSnapshot(id string, snapshot []byte) error {
+	_, err := decodeRun(id, snapshot)
+	return err
 }
 
 // cancelIf implements runquery.CancelIf. After a separate check, Cancel could reach a new run with the same ID.

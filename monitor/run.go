@@ -18,6 +18,7 @@ import (
 type runPage struct {
 	*executionPage
 	Damage              string // if set, the page has only the fields of executionPage, Parent and Family
+	UnrepairablePart    string // of Damage
 	Parent              runLink
 	Family              *family
 	IsSchedule          bool
@@ -76,7 +77,7 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	page.templateName, page.templateData = "run", p
 	d, err := m.runs.engine.Describe(r.ctx, p.ID)
 	if errors.Is(err, mongostore.ErrDamaged) || errors.Is(err, mongostore.ErrInvalid) {
-		page.templateName, p.Damage = "run_damaged", describeDamage(err)
+		page.templateName, p.Damage, p.UnrepairablePart = "run_damaged", describeDamage(err), admin.UnrepairablePart(err)
 	} else if err != nil {
 		return page, err
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -97,6 +98,8 @@ func (a *app) toExitError(err error) *exitError {
 		return &exitError{exitServerError, "Atlas rejected the command (" + serverMessage(err) + ")", "see docs/servers.md#atlas"}
 	case errors.Is(err, outbox.ErrNoTransactions):
 		return &exitError{exitServerError, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
+	case admin.UnrepairablePart(err) != "":
+		return &exitError{exitProblemFound, err.Error(), "see docs/runbook.md#a-document-is-damaged"}
 	case errors.Is(err, mongostore.ErrDamaged):
 		return &exitError{exitProblemFound, err.Error(), "try " + a.suggest("repair", "ID") + ", or see docs/runbook.md#a-document-is-damaged"}
 	case errors.Is(err, flow.ErrFinished):

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -100,20 +99,4 @@ func TestMonitorLogsNoRepairCommandOfAnotherQueue(t *testing.T) {
 	getPage(t, pages, "dead&queue=beta")
 	require.Contains(t, log.String(), `damaged execution "ok"`)
 	require.NotContains(t, log.String(), "mongostore repair")
-}
-
-func TestMonitorSuggestsDeletingARunWithADamagedCheckpoint(t *testing.T) {
-	t.Parallel()
-	const id = "—yes"
-	s := newFlowFixture(t, mongostore.Config{}, "")
-	s.start(t, id)
-	damaged, err := s.db.Collection("flow_checkpoints").UpdateMany(t.Context(), bson.M{}, bson.M{"$set": bson.M{"kind": 5}})
-	require.NoError(t, err)
-	require.Positive(t, damaged.ModifiedCount)
-	pages, page := monitor.New(s.engine.Store(), monitor.Options{}), "execution&id="+url.QueryEscape(id)
-	require.Contains(t, s.pasteFromPage(t, pages, page, "delete").out, "-- '"+id+"'`")
-	s.requireRun(t, "terminate -flow -yes -- "+id, exitOK)
-	require.Contains(t, s.pasteFromPage(t, pages, page, "delete").out, "with -yes before --")
-	r := s.pasteFromPage(t, pages, page, "delete", "-yes")
-	require.Zero(t, r.code, r.out)
 }

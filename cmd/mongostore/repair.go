@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -8,6 +9,9 @@ import (
 	"sync/atomic"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 func repairCommand(flags *flag.FlagSet) commandFunc {
@@ -43,14 +47,25 @@ func (a *app) checkSettingsAreKnown(ctx context.Context) error {
 	return err
 }
 
+var snapshotCheckerOf = hook.Lookup[flow.Engine, flow.Engine, runquery.CheckSnapshot]().OfStore
+
+// checkRunSnapshot finds damage that the store cannot see, because the snapshot is valid JSON.
+func (x *executionBackend) checkRunSnapshot(in *mongostore.Inspection) error {
+	if x.engine == nil || in.Summary.Err != nil {
+		return nil
+	}
+	return snapshotCheckerOf(x.engine)(in.Summary.ID, in.Data)
+}
+
 func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, error) {
 	a, id := x.app, in.Summary.ID
 	if in.Summary.Err != nil {
 		a.logf("%s", in.Summary.Err)
 	}
+	snapshotErr := x.checkRunSnapshot(in)
 	repair := func(ctx context.Context, id string) (bool, error) {
 		fields, err := x.Repair(ctx, id)
-		if err == nil && x.engine != nil {
+		if err = cmp.Or(err, snapshotErr); err == nil && x.engine != nil {
 			var hasCommitted bool
 			if hasCommitted, err = x.reindexTickets(ctx, id, len(fields) > 0); hasCommitted {
 				fields = append(fields, "tickets")

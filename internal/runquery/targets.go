@@ -25,6 +25,9 @@ type CancelIf func(ctx context.Context, id string, check func(workflow, status s
 // Package flow registers it with package hook.
 type RetryNow func(ctx context.Context, id string) error
 
+// CheckSnapshot returns ErrDamaged if an engine cannot decode a run's snapshot. Package flow registers it with package hook.
+type CheckSnapshot func(id string, snapshot []byte) error
+
 // FindTargets returns the runs with these IDs that exist, by ID. The server searches each snapshot, which may be too large to
 // fetch. The patterns cannot match inside a string, where quotes are escaped.
 func (q *Queue) FindTargets(ctx context.Context, ids []string) (map[string]Target, error) {

@@ -1,0 +1,71 @@
+package main
+
+import (
+	"net/url"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/monitor"
+)
+
+// requireNoRepairIsOffered returns the page of a damaged run.
+func (s *flowFixture) requireNoRepairIsOffered(t *testing.T, id string) string {
+	t.Helper()
+	shown := s.requireRun(t, "show -flow -- "+id, exitProblemFound, "docs/runbook.md#a-document-is-damaged")
+	require.NotContains(t, shown.err, "mongostore repair")
+	pages := monitor.New(s.engine.Store(), monitor.Options{Actions: true, PermanentActions: true})
+	body := getPage(t, pages, "execution&id="+url.QueryEscape(id)).Body.String()
+	require.Contains(t, body, "cannot be repaired")
+	require.NotContains(t, body, `value="repair"`)
+	return body
+}
+
+func TestRunWithADamagedCheckpointIsTerminatedAndDeleted(t *testing.T) {
+	t.Parallel()
+	const id = "—yes"
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, id)
+	damaged, err := s.coll("flow_checkpoints").UpdateMany(t.Context(), bson.M{}, bson.M{"$set": bson.M{"kind": 5}})
+	require.NoError(t, err)
+	require.Positive(t, damaged.ModifiedCount)
+	s.requireNoRepairIsOffered(t, id)
+	pages, page := monitor.New(s.engine.Store(), monitor.Options{}), "execution&id="+url.QueryEscape(id)
+	require.Contains(t, s.pasteFromPage(t, pages, page, "delete").out, "-- '"+id+"'`")
+	r := s.pasteFromPage(t, pages, page, "terminate", "-yes")
+	require.Zero(t, r.code, r.out)
+	require.NotContains(t, getPage(t, pages, page).Body.String(), "mongostore terminate")
+	require.Contains(t, s.pasteFromPage(t, pages, page, "delete").out, "with -yes before --")
+	r = s.pasteFromPage(t, pages, page, "delete", "-yes")
+	require.Zero(t, r.code, r.out)
+}
+
+func TestRunWhoseStateDoesNotDecodeIsDeleted(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "waits", "fail", "null")
+	pages := monitor.New(s.engine.Store(), monitor.Options{})
+	snapshots := map[string]string{"waits": `{"status":"WAITING","calls":7}`, "fail": `{"status":"FAILED","calls":7}`, "null": "null"}
+	for id, snapshot := range snapshots {
+		s.overwrite(t, "flow_executions", id, "data", snapshot)
+		s.requireNoRepairIsOffered(t, id)
+		s.requireRun(t, "repair -flow -yes "+id, exitProblemFound, "cannot be repaired", "`mongostore delete -flow "+id+"`")
+		r := s.pasteFromPage(t, pages, "execution&id="+id, "delete", "-yes")
+		require.Zero(t, r.code, r.out)
+		s.requireRun(t, "show -flow "+id, exitNotFound)
+	}
+}
+
+func TestDamagedStreamIsNoReasonToDeleteARun(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.emits = true
+	s.start(t, "ok")
+	chunks := bson.M{"items": bson.M{"$exists": true}}
+	damaged, err := s.coll("flow_checkpoints").UpdateMany(t.Context(), chunks, bson.M{"$set": bson.M{"items": 5}})
+	require.NoError(t, err)
+	require.Positive(t, damaged.ModifiedCount)
+	require.NotContains(t, s.requireNoRepairIsOffered(t, "ok"), "mongostore delete")
+}
