@@ -2,7 +2,8 @@
 # If Telemetry.Attributes tells your stores apart, add those labels to each "by".
 #
 # After a query times out, its gauges are absent for 100 s. last_over_time keeps that gap from resetting an alert,
-# and "for" keeps it from raising one. Both assume a scrape interval of at most a minute.
+# and "for" keeps it from raising one. Two timeouts in a row raise MongostoreGaugesMissing or MongostoreQueueUnreadable.
+# The times assume a scrape interval of at most a minute.
 groups:
   - name: mongostore
     rules:
@@ -27,7 +28,7 @@ groups:
           absent(mongostore_dead)
           or group by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[1d]))
             unless group by (job, mongostore_store, mongostore_flow_queue) (mongostore_dead)
-        for: 5m
+        for: 3m
 
   - name: mongostore-flow
     rules:
@@ -42,10 +43,8 @@ groups:
             or max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_stopped_schedules[4m]))) > 0
         for: 5m
       - alert: MongostoreQueueUnreadable
-        expr: |
-          (max by (job, mongostore_flow_queue) (mongostore_flow_unreadable)
-            or max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_unreadable[4m]))) > 0
-        for: 5m
+        expr: max by (job, mongostore_flow_queue) (mongostore_flow_unreadable) > 0
+        for: 3m
       # A process's counter appears with its first failure, which increase does not count. The other conditions find a counter
       # that is new or changed during a gap, one that has reappeared after a restart, and one in a process that has just started.
       # A Prometheus without history reports the old failures once. Remove this rule if FAILED is an ordinary outcome.

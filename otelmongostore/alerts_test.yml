@@ -24,6 +24,15 @@ tests:
         eval_time: 9m
         exp_samples: [{labels: '{alertname="MongostoreDeadLetters", alertstate="firing"}', value: 5}]
 
+  - name: timeouts that reset the other alerts raise their own
+    interval: 1m
+    input_series:
+      - {series: mongostore_dead, values: 5 stale _ _ _ 5 stale _ _ _ 5}
+      - {series: mongostore_flow_unreadable, values: 0 1 1 1 1 0 1 1 1 1 0}
+    alert_rule_test:
+      - {alertname: MongostoreGaugesMissing, eval_time: 9m, exp_alerts: [{}]}
+      - {alertname: MongostoreQueueUnreadable, eval_time: 9m, exp_alerts: [{}]}
+
   - name: a missing store alerts, but a replaced process does not
     interval: 1m
     input_series:
