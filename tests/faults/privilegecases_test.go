@@ -216,6 +216,17 @@ func outboxMethods() []methodCase {
 			return d
 		}
 	}
+	// A purge deletes one of these events, and keeps the other for its second handler.
+	completedExceptOne := func(ctx context.Context, t *testing.T, s stores) any {
+		require.NoError(t, appends(ctx, s, msg, outbox.Message{ID: "kept", Type: "t", Payload: 1, Handlers: []string{"h", "other"}}))
+		ds, err := s.events.Claim(ctx, outbox.ClaimOptions{Handlers: msg.Handlers, Limit: 2})
+		require.NoError(t, err)
+		require.Len(t, ds, 2)
+		for _, d := range ds {
+			require.NoError(t, s.events.Complete(ctx, d))
+		}
+		return nil
+	}
 	return []methodCase{
 		{name: "outbox: Append", prepare: nothing, call: func(ctx context.Context, s stores, _ any) error { return appends(ctx, s, msg) }},
 		{name: "outbox: Append without a key", prepare: nothing, call: func(ctx context.Context, s stores, _ any) error {
@@ -280,7 +291,7 @@ func outboxMethods() []methodCase {
 			_, err := s.events.Stats(ctx)
 			return err
 		}},
-		{name: "outbox: Purge", prepare: ended(func(ctx context.Context, s *outbox.Store, d *outbox.Delivery) error { return s.Complete(ctx, d) }),
+		{name: "outbox: Purge", prepare: completedExceptOne,
 			call: func(ctx context.Context, s stores, _ any) error {
 				_, err := s.events.Purge(ctx, outbox.PurgeOptions{CompletedBefore: time.Now().Add(time.Hour)})
 				return err
