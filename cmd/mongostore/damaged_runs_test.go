@@ -45,9 +45,11 @@ func TestRunWithADamagedCheckpointIsTerminatedAndDeleted(t *testing.T) {
 func TestRunWhoseStateDoesNotDecodeIsDeleted(t *testing.T) {
 	t.Parallel()
 	s := newFlowFixture(t, mongostore.Config{}, "")
-	s.start(t, "waits", "fail", "null")
+	s.start(t, "waits", "fail", "null", "number")
 	pages := monitor.New(s.engine.Store(), monitor.Options{})
-	snapshots := map[string]string{"waits": `{"status":"WAITING","calls":7}`, "fail": `{"status":"FAILED","calls":7}`, "null": "null"}
+	snapshots := map[string]any{
+		"waits": `{"status":"WAITING","calls":7}`, "fail": `{"status":"FAILED","calls":7}`, "null": "null", "number": 5,
+	}
 	for id, snapshot := range snapshots {
 		s.overwrite(t, "flow_executions", id, "data", snapshot)
 		s.requireNoRepairIsOffered(t, id)
@@ -56,6 +58,18 @@ func TestRunWhoseStateDoesNotDecodeIsDeleted(t *testing.T) {
 		require.Zero(t, r.code, r.out)
 		s.requireRun(t, "show -flow "+id, exitNotFound)
 	}
+}
+
+func TestRepairReportsOnlyAStateThatDoesNotDecode(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "twice")
+	s.overwrite(t, "flow_executions", "twice", "data", `{"status":"WAITING","calls":7}`)
+	s.overwrite(t, "flow_executions", "twice", "outbox", "lost")
+	s.requireRun(t, "repair -flow -yes twice", exitProblemFound, "repaired", "outbox", "cannot be repaired")
+
+	require.NoError(t, s.engine.Store().AppendTrace(t.Context(), "traced", map[string]string{"note": "before the run"}))
+	s.requireRun(t, "repair -flow -yes traced", exitOK, "needs no repair")
 }
 
 func TestDamagedStreamIsNoReasonToDeleteARun(t *testing.T) {

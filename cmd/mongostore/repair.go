@@ -49,9 +49,9 @@ func (a *app) checkSettingsAreKnown(ctx context.Context) error {
 
 var snapshotCheckerOf = hook.Lookup[flow.Engine, flow.Engine, runquery.CheckSnapshot]().OfStore
 
-// checkRunSnapshot finds damage that the store cannot see, because the snapshot is valid JSON.
+// checkRunSnapshot also finds damage that the store cannot see, because the snapshot is valid JSON.
 func (x *executionBackend) checkRunSnapshot(in *mongostore.Inspection) error {
-	if x.engine == nil || in.Summary.Err != nil {
+	if x.engine == nil || in.Data == nil {
 		return nil
 	}
 	return snapshotCheckerOf(x.engine)(in.Summary.ID, in.Data)
