@@ -75,6 +75,7 @@ func TestMonitorSuggestsCommandsForItsOwnQueue(t *testing.T) {
 	s.pasteFromPage(t, pages, "execution&id="+url.QueryEscape(id), "repair", "-yes")
 	for _, subcommand := range []string{"schedules restart", "delete"} {
 		require.NoError(t, e.Terminate(t.Context(), id, "obsolete"))
+		require.Regexp(t, `(?s)mongostore schedules restart.*mongostore delete`, getPage(t, pages, "schedules").Body.String())
 		require.Equal(t, exitDryRun, s.pasteFromPage(t, pages, "schedules", subcommand).code)
 		r := s.pasteFromPage(t, pages, "schedules", subcommand, "-yes")
 		require.Zero(t, r.code, r.out)
