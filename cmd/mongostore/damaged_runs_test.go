@@ -16,6 +16,7 @@ func (s *flowFixture) requireNoRepairIsOffered(t *testing.T, id string) string {
 	t.Helper()
 	shown := s.requireRun(t, "show -flow -- "+id, exitProblemFound, "docs/runbook.md#a-document-is-damaged")
 	require.NotContains(t, shown.err, "mongostore repair")
+	s.requireRun(t, "repair -flow -yes -- "+id, exitProblemFound, "cannot be repaired")
 	pages := monitor.New(s.engine.Store(), monitor.Options{Actions: true, PermanentActions: true})
 	body := getPage(t, pages, "execution&id="+url.QueryEscape(id)).Body.String()
 	require.Contains(t, body, "cannot be repaired")
@@ -53,7 +54,7 @@ func TestRunWhoseStateDoesNotDecodeIsDeleted(t *testing.T) {
 	for id, snapshot := range snapshots {
 		s.overwrite(t, "flow_executions", id, "data", snapshot)
 		s.requireNoRepairIsOffered(t, id)
-		s.requireRun(t, "repair -flow -yes "+id, exitProblemFound, "cannot be repaired", "`mongostore delete -flow "+id+"`")
+		s.requireRun(t, "repair -flow -yes "+id, exitProblemFound, "`mongostore delete -flow "+id+"`")
 		r := s.pasteFromPage(t, pages, "execution&id="+id, "delete", "-yes")
 		require.Zero(t, r.code, r.out)
 		s.requireRun(t, "show -flow "+id, exitNotFound)
@@ -82,4 +83,5 @@ func TestDamagedStreamIsNoReasonToDeleteARun(t *testing.T) {
 	require.NoError(t, err)
 	require.Positive(t, damaged.ModifiedCount)
 	require.NotContains(t, s.requireNoRepairIsOffered(t, "ok"), "mongostore delete")
+	require.NotContains(t, s.run(t, "repair", "-flow", "-yes", "ok").err, "mongostore delete")
 }

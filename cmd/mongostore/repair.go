@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -9,9 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 func repairCommand(flags *flag.FlagSet) commandFunc {
@@ -47,39 +44,43 @@ func (a *app) checkSettingsAreKnown(ctx context.Context) error {
 	return err
 }
 
-var snapshotCheckerOf = hook.Lookup[flow.Engine, flow.Engine, runquery.CheckSnapshot]().OfStore
-
-// checkRunSnapshot also finds damage that the store cannot see, because the snapshot is valid JSON.
-func (x *executionBackend) checkRunSnapshot(in *mongostore.Inspection) error {
-	if x.engine == nil || in.Data == nil {
-		return nil
-	}
-	return snapshotCheckerOf(x.engine)(in.Summary.ID, in.Data)
-}
-
 func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, error) {
 	a, id := x.app, in.Summary.ID
 	if in.Summary.Err != nil {
 		a.logf("%s", in.Summary.Err)
 	}
-	snapshotErr := x.checkRunSnapshot(in)
+	isOnlyTrace := in.Data == nil && in.Summary.Err == nil
 	repair := func(ctx context.Context, id string) (bool, error) {
 		fields, err := x.Repair(ctx, id)
-		if err = cmp.Or(err, snapshotErr); err == nil && x.engine != nil {
+		if err == nil && x.engine != nil {
 			var hasCommitted bool
 			if hasCommitted, err = x.reindexTickets(ctx, id, len(fields) > 0); hasCommitted {
 				fields = append(fields, "tickets")
 			}
 		}
+		if err == nil && x.engine != nil && !isOnlyTrace {
+			err = x.findUnrepairableDamage(ctx, id)
+		}
 		if len(fields) > 0 {
 			a.logf("%s: repaired %s", a.nameItem(id), strings.Join(fields, ", "))
 		}
-		if errors.Is(err, mongostore.ErrDamaged) {
+		switch part := admin.UnrepairablePart(err); {
+		case part == "checkpoint" || part == "stream":
+			err = cannotChange(err.Error(), "this cannot be repaired; see docs/runbook.md#a-document-is-damaged")
+		case errors.Is(err, mongostore.ErrDamaged):
 			err = cannotChange(err.Error(), "this cannot be repaired; restore it from a backup, or use "+a.suggest("delete", id))
 		}
 		return len(fields) > 0, err
 	}
 	return a.changeByID(repair, id, needsNoChange(a.nameItem(id)+" needs no repair", "")), nil
+}
+
+// findUnrepairableDamage reports damage to a run that the store cannot see. It ignores other errors, because the repair is complete.
+func (x *executionBackend) findUnrepairableDamage(ctx context.Context, id string) error {
+	if _, err := x.engine.Describe(ctx, id); admin.UnrepairablePart(err) != "" {
+		return err
+	}
+	return nil
 }
 
 // repairAll calls Adopt. Only a scan can tell how many executions need it, so the preview counts all.
