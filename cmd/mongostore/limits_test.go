@@ -266,6 +266,7 @@ func TestRepairReturnsARunToItsLimit(t *testing.T) {
 	s.overwrite(t, "flow_executions", "restored", "data", snapshot)
 	s.requireRun(t, "repair -flow repaired restored -yes", exitOK, "version, tickets", "run restored: repaired tickets")
 	s.requireRun(t, "repair -flow repaired restored -yes", exitOK, "repair: 0 of 2 runs")
+	s.clock.Advance(time.Second) // the damaged runs have failed once, and are in backoff
 	s.requireAdmitted(t, "repaired", true)
 	s.requireAdmitted(t, "restored", true)
 
