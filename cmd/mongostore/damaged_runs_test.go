@@ -71,6 +71,8 @@ func TestRepairReportsOnlyAStateThatDoesNotDecode(t *testing.T) {
 
 	require.NoError(t, s.engine.Store().AppendTrace(t.Context(), "traced", map[string]string{"note": "before the run"}))
 	s.requireRun(t, "repair -flow -yes traced", exitOK, "needs no repair")
+	s.overwrite(t, "flow_executions", "traced", "trace", "lost")
+	s.requireRun(t, "repair -flow -yes traced", exitOK, "repaired")
 }
 
 func TestDamagedStreamIsNoReasonToDeleteARun(t *testing.T) {

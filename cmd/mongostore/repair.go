@@ -49,7 +49,7 @@ func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, er
 	if in.Summary.Err != nil {
 		a.logf("%s", in.Summary.Err)
 	}
-	isOnlyTrace := in.Data == nil && in.Summary.Err == nil
+	hasSnapshot := in.Data != nil // a document may hold only a trace
 	repair := func(ctx context.Context, id string) (bool, error) {
 		fields, err := x.Repair(ctx, id)
 		if err == nil && x.engine != nil {
@@ -58,7 +58,7 @@ func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, er
 				fields = append(fields, "tickets")
 			}
 		}
-		if err == nil && x.engine != nil && !isOnlyTrace {
+		if err == nil && x.engine != nil && hasSnapshot {
 			err = x.findUnrepairableDamage(ctx, id)
 		}
 		if len(fields) > 0 {
