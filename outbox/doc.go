@@ -77,9 +77,9 @@
 //   - If a publisher or worker crashes between two commands, a key may stall for about a second,
 //     until a claim repairs it.
 //   - If a process is killed inside a transaction, the server keeps the transaction open for up to
-//     transactionLifetimeLimitSeconds (60 by default). Until then its writes stay locked: the keys
-//     it published to, the delivery it was completing, and your own documents. Other transactions
-//     that write any of them are blocked.
+//     transactionLifetimeLimitSeconds (60 by default), plus the delay of its periodic check. Until
+//     then its writes stay locked: the keys it published to, the delivery it was completing, and
+//     your own documents. Other transactions that write any of them are blocked.
 //   - A transactional handler that ignores its ctx and runs past its Timeout may overlap with the
 //     next attempt. Its writes are not committed.
 //   - An event, including its payload, is limited to 16 MiB minus 64 KiB. The payload is stored
