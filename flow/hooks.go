@@ -11,7 +11,9 @@ import (
 func init() {
 	hook.Register(hook.Provider[Engine, Engine, runquery.CancelIf]{OfStore: func(e *Engine) runquery.CancelIf { return e.cancelIf }})
 	hook.Register(hook.Provider[Engine, Engine, runquery.RetryNow]{OfStore: func(e *Engine) runquery.RetryNow { return e.retryNow }})
-	hook.Register(hook.Provider[Engine, Engine, runquery.CheckSnapshot]{OfStore: func(*Engine) runquery.CheckSnapshot { return checkSnapshot }})
+	hook.Register(hook.Provider[Engine, Engine, runquery.CheckSnapshot]{
+		OfStore: func(*Engine) runquery.CheckSnapshot { return checkSnapshot },
+	})
 }
 
 func checkSnapshot(id string, snapshot []byte) error {
