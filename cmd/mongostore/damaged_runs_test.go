@@ -2,6 +2,7 @@ package main
 
 import (
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -86,4 +87,13 @@ func TestDamagedStreamIsNoReasonToDeleteARun(t *testing.T) {
 	require.Positive(t, damaged.ModifiedCount)
 	require.NotContains(t, s.requireNoRepairIsOffered(t, "ok"), "mongostore delete")
 	require.NotContains(t, s.run(t, "repair", "-flow", "-yes", "ok").err, "mongostore delete")
+}
+
+func TestRepairSaysIfItCannotCheckARun(t *testing.T) {
+	t.Parallel()
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "ok")
+	id := strings.Repeat("x", 1025) // the store accepts it, but Describe fails
+	commit(t, s.engine.Store(), order{Header: mongostore.Header{ID: id}}, mongostore.Changes{})
+	s.requireRun(t, "repair -flow -yes "+id, exitOK, "cannot check the checkpoints")
 }

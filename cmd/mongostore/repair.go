@@ -75,11 +75,13 @@ func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, er
 	return a.changeByID(repair, id, needsNoChange(a.nameItem(id)+" needs no repair", "")), nil
 }
 
-// findUnrepairableDamage reports damage to a run that the store cannot see. It ignores other errors, because the repair is complete.
+// findUnrepairableDamage reports damage to a run that the store cannot see. It only logs other errors: the repair is complete.
 func (x *executionBackend) findUnrepairableDamage(ctx context.Context, id string) error {
-	if _, err := x.engine.Describe(ctx, id); admin.UnrepairablePart(err) != "" {
+	_, err := x.engine.Describe(ctx, id)
+	if err == nil || admin.UnrepairablePart(err) != "" {
 		return err
 	}
+	x.app.logf("cannot check the checkpoints of %s: %s", x.app.nameItem(id), x.app.toExitError(err))
 	return nil
 }
 
