@@ -18,7 +18,7 @@ import (
 type runPage struct {
 	*executionPage
 	Damage              string // if set, the page has only the fields of executionPage, Parent and Family
-	UnrepairablePart    string // of Damage
+	UnrepairablePart    string // "state", "checkpoint" or "stream", if Damage is in that part
 	Parent              runLink
 	Family              *family
 	IsSchedule          bool
