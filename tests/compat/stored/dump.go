@@ -1,10 +1,8 @@
 package stored
 
 import (
-	"bufio"
 	"bytes"
 	"context"
-	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -83,31 +81,64 @@ func (l dumpLine) writeTo(to io.Writer) error {
 	return err
 }
 
-// Restore loads the output of Dump into an empty database.
+// Restore loads the output of Dump into an empty database. It sends at most three commands for each collection, because each waits
+// for the journal.
 func Restore(ctx context.Context, db *mongo.Database, from io.Reader) error {
-	lines := bufio.NewReader(from)
-	for {
-		text, err := lines.ReadBytes('\n')
-		if len(bytes.TrimSpace(text)) == 0 {
-			if errors.Is(err, io.EOF) {
-				return nil
-			}
-			return err
-		}
-		var l dumpLine
-		if err := bson.UnmarshalExtJSON(text, true, &l); err != nil {
-			return err
-		}
-		switch {
-		case l.Options != nil:
-			err = db.RunCommand(ctx, append(bson.D{{Key: "create", Value: l.In}}, l.Options...)).Err()
-		case l.Doc != nil:
-			_, err = db.Collection(l.In).InsertOne(ctx, l.Doc)
-		default:
-			err = db.RunCommand(ctx, bson.D{{Key: "createIndexes", Value: l.In}, {Key: "indexes", Value: bson.A{l.Index}}}).Err()
-		}
-		if err != nil {
+	collections, err := parseDump(from)
+	if err != nil {
+		return err
+	}
+	for _, c := range collections {
+		if err := c.restore(ctx, db); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+// dumpedCollection holds the lines of one collection.
+type dumpedCollection struct {
+	name          string
+	options       bson.D
+	indexes, docs []bson.Raw
+}
+
+func parseDump(from io.Reader) (collections []*dumpedCollection, _ error) {
+	dump, err := io.ReadAll(from)
+	if err != nil {
+		return nil, err
+	}
+	var c *dumpedCollection
+	for text := range bytes.Lines(bytes.TrimSpace(dump)) {
+		var l dumpLine
+		if err := bson.UnmarshalExtJSON(text, true, &l); err != nil {
+			return nil, err
+		}
+		if c == nil || c.name != l.In {
+			c = &dumpedCollection{name: l.In}
+			collections = append(collections, c)
+		}
+		switch {
+		case l.Options != nil:
+			c.options = l.Options
+		case l.Doc != nil:
+			c.docs = append(c.docs, l.Doc)
+		default:
+			c.indexes = append(c.indexes, l.Index)
+		}
+	}
+	return collections, nil
+}
+
+func (c *dumpedCollection) restore(ctx context.Context, db *mongo.Database) (err error) {
+	if c.options != nil {
+		err = db.RunCommand(ctx, append(bson.D{{Key: "create", Value: c.name}}, c.options...)).Err()
+	}
+	if err == nil && len(c.indexes) > 0 {
+		err = db.RunCommand(ctx, bson.D{{Key: "createIndexes", Value: c.name}, {Key: "indexes", Value: c.indexes}}).Err()
+	}
+	if err == nil && len(c.docs) > 0 {
+		_, err = db.Collection(c.name).InsertMany(ctx, c.docs)
+	}
+	return err
 }
