@@ -9,25 +9,28 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/tests/compat/release"
 )
 
 // TestAPI fails if apidiff finds an incompatible change in a public package since any release.
 func TestAPI(t *testing.T) {
+	b := useBuilds(t)
 	t.Parallel()
 	var (
 		once       sync.Once // shared by all releases, because loading a module takes seconds
+		apidiff    string
 		current    map[string]string
 		currentDir = t.TempDir()
 	)
 	forEachRelease(t, "executions.json", func(t *testing.T, dir string) {
-		source := extractRelease(t, filepath.Base(dir))
-		for _, private := range []string{"cmd", "docs", "examples", "scripts", "tests"} { // not API, and slow to compile
-			require.NoError(t, os.RemoveAll(filepath.Join(source, private)))
-		}
-		apidiff := runInDir(t, filepath.Join(moduleRoot, "tools"), "go", "tool", "-n", "apidiff")
-		exported := exportAPI(t, apidiff, source, t.TempDir())
-		once.Do(func() { current = exportAPI(t, apidiff, moduleRoot, currentDir) })
-		for path, released := range exported {
+		source := b.source(t, filepath.Base(dir))
+		once.Do(func() {
+			apidiff = runInDir(t, filepath.Join(moduleRoot, "tools"), "go", "tool", "-n", "apidiff")
+			current = exportAPI(t, apidiff, moduleRoot, currentDir)
+		})
+		require.NotEmpty(t, current, "another subtest has failed to export the current API")
+		for path, released := range exportAPI(t, apidiff, source, t.TempDir()) {
 			require.Contains(t, current, path)
 			for change := range strings.Lines(runInDir(t, moduleRoot, apidiff, "-m", "-incompatible", released, current[path])) {
 				t.Errorf("%s %s", path, change)
@@ -46,7 +49,7 @@ func exportAPI(t *testing.T, apidiff, root, dir string) map[string]string {
 		}
 		path := filepath.Join("github.com/execstore/mongostore", module)
 		files[path] = filepath.Join(dir, filepath.Base(path))
-		runInDir(t, filepath.Join(root, module), apidiff, "-m", "-w", files[path], path)
+		require.NoError(t, release.ExportAPI(t.Context(), apidiff, filepath.Join(root, module), path, files[path]))
 	}
 	return files
 }

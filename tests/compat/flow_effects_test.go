@@ -36,6 +36,14 @@ func endOf(run wf.Run) string {
 	return run.Summary.Status + " " + run.Result
 }
 
+// stateOf returns the end of a finished run, or the status and the active path of another.
+func stateOf(run wf.Run) string {
+	if run.Summary.FinishedAt.IsZero() {
+		return run.Summary.Status + " " + run.Summary.ActivePath
+	}
+	return endOf(run)
+}
+
 func requireOnlyScheduleIsPending(t *testing.T, app *wf.App) {
 	t.Helper()
 	for queue, e := range app.Engines {
@@ -61,15 +69,22 @@ func requireEffectsOnce(t *testing.T, app *wf.App, crashed ...string) map[string
 		require.NotContains(t, stepByKey, key, "%s has the idempotency key of another step", id)
 		stepByKey[key] = id
 	}
-	for id, run := range readRuns(t, app) {
-		for _, c := range run.Checkpoints {
-			if words := strings.Fields(c.Name); c.Kind == "result" && (words[0] == "step" || words[0] == "retry") {
-				attempts := logs[id+" "+words[len(words)-1]].Attempts
-				require.EqualValues(t, len(attempts), c.Value, "%s of %s must hold the result of its last attempt: %v", c.Name, id, attempts)
-			}
-		}
+	for _, run := range readRuns(t, app) {
+		requireLastAttemptsStored(t, run, logs)
 	}
 	return logs
+}
+
+// requireLastAttemptsStored checks that no step of run was attempted after its checkpoint.
+func requireLastAttemptsStored(t *testing.T, run wf.Run, logs map[string]wf.StepLog) {
+	t.Helper()
+	id := run.Summary.ID
+	for _, c := range run.Checkpoints {
+		if words := strings.Fields(c.Name); c.Kind == "result" && (words[0] == "step" || words[0] == "retry") {
+			attempts := logs[id+" "+words[len(words)-1]].Attempts
+			require.EqualValues(t, len(attempts), c.Value, "%s of %s must hold the result of its last attempt: %v", c.Name, id, attempts)
+		}
+	}
 }
 
 func checkStepLog(log wf.StepLog, crashed []string) error {

@@ -152,16 +152,12 @@ func (f *fleet) signal(process, id string) {
 	f.do(process, wf.Command{Verb: "signal", Run: id, Name: "go", Payload: "now"})
 }
 
-// requireState requires the end of a finished run, or the status and the active path of another.
+// requireState checks stateOf for a run of the first queue.
 func (f *fleet) requireState(id, want string) {
 	f.t.Helper()
 	run, err := f.current.Read(f.t.Context(), "", id)
 	require.NoError(f.t, err)
-	got := endOf(run)
-	if run.Summary.FinishedAt.IsZero() {
-		got += run.Summary.ActivePath
-	}
-	require.Equal(f.t, want, got, id)
+	require.Equal(f.t, want, stateOf(run), id)
 }
 
 func (f *fleet) requireAttempts(step string, processes ...string) {

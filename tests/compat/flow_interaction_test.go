@@ -15,7 +15,7 @@ import (
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
-// The release has no delays, deadlines, attached children, Select, reruns or streams. These tests check that it loses no run
+// Release 3 has no delays, deadlines, attached children, Select, reruns or streams. These tests check that it loses no run
 // that uses them, and record what it does differently. The workflows "race" and "talk" exist only in the current code.
 
 var refund = wf.Step("refund")

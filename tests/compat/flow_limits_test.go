@@ -18,7 +18,7 @@ import (
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
-// The release has no limits. These tests check what it does to the runs and steps that the current code has given tickets.
+// Release 3 has no limits. These tests check what it does to the runs and steps that the current code has given tickets.
 
 const (
 	runsCollection = "flow_executions"

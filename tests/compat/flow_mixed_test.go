@@ -1,7 +1,6 @@
 package compat
 
 import (
-	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -10,22 +9,30 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/tests/compat/release"
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
-const firstFlowRelease = "7e1e28b"
-
-// TestMixedVersionsFlow runs engines of the first release with package flow and of the current code on the same queues.
+// TestMixedVersionsFlow runs engines of the current code and of each release with package flow on the same queues.
 func TestMixedVersionsFlow(t *testing.T) {
+	b := useBuilds(t)
 	t.Parallel()
-	program := filepath.Join(t.TempDir(), "old")
-	source := extractRelease(t, firstFlowRelease, "tests/compat/flowpeer", "tests/compat/workflows")
-	require.NoError(t, release.Build(t.Context(), source, "tests/compat/flowpeer", program))
+	for _, commit := range []string{thirdRelease, latestRelease} {
+		t.Run(commit, func(t *testing.T) {
+			t.Parallel()
+			program := b.program(t, commit, flowPeerPackage)
+			testFlowScenarios(t, program)
+			if commit == thirdRelease {
+				testFlowBesideThirdRelease(t, program)
+			}
+		})
+	}
+}
+
+// testFlowScenarios starts the subtests that apply to every release.
+func testFlowScenarios(t *testing.T, program string) {
 	for name, test := range map[string]func(*testing.T, *fleet){
 		"Alternately": testFlowAlternately, "LongHistory": testFlowLongHistory, "Concurrently": testFlowConcurrently,
 		"CommitsTakeAndEndLeases": testFlowCommitsTakeAndEndLeases, "HandedOverLeaseExpires": testFlowTakesOverHandedOverRun,
-		"Interactions": testFlowInteractions,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -35,6 +42,14 @@ func TestMixedVersionsFlow(t *testing.T) {
 	t.Run("ConcurrentlyWithRepeatableSteps", func(t *testing.T) {
 		t.Parallel()
 		testFlowConcurrently(t, startFleet(t, program, flow.StepOptions{MayRepeatAfterCrash: true}, nil))
+	})
+}
+
+// testFlowBesideThirdRelease starts the subtests that expect an engine without limits and the other features of release 4.
+func testFlowBesideThirdRelease(t *testing.T, program string) {
+	t.Run("Interactions", func(t *testing.T) {
+		t.Parallel()
+		testFlowInteractions(t, startFleet(t, program, flow.StepOptions{}, nil))
 	})
 	for name, test := range map[string]func(*testing.T, string){"RunTickets": testFlowRunTickets, "StepTickets": testFlowStepTickets} {
 		t.Run(name, func(t *testing.T) {

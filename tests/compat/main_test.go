@@ -5,7 +5,6 @@ package compat
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -15,7 +14,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/tests/compat/release"
 	"github.com/execstore/mongostore/tests/compat/stored"
 )
 
@@ -81,20 +79,4 @@ func requireSameIndexes(t *testing.T, db *mongo.Database, setup func() error) {
 	before := indexes()
 	require.NoError(t, setup())
 	require.ElementsMatch(t, before, indexes())
-}
-
-const moduleRoot = "../.."
-
-// extractRelease returns a directory with the source of a release, in which the given packages are replaced
-// by their current versions.
-func extractRelease(t *testing.T, commit string, packages ...string) string {
-	t.Helper()
-	mongotest.SkipIfShort(t, "compiles an earlier release")
-	source := t.TempDir()
-	err := release.Source(t.Context(), commit, source, packages...)
-	if errors.Is(err, release.ErrNoHistory) {
-		t.Skipf("commit %s cannot be built: %v", commit, err)
-	}
-	require.NoError(t, err)
-	return source
 }

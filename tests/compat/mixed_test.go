@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -18,11 +17,10 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
-	"github.com/execstore/mongostore/tests/compat/release"
 )
 
 // Commits of the releases that are run against the current code.
-const oldestRelease, secondRelease, latestRelease = "374b649", "e20efd9", "7e1e28b"
+const oldestRelease, secondRelease, thirdRelease, latestRelease = "374b649", "e20efd9", "7e1e28b", "61f9772"
 
 // TestMixedVersionsOldestRelease runs the oldest release and the current code on one database: first
 // alternately, each delivering the other's entries, and then concurrently.
@@ -30,14 +28,14 @@ func TestMixedVersionsOldestRelease(t *testing.T) { testMixedVersions(t, oldestR
 
 func TestMixedVersionsSecondRelease(t *testing.T) { testMixedVersions(t, secondRelease) }
 
+func TestMixedVersionsThirdRelease(t *testing.T) { testMixedVersions(t, thirdRelease) }
+
 func TestMixedVersionsLatestRelease(t *testing.T) { testMixedVersions(t, latestRelease) }
 
 func testMixedVersions(t *testing.T, commit string) {
+	b := useBuilds(t)
 	t.Parallel()
-	programs := map[string]string{"old": filepath.Join(t.TempDir(), "old"), "new": filepath.Join(t.TempDir(), "new")}
-	source := extractRelease(t, commit, "tests/compat/peer")
-	require.NoError(t, release.Build(t.Context(), source, "tests/compat/peer", programs["old"]))
-	require.NoError(t, release.Build(t.Context(), moduleRoot, "tests/compat/peer", programs["new"]))
+	programs := map[string]string{"old": b.program(t, commit, peerPackage), "new": b.program(t, workingTree, peerPackage)}
 
 	if commit != oldestRelease {
 		t.Run("SlowHandlers", func(t *testing.T) {

@@ -16,9 +16,9 @@ import (
 
 // TestCommand checks the flags, exit codes and JSON fields of each release's command.
 func TestCommand(t *testing.T) {
+	b := useBuilds(t)
 	t.Parallel()
-	program := filepath.Join(t.TempDir(), "mongostore")
-	runInDir(t, moduleRoot, "go", "build", "-o", program, "./cmd/mongostore")
+	program := b.program(t, workingTree, "cmd/mongostore")
 	requireEveryFlagIsUsed(t, program)
 	for _, suite := range surface.Suites {
 		t.Run(suite.Database, func(t *testing.T) {
@@ -34,17 +34,17 @@ func TestCommand(t *testing.T) {
 	}
 }
 
-// requireEveryFlagIsUsed checks that surface.CommandLines covers every flag, for recording releases.
+// requireEveryFlagIsUsed checks that the command lines of package surface cover every flag, for recording releases.
 func requireEveryFlagIsUsed(t *testing.T, program string) {
 	used := map[string][]string{}
-	for _, line := range surface.CommandLines {
+	for _, line := range slices.Concat(surface.CommandLines, surface.FeatureCommandLines) {
 		if args := strings.Fields(line); slices.Contains(args, "-json") || slices.Contains(args, "-ids") {
 			used[args[0]] = append(used[args[0]], args[1:]...)
 		}
 	}
 	for command, args := range used {
 		for _, flag := range regexp.MustCompile(`(?m)^  -[a-z-]+`).FindAllString(runInDir(t, ".", program, "help", command), -1) {
-			require.Contains(t, args, strings.TrimSpace(flag), "add this flag of %s to surface.CommandLines", command)
+			require.Contains(t, args, strings.TrimSpace(flag), "add this flag of %s to the command lines of package surface", command)
 		}
 	}
 }

@@ -34,6 +34,11 @@ var populate = map[string]func(ctx context.Context, uri string, db *mongo.Databa
 		binary, binaryErr := stored.ReadFlow(ctx, db, stored.Binary)
 		return map[string]any{"flow": plain, stored.Binary + "flow": binary}, errors.Join(writeErr, plainErr, binaryErr)
 	},
+	"features": func(ctx context.Context, uri string, db *mongo.Database) (map[string]any, error) {
+		writeErr := stored.WriteFeatures(ctx, uri, db)
+		read, err := stored.ReadFeatures(ctx, db)
+		return map[string]any{"features": read}, errors.Join(writeErr, err)
+	},
 }
 
 // recordSuites dumps the database of each suite, and records the command and the monitor on restored copies.

@@ -17,6 +17,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/tests/compat/workflows"
 )
 
@@ -40,6 +41,12 @@ func run(ctx context.Context, uri, database, name string) error {
 	process, err := workflows.NewProcess(client, database, name, flow.StepOptions{}, nil)
 	if err != nil {
 		return err
+	}
+	for _, engine := range process.Engines {
+		// A claim that times out can fail a drain, or leave a lease that never expires. Release 7e1e28b cannot extend the timeout.
+		if store, ok := any(admin.ForStore(engine.Store())).(interface{ ExtendClaimTimeout() }); ok {
+			store.ExtendClaimTimeout()
+		}
 	}
 	for commands := json.NewDecoder(os.Stdin); commands.More(); {
 		var command workflows.Command

@@ -18,7 +18,7 @@ import (
 var ErrNoHistory = errors.New("commit not found in git history")
 
 // Source extracts the module at commit into dir, which must exist. It then replaces the given package
-// directories with their current versions, which must compile against both APIs.
+// directories with their current versions.
 func Source(ctx context.Context, commit, dir string, packages ...string) error {
 	root, err := commandOutput(ctx, "git", "rev-parse", "--show-toplevel")
 	if err != nil {
@@ -47,12 +47,12 @@ func Source(ctx context.Context, commit, dir string, packages ...string) error {
 // buildMu lets one build fill the cache for the others. Concurrent ones would each compile the library.
 var buildMu sync.Mutex
 
-// Build compiles a main package of the module in dir, using only the module cache. It passes no build flags,
-// because those would compile the standard library and the driver again.
+// Build compiles a main package of the module in dir, using only the module cache. It passes no flags for the compiler,
+// because those would compile the standard library and the driver again. Omitting the debug information speeds up the linker.
 func Build(ctx context.Context, dir, pkg, program string) error {
 	buildMu.Lock()
 	defer buildMu.Unlock()
-	cmd := exec.CommandContext(ctx, "go", "build", "-o", program, "./"+pkg)
+	cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-ldflags=-w", "-o", program, "./"+pkg)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "GOPROXY=off", "GOWORK=off")
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -23,8 +23,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// CommandLines covers every subcommand and flag. The lines run in order, and the later ones modify the
-// database.
+// CommandLines covers every subcommand and flag, together with FeatureCommandLines. The lines run in order, and the later
+// ones modify the database.
 var CommandLines = []string{
 	"help", "help list", "list -h", "nonsense", "list -nonsense", "show", "show missing", "list -handler due",
 	"doctor -json", "stats -json", "stats -json -outbox", "stats -uri $URI -db $DB", "stats -uri $SILENT",
@@ -203,6 +203,10 @@ func (r *commandRecorder) addRows(line string, args []string, rows []map[string]
 			ids = append(ids, row["id"])
 		case row["action"] != nil:
 			r.addFact("%s: %v, found %v, done %v", line, row["action"], row["found"], row["done"])
+		case row["position"] != nil:
+			r.addFact("%s: item %v of attempt %v, value %v", line, row["position"], row["attempt"], row["value"])
+		case row["holders"] != nil: // not the starts, which expire by the system's clock
+			r.addFact("%s: limit %v, holders %v, waiting %v", line, row["name"], row["holders"], row["waiting"])
 		}
 	}
 	if ids != nil {
@@ -211,7 +215,7 @@ func (r *commandRecorder) addRows(line string, args []string, rows []map[string]
 }
 
 // enumField matches JSON fields with enumerated values, which scripts may compare.
-var enumField = regexp.MustCompile(`\.(level|check|kind|status)$`)
+var enumField = regexp.MustCompile(`\.(level|check|kind|status)$|^schedules: field \.(state|last_status)$`)
 
 func (r *commandRecorder) addFields(path string, value any) {
 	switch value := value.(type) {

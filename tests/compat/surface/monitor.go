@@ -7,6 +7,7 @@ import (
 	"html"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -44,9 +45,16 @@ var requests = []string{
 }
 
 var (
-	listingRequest = regexp.MustCompile(`^GET .*page=(executions|stuck|dead|outbox|failing|deliveries|running|paused|finished)`)
+	listingRequest = regexp.MustCompile(
+		`^GET .*page=(executions|stuck|dead|outbox|failing|deliveries|running|paused|finished|schedules|limits)`)
 	rowLink        = regexp.MustCompile(`href="\?(?:id=([^&"]*)|(handler=[^"]*)&amp;page=deliveries")`)
+	previewedEntry = regexp.MustCompile(`<input type="hidden" name="entry" value="([^"]*)">`)
+	// outcomeCounts matches a summary with one number for each possible outcome. It is not recorded, so that a release may add one.
+	outcomeCounts = regexp.MustCompile(`done=runs(\+\d+)+`)
 )
+
+// previewedRuns stands in a form for the entries of the previous response, which contain random IDs.
+const previewedRuns = "$PREVIEWED"
 
 // Monitor sends requests to a monitor of db, and returns the status code, content type, redirect
 // and linked rows of each response.
@@ -60,18 +68,30 @@ func Monitor(ctx context.Context, db *mongo.Database) ([]string, error) {
 }
 
 func sendRequests(ctx context.Context, handler http.Handler, lines []string) (facts []string) {
+	var page string
 	for _, line := range lines {
 		parts := append(strings.Fields(line), "")
-		request := httptest.NewRequestWithContext(ctx, parts[0], parts[1], strings.NewReader(parts[2]))
+		form := strings.Replace(parts[2], previewedRuns, encodeEntries(page), 1)
+		request := httptest.NewRequestWithContext(ctx, parts[0], parts[1], strings.NewReader(form))
 		request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		response := httptest.NewRecorder()
 		handler.ServeHTTP(response, request)
-		facts = append(facts, fmt.Sprintf("%s: %d %s%s", line, response.Code, response.Header().Get("Content-Type"), response.Header().Get("Location")))
+		page = response.Body.String()
+		location := outcomeCounts.ReplaceAllString(response.Header().Get("Location"), "done=runs")
+		facts = append(facts, fmt.Sprintf("%s: %d %s%s", line, response.Code, response.Header().Get("Content-Type"), location))
 		if response.Code == http.StatusOK && listingRequest.MatchString(line) {
-			facts = append(facts, fmt.Sprintf("%s: links to %v", line, linkedIDs(response.Body.String())))
+			facts = append(facts, fmt.Sprintf("%s: links to %v", line, linkedIDs(page)))
 		}
 	}
 	return facts
+}
+
+func encodeEntries(page string) string {
+	form := url.Values{}
+	for _, match := range previewedEntry.FindAllStringSubmatch(page, -1) {
+		form.Add("entry", html.UnescapeString(match[1]))
+	}
+	return form.Encode()
 }
 
 func linkedIDs(page string) (ids []string) {

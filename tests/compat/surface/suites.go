@@ -19,4 +19,5 @@ var Suites = []Suite{
 	{"incident", "command.txt", "monitor.txt", Command, Monitor},
 	{"controls", "controls-command.txt", "controls-monitor.txt", commandWith(controlsCommandLines), controlsMonitor},
 	{"flow", "flow-command.txt", "flow-monitor.txt", commandWith(flowCommandLines), flowMonitor},
+	{"features", "features-command.txt", "features-monitor.txt", commandWith(FeatureCommandLines), featuresMonitor},
 }

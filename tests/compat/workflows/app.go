@@ -1,5 +1,5 @@
 // Package workflows is an application of package flow whose runs interpret scripts and record their effects. It uses
-// only the public API, and compiles with both the latest release and the current code.
+// only the public API, and compiles with the current code and with every release since 7e1e28b.
 //
 // The frozen databases hold its runs, so the names of its calls and its stored types must not change.
 package workflows
@@ -35,7 +35,7 @@ type Options struct {
 	HasBug bool
 	// AfterEffect, if not nil, is called in each attempt that is about to succeed.
 	AfterEffect func(run string, call Call)
-	// Configure, if not nil, changes the options of each engine. It can set the fields that the latest release lacks.
+	// Configure, if not nil, changes the options of each engine. It can set the fields that release 7e1e28b lacks.
 	Configure func(*flow.Options)
 }
 
@@ -98,8 +98,20 @@ func (a *App) StartWith(ctx context.Context, id string, script Script, opts flow
 	return err
 }
 
-// Scripts returns the workflow "script" of the first queue, for the calls that the latest release lacks.
+// Scripts returns the workflow "script" of the first queue, for the calls that release 7e1e28b lacks.
 func (a *App) Scripts() *flow.Workflow[Script, string] { return a.scripts[""] }
+
+// ScriptsIn returns the workflow "script" of a queue.
+func (a *App) ScriptsIn(queue string) *flow.Workflow[Script, string] { return a.scripts[queue] }
+
+// Perform is the function of a step of run. It records the attempt, and returns its number.
+func (a *App) Perform(ctx context.Context, run string, call Call) (int, error) {
+	number, err := a.Effects.attempt(ctx, a.opts.Name, run, call)
+	if err == nil && a.opts.AfterEffect != nil {
+		a.opts.AfterEffect(run, call)
+	}
+	return number, err
+}
 
 // Close closes the store, but not the client.
 func (a *App) Close(ctx context.Context) error { return a.store.Close(ctx) }

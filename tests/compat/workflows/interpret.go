@@ -85,11 +85,7 @@ func (b *branch) runStep(call Call) error {
 		step = flow.Transaction[int]
 	}
 	_, err := step(b.c, call.Name, func(ctx context.Context) (int, error) {
-		number, err := b.app.Effects.attempt(ctx, b.app.opts.Name, b.c.RunID(), call)
-		if err == nil && b.app.opts.AfterEffect != nil {
-			b.app.opts.AfterEffect(b.c.RunID(), call)
-		}
-		return number, err
+		return b.app.Perform(ctx, b.c.RunID(), call)
 	}, b.stepOptions)
 	if err == nil {
 		b.c.SetLabel("step", call.Name)

@@ -71,6 +71,15 @@ func (a *App) Read(ctx context.Context, queue, id string) (Run, error) {
 	if err != nil {
 		return Run{}, err
 	}
+	run := CopyRun(d)
+	if !d.Summary.FinishedAt.IsZero() && d.Summary.DefinitionID == "script" {
+		run.Result, err = ReadResult(ctx, a.scripts[queue].Handle(id))
+	}
+	return run, err
+}
+
+// CopyRun returns the run that d describes, without its result.
+func CopyRun(d *flow.Description) Run {
 	run := Run{Summary: copySummary(d.Summary), UnreadSignals: d.UnreadSignals, DeadLetter: d.DeadLetter}
 	for _, c := range d.Checkpoints {
 		var value any
@@ -83,14 +92,12 @@ func (a *App) Read(ctx context.Context, queue, id string) (Run, error) {
 	for _, p := range d.Pending {
 		run.Pending = append(run.Pending, Pending{p.Name, p.Error, p.Attempts, p.Since, p.Until})
 	}
-	if !d.Summary.FinishedAt.IsZero() && d.Summary.DefinitionID == "script" {
-		run.Result, err = a.readResult(ctx, queue, id)
-	}
-	return run, err
+	return run
 }
 
-func (a *App) readResult(ctx context.Context, queue, id string) (string, error) {
-	trail, err := a.scripts[queue].Handle(id).Result(ctx)
+// ReadResult returns the value for Run.Result of a finished run.
+func ReadResult(ctx context.Context, run *flow.Handle[string]) (string, error) {
+	trail, err := run.Result(ctx)
 	if failure := (*flow.WorkflowError)(nil); errors.As(err, &failure) {
 		return "failed: " + failure.Message, nil
 	}
