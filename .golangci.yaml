@@ -13,6 +13,7 @@ linters:
     - errcheck
     - errorlint
     - fatcontext
+    - forbidigo
     - funlen
     - gocritic
     - govet
@@ -40,6 +41,7 @@ linters:
             - "!$test"
             - "!**/internal/testenv/containers/**"
             - "!**/internal/testenv/mongotest/**"
+            - "!**/internal/testenv/storetest/**"
             - "!**/internal/testenv/withmongo/**"
             - "!**/bench/**"
             - "!**/tests/**"
@@ -50,6 +52,8 @@ linters:
               desc: test-only dependency in a package that users build
             - pkg: github.com/execstore/mongostore/internal/testenv/mongotest
               desc: imports testify; use internal/testenv/mongod instead
+            - pkg: github.com/execstore/mongostore/internal/testenv/storetest
+              desc: imports testify
             - pkg: github.com/execstore/mongostore/internal/testenv/containers
               desc: imports testcontainers-go; use internal/testenv/mongod instead
             - pkg: github.com/testcontainers
@@ -65,6 +69,10 @@ linters:
       allowed-errors: # the driver returns this error unwrapped
         - err: go.mongodb.org/mongo-driver/v2/mongo.ErrNoDocuments
           fun: (*go.mongodb.org/mongo-driver/v2/mongo.SingleResult).Raw
+    forbidigo:
+      forbid:
+        - pattern: ^testing\.Short$
+          msg: use mongotest.SkipIfShort or mongotest.Scale, so that make test/large finds the test
     gocritic:
       disabled-checks:
         - appendAssign # several slices are often built from a common prefix
@@ -112,6 +120,8 @@ linters:
 
   exclusions:
     rules:
+      - linters: [forbidigo] # the two helpers that replace testing.Short
+        path: mongotest/size\.go$
       - linters: [funlen] # table-driven tests are long functions
         path: _test\.go$
       - linters: [unparam] # test helpers take explicit arguments for readability, even if all callers pass the same value

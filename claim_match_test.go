@@ -82,6 +82,7 @@ func interferences() map[string]interference {
 
 func TestClaimReturnsNoStaleEntry(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	cases := interferences()
 	cases["EventAcked"] = interference{completion: completion{changes: singleEvent, meddle: removeEntry}, form: byCommit}
 	cases["ExecutionRecreated"] = interference{completion: completion{changes: singleTimer, meddle: recreateWithSecondTimer}, form: byCommit}
@@ -107,6 +108,7 @@ func ackAndArmAgain(b *backlog, first Entry) {
 
 func TestCompletionRemovesNoUndeliveredEntry(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	newTimer := committing(arm("New", dueTime(0)))
 	cases := interferences()
 	cases["NewTimer"] = interference{completion{changes: singleTimer, meddle: newTimer}, byCommit, 1}
@@ -179,6 +181,7 @@ func TestBusyExecutionIsClaimedAfterMiss(t *testing.T) {
 // The statements must find their executions by _id, although many more are due.
 func TestBatchedClaimAndCompletionUseIDIndex(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	b := newBacklogIn(t, 3*largeBatch, mongotest.Standalone(t).Database) // a reused database can have other plans
 	require.NoError(t, b.other.Setup(t.Context()))
 	for name, changes := range map[string]func(int) Changes{"event": singleEvent, "timer": singleTimer, "later timer": timerAndLaterTimer} {

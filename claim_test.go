@@ -26,6 +26,7 @@ import (
 // execution is never claimed, or a claim never returns.
 func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	client, database := mongotest.Standalone(t).Database(t)
 	s, err := New(client, Config{Database: database, Clock: fixedClock, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
@@ -40,7 +41,7 @@ func TestClaimDrainsAllMalformedVariants(t *testing.T) {
 	}
 	var docs []any
 	for _, doc := range []bson.D{plain, plain[:3], all} {
-		for _, variant := range mongotest.Sample(fuzzdocs.Variants(doc)) {
+		for _, variant := range fuzzdocs.Variants(doc) {
 			with := bson.D{{Key: "_id", Value: fmt.Sprintf("x-%05d", len(docs))}, {Key: "due_at", Value: 1.0}}
 			for e := range rawbson.Elements(variant) {
 				with = append(with, bson.E{Key: e.Key(), Value: e.Value()})

@@ -342,6 +342,7 @@ func TestClaimOfDueTimersTakesTwoCommands(t *testing.T) {
 
 func TestRelayCompletesTimersWithOneStatement(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	metadata := map[string]string{"trace": "1"}
 	ack := func(ctx context.Context, s *Store, t Timer) error {
 		return commitChanges(ctx, s, t.ExecutionID, Changes{Acks: []Entry{t}})

@@ -186,6 +186,7 @@ const (
 
 func TestSeqReserveIsUsedWithoutContention(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	mine, other := newSeqFixture(t, server, database), newSeqFixture(t, server, database)
@@ -214,6 +215,7 @@ func TestSeqReserveIsUsedWithoutContention(t *testing.T) {
 // Past contention is forgotten once a store is the only one using the counters again.
 func TestSeqReserveResumesAfterContention(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	mine, other := newSeqFixture(t, server, database), newSeqFixture(t, server, database)

@@ -64,7 +64,7 @@ type fuzzExecution struct {
 func TestFieldsOfEveryTypeDecode(t *testing.T) {
 	t.Parallel()
 	s := newOfflineStore()
-	for _, doc := range mongotest.Sample(append(fuzzdocs.Variants(validDocument("x")), fuzzdocs.Broken(validDocument("x"))...)) {
+	for _, doc := range mongotest.Sample(t, append(fuzzdocs.Variants(validDocument("x")), fuzzdocs.Broken(validDocument("x"))...)) {
 		runAllDecoders(t, s, doc)
 	}
 }

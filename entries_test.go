@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestEntryIDMatchesHarelForPathsWithoutColon(t *testing.T) {
@@ -26,6 +28,7 @@ func TestEntryIDMatchesHarelForPathsWithoutColon(t *testing.T) {
 // The entries are built from a few similar fragments, to make ID collisions likely.
 func TestEntryIDsAreUnique(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "computes for seconds")
 	seed := rand.Uint64()
 	r := rand.New(rand.NewPCG(seed, 0))
 	parts := []string{"", "a", "1", "5.0", "outbox", "timeout", "1e+16", ":", ":", "::"}

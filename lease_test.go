@@ -34,8 +34,9 @@ func newLeasedExecution(t *testing.T, events int) *leasedExecution {
 	h := &leasedExecution{exe: &fuzzExecution{Header: Header{ID: "x"}}, began: time.Unix(1_800_000_000, 0).UTC()}
 	client, database := mongotest.Standalone(t).Database(t)
 	var err error
-	h.store, err = New(client, Config{Database: database, Clock: h})
+	h.store, err = New(client, Config{Database: database, Clock: h, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
+	adminQueries{h.store}.ExtendClaimTimeout()
 	_, err = h.store.Commit(t.Context(), h.exe, Changes{Emits: make([]Emit, events)})
 	require.NoError(t, err)
 	h.claim(t)

@@ -68,6 +68,7 @@ func FuzzPathRoundTrip(f *testing.F) {
 
 // FuzzServerAcceptsPaths arms, reads and deletes a timer under every path.
 func FuzzServerAcceptsPaths(f *testing.F) {
+	mongotest.SkipIfShort(f, "sends many commands")
 	client, database := mongotest.Standalone(f).Database(f)
 	s, err := New(client, Config{Database: database})
 	require.NoError(f, err)

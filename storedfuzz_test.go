@@ -20,12 +20,13 @@ import (
 // The fuzzer stores an arbitrary document next to a valid one and calls every method. Each call must return
 // only documented errors, and the valid document must still be served.
 func FuzzStoreToleratesAnyStoredDocument(f *testing.F) {
+	mongotest.SkipIfShort(f, "sends many commands")
 	client, database := mongotest.Standalone(f).Database(f)
 	s, err := New(client, Config{Database: database, Clock: fixedClock})
 	require.NoError(f, err)
 	f.Add(uint16(0), uint16(0), []byte(nil))
 	for i, doc := range fuzzdocs.Variants(validDocument("x")) {
-		if i%mongotest.Scale(100, 500) == 0 {
+		if i%100 == 0 {
 			f.Add(uint16(i), uint16(i*7), []byte(nil))
 			f.Add(uint16(0), uint16(0), []byte(doc))
 		}

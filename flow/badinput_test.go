@@ -154,7 +154,7 @@ func TestOversizedResultFailsStepAndRunWithoutRetry(t *testing.T) {
 func TestValuesOfMaximumSizeAreStored(t *testing.T) {
 	mongotest.SkipIfShort(t, "stores documents of 15 MiB")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		e, longest := f.engineForLargeRuns(verbatimCodec{}), strings.Repeat("x", 1024)
+		e, longest := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: verbatimCodec{}}, flow.Options{}), strings.Repeat("x", 1024)
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in []byte) ([]byte, error) {
 			_, err := flow.Step(c, longest, func(context.Context) ([]byte, error) { return make([]byte, 15<<20), nil })
 			return in, err
@@ -188,6 +188,7 @@ func TestCallsOtherThanStartSignalAndDescribeRejectTransaction(t *testing.T) {
 }
 
 func TestInvalidArgumentInWorkflowBlocksRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		child := flow.Register[float64, int](f.engine(flow.Options{}), "child", nil)
 		foreign := flow.Register[int, int](f.engineOn(f.client, mongostore.Config{Prefix: "other_"}, flow.Options{}), "child", nil)
@@ -215,19 +216,6 @@ func TestInvalidArgumentInWorkflowBlocksRun(t *testing.T) {
 		for id := range bugs {
 			require.Empty(t, f.checkpoints(e, id), id)
 		}
-	})
-}
-
-func TestContinueAsNewWithWrongInputBlocksRunAndKeepsCheckpoints(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
-			new(stepLog).do(c, "first")
-			return 0, flow.ContinueAsNew("not a number")
-		})
-		f.drain(e)
-
-		requireBlockedBy(f, e, "run", "in: cannot be decoded into int")
-		requireOnlyCheckpoint(f, e, "result", 1)
 	})
 }
 

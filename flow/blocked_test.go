@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // requireBlockedBy returns the retry state of a run that is blocked by a bug whose message contains cause.
@@ -50,6 +51,7 @@ func requireEachBugBlocks(f *fixture, bugs map[string]blockingBug) *flow.Engine 
 }
 
 func TestBugBlocksRunUntilDeployFixesIt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const misuse = "a Context was used inside a step, in another branch or concurrently"
 		bugs := map[string]blockingBug{
@@ -134,6 +136,7 @@ func TestWorkflowWithoutFunctionOrWithOtherInputBlocksRun(t *testing.T) {
 }
 
 func TestBackoffOfBlockedRunDoublesUpToMinuteAndRestartsAfterFix(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		isBroken := true
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
@@ -159,6 +162,7 @@ func TestBackoffOfBlockedRunDoublesUpToMinuteAndRestartsAfterFix(t *testing.T) {
 }
 
 func TestBadDeployKeepsDeadlinesAndAttempts(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		flaky := failTimes(9)
 		good, _ := startFunc(f, func(c *flow.Context) (int, error) {

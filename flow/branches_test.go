@@ -100,6 +100,7 @@ func TestTimeoutInRealTimeFiresWhileASiblingWorks(t *testing.T) {
 }
 
 func TestPauseAndLabelsTakeEffectInsideForEach(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var isLast atomic.Bool
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // cancelAfterAddedCheck cancels a charged order after a deploy has put a call before the charge. Unless that call
@@ -81,6 +82,7 @@ func cancelAfterAddedCheck[T comparable](t *testing.T, good T, decline error) {
 
 func TestCancelGetsPastAnAddedCallWhoseResultIsChecked(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	cancelAfterAddedCheck(t, true, nil)
 	cancelAfterAddedCheck(t, 5, nil)
 	cancelAfterAddedCheck(t, "approved", errors.New("fraud"))
@@ -211,6 +213,7 @@ func TestRemovedCallsDoNotDisableCancel(t *testing.T) {
 }
 
 func TestCancelEndsTheRetriesOfAStepAfterADeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	failing := func(name string) call {
 		return func(c *flow.Context) error {
 			id, err := flow.Step(c, name, func(context.Context) (string, error) {

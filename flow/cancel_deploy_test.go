@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 type call = func(*flow.Context) error
@@ -74,6 +75,7 @@ func startCall(f *fixture, fn call) *flow.Engine {
 }
 
 func TestCancelAfterADeployLetsTheFunctionLearnOfEveryStoredResult(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	shipped, nap := waitFor("shipped"), sleepFor("nap", time.Hour)
 	for name, deploy := range map[string]func(j *stepJournal) (before, after call, want []string){
 		"added sleep": func(j *stepJournal) (call, call, []string) {
@@ -195,6 +197,7 @@ func (j *stepJournal) checkEach(n int) call {
 }
 
 func TestCancelGetsPastManyAddedChecksToTheRefund(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, isSuspended := range map[string]bool{"suspended": true, "stopped by a shutdown": false} {
 		t.Run(name, func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {

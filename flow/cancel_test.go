@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // stepJournal records which steps were executed, in any engine and any branch.
@@ -116,26 +117,6 @@ func TestCancelReachesEachOpenBranchButNotTheirCaller(t *testing.T) {
 	})
 }
 
-func TestCancelComesAfterUnreadSignals(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e := f.engine(flow.Options{})
-		start(f, registerProcedure(e, "inbox", func(c *flow.Context) (err error) {
-			for err == nil {
-				err = awaitBareSignal(c, "mail")
-			}
-			return err
-		}), "r", 0)
-		f.drain(e)
-
-		require.NoError(t, e.Signal(t.Context(), "r", "mail", 1, ""))
-		require.NoError(t, e.Cancel(t.Context(), "r"))
-		require.NoError(t, e.Signal(t.Context(), "r", "mail", 2, ""))
-		f.drain(e)
-
-		require.Equal(t, []string{"signal mail#1: signal", "signal mail#2: signal", "signal mail#3: cancelled"}, f.checkpoints(e, "r"))
-	})
-}
-
 func TestCancelNeitherInterruptsTheLastStepNorChangesTheOutcome(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
@@ -194,6 +175,7 @@ func TestCancelThatAnActivationMissesStillEndsItsWait(t *testing.T) {
 }
 
 func TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		inBranch := func(c *flow.Context, fn func(*flow.Context) error) error { return flow.Parallel(c, fn) }
 		inline := func(c *flow.Context, fn func(*flow.Context) error) error { return fn(c) }

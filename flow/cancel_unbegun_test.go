@@ -23,7 +23,7 @@ func TestRunsCancelledBeforeAnyEngineStartsHaveNoEffect(t *testing.T) {
 		w := registerProcedure(e, "mail", func(c *flow.Context) error {
 			return flow.Do(c, "send", effects.step(c.RunID()), flow.StepOptions{IgnoreCancel: c.RunID() == "0"})
 		})
-		runs := mongotest.Scale(50, 5)
+		runs := mongotest.Scale(t, 50, 5)
 		for i := range runs {
 			start(f, w, fmt.Sprint(i), 0)
 			require.NoError(t, e.Cancel(t.Context(), fmt.Sprint(i)))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 type intWorkflow = *flow.Workflow[int, int]
@@ -68,6 +69,7 @@ func TestWaitReturnsTheSameInEveryCallAndBranch(t *testing.T) {
 }
 
 func TestResumeRetriesAnAttachedChild(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Step: flow.StepOptions{MaxAttempts: 1}})
 		failsOnce := failTimes(2)
@@ -91,6 +93,7 @@ func TestResumeRetriesAnAttachedChild(t *testing.T) {
 }
 
 func TestLimitAppliesToAnAttachedChild(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var undone stepJournal
 		e, opts := f.engine(concurrencyOf(1)), flow.StartOptions{Ticket: flow.Ticket{Limit: "l"}}
@@ -114,6 +117,7 @@ func TestLimitAppliesToAnAttachedChild(t *testing.T) {
 }
 
 func TestInvalidArgumentsOfChildrenSelectMapAndVersionBlockTheRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		other := f.engine(flow.Options{})
 		w := flow.Register[int, int](other, "child", nil)
@@ -170,6 +174,7 @@ func TestResumeDoesNotContinueAfterAChildWasUndone(t *testing.T) {
 }
 
 func TestResumedChildOfACancelledParentIsCancelled(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		var isDown atomic.Bool

@@ -18,9 +18,11 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestAttachedChildIsCancelledWhenItsParentEnds(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	signal := func(f *fixture, e *flow.Engine) error { return e.Signal(f.ctx(), "run", "end", 1, "") }
 	for name, test := range map[string]struct {
 		returns error
@@ -62,6 +64,7 @@ func TestAttachedChildIsCancelledWhenItsParentEnds(t *testing.T) {
 }
 
 func TestCancelledParentWaitsForItsChildrenAndKeepsTheirResults(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
@@ -92,6 +95,7 @@ func TestCancelledParentWaitsForItsChildrenAndKeepsTheirResults(t *testing.T) {
 }
 
 func TestChildThatCompensatesIsCancelledOnlyWhenItsParentEnds(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var undone stepJournal
 		e := f.engine(flow.Options{})
@@ -113,6 +117,7 @@ func TestChildThatCompensatesIsCancelledOnlyWhenItsParentEnds(t *testing.T) {
 }
 
 func TestCancelSparesChildrenOfRunChildAndRunsThatReuseAnID(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var undone stepJournal
 		e := f.engine(flow.Options{})
@@ -184,6 +189,7 @@ func TestResultOfAChildDoesNotDelayItsParentsCancellation(t *testing.T) {
 }
 
 func TestChildThatADeployPutBeforeAStoredResultCannotHideIt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, cancelsFirst := range []bool{true, false} {
 		t.Run(fmt.Sprint("cancels first: ", cancelsFirst), func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
@@ -216,6 +222,7 @@ func TestChildThatADeployPutBeforeAStoredResultCannotHideIt(t *testing.T) {
 }
 
 func TestChildrenStopAlthoughTheyHoldAllWorkers(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, stop := range map[string]func(*fixture, *flow.Engine) error{
 		"Cancel":  func(f *fixture, e *flow.Engine) error { return e.Cancel(f.ctx(), "run") },
 		"Timeout": func(f *fixture, _ *flow.Engine) error { f.clock.Advance(time.Hour); return nil },
@@ -250,6 +257,7 @@ func funcOfOneStepWithInput(fn func(context.Context) error) func(*flow.Context, 
 
 // The tree has a root, 9 children in another queue and 90 grandchildren. Each run has a step in progress.
 func TestCancelEndsATreeInTwoQueuesAndEachRunCompensatesOnce(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const runs = 100
 		var undone stepJournal
@@ -306,6 +314,7 @@ func fanOut(c *flow.Context, w intWorkflow, in, count int) error {
 }
 
 func TestEndOfAGenerationReadsFewChildren(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var last atomic.Pointer[bson.Raw]
 		monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {

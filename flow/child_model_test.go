@@ -99,6 +99,7 @@ func failsOnceAndWaits() func(*flow.Context, int) (int, error) {
 
 func TestCancelReachesAChildThatIsReopenedAfterIt(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	opts := flow.Options{Limits: map[string]flow.Limit{"runs": {Total: flow.Quota{Concurrency: 1}}}}
 	f := newFixtureFor(t, mongotest.ReplicaSet(t), "flow with a limit for runs", opts)
 	e := f.engine(opts)
@@ -116,6 +117,7 @@ func TestCancelReachesAChildThatIsReopenedAfterIt(t *testing.T) {
 }
 
 func TestASecondTimeoutReachesAResumedChild(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		child := flow.Register(e, "child", failsOnceAndWaits())

@@ -37,6 +37,7 @@ func registerWaitingChild(e *flow.Engine) *flow.Workflow[int, int] {
 }
 
 func TestChildThatDoesNotEndDoneIsAStepError(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		parent := registerParentOf(e, registerWaitingChild(e))
@@ -61,6 +62,7 @@ func TestChildThatDoesNotEndDoneIsAStepError(t *testing.T) {
 }
 
 func TestChildIDOfAnotherRunIsAStepError(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		child := registerWaitingChild(e)
@@ -86,6 +88,7 @@ func TestChildIDOfAnotherRunIsAStepError(t *testing.T) {
 }
 
 func TestChildOutlivesItsParent(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		parent := registerParentOf(e, registerWaitingChild(e))
@@ -149,6 +152,7 @@ func TestChildThatFinishesWhileItsParentRunsIsNotMissed(t *testing.T) {
 }
 
 func TestChildIsStartedOnceIfItsParentCrashesBeforeTheCheckpoint(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		for _, id := range []string{"waiting", "deleted"} {
 			var steps stepJournal
@@ -266,8 +270,9 @@ func TestInvalidChildBlocksItsParent(t *testing.T) {
 
 // The results together exceed the limit on unread signals, and the parent must not hold the only worker.
 func TestManyChildrenWithLargeResultsFinishOnOneWorker(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		sizes := make([]int, mongotest.Scale(1000, 110))
+		sizes := make([]int, 1000)
 		if f.server.IsSharded() { // 1,000 take minutes there
 			sizes = sizes[:110]
 		}

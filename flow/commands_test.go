@@ -101,8 +101,9 @@ func TestCommandsOfAClaimedRun(t *testing.T) {
 }
 
 func TestLateStepsCostAsLittleAsEarlyOnes(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		count, value := mongotest.Scale(1000, 200), strings.Repeat("x", 1000)
+		count, value := 1000, strings.Repeat("x", 1000)
 		e, rec := engineWithRecorder(f, flow.Options{LeaseFor: time.Hour}) // renewals would count as writes of the run
 		start(f, registerProcedure(e, "long", func(c *flow.Context) error {
 			for i := range count {

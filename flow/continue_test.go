@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestContinueAsNewStartsOverWithoutCheckpoints(t *testing.T) {
@@ -54,6 +55,7 @@ func registerSignalCollector(e *flow.Engine, afterSignal func(n int)) *flow.Work
 }
 
 func TestContinueAsNewKeepsSignalsInFlightAcrossACrashBeforeItsCleanup(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: 24 * time.Hour})
 		send := func(n int) { assert.NoError(t, e.Signal(f.ctx(), "r", "n", n, fmt.Sprint(n))) }
@@ -137,6 +139,7 @@ func TestContinueAsNewWithAnInvalidInputBlocksTheRun(t *testing.T) {
 			require.Contains(t, f.describe(e, id).Summary.Outcome, "ContinueAsNew")
 			require.Equal(t, []string{"step work: result"}, f.checkpoints(e, id))
 		}
+		requireBlockedBy(f, e, "wrong type", "in: cannot be decoded into int")
 	})
 }
 

@@ -74,8 +74,9 @@ func (p *freezingProcess) drainUntilFrozen(steps int) bool {
 }
 
 func TestCrashesWithProgressNeverDeadLetterARun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		count := mongotest.Scale(30, 14)
+		count := 30
 		var steps stepJournal
 		var want []string
 		for crash := 0; crash <= count; crash++ {
@@ -114,6 +115,7 @@ func crashUntilDeadLettered(f *fixture, id string) (crashes int) {
 }
 
 func TestResumeContinuesARunThatTenCrashesDeadLettered(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		require.InDelta(t, 11, crashUntilDeadLettered(f, "r"), 1, "a relay may need two more crashes to find the cause")
 		var steps stepJournal
@@ -133,6 +135,7 @@ func TestResumeContinuesARunThatTenCrashesDeadLettered(t *testing.T) {
 }
 
 func TestTerminateLetsADeadLetteredRunExpire(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		crashUntilDeadLettered(f, "r")
 		e := f.engine(flow.Options{Retention: time.Hour})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -80,6 +81,7 @@ func TestTimeoutIsStoredBeforeACallSeesIt(t *testing.T) {
 }
 
 func TestDeadlineCountsFromAtAndSurvivesCrashesAndContinueAsNew(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		at := f.clock.Now().Add(24 * time.Hour)
 		loop := func(step func()) call {
@@ -125,6 +127,7 @@ func TestRunThatContinuesAfterItsTimeoutHasNoDeadline(t *testing.T) {
 }
 
 func TestLimitBacklogDoesNotCountAgainstTheTimeout(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e := f.engine(concurrencyOf(1))
 		w := registerProcedure(e, "w", waitFor("go"))

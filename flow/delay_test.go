@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func startWith[Out any](f *fixture, w *flow.Workflow[int, Out], id string, opts flow.StartOptions) *flow.Handle[Out] {
@@ -41,6 +42,7 @@ func TestDelayedRunBeginsAtItsTime(t *testing.T) {
 }
 
 func TestLimitGivesADelayedRunNoSlot(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e := f.engine(concurrencyOf(1))
 		w := registerProcedure(e, "w", waitFor("go"))

@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // deployFunc returns a new engine, as after a deploy, whose workflow "job" is fn.
@@ -113,6 +114,7 @@ func TestCheckpointThatNoLongerDecodesBlocksUntilRollback(t *testing.T) {
 }
 
 func TestOldBinaryLeavesUnknownWorkflowToNewBinary(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		updated, run := startFunc(f, func(*flow.Context) (string, error) { return "done", nil })
 

@@ -198,7 +198,7 @@ func TestRunResultThatCannotBeEncodedFailsRun(t *testing.T) {
 func TestRunResultThatDoesNotFitDocumentFailsRun(t *testing.T) {
 	mongotest.SkipIfShort(t, "stores a document of almost 16 MiB")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		e := f.engineForLargeRuns(verbatimCodec{})
+		e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: verbatimCodec{}}, flow.Options{})
 		run := start(f, flow.Register(e, "job", func(*flow.Context, []byte) ([]byte, error) { return make([]byte, 256<<10), nil }), "run", nil)
 		padding := bson.M{"$set": bson.M{"padding": make([]byte, 16<<20-200<<10)}}
 		_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "run", padding)

@@ -30,6 +30,7 @@ type checkpointQueries struct {
 }
 
 func TestCheckpointQueryCostIsProportionalToResult(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.client, f.db = f.server.Database(t)
 		e, rec := engineWithRecorder(f, flow.Options{Retention: 24 * time.Hour})
@@ -44,7 +45,7 @@ func TestCheckpointQueryCostIsProportionalToResult(t *testing.T) {
 		}
 		f.drain(e)
 		for _, offset := range []time.Duration{-time.Hour, time.Hour} { // other generations of an ID that is read
-			insertOrphanedCheckpoints(f, "0", f.clock.Now().Add(offset), mongotest.Scale(3000, 1200))
+			insertOrphanedCheckpoints(f, "0", f.clock.Now().Add(offset), 3000)
 		}
 
 		q := checkpointQueries{f, e, rec}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 var retryEveryMinute = flow.StepOptions{Backoff: func(int) time.Duration { return time.Minute }}
@@ -45,6 +46,7 @@ func (f *fixture) requireFailing(e *flow.Engine, retrying int, failing ...string
 }
 
 func TestStepCountsAsFailingAfterStuckAfterAndDuringItsRetries(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, observer := f.engine(flow.Options{LeaseFor: time.Hour}), f.engine(flow.Options{StuckAfter: time.Hour})
 		pass, reached, open := newGate(f)
@@ -78,6 +80,7 @@ func TestStepCountsAsFailingAfterStuckAfterAndDuringItsRetries(t *testing.T) {
 }
 
 func TestFailingBeginsWithTheFirstFailureAndOutlastsTheWaitForASlot(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		opts := concurrencyOf(1)
 		opts.Step = retryEveryMinute
@@ -98,6 +101,7 @@ func TestFailingBeginsWithTheFirstFailureAndOutlastsTheWaitForASlot(t *testing.T
 }
 
 func TestBlockedRunCountsAsFailingAtOnceUntilItsFixRuns(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		old := f.engine(flow.Options{StuckAfter: -1})
 		start(f, registerProcedure(old, "w", func(*flow.Context) error { panic("nil map") }), "r", 0)
@@ -154,6 +158,7 @@ func TestRunStaysBlockedDuringTheSlowStepThatHasTheBug(t *testing.T) {
 }
 
 func TestRunOfAnUnknownWorkflowCountsAsFailingAfterAMinute(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		old := f.engine(flow.Options{})
 		start(f, registerProcedure(f.engine(flow.Options{}), "added", func(*flow.Context) error { return nil }), "r", 0)
@@ -166,6 +171,7 @@ func TestRunOfAnUnknownWorkflowCountsAsFailingAfterAMinute(t *testing.T) {
 }
 
 func TestDeployOfANewWorkflowRaisesNoAlarm(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		opts := concurrencyOf(1)
 		limit := slices.Collect(maps.Keys(opts.Limits))[0]
@@ -200,6 +206,7 @@ func TestDeployOfANewWorkflowRaisesNoAlarm(t *testing.T) {
 }
 
 func TestRunStopsFailingWhenItsStepIsGone(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, end := range map[string]func(f *fixture, e *flow.Engine){
 		"Cancelled": func(f *fixture, e *flow.Engine) {
 			require.NoError(f.t, e.Cancel(f.ctx(), "r"))
@@ -230,6 +237,7 @@ func TestRunStopsFailingWhenItsStepIsGone(t *testing.T) {
 }
 
 func TestFailingNamesTheBranchThatHasFailedLongest(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Step: retryEveryMinute})
 		var isBack atomic.Bool
@@ -256,6 +264,7 @@ func TestFailingNamesTheBranchThatHasFailedLongest(t *testing.T) {
 }
 
 func TestDescribeKeepsTheLatestFailedAttempts(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, began := f.engine(flow.Options{}), f.clock.Now()
 		var attempts atomic.Int64
@@ -311,6 +320,7 @@ func TestDescribeShowsSlowStepsInProgressWithoutACommit(t *testing.T) {
 }
 
 func TestOnFinishReportsEachEndOnceAndSurvivesAPanic(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var ends stepJournal
 		e := f.engine(flow.Options{OnFinish: func(r flow.FinishedRun) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // The documents below pin docs/storage-format.md. Never change them: every later release must continue these runs.
@@ -140,6 +141,7 @@ func (f *fixture) insertStoredLimitAndItsRuns() {
 }
 
 func TestLimitContinuesFromItsStoredDocuments(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		f.insertStoredLimitAndItsRuns()
 		var ends stepJournal

@@ -76,6 +76,7 @@ func TestTrafficOfARunGrowsOnlyWithItsRounds(t *testing.T) {
 }
 
 func TestTrafficOfAParentGrowsOnlyWithItsChildren(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		register := func(e *flow.Engine) *flow.Workflow[int, int] {
 			child := flow.Register(e, "child", func(*flow.Context, int) (string, error) { return strings.Repeat("x", 1000), nil })
@@ -86,7 +87,7 @@ func TestTrafficOfAParentGrowsOnlyWithItsChildren(t *testing.T) {
 				})
 			})
 		}
-		children := mongotest.Scale(250, 30)
+		children := 250
 		few, many := measureTraffic(f, children, register), measureTraffic(f, 4*children, register)
 
 		require.LessOrEqual(t, many, 5*few)
@@ -118,7 +119,7 @@ func TestOpTimeoutAppliesToEachCommandThatReadsAHistory(t *testing.T) {
 			}
 			return awaitBareSignal(c, "end")
 		}
-		first, e := f.engineForLargeRuns(nil), f.engineOn(client, mongostore.Config{Clock: f.clock, OpTimeout: mongotest.Timeout}, flow.Options{})
+		first, e := f.engine(flow.Options{}), f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{})
 		registerProcedure(e, "w", large)
 		start(f, registerProcedure(first, "w", large), "r", 0)
 		f.drain(first)

@@ -89,6 +89,7 @@ func TestCacheOfCheckpointsStaysWithinItsBound(t *testing.T) {
 }
 
 func TestQueriesOfAnActivationReadOnlyItsOwnRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.client, f.db = f.server.Database(t)
 		e, rec := engineWithRecorder(f, flow.Options{})

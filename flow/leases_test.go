@@ -19,6 +19,7 @@ import (
 )
 
 func TestLostLeaseEndsTheStepsContextButKeepsItsResult(t *testing.T) {
+	mongotest.SkipIfShort(t, "waits for a renewal")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		deploy := func(e *flow.Engine, charge func(context.Context) (string, error)) *flow.Workflow[int, string] {
@@ -28,7 +29,8 @@ func TestLostLeaseEndsTheStepsContextButKeepsItsResult(t *testing.T) {
 			})
 		}
 		stoppedClock := mongostoretest.NewClock(f.clock.Now())
-		old, e := f.engineOn(f.client, mongostore.Config{Clock: stoppedClock}, flow.Options{LeaseFor: time.Second}), f.engine(flow.Options{})
+		old := f.engineOn(f.client, mongostore.Config{Clock: stoppedClock}, flow.Options{LeaseFor: 12 * time.Second})
+		e := f.engine(flow.Options{})
 		run := start(f, deploy(e, func(context.Context) (string, error) { return "charged twice", nil }), "r", 0)
 		deploy(old, func(ctx context.Context) (string, error) {
 			f.clock.Advance(time.Minute)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 var invalidLimitTexts = []string{"a\x00b", "\xff", strings.Repeat("x", 257), strings.Repeat("é", 128) + "x"}
@@ -140,6 +141,7 @@ func TestLimitWithAnInvalidStepTicketBlocksTheRun(t *testing.T) {
 
 // Each text is the name of a limit, a key with an override, and a key of a step that waits beside another key.
 func TestLimitNamesAndKeysMayBeAnyText(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		texts := []string{
 			"$version", "$$ROOT", "a.b.", `"'\ <, >`, "\x01\n\x7f\u2028", " ", strings.Repeat("\x1f", 256), strings.Repeat("😀", 64),
@@ -190,6 +192,7 @@ func TestLimitNamesAndKeysMayBeAnyText(t *testing.T) {
 }
 
 func TestLimitWithExtremeRatesWorks(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, c := range map[string]struct {
 		quota flow.Quota
 		done  int
@@ -213,6 +216,7 @@ func TestLimitWithExtremeRatesWorks(t *testing.T) {
 }
 
 func TestLimitInTheDefaultStepOptionsAppliesUnlessAStepHasItsOwn(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{
 			Limits: map[string]flow.Limit{"l": {}, "other": {}}, Step: flow.StepOptions{Ticket: flow.Ticket{Limit: "other", Key: "k"}},
@@ -282,6 +286,7 @@ func TestLimitOfAnAncestorStillBlocksAStepAfterContinueAsNew(t *testing.T) {
 }
 
 func TestLimitWithTheSameNameInAnotherQueueIsAnotherLimit(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		opts := concurrencyOf(1)
 		e := f.engine(opts)

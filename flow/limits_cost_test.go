@@ -60,6 +60,7 @@ func storedFieldsOfRun(f *fixture, id string) []string {
 }
 
 func TestLimitsAddNoCommandAndNoFieldToARunWithoutATicket(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		onPlain := measureUnticketedRuns(f, flow.Options{}) // first, so that it finds no stored limit to serve
 		onLimited := measureUnticketedRuns(f, concurrencyOf(1))
@@ -103,6 +104,7 @@ func TestLimitsLeaveNoTraceUnlessDeclared(t *testing.T) {
 }
 
 func TestLimitCostsAtMostThreeReadsPerPollWhileIdle(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		const pollEvery, polls = 20 * time.Millisecond, 25
 		opts := concurrencyOf(1)

@@ -44,6 +44,7 @@ func rewriteReadsOfHolders(proxy *mongotest.Proxy, alsoLinearizable bool, rewrit
 }
 
 func TestLimitFreesNoSlotAfterAStaleRead(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, rewrite := range map[string]func(run bson.Raw){
 		"MissingRun": func(run bson.Raw) { run.Lookup("_id").Value[4] = 'z' },
 		"OlderRun": func(run bson.Raw) {
@@ -81,6 +82,7 @@ func TestLimitFreesNoSlotAfterAStaleRead(t *testing.T) {
 }
 
 func TestLimitFreesNoSlotAfterAFailedRead(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, passesFirstRead := range map[string]bool{"FirstRead": false, "SecondRead": true} {
 		t.Run(name, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {
@@ -113,6 +115,7 @@ func TestLimitFreesNoSlotAfterAFailedRead(t *testing.T) {
 }
 
 func TestLimitFreesTheSlotOfARunWhoseIDIsUsedAgain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, ticket := range map[string]flow.Ticket{"WithTicket": {Limit: "l"}, "WithoutTicket": {}} {
 		t.Run(name, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {
@@ -154,6 +157,7 @@ func setFieldsOfQueuedRun(f *fixture, id string, fields bson.M) {
 }
 
 func TestLimitRewritesAMalformedIndexEntry(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, fields := range map[string]bson.M{
 		"TextPriority": {"tickets.priority": "high"},
 		"NullPriority": {"tickets.priority": nil},
@@ -178,6 +182,7 @@ func TestLimitRewritesAMalformedIndexEntry(t *testing.T) {
 }
 
 func TestLimitPassesOverAnUnreadableRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, fields := range map[string]bson.M{
 		"Snapshot":          {"data": "{"},
 		"TypeInSnapshot":    {"data": `{"id":"bad","version":1,"tickets":7}`},
@@ -200,6 +205,7 @@ func TestLimitPassesOverAnUnreadableRun(t *testing.T) {
 }
 
 func TestLimitAdmitsARunOnceItIsRepaired(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e := f.engine(concurrencyOf(1))
 		enqueueInOrder(f, registerProcedure(e, "job", new(stepJournal).step("work")), "bad")
@@ -223,6 +229,7 @@ func repairTheLimit(f *fixture, e *flow.Engine) limits.Repaired {
 }
 
 func TestLimitCountsADamagedRunThatWaitsForAnotherLimit(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		one := flow.Limit{Total: flow.Quota{Concurrency: 1}}
@@ -247,6 +254,7 @@ func TestLimitCountsADamagedRunThatWaitsForAnotherLimit(t *testing.T) {
 }
 
 func TestLimitThatIsDamagedAdmitsNothingUntilItIsRepaired(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, damage := range map[string]func(*fixture){
 		"Snapshot":       func(f *fixture) { setStoredLimitField(f, "data", "{") },
 		"EmptySnapshot":  func(f *fixture) { setStoredLimitField(f, "data", "{}") },
@@ -291,6 +299,7 @@ func testDamagedLimit(t *testing.T, f *fixture, damage func(*fixture)) {
 }
 
 func TestLimitThatIsDamagedStopsNeitherANewEngineNorItsHolders(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		old := f.engine(concurrencyOf(1))
@@ -310,6 +319,7 @@ func TestLimitThatIsDamagedStopsNeitherANewEngineNorItsHolders(t *testing.T) {
 }
 
 func TestLimitThatWasDeletedIsDeclaredAgain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, isRestarted := range map[string]bool{"SameEngine": false, "NewEngineAndRepair": true} {
 		t.Run(name, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {

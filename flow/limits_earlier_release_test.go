@@ -64,6 +64,7 @@ func (d *dueCharge) requireCancelKeepsTheCharge() {
 }
 
 func TestLimitCancelDoesNotSkipAWaitingStepThatAnEarlierReleaseMayHaveBegun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		d := newDueCharge(f)
 
@@ -76,6 +77,7 @@ func TestLimitCancelDoesNotSkipAWaitingStepThatAnEarlierReleaseMayHaveBegun(t *t
 // A requeue restarts the count of attempts, so the next attempt's number hides the crash. An ordinary store stands for
 // that of an earlier release, because neither marks the event.
 func TestLimitCancelDoesNotSkipAWaitingStepAfterARequeue(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, ordinaryStore := range []string{"does nothing", "buries", "requeues"} {
 		t.Run("an ordinary store "+ordinaryStore, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {
@@ -109,6 +111,7 @@ func TestLimitCancelDoesNotSkipAWaitingStepAfterARequeue(t *testing.T) {
 
 // If the shutdown released the delivery without counting it, the earlier release's attempt would have the recorded number.
 func TestLimitCancelDoesNotSkipAWaitingStepAfterAShutdownDuringTheFirstCommit(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		d, opts := newDueCharge(f), concurrencyOf(1)
 		opts.StopTimeout = time.Millisecond

@@ -31,11 +31,12 @@ type limitQueries struct {
 }
 
 func TestLimitQueryCostDoesNotGrowWithABacklog(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		q := newLimitQueries(f)
 		q.enqueueMix()
 		q.serveMix() // no key is full yet
-		backlog := mongotest.Scale(limits.MaxCountedRuns+2000, 2000)
+		backlog := limits.MaxCountedRuns + 2000
 		q.insertBacklog(backlog)
 		q.enqueueMix()
 		q.serveMix()

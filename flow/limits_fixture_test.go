@@ -18,14 +18,7 @@ const limitsCollection = "flow__limits_executions"
 func withLimits(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	t.Parallel()
-	switch {
-	case mongotest.WantsSharded():
-		test(t, newLimitsFixture(t, mongotest.Sharded(t)))
-	case testing.Short():
-		test(t, newLimitsFixture(t, mongotest.Standalone(t)))
-	default:
-		test(t, newLimitsFixture(t, mongotest.ReplicaSet(t)))
-	}
+	test(t, newLimitsFixture(t, mongotest.AnyServer(t)))
 }
 
 func newLimitsFixture(t *testing.T, server *mongotest.Server) *fixture {

@@ -82,6 +82,7 @@ func freezeInStepSlot(f *fixture, steps *stepJournal) (p *freezingProcess, isFro
 }
 
 func TestLimitNeverChoosesAPausedQueuedRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -98,6 +99,7 @@ func TestLimitNeverChoosesAPausedQueuedRun(t *testing.T) {
 }
 
 func TestLimitNeverChoosesTheStepOfAnIdleRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withEachRunIdler(t, func(t *testing.T, f *fixture, idler runIdler) {
 		var steps stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -122,6 +124,7 @@ func TestLimitNeverChoosesTheStepOfAnIdleRun(t *testing.T) {
 }
 
 func TestLimitLeavesAnIdleRunItsOwnSlot(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withEachRunIdler(t, func(t *testing.T, f *fixture, idler runIdler) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -140,6 +143,7 @@ func TestLimitLeavesAnIdleRunItsOwnSlot(t *testing.T) {
 }
 
 func TestLimitTakesTheStepSlotOfAnIdleRunWithoutLettingCancelSkipTheStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withEachRunIdler(t, func(t *testing.T, f *fixture, idler runIdler) {
 		var steps stepJournal
 		_, isFrozen := freezeInStepSlot(f, &steps)
@@ -165,6 +169,7 @@ func TestLimitTakesTheStepSlotOfAnIdleRunWithoutLettingCancelSkipTheStep(t *test
 }
 
 func TestLimitIsNotShrunkByARunThatKeepsCrashing(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		for crashes, isFrozen := 0, true; isFrozen; crashes++ {
 			require.Less(t, crashes, 20)
@@ -184,6 +189,7 @@ func TestLimitIsNotShrunkByARunThatKeepsCrashing(t *testing.T) {
 }
 
 func TestLimitLeavesAPausedRunTheSlotOfItsRunningStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		later := mongostoretest.NewClock(f.clock.Now().Add(time.Minute)) // so that the frozen engine cannot claim b ahead
@@ -201,6 +207,7 @@ func TestLimitLeavesAPausedRunTheSlotOfItsRunningStep(t *testing.T) {
 }
 
 func TestLimitLeavesTheSlotToARunThatIsClaimedDuringThePass(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		freezeInStepSlot(f, &steps)
@@ -258,6 +265,7 @@ func (o *limitedOutage) callService(c *flow.Context) error {
 }
 
 func TestLimitMakesResumedRunsWaitBehindTheBacklog(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var outage limitedOutage
 		e := f.engine(concurrencyOf(1))
@@ -282,6 +290,7 @@ func TestLimitMakesResumedRunsWaitBehindTheBacklog(t *testing.T) {
 }
 
 func TestLimitKeepsFailedChildrenClosedUntilTheirParentHasItsSlot(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, resumed := range map[string]string{"ResumeParent": "run", "ResumeChild": "run/child/child"} {
 		t.Run(name, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {
@@ -311,6 +320,7 @@ func TestLimitKeepsFailedChildrenClosedUntilTheirParentHasItsSlot(t *testing.T) 
 }
 
 func TestLimitLetsAResumedRunCompensateIfItIsCancelledInTheQueue(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var outage limitedOutage
 		e := f.engine(concurrencyOf(1))

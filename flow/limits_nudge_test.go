@@ -62,6 +62,7 @@ func isLimitNudged(f *fixture) bool {
 }
 
 func TestLimitNeedsNoNudges(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, mode := range []string{"Drain", "Run"} {
 		t.Run(mode, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {

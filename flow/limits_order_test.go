@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // Each name has a priority, a key, and the position among the tickets that have both.
@@ -64,6 +65,7 @@ func TestLimitOrdersRunsByPriorityThenKeyThenAge(t *testing.T) {
 }
 
 func TestLimitOrdersStepsByPriorityThenKeyThenAge(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -82,6 +84,7 @@ func TestLimitOrdersStepsByPriorityThenKeyThenAge(t *testing.T) {
 }
 
 func TestLimitOrdersTheBranchesOfOneRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		want := slices.DeleteFunc(slices.Clone(ticketOrder), func(name string) bool { return !strings.HasSuffix(name, "1") })
 		tickets := map[string]flow.Ticket{}
@@ -101,6 +104,7 @@ func TestLimitOrdersTheBranchesOfOneRun(t *testing.T) {
 }
 
 func TestLimitEndsARoundAlthoughHigherKeysKeepArriving(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		var w *flow.Workflow[int, int]
@@ -126,6 +130,7 @@ func TestLimitEndsARoundAlthoughHigherKeysKeepArriving(t *testing.T) {
 }
 
 func TestLimitServesOtherKeysWhileOneIsFull(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(limitOf(flow.Limit{Total: flow.Quota{Concurrency: 3}, PerKey: flow.Quota{Concurrency: 2}}))
@@ -149,6 +154,7 @@ func TestLimitServesOtherKeysWhileOneIsFull(t *testing.T) {
 }
 
 func TestLimitAppliesEachOverrideToItsKeyOnly(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(limitOf(flow.Limit{PerKey: flow.Quota{Concurrency: 2}}))
@@ -181,6 +187,7 @@ func TestLimitAppliesEachOverrideToItsKeyOnly(t *testing.T) {
 }
 
 func TestLimitAdmitsABranchWhileOlderOnesWaitForFullQuotas(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(flow.Options{Limits: map[string]flow.Limit{"l": {}, "m": {}}})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // startTimes records, by the fake clock, when work began.
@@ -48,6 +49,7 @@ func (s *startTimes) mostIn(per time.Duration) (most int) {
 }
 
 func TestLimitRateOfTenAnHourNeedsNoRealWaiting(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, kind := range []string{"run", "step"} {
 		t.Run(kind, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {
@@ -78,6 +80,7 @@ func TestLimitRateOfTenAnHourNeedsNoRealWaiting(t *testing.T) {
 }
 
 func TestLimitRatePerKeyCountsEachAttempt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		starts := map[string]*startTimes{"failing": {}, "other": {}}
 		e := f.engine(limitOf(flow.Limit{PerKey: flow.Quota{Rate: 2, Per: time.Minute}}))
@@ -117,6 +120,7 @@ func lastPassAt(f *fixture, e *flow.Engine) time.Time {
 
 // The admitted runs wait for the only worker for several periods. Later runs must not be admitted meanwhile.
 func TestLimitRateCountsFromWhenTheWorkBegins(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var starts startTimes
 		opts := limitOf(flow.Limit{Total: flow.Quota{Rate: 2, Per: time.Minute}})
@@ -148,6 +152,7 @@ func TestLimitRateCountsFromWhenTheWorkBegins(t *testing.T) {
 }
 
 func TestLimitWithoutConcurrencyForgetsSleepingRuns(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(limitOf(flow.Limit{Total: flow.Quota{Rate: 5, Per: time.Minute}}))

@@ -62,6 +62,7 @@ func TestLimitHoldsWhenTwoPassesRace(t *testing.T) {
 }
 
 func TestLimitAdmitsTheChoiceOfAPassThatCrashedAfterItsCommit(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		hang, isHanging, wake := newGate(f)
@@ -89,6 +90,7 @@ func TestLimitAdmitsTheChoiceOfAPassThatCrashedAfterItsCommit(t *testing.T) {
 }
 
 func TestLimitSlotIsFreeOnceItsTicketIsGone(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -122,6 +124,7 @@ func TestLimitSlotIsFreeOnceItsTicketIsGone(t *testing.T) {
 }
 
 func TestLimitCountsATerminatedRunUntilItsStepReturns(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, kind := range []string{"run", "step"} {
 		t.Run(kind, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {
@@ -170,6 +173,7 @@ func TestLimitCountsATerminatedRunUntilItsStepReturns(t *testing.T) {
 }
 
 func TestLimitStepUsesTheSameSlotAfterACrash(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		old, e := newFreezingProcessWith(f, f.client, concurrencyOf(1)), f.engine(concurrencyOf(1))
@@ -190,6 +194,7 @@ func TestLimitStepUsesTheSameSlotAfterACrash(t *testing.T) {
 }
 
 func TestLimitFormerLeaseHolderCannotFreeItsSuccessorsSlot(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		old, e := newFreezingProcessWith(f, f.client, concurrencyOf(1)), f.engine(concurrencyOf(1))
@@ -217,6 +222,7 @@ func TestLimitFormerLeaseHolderCannotFreeItsSuccessorsSlot(t *testing.T) {
 }
 
 func TestLimitDropsTheTicketsThatAReplayDoesNotReach(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, deployed := range map[string]func(*flow.Context) error{
 		"removed step": func(c *flow.Context) error { return awaitBareSignal(c, "never") },
 		"bug":          func(*flow.Context) error { panic("bug") },

@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // registerGatedHolder registers a workflow that records its run's ID, and then waits for the signal "go".
@@ -59,6 +60,7 @@ func setLimitSnapshotMember(f *fixture, name string, value any) {
 }
 
 func TestLimitQuotasDoNotAlternateDuringADeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		old, next := f.engine(concurrencyOf(3)), f.engine(concurrencyOf(1))
@@ -82,6 +84,7 @@ func TestLimitQuotasDoNotAlternateDuringADeploy(t *testing.T) {
 }
 
 func TestLimitOverridesOutlastADeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		operator := f.engine(concurrencyOf(1)) // the limit is not stored yet
 		setConcurrency(f, operator, 2)
@@ -105,6 +108,7 @@ func TestLimitOverridesOutlastADeploy(t *testing.T) {
 }
 
 func TestLimitThatIsLoweredStopsNoHolder(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(3))
@@ -122,6 +126,7 @@ func TestLimitThatIsLoweredStopsNoHolder(t *testing.T) {
 }
 
 func TestLimitThatADeployRemovedDrainsItsBacklog(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	otherLimit := flow.Options{Limits: map[string]flow.Limit{"other": {}}}
 	for name, opts := range map[string]flow.Options{"OtherLimits": otherLimit, "NoLimits": {}} {
 		for _, mode := range []string{"Drain", "Run"} {

@@ -13,9 +13,11 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestLimitQueuedRunIsWaitingWithoutAnEventOrTimer(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -43,6 +45,7 @@ func TestLimitQueuedRunIsWaitingWithoutAnEventOrTimer(t *testing.T) {
 }
 
 func TestLimitRunKeepsItsSlotWhileItSleepsAndContinuesAsNew(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -62,6 +65,7 @@ func TestLimitRunKeepsItsSlotWhileItSleepsAndContinuesAsNew(t *testing.T) {
 }
 
 func TestLimitStepFreesItsSlotDuringABackoff(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -90,6 +94,7 @@ func TestLimitStepFreesItsSlotDuringABackoff(t *testing.T) {
 
 // The slow branch holds one of two slots until all its siblings have used the other.
 func TestLimitBranchesTakeFreeSlotsWhileASiblingWorks(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, mode := range []string{"Drain", "Run"} {
 		t.Run(mode, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {
@@ -128,6 +133,7 @@ func TestLimitBranchesTakeFreeSlotsWhileASiblingWorks(t *testing.T) {
 
 // The sleeps only let the watcher see steps that are long-running, which must not keep later branches from their slots.
 func TestLimitBranchesTakeFreeSlotsAfterLongRunningSteps(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		const branches = 6
 		var begun, ended atomic.Int32
@@ -178,6 +184,7 @@ func TestLimitSlowSiblingKeepsNoSlotOfAFinishedStep(t *testing.T) {
 }
 
 func TestLimitBranchNoticesAnAdmissionByAnotherProcess(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		admitted := make(chan struct{})
@@ -222,6 +229,7 @@ func TestLimitCancelOfABacklogCallsNoFunction(t *testing.T) {
 }
 
 func TestLimitCancelEndsTheWaitOfAStepUnlessItIgnoresCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -246,6 +254,7 @@ func TestLimitCancelEndsTheWaitOfAStepUnlessItIgnoresCancel(t *testing.T) {
 }
 
 func TestLimitCancelAfterACrashRepeatsOnlyTheStepsThatHadASlot(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var attempts atomic.Int32
 		fanOut := func(during func()) func(*flow.Context) error {
@@ -273,6 +282,7 @@ func TestLimitCancelAfterACrashRepeatsOnlyTheStepsThatHadASlot(t *testing.T) {
 
 // The deploy adds the ticket, so the wait begins after the crash, and suspends the run.
 func TestLimitCancelDoesNotSkipAWaitingStepThatACrashedProcessMayHaveBegun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		old, e := newFreezingProcess(f), f.engine(concurrencyOf(1))
@@ -313,6 +323,7 @@ func TestLimitWaitHoldsNoWorker(t *testing.T) {
 }
 
 func TestLimitStepKeepsItsSlotWhileAnEngineLacksTheWorkflow(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		opts := limitOf(flow.Limit{Total: flow.Quota{Rate: 1, Per: time.Hour}})
@@ -330,6 +341,7 @@ func TestLimitStepKeepsItsSlotWhileAnEngineLacksTheWorkflow(t *testing.T) {
 }
 
 func TestLimitStepLosesItsSlotIfNoEngineHasTheWorkflow(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e, old := f.engine(concurrencyOf(1)), f.engine(concurrencyOf(1))
 		setConcurrency(f, e, -1)

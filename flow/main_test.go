@@ -3,7 +3,6 @@ package flow_test
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -11,6 +10,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -25,16 +25,11 @@ type fixture struct {
 	clock  *mongostoretest.Clock
 }
 
-// onAnyServer runs test in parallel. The quick suite uses a standalone, the full suite a replica set, and
-// make test/sharded the sharded cluster.
+// onAnyServer runs test in parallel on mongotest.AnyServer.
 func onAnyServer(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
-	if !testing.Short() || mongotest.WantsSharded() {
-		withTransactions(t, test)
-		return
-	}
 	t.Parallel()
-	test(t, newFixture(t, mongotest.Standalone(t)))
+	test(t, newFixture(t, mongotest.AnyServer(t)))
 }
 
 // withTransactions runs test in parallel on a replica set, or under make test/sharded on the sharded cluster.
@@ -74,24 +69,15 @@ func (f *fixture) engine(opts flow.Options) *flow.Engine {
 	return f.engineOn(f.client, mongostore.Config{Clock: f.clock}, opts)
 }
 
-// engineForLargeRuns is like engine, but a slow command neither times out nor ends a lease. codec may be nil.
-func (f *fixture) engineForLargeRuns(codec mongostore.Codec) *flow.Engine {
-	f.t.Helper()
-	return f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: codec, OpTimeout: mongotest.Timeout}, flow.Options{LeaseFor: time.Hour})
-}
-
 // engineOn is like engine, with the given client and Config. The Config's Database may be empty.
 func (f *fixture) engineOn(client *mongo.Client, cfg mongostore.Config, opts flow.Options) *flow.Engine {
 	f.t.Helper()
 	if cfg.Database == "" {
 		cfg.Database = f.db
 	}
-	store, err := mongostore.New(client, cfg)
-	require.NoError(f.t, err)
+	store := storetest.New(f.t, client, cfg)
 	f.t.Cleanup(func() { require.NoError(f.t, store.Close(context.Background())) })
-	e, err := flow.New(store, opts)
-	require.NoError(f.t, err)
-	return e
+	return storetest.NewEngine(f.t, store, opts)
 }
 
 // drain executes the runs that are due, without advancing the clock.

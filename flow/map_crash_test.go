@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // crashInMap leaves a run of nine items, of which 0 and 4 are in progress and those between them have succeeded.
@@ -44,6 +45,7 @@ func finishFailingMap(f *fixture, limit int, item func(c *flow.Context, i int) e
 }
 
 func TestMapFinishesTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	addedStep := func(i int) call { return new(stepJournal).step(fmt.Sprint("added ", i)) }
 	addedSleep := func(i int) call { return sleepFor(fmt.Sprint(i), time.Hour) }
 	nothing := func(int) call { return inOrder() }

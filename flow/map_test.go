@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // mapOver is a Map of count items whose results are their indexes plus one.
@@ -101,6 +102,7 @@ func TestSuspendedItemOfMapKeepsItsPlace(t *testing.T) {
 
 // Item 0 fails on a later activation, long before the replay has begun the last item again.
 func TestMapFinishesTheBegunItemsAfterAnErrorOnEveryReplay(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var begun, replays stepJournal
 		failed := make(chan struct{})
@@ -257,6 +259,7 @@ func TestMapWithALowerLimitReportsItsBegunItems(t *testing.T) {
 }
 
 func TestMapBeginsNoItemIfAFailureArrivesTogetherWithSuccesses(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerUndoingChild(e, new(stepJournal))

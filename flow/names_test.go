@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestCheckpointsAreMatchedByNameInAnyOrder(t *testing.T) {
@@ -65,6 +66,7 @@ func TestEachKindOfCallHasItsOwnNames(t *testing.T) {
 }
 
 func TestAnyValidTextWorksAsIDNameAndKey(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		for _, text := range []string{"$gt", "a.b", `{"$ne": null}\`, " <é\U0010FFFF\n\u2028", strings.Repeat("é", 512)} {
 			var executed stepLog
@@ -110,6 +112,7 @@ func TestStartIsIdempotentAndFirstInputWins(t *testing.T) {
 }
 
 func TestIdempotencyKeyIdentifiesStepRunAndGeneration(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, keys := f.engine(flow.Options{Workers: 1}), map[string]int{}
 		failOnce := func(ctx context.Context) error {

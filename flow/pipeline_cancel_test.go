@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestCancelStopsRepeatableStepsThatNoProcessHasBegun(t *testing.T) {
@@ -30,6 +31,7 @@ func TestCancelStopsRepeatableStepsThatNoProcessHasBegun(t *testing.T) {
 }
 
 func TestCancelAfterACrashEndsTheFirstStepThatNoProcessCanHaveBegun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	var steps stepJournal
 	flaky := func(c *flow.Context) error { // fails once per run
 		return flow.Do(c, "a", func(ctx context.Context) error {

@@ -158,6 +158,7 @@ func callsAfterAQueue(child *flow.Workflow[int, int], effect func(context.Contex
 }
 
 func TestNothingActsOnAResultThatCannotBeStored(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name := range callsAfterAQueue(nil, nil) {
 		t.Run(name, func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
@@ -195,6 +196,7 @@ func insertResultOf(f *fixture, id, step string) {
 }
 
 func TestReplacedResultAffectsOnlyItsOwnRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const runs = 12
 		var calls atomic.Int32

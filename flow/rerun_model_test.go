@@ -11,6 +11,7 @@ import (
 
 func TestSignalWithStartOutlastsTheCancellationOfARerunThatHasOldTickets(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	opts := flow.Options{Limits: map[string]flow.Limit{"runs": {Total: flow.Quota{Concurrency: 1}}}}
 	f := newFixtureFor(t, mongotest.ReplicaSet(t), "flow with a limit for runs", opts)
 	e, startOpts := f.engine(opts), flow.StartOptions{Ticket: flow.Ticket{Limit: "runs"}, Rerun: true}

@@ -213,6 +213,7 @@ func TestUnreadSignalsAfterARunHasFailedOrWasStopped(t *testing.T) {
 }
 
 func TestSignalThatArrivesDuringCompensationStartsTheRunOver(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerFunc(e, func(c *flow.Context) (string, error) {
@@ -255,8 +256,9 @@ func TestSignalWithStartJoinsATransaction(t *testing.T) {
 }
 
 func TestDebouncingRunHandlesEachSignalOfFourProcessesOnce(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		processes, callsEach := 4, mongotest.Scale(250, 25)
+		processes, callsEach := 4, 250
 		var handled, batches stepJournal
 		var want []string
 		var senders sync.WaitGroup
@@ -366,6 +368,7 @@ func TestTimeoutKeepsTheStartingSignal(t *testing.T) {
 }
 
 func TestSignalWithStartRestartsAFailedRunThatIsFull(t *testing.T) {
+	mongotest.SkipIfShort(t, "writes megabytes")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var isDown atomic.Bool
 		isDown.Store(true)
@@ -392,6 +395,7 @@ func TestSignalWithStartRestartsAFailedRunThatIsFull(t *testing.T) {
 }
 
 func TestChildIDChangesEachTimeThatTheRunStartsOver(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var children stepJournal
 		e := f.engine(flow.Options{})

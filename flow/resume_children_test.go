@@ -13,6 +13,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -43,6 +45,7 @@ func failParentWhileItsChildWaits(f *fixture) (*flow.Engine, *flow.Handle[int]) 
 }
 
 func TestResumedParentGetsTheResultOfAChildThatFinishedMeanwhile(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, test := range []struct {
 		deletesChild, dropsResult bool
 		want                      string
@@ -78,12 +81,10 @@ type family struct {
 }
 
 func startFailingFamily(f *fixture) *family {
-	store, err := mongostore.New(f.client, mongostore.Config{Database: f.db, Clock: f.clock})
-	require.NoError(f.t, err)
+	store := storetest.New(f.t, f.client, mongostore.Config{Database: f.db, Clock: f.clock})
 	f.t.Cleanup(func() { require.NoError(f.t, store.Close(context.Background())) })
 	m := &family{parents: f.engine(flow.Options{})}
-	m.children, err = flow.New(store, flow.Options{Queue: "children"})
-	require.NoError(f.t, err)
+	m.children = storetest.NewEngine(f.t, store, flow.Options{Queue: "children"})
 	m.isDown.Store(true)
 	m.leaf = flow.Register(m.children, "leaf", func(c *flow.Context, n int) (int, error) {
 		_ = m.steps.do(c, "prepare "+c.RunID())
@@ -111,6 +112,7 @@ func startFailingFamily(f *fixture) *family {
 }
 
 func TestResumeRetriesTheFailedChildAndKeepsTheOtherResults(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, id := range []string{"r", "r/1", "r/1/0"} {
 		t.Run(id, func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
@@ -136,6 +138,7 @@ func TestResumeRetriesTheFailedChildAndKeepsTheOtherResults(t *testing.T) {
 }
 
 func TestResumeRefusesAParentWhoseFailedDescendantIsDeleted(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		m := startFailingFamily(f)
 		require.NoError(t, m.children.Delete(t.Context(), "r/1/0"))

@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -98,6 +99,7 @@ func TestResumeRequeuesDeadLetter(t *testing.T) {
 }
 
 func TestResumeRetriesFailedStepWithSameKeyAndNewAttempts(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		keys, flaky := map[string]int{}, failTimes(4)
@@ -177,6 +179,7 @@ func unresumableFuncs(child *flow.Workflow[int, int]) map[string]func(*flow.Cont
 }
 
 func TestResumeRefusesRunThatDidNotEndWithFailedStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		funcs := unresumableFuncs(flow.Register(e, "child", func(c *flow.Context, _ int) (int, error) {

@@ -98,6 +98,7 @@ func startAgingRuns(f *fixture, count int, sleep time.Duration, isPaused bool) {
 
 func TestIdleHourCostsAsLittleWithOldRunsAsOnTheFirstDay(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const day = 24 * time.Hour
 	for name, c := range map[string]struct {
 		retention, sleep time.Duration
@@ -105,7 +106,7 @@ func TestIdleHourCostsAsLittleWithOldRunsAsOnTheFirstDay(t *testing.T) {
 	}{"Sleeping": {sleep: 1000 * day}, "KeptForever": {retention: -1}, "Paused": {isPaused: true}} {
 		t.Run(name, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
-				runs, opts := mongotest.Scale(2000, 100), flow.Options{Retention: c.retention}
+				runs, opts := 2000, flow.Options{Retention: c.retention}
 				startAgingRuns(f, runs, c.sleep, c.isPaused)
 				e := newMeteredEngine(f, opts)
 				e.drainAfter(0, "start")

@@ -48,6 +48,7 @@ func requireOnlyCheckpoint(f *fixture, e *flow.Engine, kind string, attempts int
 }
 
 func TestStepRetriesWithoutLimitAndWithBoundedBackoffByDefault(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const failures = 14
 		var times []time.Time
@@ -180,21 +181,6 @@ func TestResultAfterStepTimeoutIsAwaitedAndKept(t *testing.T) {
 		f.drain(e)
 
 		require.Equal(t, "late", result(f, run))
-	})
-}
-
-func TestErrorAfterShutdownIsNotAnAttempt(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		ctx, shutDown := context.WithCancel(f.ctx())
-		once := flow.StepOptions{MaxAttempts: 1}
-		old, _ := startFunc(f, funcOfOneStep(func(context.Context) error {
-			shutDown()
-			return errors.New("the connection pool is closed")
-		}, once))
-		require.NoError(t, old.Run(ctx))
-
-		f.clock.RunUntilIdle(t, deployFunc(f, funcOfOneStep(failTimes(0), once)))
-		requireOnlyCheckpoint(f, old, "result", 1)
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func monthlyOn(day int) func(time.Time) time.Time {
@@ -38,6 +39,7 @@ func runUntilInput(f *fixture, runs *stepJournal, day int) {
 }
 
 func TestChangedScheduleSkipsItsEarlierTimes(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.clock.RunFor(t, untilDay(f, time.March, 20), engineWithSchedule(f, &runs, monthlyOn(1)))
@@ -53,6 +55,7 @@ func TestChangedScheduleSkipsItsEarlierTimes(t *testing.T) {
 }
 
 func TestChangedScheduleRunsTheTimeThatTheOldOneMissed(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.drain(engineWithSchedule(f, &runs, monthlyOn(1)))
@@ -79,6 +82,7 @@ func TestChangedScheduleIsDetectedAfterAShutdownBetweenTwoTimes(t *testing.T) {
 }
 
 func TestChangedScheduleIsDetectedWhileBlocked(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		broken := addSchedule(f, f.engine(flow.Options{}), &runs, monthlyOn(1), func(time.Time) time.Time { panic("bug") })
@@ -93,6 +97,7 @@ func TestChangedScheduleIsDetectedWhileBlocked(t *testing.T) {
 }
 
 func TestChangedScheduleRunsNothingAtOnceInARollingDeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		old, current := engineWithSchedule(f, &runs, monthlyOn(1)), engineWithSchedule(f, &runs, monthlyOn(5))
@@ -110,6 +115,7 @@ func TestChangedScheduleRunsNothingAtOnceInARollingDeploy(t *testing.T) {
 }
 
 func TestScheduleWithJitterLosesNoTimeInARestart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		var calls atomic.Int64

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // withJitter returns another time on each call: a little less than delay after the next multiple of every.
@@ -26,6 +28,7 @@ func hoursOf(t *testing.T, runIDs []string) (hours []int) {
 }
 
 func TestScheduleWithJitterLosesNoTimeIfItsBusyEngineStops(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		next := withJitter(time.Hour, 20*time.Minute)
 		busy := addSchedule(f, f.engine(oneWorker), new(stepJournal), next, scheduledTime)
@@ -48,6 +51,7 @@ func TestScheduleWithJitterLosesNoTimeIfItsBusyEngineStops(t *testing.T) {
 }
 
 func TestChangeToAScheduleWithJitterAppliesFromTheDeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.drain(engineWithSchedule(f, new(stepJournal), monthlyOn(5)))
 		f.clock.Advance(150 * time.Minute)
@@ -60,6 +64,7 @@ func TestChangeToAScheduleWithJitterAppliesFromTheDeploy(t *testing.T) {
 }
 
 func TestScheduleWithJitterDoesNotCatchUpOnAPauseAfterARestart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		busy := addSchedule(f, f.engine(oneWorker), new(stepJournal), withJitter(time.Hour, 5*time.Minute), scheduledTime)
 		addWitness(busy)
@@ -96,6 +101,7 @@ func TestScheduleWithRandomIntervalsRunsTheLatestMissedTime(t *testing.T) {
 }
 
 func TestScheduleWithJitterKeepsATimeJustBeforeItsBusyEngineStops(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		busy := addSchedule(f, f.engine(oneWorker), new(stepJournal), withJitter(time.Hour, 20*time.Minute), scheduledTime)
 		addWitness(busy)

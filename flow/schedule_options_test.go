@@ -88,6 +88,7 @@ func TestScheduleWithPanicsOnInvalidOptions(t *testing.T) {
 }
 
 func TestScheduleQueuesRunsWithATicket(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		start := flow.StartOptions{Ticket: flow.Ticket{Limit: "l"}, Labels: map[string]string{"team": "billing"}}
 		p := gatedSchedule{ScheduleOptions: flow.ScheduleOptions{Start: start, CatchUp: time.Hour}}.newProcess(f, concurrencyOf(1))
@@ -121,6 +122,7 @@ func TestCatchUpRunsRecentMissedTimes(t *testing.T) {
 }
 
 func TestCatchUpStartsALongBacklogInOrderAndStoresItsProgress(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var started []int
 		var progress *mongostore.Inspection
@@ -184,6 +186,7 @@ func TestCatchUpRunsNoTimeOfAChangedScheduleFromBeforeTheDeploy(t *testing.T) {
 }
 
 func TestSerialCatchUpKeepsTheTimesSinceAChangeAcrossARestart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, restarts := range []bool{false, true} {
 		t.Run(fmt.Sprint("restarts=", restarts), func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // hourlyReports returns the run IDs for the given hours after the fake clock's start.
@@ -83,6 +84,7 @@ func addWitness(e *flow.Engine) {
 }
 
 func TestScheduleRunsEachTimeThatPassedDuringDrain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		const times = 105 // more than one activation starts
@@ -92,6 +94,7 @@ func TestScheduleRunsEachTimeThatPassedDuringDrain(t *testing.T) {
 }
 
 func TestScheduleSkipsOnlyTheTimesThatCannotStart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := addSchedule(f, f.engine(oneWorker), &runs, scheduleEvery(time.Hour), func(at time.Time) time.Time {
@@ -116,6 +119,7 @@ func TestScheduleSkipsOnlyTheTimesThatCannotStart(t *testing.T) {
 }
 
 func TestScheduleLosesNoTimeIfItsBusyEngineStops(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		busy := addSchedule(f, f.engine(oneWorker), &runs, scheduleEvery(time.Hour), scheduledTime)
@@ -133,6 +137,7 @@ func TestScheduleLosesNoTimeIfItsBusyEngineStops(t *testing.T) {
 }
 
 func TestScheduleDoesNotRestartADeletedRunOfABusyEngine(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		busy := addSchedule(f, f.engine(oneWorker), &runs, scheduleEvery(time.Hour), scheduledTime)

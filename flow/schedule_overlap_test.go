@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 var (
@@ -17,6 +18,7 @@ var (
 )
 
 func TestSkipOverlapSkipsAndLogsTimesWhileThePreviousRunIsUnfinished(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		p := skipping.deploy(f)
 		p.pass(time.Hour)
@@ -38,6 +40,7 @@ func TestSkipOverlapSkipsAndLogsTimesWhileThePreviousRunIsUnfinished(t *testing.
 }
 
 func TestSkipOverlapSkipsATimeThatThePreviousRunKeptFromAWorker(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(oneWorker)
 		registerProcedure(e, "report", func(c *flow.Context) error {
@@ -54,6 +57,7 @@ func TestSkipOverlapSkipsATimeThatThePreviousRunKeptFromAWorker(t *testing.T) {
 }
 
 func TestSkipOverlapContinuesAfterARunHasTimedOut(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		g := skipping
 		g.Start.Timeout = 90 * time.Minute
@@ -79,6 +83,7 @@ func freezeAtStart(f *fixture) *freezingProcess {
 }
 
 func TestSkipOverlapKeepsItsChoiceAfterACrash(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		frozen := freezeAtStart(f)
 
@@ -91,6 +96,7 @@ func TestSkipOverlapKeepsItsChoiceAfterACrash(t *testing.T) {
 }
 
 func TestSkipOverlapKeepsItsChoiceAfterACrashAndAChangeOfNext(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		freezeAtStart(f)
 		g := skipping
@@ -128,6 +134,7 @@ func TestSkipOverlapStartsNothingAfterALostLease(t *testing.T) {
 }
 
 func TestSkipOverlapIgnoresADeletedRunAndAnotherWorkflowsRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		p := skipping.deploy(f)
 		start(f, registerProcedure(p.Engine, "other", func(c *flow.Context) error { return awaitBareSignal(c, "x") }), hourlyReports(2)[0], 0)
@@ -163,6 +170,7 @@ func TestSkipOverlapIsBlockedByADamagedRun(t *testing.T) {
 }
 
 func TestSkipOverlapRespectsARunFromBeforeItWasSet(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		gatedSchedule{}.deploy(f).pass(time.Hour)
 		stored, err := f.engine(flow.Options{}).Store().Inspect(f.ctx(), "schedule report")
@@ -178,6 +186,7 @@ func TestSkipOverlapRespectsARunFromBeforeItWasSet(t *testing.T) {
 }
 
 func TestSkipOverlapStartsNoRunWithoutAWorker(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		busy := skipping.newProcess(f, oneWorker)
 		addWitness(busy.Engine)
@@ -195,6 +204,7 @@ func TestSkipOverlapStartsNoRunWithoutAWorker(t *testing.T) {
 }
 
 func TestSerialCatchUpWaitsForEachRunAndDropsOldTimes(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		serial.deploy(f)
 		f.clock.Advance(270 * time.Minute)
@@ -216,6 +226,7 @@ func TestSerialCatchUpWaitsForEachRunAndDropsOldTimes(t *testing.T) {
 }
 
 func TestSerialCatchUpPollsLessOftenAndStoresNoHistory(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		g := serial
 		g.next = withJitter(time.Hour, 5*time.Minute)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func (f *fixture) requireStoppedSchedules(e *flow.Engine, want int) {
@@ -38,6 +39,7 @@ func withEachStop(t *testing.T, test func(t *testing.T, f *fixture, stop func(*f
 
 func TestRestartedScheduleRunsItsMissedTimes(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, c := range map[string]struct {
 		opts  flow.ScheduleOptions
 		hours []string
@@ -91,6 +93,7 @@ func TestStoppedScheduleMissesTimesAlthoughAnEngineRuns(t *testing.T) {
 }
 
 func TestScheduleThatChangedWhileStoppedSkipsItsEarlierTimes(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withEachStop(t, func(t *testing.T, f *fixture, stop func(*flow.Engine)) {
 		var runs stepJournal
 		before, deployed := engineWithSchedule(f, &runs, monthlyOn(1)), engineWithSchedule(f, &runs, monthlyOn(5))
@@ -106,10 +109,12 @@ func TestScheduleThatChangedWhileStoppedSkipsItsEarlierTimes(t *testing.T) {
 }
 
 func TestChangeOfAStoppedScheduleAppliesFromItsFirstDeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withEachStop(t, testChangeWhileInactive)
 }
 
 func TestChangeOfAPausedScheduleAppliesFromItsFirstDeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		testChangeWhileInactive(t, f, func(e *flow.Engine) {
 			_, err := e.Store().Pause(f.ctx(), "schedule report")
@@ -189,6 +194,7 @@ func TestRestartScheduleDiscardsADamagedCheckpoint(t *testing.T) {
 }
 
 func TestRestartedScheduleStillSkipsOverlaps(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := f.engine(flow.Options{})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // engineWithSchedule returns an engine with the schedule "report", whose runs record their IDs.
@@ -34,6 +35,7 @@ func scheduleEvery(d time.Duration) func(time.Time) time.Time {
 }
 
 func TestScheduleRunsOncePerTimeAndSkipsMissedTimes(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		first, second := engineWithSchedule(f, &runs, scheduleEvery(time.Hour)), engineWithSchedule(f, &runs, scheduleEvery(time.Hour))
@@ -55,6 +57,7 @@ func TestScheduleRunsOncePerTimeAndSkipsMissedTimes(t *testing.T) {
 }
 
 func TestScheduleDoesNotDriftAcrossRestarts(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		for range 15 {
@@ -66,6 +69,7 @@ func TestScheduleDoesNotDriftAcrossRestarts(t *testing.T) {
 }
 
 func TestScheduleIsWokenOnlyByAnEnginesFirstDrain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.drain(engineWithSchedule(f, &runs, scheduleEvery(time.Hour)))
@@ -96,6 +100,7 @@ func TestScheduleIsStartedByRun(t *testing.T) {
 }
 
 func TestScheduleStartsOneRunIfItsEngineCrashesAfterTheStart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := engineWithSchedule(f, &runs, scheduleEvery(24*time.Hour))
@@ -118,6 +123,7 @@ func TestScheduleStartsOneRunIfItsEngineCrashesAfterTheStart(t *testing.T) {
 }
 
 func TestScheduleIsBlockedWhileNextDoesNotAdvance(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		for _, next := range []func(time.Time) time.Time{
@@ -136,6 +142,7 @@ func TestScheduleIsBlockedWhileNextDoesNotAdvance(t *testing.T) {
 }
 
 func TestScheduleIsRemovedByTerminateAndDelete(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := engineWithSchedule(f, &runs, scheduleEvery(time.Hour))
@@ -156,6 +163,7 @@ func TestScheduleIsRemovedByTerminateAndDelete(t *testing.T) {
 }
 
 func TestScheduleSkipsATimeWhoseIDAnotherWorkflowHas(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := engineWithSchedule(f, &runs, scheduleEvery(time.Minute))
@@ -183,6 +191,7 @@ func TestSchedulePanicsOnInvalidArguments(t *testing.T) {
 }
 
 func TestChangedScheduleAppliesAlthoughAnOldEngineExecutedItLast(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var runs atomic.Int64
 		deploy := func(every time.Duration) *flow.Engine {

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // pollUntil is for state that no event announces.
@@ -34,6 +35,7 @@ func registerShortJob(e *flow.Engine) *flow.Workflow[int, int] {
 
 // The clock stands still, so a run that the busy engine keeps leased never begins.
 func TestBusyEngineLeavesLongRunsToAnIdleOne(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		opts := flow.Options{Workers: 4, LeaseFor: time.Hour, PollEvery: 20 * time.Millisecond}
@@ -59,6 +61,7 @@ func TestBusyEngineLeavesLongRunsToAnIdleOne(t *testing.T) {
 }
 
 func TestRunsSuspectedOfCrashesDoNotHoldUpNewRuns(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		for range 2 {
 			p := newFreezingProcess(f)

@@ -44,6 +44,7 @@ func TestShutdownLetsAStepFinishAndYieldsBeforeTheNextCall(t *testing.T) {
 
 // The shutdown also resets the event's attempt count, so the next activation looks like the run's first.
 func TestShutdownNeitherCancelsNorFailsARun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		deploy := func(slow func(context.Context) error) (*flow.Engine, *flow.Workflow[int, int]) {
@@ -101,13 +102,14 @@ func TestStepErrorDuringAShutdownIsNotAnAttempt(t *testing.T) {
 				shutDown()
 				return errors.New("the connection pool is closed")
 			})
-		}), "r", 0)
+		}), "run", 0)
 
 		require.NoError(t, e.Run(ctx))
-		require.Empty(t, f.checkpoints(e, "r"))
+		require.Empty(t, f.checkpoints(e, "run"))
 		f.drain(e)
 
-		f.requireStatus(e, "r", "DONE")
+		f.requireStatus(e, "run", "DONE")
+		requireOnlyCheckpoint(f, e, "result", 1)
 	})
 }
 
@@ -145,7 +147,7 @@ func TestShutdownKeepsAnOutcomeThatAStepHasReturned(t *testing.T) {
 				e := deployFunc(f, func(c *flow.Context) (any, error) {
 					return flow.Step(c, "charge", func(context.Context) (any, error) { return "charged", nil })
 				})
-				f.clock.RunFor(t, time.Minute, e)
+				f.clock.RunFor(t, 2*time.Minute, e) // longer than a lease, and shorter than the delay
 
 				f.requireStatus(e, "run", test.want)
 			})

@@ -15,6 +15,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -69,6 +70,7 @@ func TestUnreadSignalsGoBeforeCancellation(t *testing.T) {
 		f.drain(e)
 
 		require.Equal(t, []string{"before Cancel", "after Cancel", flow.ErrCancelled.Error()}, result(f, run))
+		require.Equal(t, []string{"signal item#1: signal", "signal item#2: signal", "signal item#3: cancelled"}, f.checkpoints(e, "run"))
 	})
 }
 
@@ -174,6 +176,7 @@ func TestConcurrentSendersLoseNoSignal(t *testing.T) {
 }
 
 func TestThreeTimeoutsAndNullPayloadAreTheSameOnReplay(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var replays [][]error
 		e, run := startFunc(f, func(c *flow.Context) (payload *string, _ error) {

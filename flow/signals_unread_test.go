@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func waitForNumber(timeout time.Duration) func(*flow.Context) (int, error) {
@@ -20,6 +21,7 @@ func waitForNumber(timeout time.Duration) func(*flow.Context) (int, error) {
 }
 
 func TestWaitPassesOverASignalThatDoesNotDecode(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerFunc(e, waitForNumber(time.Hour))
@@ -143,6 +145,7 @@ func TestRunThatFinishesWithUnreadSignalsLogsAWarning(t *testing.T) {
 }
 
 func TestWaitWithoutTimeoutTakesASignalOnceADeployHasFixedItsType(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerFunc(e, waitForNumber(0))

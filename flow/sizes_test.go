@@ -49,7 +49,7 @@ func TestLargestValuesFitWhateverTheirCharacters(t *testing.T) {
 	for name, codec := range map[string]mongostore.Codec{"default Codec": nil, "custom Codec": gobCodec{}} {
 		t.Run(name, func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
-				e, value := f.engineForLargeRuns(codec), quotedJSON(4<<20)
+				e, value := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: codec}, flow.Options{}), quotedJSON(4<<20)
 				child := flow.Register(e, "child", func(_ *flow.Context, in json.RawMessage) (json.RawMessage, error) { return in, nil })
 				run := start(f, flow.Register(e, "job", func(c *flow.Context, in json.RawMessage) (json.RawMessage, error) {
 					if len(in) < len(value) {
@@ -76,7 +76,7 @@ func TestLargestValuesFitWhateverTheirCharacters(t *testing.T) {
 func TestLargestResultDisplacesUnreadSignals(t *testing.T) {
 	mongotest.SkipIfShort(t, "stores documents of 15 MiB")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		e, value := f.engineForLargeRuns(nil), quotedJSON(4<<20)
+		e, value := f.engine(flow.Options{}), quotedJSON(4<<20)
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in json.RawMessage) (json.RawMessage, error) {
 			_, err := flow.Transaction(c, longestSignalName, func(context.Context) (json.RawMessage, error) { return quotedJSON(15 << 20), nil })
 			return in, err
@@ -93,7 +93,7 @@ func TestLargestResultDisplacesUnreadSignals(t *testing.T) {
 func TestRunWithLargestInputTakesAllSignalsAndCanBeStopped(t *testing.T) {
 	mongotest.SkipIfShort(t, "stores documents of 15 MiB")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		e, value := f.engineForLargeRuns(nil), quotedJSON(4<<20)
+		e, value := f.engine(flow.Options{}), quotedJSON(4<<20)
 		var input json.RawMessage
 		start(f, flow.Register(e, "job", func(c *flow.Context, in json.RawMessage) (int, error) {
 			input = in

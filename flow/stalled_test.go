@@ -54,6 +54,7 @@ func interrupt(f *fixture, e *flow.Engine, id string) {
 }
 
 func TestStalledTransactionIsNotAppliedAfterItsCheckpointIsDeleted(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, end := range []string{"continue as new", "delete", "delete and start again", "retention"} {
 		for _, hangsAfterRead := range []bool{false, true} {
 			t.Run(end, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 )
 
 func TestRetryDiscardsTheItemsOfTheFailedAttempt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		attempts := map[string]int{}
 		register := func(e *flow.Engine) *flow.Workflow[string, int] {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 const explainedChunks = 1000
@@ -37,6 +38,7 @@ func insertChunkCopies(f *fixture, first bson.Raw, from, to int64) {
 }
 
 func TestStreamQueryCostIsProportionalToResult(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.client, f.db = f.server.Database(t)
 		e, rec := engineWithRecorder(f, flow.Options{Retention: time.Hour})

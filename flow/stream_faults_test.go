@@ -200,6 +200,7 @@ func TestTransactionThatSignalsItsRunCanFillTheBuffer(t *testing.T) {
 }
 
 func TestReadersKeepTheStoredAttemptsOfConcurrentSteps(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		engine := func() *flow.Engine { return f.engineOn(f.client, mongostore.Config{}, flow.Options{}) }
 		e, other := engine(), engine()
@@ -218,7 +219,7 @@ func TestReadersKeepTheStoredAttemptsOfConcurrentSteps(t *testing.T) {
 			})
 		})
 		var wg sync.WaitGroup
-		for i := range mongotest.Scale(4, 1) {
+		for i := range 4 {
 			id := fmt.Sprint("r", i)
 			h := start(f, w, id, 0)
 			for _, reader := range []*flow.Engine{e, other, other} {

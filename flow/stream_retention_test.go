@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // registerEndless registers a workflow whose generations each emit their number, and then wait for the signal "go".
@@ -76,6 +77,7 @@ func TestScanDeletesTheLogOfAnEarlierRunWithTheSameID(t *testing.T) {
 }
 
 func TestEndlessRunKeepsOnlyRecentItemsAndItsPositions(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: 150 * time.Minute})
 		start(f, registerEndless(e), "r", 1)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -76,6 +77,7 @@ func TestWaitsAtExtremeDeadlines(t *testing.T) {
 }
 
 func TestDeadlineIsFixedWhenCallIsFirstReached(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		version := func(d time.Duration) func(*flow.Context) (int, error) {
 			return func(c *flow.Context) (int, error) {

@@ -62,7 +62,7 @@ func TestBranchesThatOnlyRetryGiveUpTheirWorker(t *testing.T) {
 func TestRetryStateOfManyBranchesFitsTheRun(t *testing.T) {
 	mongotest.SkipIfShort(t, "runs 4,200 branches")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		e, page := f.engineForLargeRuns(nil), errors.New(strings.Repeat("x", 4096))
+		e, page := f.engine(flow.Options{}), errors.New(strings.Repeat("x", 4096))
 		start(f, flow.Register(e, "w", func(c *flow.Context, n int) (int, error) {
 			return 0, flow.ForEach(c, make([]int, n), n, func(c *flow.Context, i, _ int) error {
 				return flow.Do(c, fmt.Sprint(i), func(context.Context) error { return mongostore.RetryAfter(time.Hour, page) })
@@ -137,7 +137,7 @@ func TestBugBlocksARunWhosePendingCallsDoNotFit(t *testing.T) {
 	mongotest.SkipIfShort(t, "runs 17,000 branches")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		const n = 17000
-		e := f.engineForLargeRuns(nil)
+		e := f.engine(flow.Options{})
 		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			var asleep sync.WaitGroup
 			asleep.Add(n)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // versioned makes the added calls only in runs of at least the current version.
@@ -46,6 +47,7 @@ func TestVersionKeepsAnAddedStepFromRunsThatHaveBegun(t *testing.T) {
 }
 
 func TestOlderCodeDoesNotContinueANewerRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		newest := versioned(2, waitFor("approved"), steps.step("charge"))

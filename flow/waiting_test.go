@@ -1,7 +1,6 @@
 package flow_test
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -31,8 +30,9 @@ const envWaiting = "MONGOSTORE_TEST_WAITING"
 
 // The test compares two engines on the real clock. One has no runs, and the other has suspended many.
 func TestWaitingRunsHoldNoGoroutinesAndAddNoCommands(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		runs := mongotest.EnvInt(t, envWaiting, mongotest.Scale(1000, 200))
+		runs := mongotest.EnvInt(t, envWaiting, 1000)
 		require.Positive(t, runs, envWaiting)
 		_, unpooled := f.server.Database(t) // query plans need new indexes
 		empty, loaded := startObservedEngine(f, f.db), startObservedEngine(f, unpooled)
@@ -97,8 +97,7 @@ func suspendRuns(f *fixture, db string, runs int) {
 
 // observedEngine is a running engine whose goroutines and commands can be told from those of parallel tests.
 type observedEngine struct {
-	db           string // also the profiler label of its goroutines
-	pollInterval time.Duration
+	db string // also the profiler label of its goroutines
 
 	mu     sync.Mutex
 	total  int
@@ -111,17 +110,19 @@ type timedCommand struct {
 	at   time.Time
 }
 
-// startObservedEngine uses the default settings, except that the quick suite does not wait 5 s for a poll.
+// startObservedEngine uses the default settings.
 func startObservedEngine(f *fixture, db string) *observedEngine {
-	opts := flow.Options{PollEvery: mongotest.Scale(0, 200*time.Millisecond)}
-	o := &observedEngine{db: db, pollInterval: cmp.Or(opts.PollEvery, 5*time.Second)}
+	o := &observedEngine{db: db}
 	client := f.server.Client(f.t, options.Client().SetMonitor(&event.CommandMonitor{Started: o.record}))
-	e := f.engineOn(client, mongostore.Config{Database: db}, opts)
+	e := f.engineOn(client, mongostore.Config{Database: db}, flow.Options{})
 	registerWaits(e)
 	require.NoError(f.t, e.Setup(f.ctx()))
 	pprof.Do(f.t.Context(), pprof.Labels("engine", db), func(context.Context) { f.run(e) })
 	return o
 }
+
+// idlePollInterval is how often an idle engine with the default settings polls.
+const idlePollInterval = 5 * time.Second
 
 const (
 	findDue     = "find due runs"
@@ -153,12 +154,12 @@ func (o *observedEngine) commands() (total int, latest []timedCommand) {
 // began after the given time.
 func (o *observedEngine) awaitIdlePolls(t *testing.T, after time.Time) (poll []timedCommand) {
 	t.Helper()
-	want := append([]string{findNextDue}, slices.Repeat([]string{"pause", findDue, findNextDue}, mongotest.Scale(1, 3))...)
+	want := []string{findNextDue, "pause", findDue, findNextDue}
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		_, latest := o.commands()
 		var got []string
 		for i, command := range latest {
-			if i > 0 && command.kind != findNextDue && command.at.Sub(latest[i-1].at) >= o.pollInterval {
+			if i > 0 && command.kind != findNextDue && command.at.Sub(latest[i-1].at) >= idlePollInterval {
 				got = append(got, "pause")
 			}
 			got = append(got, command.kind)

@@ -74,6 +74,7 @@ func flowApp(define func(p *flowProcess) func(*flow.Context) error) newApp {
 
 func TestCrashDetectsRepeatedEffectOfWorkflow(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, tt := range map[string]struct {
 		define func(p *flowProcess) func(*flow.Context) error
 		crash  string
@@ -100,6 +101,7 @@ func TestCrashDetectsRepeatedEffectOfWorkflow(t *testing.T) {
 
 func TestCrashAcceptsTransactionalStep(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	mongostoretest.CrashAfterEachWrite(t, flowApp(func(p *flowProcess) func(*flow.Context) error {
 		p.app.Outcome = p.sales.read
 		return func(c *flow.Context) error {
@@ -111,6 +113,7 @@ func TestCrashAcceptsTransactionalStep(t *testing.T) {
 
 func TestCrashAcceptsFiveIdempotentSteps(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	mongostoretest.CrashAfterEachWrite(t, flowApp(func(p *flowProcess) func(*flow.Context) error {
 		return func(c *flow.Context) error {
 			return flow.ForEach(c, []string{"a", "b", "c", "d", "e"}, 1, func(c *flow.Context, _ int, name string) error {

@@ -24,6 +24,7 @@ import (
 // TestCrashAroundCommitsThatTakeOrEndALease lets its steps run an engine, because Drain accepts no handover.
 func TestCrashAroundCommitsThatTakeOrEndALease(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	var crashes sync.Map
 	var charges sync.Map // a fake service that applies each idempotency key once
 	CrashAfterEachWrite(t, func(t testing.TB, _ *mongo.Client, db string, clock *Clock) App {

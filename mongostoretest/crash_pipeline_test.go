@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -30,6 +31,7 @@ func drawAndMail(mailOptions flow.StepOptions) newApp {
 
 func TestCrashDetectsAnEffectOfAQueuedResult(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	output := crashOutput(t, drawAndMail(mayRepeat))
 	require.Regexp(t, `just before write \d \(insert flow_checkpoints: "step draw" of run-1`, output)
 	require.Contains(t, output, "got 2, want 1")
@@ -37,11 +39,13 @@ func TestCrashDetectsAnEffectOfAQueuedResult(t *testing.T) {
 
 func TestCrashAcceptsAnOrdinaryStepAfterARepeatableOne(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	mongostoretest.CrashAfterEachWrite(t, drawAndMail(flow.StepOptions{}))
 }
 
 func TestCrashAcceptsSeveralQueuedIdempotentSteps(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	mongostoretest.CrashAfterEachWrite(t, flowApp(func(p *flowProcess) func(*flow.Context) error {
 		return func(c *flow.Context) error {
 			return flow.ForEach(c, []string{"a", "b", "c", "d", "e"}, 2, func(c *flow.Context, _ int, name string) error {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -38,6 +39,7 @@ func keptTexts(ctx context.Context, e *flow.Engine) (any, error) {
 
 func TestCrashLeavesAReaderWithTheSameItems(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	say := func(first, second string) func(context.Context) error {
 		return func(ctx context.Context) error { return errors.Join(flow.Emit(ctx, first), flow.Emit(ctx, second)) }
 	}
@@ -51,8 +53,7 @@ func TestCrashLeavesAReaderWithTheSameItems(t *testing.T) {
 			}
 			return 0, flow.ContinueAsNew(true)
 		})
-		skipsFirstGeneration := testing.Short()
-		p.app.Steps = steps{func(ctx context.Context) error { _, err := job.Start(ctx, "run-1", skipsFirstGeneration); return err }}
+		p.app.Steps = steps{func(ctx context.Context) error { _, err := job.Start(ctx, "run-1", false); return err }}
 		p.app.Outcome = func(ctx context.Context) (any, error) { return keptTexts(ctx, p.engine) }
 		return nil
 	}))

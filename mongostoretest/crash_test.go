@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -75,6 +76,7 @@ func TestCrashDetectsAckAndEmitInTwoCommits(t *testing.T) {
 
 func TestCrashAcceptsAckAndEmitInOneCommit(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	mongostoretest.CrashAfterEachWrite(t, lateFeeApp(func(timer mongostore.Timer, fee mongostore.Emit) []mongostore.Changes {
 		return []mongostore.Changes{{Acks: []mongostore.Entry{timer}, Emits: []mongostore.Emit{fee}}}
 	}))
@@ -122,6 +124,7 @@ func busApp(opts outbox.SubscribeOptions) newApp {
 
 func TestCrashDetectsSubscriberThatIsNotIdempotent(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	output := crashOutput(t, busApp(outbox.SubscribeOptions{}))
 	require.Regexp(t, `just after write \d+ \(update counters: sales\).*\n  got 2, want 1`, output)
 }

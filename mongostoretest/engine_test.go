@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -146,6 +147,7 @@ func TestOrderToleratesFaults(t *testing.T) {
 
 func TestEngineDetectsInjectedBugs(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for fault, want := range map[string]struct{ subtest, message, diff string }{
 		"no deduplication":         {"DeliveredTwice", "bread was delivered twice", "balance: got 80, want 90"},
 		"non-atomic deduplication": {"KilledWorkers", "a worker was killed after write 1 of bread", "balance: got 100, want 90"},

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -49,6 +50,7 @@ func TestRunForTimesOutAndPurgesRun(t *testing.T) {
 
 func TestRunUntilIdleShowsPendingCallsOfEndlessRun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, tt := range map[string]struct {
 		workflow func(*flow.Context) error
 		want     string

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -60,9 +61,7 @@ type Charge struct {
 func newStore(t *testing.T, clock *mongostoretest.Clock) *mongostore.Store {
 	t.Helper()
 	client, database := mongostoretest.Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: database, Clock: clock})
-	require.NoError(t, err)
-	return store
+	return storetest.New(t, client, mongostore.Config{Database: database, Clock: clock})
 }
 
 func newRelay(t *testing.T, store *mongostore.Store, h mongostore.Handlers) *mongostore.Relay {

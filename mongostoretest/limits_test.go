@@ -80,6 +80,7 @@ var ticketHolders = map[string]struct{ run, step flow.Ticket }{"RunTicket": {run
 
 func TestRunForAdmitsTenAnHour(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, tickets := range ticketHolders {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -101,6 +102,7 @@ func TestRunForAdmitsTenAnHour(t *testing.T) {
 // Each ticket needs one clock advance, and the limit's timer is the only thing that is ever due.
 func TestRunUntilIdleCountsWaitingTickets(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const backlog = 8
 	for name, tt := range map[string]struct {
 		runs      int
@@ -150,6 +152,7 @@ func TestRunUntilIdleReturnsIfNoTicketWillBeAdmitted(t *testing.T) {
 
 func TestFailureOutputTellsLimitFromRunOfSameName(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	var clock mongostoretest.Clock
 	clock.SetMaxAdvances(1)
 	app := newLimitedApp(t, &clock, flow.Quota{Rate: 1, Per: time.Hour}, func(c *flow.Context) error {
@@ -255,6 +258,7 @@ func TestLoseReplySkipsWritesThatOnlyScheduleLimit(t *testing.T) {
 // The first crash that delays the run is the one before the limit's commit, which leaves the limit leased for a few seconds.
 func TestCrashAtCommitOfLimitWaitsForItsLease(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	output := crashOutput(t, func(t testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock) mongostoretest.App {
 		app := openLimitedApp(t, client, mongostore.Config{Database: db, Clock: clock}, flow.Quota{}, func(*flow.Context) error { return nil })
 		return mongostoretest.App{
@@ -277,6 +281,7 @@ func TestCrashAtCommitOfLimitWaitsForItsLease(t *testing.T) {
 
 func TestEngineAcceptsQueuedRun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	mongostoretest.TestEngine(t, func(t testing.TB, client *mongo.Client, db string) mongostoretest.Engine {
 		app := openLimitedApp(t, client, mongostore.Config{Database: db}, flow.Quota{Concurrency: 1}, nil)
 		return mongostoretest.Engine{

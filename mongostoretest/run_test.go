@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -61,6 +62,7 @@ func updateOrder(ctx context.Context, store *mongostore.Store, id string, change
 
 func TestRunUntilIdleReportsEndlessLoops(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, tt := range []struct {
 		name, reason, pending string
 		injectBug             func(*mongostore.Store, *mongostoretest.Clock, *mongostore.Handlers)
@@ -96,6 +98,7 @@ func TestRunUntilIdleReportsEndlessLoops(t *testing.T) {
 
 func TestRunUntilIdleReportsLastError(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	var clock mongostoretest.Clock
 	store := newStore(t, &clock)
 	h := newIdempotentHandlers(store)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
 	"github.com/execstore/mongostore/tests/monitortest"
@@ -51,12 +52,13 @@ func formValues(body, name string) (all []string) {
 
 func TestActions(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.FillOddNames(t)
 	pages := http.StripPrefix("/ops", monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true}))
 	before := s.CountDeadLetters(t)
 	letters := formValues(monitortest.Get(t, pages, "/ops/?page=dead").Body, "entry")
-	require.Len(t, letters, len(monitortest.OddNames()))
+	require.Len(t, letters, len(monitortest.OddNames(t)))
 
 	done := post(t, pages, "/ops/?page=dead", url.Values{"do": {"requeue"}, "entry": letters[:1]})
 	require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
@@ -68,7 +70,7 @@ func TestActions(t *testing.T) {
 	require.Equal(t, fmt.Sprintf("?done=requeued+%d&page=dead", len(letters)-1), done.Header.Get("Location"))
 	require.Zero(t, s.CountDeadLetters(t))
 
-	for i, name := range monitortest.OddNames() {
+	for i, name := range monitortest.OddNames(t) {
 		address := "/ops/?page=execution&id=" + url.QueryEscape(name)
 		body := monitortest.Get(t, pages, address).Body
 		for _, button := range []string{"Retry now", "Pause"} {
@@ -81,14 +83,14 @@ func TestActions(t *testing.T) {
 	}
 
 	deliveries := formValues(monitortest.Get(t, pages, "/ops/?page=deliveries&status=dead").Body, "entry")
-	require.Len(t, deliveries, len(monitortest.OddNames()))
+	require.Len(t, deliveries, len(monitortest.OddNames(t)))
 	done = post(t, pages, "/ops/?page=deliveries&status=dead", url.Values{"do": {"requeue deliveries"}, "entry": deliveries})
 	require.Equal(t, http.StatusSeeOther, done.Code, done.Body)
 	left, err := s.Outbox.List(t.Context(), outbox.ListOptions{Status: "dead"})
 	require.NoError(t, err)
 	require.Empty(t, left.Items)
 
-	pending, err := s.Outbox.List(t.Context(), outbox.ListOptions{Status: "pending", Limit: len(monitortest.OddNames())})
+	pending, err := s.Outbox.List(t.Context(), outbox.ListOptions{Status: "pending", Limit: len(monitortest.OddNames(t))})
 	require.NoError(t, err)
 	for _, d := range pending.Items {
 		address := "/ops/?page=delivery&id=" + url.QueryEscape(d.ID)
@@ -103,6 +105,7 @@ func TestActions(t *testing.T) {
 
 func TestInvalidActionsAreRejected(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.Fill(t)
 	writable, readOnly := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true}), monitor.New(s.Store, monitor.Options{Outbox: s.Outbox})

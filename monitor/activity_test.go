@@ -15,6 +15,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -30,6 +31,7 @@ func linkURL(body, text string) string {
 
 func TestPagesShowWhatIsHappening(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.FillIncident(t)
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox})

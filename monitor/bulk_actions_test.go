@@ -45,6 +45,7 @@ func confirmPreview(t testing.TB, h http.Handler, address, button string) string
 
 func TestBulkCancelActsOnlyOnThePreviewedRuns(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, maskingCodec{})
 	w := flow.Register(runs.Engine, "w", func(c *flow.Context, _ string) (any, error) {
 		if again, err := flow.WaitForSignal[string](c, "go", 0); err != nil || again == "no" {
@@ -88,6 +89,7 @@ func TestBulkCancelActsOnlyOnThePreviewedRuns(t *testing.T) {
 
 func TestBulkCancelOfChildrenAndSchedules(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	child := flow.Register(runs.Engine, "child", waitForGo)
 	child.Schedule("nightly", func(last time.Time) time.Time { return last.Add(time.Hour) }, func(time.Time) any { return nil })
@@ -118,6 +120,7 @@ func TestBulkCancelOfChildrenAndSchedules(t *testing.T) {
 
 func TestBulkResume(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	down := errors.New("down")
 	causes := map[string]error{"retrying": down, "failed": mongostore.Permanent(down), "rerun": mongostore.Permanent(down)}
@@ -196,10 +199,8 @@ func TestRejectedBulkActionsChangeNothing(t *testing.T) {
 
 func TestBulkCancelOfRunsBehindALimit(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	n := 500
-	if testing.Short() {
-		n = 60
-	}
 	runs := monitortest.NewLimitedRuns(t, monitortest.ServiceLimits())
 	w := flow.Register(runs.Engine, "import", waitForGo)
 	for i := range n {

@@ -54,6 +54,7 @@ func fillLargePayloads(t testing.TB, s *monitortest.Shop, count, size int) {
 
 func TestPagesReadOnlyThePayloadsThatTheyShow(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const count, size = 30, 64 << 10
 	var received atomic.Int64
 	s := monitortest.NewShop(t)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -18,6 +19,7 @@ const resetGroup = "read tcp *:*->*:*: connection reset by peer"
 
 func TestCausesAreGroupedAndFiltered(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	for i := range 21 {
 		s.Emit(t, fmt.Sprintf("o-%02d", i), "")
@@ -87,6 +89,7 @@ func TestCauseFilterContinuesAfterOneThousand(t *testing.T) {
 
 func TestACauseLinkListsOnlyThatCause(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	for i := range 55 {
 		s.Emit(t, fmt.Sprintf("o-%02d", i), "")

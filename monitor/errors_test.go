@@ -74,6 +74,7 @@ func oversizedLabel() string { return strings.Repeat("n", 5000) + "=1" }
 
 func TestMonitorWithOneOrNoStore(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.Fill(t)
 	executions, events, nothing := monitor.New(s.Store, monitor.Options{}), monitor.New(nil, monitor.Options{Outbox: s.Outbox}), monitor.New(nil, monitor.Options{})
@@ -115,6 +116,7 @@ func newStores(t testing.TB, client *mongo.Client, database string) (*mongostore
 // A proxy in front of MongoDB first drops replies (HTTP 504), and then refuses connections (HTTP 503).
 func TestSlowOrUnavailableDatabase(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for OpTimeout")
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	proxy := mongotest.NewProxy(t, server.Addr(t))
@@ -181,6 +183,7 @@ func TestMissingPrivileges(t *testing.T) {
 
 func TestDamagedDocuments(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.Fill(t)
 	executions := s.Client.Database(s.Database).Collection("executions")
@@ -210,6 +213,7 @@ func TestDamagedDocuments(t *testing.T) {
 // For a state near MongoDB's size limit, the page shows the start and the plain text view shows everything.
 func TestHugeStateIsTruncated(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "stores a document of several MiB")
 	s := monitortest.NewShop(t)
 	big := &monitortest.Order{Header: mongostore.Header{ID: "big", Status: "NEW"}, Items: []string{strings.Repeat(`"<&`, 3<<20)}}
 	s.Commit(t, big, mongostore.Changes{})

@@ -38,6 +38,7 @@ var maxDocumentsByPage = map[string]int64{
 // MONGOSTORE_TEST_STORED sets the number of runs.
 func TestQueuePageQueriesAreBounded(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	plain, database := mongotest.ReplicaSet(t).Database(t)
 	s := monitortest.SetUpSite(t, plain, database)
 	s.FillProblems(t)
@@ -84,7 +85,7 @@ func TestQueuePageQueriesAreBounded(t *testing.T) {
 // fillLargeQueues stores runs of every kind in the default queue, and a tenth as many behind a limit of the queue "imports".
 func fillLargeQueues(t *testing.T, db *mongo.Database, now time.Time) {
 	t.Helper()
-	stored := mongotest.EnvInt(t, "MONGOSTORE_TEST_STORED", mongotest.Scale(20_000, 5_000))
+	stored := mongotest.EnvInt(t, "MONGOSTORE_TEST_STORED", 20_000)
 	insert := func(collection string, n int, made func(i int) bson.M) {
 		for from := 0; from < n; from += 10_000 {
 			var docs []bson.M

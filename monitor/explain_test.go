@@ -19,6 +19,7 @@ import (
 // counts. MONGOSTORE_TEST_STORED sets the number of documents (default 20,000).
 func TestPageQueriesAreBounded(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const counted = 1001
 	var sent mongotest.Commands
 	server := mongotest.ReplicaSet(t)
@@ -68,7 +69,7 @@ func TestPageQueriesAreBounded(t *testing.T) {
 // letter. It also stores as many finished or paused executions, and as many outbox deliveries, all with one key.
 func fillLargeBacklog(t testing.TB, s *monitortest.Shop) {
 	t.Helper()
-	stored := mongotest.EnvInt(t, "MONGOSTORE_TEST_STORED", mongotest.Scale(20_000, 5_000))
+	stored := mongotest.EnvInt(t, "MONGOSTORE_TEST_STORED", 20_000)
 	now := float64(s.Clock.Now().Unix())
 	at := s.Clock.Now()
 	d := func(pairs ...any) (doc bson.D) {

@@ -60,6 +60,7 @@ func linkTo(t *testing.T, h http.Handler, address, pattern string) string {
 
 func TestLimitsPages(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	_, pages := newFilledLimits(t)
 	requireText(t, pages, "/?page=stuck", "Dead letters Limits", "Nothing is stuck.")
 	requireText(t, pages, limitsURL,
@@ -101,6 +102,7 @@ func TestListDoesNotSplitTheNamesOfPendingCalls(t *testing.T) {
 
 func TestQueuedRunIsNeitherFailingNorStuck(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newFilledLimits(t)
 	require.Equal(t, "/?name=imports&page=limits",
 		linkTo(t, pages, "/", "The paused run “acme-1” holds a slot of the limit “imports”"))
@@ -156,6 +158,7 @@ func TestQueueWithoutLimitsReadsNoneOfTheirCollections(t *testing.T) {
 
 func TestDamagedLimit(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newFilledLimits(t)
 	require.NoError(t, runs.Store.Close(t.Context())) // no nudge is left to race with the damage
 	stored := runs.Client.Database(runs.Database).Collection("flow__limits_executions")
@@ -197,6 +200,7 @@ func TestLargeBacklogOfALimit(t *testing.T) {
 
 func TestLimitPagesKeepTextAsText(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, names := monitortest.NewOddLimits(t)
 	pages := monitor.New(runs.Engine.Store(), allActions)
 	set, err := limits.Open(runs.Engine.Store())

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -17,6 +18,7 @@ import (
 // Every link must lead to a working page, and the pages must be identical wherever the handler is mounted.
 func TestEveryLinkLeadsToAPage(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.FillOddNames(t)
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true})
@@ -39,7 +41,7 @@ func TestEveryLinkLeadsToAPage(t *testing.T) {
 		require.NoError(t, err)
 		shown[u.Query().Get("page")+" "+u.Query().Get("id")] = true
 	}
-	for _, name := range monitortest.OddNames() {
+	for _, name := range monitortest.OddNames(t) {
 		require.Contains(t, shown, "execution "+name)
 		require.Contains(t, shown, "execution "+name+"-child")
 	}
@@ -52,10 +54,11 @@ func TestEveryLinkLeadsToAPage(t *testing.T) {
 // A filter link must find its execution, and resubmitting the filter form must preserve the filter.
 func TestFiltersAcceptOddNames(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.FillOddNames(t)
 	pages := monitor.New(s.Store, monitor.Options{})
-	for _, name := range monitortest.OddNames() {
+	for _, name := range monitortest.OddNames(t) {
 		list := monitortest.Get(t, pages, "/?page=execution&id="+url.QueryEscape(name))
 		require.Equal(t, http.StatusOK, list.Code)
 		links := regexp.MustCompile(`href="(\?(?:definition|label|parent)=[^"]*page=executions[^"]*)"`).FindAllStringSubmatch(list.Body, -1)

@@ -25,6 +25,7 @@ import (
 
 func TestQueueOverviewAgreesWithStatsAndTheStuckPage(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewSite(t)
 	s.FillHistory(t, 2)
 	s.FillProblems(t)
@@ -97,6 +98,7 @@ func TestInProgressPageNamesTheStep(t *testing.T) {
 
 func TestStuckPageOfAQueueListsEachRunOnce(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	pages := monitor.New(runs.Engine.Store(), allActions)
 	runs.Start(t, "bug", nil, func(*flow.Context, any) (any, error) { panic("bug") })
@@ -144,6 +146,7 @@ func TestOverviewAdmitsGapsAndCaps(t *testing.T) {
 
 func TestOverviewReportsSchedules(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	pages := monitor.New(runs.Engine.Store(), allActions)
 	w, input := flow.Register(runs.Engine, "wait", waitForGo), func(time.Time) any { return nil }

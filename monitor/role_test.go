@@ -96,6 +96,7 @@ func testRoleWithLimits(t *testing.T, server *mongotest.Server, role mongotest.R
 // The overview's table has only the first handlers, but its headline speaks for all.
 func TestOverviewCoversHandlersBeyondItsTable(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox})
 	publishAndComplete := func(id string, count int) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -115,6 +116,7 @@ func TestCancelRun(t *testing.T) {
 
 func TestResumeRun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
 	for id, c := range map[string]struct {
@@ -151,6 +153,7 @@ func TestResumeFromAStalePageClaimsNoWork(t *testing.T) {
 
 func TestRunIsResumableAfterItsEntryIsDeadLettered(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	store := runs.Engine.Store()
 	pages := monitor.New(store, monitor.Options{Actions: true, ControlActions: true})

@@ -31,6 +31,7 @@ func registerTree(e *flow.Engine) (w *flow.Workflow[[]any, any]) {
 
 func TestTreeIsBoundedAndHidesNoSibling(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	chain := []any{[]any{[]any{[]any{nil}}}}
 	_, err := registerTree(runs.Engine).Start(t.Context(), "r", []any{[]any{nil}, make([]any, 55), chain})
@@ -65,6 +66,7 @@ func TestChildThatRunsARetryIsBlocked(t *testing.T) {
 
 func TestTreeSpansQueues(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	var sent mongotest.Commands
 	server := mongotest.ReplicaSet(t)
 	_, database := server.Database(t)

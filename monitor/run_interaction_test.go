@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -48,6 +49,7 @@ func startAgent(t *testing.T, runs *monitortest.Runs) {
 
 func TestRunPageShowsDelayDeadlineSelectAndItems(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	startAgent(t, runs)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})

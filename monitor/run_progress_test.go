@@ -16,6 +16,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -123,6 +124,7 @@ func TestPageOfASchedulesRun(t *testing.T) {
 
 func TestRunPageShowsSlotsAndATimeout(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewLimitedRuns(t, monitortest.ServiceLimits())
 	require.NoError(t, runs.Engine.SetQuota(t.Context(), "model", "", &flow.Quota{Concurrency: -1}))
 	w := flow.Register(runs.Engine, "w", func(c *flow.Context, _ any) (any, error) {

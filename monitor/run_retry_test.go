@@ -11,12 +11,14 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
 func TestRetrySelectedRuns(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	down := errors.New("down")
 	causes := map[string]error{"retrying": down, "paused": down, "failed": mongostore.Permanent(down), "done": nil}

@@ -70,6 +70,7 @@ func TestJoinedTextIsRedacted(t *testing.T) {
 
 func TestStreamViewReadsOnlyTheLatestChunks(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	var sent mongotest.Commands
 	server := mongotest.ReplicaSet(t)
 	_, database := server.Database(t)

@@ -43,6 +43,7 @@ func waitForGo(c *flow.Context, _ any) (any, error) { return flow.WaitForSignal[
 
 func TestRunPage(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	runs.FillOrder(t)
 	require.NoError(t, runs.Engine.Signal(t.Context(), "order-1042", "note", "fragile", ""))
@@ -89,6 +90,7 @@ func TestRunPageShowsRejectedSignalsAndResumedChildren(t *testing.T) {
 
 func TestRunPagesKeepTextAsText(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	ids := runs.FillOddNames(t)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
@@ -211,6 +213,7 @@ func TestStepsAreInOrderAndPaginated(t *testing.T) {
 
 func TestRunPageReadsOnlyItsOwnCheckpoints(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	var sent mongotest.Commands
 	server := mongotest.ReplicaSet(t)
 	_, database := server.Database(t)

@@ -50,6 +50,7 @@ func copyRunDocument(t testing.TB, runs *monitortest.Runs, id string, n int) {
 
 func TestRunList(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	runs.FillRunList(t)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
@@ -86,6 +87,7 @@ func TestRunList(t *testing.T) {
 
 func TestRunListFoldsTheChildrenOfEveryParent(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	child := flow.Register(runs.Engine, "child", waitForGo)
 	sizes := map[string]int{"a": 100, "b": 9, "c": 9, "d": 9, "e": 9, "f": 40, "g": 2}
@@ -124,6 +126,7 @@ var valueAttributes = regexp.MustCompile(` value="[^"<]*"`)
 
 func TestOddNamesInTheRunListStayText(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	ids := runs.FillOddNames(t)
 	pages := monitor.New(runs.Engine.Store(), bulkOptions)

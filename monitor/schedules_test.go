@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -24,6 +25,7 @@ func noScheduleInput(time.Time) any { return nil }
 
 func TestSchedulesPage(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	runs.FillSchedules(t)
 	readOnly := monitor.New(runs.Engine.Store(), monitor.Options{})
@@ -59,6 +61,7 @@ func TestSchedulesPage(t *testing.T) {
 
 func TestSchedulesThatOverlapOrAreDeadLettered(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	w, inAMinute := flow.Register(runs.Engine, "w", waitForGo), func(last time.Time) time.Time { return last.Add(time.Minute) }
 	w.ScheduleWith("skips", inAMinute, noScheduleInput, flow.ScheduleOptions{SkipOverlap: true})
@@ -84,10 +87,11 @@ func TestSchedulesThatOverlapOrAreDeadLettered(t *testing.T) {
 
 func TestSchedulesArePaginatedAndStayText(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
 	require.Contains(t, visibleText(t, pages, schedulesURL), "has no schedules")
-	w, names := flow.Register(runs.Engine, "w", waitForGo), monitortest.OddNames()
+	w, names := flow.Register(runs.Engine, "w", waitForGo), monitortest.OddNames(t)
 	for i := range 21 {
 		name := names[i%len(names)]
 		w.Schedule(fmt.Sprintf("%02d%.800s", i, name), inAnHour, noScheduleInput)

@@ -32,6 +32,7 @@ func newSitePages(s *monitortest.Site, further ...*flow.Engine) http.Handler {
 
 func TestSiteOverviewListsEveryProblem(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewSite(t)
 	pages := newSitePages(s)
 	requireText(t, pages, "/", "All Store and outbox Queues (default) imports", "Nothing is stuck", "Queue imports | ok")
@@ -53,6 +54,7 @@ func TestSiteOverviewListsEveryProblem(t *testing.T) {
 
 func TestSiteOverviewIsNotWellIfAnythingIsUnchecked(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewSite(t)
 	notSetUp, err := flow.New(s.Store, flow.Options{Queue: "fresh"})
 	require.NoError(t, err)
@@ -98,6 +100,7 @@ func requireFailedOverview(t *testing.T, pages http.Handler, want ...string) {
 
 func TestSiteRoutes(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewSite(t)
 	s.Commit(t, &monitortest.Order{Header: mongostore.Header{ID: "order-1"}}, mongostore.Changes{})
 	s.Orders.Start(t, "both", nil, waitForGo)
@@ -138,10 +141,11 @@ var (
 
 func TestLinksAndFormsStayInTheirQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewSite(t)
 	s.FillProblems(t)
 	for _, runs := range []*monitortest.Runs{s.Orders, s.Imports} {
-		for _, name := range monitortest.OddNames() {
+		for _, name := range monitortest.OddNames(t) {
 			name = name[:min(len(name), 1000)]
 			runs.Start(t, name, nil, func(*flow.Context, any) (any, error) { panic(errors.New(name)) })
 		}

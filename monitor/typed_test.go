@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
 	"github.com/execstore/mongostore/tests/monitortest"
@@ -47,6 +48,7 @@ func filterURL(page, param, typed string) string {
 
 func TestFiltersUnderstandTypedInput(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	_, pages := fillTypedNames(t)
 	for _, c := range [][3]string{
 		{"prefix", "  order-1\r\n", "order-1"}, {"prefix", "\ufefford\u200ber-1\u00a0", "order-1"}, {"prefix", "'order-1'", "order-1"},

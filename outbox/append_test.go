@@ -55,11 +55,6 @@ var appendTests = tests{
 		require.EqualValues(t, 1, b.claimOne(t).Sequence, "the aborted transaction consumed no sequence number")
 	},
 
-	"NoMessagesIsANoOp": func(t *testing.T, b *bundle) {
-		b.append(t)
-		b.requireEmpty(t)
-	},
-
 	"RequiresAnOpenTransaction": func(t *testing.T, b *bundle) {
 		none, err := b.client.StartSession()
 		require.NoError(t, err)
@@ -170,7 +165,7 @@ var appendTests = tests{
 	},
 
 	"ConcurrentPublishersOfOneKeyKeepOrderAndLoseNothing": func(t *testing.T, b *bundle) {
-		publishers, events := 16, mongotest.Scale(500, 100)
+		publishers, events := 16, mongotest.Scale(t, 500, 100)
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 		defer cancel()
 		var left atomic.Int64

@@ -140,6 +140,7 @@ var badInputTests = tests{
 	},
 
 	"UserInputIsNeverAQueryOperator": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		odd := []string{"$ne", "$where", "a.b", "$", "{}", "*", ";", "\u2028", "h;", "\U0001F600"}
 		for _, s := range odd {
 			m := msg(s, s, s)

@@ -140,6 +140,7 @@ var busTests = tests{
 	},
 
 	"PayloadsOfOneCallAreDeliveredInOrder": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got recorder
 		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{Concurrency: 8})
@@ -167,6 +168,7 @@ var busTests = tests{
 	},
 
 	"EventsOfAKeyRunOneAtATimeAcrossBuses": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const keys, each, buses = 5, 12, 3
 		var mu sync.Mutex
 		inside, next, maxBusy := map[string]int{}, map[string]int{}, 0
@@ -318,6 +320,7 @@ var busTests = tests{
 	},
 
 	"DrainDeliversEventsPublishedByHandlers": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got recorder
 		for _, id := range []string{"a", "b"} {

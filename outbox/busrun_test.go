@@ -200,13 +200,14 @@ var busRunTests = tests{
 	},
 
 	"LongRunningHandlerKeepsItsLease": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		bus := b.newBus(t, slowPoll)
 		h := newBlockingHandler()
 		subscribe(t, bus, "h", h.handle, outbox.SubscribeOptions{Concurrency: 1})
 		startBus(t, bus)
 		b.publish(t, bus, outbox.PublishOptions{ID: "e", Key: "k"}, placed{})
 		mongotest.Receive(t, h.started)
-		for range mongotest.Scale(2, 1) {
+		for range 2 {
 			until := b.clock.Advance(20 * time.Second)
 			eventually(t, func() bool { return b.doc(t, "h:e").Lookup("due_at").Time().After(until.Add(20 * time.Second)) }, "the lease is renewed")
 		}
@@ -331,6 +332,7 @@ var busRunTests = tests{
 	},
 
 	"IdleBusSendsAtMostThreeCommandsPerSecond": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "waits for seconds")
 		var sent mongotest.Commands
 		store := b.newStore(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())))
 		bus := newBusOn(t, store, outbox.BusConfig{})

@@ -43,6 +43,7 @@ var commandsTests = tests{
 		require.NotContains(t, sent.Names(), "getMore")
 	},
 	"ClaimAndComplete": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		s, sent := b.monitoredStore(t)
 		claim := func() []*outbox.Delivery {
 			sent.Reset()

@@ -311,6 +311,7 @@ func startDedicatedServer(t *testing.T) (*mongotest.Cluster, *mongo.Client, *out
 // limit that the driver sent.
 func TestSlowCommitSucceeds(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	_, client, s := startDedicatedServer(t)
 	mongotest.FailCommand(t, client, mongotest.FailPoint{Commands: []string{"commitTransaction"}, Block: 2500 * time.Millisecond})
 	require.NoError(t, appendInTxn(t.Context(), s, msg("e-1", "k")))
@@ -401,6 +402,7 @@ func TestDeadlineOfAnUnsentCommitAbortsTheTransaction(t *testing.T) {
 
 func TestUnsentCommitIsNotAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	server, client, s := startDedicatedServer(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -451,6 +453,7 @@ func TestCommitWaitsAgainForAConnection(t *testing.T) {
 // A network error in one call closes the connections of all calls, in the middle of their transactions.
 func TestTransactionsSurviveLostConnections(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	u := newTxnFixture(t)
 	u.proxy.OnReply(mongotest.EveryNth(20, mongotest.Cut))
 	const workers, each = 8, 25
@@ -477,6 +480,7 @@ func TestTransactionsSurviveLostConnections(t *testing.T) {
 // report only the result of the retry.
 func TestRejectedCommit(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	for name, applied := range map[string]bool{"on the first attempt": false, "after an applied attempt": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -34,7 +34,7 @@ func (b *bundle) completeAll(t testing.TB, handler string) {
 // a worker. The delivery must then satisfy check. Other keys must not be blocked, nor its own key unless
 // blocks is true.
 func (b *bundle) checkDamagedField(t *testing.T, field string, check func(doc bson.Raw) bool, blocks bool) {
-	for i, value := range mongotest.Sample(append([]any{"\x00none"}, wrongTypeValues...)) {
+	for i, value := range mongotest.Sample(t, append([]any{"\x00none"}, wrongTypeValues...)) {
 		h := fmt.Sprintf("%s%d", field, i)
 		name := fmt.Sprintf("%s: %v", field, value)
 		b.append(t, msg(h+"-1", "k", h), msg(h+"-2", "k", h), msg(h+"-3", "other", h))
@@ -74,12 +74,14 @@ func isPending(doc bson.Raw) bool { return statusOf(doc) == "pending" }
 
 var damagedTests = tests{
 	"UnreadableDeliveryIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for _, field := range []string{"event_id", "key"} {
 			b.checkDamagedField(t, field, isDeadAsDamaged, false)
 		}
 	},
 
 	"OtherDamagedFieldsBlockNothing": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for _, field := range []string{"type", "status", "available_at", "requeues", "token", "last_error", "attempts", "sequence", "active_lane"} {
 			b.checkDamagedField(t, field, isFinished, false)
 		}
@@ -92,6 +94,7 @@ var damagedTests = tests{
 	},
 
 	"DeliveryWithAnInvalidIDIsDeadLettered": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for i, id := range []any{int64(7), "no colon", bson.D{{Key: "a", Value: 1}}, bson.ObjectID{1}, "h:other"} {
 			h := fmt.Sprintf("h%d", i)
 			b.append(t, msg(h+"-1", "k", h), msg(h+"-2", "k", h))
@@ -110,6 +113,7 @@ var damagedTests = tests{
 	},
 
 	"DamagedWaitingDeliveryDoesNotBlockItsKey": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for i, field := range []string{"sequence", "key", "event_id", "available_at", "attempts", "suspect_since"} {
 			for j, value := range wrongTypeValues {
 				h := fmt.Sprintf("h%d-%d", i, j)
@@ -156,6 +160,7 @@ var damagedTests = tests{
 	},
 
 	"OtherFieldsOfAnEventDoNotMatter": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for i, field := range []string{"type", "key", "created_at", "handlers"} {
 			for j, value := range wrongTypeValues {
 				id := fmt.Sprintf("e-%d-%d", i, j)
@@ -174,6 +179,7 @@ var damagedTests = tests{
 	},
 
 	"DamagedCounterIsRebuilt": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for i, value := range wrongTypeValues {
 			key := fmt.Sprint("k", i)
 			b.append(t, msg("a"+key, key, "h"), msg("x"+key, "x"+key, "h"))
@@ -188,6 +194,7 @@ var damagedTests = tests{
 	},
 
 	"DamagedDeliveryStaysClaimableAfterReleaseAndRetry": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for i, field := range []string{"available_at", "requeues", "last_error", "type"} {
 			for j, value := range wrongTypeValues {
 				b.append(t, msg(fmt.Sprintf("e-%d-%d", i, j), ""))

@@ -113,6 +113,7 @@ func TestLowWaterMark(t *testing.T) {
 			require.Equal(t, "h:old-0", b.claim(t, 1)[0].ID)
 		},
 		"RemoteAppendBelowTheMarkIsFoundWithinASecond": func(t *testing.T, b *bundle) {
+			mongotest.SkipIfShort(t, "sends many commands")
 			b.advanceLowWater(t)
 			other := b.newStore(t, b.client)
 			require.NoError(t, appendInTxn(t.Context(), other, b.dueSince(time.Hour, msg("older", ""))...))
@@ -183,6 +184,7 @@ func enableLowWater(t *testing.T, b *bundle, s *outbox.Store, handlers ...string
 // scan state.
 func TestConcurrentClaimersDeliverAllInOrder(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	b := newBundle(t)
 	const keys, each = 20, 10
 	for i := range each {
@@ -270,6 +272,7 @@ func TestAClaimDoesNotWaitForALockedDelivery(t *testing.T) {
 // due deliveries, but cannot be claimed yet.
 func TestBlockedHeadsDoNotEndAClaim(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	b := newBundle(t)
 	for i := range 80 {
 		key := fmt.Sprintf("k-%d", i)

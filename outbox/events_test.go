@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -46,6 +47,7 @@ var knownEventTests = tests{
 	},
 
 	"DifferentEventUnderAKnownIDIsRejectedAndWritesNothing": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.append(t, msg("e", "k"))
 		before := b.contents(t)
 		strict := b.strictStore(t)

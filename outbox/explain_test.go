@@ -31,7 +31,7 @@ func (b *bundle) populate(t testing.TB) {
 		deliveries = append(deliveries, append(kv("_id", handler+":"+id, "event_id", id, "type", "made", "handler", handler, "key", key,
 			"sequence", int64(n), "available_at", now, "attempts", int64(0), "requeues", int64(0)), kv(more...)...))
 	}
-	for i := range mongotest.Scale(20_000, 4_000) {
+	for i := range 20_000 {
 		if i == 0 {
 			add("hot-0", "h", "hot", 1, "status", "processing", "due_at", now.Add(time.Hour), "active_lane", "h:hot", "token", "x")
 			continue
@@ -86,6 +86,7 @@ func splitStatements(t testing.TB, c mongotest.Command) (all []bson.Raw) {
 // scan a collection, sort in memory, or examine much more than it returns.
 func TestQueryCostIsProportionalToResult(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "stores many documents")
 	t.Run("Default", func(t *testing.T) {
 		t.Parallel()
 		checkQueryPlans(t, options.Client())

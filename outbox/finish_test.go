@@ -41,6 +41,7 @@ var statusAfter = map[string]string{"Complete": "completed", "Bury": "dead", "Re
 
 var finishTests = tests{
 	"StaleLeaseTokenChangesNothing": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for name, end := range leaseOps {
 			key := "cart-" + name
 			b.append(t, msg("e-"+name, key, "mailer"), msg("next-"+name, key, "mailer"))
@@ -76,6 +77,7 @@ var finishTests = tests{
 	},
 
 	"EachDeliveryIsCompletedOnceUnderExpiringLeases": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const items = 200
 		b.append(t, msgs("e", "", items)...)
 		var mu sync.Mutex

@@ -196,6 +196,7 @@ func requireNoForeignOperator(t *testing.T, v bson.RawValue) {
 // FuzzOutboxToleratesDamagedDocuments stores a fuzzed delivery and event next to a valid pair, and calls
 // every method that needs no transaction.
 func FuzzOutboxToleratesDamagedDocuments(f *testing.F) {
+	mongotest.SkipIfShort(f, "sends many commands")
 	s, _ := fuzzStore(f)
 	f.Add(uint8(0), uint16(0), uint16(0), []byte(nil))
 	for i := range uint16(60) {

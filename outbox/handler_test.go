@@ -110,6 +110,7 @@ var busFaultTests = tests{
 	},
 
 	"DeadLettersAfterMaxAttempts": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for name, c := range map[string]struct{ max, runs int }{"one": {1, 1}, "three": {3, 3}, "default": {0, 10}} {
 			bus := b.newBus(t, outbox.BusConfig{})
 			var got recorder
@@ -126,6 +127,7 @@ var busFaultTests = tests{
 	},
 
 	"NegativeMaxAttemptsRetriesForever": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		bus := b.newBus(t, outbox.BusConfig{})
 		var got recorder
 		subscribe(t, bus, "h", failingHandler(&got, func(int) error { return errNotYet }), outbox.SubscribeOptions{MaxAttempts: -1})
@@ -341,6 +343,7 @@ var busFaultTests = tests{
 	},
 
 	"RunSurvivesNetworkErrors": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		store, proxy := b.storeBehindProxy(t)
 		bus := newBusOn(t, store, outbox.BusConfig{PollEvery: 100 * time.Millisecond})
 		got := make(chan string, 100)

@@ -52,7 +52,6 @@ func bundleIn(t testing.TB, client *mongo.Client, name string) *bundle {
 	b.events, b.deliveries, b.keys = b.db.Collection("outbox_events"), b.db.Collection("outbox_deliveries"), b.db.Collection("outbox_keys")
 	b.store = b.newStore(t, client)
 	b.store.ExpectNoLocks()
-	b.store.SetOpTimeout(mongotest.Timeout) // a claim that times out on a busy server returns fewer deliveries
 	return b
 }
 
@@ -61,7 +60,9 @@ func (b *bundle) newStore(t testing.TB, client *mongo.Client) *outbox.Store {
 	t.Helper()
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock})
 	require.NoError(t, err)
-	if client == b.client { // the shared client outlives the test, and the next test reuses the database
+	if client == b.client { // tests of timeouts have their own client
+		s.SetOpTimeout(mongotest.Timeout) // a claim that times out on a busy server returns fewer deliveries
+		// The shared client outlives the test, and the next test reuses the database.
 		t.Cleanup(func() { require.NoError(t, s.FlushNotifications(context.Background())) })
 	}
 	return s

@@ -60,6 +60,7 @@ func (h *hungBus) requireUnreportedAfter(t *testing.T, elapsed time.Duration) {
 
 var hungHandlerTests = tests{
 	"AreReportedByDefault": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		began := b.clock.Now()
 		h := startHungBus(t, b, 0)
 		h.requireUnreportedAfter(t, 5*time.Minute-time.Second)
@@ -74,6 +75,7 @@ var hungHandlerTests = tests{
 	},
 
 	"AreNotReportedWithANegativeStuckAfter": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		startHungBus(t, b, -1).requireUnreportedAfter(t, 6*time.Hour)
 	},
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/cursor"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -104,6 +105,7 @@ var listTests = tests{
 	},
 
 	"FiltersCombineAtEveryPageSize": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.storeAllStatuses(t)
 		everything := b.listPage(t, outbox.ListOptions{})
 		require.Len(t, everything, 48)
@@ -129,6 +131,7 @@ var listTests = tests{
 	},
 
 	"SortOrderDependsOnTheFilter": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.storeAllStatuses(t)
 		var last *outbox.Delivery
 		rising := func(opts outbox.ListOptions, by func(d outbox.Delivery) string) {
@@ -222,6 +225,7 @@ var listTests = tests{
 
 var statsTests = tests{
 	"CountsEachState": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		require.Zero(t, b.stats(t))
 		b.storeAllStatuses(t)
 		want := map[string]int64{}

@@ -56,7 +56,8 @@ func (b *bundle) simulateCrashes(t testing.TB, times int) {
 
 var outageTests = tests{
 	"OneDayLosesNothingAndKeepsOrder": func(t *testing.T, b *bundle) {
-		keys := mongotest.Scale(1000, 100)
+		mongotest.SkipIfShort(t, "sends many commands")
+		keys := 1000
 		store, log := b.loggingStore(t, b.client)
 		bus := newBusOn(t, store, outbox.BusConfig{})
 		r := receiver{unavailable: true}
@@ -98,6 +99,7 @@ var outageTests = tests{
 	},
 
 	"OneWeekDeadLettersTheDelivery": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{unavailable: true}
 		r.subscribe(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
@@ -118,6 +120,7 @@ var outageTests = tests{
 	},
 
 	"HandlerErrorResetsTheCrashCount": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{unavailable: true}
 		r.subscribe(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
@@ -130,6 +133,7 @@ var outageTests = tests{
 	},
 
 	"TenConsecutiveCrashesDeadLetter": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		bus, r := b.newBus(t, outbox.BusConfig{}), receiver{unavailable: true}
 		r.subscribe(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})

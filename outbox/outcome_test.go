@@ -19,6 +19,7 @@ import (
 // write concern, so the calls must not report success.
 func TestWriteConcernErrorIsNotAcknowledged(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Client()
 	store, err := outbox.New(client, outbox.Config{})
 	require.NoError(t, err)
@@ -54,6 +55,7 @@ func TestWriteConcernErrorIsNotAcknowledged(t *testing.T) {
 // succeed.
 func TestRejectedRetryOfAnAppliedWriteSucceeds(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	direct := server.Client()
 	proxy := mongotest.NewProxy(t, server.Node(0).Addr())
@@ -213,6 +215,7 @@ func TestCanceledPurgeStillDeletesUnusedCounters(t *testing.T) {
 
 func TestClientTimeoutAppliesToAFrozenServer(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	set := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	store, err := outbox.New(set.Client(), outbox.Config{})
 	require.NoError(t, err)

@@ -18,7 +18,8 @@ import (
 // random choices, but not their interleaving.
 func TestPropertyOrderAndNothingLost(t *testing.T) {
 	t.Parallel()
-	length, seed := mongotest.Duration(t, mongotest.Scale(20*time.Second, 5*time.Second)), mongotest.Seed(t)
+	mongotest.SkipIfShort(t, "runs for 20 s")
+	length, seed := mongotest.Duration(t, 20*time.Second), mongotest.Seed(t)
 	t.Logf("MONGOSTORE_TEST_DURATION=%s", length)
 	server := mongotest.ReplicaSet(t)
 	client, database := server.Database(t)

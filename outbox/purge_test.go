@@ -85,6 +85,7 @@ var purgeTests = tests{
 	},
 
 	"RacingRequeueEitherRequeuesOrDeletes": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const items = 200
 		var ids []string
 		for i := range items {
@@ -188,6 +189,7 @@ var purgeTests = tests{
 	},
 
 	"RacingNewHandlersLeavesNoOrphans": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for round := range 30 {
 			id := fmt.Sprintf("e-%d", round)
 			b.append(t, msg(id, "k"))
@@ -252,6 +254,7 @@ var purgeTests = tests{
 	},
 
 	"RacingAppendsNeverReuseASequenceNumber": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var published atomic.Int64
 		mongotest.Concurrently(3, func(i int) {
 			for round := range 40 {

@@ -189,6 +189,7 @@ var interruptTests = tests{
 	},
 
 	"CancelsAHungHandler": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		h := b.interruptFirstCall(t, outbox.SubscribeOptions{Concurrency: 1}, func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
 		h.await(t, "lease_lost")
 		require.EqualValues(t, 1, h.calls.Load())
@@ -197,6 +198,7 @@ var interruptTests = tests{
 	},
 
 	"RetriesBesideAHandlerThatIgnoresItsContext": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		blocked, canceled := make(chan struct{}), make(chan struct{})
 		unblock := sync.OnceFunc(func() { close(blocked) })
 		defer unblock()

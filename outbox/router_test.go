@@ -15,6 +15,7 @@ import (
 // A claim in the middle of a long queue must read neither the finished deliveries nor the waiting ones.
 func TestClaimBehindARouterReadsLittleOfALongQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a sharded cluster")
 	const events, finished = 200, 20
 	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1})
 	var commands mongotest.Commands

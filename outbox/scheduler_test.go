@@ -230,6 +230,7 @@ var schedulingTests = tests{
 }
 
 func TestBusCrashes(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	all := tests{
 		"PrefetchedWorkKeepsItsOnlyAttempt":                        func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 1) },
 		"PrefetchedWorkKeepsAllItsAttempts":                        func(t *testing.T, b *bundle) { requireUnstartedNotCharged(t, b, 2) },

@@ -166,6 +166,7 @@ func TestNoAbortAfterCommitOnMongos(t *testing.T) {
 // documents.
 func TestClientOptions(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	tour := func(t *testing.T, opts *options.ClientOptions) (saw []any) {
 		t.Helper()
 		b := newBundle(t)
@@ -238,6 +239,7 @@ func deliveriesByID(ds []*outbox.Delivery) map[string]outbox.Delivery {
 // set is available.
 func TestUninitiatedReplicaSetIsNotAStandalone(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	node := mongotest.Start(t, mongotest.Options{Args: []string{"--replSet", "later"}}).Node(0)
 	client := node.Client()
 	s, err := outbox.New(client, outbox.Config{})

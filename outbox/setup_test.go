@@ -175,6 +175,7 @@ var setupTests = tests{
 	},
 
 	"TheServersClockIsNeverUsed": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.clock.Advance(200 * 365 * 24 * time.Hour) // far from the server's time
 		b.storeAllStatuses(t)
 		for _, doc := range allDocs(t, b.deliveries) {

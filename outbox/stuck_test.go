@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -80,6 +81,7 @@ var stuckTests = tests{
 	},
 
 	"ListsOldestFirstWithoutDuplicates": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var want []string
 		for round := range 4 { // the deliveries of one round fail at the same time
 			all := msgs(fmt.Sprint(9-round), "", 7)

@@ -91,6 +91,7 @@ var transactionTests = tests{
 	},
 
 	"ConcurrentPublishersOfOneKeyAllCommit": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const publishers, each = 8, 6
 		var runs atomic.Int64
 		mongotest.Concurrently(publishers, func(i int) {
@@ -309,6 +310,7 @@ func (b *bundle) requireNothingStored(t testing.TB) {
 // A session allows only one command at a time, so the Store serializes goroutines that share a transaction.
 func TestManyGoroutinesInOneTransaction(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	b := newBundle(t)
 	for round := range 5 {
 		runs := 0

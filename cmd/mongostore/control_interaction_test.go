@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestDelayedRunIsNoProblem(t *testing.T) {
@@ -47,6 +48,7 @@ func (s *flowFixture) raceChild(t *testing.T, opts flow.StartOptions) {
 
 func TestShowExplainsSelectAndTimeout(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.raceChild(t, flow.StartOptions{Timeout: time.Hour})
 	s.requireRun(t, "show -flow r", exitOK, `why         waiting for select verdict (signal approve, signal reject\x1b]0;x\a), child kid`+"\n",

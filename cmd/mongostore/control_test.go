@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestChangesOfRunsNeedConfirmation(t *testing.T) {
@@ -104,6 +105,7 @@ func TestResume(t *testing.T) {
 
 func TestResumeRetriesAFailedChild(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	batch := flow.Register(s.engine, "batch", func(c *flow.Context, _ int) (any, error) { return flow.RunChild(c, s.order, "child", "fail") })
 	_, err := batch.Start(t.Context(), "parent", 0)
@@ -149,6 +151,7 @@ func TestDamagedRunIsReported(t *testing.T) {
 
 func TestChangesOfRunsTakeManyIDs(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for line, status := range map[string]string{"cancel -": "CANCELLED", "terminate -": "FAILED", "signal - approval true": "DONE"} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()

@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 )
 
@@ -46,6 +47,7 @@ func TestRunWithADamagedCheckpointIsTerminatedAndDeleted(t *testing.T) {
 
 func TestRunWhoseStateDoesNotDecodeIsDeleted(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "waits", "fail", "null", "number")
 	pages := monitor.New(s.engine.Store(), monitor.Options{})

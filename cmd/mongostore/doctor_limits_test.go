@@ -15,6 +15,7 @@ import (
 
 func TestDoctorFindsLimitsThatNoEngineServes(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.enqueue(t, "imports", "acme", "a1", "a2")
 	require.Contains(t, s.doctorReport(t, "-flow", exitProblemFound)["limits bad"], "runs wait for limit imports, which no engine has stored")
@@ -53,6 +54,7 @@ func TestDoctorFindsALimitThatOnlyAStarterDeclares(t *testing.T) {
 
 func TestIdleHolderAndTheWaitThatItCausesAreOneFinding(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.requireRun(t, "pause -flow -yes a1", exitOK)
@@ -78,6 +80,7 @@ func (s *limitsFixture) limitFindings(t *testing.T) (found []string) {
 
 func TestDoctorNotesAQuotaThatAdmitsNothing(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	for i, key := range []string{"", "-a b" + unprintable} {
 		id := string(rune('a' + i))
@@ -96,6 +99,7 @@ func TestDoctorNotesAQuotaThatAdmitsNothing(t *testing.T) {
 
 func TestDoctorFindsIdleHolders(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.enqueue(t, "imports", "acme", "-paused")
 	s.drain(t)
@@ -123,6 +127,7 @@ func TestDoctorFindsIdleHolders(t *testing.T) {
 
 func TestDoctorFindsMissingSetupOfLimits(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.requireMissingSetupIsFixed(t, s.fixture)

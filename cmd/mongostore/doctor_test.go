@@ -72,6 +72,7 @@ func (s *fixture) freezeClocksApart(t *testing.T, ahead time.Duration) {
 
 func TestDoctorReportsProblems(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	drop := func(t *testing.T, coll *mongo.Collection, index string) {
 		require.NoError(t, coll.Indexes().DropOne(t.Context(), index))
 	}

@@ -32,6 +32,7 @@ func TestUnavailableServerIsReportedWithoutCredentials(t *testing.T) {
 
 func TestMissingPrivilegesAreReported(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	node := mongotest.Start(t, mongotest.Options{Args: []string{"--auth"}}).Node(0)
 	first := node.Client() // unauthenticated: the localhost exception allows creating the first user
 	command := func(db string, keys ...any) {
@@ -154,13 +155,15 @@ func TestRequeueReportsMalformedDeadLetter(t *testing.T) {
 // Stored text with terminal, table and shell metacharacters is escaped, and a huge document is truncated.
 func TestStoredTextIsEscaped(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "stores a document of 15 MiB")
 	const odd = "a\tb\n<script>alert('1')</script> \"q\" \x1b]0;title\a\x1b[2J\u009b31m\u202e"
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	s.terminalColumns = 80
 	store := s.setUpStore(t, mongostore.Config{})
 	ch := changesEmittingTo(odd)
 	ch.Trace = bson.D{{Key: odd, Value: odd}, {Key: "deep", Value: bson.D{{Key: odd, Value: odd}}}}
-	full := order{mongostore.Header{ID: odd, Status: odd, DefinitionID: odd, ActivePath: odd, ParentID: odd, Outcome: odd}, odd + strings.Repeat("x", mongotest.Scale(15<<20, 1<<20))}
+	note := odd + strings.Repeat("x", 15<<20)
+	full := order{mongostore.Header{ID: odd, Status: odd, DefinitionID: odd, ActivePath: odd, ParentID: odd, Outcome: odd}, note}
 	commit(t, store, full, ch)
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)

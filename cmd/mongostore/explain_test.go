@@ -19,6 +19,7 @@ import (
 // This test checks the query plans of only the command's own queries. The library's packages test theirs.
 func TestCommandQueriesUseIndexes(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "stores many documents")
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	s.setUpStore(t, mongostore.Config{ClaimByDefinition: true})
 	s.setUpOutbox(t)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -101,8 +102,7 @@ func (o *order) ExecutionLabels() map[string]string { return map[string]string{"
 func (s *fixture) setUpStore(t *testing.T, cfg mongostore.Config) *mongostore.Store {
 	t.Helper()
 	cfg.Database = s.db.Name()
-	store, err := mongostore.New(s.client, cfg)
-	require.NoError(t, err)
+	store := storetest.New(t, s.client, cfg)
 	require.NoError(t, store.Setup(t.Context()))
 	t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
 	return store

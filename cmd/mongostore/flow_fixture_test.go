@@ -13,6 +13,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -34,11 +35,10 @@ func newFlowFixture(t *testing.T, cfg mongostore.Config, queue string) *flowFixt
 	t.Helper()
 	s := &flowFixture{fixture: newFixture(t, mongotest.Standalone(t)), clock: mongostoretest.NewClock(time.Now().Truncate(time.Second))}
 	s.now, cfg.Clock, cfg.Database = s.clock.Now, s.clock, s.db.Name()
-	store, err := mongostore.New(s.client, cfg)
-	require.NoError(t, err)
+	store := storetest.New(t, s.client, cfg)
 	t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
-	s.engine, err = flow.New(store, flow.Options{Queue: queue, Step: flow.StepOptions{Backoff: func(int) time.Duration { return time.Hour }}})
-	require.NoError(t, err)
+	step := flow.StepOptions{Backoff: func(int) time.Duration { return time.Hour }}
+	s.engine = storetest.NewEngine(t, store, flow.Options{Queue: queue, Step: step})
 	s.order = flow.Register(s.engine, "order", s.executeOrder)
 	return s
 }

@@ -46,7 +46,9 @@ func (s *shop) start(t *testing.T) {
 		Outbox: s.handle,
 		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
 		Timer:  func(context.Context, mongostore.Timer) error { return nil },
-	}, mongostore.RelayConfig{LeaseFor: 2 * time.Second, StuckAfter: time.Millisecond, MaxAttempts: 1000, Workers: 4, PollEvery: 50 * time.Millisecond})
+	}, mongostore.RelayConfig{
+		LeaseFor: 12 * time.Second, StuckAfter: time.Millisecond, MaxAttempts: 1000, Workers: 4, PollEvery: 50 * time.Millisecond,
+	})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	stopped := make(chan error)
@@ -84,6 +86,7 @@ func (s *shop) awaitRecovery(t *testing.T, target string) {
 // Each incident is resolved with the commands that the output suggests.
 func TestOperatorResolvesIncidents(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for a renewal")
 	plain := newFixture(t, mongotest.Standalone(t))
 	plain.requireRun(t, "setup -yes", exitOK)
 	s := &shop{storeFixture: &storeFixture{fixture: plain}}

@@ -14,6 +14,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -43,9 +44,7 @@ func newLimitsFixture(t *testing.T) *limitsFixture {
 func (s *fixture) withLimits(t *testing.T) *limitsFixture {
 	t.Helper()
 	f := &flowFixture{fixture: s, clock: mongostoretest.NewClock(time.Now().Add(-time.Hour).Truncate(time.Second))}
-	var err error
-	f.engine, err = flow.New(s.openStore(t, mongostore.Config{Clock: f.clock}), flow.Options{Limits: testLimits})
-	require.NoError(t, err)
+	f.engine = storetest.NewEngine(t, s.openStore(t, mongostore.Config{Clock: f.clock}), flow.Options{Limits: testLimits})
 	f.order = flow.Register(f.engine, "order", f.executeOrder)
 	return &limitsFixture{f}
 }

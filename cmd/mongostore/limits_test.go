@@ -54,6 +54,7 @@ func TestLimitsRejectsInvalidCommandLines(t *testing.T) {
 
 func TestLimitsShowsQuotasAndTheirUse(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.requireRun(t, "limits", exitOK, "the queue has no limits")
 	since := s.clock.Now()
@@ -106,6 +107,7 @@ func TestLimitsSaysWhatItLeavesOut(t *testing.T) {
 
 func TestLimitsSetKeepsTheOtherPartsOfAQuota(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.requireRefusal(t, "limits set other -stop", exitNotFound, "limit other not found")
@@ -173,6 +175,7 @@ func TestLimitsSetDoesNotCountTheOverrideOfTheTotal(t *testing.T) {
 
 func TestLimitsStopSaysHowToRestoreAnOverride(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.drain(t)
 	require.NotContains(t, s.requireRun(t, "limits set imports -stop", exitDryRun, "that have a slot continue").err, "restore")
@@ -211,6 +214,7 @@ func TestStoresNamedLimitsHoldNoLimits(t *testing.T) {
 
 func TestLimitsSetAsksForAPass(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.requireRun(t, "limits set imports -concurrency 9 -yes", exitOK)
@@ -229,6 +233,7 @@ func TestLimitsSetAsksForAPass(t *testing.T) {
 
 func TestLimitsRepair(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.requireRefusal(t, "limits repair other", exitNotFound, "limit other not found")
@@ -254,6 +259,7 @@ func TestLimitsRepair(t *testing.T) {
 
 func TestRepairReturnsARunToItsLimit(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.enqueue(t, "imports", "acme", "repaired")
 	s.enqueue(t, "imports", "bolt", "restored")
@@ -278,6 +284,7 @@ func TestRepairReturnsARunToItsLimit(t *testing.T) {
 
 func TestQueuedRunNamesItsLimit(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.doLimitedStep(t, "step", func(context.Context) error { return nil })
@@ -313,6 +320,7 @@ func TestQueuedRunNamesItsLimit(t *testing.T) {
 
 func TestRetryThatWaitsForASlotHasNoBackoff(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.now = s.clock.Now
 	s.doLimitedStep(t, "step", func(context.Context) error { return errors.New("503") })
@@ -330,6 +338,7 @@ func TestRetryThatWaitsForASlotHasNoBackoff(t *testing.T) {
 
 func TestDeleteKeepsARunWhoseStepHoldsASlot(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	var results []runResult
 	s.now = s.clock.Now
@@ -368,6 +377,7 @@ func TestSetupOfLimits(t *testing.T) {
 
 func TestLimitNamesItsIdleHolders(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.requireRun(t, "pause -flow -yes a1", exitOK)

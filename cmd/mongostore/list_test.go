@@ -34,6 +34,7 @@ func (s *fixture) requireListings(t *testing.T, cases []listCase) {
 
 func TestListFiltersAsTyped(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.Standalone(t))
 	clock := mongostoretest.NewClock(time.Now().Truncate(time.Second))
 	s.now = clock.Now

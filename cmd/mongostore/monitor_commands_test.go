@@ -62,6 +62,7 @@ func TestMonitorSuggestsSetupOfItsOwnStores(t *testing.T) {
 
 func TestMonitorSuggestsCommandsForItsOwnQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
 	const name, id = "-it's  <b>", "schedule -it's  <b>"
 	s.order.Schedule(name, nextHalfHour, func(time.Time) string { return "ok" })

@@ -16,6 +16,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -24,10 +25,8 @@ func (s *fixture) withPastQueue(t *testing.T, cfg mongostore.Config, queue strin
 	t.Helper()
 	f := &flowFixture{fixture: s, clock: mongostoretest.NewClock(time.Now().Add(-3 * time.Hour).Truncate(time.Second))}
 	cfg.Clock = f.clock
-	var err error
 	step := flow.StepOptions{Backoff: func(int) time.Duration { return 10 * time.Hour }}
-	f.engine, err = flow.New(s.openStore(t, cfg), flow.Options{Queue: queue, Step: step, LeaseFor: time.Hour})
-	require.NoError(t, err)
+	f.engine = storetest.NewEngine(t, s.openStore(t, cfg), flow.Options{Queue: queue, Step: step, LeaseFor: time.Hour})
 	f.order = flow.Register(f.engine, "order", f.executeOrder)
 	return f
 }
@@ -78,6 +77,7 @@ func (s *flowFixture) requireAgreement(t *testing.T, blocked, failingSteps, rece
 
 func TestToolsAgreeThroughoutAnOutage(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "mail")
 	var isDown, hangs atomic.Bool
 	began, release := make(chan struct{}), make(chan struct{})

@@ -14,6 +14,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -80,6 +81,7 @@ func TestRunsNeedNoCodec(t *testing.T) {
 
 func TestQueueIsSelectedOrSuggested(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "slow")
 	s.start(t, "r")
 	for _, line := range []string{"show r", "show -flow r", "cancel r", "doctor -queue other"} {
@@ -132,6 +134,7 @@ func (s *flowFixture) doctorFindings(t *testing.T) map[any]string {
 
 func TestDoctorOnQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "slow")
 	s.start(t, "ok")
 	require.Empty(t, s.doctorFindings(t))

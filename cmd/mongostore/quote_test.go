@@ -38,7 +38,7 @@ func awkwardIDs(t *testing.T) []string {
 	}
 	random := rand.New(rand.NewPCG(mongotest.SeedOr(t, 1), 0))
 	parts := append(strings.Split("''\\\\\"`$(){}[]*?!#~=%^&|;:,@+- \t\n\r\x00\x1b\x7f07né\u00a0\u202e😀", ""), "; echo SECOND; ")
-	for range mongotest.Scale(1000, 100) {
+	for range mongotest.Scale(t, 1000, 100) {
 		id := ""
 		for range 1 + random.IntN(6) {
 			id += parts[random.IntN(len(parts))]

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 )
 
 // storeFixture is an execution store in a reused database, with methods that stage incidents.
@@ -34,8 +35,7 @@ func newStoreFixture(t *testing.T) *storeFixture {
 func (s *fixture) openStore(t *testing.T, cfg mongostore.Config) *mongostore.Store {
 	t.Helper()
 	cfg.Database = s.db.Name()
-	store, err := mongostore.New(s.client, cfg)
-	require.NoError(t, err)
+	store := storetest.New(t, s.client, cfg)
 	t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
 	return store
 }

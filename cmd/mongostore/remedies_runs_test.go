@@ -9,6 +9,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // buryFirstEvent dead-letters the pending event of a run, and returns its ID.
@@ -22,6 +23,7 @@ func (s *flowFixture) buryFirstEvent(t *testing.T, id string) string {
 
 func TestRetryPauseAndInterruptRuns(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "retry", "fail", "ok")
 	s.requireRefusal(t, "retry -flow fail", exitProblemFound, "`mongostore resume -flow fail`")
@@ -57,6 +59,7 @@ func TestRetryPauseAndInterruptRuns(t *testing.T) {
 
 func TestDiscardAndDeleteStrandNoRun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	parent := flow.Register(s.engine, "parent", func(c *flow.Context, in string) (any, error) { return flow.RunChild(c, s.order, "child", in) })
 	_, err := parent.Start(t.Context(), "parent", "retry")

@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -28,8 +29,7 @@ func newRoleFixture(t *testing.T, server *mongotest.Server) *roleFixture {
 	t.Helper()
 	root := newFixture(t, server)
 	s := &roleFixture{&storeFixture{root, root.setUpStore(t, mongostore.Config{})}, server, mongotest.DocumentedRole(t), root.setUpOutbox(t)}
-	engine, err := flow.New(s.store, flow.Options{})
-	require.NoError(t, err)
+	engine := storetest.NewEngine(t, s.store, flow.Options{})
 	require.NoError(t, engine.Setup(t.Context()))
 	return s
 }

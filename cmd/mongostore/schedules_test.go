@@ -25,6 +25,7 @@ func (s *flowFixture) requireSchedule(t *testing.T, state string, doctorCode int
 
 func TestStoppedScheduleIsReportedAndRestarted(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const name = "-it's nightly"
 	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
 	s.order.Schedule(name, nextHalfHour, func(time.Time) string { return "ok" })
@@ -52,6 +53,7 @@ func TestStoppedScheduleIsReportedAndRestarted(t *testing.T) {
 
 func TestHeldUpAndBlockedSchedules(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
 	hasBug := false
 	next := func(after time.Time) time.Time {
@@ -91,6 +93,7 @@ func TestHeldUpAndBlockedSchedules(t *testing.T) {
 
 func TestDoctorAndMonitorAgreeOnSchedules(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const id = "schedule sync"
 	for _, c := range []struct {
 		state, label string

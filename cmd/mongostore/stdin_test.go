@@ -102,6 +102,7 @@ func TestEntriesOfAnExecutionAreReadOnce(t *testing.T) {
 
 func TestIDsArePipedBetweenCommands(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.Standalone(t))
 	store := s.setUpStore(t, mongostore.Config{})
 	const id, entries = "it's\n1", defaultRowLimit + 1

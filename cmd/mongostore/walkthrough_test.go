@@ -18,6 +18,7 @@ import (
 // This test follows docs/runbook.md from the diagnosis to the drained backlog.
 func TestDiagnoseRequeueAndWatch(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.Standalone(t))
 	store := s.setUpStore(t, mongostore.Config{})
 	var fixed atomic.Bool

@@ -23,6 +23,7 @@ import (
 
 func TestDoctorChecksEveryQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s, cfg := newFixture(t, mongotest.Standalone(t)), mongostore.Config{Prefix: "app_"}
 	s.withPastQueue(t, cfg, "").startInPast(t, "ok")
 	s.withPastQueue(t, cfg, "mail").startInPast(t, "retry")
@@ -76,6 +77,7 @@ func TestQueueWhoseWorkerNeverStartedIsFound(t *testing.T) {
 
 func TestMonitorNoticesNewParts(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.Standalone(t))
 	s.withPastQueue(t, mongostore.Config{Codec: taggedCodec{}}, "mail").startInPast(t, "ok")
 	var sent mongotest.Commands
@@ -135,6 +137,7 @@ func testQueuesWithRole(t *testing.T, s *roleFixture) {
 
 func TestLongWaitAndHoldersAreNamed(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	note := s.doctorReport(t, "", exitProblemFound)["queue-limits bad"]

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -81,6 +82,7 @@ func (s *simulatedServer) callEvery(t *testing.T, cfg Config, n int, interval ti
 
 func TestSlowerServerGetsFewerCommands(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "computes for seconds")
 	for _, isSharded := range []bool{false, true} {
 		for latency, maxCommands := range map[time.Duration]int64{50 * time.Millisecond: 600, 600 * time.Millisecond: 150, 2 * time.Second: 120} {
 			synctest.Test(t, func(t *testing.T) {

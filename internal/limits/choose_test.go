@@ -21,9 +21,10 @@ import (
 
 func TestChooserAgreesWithANaiveChoice(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, seed := newIndexedRuns(t), mongotest.Seed(t)
 	admitted := 0
-	for scenario := range mongotest.Scale[uint64](100, 20) {
+	for scenario := range uint64(100) {
 		w := newWorld(rand.New(rand.NewPCG(seed, scenario)))
 		for i := range 6 {
 			w.change()

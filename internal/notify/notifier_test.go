@@ -97,6 +97,7 @@ func TestNotificationReachesOtherClients(t *testing.T) {
 
 func TestListenerRecreatesCollection(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for seconds")
 	s := newFixture(t, mongotest.Standalone(t))
 	l := s.listen(t)
 	require.Equal(t, []string{notify.Collection}, s.collectionNames(t))

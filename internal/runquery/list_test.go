@@ -100,6 +100,7 @@ func (f *fixture) requireListing(runs []storedRun, filter runquery.Filter, hasIn
 }
 
 func TestListReturnsEachMatchOnceAtABoundedCost(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	f := newFixture(t)
 	random := rand.New(rand.NewPCG(mongotest.SeedOr(t, 1), 0))
 	runs := randomRuns(random, f.clock.Now())
@@ -107,7 +108,7 @@ func TestListReturnsEachMatchOnceAtABoundedCost(t *testing.T) {
 
 	f.requireListing(runs, runquery.Filter{}, true)
 	f.requireListing(runs, runquery.Filter{Statuses: []string{"unknown"}}, true)
-	for range mongotest.Scale(40, 15) {
+	for range 40 {
 		f.requireListing(runs, randomFilter(random, f.clock.Now()), true)
 	}
 	f.dropRunIndexes()

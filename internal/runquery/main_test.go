@@ -16,6 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/runquery"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -44,12 +45,10 @@ func newFixture(t *testing.T) *fixture {
 	}
 	client, name := server.Database(t)
 	f.db = client.Database(name)
-	cfg := mongostore.Config{Database: name, Clock: f.clock, OpTimeout: mongotest.Timeout}
-	store, err := mongostore.New(server.Client(t, options.Client().SetMonitor(f.sent.Monitor())), cfg)
-	require.NoError(t, err)
+	cfg := mongostore.Config{Database: name, Clock: f.clock}
+	store := storetest.New(t, server.Client(t, options.Client().SetMonitor(f.sent.Monitor())), cfg)
 	t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
-	f.e, err = flow.New(store, flow.Options{})
-	require.NoError(t, err)
+	f.e = storetest.NewEngine(t, store, flow.Options{})
 	require.NoError(t, f.e.Setup(t.Context()))
 	if server.IsSharded() {
 		require.NoError(t, f.e.Shard(t.Context()))

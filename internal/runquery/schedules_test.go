@@ -11,9 +11,11 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestSchedulesReportTheirTimesAndTheRunThatHoldsThemUp(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	f := newFixture(t)
 	began := f.clock.Now()
 	endless := flow.Register(f.e, "endless", func(c *flow.Context, _ time.Time) (any, error) { return flow.WaitForSignal[any](c, "go", 0) })
@@ -71,6 +73,7 @@ func scheduleEndlessRuns(e *flow.Engine, name string, opts flow.ScheduleOptions)
 }
 
 func TestRestartedScheduleIsNotHeldUp(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	f := newFixture(t)
 	scheduleEndlessRuns(f.e, "report", flow.ScheduleOptions{})
 	f.clock.RunFor(t, 90*time.Minute, f.e)
@@ -84,6 +87,7 @@ func TestRestartedScheduleIsNotHeldUp(t *testing.T) {
 }
 
 func TestScheduleWithoutSkipOverlapIsNoLongerHeldUp(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	f := newFixture(t)
 	scheduleEndlessRuns(f.e, "report", flow.ScheduleOptions{SkipOverlap: true})
 	f.clock.RunFor(t, 150*time.Minute, f.e)
@@ -128,6 +132,7 @@ func TestScheduleThatAnEngineLacksIsNotAProblemAtFirst(t *testing.T) {
 }
 
 func TestScheduleThatCatchesUpIsNotHeldUp(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	f := newFixture(t)
 	w := flow.Register(f.e, "w", func(c *flow.Context, _ time.Time) (any, error) { return nil, flow.Sleep(c, "work", time.Minute) })
 	hourly, same := func(last time.Time) time.Time { return last.Add(time.Hour) }, func(at time.Time) time.Time { return at }

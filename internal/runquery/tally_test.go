@@ -39,6 +39,7 @@ func (f *fixture) finishedSince(start time.Time, maxRuns int) (sum runquery.Coun
 }
 
 func TestTallyCountsEachRunOnceAndSparesReadersTheRuns(t *testing.T) {
+	mongotest.SkipIfShort(t, "stores many documents")
 	f := newFixture(t)
 	f.clock.Advance(30 * time.Minute)
 	f.insertFinished("DONE", 10_500, time.Second) // more than a batch

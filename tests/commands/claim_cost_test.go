@@ -100,6 +100,7 @@ func insertDue(t *testing.T, executions *mongo.Collection, n int, outbox func(i 
 // An execution whose timer was cancelled keeps a stale due_at until a claim recomputes it.
 func TestStaleDueAtDoesNotHideDueExecutions(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "stores many documents")
 	const stale = 20_000
 	server := mongotest.Standalone(t)
 	client, database := server.Database(t)

@@ -16,6 +16,7 @@ import (
 // No commit may be acknowledged while the server's journal flusher is paused.
 func TestNothingIsAcknowledgedBeforeJournaling(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a server")
 	for name, opts := range map[string]mongotest.Options{"standalone": {}, "replica set": {ReplicaSet: true}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

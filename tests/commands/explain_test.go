@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func explainFixtureSize() int { return mongotest.Scale(20_000, 4_000) }
+const explainFixtureSize = 20_000
 
 // forEachClient runs test with a default client and with a strict Stable API client, for which the query
 // planner ignores sparse indexes.
@@ -33,6 +33,7 @@ func forEachClient(t *testing.T, test func(t *testing.T, opts *options.ClientOpt
 // The test captures each query that the store sends, with thousands of executions stored, and explains it.
 func TestQueryCostIsProportionalToResult(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "stores many documents")
 	forEachClient(t, checkQueryCosts)
 }
 
@@ -165,6 +166,7 @@ func checkQueryCosts(t *testing.T, opts *options.ClientOptions) {
 
 func TestStatsReadsOnlyPendingAndDead(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "stores many documents")
 	forEachClient(t, checkStatsCost)
 }
 
@@ -178,8 +180,8 @@ func checkStatsCost(t *testing.T, opts *options.ClientOptions) {
 	sent.Reset()
 	st, err := store.Stats(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, explainFixtureSize()/2, st.Pending)
-	require.EqualValues(t, explainFixtureSize()/100, st.Due)
+	require.EqualValues(t, explainFixtureSize/2, st.Pending)
+	require.EqualValues(t, explainFixtureSize/100, st.Due)
 	for i, maxExamined := range []int64{st.Pending, st.Dead} {
 		totals := mongotest.Explain(t, db, sent.Commands()[i].Body)
 		require.False(t, totals.CollectionScan())
@@ -223,8 +225,8 @@ func listFilters() []mongostore.ListOptions {
 // child. Half of each kind have two common labels, and a few have a third.
 func insertMixedExecutions(t *testing.T, executions *mongo.Collection) {
 	t.Helper()
-	docs := make([]any, 0, explainFixtureSize())
-	for i := range explainFixtureSize() {
+	docs := make([]any, 0, explainFixtureSize)
+	for i := range explainFixtureSize {
 		docs = append(docs, mixedExecutionDocument(i))
 		if len(docs) == cap(docs) || len(docs) == 5000 {
 			_, err := executions.InsertMany(t.Context(), docs)
@@ -359,6 +361,7 @@ func TestIdleRelayReadsOneIndexKeyForNextDueTime(t *testing.T) {
 // with the same stuck_at.
 func TestStuckCostIsProportionalToPage(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "stores many documents")
 	forEachClient(t, checkStuckCost)
 }
 

@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 )
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
@@ -44,8 +44,7 @@ func loadedOrder(t testing.TB, s *mongostore.Store, id string) *order {
 func newStore(t testing.TB, client *mongo.Client, database string, cfg mongostore.Config) *mongostore.Store {
 	t.Helper()
 	cfg.Database = database
-	s, err := mongostore.New(client, cfg)
-	require.NoError(t, err)
+	s := storetest.New(t, client, cfg)
 	require.NoError(t, s.Setup(t.Context()))
 	return s
 }
@@ -54,12 +53,7 @@ func newStore(t testing.TB, client *mongo.Client, database string, cfg mongostor
 // server, because a claim that times out sends other commands and may return fewer leases.
 func newRecordedStore(t testing.TB, server *mongotest.Server, database string, cfg mongostore.Config, sent *mongotest.Commands, opts ...*options.ClientOptions) *mongostore.Store {
 	t.Helper()
-	cfg.Database, cfg.OpTimeout = database, mongotest.Timeout
-	s, err := mongostore.New(server.Client(t, append(opts, options.Client().SetMonitor(sent.Monitor()))...), cfg)
-	require.NoError(t, err)
-	admin.ForStore(s).ExtendClaimTimeout()
-	require.NoError(t, s.Setup(t.Context()))
-	return s
+	return newStore(t, server.Client(t, append(opts, options.Client().SetMonitor(sent.Monitor()))...), database, cfg)
 }
 
 var someTime = time.Unix(1_800_000_000, 0).UTC()

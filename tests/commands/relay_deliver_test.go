@@ -81,6 +81,7 @@ func TestWorkflowContinuesUnderOneLease(t *testing.T) {
 
 func TestWorkflowYieldsAfterMaxContinuations(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	delivered, _ := runSteps(t, time.Millisecond, 30, 1)
 	const stepsPerLease = 21 // the first step and 20 continuations
 	for i, e := range delivered {

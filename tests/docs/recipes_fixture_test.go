@@ -16,6 +16,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -42,13 +43,11 @@ func (r *recipe) newDatabase(t *testing.T, server *mongotest.Server, clock mongo
 	t.Helper()
 	client, name := server.Database(t)
 	db := &recipeDatabase{Database: client.Database(name), t: t, recipe: r, uri: server.URI()}
+	db.store = storetest.New(t, client, mongostore.Config{Database: name, Clock: clock})
 	var err error
-	db.store, err = mongostore.New(client, mongostore.Config{Database: name, Clock: clock})
-	require.NoError(t, err)
 	db.events, err = outbox.New(client, outbox.Config{Database: name, Clock: clock})
 	require.NoError(t, err)
-	db.engine, err = flow.New(db.store, flow.Options{})
-	require.NoError(t, err)
+	db.engine = storetest.NewEngine(t, db.store, flow.Options{})
 	return db
 }
 
@@ -64,8 +63,7 @@ func (db *recipeDatabase) awaitResult(id string) string {
 	db.t.Helper()
 	ctx, cancel := context.WithTimeout(db.t.Context(), mongotest.Timeout)
 	defer cancel()
-	e, err := flow.New(db.store, flow.Options{})
-	require.NoError(db.t, err)
+	e := storetest.NewEngine(db.t, db.store, flow.Options{})
 	result, err := flow.Register[any, string](e, "order", nil).Handle(id).Result(ctx)
 	require.NoError(db.t, err)
 	return result

@@ -33,7 +33,7 @@ func TestHandoversInModel(t *testing.T) {
 	}
 	seed = mongotest.SeedOr(t, seed)
 	server, watch := mongotest.ReplicaSet(t), leasewatch.New()
-	for i := range uint64(mongotest.EnvInt(t, envScenarios, mongotest.Scale(8, 1))) {
+	for i := range uint64(mongotest.EnvInt(t, envScenarios, 8)) {
 		t.Run(strconv.FormatUint(i, 10), func(t *testing.T) { newHandoverScenario(newScenario(t, server, seed, i), watch).run() })
 	}
 	counts := watch.Counts()

@@ -19,14 +19,14 @@ const (
 	defaultSeed = 1
 
 	operationsPerScenario = 20
-	concurrentScenarios   = 4 // a scenario mostly waits for the server's journal
+	concurrentScenarios   = 4 // a scenario sends one command at a time, which keeps only part of one core busy
 )
 
-func TestModel(t *testing.T) { runScenarios(t, mongotest.Scale(24, 8), newScenario) }
+func TestModel(t *testing.T) { runScenarios(t, 24, newScenario) }
 
 // TestModelWithRepeatableSteps gives most steps MayRepeatAfterCrash, so a stalled engine often has checkpoints queued.
 func TestModelWithRepeatableSteps(t *testing.T) {
-	runScenarios(t, mongotest.Scale(16, 2), func(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {
+	runScenarios(t, 16, func(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {
 		s := newScenario(t, server, seed, index)
 		s.hasRepeatableSteps = true
 		return s
@@ -35,7 +35,7 @@ func TestModelWithRepeatableSteps(t *testing.T) {
 
 // TestModelWithLimits gives most runs and steps a ticket. Deploys change the tickets, and operations change the quotas.
 func TestModelWithLimits(t *testing.T) {
-	runScenarios(t, mongotest.Scale(8, 2), newScenarioWithLimits)
+	runScenarios(t, 8, newScenarioWithLimits)
 }
 
 func newScenarioWithLimits(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {

@@ -14,7 +14,7 @@ import (
 )
 
 // TestScheduleModel stalls, overtakes and restarts the engines of a schedule whose runs may outlast its period.
-func TestScheduleModel(t *testing.T) { runScenarios(t, mongotest.Scale(4, 2), newScheduleScenario) }
+func TestScheduleModel(t *testing.T) { runScenarios(t, 4, newScheduleScenario) }
 
 const scheduleName, schedulePeriod = "report", time.Minute
 

@@ -19,7 +19,7 @@ import (
 
 // TestTreeModel generates trees of attached children, with Select, Map, streams, delays, timeouts and interruptible steps. Its deploys
 // use Version, so unlike those of TestModel they excuse nothing.
-func TestTreeModel(t *testing.T) { runScenarios(t, mongotest.Scale(18, 6), newTreeScenario) }
+func TestTreeModel(t *testing.T) { runScenarios(t, 18, newTreeScenario) }
 
 var treeThemes = []theme{
 	{name: "everything", stalls: 35, optional: 15, broken: 8},

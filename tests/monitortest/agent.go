@@ -14,6 +14,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 )
 
 // AgentDraft is the text that the run "chat-7" of FillAgent streams, one word per item.
@@ -23,8 +24,7 @@ const AgentDraft = "Heat pumps move heat instead of making it, so they deliver t
 // AddQueue returns the engine of a further queue. Use it only in a database of the test's own.
 func (r *Runs) AddQueue(t testing.TB, name string) *flow.Engine {
 	t.Helper()
-	e, err := flow.New(r.Store, flow.Options{Queue: name})
-	require.NoError(t, err)
+	e := storetest.NewEngine(t, r.Store, flow.Options{Queue: name})
 	require.NoError(t, e.Setup(t.Context()))
 	return e
 }

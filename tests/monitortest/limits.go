@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 )
 
 // ServiceLimits returns the limits that FillLimits needs.
@@ -38,9 +39,7 @@ func OpenLimitedRuns(t testing.TB, client *mongo.Client, database string, limits
 	t.Helper()
 	r := OpenRuns(t, client, database, nil)
 	t.Cleanup(func() { require.NoError(t, r.Store.Close(context.Background())) }) // sends the last nudges before the database is reused
-	var err error
-	r.Engine, err = flow.New(r.Store, flow.Options{Limits: limits})
-	require.NoError(t, err)
+	r.Engine = storetest.NewEngine(t, r.Store, flow.Options{Limits: limits})
 	return r
 }
 
@@ -79,7 +78,7 @@ func waitForGo(c *flow.Context, _ any) (any, error) { return flow.WaitForSignal[
 func NewOddLimits(t testing.TB) (_ *Runs, names []string) {
 	t.Helper()
 	limits := map[string]flow.Limit{}
-	for _, name := range OddNames() {
+	for _, name := range OddNames(t) {
 		name = name[:min(len(name), 256)]
 		names, limits[name] = append(names, name), flow.Limit{Total: flow.Quota{Concurrency: 1}}
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // OddNames returns strings that break HTML, URLs, HTTP headers or terminals unless they are escaped.
-func OddNames() []string { return mongotest.Sample(oddNames) }
+func OddNames(t testing.TB) []string { return mongotest.Sample(t, oddNames) }
 
 var oddNames = []string{
 	`<script>document.title="broken in"</script>`, `"><img src=x onerror=alert(1)>`, `a/b/../c?d=e&f#g`, `'single' "double"`,
@@ -24,7 +24,7 @@ var oddNames = []string{
 // FillOddNames stores each of OddNames in every field that holds application text.
 func (s *Shop) FillOddNames(t testing.TB) {
 	t.Helper()
-	for _, name := range OddNames() {
+	for _, name := range OddNames(t) {
 		short := name[:min(len(name), 1000)] // fits the length limit of a label
 		parent := &Order{Header: mongostore.Header{ID: name, DefinitionID: name, Status: name, Outcome: name, ActivePath: name}, Customer: short, Owner: short}
 		s.Commit(t, parent, mongostore.Changes{

@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -39,11 +40,9 @@ func NewRuns(t testing.TB, codec mongostore.Codec) *Runs {
 func OpenRuns(t testing.TB, client *mongo.Client, database string, codec mongostore.Codec) *Runs {
 	t.Helper()
 	r := &Runs{Client: client, Database: database, Clock: mongostoretest.NewClock(time.Date(2026, 3, 12, 9, 30, 0, 0, time.UTC))}
-	var err error
-	r.Store, err = mongostore.New(client, mongostore.Config{Database: database, Clock: r.Clock, Codec: codec})
-	require.NoError(t, err)
-	r.Engine, err = flow.New(r.Store, flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return 5 * time.Minute }}})
-	require.NoError(t, err)
+	r.Store = storetest.New(t, client, mongostore.Config{Database: database, Clock: r.Clock, Codec: codec})
+	step := flow.StepOptions{Backoff: func(int) time.Duration { return 5 * time.Minute }}
+	r.Engine = storetest.NewEngine(t, r.Store, flow.Options{Step: step})
 	return r
 }
 
@@ -114,7 +113,7 @@ func (r *Runs) FillOrder(t testing.TB) {
 func (r *Runs) FillOddNames(t testing.TB) (ids []string) {
 	t.Helper()
 	child := flow.Register(r.Engine, "odd child", func(_ *flow.Context, name string) (string, error) { return name, nil })
-	for _, name := range OddNames() {
+	for _, name := range OddNames(t) {
 		name = name[:min(len(name), 1000)]
 		w := flow.Register(r.Engine, name, func(c *flow.Context, name string) (any, error) {
 			_ = r.Step(c, name, 0, nil, mongostore.Permanent(errors.New(name)))

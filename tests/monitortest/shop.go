@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -50,9 +51,8 @@ func SetUpShop(t testing.TB, client *mongo.Client, database string) *Shop {
 func OpenShop(t testing.TB, client *mongo.Client, database string) *Shop {
 	t.Helper()
 	s := &Shop{Client: client, Database: database, Clock: mongostoretest.NewClock(time.Date(2026, 3, 12, 9, 30, 0, 0, time.UTC))}
+	s.Store = storetest.New(t, client, mongostore.Config{Database: database, Clock: s.Clock})
 	var err error
-	s.Store, err = mongostore.New(client, mongostore.Config{Database: database, Clock: s.Clock})
-	require.NoError(t, err)
 	s.Outbox, err = outbox.New(client, outbox.Config{Database: database, Clock: s.Clock})
 	require.NoError(t, err)
 	return s

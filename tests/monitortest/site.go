@@ -13,6 +13,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 )
 
 // Site is a test fixture: a shop with two queues in its database. Orders is the default queue, and Imports has limits.
@@ -47,8 +48,7 @@ func openSite(t testing.TB, client *mongo.Client, database string) *Site {
 	t.Cleanup(func() { require.NoError(t, s.Store.Close(context.Background())) }) // sends the last nudges before the database is reused
 	open := func(opts flow.Options) *Runs {
 		opts.Step.Backoff = func(int) time.Duration { return 5 * time.Minute }
-		e, err := flow.New(s.Store, opts)
-		require.NoError(t, err)
+		e := storetest.NewEngine(t, s.Store, opts)
 		return &Runs{Client: client, Database: database, Clock: s.Clock, Store: s.Store, Engine: e}
 	}
 	s.Orders, s.Imports = open(flow.Options{}), open(flow.Options{Queue: "imports", Limits: ServiceLimits()})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 )
 
 // stagedService is one process of the AI-agent service that StageIncidents stages.
@@ -50,16 +51,12 @@ var errProviderDown = errors.New("POST https://api.llm.example/v1/messages: 503 
 func (s *Staged) newService(t testing.TB, clock mongostore.Clock, leaseFor time.Duration, spend func(time.Duration)) *stagedService {
 	t.Helper()
 	v := &stagedService{staged: s, spend: spend}
-	var err error
-	v.store, err = mongostore.New(s.Client, mongostore.Config{Database: s.Database, Clock: clock})
-	require.NoError(t, err)
+	v.store = storetest.New(t, s.Client, mongostore.Config{Database: s.Database, Clock: clock})
 	t.Cleanup(func() { require.NoError(t, v.store.Close(context.Background())) })
 	step := flow.StepOptions{Backoff: func(attempt int) time.Duration { return time.Duration(min(attempt, 3)) * 10 * time.Second }}
 	limits := map[string]flow.Limit{StagedLimit: {PerKey: flow.Quota{Concurrency: 1}}}
-	v.agents, err = flow.New(v.store, flow.Options{Queue: "agents", Step: step, LeaseFor: leaseFor, Limits: limits})
-	require.NoError(t, err)
-	v.billing, err = flow.New(v.store, flow.Options{Queue: "billing", Step: step, LeaseFor: leaseFor})
-	require.NoError(t, err)
+	v.agents = storetest.NewEngine(t, v.store, flow.Options{Queue: "agents", Step: step, LeaseFor: leaseFor, Limits: limits})
+	v.billing = storetest.NewEngine(t, v.store, flow.Options{Queue: "billing", Step: step, LeaseFor: leaseFor})
 
 	v.answer = flow.Register(v.agents, "answer", v.runAnswer)
 	v.research = flow.Register(v.agents, "research", v.runResearch)

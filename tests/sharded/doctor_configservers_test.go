@@ -14,7 +14,6 @@ import (
 // Without the catalog, the later checks would advise a role that the user already has.
 func TestDoctorStopsIfConfigServersAreSilent(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "builds the command and starts a cluster for one finding")
 	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1})
 	program := filepath.Join(t.TempDir(), "mongostore")
 	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", program, "github.com/execstore/mongostore/cmd/mongostore").CombinedOutput()

@@ -172,7 +172,6 @@ func testDoctorWithoutCatalog(t *testing.T, doctor doctorProgram) {
 }
 
 func testDoctorNamesLaggingShard(t *testing.T, doctor doctorProgram) {
-	mongotest.SkipIfShort(t, "needs shards with several members")
 	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1, Members: 2})
 	db := doctorDatabase(t, cluster, doctorHashedID)
 	doctor.run(t, cluster, db, 0)                        // the shards load their routing tables, for which they need a majority

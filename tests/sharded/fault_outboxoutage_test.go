@@ -64,7 +64,6 @@ func TestBusDuringAShardOutage(t *testing.T) {
 		newOutboxFixture(t, cluster, "hashed").testOutage(t, 1, 3, node.Pause, node.Resume)
 	})
 	t.Run("AKilledPrimaryShardWithRangedKeysAndABacklog", func(t *testing.T) {
-		mongotest.SkipIfShort(t, "restarts a shard")
 		node := cluster.Shard(0).Node(0)
 		newOutboxFixture(t, cluster, 1).testOutage(t, 0, 250, node.Kill, node.Restart)
 	})

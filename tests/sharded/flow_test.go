@@ -15,6 +15,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -37,10 +38,8 @@ func TestFlow(t *testing.T) {
 	} {
 		f := &flowFixture{cluster: cluster, db: cluster.Client().Database(cluster.Database(0))}
 		client := cluster.Client(options.Client().SetMonitor(f.commands.Monitor()))
-		store, err := mongostore.New(client, mongostore.Config{Database: f.db.Name(), Clock: &f.clock})
-		require.NoError(t, err)
-		f.Engine, err = flow.New(store, flow.Options{})
-		require.NoError(t, err)
+		store := storetest.New(t, client, mongostore.Config{Database: f.db.Name(), Clock: &f.clock})
+		f.Engine = storetest.NewEngine(t, store, flow.Options{})
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			test(t, f)

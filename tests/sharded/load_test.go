@@ -26,10 +26,10 @@ func TestLoadPerShard(t *testing.T) {
 		{name: "hashed, SeqBlock", seqBlock: 1000},
 		{name: "ranges, SeqBlock", seqBlock: 1000, splitAt: []string{"4", "8", "c"}},
 	}
-	for _, shards := range mongotest.Scale([]int{1, 2, 4}, []int{4}) {
+	for _, shards := range mongotest.Scale(t, []int{1, 2, 4}, []int{4}) {
 		t.Run(fmt.Sprint(shards), func(t *testing.T) {
 			cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Shards: shards, Routers: 1})
-			for _, layout := range mongotest.Scale(layouts, layouts[2:]) {
+			for _, layout := range mongotest.Scale(t, layouts, layouts[2:]) {
 				t.Run(layout.name, func(t *testing.T) { measureLoad(t, cluster, shards, layout) })
 			}
 		})
@@ -46,7 +46,7 @@ const loadProcesses, loadWriters, loadRounds = 4, 4, 8
 
 // measureLoad logs the highest count of any shard and the sum over all shards, per 1,000 steps.
 func measureLoad(t *testing.T, cluster *mongotest.ShardedCluster, shards int, layout loadLayout) {
-	executions := mongotest.Scale(512, 128)
+	executions := mongotest.Scale(t, 512, 128)
 	c := &executionsCluster{ShardedCluster: cluster, t: t, db: cluster.Database(0)}
 	w := startLoadWorkload(t, c, layout)
 	w.run(t, executions, 0, 1) // creates the executions and the counter

@@ -39,7 +39,7 @@ func (p seqPattern) run(f *seqFixture, commits int) {
 func TestCounterWritesWithSeqBlock(t *testing.T) {
 	t.Parallel()
 	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1})
-	commits := mongotest.Scale(1000, 100)
+	commits := mongotest.Scale(t, 1000, 100)
 	for name, p := range map[string]seqPattern{
 		"distinct executions":                  {processes: 1, commitsPerExecution: 1, events: 1},
 		"distinct executions, 20 events":       {processes: 2, commitsPerExecution: 1, events: 20},
@@ -86,7 +86,7 @@ func TestRelayDeliversWhileNotificationsBackOff(t *testing.T) {
 	f := newSeqFixture(t, mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1}))
 	writer, reader := f.process(1000), f.process(1000)
 	require.NoError(t, writer.Setup(t.Context()))
-	commits := mongotest.Scale(1000, 200)
+	commits := mongotest.Scale(t, 1000, 200)
 	delivered := make(chan time.Time, 2*commits)
 	relay, err := reader.NewRelay(mongostore.Handlers{
 		Outbox: func(context.Context, mongostore.OutboxEntry) error { delivered <- time.Now(); return nil },

@@ -181,7 +181,6 @@ func testShardRanges(t *testing.T, cluster *mongotest.ShardedCluster, f *shardFi
 
 // testShardLargeRange moves the first range, which is several times the size that one migration can move.
 func testShardLargeRange(t *testing.T, cluster *mongotest.ShardedCluster, f *shardFixture) {
-	mongotest.SkipIfShort(t, "moves several chunks")
 	cluster.ShardCollection(f.db.Name(), "executions", bson.D{{Key: "_id", Value: 1}})
 	cluster.MoveChunkOf(f.db.Name(), "executions", "a", 1)
 	require.NoError(t, f.db.Client().Database("admin").RunCommand(t.Context(), bson.D{

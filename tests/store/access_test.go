@@ -27,9 +27,7 @@ func startWithUser(t *testing.T, password string) *mongotest.Node {
 
 // exerciseAccess checks authentication and privileges. Each test starts its own server.
 func exerciseAccess(t *testing.T, h *harness) {
-	if !h.hasTransactions { // run only in the standalone suite
-		h.run(t, accessTests)
-	}
+	h.run(t, accessTests)
 }
 
 var accessTests = serverTests{
@@ -71,6 +69,7 @@ var accessTests = serverTests{
 	},
 
 	"WrongPasswordFailsAfterThreeAttempts": func(t *testing.T, _ *harness) {
+		mongotest.SkipIfShort(t, "starts a server")
 		node := startWithUser(t, "right")
 		var log bytes.Buffer
 		cfg := mongostore.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}

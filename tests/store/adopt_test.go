@@ -88,6 +88,7 @@ var adoptTests = tests{
 	},
 
 	"ProcessesMultipleBatches": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var docs []any
 		for i := range 450 {
 			id := fmt.Sprintf("o-%03d", i)
@@ -124,6 +125,7 @@ var adoptTests = tests{
 	},
 
 	"IsSafeWithConcurrentWriters": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		ids := numberedIDs("o-", 8)
 		for _, id := range ids {
 			b.insert(t, harelDocument(id, `{"id":"`+id+`","status":"RUNNING"}`, d()))

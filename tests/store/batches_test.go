@@ -49,6 +49,9 @@ func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, extra mongost
 	}
 	store, proxy := b.newProxiedStore(t, func(*mongostore.Config) {})
 	queued := make(chan struct{})
+	sendFirstAck := sync.OnceFunc(func() { close(queued) })
+	// On a slow machine, the relay may release a prefetched lease. That release waits behind the first ack, which must then go ahead.
+	defer time.AfterFunc(5*time.Second, sendFirstAck).Stop()
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action { // a slow first ack lets the next two share a command
 		if m.Command == "update" && m.N > 1 && bytes.Contains(m.Request, []byte("\x00first\x00")) { // the first update is the claim
 			return mongotest.Hold(queued)
@@ -70,7 +73,7 @@ func requireAckMatchesOneExecution(t *testing.T, b *bundle, entry, extra mongost
 			return b.apply(t.Context(), "b", entry)
 		case strings.HasPrefix(id, "last-"):
 			if last.Add(1) == 3 {
-				close(queued)
+				sendFirstAck()
 			}
 			<-queued
 		}

@@ -12,8 +12,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -80,7 +80,7 @@ type bundle struct {
 	counters       *mongo.Collection
 	skipInvariants bool // skips the final invariant check, for tests that write documents directly
 
-	hasDefaultClaimTimeout bool // see withDefaultClaimTimeout
+	hasDefaultTimeouts bool // see withDefaultTimeouts
 }
 
 // bundle returns a bundle on a new database on which Setup has not run.
@@ -121,9 +121,7 @@ func (h *harness) withIndexes(t *testing.T) *bundle {
 	t.Helper()
 	plain, name := h.server.IndexedDatabase(t, "executions", func(plain *mongo.Client, name string) {
 		h.shardExecutions(t, plain, name)
-		store, err := mongostore.New(h.client, mongostore.Config{Database: name})
-		require.NoError(t, err)
-		require.NoError(t, store.Setup(t.Context()))
+		require.NoError(t, storetest.New(t, h.client, mongostore.Config{Database: name}).Setup(t.Context()))
 	})
 	return h.bundleIn(t, plain, name)
 }
@@ -136,23 +134,11 @@ func (h *harness) withOwnIndexes(t *testing.T) *bundle {
 	return b
 }
 
-// withLongOpTimeout wraps setup for tests that write megabytes or hundreds of documents at once, for which a busy
-// server needs more than the default OpTimeout.
-func withLongOpTimeout(setup func(*testing.T) *bundle) func(*testing.T) *bundle {
+// withDefaultTimeouts wraps setup for tests in which a claim must time out. Other tests get the long timeouts of package storetest.
+func withDefaultTimeouts(setup func(*testing.T) *bundle) func(*testing.T) *bundle {
 	return func(t *testing.T) *bundle {
 		b := setup(t)
-		b.cfg.OpTimeout = mongotest.Timeout
-		b.store = b.newStore(t, func(*mongostore.Config) {})
-		return b
-	}
-}
-
-// withDefaultClaimTimeout wraps setup for tests in which a claim must time out. The claims of other tests get all
-// of OpTimeout, because a claim that exceeds the default of about a second on a busy server returns fewer leases.
-func withDefaultClaimTimeout(setup func(*testing.T) *bundle) func(*testing.T) *bundle {
-	return func(t *testing.T) *bundle {
-		b := setup(t)
-		b.hasDefaultClaimTimeout = true
+		b.hasDefaultTimeouts = true
 		b.store = b.newStore(t, func(*mongostore.Config) {})
 		return b
 	}
@@ -169,10 +155,13 @@ func (b *bundle) newStoreOn(t *testing.T, client *mongo.Client, change func(*mon
 	t.Helper()
 	cfg := b.cfg
 	change(&cfg)
-	store, err := mongostore.New(client, cfg)
-	require.NoError(t, err)
-	if !b.hasDefaultClaimTimeout {
-		admin.ForStore(store).ExtendClaimTimeout()
+	var store *mongostore.Store
+	if b.hasDefaultTimeouts {
+		var err error
+		store, err = mongostore.New(client, cfg)
+		require.NoError(t, err)
+	} else {
+		store = storetest.New(t, client, cfg)
 	}
 	if client == b.client { // the shared client outlives the test, and the next test may reuse the database
 		t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
@@ -181,11 +170,11 @@ func (b *bundle) newStoreOn(t *testing.T, client *mongo.Client, change func(*mon
 }
 
 // rounds scales an iteration count: n on a standalone, a tenth of n elsewhere or with -short.
-func (b *bundle) rounds(n int) int {
-	if b.hasTransactions || testing.Short() {
+func (b *bundle) rounds(t *testing.T, n int) int {
+	if b.hasTransactions {
 		return max(n/10, 1)
 	}
-	return n
+	return mongotest.Scale(t, n, max(n/10, 1))
 }
 
 // create makes the first commit of an order.

@@ -114,6 +114,7 @@ var childTests = tests{
 	},
 
 	"ConcurrentCallsCreateChildOnce": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for n := range 10 {
 			e := b.createParent(t, fmt.Sprint("p-", n), fmt.Sprint("c-", n))
 			var made, found atomic.Int64

@@ -149,6 +149,7 @@ var configTests = tests{
 	},
 
 	"AcceptsWeakerWriteConcern": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		no := false
 		for i, concern := range []*writeconcern.WriteConcern{writeconcern.W1(), writeconcern.Journaled(), {Journal: &no}, {W: "majority", Journal: &no}, writeconcern.Majority()} {
 			store := b.newStore(t, func(c *mongostore.Config) { c.WriteConcern = concern })

@@ -62,6 +62,7 @@ func (c *contender) claimAndRelease(t *testing.T) []string {
 
 var contentionTests = tests{
 	"ClaimerSkipsAheadAfterLostPageThenReturnsToHead": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		ids := b.idsOnOneShard(t, 72)
 		for _, id := range ids { // all due at the same time, so that the claimer cannot reach the end of the queue
 			b.create(t, id, emitN(1))

@@ -109,6 +109,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"Outcome":              exerciseOutcome,
 	"OutcomeUnknown":       exerciseOutcomeUnknown,
 	"OutcomeOtherCalls":    exerciseOutcomeOtherCalls,
+	"OutcomeReplicated":    exerciseOutcomeReplicated,
 	"OutcomeDriverRetries": exerciseOutcomeDriverRetries,
 	"OutcomeLossyNetwork":  exerciseOutcomeLossyNetwork,
 
@@ -122,38 +123,31 @@ var clientDependent = []string{
 	"Commit", "FirstCommit", "Conflict", "Load", "Update", "Acks", "Counters", "Leases", "Transactions", // depend on retryable writes
 }
 
-// standaloneOnly lists the topics that do not run on a replica set, because they do not depend on replication.
-var standaloneOnly = []string{"FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions"}
-
-// anyTopology lists the topics whose code is the same on a standalone and on a replica set. The quick suite runs them
-// on a standalone, and the full suite on a replica set.
-var anyTopology = []string{
-	"Header", "Values", "GoTypes", "BadInput", "Size", "Paths", "Carried", "TraceTimes", "Config", "Adopt", "Foreign",
-	"List", "Labels", "Inspect", "Stats", "Damaged", "DamagedFields", "Repair",
-	"Handlers", "TimersPass", "DeadLetters", "Stuck", "Rearm", "BuryInFlight",
+// standaloneOnly lists the topics that never run on a replica set, because they do not depend on replication.
+var standaloneOnly = []string{
+	"Access", "FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions",
 }
 
-// replicaSetOnly lists the topics that need transactions or retryable writes.
-var replicaSetOnly = []string{"Transactions", "OutcomeDriverRetries"}
+// replicaSetOnly lists the topics that need transactions, replication or retryable writes.
+var replicaSetOnly = []string{"Transactions", "OutcomeReplicated", "OutcomeDriverRetries"}
 
-// TestContract runs the topics on a standalone, on a replica set, or on both. It repeats some through a client with every
-// encoding option set and retryable writes off. With -short each topic runs once. If the environment names a
-// sharded cluster, the topics run only there; see sharded_test.go.
+// TestContract runs each topic once: on a standalone if it can, or on a replica set if the environment asks for one.
+// It repeats some topics through a client with every encoding option set and retryable writes off. If the environment
+// names a sharded cluster, the topics run only there; see sharded_test.go.
 func TestContract(t *testing.T) {
 	t.Parallel()
 	if mongotest.WantsSharded() {
 		t.Run("Sharded", func(t *testing.T) { runTopics(t, mongotest.Sharded, topicsExcept(nil)) })
 		return
 	}
-	t.Run("Standalone", func(t *testing.T) {
-		runTopics(t, mongotest.Standalone, topicsExcept(slices.Concat(replicaSetOnly, mongotest.Scale(anyTopology, nil))))
-	})
-	if testing.Short() {
-		t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, replicaSetOnly) })
-		return
+	onReplicaSet := replicaSetOnly
+	if mongotest.WantsReplicaSet() {
+		onReplicaSet = topicsExcept(standaloneOnly)
 	}
-	t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, topicsExcept(standaloneOnly)) })
+	t.Run("Standalone", func(t *testing.T) { runTopics(t, mongotest.Standalone, topicsExcept(onReplicaSet)) })
+	t.Run("ReplicaSet", func(t *testing.T) { runTopics(t, mongotest.ReplicaSet, onReplicaSet) })
 	t.Run("ReplicaSetForeignClient", func(t *testing.T) {
+		mongotest.SkipIfShort(t, "repeats topics through another client")
 		runTopics(t, mongotest.ReplicaSet, clientDependent, mongotest.EveryClientOption(), options.Client().SetRetryWrites(false))
 	})
 }

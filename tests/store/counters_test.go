@@ -78,6 +78,7 @@ var counterTests = tests{
 	},
 
 	"BlocksIncreaseWithinExecutionAcrossStores": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		stores := make([]*mongostore.Store, 3)
 		for i := range stores {
 			stores[i] = b.newStore(t, func(c *mongostore.Config) { c.SeqBlock = 10 })
@@ -203,6 +204,7 @@ var counterTests = tests{
 	},
 
 	"StayUniqueWhenProcessesRecoverConcurrently": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const processes = 8
 		orders := make([]*order, processes)
 		for i := range orders {
@@ -253,7 +255,7 @@ var counterTests = tests{
 	},
 
 	"ConcurrentFirstUseSucceeds": func(t *testing.T, b *bundle) {
-		writers, rounds := 64, b.rounds(20)
+		writers, rounds := 64, b.rounds(t, 20)
 		for round := range rounds {
 			store := b.newStore(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) })
 			others := b.newStore(t, func(c *mongostore.Config) { c.Prefix = fmt.Sprintf("r%d_", round) }) // simulates another process

@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseDamaged checks that a damaged document does not stop a sweep or a listing, or block a writer
@@ -93,6 +94,7 @@ var damagedTests = tests{
 	},
 
 	"LargeMalformedEntriesAreDeadLetteredInBatches": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes megabytes")
 		b.create(t, "o-1", emit("x"))
 		b.create(t, "o-2", emit("x"))
 		var broken bson.A
@@ -158,6 +160,7 @@ var damagedTests = tests{
 	},
 
 	"MalformedEntriesDoNotStopRelay": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var got deliveries
 		for _, id := range numberedIDs("o-", 100) {
 			b.create(t, id, emit("x"))
@@ -175,6 +178,7 @@ var damagedTests = tests{
 	},
 
 	"MalformedEntriesAreDeadLetteredImmediately": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for _, id := range numberedIDs("o-", 20) {
 			b.create(t, id, emit("x"))
 		}
@@ -219,6 +223,7 @@ var damagedTests = tests{
 	},
 
 	"SweepsContinuePastUndecodableEntries": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for _, id := range numberedIDs("o-", 100) {
 			b.create(t, id, emit(event{"E", 1}))
 		}
@@ -249,6 +254,7 @@ var damagedTests = tests{
 	},
 
 	"SweepsSkipDamageAtAnyLimit": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for i, id := range numberedIDs("o-", 30) {
 			ch := b.allChanges("ev-1")
 			b.create(t, id, ch)

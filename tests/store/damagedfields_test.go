@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseDamagedFields stores values of wrong types in every field. Each method must either work without the
@@ -17,7 +18,7 @@ func exerciseDamagedFields(t *testing.T, h *harness) {
 	all := tests{}
 	for name, cases := range damagedFields {
 		all[name] = func(t *testing.T, b *bundle) {
-			for i, c := range cases {
+			for i, c := range mongotest.Sample(t, cases) {
 				b.requireDamageReported(t, fmt.Sprint("o-", i), c)
 			}
 		}

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseDeadLetters checks that dead letters are kept, listed, and requeued in their original order.
@@ -190,6 +191,7 @@ var deadLetterTests = tests{
 	},
 
 	"PaginationReturnsEachOnceDespiteRequeue": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const executions, each = 23, 3
 		for _, id := range numberedIDs("o-", executions) {
 			b.create(t, id, emit("1", "2", "3"))

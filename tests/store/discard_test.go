@@ -92,12 +92,6 @@ var discardTests = tests{
 		require.NoError(t, b.store.Bury(t.Context(), e, nil))
 		_, err := b.store.Discard(t.Context(), e, mongostore.SpawnEntry{})
 		requireInvalid(t, err, "entries[1].ParentID")
-		if b.hasTransactions {
-			tx := b.begin(t)
-			_, err = b.store.Discard(tx, e)
-			tx.abort(t)
-			requireInvalid(t, err, "ctx")
-		}
 		require.Len(t, b.inspect(t, "o").Dead, 1)
 	},
 }

@@ -27,10 +27,11 @@ var dueWorkTests = tests{
 	// Applies random operations, including corruption, to a few executions and checks the collection after
 	// each. MONGOSTORE_TEST_SEED replays a run, and MONGOSTORE_TEST_STEPS sets its length.
 	"IsNeverInvisible": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.skipInvariants = true
 		rnd := rand.New(rand.NewPCG(mongotest.Seed(t), 1))
 		w := &dueWorkModel{rnd: rnd, clock: b.clock, store: b.store, executions: b.executions, live: map[string]*mongostore.Lease{}}
-		for step := range mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", mongotest.Scale(400, 150)) {
+		for step := range mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", 400) {
 			did := w.step(t)
 			w.check(t, fmt.Sprintf("step %d: %s", step, did))
 		}

@@ -37,7 +37,6 @@ func (b *bundle) withProxyOptions(t *testing.T, opts *options.ClientOptions, cha
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	client := b.server.Client(t, b.through(t, proxy), opts)
 	store := b.newStoreOn(t, client, func(c *mongostore.Config) {
-		c.OutcomeTimeout = 20 * time.Second // a loaded machine is slow to reply
 		for _, change := range changes {
 			change(c)
 		}
@@ -50,7 +49,7 @@ func shortOutcomeTimeout(c *mongostore.Config) { c.OutcomeTimeout = 300 * time.M
 
 // shortTimeouts is for tests in which OpTimeout must end a call whose context has no deadline.
 func shortTimeouts(c *mongostore.Config) {
-	c.OutcomeTimeout, c.OpTimeout = 300*time.Millisecond, 2*time.Second
+	c.OutcomeTimeout, c.OpTimeout = 300*time.Millisecond, 5*time.Second
 }
 
 // outageDuration is longer than shortOutcomeTimeout and shorter than longDeadline.

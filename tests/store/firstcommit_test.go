@@ -125,6 +125,7 @@ var firstCommitTests = tests{
 	},
 
 	"ProducesSameDocumentWithOrWithoutTraceStub": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		parts := []func(o *order, ch *mongostore.Changes){
 			func(o *order, _ *mongostore.Changes) { o.Status = "DONE" },
 			func(_ *order, ch *mongostore.Changes) { ch.Emits = []mongostore.Emit{{Event: 1}} },
@@ -145,8 +146,9 @@ var firstCommitTests = tests{
 				ch.Acks = append(ch.Acks, mongostore.Timer{ExecutionID: o.ID, Path: "Fired", FireAt: at(5)}, mongostore.Timer{ExecutionID: o.ID, Path: "Fired", FireAt: at(6)})
 			},
 		}
+		const maxParts = 3 // operators conflict in pairs, and acks plus emits force a pipeline
 		for set := range 1 << len(parts) {
-			if bits.OnesCount(uint(set)) > mongotest.Scale(3, 2) { // operators conflict in pairs, and acks plus emits force a pipeline
+			if bits.OnesCount(uint(set)) > maxParts {
 				continue
 			}
 			var shapes []string

@@ -14,7 +14,7 @@ import (
 
 // exerciseFullDocuments checks that a document without space for a lease drains without an operator.
 func exerciseFullDocuments(t *testing.T, h *harness) {
-	run(t, withLongOpTimeout(h.withoutIndexes), fullDocumentTests)
+	run(t, h.withoutIndexes, fullDocumentTests)
 }
 
 const backlogSize = 41
@@ -30,6 +30,7 @@ func (b *bundle) requireDrained(t *testing.T, id string) {
 
 var fullDocumentTests = tests{
 	"DrainAfterReceiverOutage": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes megabytes")
 		b.create(t, "full", emit(make([]any, backlogSize)...))
 		require.NoError(t, b.store.Retry(t.Context(), b.claimOnly(t), time.Minute, errors.New("down")))
 		b.padDocument(t, "full", 0)

@@ -330,6 +330,7 @@ var handlerTests = tests{
 	},
 
 	"FailingEntriesDoNotStarveOthers": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		got := deliveries{fail: func(e mongostore.Entry, _ int) error {
 			if o := e.(mongostore.OutboxEntry); o.ExecutionID != "fresh" {
 				return errors.New("always")

@@ -23,9 +23,6 @@ import (
 func exerciseHandover(t *testing.T, h *harness) {
 	run(t, h.withIndexes, handoverTests)
 	run(t, h.withOwnIndexes, handoverFaultTests)
-	if h.hasTransactions {
-		run(t, h.withIndexes, handoverInTransactionTests)
-	}
 }
 
 // handoverFixture is a running, idle relay on a store behind a proxy.

@@ -21,13 +21,14 @@ import (
 )
 
 func exerciseHandoverModel(t *testing.T, h *harness) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	run(t, h.withOwnIndexes, tests{"RandomCommitsAndFaults": func(t *testing.T, b *bundle) {
 		m := newHandoverModel(t, b)
 		for n := 0; n < 100 && m.watch.Counts().HandedOver == 0; n++ { // a commit with a due timer takes no lease
 			m.commitWhenIdle()
 			m.settle()
 		}
-		for range mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", mongotest.Scale(300, 60)) {
+		for range mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", 300) {
 			if m.step(); t.Failed() {
 				return
 			}

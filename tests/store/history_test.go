@@ -21,6 +21,7 @@ import (
 //   - every processed event ID, trace step and scheduled timer is stored
 //   - every document satisfies the invariants in invariants_test.go
 func exerciseHistory(t *testing.T, h *harness) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	run(t, h.withIndexes, tests{
 		"IsConsistent":                   func(t *testing.T, b *bundle) { newHistory(t, b, 0).run(t) },
 		"IsConsistentWithSequenceBlocks": func(t *testing.T, b *bundle) { newHistory(t, b, 7).run(t) },

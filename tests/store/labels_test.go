@@ -146,6 +146,7 @@ var labelTests = tests{
 	},
 
 	"AcceptAnyTextWithoutAmbiguity": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		texts := []string{"a", "a=b", "b", "a=", "=b", "=", "%", "%3D", "%25", "$a", "a.b", "A", "ä", "日本", " ", "\n", `"`, "<b>&", strings.Repeat("k", 256)}
 		ids := map[string]labels{}
 		for i, key := range texts {

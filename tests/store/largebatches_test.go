@@ -17,7 +17,7 @@ import (
 
 // exerciseLargeBatches tests batches whose members are valid but together exceed the command size limit.
 func exerciseLargeBatches(t *testing.T, h *harness) {
-	run(t, withLongOpTimeout(h.withIndexes), largeBatchTests)
+	run(t, h.withIndexes, largeBatchTests)
 }
 
 // longIDs returns IDs that together exceed the command size limit.

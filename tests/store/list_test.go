@@ -141,6 +141,7 @@ var listTests = tests{
 	},
 
 	"ListsEachExecutionOnceDuringConcurrentWrites": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		stay := numberedIDs("s-", 40)
 		for _, id := range stay {
 			b.create(t, id)
@@ -190,6 +191,7 @@ var listTests = tests{
 	},
 
 	"PagesAreFullWithASelectiveFilter": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var matching []string
 		for i := range 340 {
 			id := fmt.Sprintf("x-%03d", i)

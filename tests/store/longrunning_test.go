@@ -75,6 +75,7 @@ func (h *hungRelay) requireUnreportedAfter(t *testing.T, elapsed time.Duration) 
 
 var longRunningTests = tests{
 	"AHungHandlerIsReportedByDefault": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		h := startHungRelay(t, b, 0)
 		h.requireUnreportedAfter(t, 5*time.Minute-time.Second)
 		h.advance(t, time.Second)
@@ -91,6 +92,7 @@ var longRunningTests = tests{
 	},
 
 	"ANegativeStuckAfterReportsNoHungHandler": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		startHungRelay(t, b, -1).requireUnreportedAfter(t, 6*time.Hour)
 	},
 }

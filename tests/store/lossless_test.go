@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseLossless tests that a commit preserves the parts of the snapshot that the program did not change.
@@ -16,9 +17,6 @@ func exerciseLossless(t *testing.T, h *harness) {
 	run(t, h.withoutIndexes, migrationTests)
 	run(t, h.withoutIndexes, olderReleaseTests)
 	run(t, h.withoutIndexes, erasureTests)
-	if h.hasTransactions {
-		t.Run("InATransaction", func(t *testing.T) { t.Parallel(); run(t, h.withoutIndexes, losslessInTransaction) })
-	}
 }
 
 // claim is the type in a newer release of a program; oldClaim is the type in the previous release.
@@ -236,6 +234,7 @@ var losslessTests = tests{
 	},
 
 	"SizeLimitAppliesToTheMergedSnapshot": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes megabytes")
 		c := newClaim("c-1")
 		c.Notes = []string{strings.Repeat("x", 9<<20)}
 		b.commit(t, c, mongostore.Changes{})

@@ -49,6 +49,7 @@ func (b *bundle) drainHourly(t *testing.T, r *mongostore.Relay, times int) {
 
 var outageTests = tests{
 	"OfADayLosesNothingAndKeepsOrder": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var log mongotest.LogBuffer
 		var sent mongotest.Commands
 		client := b.server.Client(t, append([]*options.ClientOptions{options.Client().SetMonitor(sent.Monitor())}, b.opts...)...)
@@ -56,7 +57,7 @@ var outageTests = tests{
 			c.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			c.OpTimeout = time.Hour // no batch may be overdue on a slow machine
 		})
-		executions := numberedIDs("o-", b.rounds(1000))
+		executions := numberedIDs("o-", b.rounds(t, 1000))
 		for _, id := range executions {
 			b.create(t, id, emit("1", "2", "3"))
 		}
@@ -93,6 +94,7 @@ var outageTests = tests{
 	},
 
 	"OfAWeekDeadLettersTheEntry": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.create(t, "o-1", emit("x"))
 		got, r := b.failingRelay(t)
 		b.drainHourly(t, r, 20)
@@ -107,6 +109,7 @@ var outageTests = tests{
 	},
 
 	"HandlerErrorResetsTheCrashCount": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.create(t, "o-1", emit("x"))
 		got, r := b.failingRelay(t)
 		for range 3 {
@@ -118,6 +121,7 @@ var outageTests = tests{
 	},
 
 	"TenConsecutiveCrashesDeadLetterTheEntry": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.create(t, "o-1", emit("kills"))
 		got, r := b.failingRelay(t)
 		b.drainHourly(t, r, 20)
@@ -128,7 +132,8 @@ var outageTests = tests{
 	},
 
 	"LastAttemptAfterCrashesRunsAloneForOneLease": func(t *testing.T, b *bundle) {
-		const lease = time.Second
+		mongotest.SkipIfShort(t, "waits for the length of a lease")
+		const lease = heartbeatLease
 		b.create(t, "suspect", emit("x"))
 		b.simulateCrashes(t, 9)
 		b.clock.Advance(time.Second)
@@ -168,6 +173,7 @@ var outageTests = tests{
 	},
 
 	"CountsRestartForTheNextEntry": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.create(t, "o-1", emit("1", "2"))
 		got, r := b.failingRelay(t)
 		b.drainHourly(t, r, 20)

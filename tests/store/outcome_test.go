@@ -23,9 +23,11 @@ import (
 // exerciseOutcome tests commits whose reply is lost and whose outcome the store resolves.
 func exerciseOutcome(t *testing.T, h *harness) {
 	h.run(t, outcomeTests)
-	if h.hasTransactions {
-		h.run(t, replicaSetOutcomeTests)
-	}
+}
+
+func exerciseOutcomeReplicated(t *testing.T, h *harness) {
+	h.run(t, replicaSetOutcomeTests)
+	h.run(t, replicaSetOtherOutcomeTests)
 }
 
 var outcomeTests = serverTests{

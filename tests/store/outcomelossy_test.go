@@ -26,12 +26,13 @@ var lossyTests = serverTests{
 	// A proxy cuts every seventh reply during up to 500 commits, and another writer commits up to seven times
 	// on top of each affected write. There must be no false conflict, duplicate entry or unknown outcome.
 	"EverySeventhReplyIsLost": func(t *testing.T, h *harness) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for _, retries := range []bool{false, true} {
 			t.Run(fmt.Sprintf("with the driver's retries %t", retries), func(t *testing.T) {
 				t.Parallel()
 				b := h.bundle(t).withProxyOptions(t, options.Client().SetRetryWrites(retries))
 				top := &rivalWriter{store: b.direct, commitsByID: map[string]int{}}
-				executions, commits, workers := mongotest.Scale(50, 15), 10, 5 // with more workers the driver's pool never recovers
+				executions, commits, workers := 50, 10, 5 // with more workers the driver's pool never recovers
 				b.proxy.OnReply(top.cutEveryNthReply(t, 7))
 
 				ids := numberedIDs("x-", executions)
@@ -56,7 +57,8 @@ var lossyTests = serverTests{
 	// A relay runs through a proxy that cuts every fifth reply. Every entry must be delivered, first
 	// deliveries must be in order, and each effect must be applied once.
 	"RelayDeliversEverythingDespiteLostReplies": func(t *testing.T, h *harness) {
-		executions, each := mongotest.Scale(60, 18), 5
+		mongotest.SkipIfShort(t, "sends many commands")
+		executions, each := 60, 5
 		b := h.withOwnIndexes(t).withProxy(t, func(c *mongostore.Config) { c.Clock = nil }) // use the real clock so that leases expire
 		for _, id := range numberedIDs("x-", executions) {
 			b.commit(t, &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}, mongostore.Changes{Emits: make([]mongostore.Emit, each)})

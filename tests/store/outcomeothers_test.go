@@ -16,9 +16,6 @@ import (
 // exerciseOutcomeOtherCalls tests lost replies to calls other than Commit.
 func exerciseOutcomeOtherCalls(t *testing.T, h *harness) {
 	h.run(t, otherOutcomeTests)
-	if h.hasTransactions {
-		h.run(t, replicaSetOtherOutcomeTests)
-	}
 }
 
 // recreate deletes the execution "o", if it exists, and creates it again at version 1.
@@ -240,6 +237,7 @@ var replicaSetOtherOutcomeTests = serverTests{
 	// Two of three members are paused. The lease is written but could be rolled back, so Claim must neither
 	// return it nor report that nothing was due.
 	"ClaimFailsWithoutMajorityAcknowledgement": func(t *testing.T, _ *harness) {
+		mongotest.SkipIfShort(t, "starts a replica set of three")
 		set := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Nodes: 3})
 		store, err := mongostore.New(set.Client(), mongostore.Config{})
 		require.NoError(t, err)

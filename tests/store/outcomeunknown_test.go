@@ -95,6 +95,7 @@ var outcomeUnknownTests = serverTests{
 	// The reply is lost and the server becomes unavailable. Once the server is back, the repeated commit is
 	// reported as applied.
 	"CommitReturnsErrUnknownOutcomeWhileServerIsUnavailable": func(t *testing.T, h *harness) {
+		mongotest.SkipIfShort(t, "waits for OpTimeout")
 		for version, write := range []string{"insert", "update"} {
 			t.Run(write, func(t *testing.T) {
 				t.Parallel()
@@ -126,9 +127,10 @@ var outcomeUnknownTests = serverTests{
 	},
 
 	"AnUpdateWithARandomisedEncodingIsAppliedOnce": func(t *testing.T, h *harness) {
+		mongotest.SkipIfShort(t, "waits for OpTimeout")
 		b := h.bundle(t).withProxy(t, shortTimeouts)
 		b.create(t, "o")
-		b.disconnectAfter("update", 3*time.Second) // longer than the first commit waits
+		b.disconnectAfter("update", 6*time.Second) // longer than the first commit waits
 		var o struct {
 			mongostore.Header
 			Total int    `json:"total"`

@@ -53,6 +53,7 @@ func (b *bundle) requirePaths(t *testing.T, paths []string) []mongostore.Timer {
 
 var pathTests = tests{
 	"LookAlikesAreDistinctAndRoundTrip": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		typed := "Fork" + lookAlike + "A"
 		o := b.create(t, "o-1", timerChanges(arm("Fork.A", 100.5), arm(typed, 200.5)))
 		require.Equal(t, []string{"o-1:Fork.A@100.5", "o-1:" + typed + "@200.5"}, timerNames(b.dueTimers(t, 300, 0)))
@@ -78,6 +79,7 @@ var pathTests = tests{
 	},
 
 	"OddPathsCanBeRearmedAndCancelled": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		o := b.create(t, "o-1")
 		var before []mongostore.TimerOp
 		for _, path := range oddPaths {
@@ -118,6 +120,7 @@ var pathTests = tests{
 	},
 
 	"RandomPathsRoundTrip": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		rnd := rand.New(rand.NewPCG(mongotest.Seed(t), 0))
 		alphabet := []string{".", lookAlike, escape, "%2E", "%", `\`, "~", "$", "a", "d", "e", "s", "z", "[", "]"}
 		for round := range 5 {

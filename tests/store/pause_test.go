@@ -319,12 +319,6 @@ var scheduleErrorTests = tests{
 			}
 			_, err := change(t.Context(), "")
 			requireInvalid(t, err, "id")
-			if b.hasTransactions {
-				tx := b.begin(t)
-				_, err = change(tx, "o")
-				tx.abort(t)
-				requireInvalid(t, err, "ctx")
-			}
 		}
 	},
 

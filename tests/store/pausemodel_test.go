@@ -16,6 +16,7 @@ import (
 
 var pauseModelTests = tests{
 	"HoldUnderRandomRemedies": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		m := &remedyModel{bundle: b, t: t, random: rand.New(rand.NewPCG(mongotest.Seed(t), 0)), undelivered: map[string]bool{}}
 		m.relay = newRelay(t, b.store, mongostore.RelayConfig{TimersPassBackoff: true, GiveUpAfter: -1, MaxAttempts: -1}, m.handle)
 		b.create(t, "o")

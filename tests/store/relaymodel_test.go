@@ -19,6 +19,7 @@ import (
 // discard and delete, timers are rearmed, and the counters are restored. No process crashes, so every entry
 // must succeed exactly once unless an operator has removed it.
 func testRelayModel(t *testing.T, b *bundle) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rnd := rand.New(rand.NewPCG(mongotest.Seed(t), 2))
 	m := &relayModel{bundle: b, t: t, rnd: rnd, ledger: map[string]*account{}, actionCounts: map[string]int{}}
 	var proxy *mongotest.Proxy
@@ -26,7 +27,7 @@ func testRelayModel(t *testing.T, b *bundle) {
 	proxy.OnRequest(mongotest.Always(mongotest.Delay(10*time.Millisecond), "update")) // lets acks share commands
 	r, err := m.relayStore.NewRelay(handleAll(m.handle), mongostore.RelayConfig{Workers: 1, MaxAttempts: -1})
 	require.NoError(t, err)
-	for range max(b.rounds(mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", 400)), 150) / 10 {
+	for range max(b.rounds(t, mongotest.EnvInt(t, "MONGOSTORE_TEST_STEPS", 400)), 150) / 10 {
 		for range 6 {
 			m.commit(m.anyID())
 		}

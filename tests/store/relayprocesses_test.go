@@ -165,7 +165,8 @@ var relayProcessTests = tests{
 	// MONGOSTORE_TEST_EXECUTIONS sets the number of executions; MONGOSTORE_TEST_SEED replays a run's kills
 	// and skews.
 	"LoseNothingWhenKilled": func(t *testing.T, b *bundle) {
-		executions := mongotest.EnvInt(t, "MONGOSTORE_TEST_EXECUTIONS", mongotest.Scale(80, 16))
+		mongotest.SkipIfShort(t, "sends many commands")
+		executions := mongotest.EnvInt(t, "MONGOSTORE_TEST_EXECUTIONS", 80)
 		kills := max(8, executions/20)
 		store := b.newStore(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
 		for _, id := range numberedIDs("x-", executions) {

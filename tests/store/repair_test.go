@@ -67,7 +67,7 @@ func (b *bundle) requireHealthy(t *testing.T, id string) {
 
 func checkRepairs(cases []damageCase) func(*testing.T, *bundle) {
 	return func(t *testing.T, b *bundle) {
-		for i, c := range cases {
+		for i, c := range mongotest.Sample(t, cases) {
 			id, path := fmt.Sprint("o-", i), c.unset
 			b.create(t, id, b.allChanges("ev-1"))
 			if path != "" {

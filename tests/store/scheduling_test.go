@@ -78,10 +78,12 @@ var schedulingTests = tests{
 	},
 
 	"BatchIsAnUpperBound": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		require.EqualValues(t, 3, b.largestClaim(t, 30, mongostore.RelayConfig{Workers: 8, Batch: 3}))
 	},
 
 	"BatchZeroGrowsForFastHandlers": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		require.Greater(t, b.largestClaim(t, 100, mongostore.RelayConfig{Workers: 8}), int64(16))
 	},
 
@@ -133,6 +135,7 @@ var schedulingTests = tests{
 	},
 
 	"ACrashInADeferredTimerDoesNotCountAgainstANewEvent": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "stores many entries")
 		o := b.create(t, "o", mongostore.Changes{Emits: emitN(1).Emits, Timers: []mongostore.TimerOp{arm("due", 1)}})
 		m, cfg := b.newCrashableStore(t), mongostore.RelayConfig{MaxAttempts: 1}
 		require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(ctx context.Context, e mongostore.Entry) (err error) {
@@ -156,6 +159,7 @@ var schedulingTests = tests{
 	},
 
 	"DamagedExecutionsDoNotEndADrain": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		damaged := numberedIDs("damaged-", 12)
 		b.enqueue(t, emitN(1), damaged...)
 		for _, id := range damaged {

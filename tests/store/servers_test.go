@@ -47,6 +47,7 @@ func TestSetupOnMongoDB9(t *testing.T) {
 
 func TestConnectReportsTheErrorOfAtlas(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for a timeout")
 	for message, isLogin := range map[string]bool{imitate.BadAuth: true, imitate.OverQuota: false, imitate.NotAllowed: false} {
 		t.Run(message, func(t *testing.T) {
 			t.Parallel()

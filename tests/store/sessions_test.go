@@ -38,6 +38,21 @@ var rejectedSessionTests = tests{
 		require.Equal(t, 1, b.count(t))
 	},
 
+	"OperatorCallsRejectATransaction": func(t *testing.T, b *bundle) {
+		b.create(t, "o", emit("x"))
+		e := b.onlyPendingEntry(t)
+		require.NoError(t, b.store.Bury(t.Context(), e, nil))
+		before, tx := b.doc(t, "o"), b.begin(t)
+		_, err := b.store.Discard(tx, e)
+		requireInvalid(t, err, "ctx")
+		for _, change := range scheduleChanges(b.store) {
+			_, err = change(tx, "o")
+			requireInvalid(t, err, "ctx")
+		}
+		tx.abort(t)
+		require.Equal(t, before, b.doc(t, "o"))
+	},
+
 	"CallsThatCannotJoinRejectATransaction": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("x"))
 		l := b.claimOnly(t)

@@ -17,7 +17,7 @@ var notBehindARouter = map[string]string{
 	"Access": "starts its own standalone servers",
 	"Conflict/UserUniqueIndexViolationIsNotConflict":             "a sharded collection takes no unique index without the shard key",
 	"ClientOptions/ClientTimeoutAppliesToFrozenServer":           "starts its own replica set",
-	"OutcomeOtherCalls/ClaimFailsWithoutMajorityAcknowledgement": "starts its own replica set",
+	"OutcomeReplicated/ClaimFailsWithoutMajorityAcknowledgement": "starts its own replica set",
 }
 
 func isLeftOut(testName string) bool {

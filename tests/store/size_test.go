@@ -16,12 +16,13 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // exerciseSize tests that exceeding the document size limit returns ErrTooLarge and leaves the execution
 // usable.
 func exerciseSize(t *testing.T, h *harness) {
-	run(t, withLongOpTimeout(h.withoutIndexes), sizeTests)
+	run(t, h.withoutIndexes, sizeTests)
 }
 
 const (
@@ -56,6 +57,7 @@ func digest(doc bson.Raw) string {
 
 var sizeTests = tests{
 	"FullDocumentAcceptsCommitsAfterAcks": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes megabytes")
 		o := newOrder("ord-1013")
 		o.Notes = []string{filler(mebibyte)}
 		b.commit(t, o, mongostore.Changes{})
@@ -117,6 +119,7 @@ var sizeTests = tests{
 	},
 
 	"OversizedFirstCommitWritesNothing": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes megabytes")
 		for id, ch := range map[string]mongostore.Changes{
 			"event": emit(filler(maxDocument)), "many events": emit(filler(6*mebibyte), filler(6*mebibyte), filler(6*mebibyte)),
 			"spawn": {Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("n", filler(maxDocument))}}}, "trace": {Trace: d("n", filler(maxDocument))},
@@ -130,6 +133,7 @@ var sizeTests = tests{
 	},
 
 	"LimitIsExactToTheByte": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes megabytes")
 		const some = 1000
 		for _, first := range []bool{true, false} {
 			sized := func(bytes int) *order {
@@ -158,6 +162,7 @@ var sizeTests = tests{
 	},
 
 	"DocumentTooFullForALeaseDoesNotBlockOthers": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "writes megabytes")
 		b.insert(t, d("_id", "full", "outbox", bson.A{d("seq", 1, "event", "1")}, "due_at", 1.0)) // has no field that could be removed to free space
 		for _, id := range []string{"a", "z"} {
 			b.create(t, id, emit("x"))

@@ -146,6 +146,7 @@ var stuckTests = tests{
 	},
 
 	"ListsOldestFirstAndEachOnce": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var want []string
 		for round := range 4 { // the executions of one round fail at the same time
 			ids := numberedIDs(fmt.Sprint(9-round, "-"), 7)
@@ -218,6 +219,7 @@ var stuckTests = tests{
 
 	// A relay of an earlier release neither clears stuck_at on success nor sets it on failure.
 	"WorksAlongsideRelaysOfEarlierReleases": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for _, id := range numberedIDs("o-", 150) {
 			b.create(t, id, emit("x"))
 		}
@@ -271,6 +273,7 @@ var stuckTests = tests{
 	},
 
 	"TakeoverAfterACrashIsLogged": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var log mongotest.LogBuffer
 		b.store = b.newStore(t, func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 		for _, id := range numberedIDs("o-", 30) {

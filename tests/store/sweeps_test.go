@@ -45,6 +45,7 @@ var sweepTests = tests{
 	},
 
 	"ReturnOldestFirstForAnyLimit": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		rnd := rand.New(rand.NewPCG(mongotest.Seed(t), 0))
 		loaded := map[string]*order{}
 		total := 0
@@ -184,6 +185,7 @@ var sweepTests = tests{
 	},
 
 	"DeliverEverythingDuringConcurrentCommits": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const writers, perWriter = 4, 40
 		var writing atomic.Int64
 		writing.Store(writers)

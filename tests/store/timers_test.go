@@ -57,6 +57,7 @@ var timerTests = tests{
 	},
 
 	"HaveMicrosecondPrecision": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		rnd := rand.New(rand.NewPCG(1, 2))
 		var ops []mongostore.TimerOp
 		want := map[string]time.Time{}
@@ -141,6 +142,7 @@ var timerTests = tests{
 	},
 
 	"StaleTimerAtIsRepairedAfterCancelOrDelete": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for i := range 30 {
 			o := b.create(t, fmt.Sprintf("o-%02d", i), timerChanges(arm("A", float64(i)), arm("B", 1000)))
 			b.commit(t, o, timerChanges(mongostore.TimerOp{Path: "A", Cancel: true}))
@@ -250,6 +252,7 @@ var timerTests = tests{
 	},
 
 	"RearmedTimerSurvivesConcurrentSweepers": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const rounds = 60
 		var done atomic.Bool
 		mongotest.Concurrently(3, func(i int) {

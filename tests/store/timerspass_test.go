@@ -275,6 +275,7 @@ var timersPassTests = tests{
 	},
 
 	"DamagedFieldsFailNoBatch": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		var ids []string
 		for _, field := range []string{"retry_at", "passed", "timer", "timer_was_last", "timer.until", "passed.retry_at", "passed.passed"} {
 			for i, value := range []any{"text", nil, nan, bson.A{d("until", 1)}, d("head", 1, "attempts", "x"), time.Now()} {

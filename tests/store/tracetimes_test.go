@@ -96,6 +96,7 @@ var traceTimeTests = tests{
 	},
 
 	"AreBounded": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for traceMax, slots := range map[int]int{3: 3, -1: 256} {
 			id := fmt.Sprint("o", traceMax)
 			store, o := b.newStore(t, func(c *mongostore.Config) { c.TraceMax = traceMax }), newOrder(id)

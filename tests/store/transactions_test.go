@@ -19,7 +19,10 @@ func exerciseTransactions(t *testing.T, h *harness) {
 	run(t, h.withBusinessCollection, transactionTests)
 	t.Run("Joined", func(t *testing.T) { t.Parallel(); run(t, h.withBusinessCollection, joiningTests) })
 	t.Run("Refused", func(t *testing.T) { t.Parallel(); run(t, h.withBusinessCollection, rejectedSessionTests) })
-	run(t, withDefaultClaimTimeout(h.withIndexes), lockedTests)
+	t.Run("Lossless", func(t *testing.T) { t.Parallel(); run(t, h.withoutIndexes, losslessInTransaction) })
+	t.Run("Wakeup", func(t *testing.T) { t.Parallel(); run(t, h.withIndexes, wakeupInTransactionTests) })
+	t.Run("Handover", func(t *testing.T) { t.Parallel(); run(t, h.withIndexes, handoverInTransactionTests) })
+	run(t, withDefaultTimeouts(h.withIndexes), lockedTests)
 }
 
 // withBusinessCollection is withoutIndexes for tests that call insertBusinessDoc. A transaction that writes to two

@@ -244,6 +244,7 @@ var updateTests = tests{
 	},
 
 	"ConcurrentUpdatesApplyEachEventOnce": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const workers, events = 6, 30
 		mongotest.Concurrently(workers, func(i int) {
 			for n := range events { // every worker receives every event

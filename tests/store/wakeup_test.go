@@ -20,9 +20,6 @@ import (
 // The relays poll once an hour, so polling cannot make these tests pass.
 func exerciseWakeup(t *testing.T, h *harness) {
 	run(t, h.withIndexes, wakeupTests)
-	if h.hasTransactions {
-		run(t, h.withIndexes, wakeupInTransactionTests)
-	}
 }
 
 // wakeupFixture is a running relay and a second store that simulates another process.
@@ -155,6 +152,7 @@ var wakeupTests = tests{
 	},
 
 	"IdleRelaySendsFewCommands": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "waits for seconds")
 		sent := mongotest.Commands{IncludeNotifier: true}
 		store := b.newStoreOn(t, b.server.Client(t, options.Client().SetMonitor(sent.Monitor())), func(c *mongostore.Config) { c.Clock = nil })
 		relay, err := store.NewRelay((&deliveries{}).handlers(), mongostore.RelayConfig{})

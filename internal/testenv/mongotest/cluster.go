@@ -38,9 +38,10 @@ type Node struct {
 }
 
 // Start starts a private cluster and waits until it accepts writes. It skips the test if servers come only
-// from Docker or a URI, because there is then no local mongod to kill.
+// from Docker or a URI, because there is then no local mongod to kill. The make targets run a test with several nodes alone.
 func Start(tb testing.TB, opts Options) *Cluster {
 	tb.Helper()
+	deferElections(tb, opts.Nodes)
 	binary := RequireMongod(tb)
 	if opts.Nodes == 0 {
 		opts.Nodes = 1

@@ -59,6 +59,20 @@ func Sharded(tb testing.TB) *Server {
 	return sharedServer(tb, mongod.ShardedServer)
 }
 
+// AnyServer returns a shared server for a test that works on every topology. That is the [Standalone], which is the
+// cheapest, unless [WantsSharded] or [WantsReplicaSet].
+func AnyServer(tb testing.TB) *Server {
+	tb.Helper()
+	switch {
+	case WantsSharded():
+		return Sharded(tb)
+	case WantsReplicaSet():
+		return ReplicaSet(tb)
+	default:
+		return Standalone(tb)
+	}
+}
+
 func sharedServer(tb testing.TB, topology mongod.Topology) *Server {
 	tb.Helper()
 	server, err := Shared(topology)
@@ -135,6 +149,9 @@ func (s *Server) Stop() {
 // URI returns the connection string.
 func (s *Server) URI() string { return s.uri }
 
+// IsOwned reports whether this process started the server, so that no other program knows it.
+func (s *Server) IsOwned() bool { return s.stop != nil }
+
 // IsSharded reports whether the URI leads to the routers of a sharded cluster.
 func (s *Server) IsSharded() bool { return s.sharded }
 
@@ -207,3 +224,6 @@ func (s *Server) sharedClient() (*mongo.Client, error) {
 // WantsSharded reports whether the store contract and the outbox suite must run on the [Sharded] cluster. That is
 // so if its URI is set in the environment, as make test/sharded does.
 func WantsSharded() bool { return os.Getenv(mongod.EnvShardedURI) != "" }
+
+// WantsReplicaSet reports whether the tests that work on every topology must use the [ReplicaSet], as under make test/race.
+func WantsReplicaSet() bool { return os.Getenv("MONGOSTORE_TEST_TOPOLOGY") == "replicaset" }

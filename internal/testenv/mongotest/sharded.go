@@ -38,6 +38,7 @@ var findShardedBinary = sync.OnceValues(func() (string, error) { return sources(
 // there is no local mongod, or no mongos beside it.
 func StartSharded(tb testing.TB, opts ShardedOptions) *ShardedCluster {
 	tb.Helper()
+	deferElections(tb, opts.Members)
 	RequireMongod(tb)
 	binary, err := findShardedBinary()
 	if err != nil {
