@@ -18,6 +18,9 @@ const (
 	EnvServer     = "MONGOSTORE_TEST_SERVER"      // comma-separated names of the allowed sources
 )
 
+// EnvStartLog names a file to which [Start] appends one line for each server, so that a budget can limit their number.
+const EnvStartLog = "MONGOSTORE_TEST_START_LOG"
+
 // Topology is the kind of MongoDB deployment that a test needs.
 type Topology string
 
@@ -31,7 +34,7 @@ const (
 // OpenOptions configures a server that is started for tests.
 type OpenOptions struct {
 	CacheGB float64 // WiredTiger cache size; defaults to 0.25
-	Memory  bool    // keep the data in memory if there is space, because tests mostly wait for journal writes
+	Memory  bool    // keep the data in memory if there is space, which makes journal writes cheap
 }
 
 // startTimeout limits the time to start a server, excluding any download.

@@ -71,7 +71,10 @@ func Start(ctx context.Context, cfg Config) (*Process, error) {
 		}
 		cfg.Binary = binary
 	}
-	var err error
+	err := logStart()
+	if err != nil {
+		return nil, err
+	}
 	for range maxStartAttempts {
 		var p *Process
 		p, err = startOnFreePort(ctx, cfg)
@@ -83,6 +86,19 @@ func Start(ctx context.Context, cfg Config) (*Process, error) {
 		}
 	}
 	return nil, fmt.Errorf("cannot start %s: %w", cfg.Binary, err)
+}
+
+func logStart() error {
+	path := os.Getenv(EnvStartLog)
+	if path == "" {
+		return nil
+	}
+	log, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil {
+		return fmt.Errorf("%s: %w", EnvStartLog, err)
+	}
+	_, err = fmt.Fprintln(log, os.Args[0])
+	return errors.Join(err, log.Close())
 }
 
 func startOnFreePort(ctx context.Context, cfg Config) (*Process, error) {

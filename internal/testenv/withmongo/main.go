@@ -1,13 +1,13 @@
 // Withmongo runs a command with temporary MongoDB servers.
 //
-//	go run ./internal/testenv/withmongo [-only standalone|replicaset|sharded] [-cache GB] [-memory] [-interactive] [--] command [argument...]
+//	go run ./internal/testenv/withmongo [-only standalone|replicaset|sharded] [flags] [--] command [argument...]
 //
 // It starts a standalone and a single-node replica set from the first source that package mongotest finds,
 // passes their URIs in MONGOSTORE_TEST_URI and MONGOSTORE_TEST_RS_URI, and stops them when the command exits.
 // With -only sharded it starts a sharded cluster instead, and passes MONGOSTORE_TEST_SHARDED_URI.
 //
-// It exits with the command's exit code. Signals are forwarded to the command and, without -interactive, to its
-// descendants. If withmongo is killed, the servers and the command are killed too.
+// It exits with the command's exit code, or with 1 if the command exceeds the -budget. Signals are forwarded to the command
+// and, without -interactive, to its descendants. If withmongo is killed, the servers and the command are killed too.
 package main
 
 import (
@@ -41,6 +41,7 @@ func run() int {
 	cacheGB := flag.Float64("cache", 1, "WiredTiger cache size of each server in GB; must be large enough for the tests' 16 MiB documents")
 	memory := flag.Bool("memory", false, "keep the data in memory if there is space, which is faster; the data survives a server crash but not a reboot")
 	interactive := flag.Bool("interactive", false, "let the command read the terminal; signals are then not forwarded to its descendants")
+	budget := flag.String("budget", "", "print the command's use of servers, and fail if it exceeds the counts in this file")
 	flag.Usage = usage
 	flag.Parse()
 	servers := map[string][]*server{
@@ -60,12 +61,22 @@ func run() int {
 	if code := startServers(wanted, mongod.OpenOptions{CacheGB: *cacheGB, Memory: *memory}, signals); code != 0 {
 		return code
 	}
-	return runCommand(flag.Args(), commandEnv(wanted), *interactive, signals)
+	command := func(env ...string) int {
+		return runCommand(flag.Args(), append(commandEnv(wanted), env...), *interactive, signals)
+	}
+	if *budget == "" {
+		return command()
+	}
+	code, err := runWithinBudget(*budget, wanted, command)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "mongostore:", err)
+		return 1
+	}
+	return code
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr,
-		"usage: withmongo [-only standalone|replicaset|sharded] [-cache GB] [-memory] [-interactive] [--] command [argument...]")
+	fmt.Fprintln(os.Stderr, "usage: withmongo [-only standalone|replicaset|sharded] [flags] [--] command [argument...]")
 	flag.PrintDefaults()
 }
 
