@@ -1,11 +1,13 @@
 # `make` lists the targets. Variables, as in `make test PKGS=./outbox`:
-#   PKGS       packages to test                      (default: all)
+#   PKGS       packages to test, except in test/large (default: those of the target)
 #   TESTFLAGS  extra flags for go test               (e.g. '-run Commit -count 3')
 #   SKIPS      file listing the tests that may skip  (default: any test may)
 #   FUZZTIME   duration of each fuzz target          (default: 10s)
 #   DURATION   duration of each fault scenario       (default: 10s)
 #   RUNS       runs of test/faults/flow and /limits  (default: 10000)
-#   TOPOLOGY   their server: standalone or sharded   (default: replicaset)
+#   TOPOLOGY   the server of test/race, /all, /core and /faults/flow and /limits:
+#              standalone, or for faults sharded     (default: replicaset)
+#   COVER      1 makes test and test/large record coverage for cover/check
 #   COVERAGE   statement coverage that cover needs   (default: 90)
 #   ARGS       arguments for a demo                  (e.g. '-orders 100 -kills 2')
 # See tests/README.md#test-servers for how the tests and demos choose a MongoDB server.
@@ -16,7 +18,6 @@ DURATION  ?= 10s
 RUNS      ?= 10000
 TOPOLOGY  ?= replicaset
 COVERAGE  ?= 90
-COVERFILE ?= cover.out
 
 ifeq ($(shell command -v $(GO) 2>/dev/null),)
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
@@ -24,8 +25,12 @@ $(error Go not found: install Go 1.25 or newer from https://go.dev/dl, or set GO
 endif
 endif
 
+# Debug information takes a sixth of the time that compiling this module needs. Stack traces and profiles work without it.
+NO_DWARF = -gcflags=github.com/execstore/mongostore/...=-dwarf=false
+export GOFLAGS := $(NO_DWARF) $(filter-out $(NO_DWARF),$(shell $(GO) env GOFLAGS 2>/dev/null))
+
 # Tools are built because `go run` adds a line to error output and hides exit codes.
-TOOLS     = $(GO) build -o .bin/ ./internal/testenv/withmongo
+TOOLS     = $(GO) build -o .bin/ ./internal/testenv/withmongo ./scripts/rerun
 WITHMONGO = .bin/withmongo
 FAULTS    = $(CURDIR)/.bin/faults.jsonl
 TEST      = env GO='$(GO)' SKIPS='$(abspath $(SKIPS))' '$(CURDIR)/scripts/test'
@@ -39,19 +44,37 @@ LINE_LIMIT_SINCE = d315a74
 # The race detector needs cgo (a C compiler) and one of these architectures.
 RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm64 ppc64le s390x,$(shell $(GO) env GOARCH))),-race)
 
-# Tests spend about half their time waiting for servers, so run more of them than there are cores. Under the race
-# detector they wait less.
-PARALLEL      = $$(( 4 + $$(getconf _NPROCESSORS_ONLN) ))
-PARALLEL_RACE = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
+# The number of tests that one package runs at once. It is the same on every machine, because each running test needs its own
+# database, and tests/budget counts those.
+PARALLEL = 6
 
-# The number of test programs that run at once. The extra ones use the time in which others only wait for a timeout.
+# The number of packages that run at once. The tests are limited by the CPU, so two extra packages suffice to keep the cores busy.
 PROGRAMS = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
 
-# The slowest packages start first, so that none is left running alone at the end.
-ALL_PKGS = $$($(GO) list -e ./tests/store ./outbox ./flow ./... | grep -v /tests/sharded)
+# The slowest packages start first, so that none is left running alone at the end. tests/faults and tests/sharded have their own targets.
+list_packages = $$($(GO) list -e ./flow ./tests/store ./outbox ./cmd/mongostore ./monitor ./... | grep -Ev '/tests/(faults|sharded)$$' | grep -E $(1))
+OTHER_PATTERN = '/(examples|scripts|internal/testenv|tests/(compat|docs|flowmodel|interop|mutation|scripts))(/|$$)'
+QUICK_PKGS    = $(call list_packages,-v $(OTHER_PATTERN))
+OTHER_PKGS    = $(call list_packages,$(OTHER_PATTERN))
+ALL_PKGS      = $(call list_packages,.)
+
+# The packages that implement the concurrent parts of the stores and of flow. test/all checks the others too.
+RACE_PKGS = ./flow ./tests/store ./outbox . $(addprefix ./internal/,runner batch notify limits sequence readahead)
+
+# $(call rerun,PREFIX,EARLIER,NAME,FLAGS) runs the tests that logged PREFIX in the run EARLIER.
+rerun = .bin/rerun $(1) .bin/$(2).json .bin/$(3).json $(TEST) $(3) $(4)
+
+# A command that begins with DEFER_ELECTIONS skips the tests with several replica set members, and $(call run_elections,NAME,FLAGS)
+# then runs those of the run NAME one at a time.
+DEFER_ELECTIONS = env MONGOSTORE_TEST_DEFER_ELECTIONS=1
+run_elections   = $(call rerun,elections:,$(1),$(1)-elections,-p 1 -parallel 1 $(2))
+
+# $(call cover_flags,NAME) records the coverage of the run NAME.
+cover_flags = $(if $(COVER),-coverpkg=$(COVERED) -coverprofile=.bin/$(1).out)
+COVERED     = .,./outbox,./flow
 
 # The part of test/sharded that CI runs: contract topics and other tests whose commands differ most behind a router.
-SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|Targeting
+SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|OutcomeReplicated|Targeting
 SHARDED_FLOW     = TestWorkflowContinuesOnAnotherEngine|TestLostReply.*|TestRetention.*|TestLimitOrdersRuns.*|TestLimitHolds.*
 SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestTakeover|TestTransactionalHandlers
 
@@ -61,7 +84,7 @@ ROLE_SKIPS_DOCTOR  = TestDoctorReportsProblems/(different_keys|collation|not_cap
 ROLE_SKIPS_FLOW    = TestTransactionKeepsOnlyWrites|TestDatabaseErrorIsNeverReturned|TestEncryptingCodecLeaves|TestChildRunsInItsOwnQueue|TestMissingRunIsNotFound
 
 # The tests of test/driver: those that depend most on the driver's errors, sessions, timeouts and unexported fields.
-DRIVER_CONTRACT = Commit|Conflict|Load|Claims|Transactions|Outcome
+DRIVER_CONTRACT = Commit|Conflict|Load|Claims|Transactions|Outcome|OutcomeReplicated
 DRIVER_TESTS    = TestAppend|TestTransactionalHandlers|TestWorkflowContinuesOnAnotherEngine|TestLostReply.*
 
 # The tests of test/core: those whose commands, query plans or server errors can differ between MongoDB versions.
@@ -71,13 +94,14 @@ CORE_OUTBOX   = ^(TestAppend|TestClaim|TestFinish|TestTransaction|TestTransactio
 CORE_FLOW     = TestCheckpointQueryCost|TestLimitQueryCost|TestTransactionKeepsOnly|TestSignalsBeforeDuring|TestWaitTimesOut|TestChildOutlives
 CORE_RUNS     = AtABoundedCost|TestTallyCounts|TestSchedulesReport
 
-# Non-empty if PKGS or -run selects a subset of the tests; the other modules are then skipped.
-NARROWED = $(PKGS)$(filter -run%,$(TESTFLAGS))
+# Non-empty if PKGS or TESTFLAGS changes which tests run. The budget and the other modules are then skipped.
+NARROWED = $(PKGS)$(filter -run% -skip% -short% -count%,$(TESTFLAGS))
 
 # Benchmarks use local mongod processes, even if Docker is available.
 bench bench/peers bench/peers/members bench/peers/slow: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
 
 .DEFAULT_GOAL := help
+.NOTPARALLEL: # test/large reads the results of test, and every suite fills all cores
 .PHONY: help
 help: ## list the targets
 	@grep -hE '^[a-z/-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  make %-12s %s\n", $$1, $$2 }'
@@ -118,23 +142,48 @@ shell: ## open a shell with a temporary standalone server and replica set
 		export MONGOSTORE_URI="$$MONGOSTORE_TEST_RS_URI"; exec $${SHELL:-sh}'
 
 .PHONY: test
-test: ## run the quick suite: every package, and each contract topic once
-	@echo "mongostore: running the quick suite, which skips the slowest tests; the first result takes a minute or more"
+test: ## run the quick suite: the library, the command and the monitor, without their large tests
+	@echo "mongostore: running the quick suite; the first result takes a minute or more"
 	@$(TOOLS)
-	@$(WITHMONGO) -memory -- $(TEST) quick -short -timeout 20m -p $(PROGRAMS) -parallel $(PARALLEL) $(COVERFLAGS) $(TESTFLAGS) $(or $(PKGS),$(ALL_PKGS))
-	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel RACE=)
+	@$(WITHMONGO) -memory -budget $(if $(NARROWED),/dev/null,tests/budget) -- $(TEST) quick -short -timeout 20m \
+		-p $(PROGRAMS) -parallel $(PARALLEL) $(call cover_flags,quick) $(TESTFLAGS) $(or $(PKGS),$(QUICK_PKGS))
+	@$(if $(NARROWED),,cp .bin/quick.json .bin/quick-complete.json)
+
+.PHONY: test/large
+test/large: .bin/quick-complete.json ## run all tests that the last complete make test skipped or ran at a smaller size
+	@$(TOOLS)
+	@$(WITHMONGO) -memory -- $(DEFER_ELECTIONS) \
+		$(call rerun,-short:,quick-complete,large,-timeout 30m -p $(PROGRAMS) -parallel $(PARALLEL) $(call cover_flags,large) $(TESTFLAGS))
+	@$(WITHMONGO) -memory -- $(call run_elections,large,$(TESTFLAGS))
+
+.bin/quick-complete.json:
+	@$(MAKE) --no-print-directory test PKGS= TESTFLAGS=
+
+.PHONY: test/other
+test/other: ## run the model test, and test the examples, the docs, earlier releases, harel and the test tools; needs Python and the git history
+	@$(TOOLS)
+	@$(WITHMONGO) -memory -- $(DEFER_ELECTIONS) $(TEST) other -timeout 30m -p $(PROGRAMS) -parallel 4 $(TESTFLAGS) $(or $(PKGS),$(OTHER_PKGS))
+	@$(call run_elections,other,$(TESTFLAGS))
+
+.PHONY: test/race
+test/race: ## run the quick tests of the concurrent packages under the race detector, on a replica set; needs a C compiler
+	@$(TOOLS)
+	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(TEST) race -race -short -timeout 30m -parallel 4 $(TESTFLAGS) $(or $(PKGS),$(RACE_PKGS))
 
 .PHONY: test/all
-test/all: ## run the full suite under the race detector; needs Python, and Chromium for the browser tests
+test/all: ## repeat test, test/large, /other, /otel and /browser under the race detector, on a replica set
 	@echo "mongostore: building the full suite (the first build takes minutes), $(if $(RACE),with,without) -race"
 	@$(TOOLS)
-	@$(WITHMONGO) -memory -- $(TEST) all -timeout 40m -parallel $(PARALLEL_RACE) $(RACE) $(TESTFLAGS) $(or $(PKGS),$$(printf '%s\n' $(ALL_PKGS) | grep -v /tests/faults))
-	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser)
+	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(DEFER_ELECTIONS) \
+		$(TEST) all -timeout 40m -parallel 4 $(RACE) $(TESTFLAGS) $(or $(PKGS),$(ALL_PKGS))
+	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(call run_elections,all,$(RACE) $(TESTFLAGS))
+	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser TESTFLAGS='$(RACE) $(TESTFLAGS)')
 
 .PHONY: test/core
 test/core: ## run the tests of the stores and flow that depend most on the server's version; CI runs them on MongoDB 8
 	@$(TOOLS)
-	@$(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) -run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|$(CORE_RUNS)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
+	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) \
+		-run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|$(CORE_RUNS)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
 		$(TESTFLAGS) ./tests/store ./outbox ./flow ./tests/commands ./internal/mongox ./internal/runquery
 
 .PHONY: test/sharded test/sharded/quick
@@ -144,23 +193,20 @@ test/sharded: ## run the store contract, the outbox and flow suites and the test
 	@$(TOOLS)
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-contract -timeout 30m -parallel 6 -run TestContract $(TESTFLAGS) ./tests/store
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -p 1 -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox ./flow ./internal/runquery
-	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded -p 1 -timeout 30m -parallel 4 $(TESTFLAGS) ./tests/sharded ./examples/orders
+	@$(WITHMONGO) -only sharded -memory -- $(DEFER_ELECTIONS) $(TEST) sharded -p 1 -timeout 30m -parallel 4 $(TESTFLAGS) ./tests/sharded ./examples/orders
+	@$(call run_elections,sharded,$(TESTFLAGS))
 
 test/sharded/quick: ## run the part of test/sharded that CI runs
 	@$(TOOLS)
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX)|$(SHARDED_FLOW))$$' ./tests/store ./outbox ./flow
-	@$(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
-
-.PHONY: test/large
-test/large: ## run the tests of workflows with the largest values and long histories, which are too slow for the race detector
-	@$(TOOLS)
-	@$(WITHMONGO) -only replicaset -memory -- $(TEST) large -timeout 20m -parallel 2 -run 'Largest|TestTraffic|TestOpTimeoutApplies|TestPackedRun' $(TESTFLAGS) ./flow ./monitor
+	@$(DEFER_ELECTIONS) $(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
+	@$(call run_elections,sharded,-short)
 
 .PHONY: test/otel
 test/otel: ## test the otelmongostore module
 	@echo "mongostore: testing the module otelmongostore"
 	@$(TOOLS)
-	@cd otelmongostore && ../$(WITHMONGO) -only replicaset -memory -- $(TEST) otel $(RACE) $(TESTFLAGS) ./...
+	@cd otelmongostore && ../$(WITHMONGO) -only replicaset -memory -- $(TEST) otel $(TESTFLAGS) ./...
 
 .PHONY: test/alerts
 test/alerts: ## test the Prometheus rules of otelmongostore; needs promtool
@@ -169,11 +215,12 @@ test/alerts: ## test the Prometheus rules of otelmongostore; needs promtool
 .PHONY: test/browser
 test/browser: ## test the monitor and the agent example's page in Chromium
 	@echo "mongostore: testing the module tests/browser"
-	@cd tests/browser && $(TEST) browser $(RACE) $(TESTFLAGS) ./...
+	@cd tests/browser && $(TEST) browser $(TESTFLAGS) ./...
 
 .PHONY: test/bench
 test/bench: ## test the benchmark's code, and that the published figures match its results
 	@$(GO) -C bench test -count 1 ./... # the test cache would miss changes to the pages, which are outside the module
+	@$(GO) -C bench/peers test -count 1 ./...
 
 .PHONY: test/install
 test/install: ## install the library, the command and otelmongostore from the last commit as a user would, and run them
@@ -197,10 +244,13 @@ test/slowest: ## list the 20 slowest tests of the last quick suite
 	@$(GO) -C tools tool gotestsum tool slowest --num 20 --jsonfile ../.bin/quick.json
 
 .PHONY: test/faults
+test/faults: FAULT_ENV = MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS)
+test/faults: FAULT_TIMEOUT = -timeout $(if $(filter 10s,$(DURATION)),20m,8h)
 test/faults: ## inject server, network and process faults for DURATION, and check that nothing is lost
 	@echo "mongostore: building the fault suite"
-	@rm -f $(FAULTS)
-	@MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS) $(TEST) faults $(if $(filter 10s,$(DURATION)),-parallel 4 -timeout 20m,-parallel 2 -timeout 8h) $(TESTFLAGS) ./tests/faults
+	@$(TOOLS) && rm -f $(FAULTS)
+	@$(FAULT_ENV) $(DEFER_ELECTIONS) $(TEST) faults $(FAULT_TIMEOUT) -parallel $(if $(filter 10s,$(DURATION)),4,2) $(TESTFLAGS) ./tests/faults
+	@$(FAULT_ENV) $(call run_elections,faults,$(FAULT_TIMEOUT) $(TESTFLAGS))
 
 .PHONY: test/faults/sharded
 test/faults/sharded: REPORT = $(CURDIR)/.bin/faults-sharded-$(or $(MONGOSTORE_TEST_VERSION),default).jsonl
@@ -222,14 +272,15 @@ test/faults/limits: ## execute RUNS workflows with tickets while killing workers
 	@MONGOSTORE_TEST_LIMITS_RUNS=$(RUNS) MONGOSTORE_TEST_FLOW_TOPOLOGY=$(TOPOLOGY) MONGOSTORE_TEST_REPORT=$(REPORT) $(GO) test -count 1 -v -timeout 8h -run '^TestLimitsSurviveKills$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: test/kills
-test/kills: ## run the tests of test/all that kill relay and bus processes, and record their results
+test/kills: ## run the tests that kill relay and bus processes, and record their results
 	@mkdir -p .bin
-	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -count 1 -timeout 30m -run 'TestContract/ReplicaSet$$/RelayProcesses/LoseNothingWhenKilled|TestBusProcessesThatAreKilled' ./tests/store ./outbox
+	@MONGOSTORE_TEST_TOPOLOGY=replicaset MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -count 1 -timeout 30m \
+		-run 'TestContract/ReplicaSet$$/RelayProcesses/LoseNothingWhenKilled|TestBusProcessesThatAreKilled' ./tests/store ./outbox
 
 .PHONY: test/mutants
 test/mutants: ## inject bugs one at a time, and check that a test detects each
-	@mkdir -p .bin
-	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -tags mutants -count 1 -v -timeout 30m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
+	@$(TOOLS)
+	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(WITHMONGO) -memory -- $(GO) test -tags mutants -count 1 -v -timeout 60m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: reliability
 reliability: ## regenerate the tables in docs/reliability.md and tests/README.md for which test/faults*, test/kills and test/mutants left results
@@ -237,16 +288,19 @@ reliability: ## regenerate the tables in docs/reliability.md and tests/README.md
 
 .PHONY: test/long
 test/long: ## run test/all, test/faults, test/mutants and fuzz at full length (takes hours)
-	@MONGOSTORE_TEST_WRITERS=64 MONGOSTORE_TEST_COMMITS=10000 MONGOSTORE_TEST_EXECUTIONS=2000 MONGOSTORE_TEST_STEPS=4000 MONGOSTORE_TEST_DURATION=5m $(MAKE) --no-print-directory test/all
+	@MONGOSTORE_TEST_WRITERS=64 MONGOSTORE_TEST_COMMITS=10000 MONGOSTORE_TEST_EXECUTIONS=2000 MONGOSTORE_TEST_STEPS=4000 MONGOSTORE_TEST_DURATION=5m \
+		sh -c '$(MAKE) --no-print-directory test/all && $(MAKE) --no-print-directory test/all TOPOLOGY=standalone PKGS=./tests/store'
 	@$(WITHMONGO) -only replicaset -- $(GO) test -count 1 -v $(RACE) -tags mutants -run TestPropertyTestDetectsMutants ./outbox
 	@$(MAKE) --no-print-directory test/faults DURATION=10m TESTFLAGS='$(TESTFLAGS) $(RACE)'
 	@$(MAKE) --no-print-directory test/mutants
 	@$(MAKE) --no-print-directory fuzz FUZZTIME=1m
 
-.PHONY: cover
-cover: ## run make test, and fail if coverage of the root package, outbox or flow is below COVERAGE percent
-	@$(MAKE) --no-print-directory test COVERFLAGS='-coverpkg=.,./outbox,./flow -coverprofile=$(COVERFILE)'
-	@scripts/check-coverage $(COVERFILE) $(COVERAGE)
+.PHONY: cover cover/check
+cover: ## run test and test/large, and fail if coverage of the root package, outbox or flow is below COVERAGE percent
+	@$(MAKE) --no-print-directory test test/large cover/check COVER=1
+
+cover/check:
+	@scripts/check-coverage $(COVERAGE) .bin/quick.out .bin/large.out
 
 .PHONY: fuzz
 fuzz: ## fuzz each target for FUZZTIME
@@ -303,5 +357,5 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 		$(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) --enable-only lll --new-from-rev $(LINE_LIMIT_SINCE) ./...) || exit; done
 
 .PHONY: verify
-verify: fmt/check vet lint cover test/all test/large test/install test/driver test/sharded/quick test/faults test/bench demo demo/agent ## run the CI checks on one MongoDB version, without Docker or promtool
+verify: fmt/check vet lint cover test/other test/otel test/browser test/race test/install test/driver test/sharded/quick test/faults test/bench demo demo/agent ## run the CI checks on one MongoDB version, without Docker or promtool
 	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench

@@ -1,4 +1,4 @@
-# Reads go test -json events and prints each test that was skipped for a reason other than -short.
+# Reads go test -json events and prints each skipped test, except those that scripts/rerun runs later.
 # Fails if no test ran, or if the variable skips names a file that does not list such a test.
 BEGIN {
 	while (skips != "" && (got = (getline < skips)) > 0) allowed[$1] = 1
@@ -14,6 +14,7 @@ match($0, /"Output":" +[^ ]+\.go:[0-9]+: /) {
 	reason[test] = substr($0, RSTART + RLENGTH)
 	sub(/\\n".*/, "", reason[test])
 }
+/"Action":"skip"/ && reason[test] ~ /^elections: / { ran++; next }
 /"Action":"skip"/ && reason[test] !~ /^-short: / {
 	ran++
 	print "skipped: " test ": " reason[test]
@@ -23,6 +24,6 @@ match($0, /"Output":" +[^ ]+\.go:[0-9]+: /) {
 	}
 }
 END {
-	if (!ran) print "FAIL: no test ran; use make test/all for tests that -short skips"
+	if (!ran) print "FAIL: no test ran; add TESTFLAGS=-short=false for tests that -short skips"
 	exit failed || !ran
 }

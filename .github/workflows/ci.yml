@@ -6,8 +6,12 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 5 * * 1" # only for govulncheck, whose findings change without a commit
+    - cron: "17 5 * * 1" # for .ci/run full, and for govulncheck, whose findings change without a commit
   workflow_dispatch:
+    inputs:
+      full:
+        description: Run .ci/run full
+        type: boolean
 
 permissions:
   contents: read
@@ -18,9 +22,8 @@ concurrency:
 
 jobs:
   ci:
-    if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ (github.event_name == 'schedule' || inputs.full) && 180 || 60 }}
     # .ci/run needs Debian and root, because it installs Chromium and Docker with apt-get. Debian 12 has Python 3.11.
     container:
       image: golang:1.26-bookworm # bench/peers needs Go 1.26
@@ -41,7 +44,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3 # .ci/run installs MongoDB with it
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ (github.event_name == 'schedule' || inputs.full) && 'full' || '' }}
 
   # This check is not part of .ci/run, because it needs the vulnerability database at vuln.go.dev.
   govulncheck:

@@ -140,7 +140,8 @@ func goCommand(t *testing.T, dir string, server *mongotest.Server, args ...strin
 
 // goEnv returns the environment of a go command in a reader's module. GOGC makes the compiler and the linker faster.
 func goEnv(server *mongotest.Server) []string {
-	return append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod", "GOGC=400", mongod.EnvURI+"="+server.URI())
+	flags := os.Getenv("GOFLAGS") + " -mod=mod" // with other compiler flags, make test/driver would compile the library again
+	return append(os.Environ(), "GOWORK=off", "GOFLAGS="+flags, "GOGC=400", mongod.EnvURI+"="+server.URI())
 }
 
 // output runs a program and returns what it prints. A program that runs until SIGTERM gets the signal

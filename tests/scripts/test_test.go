@@ -2,15 +2,16 @@
 package scripts_test
 
 import (
+	"go/build"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime/debug"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -18,9 +19,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // runSample runs scripts/test on the package in testdata.
 func runSample(t *testing.T, allowedSkips string, args ...string) (output string, passed bool) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("-short: the test compiles other tests")
-	}
+	mongotest.SkipIfShort(t, "compiles other tests")
 	skips, name := filepath.Join(t.TempDir(), "skips"), "sample-"+filepath.Base(t.Name())
 	require.NoError(t, os.WriteFile(skips, []byte(allowedSkips), 0o600))
 	cmd := exec.CommandContext(t.Context(), "../../scripts/test", append([]string{name, "./testdata"}, args...)...)
@@ -42,6 +41,7 @@ func TestScriptExitStatusAndOutput(t *testing.T) {
 		"AllowedSkip":   {"Pass|Skip", "TestSkip # a comment", "skipped: TestSkip: no browser\n", true},
 		"ForbiddenSkip": {"Pass|Skip", "", "does not allow", false},
 		"ShortSkip":     {"Pass|Short", "", "1 skipped", true},
+		"DeferredSkip":  {"Pass|Elections", "", "1 skipped", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -54,8 +54,8 @@ func TestScriptExitStatusAndOutput(t *testing.T) {
 
 func TestDataRacePrintsStack(t *testing.T) {
 	t.Parallel()
-	if info, _ := debug.ReadBuildInfo(); !testing.Short() && !slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		t.Skip("the test needs -race")
+	if !build.Default.CgoEnabled {
+		t.Skip("the race detector needs cgo")
 	}
 	output, passed := runSample(t, "", "-race", "-run", "RaceInAChild")
 	require.False(t, passed, output)
@@ -64,9 +64,11 @@ func TestDataRacePrintsStack(t *testing.T) {
 
 func TestCoverageIsCheckedForEachPackage(t *testing.T) {
 	t.Parallel()
-	profile := filepath.Join(t.TempDir(), "cover.out")
+	first, second := filepath.Join(t.TempDir(), "first.out"), filepath.Join(t.TempDir(), "second.out")
 	const blocks = "mode: set\nm/a.go:1.1,2.1 96 1\nm/a.go:1.1,2.1 96 0\nm/b/b.go:1.1,2.1 3 1\nm/b/b.go:3.1,4.1 1 0\n"
-	require.NoError(t, os.WriteFile(profile, []byte(blocks), 0o600))
-	require.NoError(t, exec.Command("../../scripts/check-coverage", profile, "75").Run())
-	require.Error(t, exec.Command("../../scripts/check-coverage", profile, "76").Run())
+	require.NoError(t, os.WriteFile(first, []byte(blocks), 0o600))
+	require.NoError(t, os.WriteFile(second, []byte("mode: set\nm/b/b.go:1.1,2.1 3 0\nm/b/b.go:3.1,4.1 1 1\n"), 0o600))
+	require.NoError(t, exec.Command("../../scripts/check-coverage", "75", first).Run())
+	require.Error(t, exec.Command("../../scripts/check-coverage", "76", first).Run())
+	require.NoError(t, exec.Command("../../scripts/check-coverage", "100", first, second).Run(), "the profiles add up")
 }

@@ -12,6 +12,8 @@ func TestFail(t *testing.T)  { t.Error("wrong total") }
 func TestSkip(t *testing.T)  { t.Skip("no browser") }
 func TestShort(t *testing.T) { t.Skip("-short: the test is slow") }
 
+func TestElections(t *testing.T) { t.Skip("elections: the test runs alone") }
+
 func TestPanic(*testing.T) {
 	go func() { panic("in the background") }()
 	select {}
