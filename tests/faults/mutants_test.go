@@ -4,8 +4,8 @@ package faults_test
 
 import (
 	"context"
-	"errors"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -59,7 +59,7 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"flow: an activation does not recheck its run after reading the checkpoints", "tests/flowmodel", modelTest},
 	{"flow: a cancelled run executes its first step", "tests/flowmodel", modelTest},
 	{"flow: a call that a deploy has added is cancelled before a stored result", "tests/flowmodel", modelTest},
-	{"flow: a resumed parent misses the result of a child", "tests/flowmodel", modelTest},
+	{"flow: a resumed parent misses the result of a child", "flow", "TestResumedParentGetsTheResultOfAChildThatFinishedMeanwhile"},
 	{"flow: Resume refuses a parent whose child has failed", "tests/flowmodel", modelTest},
 	{"flow: a shutdown discards a permanent error", "tests/flowmodel", modelTest},
 	{"flow: a signal that does not decode blocks its run", "tests/flowmodel", modelTest},
@@ -70,8 +70,8 @@ const propertyTest, modelTest = "TestPropertyOrderAndNothingLost", "TestModel"
 
 const handoverTests = "TestContract/Standalone/Handover/"
 
-// mutantTimeout is how long a test has to catch a mutant.
-const mutantTimeout = time.Minute
+// mutantTimeout ends a test that a mutant makes hang. The mutant then counts as not caught.
+const mutantTimeout = 5 * time.Minute
 
 // mutantRecord is the report line for one mutant.
 type mutantRecord struct {
@@ -88,35 +88,19 @@ var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misrep
 // comparison, but not the unexpected error or the timeout that a problem with the machine would cause.
 var failedAssertion = regexp.MustCompile(`Error:\s+(Not equal|Should |Expected error with|An error is expected|.* should have \d+ item)`)
 
-// TestMutants checks that each injected bug is caught in time, and that the same tests find no violation in
-// the unmodified code.
+// TestMutants checks that each injected bug is caught, and that the same tests find no violation in the unmodified code.
 func TestMutants(t *testing.T) {
-	controls := map[string]bool{}
-	for _, m := range mutants {
-		if controls[m.test] {
-			continue
-		}
-		controls[m.test] = true
-		t.Run("no mutant in "+m.pkg+": "+m.test, func(t *testing.T) {
-			out, _, err := runMutant(t, m.pkg, m.test, "", "5s")
-			require.NotRegexp(t, caught, out)
-			if m.test != propertyTest { // the outbox suite checks this test's other assertions
-				require.NoError(t, err, "%s", out)
-				require.Contains(t, out, "--- PASS: ")
-			}
-		})
-	}
+	t.Run("no mutant", testUnmodifiedCode)
 	for _, m := range mutants {
 		t.Run(m.rule, func(t *testing.T) {
-			length, symptom := "5s", caught
+			symptom := caught
 			if m.pkg == "flow" || strings.HasPrefix(m.test, handoverTests) {
 				symptom = failedAssertion
 			}
-			if m.test == propertyTest {
-				length = mutantTimeout.String() // the test stops at the first violation
-			}
-			out, took, err := runMutant(t, m.pkg, m.test, m.rule, length)
-			b := mutantRecord{Mutant: m.rule, Test: m.test, Seconds: took.Seconds(), Caught: err != nil && symptom.MatchString(out)}
+			tests := mutation.Build(t, m.pkg, m.rule)
+			began := time.Now()
+			out, err := runAsInCI(t, tests, m.test)
+			b := mutantRecord{Mutant: m.rule, Test: m.test, Seconds: time.Since(began).Seconds(), Caught: err != nil && symptom.MatchString(out)}
 			mongotest.Report(t, b)
 			t.Logf("mutant %q: caught %t by %s in %.1f s", b.Mutant, b.Caught, b.Test, b.Seconds)
 			if assert.True(t, b.Caught, "%v: %s", err, out) {
@@ -126,20 +110,32 @@ func TestMutants(t *testing.T) {
 	}
 }
 
-// runMutant builds pkg with the given rule broken (none if rule is empty) and runs one test in a subprocess.
-func runMutant(t *testing.T, pkg, test, rule, length string) (out string, took time.Duration, err error) {
+func testUnmodifiedCode(t *testing.T) {
+	testsByPackage := map[string][]string{}
+	for _, m := range mutants {
+		if !slices.Contains(testsByPackage[m.pkg], m.test) {
+			testsByPackage[m.pkg] = append(testsByPackage[m.pkg], m.test)
+		}
+	}
+	for pkg, names := range testsByPackage {
+		t.Run(pkg, func(t *testing.T) {
+			tests := mutation.Build(t, pkg, "")
+			for _, name := range names {
+				out, err := runAsInCI(t, tests, name)
+				require.NotRegexp(t, caught, out)
+				require.NoError(t, err, "%s", out)
+				require.Contains(t, out, "--- PASS: "+name+" ")
+			}
+		})
+	}
+}
+
+// runAsInCI runs one test in a subprocess, at the size and on the topology that .ci/run uses. A mutant that only a larger
+// test catches would prove nothing about CI.
+func runAsInCI(t *testing.T, tests mutation.Tests, name string) (out string, err error) {
 	t.Helper()
-	tests := mutation.Build(t, pkg, rule, "mutants")
-	ctx, cancel := context.WithTimeout(t.Context(), mutantTimeout+30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), mutantTimeout)
 	defer cancel()
-	env := []string{mongotest.EnvReport + "=", "MONGOSTORE_TEST_DURATION=" + length}
-	if test == modelTest && rule != "" { // the default scenarios and spare ones, because the order of branches varies
-		env = append(env, "MONGOSTORE_TEST_SEED=1", "MONGOSTORE_TEST_SCENARIOS=200")
-	}
-	began := time.Now()
-	out, err = tests.Run(ctx, test, env...)
-	if took = time.Since(began); took > mutantTimeout {
-		return "", took, errors.New("test took longer than a minute") // not caught in time
-	}
-	return out, took, err
+	return tests.Run(ctx, name, mongotest.EnvReport+"=",
+		"MONGOSTORE_TEST_DURATION=", "MONGOSTORE_TEST_SCENARIOS=", "MONGOSTORE_TEST_TOPOLOGY=")
 }

@@ -30,7 +30,7 @@ type Tests struct {
 
 // Build compiles the tests of the module's directory pkg with the edits of rule applied, or with none if
 // rule is empty. It fails t if an edit's Old text does not occur exactly once.
-func Build(t testing.TB, pkg, rule string, tags ...string) Tests {
+func Build(t testing.TB, pkg, rule string) Tests {
 	t.Helper()
 	module, dir := moduleRoot(t), t.TempDir()
 	files, err := applyEdits(module, rule, Edits)
@@ -38,8 +38,8 @@ func Build(t testing.TB, pkg, rule string, tags ...string) Tests {
 		t.Fatal(err)
 	}
 	tests := Tests{binary: filepath.Join(dir, "tests"), folder: filepath.Join(module, pkg)}
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-c", "-o", tests.binary,
-		"-overlay", writeOverlay(t, dir, files), "-tags", strings.Join(tags, ","), ".")
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet", "off", "-ldflags", "-s -w", "-o", tests.binary,
+		"-overlay", writeOverlay(t, dir, files), ".")
 	cmd.Dir = tests.folder
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("building the tests of %s with mutant %q: %v\n%s", pkg, rule, err, out)
