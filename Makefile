@@ -1,5 +1,5 @@
 # `make` lists the targets. Variables, as in `make test PKGS=./outbox`:
-#   PKGS       packages to test, except in test/large (default: those of the target)
+#   PKGS       packages to test; not for test/large  (default: those of the target)
 #   TESTFLAGS  extra flags for go test               (e.g. '-run Commit -count 3')
 #   SKIPS      file listing the tests that may skip  (default: any test may)
 #   FUZZTIME   duration of each fuzz target          (default: 10s)
