@@ -19,7 +19,7 @@ const (
 	defaultSeed = 1
 
 	operationsPerScenario = 20
-	concurrentScenarios   = 4 // a scenario sends one command at a time, which keeps only part of one core busy
+	concurrentScenarios   = 4
 )
 
 func TestModel(t *testing.T) { runScenarios(t, 24, newScenario) }
