@@ -21,9 +21,6 @@ import (
 func TestTransactionsQueueBeforeTheyBegin(t *testing.T) {
 	t.Parallel()
 	const callers = 24
-	if mongotest.WantsSharded() {
-		t.Skip("behind a router, only the cursor for notifications shows the size of the pool")
-	}
 	b := newFreshBundle(t)
 	proxy := mongotest.NewProxy(t, b.server.Addr(t))
 	client := b.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(10))
