@@ -138,6 +138,7 @@ func TestContinueAsNewWithAnInvalidInputBlocksTheRun(t *testing.T) {
 			f.requireStatus(e, id, "RETRYING")
 			require.Contains(t, f.describe(e, id).Summary.Outcome, "ContinueAsNew")
 			require.Equal(t, []string{"step work: result"}, f.checkpoints(e, id))
+			require.Equal(t, 1, f.describe(e, id).Checkpoints[0].Attempts)
 		}
 		requireBlockedBy(f, e, "wrong type", "in: cannot be decoded into int")
 	})

@@ -310,9 +310,9 @@ func (b *bundle) requireNothingStored(t testing.TB) {
 // A session allows only one command at a time, so the Store serializes goroutines that share a transaction.
 func TestManyGoroutinesInOneTransaction(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	b := newBundle(t)
-	for round := range 5 {
+	rounds := mongotest.Scale(t, 5, 1)
+	for round := range rounds {
 		runs := 0
 		require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
 			runs++
@@ -324,7 +324,7 @@ func TestManyGoroutinesInOneTransaction(t *testing.T) {
 		}))
 		require.Equal(t, 1, runs)
 	}
-	require.Len(t, allDocs(t, b.deliveries), 50)
+	require.Len(t, allDocs(t, b.deliveries), 10*rounds)
 	held := b.claim(t, 10)
 	require.Len(t, held, 5)
 	require.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {

@@ -1,5 +1,5 @@
-// Package store_test is the contract suite of the execution store. TestContract runs it on each
-// kind of server. To run one topic: go test -run TestContract/Standalone/Commit ./tests/store
+// Package store_test is the contract suite of the execution store. TestContract runs all
+// its topics. To run one topic: go test -run TestContract/Standalone/Commit ./tests/store
 //
 // Each topic is a file with an exercise function and a table of tests. Add a new test to the
 // first topic that matches:
@@ -129,7 +129,7 @@ var standaloneOnly = []string{
 }
 
 // replicaSetOnly lists the topics that need transactions, replication or retryable writes.
-var replicaSetOnly = []string{"Transactions", "OutcomeReplicated", "OutcomeDriverRetries"}
+var replicaSetOnly = []string{"Transactions", "OutcomeReplicated", "OutcomeDriverRetries", "OutcomeLossyNetwork"}
 
 // TestContract runs each topic once: on a standalone if it can, or on a replica set if the environment asks for one.
 // It repeats some topics through a client with every encoding option set and retryable writes off. If the environment
