@@ -38,7 +38,7 @@ func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg
 	client, database := server.Database(t)
 	c := &batchFixture{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
 	var err error
-	c.direct, err = New(client, Config{Database: database})
+	c.direct, err = New(client, Config{Database: database, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	opts = append([]*options.ClientOptions{mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)}, opts...)
 	c.store, err = New(server.Client(t, opts...), Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})

@@ -185,11 +185,12 @@ func TestResultAfterStepTimeoutIsAwaitedAndKept(t *testing.T) {
 }
 
 func TestErrorAfterLostLeaseIsNotAnAttempt(t *testing.T) {
+	mongotest.SkipIfShort(t, "waits for a renewal")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		once := flow.StepOptions{MaxAttempts: 1}
 		inStep, entered := context.WithCancel(f.ctx())
 		ended, end := context.WithCancel(f.ctx())
-		old := f.engineOn(f.client, mongostore.Config{}, flow.Options{LeaseFor: time.Second})
+		old := f.engineOn(f.client, mongostore.Config{}, flow.Options{LeaseFor: 12 * time.Second})
 		start(f, registerFunc(old, func(c *flow.Context) (int, error) {
 			return 0, flow.Do(c, "call", func(ctx context.Context) error {
 				defer end()

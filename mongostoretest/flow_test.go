@@ -13,16 +13,16 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
 // startRun starts "run-1" of a workflow named "job" on a new engine.
 func startRun(t *testing.T, clock *mongostoretest.Clock, fn func(*flow.Context) error, opts ...flow.StartOptions) *flow.Engine {
 	t.Helper()
-	engine, err := flow.New(newStore(t, clock), flow.Options{})
-	require.NoError(t, err)
+	engine := storetest.NewEngine(t, newStore(t, clock), flow.Options{})
 	job := flow.Register(engine, "job", func(c *flow.Context, _ int) (int, error) { return 0, fn(c) })
-	_, err = job.Start(t.Context(), "run-1", 0, opts...)
+	_, err := job.Start(t.Context(), "run-1", 0, opts...)
 	require.NoError(t, err)
 	return engine
 }

@@ -32,6 +32,7 @@ type limitedApp struct {
 
 func openLimitedApp(t testing.TB, client *mongo.Client, cfg mongostore.Config, total flow.Quota, fn func(*flow.Context) error) limitedApp {
 	t.Helper()
+	cfg.OpTimeout = mongotest.Timeout
 	store, err := mongostore.New(client, cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) }) // a nudge must not outlive the client

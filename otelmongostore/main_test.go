@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -64,7 +65,7 @@ func newFixture(t *testing.T) *fixture {
 	f.MeterProvider = sdkmetric.NewMeterProvider(sdkmetric.WithReader(f.metrics))
 	f.client, f.database = mongostoretest.Database(t)
 	var err error
-	f.store, err = mongostore.New(f.client, mongostore.Config{Database: f.database, Carry: f.Carry})
+	f.store, err = mongostore.New(f.client, mongostore.Config{Database: f.database, Carry: f.Carry, OpTimeout: 2 * time.Minute})
 	require.NoError(t, err)
 	require.NoError(t, f.store.Setup(t.Context()))
 	f.events, err = outbox.New(f.client, outbox.Config{Database: f.database})

@@ -48,7 +48,7 @@ func TestAnEventIsNotDeliveredBeforeTheMajorityHasIt(t *testing.T) {
 
 	require.NoError(t, admin.RunCommand(t.Context(), kv("fsyncUnlock", 1)).Err())
 	eventually(t, func() bool {
-		ds, err := patient.Claim(t.Context(), claim)
+		ds, err := patient.Claim(t.Context(), outbox.ClaimOptions{Handlers: claim.Handlers})
 		return err == nil && len(ds) == 1
 	}, "the event is delivered once it is majority-committed")
 }
