@@ -150,13 +150,14 @@ test: ## run the quick suite: the library, the command and the monitor, without 
 	@$(if $(NARROWED),,cp .bin/quick.json .bin/quick-complete.json)
 
 .PHONY: test/large
-test/large: .bin/quick-complete.json ## run all tests that the last complete make test skipped or ran at a smaller size
+test/large: .bin/quick-complete.json ## run all tests that make test skips or runs at a smaller size
 	@$(TOOLS)
 	@$(WITHMONGO) -memory -- $(DEFER_ELECTIONS) \
 		$(call rerun,-short:,quick-complete,large,-timeout 30m -p $(PROGRAMS) -parallel $(PARALLEL) $(call cover_flags,large) $(TESTFLAGS))
 	@$(WITHMONGO) -memory -- $(call run_elections,large,$(TESTFLAGS))
 
-.bin/quick-complete.json:
+# An outdated list would omit a new large test.
+.bin/quick-complete.json: $(shell find . -name '*_test.go')
 	@$(MAKE) --no-print-directory test PKGS= TESTFLAGS=
 
 .PHONY: test/other

@@ -1,4 +1,4 @@
-# Reads go test -json events and prints each skipped test, except those that scripts/rerun runs later.
+# Reads go test -json events and prints each skipped test, except large tests and those with elections.
 # Fails if no test ran, or if the variable skips names a file that does not list such a test.
 BEGIN {
 	while (skips != "" && (got = (getline < skips)) > 0) allowed[$1] = 1

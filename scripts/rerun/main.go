@@ -3,8 +3,8 @@
 //	rerun PREFIX EARLIER LATER COMMAND [ARGUMENT...]
 //
 // EARLIER has the events of go test -json. Rerun selects the tests that logged a line with PREFIX there, and runs COMMAND with a
-// -run flag and the packages for them. COMMAND must write its events to LATER. Rerun fails if COMMAND fails, or if a selected
-// test did not start, as happens if its name differs between the runs.
+// -run flag and the packages for them. COMMAND must write its events to LATER. Rerun fails if COMMAND fails, if a test logs
+// PREFIX again, or if a selected test did not start, as happens if its name differs between the runs.
 package main
 
 import (
@@ -40,7 +40,8 @@ type event struct {
 
 func rerun(prefix, earlier, later string, command []string) error {
 	logLine := regexp.MustCompile(`^ +\S+\.go:\d+: ` + regexp.QuoteMeta(prefix))
-	selected, err := readTests(earlier, func(e event) bool { return logLine.MatchString(e.Output) })
+	hasPrefix := func(e event) bool { return logLine.MatchString(e.Output) }
+	selected, err := readTests(earlier, hasPrefix)
 	if err != nil {
 		return err
 	}
@@ -57,7 +58,12 @@ func rerun(prefix, earlier, later string, command []string) error {
 	if err != nil {
 		return err
 	}
+	leftAgain, err := readTests(later, hasPrefix)
+	if err != nil {
+		return err
+	}
 	maps.DeleteFunc(selected, func(t test, _ bool) bool { return started[t] })
+	maps.Copy(selected, leftAgain)
 	if len(selected) > 0 {
 		return fmt.Errorf("these tests of %s did not run: %v", earlier, slices.Collect(maps.Keys(selected)))
 	}

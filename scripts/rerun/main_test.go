@@ -31,9 +31,8 @@ func rerunSample(t *testing.T, prefix, pattern string) (started []string, err er
 func TestRunsExactlyTheSelectedTests(t *testing.T) {
 	const pattern = "Quick|Skipped|Scaled|Three|Table"
 	for prefix, want := range map[string][]string{
-		"-short:":    {"TestSkipped", "TestScaled", "TestTable", "TestTable/a_(b|c)_[d/e"},
-		"elections:": {"TestThreeMembers"},
-		"unused:":    nil,
+		"-short:": {"TestSkipped", "TestScaled", "TestTable", "TestTable/a_(b|c)_[d/e"},
+		"unused:": nil,
 	} {
 		started, err := rerunSample(t, prefix, pattern)
 		require.NoError(t, err, prefix)
@@ -44,4 +43,10 @@ func TestRunsExactlyTheSelectedTests(t *testing.T) {
 func TestFailsIfASelectedTestDoesNotRun(t *testing.T) {
 	_, err := rerunSample(t, "-short:", "Renamed")
 	require.ErrorContains(t, err, "TestRenamed/short_true")
+}
+
+func TestFailsIfASelectedTestIsLeftOutAgain(t *testing.T) {
+	started, err := rerunSample(t, "elections:", "Quick|Skipped|Three") // both runs defer elections
+	require.Equal(t, []string{"TestThreeMembers"}, started)
+	require.ErrorContains(t, err, "TestThreeMembers")
 }
