@@ -241,7 +241,7 @@ test/driver: ## run core tests with the newest driver, which go mod tidy selects
 		$(TEST) driver -modfile .bin/driver.mod -short -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./flow"
 
 .PHONY: test/slowest
-test/slowest: ## list the 20 slowest tests of the last quick suite
+test/slowest: ## list the 20 slowest tests of the last make test
 	@$(GO) -C tools tool gotestsum tool slowest --num 20 --jsonfile ../.bin/quick.json
 
 .PHONY: test/faults

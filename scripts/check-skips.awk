@@ -24,6 +24,6 @@ match($0, /"Output":" +[^ ]+\.go:[0-9]+: /) {
 	}
 }
 END {
-	if (!ran) print "FAIL: no test ran; add TESTFLAGS=-short=false for tests that -short skips"
+	if (!ran) print "FAIL: no test ran; add -short=false to TESTFLAGS for tests that -short skips"
 	exit failed || !ran
 }
