@@ -261,7 +261,7 @@ func testConcurrentCommits(t *testing.T, b *fixture) {
 
 	exe := b.load(t, sharedID)
 	require.EqualValues(t, 1+goCommits+harelCommits, exe.Version)
-	outbox, err := b.store.PendingOutbox(t.Context(), 1000)
+	outbox, err := b.store.PendingOutbox(t.Context(), goCommits+harelCommits+1) // one more would be a duplicate
 	require.NoError(t, err)
 	require.Len(t, outbox, goCommits+harelCommits)
 	require.Len(t, b.harel.pendingOutbox(), goCommits+harelCommits)
