@@ -23,7 +23,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ (github.event_name == 'schedule' || inputs.full) && 180 || 60 }}
+    timeout-minutes: ${{ (github.event_name == 'schedule' || inputs.full) && 240 || 90 }}
     # .ci/run needs Debian and root, because it installs Chromium and Docker with apt-get. Debian 12 has Python 3.11.
     container:
       image: golang:1.26-bookworm # bench/peers needs Go 1.26
