@@ -153,7 +153,7 @@ test: ## run the quick suite: the library, the command and the monitor, without 
 test/large: .bin/quick-complete.json ## run all tests that make test skips or runs at a smaller size
 	@$(TOOLS)
 	@$(WITHMONGO) -memory -- $(DEFER_ELECTIONS) \
-		$(call rerun,-short:,quick-complete,large,-timeout 30m -p $(PROGRAMS) -parallel $(PARALLEL) $(call cover_flags,large) $(TESTFLAGS))
+		$(call rerun,-short:,quick-complete,large,-timeout 30m -parallel 4 $(call cover_flags,large) $(TESTFLAGS))
 	@$(WITHMONGO) -memory -- $(call run_elections,large,$(TESTFLAGS))
 
 # An outdated list would omit a new large test.
