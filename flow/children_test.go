@@ -271,7 +271,7 @@ func TestInvalidChildBlocksItsParent(t *testing.T) {
 // The results together exceed the limit on unread signals, and the parent must not hold the only worker.
 func TestManyChildrenWithLargeResultsFinishOnOneWorker(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
-	withTransactions(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		sizes := make([]int, 1000)
 		if f.server.IsSharded() { // 1,000 take minutes there
 			sizes = sizes[:110]

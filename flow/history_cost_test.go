@@ -77,7 +77,7 @@ func TestTrafficOfARunGrowsOnlyWithItsRounds(t *testing.T) {
 
 func TestTrafficOfAParentGrowsOnlyWithItsChildren(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
-	withTransactions(t, func(t *testing.T, f *fixture) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		register := func(e *flow.Engine) *flow.Workflow[int, int] {
 			child := flow.Register(e, "child", func(*flow.Context, int) (string, error) { return strings.Repeat("x", 1000), nil })
 			return flow.Register(e, "parent", func(c *flow.Context, children int) (int, error) {
