@@ -129,7 +129,7 @@ var standaloneOnly = []string{
 }
 
 // replicaSetOnly lists the topics that need transactions, replication or retryable writes.
-var replicaSetOnly = []string{"Transactions", "OutcomeReplicated", "OutcomeDriverRetries", "OutcomeLossyNetwork"}
+var replicaSetOnly = []string{"Transactions", "OutcomeReplicated", "OutcomeDriverRetries"}
 
 // TestContract runs each topic once: on a standalone if it can, or on a replica set if the environment asks for one.
 // It repeats some topics through a client with every encoding option set and retryable writes off. If the environment

@@ -23,36 +23,7 @@ func exerciseOutcomeLossyNetwork(t *testing.T, h *harness) {
 }
 
 var lossyTests = serverTests{
-	// A proxy cuts every seventh reply during up to 500 commits, and another writer commits up to seven times
-	// on top of each affected write. There must be no false conflict, duplicate entry or unknown outcome.
-	"EverySeventhReplyIsLost": func(t *testing.T, h *harness) {
-		mongotest.SkipIfShort(t, "sends many commands")
-		for _, retries := range []bool{false, true} {
-			t.Run(fmt.Sprintf("with the driver's retries %t", retries), func(t *testing.T) {
-				t.Parallel()
-				b := h.bundle(t).withProxyOptions(t, options.Client().SetRetryWrites(retries))
-				top := &rivalWriter{store: b.direct, commitsByID: map[string]int{}}
-				executions, commits, workers := 50, 10, 5 // with more workers the driver's pool never recovers
-				b.proxy.OnReply(top.cutEveryNthReply(t, 7))
-
-				ids := numberedIDs("x-", executions)
-				var again atomic.Int64
-				mongotest.Concurrently(workers, func(w int) {
-					for e := w; e < executions; e += workers {
-						commitAll(t, b.store, ids[e], commits, &again)
-					}
-				})
-				b.proxy.OnReply(nil)
-				t.Logf("%d replies lost, %d commits on top, %d calls failed before anything was written",
-					b.proxy.Replies().Cut, top.total, again.Load())
-				require.Greater(t, b.proxy.Replies().Cut, executions*commits/7)
-				require.Greater(t, top.total, executions)
-				for _, id := range ids {
-					b.requireCommits(t, id, commits+top.commitsByID[id])
-				}
-			})
-		}
-	},
+	"EverySeventhReplyIsLost": func(t *testing.T, h *harness) { loseEverySeventhReply(t, h, false) },
 
 	// A relay runs through a proxy that cuts every fifth reply. Every entry must be delivered, first
 	// deliveries must be in order, and each effect must be applied once.
@@ -101,6 +72,32 @@ var lossyTests = serverTests{
 			require.Equal(t, first[id], o.Applied, "each once, and in order")
 		}
 	},
+}
+
+// loseEverySeventhReply cuts every seventh reply during 500 commits, and another writer commits up to seven times
+// on top of each affected write. There must be no false conflict, duplicate entry or unknown outcome.
+func loseEverySeventhReply(t *testing.T, h *harness, retryWrites bool) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	b := h.bundle(t).withProxyOptions(t, options.Client().SetRetryWrites(retryWrites))
+	top := &rivalWriter{store: b.direct, commitsByID: map[string]int{}}
+	executions, commits, workers := 50, 10, 5 // with more workers the driver's pool never recovers
+	b.proxy.OnReply(top.cutEveryNthReply(t, 7))
+
+	ids := numberedIDs("x-", executions)
+	var again atomic.Int64
+	mongotest.Concurrently(workers, func(w int) {
+		for e := w; e < executions; e += workers {
+			commitAll(t, b.store, ids[e], commits, &again)
+		}
+	})
+	b.proxy.OnReply(nil)
+	t.Logf("%d replies lost, %d commits on top, %d calls failed before anything was written",
+		b.proxy.Replies().Cut, top.total, again.Load())
+	require.Greater(t, b.proxy.Replies().Cut, executions*commits/7)
+	require.Greater(t, top.total, executions)
+	for _, id := range ids {
+		b.requireCommits(t, id, commits+top.commitsByID[id])
+	}
 }
 
 // rivalWriter commits to executions whose reply is about to be lost.

@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseOutcomeDriverRetries tests applied writes whose reply is lost and whose retry by the driver fails with
-// a server error. It needs retryable writes.
+// exerciseOutcomeDriverRetries tests applied writes whose reply is lost and which the driver retries. In most tests, the
+// retry fails with a server error. It needs retryable writes.
 func exerciseOutcomeDriverRetries(t *testing.T, h *harness) {
 	h.run(t, retriedWriteTests)
 }
@@ -53,6 +53,8 @@ func (b *proxiedBundle) failNextRetry(t *testing.T, command string, failPoint mo
 }
 
 var retriedWriteTests = serverTests{
+	"EverySeventhReplyIsLost": func(t *testing.T, h *harness) { loseEverySeventhReply(t, h, true) },
+
 	"ErrorOnARetriedWriteIsNotTreatedAsFailure": func(t *testing.T, h *harness) {
 		for name, refusal := range retryErrors {
 			for _, c := range []struct {
