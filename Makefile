@@ -44,8 +44,8 @@ LINE_LIMIT_SINCE = d315a74
 # The race detector needs cgo (a C compiler) and one of these architectures.
 RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm64 ppc64le s390x,$(shell $(GO) env GOARCH))),-race)
 
-# The number of tests that one package runs at once. It is the same on every machine, because each running test needs its own
-# database, and tests/budget counts those.
+# The number of tests that one package of make test runs at once. It is the same on every machine, because each running test needs
+# its own database, and tests/budget counts those.
 PARALLEL = 6
 
 # The number of packages that run at once. The tests are limited by the CPU, so two extra packages suffice to keep the cores busy.
@@ -149,11 +149,12 @@ test: ## run the quick suite: the library, the command and the monitor, without 
 		-p $(PROGRAMS) -parallel $(PARALLEL) $(call cover_flags,quick) $(TESTFLAGS) $(or $(PKGS),$(QUICK_PKGS))
 	@$(if $(NARROWED),,cp .bin/quick.json .bin/quick-complete.json)
 
+# Fewer tests run at once than in make test, because large tests that share a core come close to their timeouts.
 .PHONY: test/large
 test/large: .bin/quick-complete.json ## run all tests that make test skips or runs at a smaller size
 	@$(TOOLS)
 	@$(WITHMONGO) -memory -- $(DEFER_ELECTIONS) \
-		$(call rerun,-short:,quick-complete,large,-timeout 30m -parallel 4 $(call cover_flags,large) $(TESTFLAGS))
+		$(call rerun,-short:,quick-complete,large,-timeout 60m -parallel 4 $(call cover_flags,large) $(TESTFLAGS))
 	@$(WITHMONGO) -memory -- $(call run_elections,large,$(TESTFLAGS))
 
 # An outdated list would omit a new large test.

@@ -67,7 +67,7 @@ func registerRounds(e *flow.Engine) *flow.Workflow[int, int] {
 
 func TestTrafficOfARunGrowsOnlyWithItsRounds(t *testing.T) {
 	mongotest.SkipIfShort(t, "executes 1,100 rounds")
-	withTransactions(t, func(t *testing.T, f *fixture) {
+	withTransactions(t, func(t *testing.T, f *fixture) { // messages are larger on a replica set
 		few, many := measureTraffic(f, 100, registerRounds), measureTraffic(f, 1000, registerRounds)
 
 		require.LessOrEqual(t, many, int64(40e6))
