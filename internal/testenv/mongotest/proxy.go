@@ -1,6 +1,8 @@
 package mongotest
 
 import (
+	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,6 +53,26 @@ func Hold(release <-chan struct{}) Action { return proxy.Hold(release) }
 
 // Strand is [proxy.Strand].
 func Strand(release <-chan struct{}) Action { return proxy.Strand(release) }
+
+// Reject is [proxy.Reject].
+func Reject(code int) Action { return proxy.Reject(code) }
+
+// Shed rejects a request as the rate limiter of MongoDB 8.3 does.
+var Shed = proxy.Reject(462, "SystemOverloadedError", "RetryableError", "NoWritesPerformed")
+
+// TriesOfShedCommand is how often the driver sends a command before it returns the error of [Shed].
+const TriesOfShedCommand = 3
+
+// ShedNext sheds the named commands until n calls of the driver have failed.
+func ShedNext(n int64, commands ...string) Hook {
+	var seen atomic.Int64
+	return func(m *Message) Action {
+		if slices.Contains(commands, m.Command) && seen.Add(1) <= n*TriesOfShedCommand {
+			return Shed
+		}
+		return Pass
+	}
+}
 
 // Always is [proxy.Always].
 func Always(action Action, commands ...string) Hook { return proxy.Always(action, commands...) }

@@ -73,6 +73,10 @@ func (c *proxyConn) forwardRequests() {
 		case actionDrop:
 			c.forgetRequest(f.requestID)
 			continue
+		case actionReject:
+			c.forgetRequest(f.requestID)
+			_, _ = c.client.Write(f.answer(*action.reply)) // if the write fails, the next read fails too
+			continue
 		case actionStrand:
 			_ = c.client.Close()
 		}

@@ -30,6 +30,7 @@ type Action struct {
 	kind    actionKind
 	delay   time.Duration
 	release <-chan struct{}
+	reply   *bson.D
 }
 
 type actionKind int
@@ -42,6 +43,7 @@ const (
 	actionHold
 	actionStrand
 	actionTwice
+	actionReject
 )
 
 // Pass forwards the message. It is the zero Action.
@@ -69,6 +71,14 @@ func Strand(release <-chan struct{}) Action { return Action{kind: actionStrand, 
 // had arrived along with the original. For a reply, the driver treats the second copy as the reply to its
 // next command on the connection, because it does not check responseTo.
 var Twice = Action{kind: actionTwice}
+
+// Reject answers a request with a server error, and does not forward it.
+func Reject(code int, labels ...string) Action {
+	return Action{kind: actionReject, reply: &bson.D{
+		{Key: "ok", Value: 0}, {Key: "code", Value: code}, {Key: "errmsg", Value: "rejected by the proxy"},
+		{Key: "errorLabels", Value: append([]string{}, labels...)},
+	}}
+}
 
 // Always applies action to every message of the named commands, or of all commands if none is named.
 func Always(action Action, commands ...string) Hook {
@@ -106,7 +116,7 @@ func Once(action Action, commands ...string) Hook {
 
 // Counts holds the number of times that a [Proxy] applied each action to the messages visible to its hooks.
 type Counts struct {
-	Passed, Cut, Dropped, Delayed, Held, Stranded, Doubled int
+	Passed, Cut, Dropped, Delayed, Held, Stranded, Doubled, Rejected int
 }
 
 func (c *Counts) add(kind actionKind) {
@@ -125,5 +135,7 @@ func (c *Counts) add(kind actionKind) {
 		c.Stranded++
 	case actionTwice:
 		c.Doubled++
+	case actionReject:
+		c.Rejected++
 	}
 }

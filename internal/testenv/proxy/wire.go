@@ -129,3 +129,13 @@ func commandName(body bson.Raw) string {
 	}
 	return first.Key()
 }
+
+// answer returns an OP_MSG that replies to f.
+func (f frame) answer(reply bson.D) []byte {
+	body, _ := bson.Marshal(reply)
+	raw := append(make([]byte, headerSize+5), body...) // the flags and the kind of the section stay zero
+	binary.LittleEndian.PutUint32(raw, uint32(len(raw)))
+	binary.LittleEndian.PutUint32(raw[8:], uint32(f.requestID))
+	binary.LittleEndian.PutUint32(raw[12:], opMsg)
+	return raw
+}
