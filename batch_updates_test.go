@@ -116,7 +116,7 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 	mongotest.SkipIfShort(t, "starts a server for its fail point")
 	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Node(0).Server()
 	c := newBatchFixture(t, server, "update", noTimeouts, options.Client().SetRetryWrites(true).SetAppName("retrying"))
-	const overloaded = 462
+	const overQuota = 8000
 	stale := c.create("stale")
 	_, err := c.direct.Commit(t.Context(), c.load("stale"), Changes{})
 	require.NoError(t, err)
@@ -127,7 +127,7 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 	applied, loseReply := make(chan struct{}), make(chan struct{})
 	var batchWasRejected atomic.Bool
 	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-		if code, _ := m.Reply.Lookup("code").AsInt64OK(); code == overloaded && bytes.Contains(m.Request, []byte("$setOnInsert")) {
+		if code, _ := m.Reply.Lookup("code").AsInt64OK(); code == overQuota && bytes.Contains(m.Request, []byte("$setOnInsert")) {
 			batchWasRejected.Store(true)
 		}
 		if m.Command != "update" || m.N != 2 {
@@ -144,7 +144,7 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 	<-applied
 	c.overwriteCommitID("overwritten")
 	require.NoError(t, c.direct.Delete(t.Context(), "deleted", 2))
-	mongotest.FailCommand(t, c.direct.client, mongotest.FailPoint{Commands: []string{"update"}, AppName: "retrying", Times: 1, ErrorCode: overloaded, ErrorLabels: []string{}})
+	mongotest.FailCommand(t, c.direct.client, mongotest.FailPoint{Commands: []string{"update"}, AppName: "retrying", Times: 1, ErrorCode: overQuota, ErrorLabels: []string{}})
 	close(loseReply)
 
 	require.NoError(t, (<-results["applied"]).err)

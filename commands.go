@@ -90,7 +90,8 @@ func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, erro
 func findOneWithRetry(ctx context.Context, coll *mongo.Collection, filter, fields any) (bson.Raw, error) {
 	opts := options.FindOne().SetProjection(fields)
 	doc, err := coll.FindOne(ctx, filter, opts).Raw()
-	if err == nil || errors.Is(err, mongo.ErrNoDocuments) || mongox.IsNotSent(err) || mongo.SessionFromContext(ctx) != nil {
+	isAnswered := err == nil || errors.Is(err, mongo.ErrNoDocuments)
+	if isAnswered || mongox.IsNotSent(err) || mongox.IsOverloaded(err) || mongo.SessionFromContext(ctx) != nil {
 		return doc, err
 	}
 	return coll.FindOne(ctx, filter, opts).Raw()
@@ -120,7 +121,7 @@ func (s *Store) updateAndResendOnce(ctx context.Context, filter bson.D, update a
 		if err == nil {
 			return res.MatchedCount, resent, nil
 		}
-		if resent || !writeMayHaveApplied(err) || ctx.Err() != nil {
+		if resent || !writeMayHaveApplied(err) || mongox.IsOverloaded(err) || ctx.Err() != nil {
 			return 0, resent, err
 		}
 	}

@@ -174,6 +174,16 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 		}
 	}
 	ctx = withoutSession(ctx)
+	var backoff mongox.Backoff
+	for began := time.Now(); ; { // at worst a retry leaves a gap in the numbers
+		err := s.tryAllocateSequenceNumbers(ctx, a, count)
+		if !mongox.IsOverloaded(err) || time.Since(began) > s.cfg.OpTimeout || !backoff.Wait(ctx, err, 0) {
+			return err
+		}
+	}
+}
+
+func (s *Store) tryAllocateSequenceNumbers(ctx context.Context, a *commitAttempt, count sequence.Counts) error {
 	switch usesRanges, err := s.usesRanges(ctx); {
 	case err != nil:
 		return err

@@ -34,6 +34,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	defer cancel()
 	seen := false                                            // true once a read has found the commit in the document; the commit may not be journaled yet
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
+	var backoff mongox.Backoff
 	for pause := 5 * time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
 		reply, inFlight := firstBatch.Poll()
 		switch {
@@ -62,7 +63,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 		if err != nil {
 			cause = err
 		}
-		if !wait.For(resolveCtx, pause) {
+		if !backoff.Wait(resolveCtx, err, pause) {
 			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, firstBatch, &unknownOutcomeError{executionID: a.ID, cause: cause, ctxErr: ctx.Err()})
 		}
 	}
@@ -268,14 +269,13 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 }
 
 // rejectedReadError means that the server rejected the read that would show whether a commit was applied, for
-// example under overload. The commit's outcome therefore stays unknown.
+// example because of a quota. The commit's outcome therefore stays unknown.
 type rejectedReadError struct{ error }
 
 func (e rejectedReadError) Unwrap() error { return e.error }
 
 // rememberIfDriverMayHaveRetried records that a commit may have been applied although the server rejected its
-// command. On a replica set the driver retries writes, so an earlier try may have succeeded. For example, the overload
-// protection of MongoDB 8.2 and later can reject the retry of an applied write.
+// command. On a replica set the driver retries writes, so an earlier try may have succeeded.
 func (s *Store) rememberIfDriverMayHaveRetried(ctx context.Context, h *Header, a *commitAttempt) {
 	if !s.isStandalone(ctx) {
 		h.rememberUnknownOutcomeCommit(a)

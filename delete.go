@@ -14,7 +14,6 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Delete removes an execution, with its pending entries, dead letters and trace, if it is still at the given version.
@@ -72,6 +71,7 @@ func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, vers
 	detached, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
 	var first *bson.E
+	var backoff mongox.Backoff
 	for {
 		sameDocument, err := s.filterExcludingRecreatedExecution(detached, id, version)
 		switch {
@@ -92,7 +92,7 @@ func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, vers
 			err = deleteErr
 		}
 		cause = cmp.Or(err, cause)
-		if !wait.For(detached, 20*time.Millisecond) {
+		if !backoff.Wait(detached, err, 20*time.Millisecond) {
 			return &unknownOutcomeError{executionID: id, cause: cause, ctxErr: ctx.Err()}
 		}
 	}

@@ -67,10 +67,17 @@ func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 // blocked, it is sent again, because the connection may be dead. The leases are finished individually only if it is
 // blocked again, or if just one lease is left.
 func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
-	sendAlone, err := f.finishTogether(ctx, requests, overdueAfter)
+	var sendAlone bool
+	finishRest := func() (err error) {
+		if requests = withoutResult(requests); len(requests) > 0 {
+			sendAlone, err = f.finishTogether(ctx, requests, overdueAfter)
+		}
+		return err
+	}
+	err := mongox.RetryWhileOverloaded(ctx, finishRest)
 	if sendAlone = sendAlone || mongo.IsTimeout(err); sendAlone {
 		if requests = withoutResult(requests); len(requests) > 1 {
-			sendAlone, err = f.finishTogether(ctx, requests, overdueAfter)
+			err = mongox.RetryWhileOverloaded(ctx, finishRest)
 		}
 	}
 	if requests = withoutResult(requests); !sendAlone {
@@ -90,7 +97,11 @@ func (f *leaseFinisher) finishEachAlone(ctx context.Context, requests []*leaseFi
 	maxTimeouts := min(8, mongox.PoolOf(f.store.client).MaxWrites())
 	var timeouts atomic.Int64
 	wait.RunConcurrently(len(requests), func(i int) {
-		done, err := f.finishAlone(ctx, requests[i])
+		var done bool
+		err := mongox.RetryWhileOverloaded(ctx, func() (err error) {
+			done, err = f.finishAlone(ctx, requests[i])
+			return err
+		})
 		if mongo.IsTimeout(err) && int(timeouts.Add(1)) >= maxTimeouts {
 			giveUp(err)
 		}

@@ -268,6 +268,7 @@ func (s *Store) awaitServer(ctx context.Context, uri string) error {
 	ctx, cancel := wait.WithDefaultTimeout(ctx, 30*time.Second)
 	defer cancel()
 	var loggedAt time.Time
+	var backoff mongox.Backoff
 	var serverErr error // the server's last error reply, reported even if a later ping only times out
 	for rejections, timeout := 0, firstPingTimeout; ; timeout = pingTimeout {
 		err := s.ping(ctx, timeout)
@@ -292,7 +293,7 @@ func (s *Store) awaitServer(ctx context.Context, uri string) error {
 			s.cfg.Logger.Warn("mongostore: waiting for the server", "error", err)
 			loggedAt = time.Now()
 		}
-		if rejections == maxLoginAttempts || !wait.For(ctx, pause) {
+		if rejections == maxLoginAttempts || !backoff.Wait(ctx, err, pause) {
 			return wrapDriverError("connect", "", err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -42,7 +43,7 @@ type UpdateOptions struct {
 // Returns ErrNotFound if the execution does not exist and opts.Create is not set.
 // Returns ErrInvalid if fn is nil or changes the ID or Version.
 // Returns ErrUnknownOutcome if ctx ended before the outcome was known, if it can no longer be determined, or
-// if the server rejects both the write and the read that would show it.
+// if the server rejects both the write and the read that would show it, other than to shed load.
 // Other errors are as for Load and Commit.
 func (s *Store) Update(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (CommitResult, error) {
 	if fn == nil {
@@ -106,7 +107,8 @@ func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *
 		return CommitResult{}, err
 	}
 	res, err := s.applyEncodedCommit(ctx, c)
-	for isResolvableUnknownOutcome(err) && ctx.Err() == nil && wait.For(ctx, randomRetryDelay()) {
+	var backoff mongox.Backoff
+	for isResolvableUnknownOutcome(err) && ctx.Err() == nil && backoff.Wait(ctx, err, randomRetryDelay()) {
 		res, err = s.applyEncodedCommit(ctx, c)
 	}
 	return res, err

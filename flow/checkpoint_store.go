@@ -15,7 +15,6 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // checkpointStore reads and writes the checkpoints of a queue. Concurrent calls share commands.
@@ -65,24 +64,25 @@ func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkp
 
 // insertDocument inserts a checkpoint or a chunk, and returns the document that has its name. It retries for insertRetryPeriod,
 // unless the server rejects the write. The period restarts if doc was not sent while other inserts succeeded, because doc was
-// then only queued behind them.
+// then only queued behind them. It also restarts while the server sheds load, to which a repeated step would only add.
 func (s *checkpointStore) insertDocument(ctx context.Context, g generationID, name any, doc bson.Raw) (bson.Raw, error) {
 	began, mayBatch := time.Now(), len(doc) <= maxBatchedCheckpointBytes
+	var backoff mongox.Backoff
 	for try := 0; ; try++ {
 		storedBefore := s.storedCount.Load()
 		stored, err := s.tryInsert(ctx, g, name, doc, mayBatch)
 		if err == nil {
 			s.storedCount.Add(1)
-		} else if mongox.IsNotSent(err) && s.storedCount.Load() != storedBefore {
+		} else if mongox.IsNotSent(err) && s.storedCount.Load() != storedBefore || mongox.IsOverloaded(err) {
 			began = time.Now()
 		}
-		isServerSlow := mongox.IsNotSent(err) || mongo.IsTimeout(err)
+		isServerSlow := mongox.IsNotSent(err) || mongo.IsTimeout(err) || mongox.IsOverloaded(err)
 		mayBatch = mayBatch && isServerSlow // any other error may stem from another document of the batch
 		switch {
 		case err == nil:
 			return stored, nil
 		case !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err), time.Since(began) > insertRetryPeriod,
-			!wait.For(ctx, insertRetryDelay(try)):
+			!backoff.Wait(ctx, err, insertRetryDelay(try)):
 			return nil, err
 		}
 	}

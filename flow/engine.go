@@ -133,7 +133,8 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	if root.HasCustomClock() {
 		e.pipelineDelay, e.streamDelay = customClockPipelineDelay, customClockPipelineDelay
 	}
-	if e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database}); err != nil {
+	e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database, Logger: e.cfg.Logger})
+	if err != nil {
 		return nil, err
 	}
 	e.relay, err = q.runs.NewRelay(mongostore.Handlers{Outbox: e.handleEvent, Timer: e.handleTimer}, mongostore.RelayConfig{

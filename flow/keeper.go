@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -69,6 +70,7 @@ func (a *activation) stopKeeper() {
 func (a *activation) keep(ctx context.Context, k *keeper) {
 	defer close(k.done)
 	defer a.keepers.add(a, k)()
+	var backoff mongox.Backoff
 	for {
 		select {
 		case <-k.wake:
@@ -89,7 +91,7 @@ func (a *activation) keep(ctx context.Context, k *keeper) {
 			a.windDown()
 			return
 		case err != nil:
-			wait.For(ctx, keeperRetryDelay)
+			backoff.Wait(ctx, err, keeperRetryDelay)
 			k.signal()
 		}
 	}
@@ -129,6 +131,7 @@ func (w *keepers) add(a *activation, k *keeper) (remove func()) {
 }
 
 func (w *keepers) poll(ctx context.Context, q *queue) {
+	var backoff mongox.Backoff
 	for interruptsPolledAt := time.Now(); wait.For(ctx, slotPollInterval); {
 		pollsInterrupts := time.Since(interruptsPolledAt) >= interruptPollInterval
 		if pollsInterrupts {
@@ -143,6 +146,7 @@ func (w *keepers) poll(ctx context.Context, q *queue) {
 					w.noteDeleted(id)
 				}
 			}
+			backoff.Wait(ctx, err, 0)
 		}
 	}
 }

@@ -69,6 +69,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	defer unregister()
 	began, poll := time.Now(), time.NewTimer(minResultPoll-time.Since(createdAt))
 	defer poll.Stop()
+	var backoff mongox.Backoff
 	for lastProblem := ""; ; {
 		r := new(run)
 		select {
@@ -79,11 +80,13 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 				continue
 			}
 		case <-poll.C:
-			poll.Reset(min(max(time.Since(began)/10, minResultPoll), maxResultPoll))
+			interval := min(max(time.Since(began)/10, minResultPoll), maxResultPoll)
+			poll.Reset(interval)
 			if _, isHere := e.executing.Load(id); isHere && time.Since(createdAt) < maxResultPoll {
 				continue // a short run ends with a notification; a long one may be terminated elsewhere
 			}
 			err = e.runs.Load(ctx, id, r)
+			poll.Reset(backoff.Delay(err, interval))
 		}
 		switch {
 		case isFinalReadError(err):

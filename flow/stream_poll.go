@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
@@ -23,6 +24,8 @@ type logReaders struct {
 	mu          sync.Mutex
 	subscribers map[string]map[chan *chunk]bool // by run ID
 	polls       map[int64]*sharedPoll           // those that have not begun, by their time in Unix nanoseconds
+	backoff     mongox.Backoff
+	pausedUntil int64 // the end of that backoff, in Unix nanoseconds
 }
 
 const (
@@ -42,9 +45,10 @@ type pollRequest struct {
 	after    int64
 	wantsRun bool
 
-	chunks    []*chunk
-	run       runSummary
-	hasFailed bool // the reader must read on its own, because the cause may be another run's backlog, damage or shard
+	chunks       []*chunk
+	run          runSummary
+	isIncomplete bool
+	err          error
 }
 
 // subscribe returns the chunks that this engine writes for a run. A reader that is busy misses some.
@@ -91,7 +95,7 @@ func (l *logReaders) enqueue(e *Engine, request *pollRequest, idleFor time.Durat
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now().UnixNano()
-	at := l.nextPollAt(now, idleFor)
+	at := l.nextPollAt(max(now, l.pausedUntil), idleFor)
 	p := l.polls[at]
 	if p == nil {
 		p = &sharedPoll{requests: map[*pollRequest]bool{}, done: make(chan struct{})}
@@ -116,6 +120,12 @@ func (l *logReaders) take(at int64) []*pollRequest {
 	return slices.Collect(maps.Keys(l.polls[at].requests))
 }
 
+func (l *logReaders) pauseIfOverloaded(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.pausedUntil = time.Now().Add(l.backoff.Delay(err, 0)).UnixNano()
+}
+
 // maxPollBytes keeps the command of a poll below the server's limit. It suffices for about 30,000 runs with short IDs.
 const maxPollBytes = 8 << 20
 
@@ -127,10 +137,10 @@ func (e *Engine) answerPoll(requests []*pollRequest) {
 				ids[id], size = true, size+200+4*len(id)
 			}
 		}
-		if err := e.answerInOneCommand(requests[:n]); err != nil {
-			for _, request := range requests[:n] {
-				request.hasFailed = true
-			}
+		err := e.answerInOneCommand(requests[:n])
+		e.readers.pauseIfOverloaded(err)
+		for _, request := range requests[:n] {
+			request.err = err
 		}
 		requests = requests[n:]
 	}
@@ -158,7 +168,7 @@ func (e *Engine) answerInOneCommand(requests []*pollRequest) error {
 		lastChunks = append(lastChunks, ofLog[len(ofLog)-1])
 	}
 	for _, request := range requests {
-		request.chunks, request.run, request.hasFailed = chunks[request.log], runs[request.log.run], isIncomplete
+		request.chunks, request.run, request.isIncomplete = chunks[request.log], runs[request.log.run], isIncomplete
 	}
 	return e.checkpoints.awaitDurable(ctx, lastChunks...)
 }

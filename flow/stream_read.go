@@ -11,7 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // logReader is one iteration of Engine.Stream. It runs in the consumer's goroutine, and reads only when that asks for an item.
@@ -52,6 +52,7 @@ func (r *logReader) follow(ctx context.Context) error {
 	defer unregister()
 	written, unsubscribe := r.readers.subscribe(r.id)
 	defer unsubscribe()
+	var backoff mongox.Backoff
 	for failures, lastProblem := 0, ""; ; {
 		var err error
 		switch {
@@ -66,12 +67,14 @@ func (r *logReader) follow(ctx context.Context) error {
 		}
 		switch {
 		case err == nil:
-			failures, lastProblem = 0, ""
+			failures, lastProblem, backoff = 0, "", mongox.Backoff{}
 		case errors.Is(err, errStreamEnded), errors.Is(err, ErrItemsExpired), isFinalReadError(err):
 			return err
 		case ctx.Err() == nil:
 			failures, lastProblem = failures+1, err.Error()
-			wait.For(ctx, min(time.Duration(failures)*2*streamInterval, maxStreamPoll))
+			if r.mustLoad || r.mustRead { // the shared poll has its own backoff
+				backoff.Wait(ctx, err, min(time.Duration(failures)*2*streamInterval, maxStreamPoll))
+			}
 		}
 	}
 }
@@ -219,7 +222,10 @@ func (r *logReader) await(ctx context.Context, written <-chan *chunk, finished <
 }
 
 func (r *logReader) applyAnswer(ctx context.Context, request *pollRequest) error {
-	if request.hasFailed {
+	if mongox.IsOverloaded(request.err) { // separate reads would multiply the load
+		return request.err
+	}
+	if request.err != nil || request.isIncomplete { // the cause may be another run's backlog, damage or shard, so read alone
 		r.mustLoad = true
 		return nil
 	}

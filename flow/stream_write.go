@@ -10,7 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // A log fences its own writers. Each inserts only at the end that it knows, and learns of a later end only while it holds the
@@ -79,10 +79,14 @@ const defaultMaxWritePause = 30 * time.Second / 4 // of the default LeaseFor
 
 // prepareWriteWithRetries outlasts an outage as an insert does, because a failure repeats the step.
 func (a *activation) prepareWriteWithRetries(ctx context.Context) error {
+	var backoff mongox.Backoff
 	for try, began := 0, time.Now(); ; try++ {
 		err := a.prepareWrite(ctx)
+		if mongox.IsOverloaded(err) {
+			began = time.Now()
+		}
 		isFinal := isFinalReadError(err) || errors.Is(err, errRunEnded) || errors.Is(err, mongostore.ErrLeaseLost) || a.ctx.Err() != nil
-		if err == nil || isFinal || time.Since(began) > insertRetryPeriod || !wait.For(ctx, insertRetryDelay(try)) {
+		if err == nil || isFinal || time.Since(began) > insertRetryPeriod || !backoff.Wait(ctx, err, insertRetryDelay(try)) {
 			return err
 		}
 		a.stream.activeAt = time.Time{} // so that the next try checks the lease

@@ -104,5 +104,5 @@ func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *ch
 
 func isTransient(err error) bool {
 	var labeled mongo.LabeledError
-	return errors.As(err, &labeled) && labeled.HasErrorLabel("TransientTransactionError")
+	return errors.As(err, &labeled) && labeled.HasErrorLabel("TransientTransactionError") || mongox.IsOverloaded(err)
 }

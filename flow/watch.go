@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runner"
 )
@@ -19,14 +20,15 @@ func (a *activation) watch() (stop func()) {
 	quit, done := make(chan struct{}), make(chan struct{})
 	begin := time.AfterFunc(interval, func() {
 		defer close(done)
-		ticker, w := time.NewTicker(interval), watcher{activation: a, savedAt: a.began, movedAt: a.began}
-		defer ticker.Stop()
+		w := watcher{activation: a, savedAt: a.began, movedAt: a.began}
+		var backoff mongox.Backoff
 		for !a.hasFailed() {
-			if err := w.tick(); errors.Is(err, errRunEnded) { // after any other error, the next tick tries again
+			err := w.tick()
+			if errors.Is(err, errRunEnded) { // after any other error, the next tick tries again
 				a.fail(err)
 			}
 			select {
-			case <-ticker.C:
+			case <-time.After(backoff.Delay(err, interval)):
 			case <-quit:
 				return
 			}

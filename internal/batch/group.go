@@ -130,7 +130,7 @@ func (g *Group[Request, Value]) Do(ctx context.Context, request Request) (Value,
 		switch {
 		case own != nil:
 			return g.sendOwn(ctx, request, own)
-		case !result.SendAlone, result.Err != nil && ctx.Err() != nil:
+		case !result.SendAlone, result.Err != nil && ctx.Err() != nil, mongox.IsOverloaded(result.Err):
 			return result.Value, result.Err
 		case result.Err == nil:
 			return g.sender.SendOne(ctx, request)

@@ -35,7 +35,7 @@ func TestSplitUpdateReply(t *testing.T) {
 		"the reply is lost":      {nil, lost, []Result[bool]{{Err: lost}, {Err: lost}, {Err: lost}}},
 		"no server is found":     {nil, noServer, slices.Repeat([]Result[bool]{{SendAlone: true, Err: noServer}}, 3)},
 		"write concern error":    {nil, concernErr, slices.Repeat([]Result[bool]{{Err: sharedConcernErr}}, 3)},
-		"the server is too busy": {nil, mongo.CommandError{Code: 462}, slices.Repeat([]Result[bool]{{Err: ErrRejected}}, 3)},
+		"a quota is exceeded":    {nil, mongo.CommandError{Code: 8000}, slices.Repeat([]Result[bool]{{Err: ErrRejected}}, 3)},
 		"no privilege to upsert": {nil, mongo.CommandError{Code: mongox.CodeUnauthorized}, []Result[bool]{rejected, rejected, rejected}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -42,6 +42,7 @@ var unknownOutcomeCodes = []int{
 	9001, 11600, CodeInterrupted, 11602, // socket error, operation interrupted
 	65, 82, 83, 133, 175, 202, // a router lost a shard, or gave up on a moving chunk
 	70, 90, 150, 384, 13388,
+	codeRequestRateExceeded, codeSystemOverloaded, // see IsOverloaded
 }
 
 // atlasMessagesByCode maps a standard error code to the messages that Atlas sends for the same error. Atlas
@@ -73,7 +74,7 @@ func IsLoginFailure(err error) bool {
 func IsAccessDenied(err error) bool { return IsLoginFailure(err) || HasCode(err, CodeUnauthorized) }
 
 // IsRejection reports whether the server rejected a command, as opposed to a timeout, an
-// interruption or a lost connection. It is false for nil.
+// interruption, an overload or a lost connection. It is false for nil.
 func IsRejection(err error) bool { return IsCommandError(err) && !IsOutcomeUnknown(err) }
 
 // IsOutcomeUnknown reports whether a write that returned err may have been applied, or may still be. It is
@@ -82,7 +83,7 @@ func IsOutcomeUnknown(err error) bool {
 	if err == nil || IsNotSent(err) {
 		return false
 	}
-	if errors.As(err, new(*sharding.UnconfirmedError)) {
+	if errors.As(err, new(*sharding.UnconfirmedError)) || IsOverloaded(err) {
 		return true
 	}
 	var we mongo.WriteException

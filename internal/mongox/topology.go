@@ -11,7 +11,6 @@ import (
 
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/sharding"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // ServerInfo is a server's reply to the hello command.
@@ -99,6 +98,7 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 	if last.isFresh() {
 		return last.Standalone, nil
 	}
+	var backoff Backoff
 	for {
 		sentAt := time.Now()
 		server, err := Hello(ctx, c.client)
@@ -115,7 +115,7 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 			// keeps its configured write concern. If the server rejects all commands, that write reports the
 			// error.
 			return false, nil
-		case !IsOutcomeUnknown(err) || !wait.For(ctx, 50*time.Millisecond):
+		case !IsOutcomeUnknown(err) || !backoff.Wait(ctx, err, 50*time.Millisecond):
 			return false, fmt.Errorf("%w: cannot determine the server topology: %w", ErrNotSent, err)
 		}
 	}

@@ -3,6 +3,9 @@ package runner
 import (
 	"context"
 	"time"
+
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 const (
@@ -14,6 +17,7 @@ const (
 func (st *activeRunner[T]) claimLoop(ctx context.Context) {
 	interval, next := minPollInterval, time.Now()
 	var lastClaim time.Time
+	var backoff mongox.Backoff
 	poll := time.NewTimer(0)
 	defer poll.Stop()
 	for ctx.Err() == nil {
@@ -37,8 +41,9 @@ func (st *activeRunner[T]) claimLoop(ctx context.Context) {
 		// Wake, so that frequent Wake calls cannot starve the other work.
 		polled := st.tryBeginScheduledPoll(next)
 		claimed, err := st.claimWhileWorkIsDue(ctx, d, polled)
-		if err != nil {
+		if pause := backoff.Delay(err, 0); err != nil {
 			st.cfg.Logger.Warn("mongostore: failed to claim due work", "error", err)
+			wait.For(ctx, pause) // not even Wake may hurry a claim on an overloaded server
 		}
 		switch soon := time.Now().Add(minPollInterval); {
 		case polled && (claimed == 0 || err != nil):

@@ -49,9 +49,10 @@ func (st *activeRunner[T]) renewHeldLeases(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(mongox.WithPriority(ctx), st.renewInterval()) // if the renewal takes longer, the handlers are cancelled
 	defer cancel()
-	err := st.renewTogether(ctx, leases)
+	renew := func() error { return st.renewTogether(ctx, leases) }
+	err := mongox.RetryWhileOverloaded(ctx, renew)
 	if err != nil && ctx.Err() == nil {
-		err = st.renewTogether(ctx, leases)
+		err = mongox.RetryWhileOverloaded(ctx, renew)
 	}
 	switch {
 	case err == nil:

@@ -25,6 +25,7 @@ func exerciseOutcomeDriverRetries(t *testing.T, h *harness) {
 var retryErrors = map[string]mongotest.FailPoint{
 	"overload protection": {ErrorCode: 462, ErrorLabels: []string{"SystemOverloadedError", "RetryableError"}, Times: 2},
 	"without labels":      {ErrorCode: 462, ErrorLabels: []string{}, Times: 1},
+	"over quota":          {ErrorCode: 8000, Times: 1},
 	"unauthorized":        {ErrorCode: 13, Times: 1},
 }
 
@@ -106,7 +107,7 @@ var retriedWriteTests = serverTests{
 	"RejectedRetryAndReadLeaveTheOutcomeUnknown": func(t *testing.T, h *harness) {
 		b := h.retryingStore(t)
 		o := b.create(t, "o")
-		b.failNextRetry(t, "update", mongotest.FailPoint{Commands: []string{"find"}, ErrorCode: 462, ErrorLabels: []string{}, Times: 1 + triesPerRead})
+		b.failNextRetry(t, "update", mongotest.FailPoint{Commands: []string{"find"}, ErrorCode: 8000, Times: 1 + triesPerRead})
 		_, err := b.store.Commit(t.Context(), o, oneOfEach("e2"))
 		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 		require.ErrorContains(t, err, "failCommand")

@@ -1,0 +1,70 @@
+package mongox
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// Error codes with which MongoDB 8.3 and Atlas shed load. A mongos can report them without labels, for one write of a command.
+const (
+	codeRequestRateExceeded = 462
+	codeSystemOverloaded    = 463
+)
+
+// IsOverloaded reports whether the server rejected a command to shed load. Like an outage, that is a transient fault. It also leaves the
+// outcome of a write unknown, because the rejected command may be the driver's retry of an applied one.
+func IsOverloaded(err error) bool {
+	if err == nil {
+		return false
+	}
+	var reply mongo.ServerError
+	// The driver puts the same label on every failed handshake.
+	isLabeled := errors.As(err, &reply) && reply.HasErrorLabel("SystemOverloadedError") && !mongo.IsNetworkError(err)
+	return isLabeled || HasCode(err, codeRequestRateExceeded, codeSystemOverloaded)
+}
+
+const (
+	minOverloadDelay = 125 * time.Millisecond
+	// The driver sends a rejected command three times. With delays of 2 to 4 s, a loop that polled once a second adds no load.
+	maxOverloadDoublings = 4
+)
+
+// Backoff slows a loop down while the server is overloaded. The zero value is ready to use. It is not safe for concurrent use.
+type Backoff struct{ rejections int }
+
+// Delay returns the pause after a try that returned err. That is the loop's usual delay, unless the server is overloaded. The pause
+// then doubles with each try, and is random so that the rejected callers do not return together.
+func (b *Backoff) Delay(err error, usual time.Duration) time.Duration {
+	if !IsOverloaded(err) {
+		b.rejections = 0
+		return usual
+	}
+	delay := minOverloadDelay << min(b.rejections, maxOverloadDoublings)
+	b.rejections++
+	return max(usual, delay+rand.N(delay))
+}
+
+// Wait sleeps for Delay, but leaves time for another try before ctx's deadline. It returns false if ctx is done first.
+func (b *Backoff) Wait(ctx context.Context, err error, usual time.Duration) bool {
+	delay := b.Delay(err, usual)
+	if deadline, ok := ctx.Deadline(); ok {
+		delay = min(delay, max(time.Until(deadline)/2, usual, minOverloadDelay))
+	}
+	return wait.For(ctx, delay)
+}
+
+// RetryWhileOverloaded calls send, which must be idempotent, until the server accepts it or ctx is done.
+func RetryWhileOverloaded(ctx context.Context, send func() error) error {
+	var backoff Backoff
+	for {
+		if err := send(); !IsOverloaded(err) || !backoff.Wait(ctx, err, 0) {
+			return err
+		}
+	}
+}
