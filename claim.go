@@ -235,7 +235,7 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	if err == nil {
 		params := c.params
 		params.Queued = params.Relay &&
-			(!c.reserveWorkers(len(pending)) || slices.ContainsFunc(pending, claimableExecution.previousHolderMayHaveCrashed))
+			(!c.reserveWorkers(len(pending)) || params.Queued || slices.ContainsFunc(pending, claimableExecution.previousHolderMayHaveCrashed))
 		p.leases, err = s.leaseClaimableExecutions(ctx, pending, params)
 	}
 	if p.writeTimedOut = isClaimInterrupted(err) && mongo.IsTimeout(err); p.writeTimedOut {

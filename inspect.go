@@ -260,7 +260,7 @@ func (s *Store) readStuckPage(ctx context.Context, opts StuckOptions, fields any
 func (s *Store) describeStuckEntry(id string, doc bson.Raw) *Stuck {
 	lease, now := document.LeaseOf(doc), s.now()
 	began, running := document.RunningSince(doc, now)
-	if lease.Attempts == 0 && !running {
+	if lease.Attempts == 0 && !lease.HasFailed && !running {
 		return nil
 	}
 	rules := &s.documentRules

@@ -53,6 +53,7 @@ type Lease struct {
 	previousLeaseExpired     bool      // an earlier lease on the execution expired, whether or not that counted as a crash
 	handlerNotYetStarted     bool      // the stored lease says that no handler has started, so a crash now is not a failed attempt
 	claimsWithoutHandlerCall int       // earlier claims that ended before the handler started, and so do not count as attempts
+	finalAttemptEntryID      string    // see document.Lease.FinalID
 
 	hasSeparateTimerBackoff bool // timers have their own attempt count and retry time, so a failed event does not delay them
 	// entriesInBackoffBypassedByTimer is nil unless this lease delivers a timer while a failed event or spawn waits for
@@ -77,7 +78,7 @@ func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work do
 	l = &Lease{
 		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),
 		hasMoreDueEntries: work.More, hasSeparateTimerBackoff: work.Split, hadNoTimersAtClaim: work.NoTimers || !s.documentRules.Relayed.Has(document.Timers),
-		hasAllTimers: work.AllTimersDue, observed: work.Observed,
+		hasAllTimers: work.AllTimersDue, observed: work.Observed, finalAttemptEntryID: stored.FinalID,
 		consecutiveCrashes: stored.Crashes, previousLeaseExpired: stored.Crashed, handlerNotYetStarted: stored.Queued, claimsWithoutHandlerCall: stored.Excused,
 	}
 	l.DefinitionID, _ = rawbson.OptionalString(doc.Lookup("definition_id"))
@@ -168,6 +169,9 @@ func (l *Lease) earlierAttemptsThatRanHandler() int {
 	return max(l.Attempt-1-l.claimsWithoutHandlerCall, 0)
 }
 
+// isRetry reports whether the first entry was claimed before. A postponed attempt is a failure, but does not increase Attempt.
+func (l *Lease) isRetry() bool { return l.Attempt > 1 || !l.failingSince.IsZero() }
+
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
 
 // onlyFewEventsWereDue reports whether the only work due at claim time was a few events.
@@ -197,6 +201,9 @@ func (l *Lease) validate() error {
 //
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, or if ctx has an open transaction.
+//
+// If the server's reply is lost and l has expired, Complete, Release and Retry may return ErrUnknownOutcome. The lease
+// has then ended, but the document does not show whether this call or a later holder ended it.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
 		return leaseFinishUpdate{ackedKeys: storedKeysOfEntries(l.entries()), newLeaseExpr: document.NoLease}
@@ -265,7 +272,9 @@ func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeUpdate
 	if err != nil {
 		return err
 	}
-	lost, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{makeUpdate(now)}, now)
+	update := makeUpdate(now)
+	update.reportsDoubt = true
+	lost, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{update}, now)
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}

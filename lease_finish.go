@@ -21,6 +21,7 @@ type leaseFinishUpdate struct {
 
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the claim order
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
+	reportsDoubt              bool // the caller must learn if a later holder may have finished the work instead
 }
 
 func isTimerKey(k document.Key) bool { return k.Kind == document.Timers }
@@ -46,7 +47,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		return nil, err
 	}
 	s.claims.completionsMatchByCommit.recordMiss()
-	replyLost := err != nil
+	sendErr := err
 	docs, err := s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
 	if err != nil {
 		return nil, err
@@ -59,11 +60,13 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	}
 	var lastErr error
 	for i, l := range leases {
-		done := finishUpdates[i].wasApplied(docs[l.ExecutionID], replyLost)
+		done := finishUpdates[i].wasApplied(docs[l.ExecutionID], sendErr != nil)
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
 			if done = finishedInBatch; !done {
 				done, err = s.finishSingleLease(ctx, l, finishUpdates[i], now)
 			}
+		} else if done && finishUpdates[i].reportsDoubt && document.Seconds(l.Until) <= s.now() {
+			return nil, &unknownOutcomeError{executionID: l.ExecutionID, retryCannotResolve: true, cause: sendErr}
 		}
 		if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 			return nil, err // the server is unreachable, so the remaining leases would fail too
@@ -101,7 +104,7 @@ func (s *Store) finishRemainingLeases(ctx context.Context, leases []*Lease, fini
 	switch {
 	case err == nil && matched == len(held):
 		return true, docs, nil
-	case mongo.IsTimeout(err) || mongox.IsNotSent(err):
+	case mongo.IsTimeout(err) || mongox.IsNotSent(err) || mongox.IsOverloaded(err):
 		return false, nil, err
 	case err != nil:
 		return false, docs, nil

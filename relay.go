@@ -62,11 +62,12 @@ type RelayConfig struct {
 	IDRange IDRange
 	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered; see also
 	// GiveUpAfter. An attempt counts if the process crashed during it, but not if it had not started or a
-	// graceful stop interrupted it. A relay claims many entries at once, so it cannot always tell which entry
-	// caused a crash. An entry may therefore crash a process up to two more times than MaxAttempts allows.
+	// graceful stop interrupted it. A positive value is exact: the relay stores the start of each attempt, which
+	// costs one write.
 	//
-	// The default is 10. If MaxAttempts is negative, only Permanent errors and malformed entries cause dead
-	// letters. Any other failing entry is retried forever, and is never skipped.
+	// The default is 10. It saves that write, so an entry may crash a process up to two more times. If MaxAttempts
+	// is negative, only Permanent errors and malformed entries cause dead letters. Any other failing entry is
+	// retried forever, and is never skipped.
 	MaxAttempts int
 	// GiveUpAfter is how long a failing entry is retried, counted from its handler's first error. It lets
 	// entries survive a long outage of their receiver. An entry is dead-lettered once this time has passed

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -55,6 +56,9 @@ const (
 func (r *Relay) deliverLease(sc *leaseScope) {
 	l, ctx := sc.lease, context.WithValue(sc.schedulerJob.Context(), leaseScopeKey{}, sc)
 	var p leaseDeliveryProgress
+	if !r.deadLetterOvertakenEntry(sc, &p) {
+		return
+	}
 	for i, e := range l.entries() {
 		if i > 0 && r.isLeaseTimeLimitReached(sc) && p.deadLetterThatDidNotFit == nil {
 			r.finishLeaseAtTimeLimit(sc, p.deliveredUnackedKeys, i)
@@ -101,7 +105,7 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 		d.attemptNumber-- // the claim counted an attempt, but the handler is not called
 		return r.deadLetterEntry(sc, failedAttempt{d, errAttemptsExhausted, 0}, p)
 	}
-	if !r.continueOrGiveUpLease(sc, p) {
+	if !r.startAttempt(sc, index, d, p) {
 		return false
 	}
 	start := time.Now()
@@ -120,40 +124,15 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 		p.deliveredCount++
 		r.deliveredCount.Add(1)
 		r.observeDelivery("delivered", d, took, nil)
-		return index == l.numEntries()-1 || r.tryAckBeforeNextEntry(sc, d, p)
+		return true
 	case ctx.Err() != nil && !runner.IsCounted(err): // a release does not count the attempt
 		r.releaseInterruptedLease(sc, p.deliveredUnackedKeys)
-	case isPermanentFailure(e, err) || r.retryPolicy.ShouldDeadLetter(attempts, r.entryFailingDuration(l, index)):
+	case isPermanentFailure(e, err) || !runner.IsPostponed(err) && r.retryPolicy.ShouldDeadLetter(attempts, r.entryFailingDuration(l, index)):
 		return r.deadLetterEntry(sc, failedAttempt{d, err, took}, p)
 	default:
 		r.scheduleRetry(sc, failedAttempt{d, err, took}, p.deliveredUnackedKeys)
 	}
 	return false
-}
-
-// continueOrGiveUpLease reports whether the relay may call the next handler. If not, it gives up the lease.
-func (r *Relay) continueOrGiveUpLease(sc *leaseScope, p *leaseDeliveryProgress) bool {
-	// The previous lease expired, perhaps because this handler crashed its process. Record that the handler
-	// is starting, so that another crash counts as a failed attempt.
-	if l := sc.lease; l.previousLeaseExpired && l.handlerNotYetStarted && sc.schedulerJob.MayStart() {
-		l.handlerNotYetStarted = false
-		if !r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error { return r.store.recordHandlerStarted(ctx, l) }) {
-			return false
-		}
-	}
-	if !sc.schedulerJob.MayStart() {
-		r.releaseInterruptedLease(sc, p.deliveredUnackedKeys)
-		return false
-	}
-	return true
-}
-
-func (s *Store) recordHandlerStarted(ctx context.Context, l *Lease) error {
-	matched, err := s.updateWithRetry(ctx, document.HeldBy(l.ExecutionID, l.Token), document.MarkStartedUpdate)
-	if err == nil && matched == 0 {
-		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
-	}
-	return wrapDriverError("record the start of an attempt of", l.ExecutionID, err)
 }
 
 // runDeliveryAttempt calls the entry's handler with RelayConfig.HandlerTimeout. If the call outlasts
@@ -175,7 +154,7 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 // saves one claim per workflow step. It returns nil if the lease cannot be reused and must be ended.
 func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) *leaseScope {
 	l := sc.lease
-	if sc.leaseReuses == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.Attempt > 1 ||
+	if sc.leaseReuses == maxLeaseReuses || r.isLeaseTimeLimitReached(sc) || l.isRetry() ||
 		l.previousLeaseExpired || l.hasSeparateTimerBackoff || !sc.schedulerJob.MayStart() {
 		return nil
 	}
@@ -241,50 +220,23 @@ func isPermanentFailure(e Entry, err error) bool {
 	return runner.IsPermanent(err) || isSpawn && errors.Is(err, ErrExists) && !runner.HasRetryAfter(err)
 }
 
-// tryAckBeforeNextEntry acks a delivered entry early if the execution has a record of crashes or failures. A
-// crash is blamed on the first unacked entry, so a crash in the next handler would otherwise count against
-// the delivered entry. It returns false if the ack failed.
-func (r *Relay) tryAckBeforeNextEntry(sc *leaseScope, d entryDelivery, p *leaseDeliveryProgress) (ok bool) {
-	l := sc.lease
-	if !l.previousLeaseExpired && r.retryPolicy.CountedAttempts(l.earlierAttemptsThatRanHandler(), l.consecutiveCrashes) == 0 || len(p.deliveredUnackedKeys) == 0 || !sc.schedulerJob.MayStart() {
-		return true
-	}
-	ok = r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error {
-		if d.Kind == document.Timers {
-			return r.store.deleteTimerWithRetry(ctx, d.entryKey)
-		}
-		return r.store.ackEntries(ctx, d.Kind, d.entryKey)
-	})
-	p.deliveredUnackedKeys = nil
-	return ok
-}
-
 // deadLetterEntry dead-letters one entry and keeps the lease. ok is false if the write failed. If the dead letter does not
 // fit, the entry is skipped, because only the acks of later entries can free space.
 func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseDeliveryProgress) (ok bool) {
-	return r.tryWriteElseAbandonLease(sc, func(ctx context.Context) error {
-		err := r.store.deadLetterEntry(ctx, f.entryKey, f.err, true)
-		if isDocumentFull(err) {
-			p.deadLetterThatDidNotFit = cmp.Or(p.deadLetterThatDidNotFit, &f)
-			return nil
-		}
-		if err == nil {
-			r.store.cfg.Logger.Warn("mongostore: entry dead-lettered", "entry", f.entry.EntryID(), "attempt", f.attemptNumber, "error", f.err)
-			r.observeDelivery("buried", f.entryDelivery, f.handlerDuration, f.err)
-		}
-		return err
-	})
-}
-
-func (r *Relay) tryWriteElseAbandonLease(sc *leaseScope, write func(context.Context) error) (ok bool) {
 	ctx, release := wait.Detach(sc.schedulerJob.Context())
 	defer release()
-	err := write(ctx)
-	if err != nil {
+	switch err := mongox.RetryWhileOverloaded(ctx, func() error { return r.store.deadLetterEntry(ctx, f.entryKey, f.err, true) }); {
+	case isDocumentFull(err):
+		p.deadLetterThatDidNotFit = cmp.Or(p.deadLetterThatDidNotFit, &f)
+	case err != nil:
 		r.reportLeaseLost(sc.lease, err)
 		sc.schedulerJob.Done()
+		return false
+	default:
+		r.store.cfg.Logger.Warn("mongostore: entry dead-lettered", "entry", f.entry.EntryID(), "attempt", f.attemptNumber, "error", f.err)
+		r.observeDelivery("buried", f.entryDelivery, f.handlerDuration, f.err)
 	}
-	return err == nil
+	return true
 }
 
 // completeLease finishes a lease whose entries have all been delivered or dead-lettered.
@@ -319,7 +271,11 @@ func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []documen
 	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.omitsOptionalLeaseFields {
 		makeUpdate = newRetryUpdateLettingTimersFire
 	}
-	r.finishLeaseAsync(sc, makeUpdate(r.store.documentRulesForFinishingLease(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key}), func() {
+	update := makeUpdate(r.store.documentRulesForFinishingLease(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key})
+	if runner.IsPostponed(f.err) {
+		update.newLeaseExpr = document.WithoutLastAttempt(update.newLeaseExpr)
+	}
+	r.finishLeaseAsync(sc, update, func() {
 		r.rateLimitedLog.Info("mongostore: delivery failed and will be retried", "entry", f.entry.EntryID(), "attempt", f.attemptNumber, "again_in", after, "error", f.err)
 		r.observeDelivery("retried", f.entryDelivery, f.handlerDuration, f.err)
 		r.wakeAt("", r.store.now()+after.Seconds())

@@ -13,7 +13,10 @@ type relayLeaseSource struct{ *Relay }
 
 func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
 	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", r.cfg.LeaseFor)
-	return document.ClaimParams{Until: until, Definitions: r.cfg.Definitions, IDs: r.idRange(), Relay: true, TimersPass: r.deliversTimersDuringBackoff()}, err
+	return document.ClaimParams{
+		Until: until, Definitions: r.cfg.Definitions, IDs: r.idRange(), Relay: true, TimersPass: r.deliversTimersDuringBackoff(),
+		Queued: r.retryPolicy.StoresEveryStart, // the claim alone is then no attempt
+	}, err
 }
 
 func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
@@ -47,7 +50,7 @@ func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Dema
 	if err != nil {
 		return nil, err
 	}
-	params.Queued = !d.Reserve(1)
+	params.Queued = !d.Reserve(1) || params.Queued
 	l, err := r.store.claimExecution(withoutSession(ctx), id, params)
 	if err != nil || l == nil {
 		return nil, wrapDriverError("claim", id, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/event"
@@ -124,4 +125,40 @@ func TestAbortIsRetriedAfterARetryableError(t *testing.T) {
 	require.ErrorIs(t, err, errCallback)
 	names := sent.Names()
 	require.Equal(t, []string{"abortTransaction", "abortTransaction"}, names[len(names)-2:])
+}
+
+func TestAbortOutlastsAnOutage(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for timeouts")
+	for name, lastCommand := range map[string]int{"at the first reply": 1, "at the last write": 3, "at the commit": 4} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			u := newTxnFixture(t)
+			if u.server.IsSharded() && lastCommand == 4 {
+				return // a commit that was sent through a mongos is never aborted
+			}
+			u.store.SetOpTimeout(time.Second)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			var sent atomic.Int64
+			u.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+				if m.Request.Lookup("autocommit").Type == 0 || sent.Add(1) <= int64(lastCommand) {
+					return mongotest.Pass
+				}
+				cancel()
+				return mongotest.Cut
+			})
+			if lastCommand == 1 {
+				u.proxy.OnReply(mongotest.Once(mongotest.Cut, "insert"))
+			}
+
+			require.Error(t, u.write(ctx, nil))
+			time.Sleep(3 * time.Second) // the outage outlasts the call and the timeout of a command
+			require.True(t, u.hasOpenTxn(t, u.session))
+			u.proxy.OnRequest(nil)
+
+			u.requireTxnEnds(t, u.session)
+			require.False(t, u.isCommitted(t))
+		})
+	}
 }

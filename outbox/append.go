@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -34,7 +35,8 @@ const (
 // therefore conflict, and one must be retried, which Transaction does automatically. On hot keys, append
 // first and keep the transaction short.
 //
-// A server error aborts the transaction, so return it from the callback immediately.
+// Any error other than those below can abort the transaction, so that no event is stored without its deliveries.
+// Return it from the callback immediately.
 //
 // Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid, and
 // writes nothing, if:
@@ -69,6 +71,9 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool)
 	for err == nil && len(entries) > 0 {
 		n := countMessagesFittingInBatch(entries)
 		err = s.appendBatch(ctx, entries[:n], known, now)
+		if err != nil && !errors.Is(err, mongostore.ErrInvalid) { // invalid input leaves nothing written
+			return s.preventCommit(ctx, wrapErr("append", withConflictingKeys(err, entries[:n])))
+		}
 		entries = entries[n:]
 	}
 	return wrapErr("append", err)

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -55,9 +56,9 @@ const (
 // the others have due deliveries. Otherwise it waits for that shard, and fails if the shard is down. Claim also skips a delivery
 // that waits for a shard to commit a transaction, if others are due. Otherwise it waits for that commit, and fails after about 4 s.
 //
-// If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries;
-// leases it had already taken expire normally. Returns ErrInvalid if opts is invalid or ctx has an open
-// transaction.
+// If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries.
+// It releases the leases that it does not return; if the server stays unavailable, they expire. Returns ErrInvalid
+// if opts is invalid or ctx has an open transaction.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, error) {
 	if err := opts.validate(); err != nil {
 		return nil, err
@@ -200,6 +201,32 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	token := newLeaseToken(now)
 	leaseErr := c.leaseSelectedDeliveries(ctx, candidates, now, token)
 	unreserve()
+	p, err = c.collectLeasedDeliveries(ctx, p, candidates, now, token, leaseErr)
+	if err != nil && !mongox.IsNotSent(leaseErr) {
+		c.releaseUnreturnedLeases(ctx, candidates, now, token)
+	}
+	return p, err
+}
+
+// releaseUnreturnedLeases undoes the leases that a failed claim may have taken. They would otherwise block their keys until they expire.
+func (c *claimOperation) releaseUnreturnedLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string) {
+	returned := setOf(mapSlice(c.claimedDeliveries, deliveryID))
+	var unused []leasedDelivery
+	for _, d := range candidates {
+		if !returned[d.id] {
+			unused = append(unused, leasedDelivery{storedDelivery: storedDelivery{ref: d.ref, leaseToken: token}, stateBeforeClaim: d})
+		}
+	}
+	ctx, cancel := withGracePeriod(ctx, leaseReleaseTimeout, c.lateCleanupTimeout)
+	defer cancel()
+	// The caller reports the claim's own error.
+	_ = mongox.RetryWhileOverloaded(ctx, func() error { return c.releaseBlockedDeliveries(ctx, unused, now) })
+}
+
+// collectLeasedDeliveries adds to the claim's result those candidates that the lease write has won and that can run now.
+func (c *claimOperation) collectLeasedDeliveries(
+	ctx context.Context, p claimPageResult, candidates []storedDelivery, now time.Time, token string, leaseErr error,
+) (claimPageResult, error) {
 	// Read the events only after leasing. Until its delivery is leased, an event can be deleted and published
 	// again with a new payload, so an earlier read could return the old payload.
 	events := func() (map[string]bson.Raw, error) {

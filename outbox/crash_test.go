@@ -2,6 +2,7 @@ package outbox_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -50,4 +51,23 @@ func requireNextAfterCrash(t *testing.T, b *bundle, first *outbox.Delivery, know
 	require.Equal(t, "completed", b.status(t, first.ID))
 	b.clock.Advance(2 * time.Second) // a repair is due, a sweep is not
 	require.Equal(t, []string{"h:e-2"}, idsOf(b.claim(t, 10)), "the key is blocked")
+}
+
+func TestAttemptLimitIsExact(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []int{1, 2} {
+		t.Run(fmt.Sprint(limit), func(t *testing.T) {
+			t.Parallel()
+			b := newBundle(t)
+			b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "poison"}, placed{})
+			for calls := 0; calls <= limit; calls++ {
+				process := b.newCrashableStore(t)
+				bus := newBusOn(t, process.Store, stopAtOnce)
+				crash := func(context.Context, outbox.Event[placed]) error { process.Crash(); return nil }
+				subscribe(t, bus, "h", crash, outbox.SubscribeOptions{MaxAttempts: limit})
+				require.Equal(t, calls < limit, b.drainUntilCrash(t, process, bus), "after %d calls", calls)
+			}
+			require.Equal(t, "dead", b.status(t, "h:poison"))
+		})
+	}
 }

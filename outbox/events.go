@@ -3,7 +3,6 @@ package outbox
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -76,7 +75,7 @@ func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (han
 	if matchesExportedSentinelError(err) && len(inserted) > 0 {
 		// Undo the inserts, because the caller might ignore the error and commit.
 		if _, undoErr := s.events.DeleteMany(ctx, kv("_id", inOperatorCondition(inserted))); undoErr != nil {
-			return nil, errors.Join(err, undoErr)
+			return nil, undoErr
 		}
 	}
 	return known, err

@@ -16,7 +16,6 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/texts"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Complete marks deliveries as successfully handled, which makes the next delivery of each key claimable. An
@@ -111,6 +110,7 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	}
 	defer s.makeClaimsSeeUnblockedDeliveries(requests) // even after an error, because the write may have been applied
 	remaining, lost := requests, []string(nil)
+	var backoff mongox.Backoff
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
 		next := successorRefs(remaining)
 		// Unblock each key's next delivery before finishing the current one. In the other order, a server
@@ -132,7 +132,8 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 			return unknownOutcomeError("finish deliveries", errors.Join(err, readErr), ctx.Err())
 		}
 		remaining, lost = stillLeased, append(lost, newlyLost...)
-		if len(remaining) > 0 && (try > 0 && time.Since(began) > unconfirmedWriteCheckTimeout || !wait.For(ctx, conflictBackoff(try))) {
+		isOverdue := try > 0 && time.Since(began) > unconfirmedWriteCheckTimeout
+		if len(remaining) > 0 && (isOverdue || !backoff.Wait(ctx, err, conflictBackoff(try))) {
 			return unknownOutcomeError("finish deliveries", cmp.Or(err, errors.New("timed out recording the result of deliveries; any that remain unfinished are delivered again after their leases expire")), ctx.Err())
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/internal/wait"
@@ -100,7 +101,11 @@ func (sub *subscription) IsSharded() bool { return sub.bus.store.routing().IsSha
 
 // Release makes claimed deliveries whose handler never started pending again, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
-	lost, err := sub.bus.store.returnAllToPending(ctx, ds, fieldsToUndoClaim())
+	var lost []*Delivery
+	err := retryOutcomeWrite(ctx, defaultOpTimeout, func(ctx context.Context) (err error) {
+		lost, err = sub.bus.store.returnAllToPending(ctx, ds, fieldsToUndoClaim())
+		return err
+	})
 	if err != nil {
 		lost = ds
 	}
@@ -135,8 +140,10 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 		return
 	}
 	if err := sub.recordHandlerCallStart(job.Context(), d); err != nil {
-		sub.bus.reportLeaseLost(d, err)
-		job.Done()
+		if !job.Lost() { // otherwise the release reports the loss
+			sub.bus.reportLeaseLost(d, err)
+		}
+		sub.releaseCanceledDelivery(job, d) // the write may have counted the attempt
 		return
 	}
 	start := time.Now()
@@ -162,12 +169,12 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 
 // recordHandlerCallStart lets the bus detect and dead-letter a message that keeps crashing the process. A
 // crashed process cannot write, so the stored crash count is raised before the handler runs, and reset if the
-// handler returns an error. The first attempt skips this step to save a write.
+// handler returns an error. By default, the first attempt skips this step to save a write.
 //
 // Crashes are not counted at claim time, because a claimed delivery may never reach its handler.
 func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery) error {
 	d.handlerCallCount, d.consecutiveCrashes = d.handlerCallCount+1, d.consecutiveCrashes+1
-	if d.Attempt <= 1 || sub.opts.MaxAttempts < 0 {
+	if d.Attempt <= 1 && !sub.retryPolicy.StoresEveryStart || sub.opts.MaxAttempts < 0 {
 		return nil
 	}
 	ctx, release := wait.Detach(ctx)
@@ -204,7 +211,7 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 		return true, handler(ctx)
 	}
 	// Unlike Store.Transaction, do not wait for a transaction slot: Concurrency already limits the handler's transactions.
-	err = sub.bus.store.transactAndWake(ctx, func(ctx context.Context) error {
+	err = sub.bus.store.transactAndWake(ctx, txnRetries{store: sub.bus.store, holdsWorker: true}, func(ctx context.Context) error {
 		err := handler(ctx)
 		if fromHandler = err != nil; fromHandler {
 			return err
@@ -230,7 +237,7 @@ func (sub *subscription) suspendLeaseRenewal(ctx context.Context, d *Delivery) e
 		}
 	}
 	if need := sub.opts.Timeout + leaseMarginAfterHandlerTimeout; d.Until.Sub(sub.bus.store.now()) < need {
-		return sub.bus.store.Extend(ctx, d, max(need, sub.bus.cfg.LeaseFor))
+		return mongox.RetryWhileOverloaded(ctx, func() error { return sub.bus.store.Extend(ctx, d, max(need, sub.bus.cfg.LeaseFor)) })
 	}
 	return nil
 }
@@ -264,16 +271,17 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	if d.failingSince.IsZero() {
 		d.failingSince = now
 	}
-	if sub.retryPolicy.ShouldDeadLetter(d.handlerCallCount, now.Sub(d.failingSince)) {
+	if runner.IsPostponed(cause) {
+		d.handlerCallCount--
+	} else if sub.retryPolicy.ShouldDeadLetter(d.handlerCallCount, now.Sub(d.failingSince)) {
 		sub.enqueueFinishRequest(job, d, statusDead, cause, took)
 		return
 	}
 	defer job.Done()
 	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt, cause)
-	ctx, cancel := context.WithTimeout(job.CleanupContext(), defaultOpTimeout)
-	defer cancel()
 	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(0), "failing_since", d.failingSince)
-	if err := sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...); err != nil {
+	write := func(ctx context.Context) error { return sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...) }
+	if err := retryOutcomeWrite(job.CleanupContext(), defaultOpTimeout, write); err != nil {
 		sub.bus.reportLeaseLost(d, err)
 		return
 	}
@@ -289,10 +297,21 @@ func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	if job.Lost() {
 		sub.bus.reportLeaseLost(d, mongostore.ErrLeaseLost)
 	}
-	ctx, cancel := context.WithTimeout(job.CleanupContext(), leaseReleaseTimeout)
-	defer cancel()
 	restore := append(fieldsToUndoClaim(), kv("runs", int64(d.handlerCallCount-1), "deaths", int64(d.consecutiveCrashes-1))...)
-	_, _ = sub.bus.store.writePendingStatus(ctx, []heldLease{{d, d.ref}}, restore) // best effort: if the write fails, the lease expires
+	_ = retryOutcomeWrite(job.CleanupContext(), leaseReleaseTimeout, func(ctx context.Context) error { // if it fails, the lease expires
+		_, err := sub.bus.store.writePendingStatus(ctx, []heldLease{{d, d.ref}}, restore)
+		return err
+	})
+}
+
+// retryOutcomeWrite repeats a write that ends leases while the server sheds load, because an expired lease counts as a crash and
+// repeats its handler. The timeout applies to each try.
+func retryOutcomeWrite(ctx context.Context, timeout time.Duration, write func(context.Context) error) error {
+	return mongox.RetryWhileOverloaded(ctx, func() error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return write(ctx)
+	})
 }
 
 // queuedFinishRequest is a delivery that the bus will complete or dead-letter in its next batch.
@@ -305,9 +324,9 @@ type queuedFinishRequest struct {
 
 // sendFinishBatch completes or dead-letters deliveries in one command, and wakes handlers that this unblocks.
 func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
-	ctx, cancel := context.WithTimeout(batch[len(batch)-1].shutdownCtx, defaultOpTimeout)
-	defer cancel()
-	err := b.store.finishDeliveries(ctx, mapSlice(batch, func(item queuedFinishRequest) finishRequest { return item.finishRequest }))
+	err := retryOutcomeWrite(batch[len(batch)-1].shutdownCtx, defaultOpTimeout, func(ctx context.Context) error {
+		return b.store.finishDeliveries(ctx, mapSlice(batch, func(item queuedFinishRequest) finishRequest { return item.finishRequest }))
+	})
 	var lost *mongostore.LeaseLostError
 	lostIDs := map[string]bool{}
 	if errors.As(err, &lost) {

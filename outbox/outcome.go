@@ -108,6 +108,7 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 	}
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
 	defer stop()
+	var backoff mongox.Backoff
 	for try := 0; ; try++ {
 		last := interruptCtx.Err() != nil
 		interrupted, err := txn.sendCommit(detachedCtx, interruptCtx)
@@ -120,14 +121,15 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 		case isConfirmedAbort(err):
 			return err
 		case try == 0 && mongox.IsNotSent(err):
-			if txn.commitUnsent = true; interrupted && ctx.Err() != nil { // err says "canceled" even if ctx reached its deadline
+			txn.commitSent, txn.mayBeOpenAfterCommit = false, true
+			if interrupted && ctx.Err() != nil { // err says "canceled" even if ctx reached its deadline
 				err = ctx.Err()
 			}
 			return wrapErr("commit", err)
 		case !isCommitOutcomeUnknown(err):
 			return txn.confirmCommitFailed(ctx, err)
 		case interrupted && !last && !txn.retriesDisabled: // ctx interrupted the commit, so retry once to learn its outcome
-		case interruptCtx.Err() != nil, !wait.For(interruptCtx, conflictBackoff(try)):
+		case interruptCtx.Err() != nil, !backoff.Wait(interruptCtx, err, conflictBackoff(try)):
 			return txn.failWithUnknownOutcome(ctx, err)
 		}
 	}
@@ -170,10 +172,10 @@ func isCommitOutcomeUnknown(err error) bool {
 
 // isConfirmedAbort reports whether the server confirmed that the transaction was aborted. The error must have
 // both the label TransientTransactionError and a server error code. The label alone is not enough, because
-// the driver also sets it when it fails to resend an unanswered commit.
+// the driver also sets it when it fails to resend an unanswered commit. A shed commit may be such a resend too.
 func isConfirmedAbort(err error) bool {
 	var cmdErr mongo.CommandError
-	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransientTxnError)
+	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransientTxnError) && !mongox.IsOverloaded(err)
 }
 
 // confirmCommitFailed checks that a commit really failed, because the driver may have sent it twice and
@@ -183,27 +185,15 @@ func (txn *txnAttempt) confirmCommitFailed(ctx context.Context, err error) error
 	if txn.store.routing().IsSharded() {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
-	if abortErr := txn.abortAfterCommitSent(ctx); abortErr != nil && !mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
+	txn.allowAbortAfterCommit(ctx)
+	if abortErr := txn.sendAbort(ctx, abortWaitAfterCommitAttempt); abortErr != nil && !mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
 	return wrapErr("commit", err)
 }
 
-// abortAfterCommitSent aborts a transaction whose commit was already sent, which the driver's
-// AbortTransaction refuses to do.
-func (txn *txnAttempt) abortAfterCommitSent(ctx context.Context) error {
-	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortTimeoutAfterCommitAttempt)
-	defer cancel()
-	expired, cancelExpired := context.WithDeadline(ctx, time.Now())
-	defer cancelExpired()
-	// This dummy call works around a driver quirk: the abort below gets the transaction ID only if
-	// CommitTransaction has been called twice. The expired context keeps the call from sending anything.
-	_ = txn.session.CommitTransaction(expired)
-	return txn.sendAbort(ctx)
-}
-
 func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) error {
-	txn.outcomeUnknown = true
+	txn.mayBeOpenAfterCommit = true
 	return unknownOutcomeError("commit", err, ctx.Err())
 }
 
@@ -218,7 +208,7 @@ func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) er
 //   - If the abort succeeds and err is a network error, either client may have caused it. The transaction
 //     runs up to maxNetworkRetries times in a row.
 //
-// On a mongos, every transient error is retried.
+// On a mongos, every transient error is retried. An overload is retried on any server.
 func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err error) bool {
 	transient, fromServer := classifyTransientError(err)
 	switch {
@@ -226,12 +216,10 @@ func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err er
 		return false
 	case !txn.session.TransactionRunning(): // the callback committed or aborted the transaction itself; retry only after an abort, to avoid committing twice
 		return errors.Is(txn.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // see the import of package session
-	case txn.store.routing().IsSharded(), ctx.Err() != nil:
+	case txn.store.routing().IsSharded(), mongox.IsOverloaded(err), ctx.Err() != nil:
 		return true
 	}
-	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, abortWaitAfterCtxDone)
-	defer cancel()
-	abortErr := txn.sendAbort(ctx)
+	abortErr := txn.sendAbort(ctx, abortWaitAfterCtxDone)
 	if abortErr != nil && !mongox.HasCode(abortErr, codeTransactionNotStarted) {
 		if txn.consecutiveNetworkErrors = 0; mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
 			mongox.AbortInDriverOnly(ctx, txn.session)
@@ -241,11 +229,6 @@ func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err er
 	mongox.AbortInDriverOnly(ctx, txn.session)
 	txn.consecutiveNetworkErrors++
 	return !fromServer && txn.consecutiveNetworkErrors < maxNetworkRetries
-}
-
-// sendAbort runs the abortTransaction command directly, because Session.AbortTransaction discards the reply.
-func (txn *txnAttempt) sendAbort(ctx context.Context) error {
-	return txn.store.client.Database("admin").RunCommand(mongo.NewSessionContext(ctx, txn.session), kv("abortTransaction", 1)).Err()
 }
 
 // isRetryableReadError reports whether err is a transient or network error, after which a read can be retried.
@@ -272,7 +255,7 @@ func classifyTransientError(err error) (transient, fromServer bool) {
 func isTransientError(err error) bool {
 	switch err := err.(type) {
 	case mongo.ServerError:
-		return err.HasErrorLabel(labelTransientTxnError)
+		return err.HasErrorLabel(labelTransientTxnError) || mongox.IsOverloaded(err)
 	// A connection pool error may lack the transient label, so use its Retryable method. Check the error's
 	// package, because errors of other libraries can have such a method too.
 	case driver.RetryablePoolError:

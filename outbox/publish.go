@@ -73,7 +73,8 @@ func (b *Bus) subscribersOf(typ string) []string {
 //
 // The handler returns a Permanent error if the type has no subscriber, the event is not valid JSON, or its
 // type, key or payload differs from that of a stored event with the same ID, regardless of
-// Config.StrictAppend.
+// Config.StrictAppend. After 2 s of write conflicts, it returns an error that frees the relay's worker. The relay
+// retries the entry 5 s later, and counts no attempt.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {
@@ -94,7 +95,9 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 			m.Headers[name] = text
 		}
 		const strict = true // the relay always resends the same payload, so a different payload means that two events share an ID
-		err := b.store.Transaction(ctx, func(ctx context.Context) error { return b.store.appendMessages(ctx, []Message{m}, strict) })
+		err := b.store.joinOrTransact(ctx, txnRetries{store: b.store, holdsWorker: true}, func(ctx context.Context) error {
+			return b.store.appendMessages(ctx, []Message{m}, strict)
+		})
 		if errors.Is(err, mongostore.ErrInvalid) {
 			return mongostore.Permanent(err)
 		}

@@ -172,15 +172,11 @@ func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[strin
 }
 
 func (s *Store) transactWithoutRetry(ctx context.Context, fn func(ctx context.Context) error) error {
-	sess, err := s.client.StartSession()
-	if err != nil {
-		return err
-	}
-	shared := &txnSession{store: s, session: sess, retriesDisabled: true}
+	shared := &txnSession{store: s, retriesDisabled: true}
 	defer shared.endSession(ctx)
 	ctx, cancel := s.withCleanupGracePeriod(ctx)
 	defer cancel()
-	_, err = newTxnAttempt(shared).runAndCommit(ctx, fn)
+	_, err := newTxnAttempt(shared).runAndCommit(ctx, fn)
 	return err
 }
 

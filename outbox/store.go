@@ -67,7 +67,8 @@ type Store struct {
 	serverInfo             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
 	topology               atomic.Pointer[chosenTopology]    // nil until the server has answered a hello command
 	claimScans             claimScanStartTimes
-	lastClaimLostRace      atomic.Bool // another process leased deliveries that the last claim had selected
+	lastClaimLostRace      atomic.Bool  // another process leased deliveries that the last claim had selected
+	txnsAwaitingRetry      atomic.Int64 // transactions that are backing off after a write conflict
 	stallRepair            stallRepairState
 	runningSubscriptions   sync.Map // set of *subscription whose handlers are running in this process
 	notifier               *notify.Notifier

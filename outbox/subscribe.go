@@ -43,11 +43,13 @@ type Event[T Payload] struct {
 type SubscribeOptions struct {
 	// Transactional runs the handler in a transaction that also completes the delivery, so writes made with
 	// the handler's ctx commit exactly once. The handler itself may run more than once, so all its side
-	// effects must go through ctx.
+	// effects must go through ctx. After 2 s of write conflicts, the bus frees the worker and retries the
+	// delivery 5 s later, which does not count toward MaxAttempts.
 	Transactional bool
 	// MaxAttempts is the number of failed attempts after which a delivery is dead-lettered; see also
-	// GiveUpAfter. A process crash counts as a failure, except on the first attempt. Attempts interrupted by
-	// a graceful shutdown, and claims whose handler never started, do not count. The default is 10. If it is
+	// GiveUpAfter. A process crash counts as a failure. Attempts interrupted by a graceful shutdown, and claims
+	// whose handler never started, do not count. A positive value is exact, and costs one more write for each
+	// delivery. The default is 10, and saves that write by not counting a crash in the first attempt. If it is
 	// negative, only Permanent errors and undecodable events are dead-lettered.
 	MaxAttempts int
 	// GiveUpAfter is the minimum time for which a failing delivery is retried, so that it survives a long

@@ -31,7 +31,7 @@ func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, refs []deliv
 	short, cancel := context.WithTimeout(ctx, c.leaseTakeoverTimeout)
 	defer cancel()
 	err := c.leaseIfDue(short, refs, now, token, c.buildUpdatesToMarkStuck(refs, now)...)
-	if ctx.Err() != nil || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
+	if ctx.Err() != nil || mongox.IsOverloaded(err) || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
 	// The write may have blocked on a delivery that an open transaction has locked. Find and record the
@@ -64,7 +64,6 @@ const (
 	maxDeliveriesToCheckForLocks = 32
 	maxConcurrentLockChecks      = 2               // kept low, because the checks could time out waiting for a connection from a small pool
 	lockCheckTimeLimit           = 2 * time.Second // limits a claim's search for locked deliveries, so that the leases it already holds do not expire
-	lockCheckTxnAbortTimeout     = time.Minute     // the server's default transaction lifetime
 )
 
 var (
@@ -122,12 +121,10 @@ func (s *Store) isAnyDeliveryLocked(ctx context.Context, refs []deliveryRef) (lo
 	var txn *txnAttempt
 	err = s.transactWithoutRetry(ctx, func(ctx context.Context) error {
 		txn = txnAttemptFromContext(ctx, s)
-		// The write below locks the deliveries until this transaction aborts, so give the abort ample time.
-		txn.abortTimeout = lockCheckTxnAbortTimeout
 		return cmp.Or(s.writeToDeliveriesToDetectLocks(ctx, refs), errNotLocked)
 	})
 	switch {
-	case mongox.HasCode(err, mongox.CodeWriteConflict):
+	case isWriteConflict(err):
 		return true, nil
 	case !errors.Is(err, errNotLocked) && !errors.Is(err, mongo.ErrNoDocuments):
 		return false, err

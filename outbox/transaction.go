@@ -2,29 +2,23 @@ package outbox
 
 import (
 	"context"
-	"errors"
-	"math/rand/v2"
 	"sync"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
-	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
 const (
-	defaultTxnTimeout              = 120 * time.Second // covers all attempts, if ctx has no deadline
-	maxFirstCommitTimeout          = 10 * time.Second  // a longer transaction gets more time for its first commit attempt, up to this limit
-	minCommitTimeout               = time.Second
-	maxCommitWaitAfterCtxDone      = 2 * time.Second         // extra time for a commit in flight when ctx is done
-	abortWaitAfterCtxDone          = 700 * time.Millisecond  // how long a caller waits for an abort after ctx is done
-	abortTimeoutAfterCommitAttempt = 1500 * time.Millisecond // how long a canceled call waits for the abort that follows a failed or unanswered commit; allows for a few reconnects, which the driver tries only every 500 ms
+	defaultTxnTimeout         = 120 * time.Second // covers all attempts, if ctx has no deadline
+	maxFirstCommitTimeout     = 10 * time.Second  // a longer transaction gets more time for its first commit attempt, up to this limit
+	minCommitTimeout          = time.Second
+	maxCommitWaitAfterCtxDone = 2 * time.Second // extra time for a commit in flight when ctx is done
 
 	// maxNetworkRetries limits consecutive attempts that end in a network error. The callback may be using
 	// another MongoDB client whose server is down, and then retrying the transaction would not help.
@@ -43,7 +37,8 @@ const (
 // Its side effects outside the transaction must be safe to repeat. fn must return any server error that it
 // gets, wrapped or not. Other errors abort the transaction without a retry, as does a conflict on another
 // MongoDB client that fn uses. After network errors, which may also come from such a client, fn runs at most
-// 10 times in a row. On a mongos, every TransientTransactionError is retried.
+// 10 times in a row. On a mongos, every TransientTransactionError is retried. So is an error with which the
+// server sheds load. Conflicts that last for 2 s are logged.
 //
 // If transactions arrive faster than the client's connections can commit them, Transaction waits before it begins.
 //
@@ -54,6 +49,7 @@ const (
 // transaction commits it.
 //
 // If fn returns an error, Transaction returns it and commits nothing. It can also return:
+//   - The error of an Append that has failed partway, if fn ignores it. Nothing is committed.
 //   - ErrNoTransactions if the server does not support transactions. fn is not called.
 //   - ErrUnknownOutcome if the reply to the commit was lost and the outcome was still unknown 2 s after ctx
 //     was done, or if a mongos rejected the commit.
@@ -61,6 +57,10 @@ const (
 //   - ErrOutsideTransaction if ctx carries a session without an open transaction.
 //   - ErrInvalid if ctx carries a session of another client.
 func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) error) error {
+	return s.joinOrTransact(ctx, txnRetries{store: s}, fn)
+}
+
+func (s *Store) joinOrTransact(ctx context.Context, retries txnRetries, fn func(ctx context.Context) error) error {
 	inTxn, err := s.inTransaction(ctx)
 	switch {
 	case err != nil:
@@ -77,49 +77,32 @@ func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) er
 		return wrapErr("transaction", err)
 	}
 	defer release()
-	return s.transactAndWake(ctx, fn)
+	return s.transactAndWake(ctx, retries, fn)
 }
 
-// transactAndWake implements Transaction, but does not wait for the pool to admit the transaction.
-func (s *Store) transactAndWake(ctx context.Context, fn func(ctx context.Context) error) error {
-	txn, err := s.transactWithRetry(ctx, fn)
-	if err == nil {
-		s.unblockDeliveriesAndWakeHandlers(ctx, txn)
-	}
-	return err
-}
-
-// transactWithRetry runs fn in a transaction until it commits or fails permanently. It replaces the driver's
-// WithTransaction, which gives up after 120 s regardless of ctx and can retry without backoff.
-func (s *Store) transactWithRetry(ctx context.Context, fn func(ctx context.Context) error) (*txnAttempt, error) {
+// transactAndWake runs fn in a transaction until it commits or fails permanently, and then wakes the handlers. It replaces the
+// driver's WithTransaction, which gives up after 120 s regardless of ctx and can retry without backoff.
+func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func(ctx context.Context) error) error {
 	if err := s.requireTransactionSupport(ctx); err != nil {
-		return nil, wrapErr("transaction", err)
+		return wrapErr("transaction", err)
 	}
-	sess, err := s.client.StartSession()
-	if err != nil {
-		return nil, wrapErr("start session", err)
-	}
-	shared := &txnSession{store: s, session: sess}
+	shared := &txnSession{store: s}
 	defer shared.endSession(ctx)
-	for try := 0; ; try++ {
-		if err := ctx.Err(); err != nil {
-			return nil, wrapErr("transaction", err)
-		}
-		txn := newTxnAttempt(shared)
-		retry, err := txn.runAndCommit(ctx, fn)
-		if !retry {
-			return txn, err
-		}
-		if !wait.For(ctx, conflictBackoff(try)) {
-			return nil, errors.Join(ctx.Err(), err)
+	for ctx.Err() == nil {
+		txn, began := newTxnAttempt(shared), time.Now()
+		switch retry, err := txn.runAndCommit(ctx, fn); {
+		case err == nil:
+			s.unblockDeliveriesAndWakeHandlers(ctx, txn)
+			return nil
+		case !retry:
+			return err
+		default:
+			if err := retries.awaitNextTry(ctx, err, time.Since(began)); err != nil {
+				return err
+			}
 		}
 	}
-}
-
-// conflictBackoff returns a random delay whose upper bound doubles with each try, from 5 ms to 250 ms.
-func conflictBackoff(try int) time.Duration {
-	const initial, limit = 5 * time.Millisecond, 250 * time.Millisecond
-	return rand.N(min(initial<<min(try, 10), limit)) + 1
+	return wrapErr("transaction", ctx.Err())
 }
 
 // txnSession is the state shared by all attempts of one transaction.
@@ -130,32 +113,43 @@ type txnSession struct {
 	commitTimeout            time.Duration // limits the next commit attempt
 	consecutiveNetworkErrors int           // consecutive attempts that failed with a network error, on this client or another one that the callback uses
 	backgroundAbortDone      chan struct{} // closed when a background abort finishes; nil if there is none
+}
 
-	abortTimeout time.Duration // timeout for aborting the transaction; ignored if shorter than Store.opTimeout
+// startTransaction reuses the session of the previous attempt, unless a background abort still needs it.
+func (r *txnSession) startTransaction(ctx context.Context) (err error) {
+	if r.session == nil || r.backgroundAbortDone != nil {
+		r.endSession(ctx)
+		r.backgroundAbortDone = nil
+		if r.session, err = r.store.client.StartSession(); err != nil {
+			return err
+		}
+	}
+	return r.session.StartTransaction(options.Transaction().
+		SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).
+		SetWriteConcern(majorityWriteConcern()))
 }
 
 // endSession ends the session, after any background abort has finished.
 func (r *txnSession) endSession(ctx context.Context) {
 	ctx = context.WithoutCancel(ctx)
-	if r.backgroundAbortDone == nil {
-		r.session.EndSession(ctx)
-		return
+	switch session, aborted := r.session, r.backgroundAbortDone; {
+	case aborted != nil:
+		go func() {
+			<-aborted
+			session.EndSession(ctx)
+		}()
+	case session != nil:
+		session.EndSession(ctx)
 	}
-	go func() {
-		<-r.backgroundAbortDone
-		r.session.EndSession(ctx)
-	}()
 }
 
 // txnAttempt is one attempt of a transaction, with the work to do after it commits.
 type txnAttempt struct {
 	*txnSession
-	sessionMu      sync.Mutex // serializes calls that use the session
-	commitSent     bool       // a commit may have been sent
-	commitUnsent   bool       // the commit was never sent, for lack of a server or connection
-	outcomeUnknown bool       // the outcome of the commit could not be determined
-
-	operationTimeAtStart *bson.Timestamp // the session's operation time when this attempt began; nil in the first attempt
+	sessionMu            sync.Mutex // serializes calls that use the session
+	commitSent           bool       // a commit may have been sent
+	mayBeOpenAfterCommit bool       // the commit was not sent or not answered, although the driver considers the transaction committed
+	appendErr            error      // of the first Append that failed partway
 
 	hasBlockedDeliveryByHandlerKey map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
 	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
@@ -180,15 +174,15 @@ func txnAttemptFromContext(ctx context.Context, s *Store) *txnAttempt {
 // runAndCommit calls fn and commits the transaction. retry reports whether another attempt may succeed.
 func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Context) error) (retry bool, err error) {
 	began := time.Now()
-	txn.operationTimeAtStart = txn.session.OperationTime()
-	err = txn.session.StartTransaction(options.Transaction().
-		SetReadConcern(readconcern.Snapshot()).SetReadPreference(readpref.Primary()).
-		SetWriteConcern(majorityWriteConcern()))
-	if err != nil {
+	if err := txn.startTransaction(ctx); err != nil {
 		return false, wrapErr("start transaction", err)
 	}
 	defer txn.abort(ctx) // no-op after a commit; also runs if fn panics
-	if err := fn(mongo.NewSessionContext(context.WithValue(ctx, txnAttemptContextKey{}, txn), txn.session)); err != nil {
+	err = fn(mongo.NewSessionContext(context.WithValue(ctx, txnAttemptContextKey{}, txn), txn.session))
+	if err == nil && txn.session.TransactionRunning() {
+		err = txn.appendErr
+	}
+	if err != nil {
 		return txn.shouldRetryAfterCallbackError(ctx, err), err
 	}
 	if !txn.session.TransactionRunning() {
@@ -202,45 +196,6 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 	err = txn.commit(ctx)
 	txn.store.pool.RecordCommit(time.Since(commitBegan))
 	return isConfirmedAbort(err), err
-}
-
-// abort aborts the transaction if it is still open, even if ctx is done, because the server would otherwise
-// hold its locks for a minute. Errors are ignored, since the server aborts the transaction eventually.
-func (txn *txnAttempt) abort(ctx context.Context) {
-	switch {
-	case txn.commitSent && txn.store.routing().IsSharded(): // an abort could reach a different mongos and race with the commit
-		mongox.AbortInDriverOnly(ctx, txn.session)
-	case txn.session.TransactionRunning():
-		txn.abortAndWait(ctx, func(ctx context.Context) {
-			mongox.AbortTransaction(ctx, txn.session, txn.operationTimeAtStart, writeconcern.WCMajority)
-		})
-	case txn.commitUnsent: // the transaction is still open, although the driver considers it committed
-		txn.abortAndWait(ctx, func(ctx context.Context) { mongox.ResendUntilReply(ctx, txn.abortAfterCommitSent) })
-	case txn.outcomeUnknown:
-		_ = txn.abortAfterCommitSent(ctx)
-	}
-}
-
-// abortAndWait sends an abort and waits for the reply. An abort can be slow if the driver must reconnect,
-// so once ctx is done the method waits only briefly and lets the abort finish in the background.
-func (txn *txnAttempt) abortAndWait(ctx context.Context, send func(context.Context)) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		ctx, cancel := detachWithTimeout(ctx, max(txn.store.opTimeout, abortWaitAfterCtxDone, txn.abortTimeout))
-		defer cancel()
-		send(ctx)
-	}()
-	select {
-	case <-done:
-		return
-	case <-ctx.Done():
-	}
-	select {
-	case <-done:
-	case <-time.After(abortWaitAfterCtxDone):
-		txn.backgroundAbortDone = done
-	}
 }
 
 // unblockDeliveriesAndWakeHandlers makes deliveries claimable if the commit left them first in line for their key,
@@ -324,7 +279,8 @@ func (s *Store) requireTransactionSupport(ctx context.Context) error {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
 	server, err := mongox.Hello(ctx, s.client)
-	for try := 0; isRetryableReadError(err) && wait.For(ctx, conflictBackoff(try)); try++ { // the driver does not retry this command
+	var backoff mongox.Backoff
+	for try := 0; isRetryableReadError(err) && backoff.Wait(ctx, err, conflictBackoff(try)); try++ { // the driver does not retry this command
 		server, err = mongox.Hello(ctx, s.client)
 	}
 	if err != nil {

@@ -3,6 +3,8 @@ package outbox
 import (
 	"context"
 	"time"
+
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // Handlers claim deliveries when a publisher signals new work, when the next known delivery becomes due, and
@@ -19,6 +21,7 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 		return
 	}
 	interval, delay := minPollInterval, minPollInterval
+	var backoff mongox.Backoff
 	for b.waitForPoll(ctx, delay) {
 		b.store.repairStalledKeyQueuesIfDue(ctx)
 		interval = max(min(2*interval, b.cfg.PollEvery), b.minIdlePollInterval)
@@ -30,7 +33,7 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 		if p.skippedShard.Load() {
 			b.rateLimitedLog.Warn("outbox: a shard did not answer in time; delivering the work on the other shards", "collection", b.store.deliveries.Name())
 		}
-		delay = max(next.Sub(b.store.now()), time.Millisecond)
+		delay = backoff.Delay(err, max(next.Sub(b.store.now()), time.Millisecond))
 		if b.store.wakeLocalHandlers(setOf(due), false); len(due) > 0 {
 			interval = min(minPollInterval, b.cfg.PollEvery)
 			delay = min(delay, interval)

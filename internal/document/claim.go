@@ -186,6 +186,7 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 	}
 	return append(lease,
 		e("queued", cond(or(claim.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
+		e("final", cond(leaseStillHasTokenExpr, "$lease.final", removeField)),
 		// Save due_at, so that a released execution keeps its place in the claim order. Do not save it if the
 		// last relay crashed. An execution that causes crashes could otherwise stay first forever.
 		e("due", cond(and(claim.Queued, not(claimFollowsCrashExpr)), "$due_at", removeField)),
@@ -275,7 +276,7 @@ func (r *Rules) RecomputeOnlyDueAt(now float64) bson.A {
 // lease was marked as waiting for a free worker (lease.queued).
 //
 // Removing the mark costs a write, so a relay may call the handler with the mark still set. A crash then goes
-// uncounted, but at most once per entry: after a lease has expired, relays remove the mark first.
+// uncounted, but at most once per entry: after a lease has expired, relays remove the mark first; see AttemptStart.
 
 var (
 	leaseStillHasTokenExpr       = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired
@@ -295,7 +296,3 @@ var (
 func conditionalIncrementExpr(counterPath string, when any) bson.D {
 	return op("$add", bson.A{cond(isValidCountExpr(counterPath), counterPath, 0), cond(when, 1, 0)})
 }
-
-// MarkStartedUpdate records that a handler is starting, by removing lease.queued. If the lease then expires,
-// the next claim assumes that the relay crashed, and counts the crash toward MaxAttempts.
-var MarkStartedUpdate = op("$unset", op("lease.queued", ""))

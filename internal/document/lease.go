@@ -21,6 +21,7 @@ type Lease struct {
 	FailingSince float64 // time of the first handler error for the entry named by Head
 	HasFailed    bool    // FailingSince is set
 	Head         string  // ID of the entry that Attempts refers to, such as "outbox:7"; empty means the first pending entry
+	FinalID      string  // the entry whose last attempt has started; it is kept if another entry moves ahead
 	Cause        string  // last handler error for the entry named by Head
 	StuckSince   float64 // time of the first failure or crash; 0 if unknown
 	RetryAt      float64 // when a failed event may be retried, if timers may fire in the meantime; otherwise 0
@@ -43,6 +44,7 @@ func readLease(lease bson.RawValue) (l Lease) {
 	l.Queued, _ = rawbson.Field(lease, "queued").BooleanOK()
 	l.FailingSince, l.HasFailed = ReadSeconds(rawbson.Field(lease, "since"))
 	l.Head, _ = rawbson.OptionalString(rawbson.Field(lease, "head"))
+	l.FinalID, _ = rawbson.OptionalString(rawbson.Field(lease, "final"))
 	l.Cause, _ = rawbson.OptionalString(rawbson.Field(lease, "cause"))
 	l.StuckSince, _ = ReadSeconds(rawbson.Field(lease, "stuck"))
 	l.RetryAt, _ = ReadSeconds(rawbson.Field(lease, "retry_at"))

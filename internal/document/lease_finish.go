@@ -90,6 +90,12 @@ func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.
 	})
 }
 
+// WithoutLastAttempt returns an expression for a RetryLease that does not count the attempt that has just ended.
+func WithoutLastAttempt(retryLease any) bson.D {
+	attempts := op("$max", bson.A{0, op("$subtract", bson.A{"$$retry.attempts", 1})})
+	return letExpr("retry", retryLease, mergeObjects("$$retry", op("attempts", attempts)))
+}
+
 // firstEntryWasAttemptedExpr tests whether the lease's attempt count belongs to the first pending entry.
 func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 	return and(attemptsBelongToEntryExpr(r.nextEntryToDeliverIDExpr()), isValidCountExpr("$lease.attempts"))

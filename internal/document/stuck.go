@@ -62,7 +62,7 @@ func (l Lease) IsStuckOn(first Key, now float64) bool {
 	if l.IsHeld(now) {
 		ended--
 	}
-	return ended > 0 && l.attemptsBelongToEntry(first)
+	return (ended > 0 || l.HasFailed) && l.attemptsBelongToEntry(first)
 }
 
 // attemptsBelongToEntry reports whether the lease's attempt count belongs to entry k. It must agree with the

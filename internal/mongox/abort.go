@@ -3,51 +3,58 @@ package mongox
 import (
 	"context"
 	"errors"
+	"reflect"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
-
-	"github.com/execstore/mongostore/internal/wait"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/session" //nolint:staticcheck // only this package names the states of a transaction
 )
 
-const resendInterval = 100 * time.Millisecond
+const (
+	abortResendInterval = 100 * time.Millisecond
+	abortReplyTimeout   = 5 * time.Second // an outage can leave a connection open that never answers
+)
 
-// AbortTransaction aborts the session's open transaction, and retries until the server replies or ctx is done.
-// before is the session's operation time at the start of the transaction. w is the write concern: 1 or "majority".
+// AbortOnServer aborts the session's transaction, and retries until the server replies, ctx is done or the client is closed. It reports
+// whether the server has replied or never knew the transaction. w is the write concern: 1 or "majority".
 //
-// Session.AbortTransaction reports no error, and gives up if the pool is paused or a handshake fails. The server then
-// holds the transaction's locks for a minute.
-func AbortTransaction(ctx context.Context, session *mongo.Session, before *bson.Timestamp, w any) {
-	if now := session.OperationTime(); now == nil || before != nil && now.Equal(*before) {
-		// The session shows no reply since the transaction began, so only the driver knows whether there is anything to abort.
-		_ = session.AbortTransaction(ctx)
-		return
+// The driver still considers the transaction open, so later commands fail instead of running outside it. Session.AbortTransaction
+// reports no error, and gives up if the pool is paused or a handshake fails. The server then holds the locks for a minute.
+func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) (isEnded bool) {
+	if isStarting(sess) {
+		return true
 	}
 	// Encoded here, because the client's registry may alter strings.
 	command, _ := bson.Marshal(bson.D{{Key: "abortTransaction", Value: 1}, {Key: "writeConcern", Value: bson.D{{Key: "w", Value: w}}}})
-	ResendUntilReply(mongo.NewSessionContext(ctx, session), func(ctx context.Context) error {
-		return session.Client().Database("admin").RunCommand(ctx, bson.Raw(command)).Err()
-	})
-	AbortInDriverOnly(ctx, session)
+	var backoff Backoff
+	for {
+		try, cancel := context.WithTimeout(mongo.NewSessionContext(ctx, sess), abortReplyTimeout)
+		err := sess.Client().Database("admin").RunCommand(try, bson.Raw(command)).Err()
+		cancel()
+		switch {
+		case err == nil, IsRejection(err), errors.As(err, new(mongo.WriteException)):
+			return true
+		case errors.Is(err, mongo.ErrClientDisconnected), !backoff.Wait(ctx, err, abortResendInterval):
+			return false
+		}
+	}
+}
+
+// isStarting reports whether the session's transaction has sent no command. The driver has no getter, so a private field is read by
+// reflection. If the driver lacks that field, the result is false, which costs only an abort that the server rejects.
+func isStarting(sess *mongo.Session) bool {
+	client := reflect.Indirect(reflect.ValueOf(sess).Elem().FieldByName("clientSession"))
+	if client.Kind() != reflect.Struct {
+		return false
+	}
+	state := client.FieldByName("TransactionState")
+	return state.CanUint() && state.Uint() == uint64(session.Starting) //nolint:staticcheck // see the import of package session
 }
 
 // AbortInDriverOnly aborts the transaction in the driver only: with an expired context, no command is sent.
-func AbortInDriverOnly(ctx context.Context, session *mongo.Session) {
+func AbortInDriverOnly(ctx context.Context, sess *mongo.Session) {
 	expired, cancel := context.WithDeadline(ctx, time.Now())
 	defer cancel()
-	_ = session.AbortTransaction(expired)
-}
-
-// ResendUntilReply calls send until the server replies without asking for a retry, or until ctx is done or the client is closed.
-func ResendUntilReply(ctx context.Context, send func(context.Context) error) {
-	for {
-		err := send(ctx)
-		var reply mongo.CommandError
-		isRejected := errors.As(err, &reply) && reply.Code != 0 && !reply.HasErrorLabel("RetryableWriteError")
-		if err == nil || isRejected || errors.As(err, new(mongo.WriteException)) ||
-			errors.Is(err, mongo.ErrClientDisconnected) || !wait.For(ctx, resendInterval) {
-			return
-		}
-	}
+	_ = sess.AbortTransaction(expired)
 }

@@ -150,7 +150,8 @@ func (c *DurableCollection) isLocked(ctx context.Context, doc bson.Raw) bool {
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)
 		defer cancel()
-		AbortTransaction(ctx, session, nil, 1)
+		AbortOnServer(ctx, session, 1)
+		AbortInDriverOnly(ctx, session)
 		session.EndSession(ctx)
 	}()
 	opts := options.Transaction().SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary())

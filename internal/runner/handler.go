@@ -27,9 +27,21 @@ func (e *permanentError) Unwrap() error { return e.cause }
 // RetryAfter wraps err to request a retry after d instead of the usual backoff.
 func RetryAfter(d time.Duration, err error) error { return &retryAfterError{delay: d, cause: err} }
 
+// Postpone is like RetryAfter, but the attempt does not count, because only another transaction's lock has made it fail.
+func Postpone(d time.Duration, err error) error {
+	return &retryAfterError{delay: d, cause: err, isPostponed: true}
+}
+
+// IsPostponed reports whether err was wrapped by Postpone.
+func IsPostponed(err error) bool {
+	var retry *retryAfterError
+	return errors.As(err, &retry) && retry.isPostponed
+}
+
 type retryAfterError struct {
-	delay time.Duration
-	cause error
+	isPostponed bool
+	delay       time.Duration
+	cause       error
 }
 
 func (e *retryAfterError) Error() string {

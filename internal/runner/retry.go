@@ -13,6 +13,8 @@ type RetryPolicy struct {
 	MaxAttempts int           // negative means unlimited
 	GiveUpAfter time.Duration // how long handler errors are retried; 0 means only MaxAttempts applies; negative means forever
 	Backoff     func(attempt int) time.Duration
+	// StoresEveryStart makes MaxAttempts exact, at the cost of a write before each attempt. It is set if the user has chosen the limit.
+	StoresEveryStart bool
 }
 
 const (
@@ -33,7 +35,7 @@ func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(att
 	if backoff == nil {
 		backoff = func(attempt int) time.Duration { return fullJitterBackoff(attempt, maxBackoff) }
 	}
-	return RetryPolicy{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff}
+	return RetryPolicy{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff, maxAttempts > 0}
 }
 
 // CountedAttempts returns how many earlier attempts count toward MaxAttempts. Normally all do. If GiveUpAfter

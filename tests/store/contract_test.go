@@ -65,6 +65,8 @@ var topics = map[string]func(*testing.T, *harness){
 	"Relay":          exerciseRelay,
 	"Scheduling":     exerciseScheduling,
 	"Crashes":        exerciseCrashes,
+	"AttemptLimit":   exerciseAttemptLimit,
+	"Shedding":       exerciseShedding,
 	"Contention":     exerciseContention,
 	"HandlerTimeout": exerciseHandlerTimeout,
 	"Definitions":    exerciseDefinitions,
@@ -125,7 +127,7 @@ var clientDependent = []string{
 
 // standaloneOnly lists the topics that never run on a replica set, because they do not depend on replication.
 var standaloneOnly = []string{
-	"Access", "FullDocuments", "LargeBatches", "Scheduling", "Crashes", "Contention", "HandlerTimeout", "Definitions",
+	"Access", "FullDocuments", "LargeBatches", "Scheduling", "Crashes", "AttemptLimit", "Contention", "HandlerTimeout", "Definitions",
 }
 
 // replicaSetOnly lists the topics that need transactions, replication or retryable writes.

@@ -102,16 +102,16 @@ func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
 
 // poisonPositions create the execution "poison", whose event "kill" crashes the process.
 var poisonPositions = map[string]struct {
-	maxAttempts []int
+	maxAttempts []int // 0 is the default
 	arrange     func(t *testing.T, b *bundle)
 }{
 	"": {[]int{2, 5}, func(t *testing.T, b *bundle) { b.enqueue(t, emit("kill"), "poison") }},
-	"ThatWasPrefetched": {[]int{2, 3, 5}, func(t *testing.T, b *bundle) {
+	"ThatWasPrefetched": {[]int{0, 2, 3}, func(t *testing.T, b *bundle) {
 		b.enqueue(t, emitN(1), "fast")
 		b.enqueue(t, emit("kill"), "poison")
 		b.enqueue(t, emitN(1), "last")
 	}},
-	"BehindOtherEvents": {[]int{2, 3, 5}, func(t *testing.T, b *bundle) { b.enqueue(t, emit(1, 2, "kill", 4), "poison") }},
+	"BehindOtherEvents": {[]int{0, 2, 3}, func(t *testing.T, b *bundle) { b.enqueue(t, emit(1, 2, "kill", 4), "poison") }},
 }
 
 // requirePoisonIsolated restarts a relay until it survives. Two neighbours are first in the queue. They
@@ -124,9 +124,13 @@ func requirePoisonIsolated(t *testing.T, b *bundle, maxAttempts int) {
 		return ok && string(event.Event) == `"kill"`
 	}
 	cfg := mongostore.RelayConfig{Workers: 3, MaxAttempts: maxAttempts, StopTimeout: time.Millisecond}
-	crashes := 0
+	crashes, maxCrashes := 0, maxAttempts
+	if maxAttempts == 0 {
+		mongotest.SkipIfShort(t, "sends many commands")
+		maxAttempts, maxCrashes = 10, 12
+	}
 	for ; ; crashes++ {
-		require.LessOrEqual(t, crashes, maxAttempts+2)
+		require.LessOrEqual(t, crashes, maxCrashes)
 		m := b.newCrashableStore(t)
 		if !b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(_ context.Context, e mongostore.Entry) error {
 			switch {

@@ -174,6 +174,17 @@ var otherOutcomeTests = serverTests{
 
 	// The replies to a claim and to a write under its lease are lost. Neither may be mistaken for a lost
 	// lease.
+	"LostReplyDoesNotCompleteALostLease": func(t *testing.T, h *harness) {
+		b := h.withIndexes(t)
+		b.create(t, "o", emitN(1))
+		lost := b.claimOnly(t)
+		b.clock.Advance(time.Hour)
+		require.NoError(t, b.store.Complete(t.Context(), b.claimOnly(t)))
+		p := b.withProxy(t)
+		p.proxy.OnReply(mongotest.Once(mongotest.Cut, "update"))
+		require.ErrorIs(t, p.store.Complete(t.Context(), lost), mongostore.ErrUnknownOutcome)
+	},
+
 	"LeaseCallsSurviveLostReplies": func(t *testing.T, h *harness) {
 		for name, write := range leaseWrites {
 			t.Run(name, func(t *testing.T) {

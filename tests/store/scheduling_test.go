@@ -148,7 +148,8 @@ var schedulingTests = tests{
 			return err
 		})))
 		b.clock.Advance(time.Minute)
-		require.Equal(t, 2, drain(t, b.relay(t, &deliveries{}, cfg)))
+		require.Equal(t, 1, drain(t, b.relay(t, &deliveries{}, cfg)))
+		require.IsType(t, mongostore.Timer{}, b.deadLetters(t, mongostore.DeadLetterOptions{})[0].Entry)
 	},
 
 	"AMalformedRetriedEntryDoesNotEndADrain": func(t *testing.T, b *bundle) {

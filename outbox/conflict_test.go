@@ -1,0 +1,134 @@
+package outbox_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
+	"github.com/execstore/mongostore/outbox"
+)
+
+// lockKey leaves a transaction open that has published to key, as a killed process does.
+func (b *bundle) lockKey(t *testing.T, key string) (unlock func()) {
+	t.Helper()
+	ctx, session := b.begin(t)
+	require.NoError(t, b.store.Append(ctx, msg("abandoned", key)))
+	return func() { require.NoError(t, session.AbortTransaction(t.Context())) }
+}
+
+// storeWithSlowConflicts returns a store for which each write conflict takes a second of the bundle's clock.
+func (b *bundle) storeWithSlowConflicts(t *testing.T, log *mongotest.LogBuffer) *outbox.Store {
+	t.Helper()
+	proxy := mongotest.NewProxy(t, b.server.Addr(t))
+	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if code, _ := m.Reply.Lookup("code").AsInt64OK(); code == mongox.CodeWriteConflict {
+			b.clock.Advance(time.Second)
+		}
+		return mongotest.Pass
+	})
+	cfg := outbox.Config{Database: b.db.Name(), Clock: b.clock, Logger: slog.New(slog.NewTextHandler(log, nil))}
+	s, err := outbox.New(b.server.Client(t, b.through(t, proxy)), cfg)
+	require.NoError(t, err)
+	return s
+}
+
+func TestLockedKeyFreesTheWorkerOfARelay(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "needs a new database")
+	b := newFreshBundle(t)
+	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
+	defer cancel()
+	executions := storetest.New(t, b.client, mongostore.Config{Database: b.db.Name(), Clock: b.clock, RelayKinds: mongostore.KindOutbox})
+	for _, id := range []string{"locked", "other"} {
+		execution := &struct{ mongostore.Header }{mongostore.Header{ID: id, Status: "RUNNING"}}
+		_, err := executions.Commit(ctx, execution, mongostore.Changes{Emits: []mongostore.Emit{{Event: placed{}}}})
+		require.NoError(t, err)
+	}
+	bus := newBusOn(t, b.storeWithSlowConflicts(t, new(mongotest.LogBuffer)), outbox.BusConfig{})
+	subscribe(t, bus, "h", nil, outbox.SubscribeOptions{})
+	var seen recorder
+	cfg := mongostore.RelayConfig{Workers: 1, MaxAttempts: 1, Observe: seen.observe}
+	relay, err := executions.NewRelay(mongostore.Handlers{Outbox: bus.Forward(constantType("placed"))}, cfg)
+	require.NoError(t, err)
+	unlock, began := b.lockKey(t, "locked"), b.clock.Now()
+
+	delivered, err := relay.Drain(ctx)
+	require.NoError(t, err)
+	require.Equal(t, 1, delivered)
+	require.Less(t, b.clock.Now().Sub(began), 5*time.Second)
+	stuck, err := executions.Stuck(ctx, mongostore.StuckOptions{})
+	require.NoError(t, err)
+	require.Contains(t, fmt.Sprint(stuck), `key "locked"`, "operators see the wait and its cause")
+
+	unlock()
+	b.clock.Advance(time.Minute)
+	delivered, err = relay.Drain(ctx)
+	require.NoError(t, err)
+	require.Equal(t, 1, delivered)
+	require.Equal(t, 1, seen.eventsOf("delivered")[1].Attempt)
+}
+
+func TestLockedKeyFreesTheWorkerOfABus(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	s := b.storeWithSlowConflicts(t, new(mongotest.LogBuffer))
+	bus := newBusOn(t, s, outbox.BusConfig{})
+	subscribe(t, bus, "h", func(ctx context.Context, e outbox.Event[placed]) error {
+		return s.Append(ctx, msg("after-"+e.ID, e.Payload.Order, "next"))
+	}, outbox.SubscribeOptions{Transactional: true, Concurrency: 1, MaxAttempts: 1})
+	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{}, placed{Order: "locked"}, placed{Order: "other"})
+	unlock, began := b.lockKey(t, "locked"), b.clock.Now()
+
+	require.Equal(t, 1, drain(t, bus))
+	require.Less(t, b.clock.Now().Sub(began), 5*time.Second)
+
+	unlock()
+	b.clock.Advance(time.Minute)
+	require.Equal(t, 1, drain(t, bus))
+}
+
+func TestLockedKeyIsLoggedWhileAPublisherWaits(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	var log mongotest.LogBuffer
+	s, unlock, tries := b.storeWithSlowConflicts(t, &log), b.lockKey(t, "order-7"), 0
+
+	require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
+		if tries++; tries == 7 {
+			unlock()
+		}
+		return s.Append(ctx, msg("e-1", "order-7"))
+	}))
+
+	require.Regexp(t, "WARN.*abandoned.*order-7", log.String())
+	require.Equal(t, 1, strings.Count(log.String(), "abandoned"))
+}
+
+func TestHotKeyOnADistantServerNeedsFewTries(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	const publishers = 120
+	b := newBundle(t)
+	s, proxy := b.storeBehindProxy(t)
+	proxy.OnRequest(mongotest.Always(mongotest.Delay(40 * time.Millisecond)))
+	var tries atomic.Int64
+	mongotest.Concurrently(publishers, func(i int) {
+		assert.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
+			tries.Add(1)
+			return s.Append(ctx, msg(fmt.Sprint(i), "hot"))
+		}))
+	})
+	t.Logf("%d tries", tries.Load())
+	require.LessOrEqual(t, tries.Load(), int64(15*publishers))
+}
