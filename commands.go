@@ -121,7 +121,7 @@ func (s *Store) updateAndResendOnce(ctx context.Context, filter bson.D, update a
 		if err == nil {
 			return res.MatchedCount, resent, nil
 		}
-		if resent || !writeMayHaveApplied(err) || mongox.IsOverloaded(err) || ctx.Err() != nil {
+		if resent || !writeMayHaveApplied(err) || ctx.Err() != nil || !new(mongox.Backoff).Wait(ctx, err, 0) {
 			return 0, resent, err
 		}
 	}

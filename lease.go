@@ -202,7 +202,7 @@ func (l *Lease) validate() error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
 // has no ExecutionID or Token, or if ctx has an open transaction.
 //
-// If the server's reply is lost and l has expired, Complete, Release and Retry may return ErrUnknownOutcome. The lease
+// If the server's reply is lost and l.Until has passed or is zero, Complete, Release and Retry may return ErrUnknownOutcome. The lease
 // has then ended, but the document does not show whether this call or a later holder ended it.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
@@ -273,7 +273,7 @@ func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeUpdate
 		return err
 	}
 	update := makeUpdate(now)
-	update.reportsDoubt = true
+	update.reportsUnknownOutcome = true
 	lost, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{update}, now)
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}

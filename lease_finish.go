@@ -3,6 +3,7 @@ package mongostore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -21,7 +22,7 @@ type leaseFinishUpdate struct {
 
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the claim order
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
-	reportsDoubt              bool // the caller must learn if a later holder may have finished the work instead
+	reportsUnknownOutcome     bool // see confirmOwnFinish; a relay does not need to know who has finished its work
 }
 
 func isTimerKey(k document.Key) bool { return k.Kind == document.Timers }
@@ -47,7 +48,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		return nil, err
 	}
 	s.claims.completionsMatchByCommit.recordMiss()
-	sendErr := err
+	replyLost := err != nil
 	docs, err := s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
 	if err != nil {
 		return nil, err
@@ -60,13 +61,13 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	}
 	var lastErr error
 	for i, l := range leases {
-		done := finishUpdates[i].wasApplied(docs[l.ExecutionID], sendErr != nil)
+		done := finishUpdates[i].wasApplied(docs[l.ExecutionID], replyLost)
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
 			if done = finishedInBatch; !done {
 				done, err = s.finishSingleLease(ctx, l, finishUpdates[i], now)
 			}
-		} else if done && finishUpdates[i].reportsDoubt && document.Seconds(l.Until) <= s.now() {
-			return nil, &unknownOutcomeError{executionID: l.ExecutionID, retryCannotResolve: true, cause: sendErr}
+		} else if done {
+			done, err = s.confirmOwnFinish(l, finishUpdates[i])
 		}
 		if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 			return nil, err // the server is unreachable, so the remaining leases would fail too
@@ -126,7 +127,19 @@ func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate le
 	}
 	// Nothing matched. Either the lease was lost, or a delayed batch has already applied this update.
 	docs, err := s.readLeaseAndEntryKeys(ctx, l.ExecutionID)
-	return err == nil && finishUpdate.wasApplied(docs[l.ExecutionID], false), err
+	if err != nil || !finishUpdate.wasApplied(docs[l.ExecutionID], false) {
+		return false, err
+	}
+	return s.confirmOwnFinish(l, finishUpdate)
+}
+
+// confirmOwnFinish returns the result of an update that seems applied. Once l has expired, a later holder could have left the same state.
+func (s *Store) confirmOwnFinish(l *Lease, finishUpdate leaseFinishUpdate) (done bool, err error) {
+	if finishUpdate.reportsUnknownOutcome && document.Seconds(l.Until) <= s.now() {
+		cause := errors.New("the reply was lost, and the expired lease may have been taken over")
+		return false, &unknownOutcomeError{executionID: l.ExecutionID, retryCannotResolve: true, cause: cause}
+	}
+	return true, nil
 }
 
 func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {

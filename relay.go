@@ -63,7 +63,8 @@ type RelayConfig struct {
 	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered; see also
 	// GiveUpAfter. An attempt counts if the process crashed during it, but not if it had not started or a
 	// graceful stop interrupted it. A positive value is exact: the relay stores the start of each attempt, which
-	// costs one write.
+	// costs one write. Before the last attempt, the count restarts if another entry moves ahead, as an event
+	// does of a timer.
 	//
 	// The default is 10. It saves that write, so an entry may crash a process up to two more times. If MaxAttempts
 	// is negative, only Permanent errors and malformed entries cause dead letters. Any other failing entry is

@@ -271,9 +271,10 @@ func (r *Relay) scheduleRetry(sc *leaseScope, f failedAttempt, handled []documen
 	if r.deliversTimersDuringBackoff() && f.Kind != document.Timers && !sc.lease.omitsOptionalLeaseFields {
 		makeUpdate = newRetryUpdateLettingTimersFire
 	}
-	update := makeUpdate(r.store.documentRulesForFinishingLease(sc.lease), r.store.now(), after, f.err, handled, []document.Key{f.Key})
+	rules := r.store.documentRulesForFinishingLease(sc.lease)
+	update := makeUpdate(rules, r.store.now(), after, f.err, handled, []document.Key{f.Key})
 	if runner.IsPostponed(f.err) {
-		update.newLeaseExpr = document.WithoutLastAttempt(update.newLeaseExpr)
+		update.newLeaseExpr = rules.PostponedLease(update.newLeaseExpr)
 	}
 	r.finishLeaseAsync(sc, update, func() {
 		r.rateLimitedLog.Info("mongostore: delivery failed and will be retried", "entry", f.entry.EntryID(), "attempt", f.attemptNumber, "again_in", after, "error", f.err)

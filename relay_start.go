@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -22,7 +23,8 @@ func (r *Relay) startAttempt(sc *leaseScope, index int, d entryDelivery, p *leas
 		if isLast && r.retryPolicy.StoresEveryStart {
 			start.FinalID = d.entry.EntryID()
 		}
-		if err = r.store.storeAttemptStart(job.Context(), l, start); err == nil {
+		err = mongox.RetryWhileOverloaded(job.Context(), func() error { return r.store.storeAttemptStart(job.Context(), l, start) })
+		if err == nil {
 			l.handlerNotYetStarted, p.deliveredUnackedKeys = false, nil
 		} else if !job.Lost() { // otherwise the release reports the loss
 			r.reportLeaseLost(l, err)
@@ -65,7 +67,7 @@ func (s *Store) storeAttemptStart(ctx context.Context, l *Lease, start document.
 // restarted the lease's counts. ok is false if the write failed.
 func (r *Relay) deadLetterOvertakenEntry(sc *leaseScope, p *leaseDeliveryProgress) (ok bool) {
 	l := sc.lease
-	if l.finalAttemptEntryID == "" || !l.previousLeaseExpired || !r.retryPolicy.StoresEveryStart {
+	if l.finalAttemptEntryID == "" || !l.handlerNotYetStarted || !r.retryPolicy.StoresEveryStart {
 		return true
 	}
 	for i, e := range l.entries() {

@@ -45,6 +45,9 @@ func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duratio
 		defer cancel()
 		mongox.AbortOnServer(ctx, session, writeconcern.WCMajority)
 		mongox.AbortInDriverOnly(ctx, session)
+		if txn.hasLostRouter { // another mongos may have answered the abort, without informing the shards
+			mongox.KillSession(ctx, session)
+		}
 	}()
 	waiting, cancel := withGracePeriod(ctx, txn.store.opTimeout, grace)
 	defer cancel()

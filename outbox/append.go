@@ -36,7 +36,8 @@ const (
 // first and keep the transaction short.
 //
 // Any error other than those below can abort the transaction, so that no event is stored without its deliveries.
-// Return it from the callback immediately.
+// Return it from the callback immediately. In a session of your own, Append waits for that abort until ctx is done, for
+// at most 90 s. If the server has not answered by then, the error says that you must abort the transaction.
 //
 // Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid, and
 // writes nothing, if:

@@ -216,7 +216,7 @@ var claimTests = tests{
 		require.Equal(t, "h:e-3", b.claimOne(t).ID)
 	},
 
-	"LeasesOfAFailedClaimExpire": func(t *testing.T, b *bundle) {
+	"LeasesOfAFailedClaimAreReleased": func(t *testing.T, b *bundle) {
 		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", ""), msg("e-2", "k"))
 		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"nobody"}}) // runs the initial repair
@@ -225,9 +225,6 @@ var claimTests = tests{
 		_, err = s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 		require.Error(t, err)
 		require.NotErrorIs(t, err, mongostore.ErrInvalid)
-		require.Equal(t, "processing", b.status(t, "h:e-2"))
-		require.Empty(t, b.claim(t, 10))
-		b.clock.Advance(30 * time.Second)
 		require.Len(t, b.claim(t, 10), 2)
 	},
 

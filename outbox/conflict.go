@@ -10,13 +10,15 @@ import (
 	"strings"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
 const (
-	// lastingConflict is how long a transaction conflicts before it logs a warning, and frees its worker if it has one.
-	lastingConflict = 2 * time.Second
+	// lastingConflictThreshold is how long a transaction conflicts before it logs a warning, and frees its worker if it has one.
+	lastingConflictThreshold = 2 * time.Second
 	// lastingConflictRetryDelay leaves a freed worker time for other work.
 	lastingConflictRetryDelay = 5 * time.Second
 
@@ -40,13 +42,14 @@ type txnRetries struct {
 	tries           int
 	overload        mongox.Backoff
 	firstConflictAt time.Time // by Config.Clock
+	wasDelayed      bool      // the latest retry followed a conflict or an overload
 	hasWarned       bool
 }
 
 // awaitNextTry waits after a try that took the given time and failed with cause. It returns an error if no try must follow.
 func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Duration) error {
 	delay := conflictBackoff(r.tries)
-	r.tries++
+	r.tries, r.wasDelayed = r.tries+1, isWriteConflict(cause) || mongox.IsOverloaded(cause)
 	if isWriteConflict(cause) {
 		if r.recordConflict(cause) && r.holdsWorker {
 			return runner.Postpone(lastingConflictRetryDelay, cause)
@@ -54,10 +57,12 @@ func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Du
 		// Only one transaction at a time succeeds on a key, so the delay must grow with their number and their duration.
 		others := r.store.txnsAwaitingRetry.Add(1) - 1
 		defer r.store.txnsAwaitingRetry.Add(-1)
-		delay = max(delay, rand.N(min(time.Duration(others)*min(took, maxContendedTry)/3, maxContendedDelay)+1))
+		if r.tries > 2 { // the others may wait for another key, which must not prolong a brief conflict
+			delay = max(delay, rand.N(min(time.Duration(others)*min(took, maxContendedTry)/3, maxContendedDelay)+1))
+		}
 	}
 	if r.holdsWorker {
-		delay = min(delay, lastingConflict)
+		delay = min(delay, lastingConflictThreshold)
 	}
 	if !r.overload.Wait(ctx, cause, delay) {
 		return errors.Join(ctx.Err(), cause)
@@ -65,10 +70,18 @@ func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Du
 	return nil
 }
 
+// excuseTimeout keeps a handler's timeout from counting as an attempt if a conflict or an overload has used up its time.
+func (r *txnRetries) excuseTimeout(err error) error {
+	if r.holdsWorker && r.wasDelayed && mongo.IsTimeout(err) && !runner.IsPermanent(err) {
+		return runner.Postpone(lastingConflictRetryDelay, err)
+	}
+	return err
+}
+
 func (r *txnRetries) recordConflict(cause error) (isLasting bool) {
 	now := r.store.now()
 	r.firstConflictAt = cmp.Or(r.firstConflictAt, now)
-	isLasting = now.Sub(r.firstConflictAt) >= lastingConflict
+	isLasting = now.Sub(r.firstConflictAt) >= lastingConflictThreshold
 	if isLasting && !r.hasWarned {
 		r.hasWarned = true
 		r.store.rateLimitedLog.Warn("outbox: a transaction keeps conflicting; many others write the same key or document, "+

@@ -129,7 +129,7 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 		stillLeased, newlyLost, readErr := s.findStillLeasedOrLostDeliveries(resolveCtx, remaining, err)
 		cancel()
 		if readErr != nil {
-			return unknownOutcomeError("finish deliveries", errors.Join(err, readErr), ctx.Err())
+			return unknownOutcomeError("finish deliveries", errors.Join(readErr, err), ctx.Err())
 		}
 		remaining, lost = stillLeased, append(lost, newlyLost...)
 		isOverdue := try > 0 && time.Since(began) > unconfirmedWriteCheckTimeout

@@ -123,7 +123,7 @@ func (sub *subscription) Describe(d *Delivery) runner.Item {
 	item := runner.Item{
 		ID: d.ID, Retry: d.Attempt > 1, Crashes: d.consecutiveCrashes, LastAttempt: sub.retryPolicy.Exhausted(d.handlerCallCount+1, d.consecutiveCrashes+1), Bytes: len(payload),
 	}
-	if item.Retry && d.handlerCallCount == 0 {
+	if item.Retry && d.handlerCallCount == 0 && d.failingSince.IsZero() && !sub.retryPolicy.StoresEveryStart {
 		item.Crashes = 1 // an earlier attempt stored no result, so assume that it crashed the process
 	}
 	return item
@@ -177,9 +177,10 @@ func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery
 	if d.Attempt <= 1 && !sub.retryPolicy.StoresEveryStart || sub.opts.MaxAttempts < 0 {
 		return nil
 	}
-	ctx, release := wait.Detach(ctx)
+	detached, release := wait.Detach(ctx)
 	defer release()
-	return sub.bus.store.updateLeasedDelivery(ctx, d, kv("$set", kv("runs", int64(d.handlerCallCount), "deaths", int64(d.consecutiveCrashes))))
+	start := kv("$set", kv("runs", int64(d.handlerCallCount), "deaths", int64(d.consecutiveCrashes)))
+	return mongox.RetryWhileOverloaded(ctx, func() error { return sub.bus.store.updateLeasedDelivery(detached, d, start) })
 }
 
 // callHandler calls the handler. A transactional handler runs in a transaction that also completes the
@@ -271,15 +272,16 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	if d.failingSince.IsZero() {
 		d.failingSince = now
 	}
-	if runner.IsPostponed(cause) {
-		d.handlerCallCount--
+	crashes := 0
+	if runner.IsPostponed(cause) { // keep the crashes, because the lock may be that of this delivery's crashed transaction
+		d.handlerCallCount, crashes = d.handlerCallCount-1, d.consecutiveCrashes-1
 	} else if sub.retryPolicy.ShouldDeadLetter(d.handlerCallCount, now.Sub(d.failingSince)) {
 		sub.enqueueFinishRequest(job, d, statusDead, cause, took)
 		return
 	}
 	defer job.Done()
 	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt, cause)
-	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(0), "failing_since", d.failingSince)
+	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(crashes), "failing_since", d.failingSince)
 	write := func(ctx context.Context) error { return sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...) }
 	if err := retryOutcomeWrite(job.CleanupContext(), defaultOpTimeout, write); err != nil {
 		sub.bus.reportLeaseLost(d, err)

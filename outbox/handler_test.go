@@ -175,10 +175,10 @@ var busFaultTests = tests{
 			stored, _ := b.doc(t, "h:e").Lookup("runs").AsInt64OK() // the value that a crash at this point would leave
 			runs = append(runs, stored)
 			return errors.New("no")
-		}, outbox.SubscribeOptions{MaxAttempts: 3, Backoff: func(int) time.Duration { return 0 }})
+		}, outbox.SubscribeOptions{Backoff: func(int) time.Duration { return 0 }})
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		require.Equal(t, 0, drain(t, bus))
-		require.Equal(t, []int64{0, 2, 3}, runs, "the first run is counted only after it fails")
+		require.Equal(t, []int64{0, 2, 3, 4, 5, 6, 7, 8, 9, 10}, runs, "by default, the first run is counted only after it fails")
 		require.Equal(t, "dead", b.status(t, "h:e"))
 	},
 	"AnErrorThatPanicsIsAFailedAttempt": func(t *testing.T, b *bundle) {

@@ -3,7 +3,9 @@ package outbox_test
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -49,4 +51,34 @@ func TestClaimBehindARouterReadsLittleOfALongQueue(t *testing.T) {
 		}
 	}
 	require.True(t, explainedPrevious)
+}
+
+// After a network error, the driver sends the abort to any router. Only the transaction's own router would forward it.
+func TestAbortReachesTheShardsThroughAnotherRouter(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a sharded cluster")
+	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Shards: 1})
+	proxies := []*mongotest.Proxy{mongotest.NewProxy(t, cluster.Router(0).Addr()), mongotest.NewProxy(t, cluster.Router(1).Addr())}
+	store, err := outbox.New(cluster.Client(mongotest.Through(proxies...)), outbox.Config{})
+	require.NoError(t, err)
+	require.NoError(t, store.Setup(t.Context()))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var isCut atomic.Bool
+	for _, proxy := range proxies {
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command != "insert" || isCut.Swap(true) {
+				return mongotest.Pass
+			}
+			cancel()
+			proxy.Refuse(true)
+			proxy.CutAll()
+			return mongotest.Cut
+		})
+	}
+	require.Error(t, appendInTxn(ctx, store, msg("e-1", "k")))
+
+	ctx, stop := context.WithTimeout(t.Context(), 40*time.Second) // the shard itself aborts the transaction after a minute
+	defer stop()
+	require.NoError(t, appendInTxn(ctx, store, msg("e-2", "k")))
 }

@@ -2,6 +2,8 @@ package outbox_test
 
 import (
 	"bytes"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -105,20 +107,26 @@ var takeoverTests = tests{
 		require.Equal(t, []string{"h:fresh"}, claimIDs(t, s, 2))
 	},
 
-	// An abort that timed out waiting for a connection would leave the delivery locked.
-	"TheAbortOfAProbeOutlastsTheUsualTimeout": func(t *testing.T, b *bundle) {
+	// An abort that gave up would leave the delivery locked.
+	"TheAbortOfAProbeIsRepeatedAfterATimeout": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "waits for a timeout")
 		ds := b.createExpiredLeases(t, 2)
 		b.lock(t, ds[0])
-		var sent mongotest.Commands
-		s, _ := b.probingStore(t, options.Client().SetMonitor(sent.Monitor()))
-		require.Equal(t, idsOf(ds[1:]), claimIDs(t, s, 2))
-		var longest time.Duration
-		for _, c := range sent.Commands() {
-			if c.Name == "abortTransaction" {
-				longest = max(longest, c.TimeLeft)
+		s, proxy := b.probingStore(t)
+		var isDropped atomic.Bool
+		var probes sync.Map // sessions that have locked the second delivery
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			session := m.Request.Lookup("lsid").String()
+			if m.Command == "findAndModify" && bytes.Contains(m.Request, []byte(ds[1].ID)) {
+				probes.Store(session, true)
 			}
-		}
-		require.Greater(t, longest, 10*time.Second)
+			if _, isProbe := probes.Load(session); isProbe && m.Command == "abortTransaction" && !isDropped.Swap(true) {
+				return mongotest.Drop
+			}
+			return mongotest.Pass
+		})
+		require.Equal(t, idsOf(ds[1:]), claimIDs(t, s, 2))
+		require.True(t, isDropped.Load())
 	},
 
 	"ClaimWithLimitOneSkipsThreeLockedDeliveries": func(t *testing.T, b *bundle) {

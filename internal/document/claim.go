@@ -186,7 +186,7 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 	}
 	return append(lease,
 		e("queued", cond(or(claim.Queued, claimFollowsCrashExpr), true, removeField)), e("carry", limit), e("round", cond(round, "$lease.round", removeField)),
-		e("final", cond(leaseStillHasTokenExpr, "$lease.final", removeField)),
+		e("final", "$lease.final"),
 		// Save due_at, so that a released execution keeps its place in the claim order. Do not save it if the
 		// last relay crashed. An execution that causes crashes could otherwise stay first forever.
 		e("due", cond(and(claim.Queued, not(claimFollowsCrashExpr)), "$due_at", removeField)),

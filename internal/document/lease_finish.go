@@ -59,13 +59,15 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 // ReleasedLease returns an expression for the lease after its holder releases it. Every claim adds one to the
 // attempt count in advance. A release is not an attempt, so the expression subtracts that one.
 func (r *Rules) ReleasedLease(now float64) bson.D {
+	// If this holder has started nothing, lease.final is that of an earlier one.
+	hasCrashedFinalAttempt := and(leaseWasWaitingForWorkerExpr, not(isUnset("$lease.final")))
 	return cond(and(r.firstEntryWasAttemptedExpr(), compare("$lease.attempts", "$gt", 1)),
 		bson.D{
 			e("until", now), e("attempts", op("$subtract", bson.A{"$lease.attempts", 1})), e("head", "$lease.head"),
 			e("since", "$lease.since"), e("deaths", "$lease.deaths"), e("stuck", "$lease.stuck"), e("cause", "$lease.cause"),
-			e("excused", "$lease.excused"),
+			e("excused", "$lease.excused"), e("final", cond(hasCrashedFinalAttempt, "$lease.final", removeField)),
 		},
-		NoLease)
+		cond(hasCrashedFinalAttempt, bson.D{e("until", now), e("final", "$lease.final")}, NoLease))
 }
 
 // RetryLease returns an expression for the lease to store after a failed delivery. The lease has no holder,
@@ -90,10 +92,12 @@ func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.
 	})
 }
 
-// WithoutLastAttempt returns an expression for a RetryLease that does not count the attempt that has just ended.
-func WithoutLastAttempt(retryLease any) bson.D {
-	attempts := op("$max", bson.A{0, op("$subtract", bson.A{"$$retry.attempts", 1})})
-	return letExpr("retry", retryLease, mergeObjects("$$retry", op("attempts", attempts)))
+// PostponedLease returns an expression for a RetryLease that has the attempt and crash counts from before the attempt.
+func (r *Rules) PostponedLease(retryLease any) bson.D {
+	return letExpr("retry", retryLease, mergeObjects("$$retry", bson.D{
+		e("attempts", op("$max", bson.A{0, op("$subtract", bson.A{"$$retry.attempts", 1})})),
+		e("deaths", cond(r.firstEntryWasAttemptedExpr(), "$lease.deaths", removeField)),
+	}))
 }
 
 // firstEntryWasAttemptedExpr tests whether the lease's attempt count belongs to the first pending entry.

@@ -14,6 +14,7 @@ import (
 const (
 	abortResendInterval = 100 * time.Millisecond
 	abortReplyTimeout   = 5 * time.Second // an outage can leave a connection open that never answers
+	maxAbortResends     = 8               // at once for each client; thousands of aborts can be pending on an overloaded server
 )
 
 // AbortOnServer aborts the session's transaction, and retries until the server replies, ctx is done or the client is closed. It reports
@@ -25,17 +26,28 @@ func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) (isEnded boo
 	if isStarting(sess) {
 		return true
 	}
-	// Encoded here, because the client's registry may alter strings.
-	command, _ := bson.Marshal(bson.D{{Key: "abortTransaction", Value: 1}, {Key: "writeConcern", Value: bson.D{{Key: "w", Value: w}}}})
+	command := bson.D{{Key: "abortTransaction", Value: 1}, {Key: "writeConcern", Value: bson.D{{Key: "w", Value: w}}}}
+	return resendUntilReply(mongo.NewSessionContext(ctx, sess), sess.Client(), command)
+}
+
+// KillSession aborts the session's transaction on every shard, through any mongos. It needs no privilege, and retries like AbortOnServer.
+func KillSession(ctx context.Context, sess *mongo.Session) {
+	resendUntilReply(WithoutSession(ctx), sess.Client(), bson.D{{Key: "killSessions", Value: bson.A{sess.ID()}}})
+}
+
+func resendUntilReply(ctx context.Context, client *mongo.Client, command bson.D) (hasReply bool) {
+	encoded, _ := bson.Marshal(command) // the client's registry may alter strings
 	var backoff Backoff
-	for {
-		try, cancel := context.WithTimeout(mongo.NewSessionContext(ctx, sess), abortReplyTimeout)
-		err := sess.Client().Database("admin").RunCommand(try, bson.Raw(command)).Err()
+	for release := func() {}; ; {
+		try, cancel := context.WithTimeout(ctx, abortReplyTimeout)
+		err := client.Database("admin").RunCommand(try, bson.Raw(encoded)).Err()
 		cancel()
-		switch {
-		case err == nil, IsRejection(err), errors.As(err, new(mongo.WriteException)):
-			return true
-		case errors.Is(err, mongo.ErrClientDisconnected), !backoff.Wait(ctx, err, abortResendInterval):
+		hasReply = err == nil || IsRejection(err) || errors.As(err, new(mongo.WriteException))
+		isDone := hasReply || errors.Is(err, mongo.ErrClientDisconnected) || !backoff.Wait(ctx, err, abortResendInterval)
+		if release(); isDone {
+			return hasReply
+		}
+		if release, err = takeSlot(ctx, PoolOf(client).abortResends); err != nil {
 			return false
 		}
 	}

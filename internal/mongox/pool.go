@@ -18,8 +18,9 @@ import (
 // commands in order, so a lease renewal would otherwise queue behind the work that it protects. Pool imposes no limit
 // until LearnSize has read the client's pool size from a cursor. It is safe for concurrent use.
 type Pool struct {
-	learn sync.Once
-	slots atomic.Pointer[poolSlots] // nil if there is no limit
+	learn        sync.Once
+	slots        atomic.Pointer[poolSlots] // nil if there is no limit
+	abortResends chan struct{}             // a semaphore
 
 	commitLatency              atomic.Int64 // moving average, in nanoseconds
 	openTransactions           atomic.Int64
@@ -37,7 +38,7 @@ var poolsByClient sync.Map // from weak.Pointer[mongo.Client] to *Pool
 // PoolOf returns the Pool of a client.
 func PoolOf(client *mongo.Client) *Pool {
 	key := weak.Make(client)
-	pool, existed := poolsByClient.LoadOrStore(key, new(Pool))
+	pool, existed := poolsByClient.LoadOrStore(key, &Pool{abortResends: make(chan struct{}, maxAbortResends)})
 	if !existed {
 		runtime.AddCleanup(client, poolsByClient.Delete, any(key))
 	}

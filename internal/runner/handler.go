@@ -27,7 +27,7 @@ func (e *permanentError) Unwrap() error { return e.cause }
 // RetryAfter wraps err to request a retry after d instead of the usual backoff.
 func RetryAfter(d time.Duration, err error) error { return &retryAfterError{delay: d, cause: err} }
 
-// Postpone is like RetryAfter, but the attempt does not count, because only another transaction's lock has made it fail.
+// Postpone is like RetryAfter, but the attempt does not count, because only a lock or an overloaded server has made it fail.
 func Postpone(d time.Duration, err error) error {
 	return &retryAfterError{delay: d, cause: err, isPostponed: true}
 }

@@ -44,6 +44,10 @@ var attemptLimitTests = tests{
 		requireCrashes(t, b, 1, func() {
 			_, err := b.store.Commit(t.Context(), o, emit("newer"))
 			require.NoError(t, err)
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			releasing := mongostore.RelayConfig{MaxAttempts: 1, Observe: func(mongostore.RelayEvent) { stop() }}
+			require.NoError(t, newRelay(t, b.store, releasing, new(callLog).accept).Run(ctx))
 		})
 	},
 

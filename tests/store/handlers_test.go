@@ -259,7 +259,7 @@ var handlerTests = tests{
 		var got deliveries
 		b.create(t, "o-1", emit("1", "kills", "3"))
 		b.claimOnly(t) // this holder delivers entry 1 and crashes on entry 2
-		for range 4 {
+		for range 3 {
 			b.clock.Advance(time.Minute)
 			dying := deliveries{fail: func(e mongostore.Entry, _ int) error {
 				if e.EntryID() == "outbox:o-1:2" {
