@@ -115,6 +115,7 @@ func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Executi
 		return nil, err
 	}
 	c := &document.Contents{ID: h.ID, OldVersion: h.Version, Now: now, Promoted: extractQueryableHeaderFields(h), IsJSON: s.usesJSON, Processed: ch.Processed, CarryEnabled: s.cfg.Carry != nil}
+	c.IsFinished = s.documentRules.FinalStatuses[h.Status]
 	if err := cmp.Or(validateHeader(h), validateOptionalText("Changes.Processed", ch.Processed)); err != nil {
 		return nil, err
 	}

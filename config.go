@@ -64,7 +64,8 @@ type Config struct {
 	// Store.Adopt finds. It must not block. It may be nil.
 	OnDamaged func(*DamagedError)
 	// FinishedStatuses are the statuses that mark an execution as finished and set finished_at. Nil means
-	// DONE, CANCELLED and FAILED; an empty non-nil slice means none.
+	// DONE, CANCELLED and FAILED; an empty non-nil slice means none. Executions that already have an added
+	// status finish at their next commit, or by Store.Adopt.
 	FinishedStatuses []string
 	// ProcessedMax is how many recent event IDs an execution keeps for deduplication. 0 means 1000; a
 	// negative value keeps all, so the document grows without bound.

@@ -172,7 +172,8 @@ const (
 )
 
 // Purge deletes executions that finished before opts.FinishedBefore, with any trace counters that the Python
-// library harel created for them, and returns the number deleted.
+// library harel created for them, and returns the number deleted. Their status must be in this store's
+// Config.FinishedStatuses.
 //
 // It keeps executions that are paused or have pending entries, timers, dead letters or a held lease. It also keeps
 // a child whose parent still has a spawn entry or dead letter for it, because a relay would recreate it. Other
@@ -242,7 +243,7 @@ func (s *Store) forEachPurgeableBatch(ctx context.Context, opts PurgeOptions, vi
 	}
 	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurgeBatchSize), maxQueryLimit)
 	for after := (bson.Raw)(nil); ; {
-		page, more, err := s.findPage(ctx, document.FinishedQuery(before, s.now(), after, limit))
+		page, more, err := s.findPage(ctx, s.documentRules.FinishedQuery(before, s.now(), after, limit))
 		if err != nil {
 			return total, wrapDriverError("purge", "", err)
 		}
@@ -267,8 +268,8 @@ func (s *Store) forEachPurgeableBatch(ctx context.Context, opts PurgeOptions, vi
 // selectPurgeableExecutions returns the finished executions that Purge may delete. It leaves out executions with
 // pending work, and children that their parent still needs.
 func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
-	docs := slices.DeleteFunc(slices.Clone(finished), document.HasPendingWork)
-	query, hasParents := document.ActiveParentsQuery(docs, s.now())
+	docs := slices.DeleteFunc(slices.Clone(finished), s.documentRules.MustNotPurge)
+	query, hasParents := s.documentRules.ActiveParentsQuery(docs, s.now())
 	if !hasParents {
 		return docs, nil
 	}
@@ -297,7 +298,7 @@ func (s *Store) deletePurgeableExecutions(ctx context.Context, docs []bson.Raw, 
 	var writes []mongo.WriteModel
 	var traces []string
 	for _, doc := range docs {
-		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(document.PurgeFilter(doc, finishedBefore, s.now())))
+		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(s.documentRules.PurgeFilter(doc, finishedBefore, s.now())))
 		traces = append(traces, traceCounterID(rawbson.String(doc.Lookup("_id"))))
 	}
 	first, cancelFirst := s.withOpTimeout(ctx)

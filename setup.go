@@ -168,6 +168,7 @@ const backfillBatchSize = 200
 // last. It fills in the fields that they query, which harel does not maintain, and returns the number of
 // documents changed. Adopt also repairs these fields if they are damaged, and reports each unreadable
 // document to Config.OnDamaged. Labels are not changed, because they cannot be derived from a snapshot.
+// After a change of Config.FinishedStatuses, Adopt clears the finish time or sets it to that of the last commit.
 //
 // Adopt scans the whole collection in batches, is safe while writers run, and may be repeated at any time.
 // Call it periodically while harel writes to the database, and once after it has stopped.
@@ -200,10 +201,12 @@ func (s *Store) Adopt(ctx context.Context) (int64, error) {
 
 // backfillQueryFields repairs the fields that listings and relays query, with one update per document.
 func (s *Store) backfillQueryFields(ctx context.Context, docs []bson.Raw) (changed int64, err error) {
+	rules := s.documentRules
+	rules.GuessesStatuses = hook.KeepsStoredSettings(ctx)
 	writes := make([]mongo.WriteModel, 0, len(docs))
 	for _, doc := range docs {
 		s.reportIfUnreadable(doc)
-		filter, update := s.documentRules.Adopt(doc, s.now())
+		filter, update := rules.Adopt(doc, s.now())
 		writes = append(writes, mongo.NewUpdateOneModel().SetFilter(filter).SetUpdate(update))
 	}
 	ctx, cancel := s.withOpTimeout(ctx)

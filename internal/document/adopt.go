@@ -45,6 +45,9 @@ func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	}
 	set := r.dueAtAndTimerAtFields(now, op("$min", bson.A{timeOrNullExpr("$due_at"), "$$next"})) // never raise due_at, so that overdue work keeps its place in the claim order
 	set = append(set, e("labels", validLabelsExpr))
+	if doc.Lookup("data").Type == 0 && !r.GuessesStatuses { // the stored status is current, but the settings may have changed
+		set = append(set, e("finished_at", cond(r.hasFinishedStatusExpr(), ifNull("$finished_at", "$updated_at"), removeField)))
+	}
 	if text, ok := doc.Lookup("data").StringValueOK(); ok && IsCount(doc.Lookup("version")) {
 		if row, err := RowOf([]byte(text)); err == nil {
 			filter = append(filter, e("version", doc.Lookup("version")))

@@ -16,6 +16,7 @@ type Contents struct {
 	OldVersion   int64 // version that the document must be at
 	Now          float64
 	Promoted     Promoted
+	IsFinished   bool     // the new status is a finished one
 	Labels       Labels   // UnknownLabels leaves the stored labels unchanged
 	Tickets      Tickets  // nil leaves the stored field unchanged
 	Run          RunField // nil unless the execution is a workflow run
@@ -191,6 +192,7 @@ func (c *Commit) Seqs(kind Kind) []int64 {
 // StateAfter returns the state of the document once the commit has been applied.
 func (c *Commit) StateAfter() KnownState {
 	k := KnownState{Version: c.OldVersion + 1, CommitID: c.CommitID, Stored: c.Promoted, StoredIsCurrent: true, Labels: c.labelsAfterCommit(), TraceNext: c.Base.TraceNext}
+	k.HasFinishedAt = c.IsFinished
 	switch {
 	case c.ServerTraceIndex:
 		k.TraceNext = UnknownTrace

@@ -1,6 +1,8 @@
 package document
 
 import (
+	"maps"
+	"slices"
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -34,7 +36,7 @@ func SameIncarnation(doc bson.Raw, version int64) bson.E {
 // FinishedQuery returns a query for executions that finished before the given time, in the order of the
 // (finished_at, _id) index. after is the last document of the previous page, or nil for the first page. The
 // server skips paused executions, which may be kept in any number and for any time.
-func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
+func (r *Rules) FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 	isExecution := e("_id", bson.D{stringTypeCondition})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution, notPausedFilter}
 	if after != nil {
@@ -44,18 +46,19 @@ func FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 			bson.D{e("finished_at", bson.D{e("$gt", at), e("$lt", before)})},
 		})}
 	}
-	fields := bson.D{e("finished_at", 1), e("version", 1), e("parent_id", 1), e("keep", mustNotPurgeExpr(now))}
+	fields := bson.D{e("finished_at", 1), e("version", 1), e("parent_id", 1), e("keep", r.mustNotPurgeExpr(now))}
+	fields = append(fields, e("data", cond(lastCommitByThisLibraryExpr, removeField, "$data")))
 	return Query{Filter: filter, Fields: fields, Sort: ascendingSort("finished_at", "_id"), Limit: limit}
 }
 
 // PurgeFilter returns the filter that deletes a document found by FinishedQuery. The filter checks again that
-// the version is unchanged, that finished_at is before the given time, and that no work is pending.
-func PurgeFilter(doc bson.Raw, before, now float64) bson.D {
+// the version is unchanged, that finished_at is before the given time, and that mustNotPurgeExpr is false.
+func (r *Rules) PurgeFilter(doc bson.Raw, before, now float64) bson.D {
 	version := e("version", op("$exists", false))
 	if v := doc.Lookup("version"); v.Type != 0 {
 		version.Value = v
 	}
-	return bson.D{e("_id", doc.Lookup("_id")), version, e("finished_at", op("$lt", before)), e("$expr", not(mustNotPurgeExpr(now)))}
+	return bson.D{e("_id", doc.Lookup("_id")), version, e("finished_at", op("$lt", before)), e("$expr", not(r.mustNotPurgeExpr(now)))}
 }
 
 // SnapshotStringQuery returns a query that extracts one string from the JSON snapshot of each given execution, without
@@ -84,35 +87,40 @@ func SnapshotString(doc bson.Raw, field string) string {
 }
 
 // mustNotPurgeExpr tests whether a document must be kept although it has a finished_at.
-func mustNotPurgeExpr(now float64) bson.D {
-	// AppendTrace sets finished_at on a document that it creates, so that the document is purged if no commit
-	// follows. The Python library harel does not clear that field when it commits, so its executions can look
-	// finished while they still run. They are recognized by their missing status.
-	createdByHarel := and(not(neverCommittedExpr), isNullOrMissingExpr("$status"))
+func (r *Rules) mustNotPurgeExpr(now float64) bson.D {
+	// A running execution can have a finished_at: Config.FinishedStatuses has changed, or AppendTrace set the
+	// field before the Python library harel made the first commit, which stores no status.
+	isUnfinished := and(not(neverCommittedExpr), not(r.hasFinishedStatusExpr()))
 	return or(
-		createdByHarel, isPausedExpr,
+		isUnfinished, isPausedExpr,
 		hasEntriesExpr("outbox"), hasEntriesExpr("spawns"), hasEntriesExpr("dead"), timersAreDamagedExpr, compare(timersArrayExpr, "$ne", bson.A{}),
 		compare(activeLeaseEndExpr(now), "$ne", nil),
 	)
 }
 
-// HasPendingWork reports whether a finished execution, found by FinishedQuery, must not be purged yet.
-func HasPendingWork(doc bson.Raw) bool {
-	pending, _ := doc.Lookup("keep").BooleanOK()
-	return pending
+func (r *Rules) hasFinishedStatusExpr() bson.D {
+	return op("$in", bson.A{"$status", literal(slices.AppendSeq([]string{}, maps.Keys(r.FinalStatuses)))})
+}
+
+// MustNotPurge reports whether an execution that FinishedQuery has found is unfinished or has pending work.
+// If the Python library harel made the last commit, only the snapshot has the current status.
+func (r *Rules) MustNotPurge(doc bson.Raw) bool {
+	keep, _ := doc.Lookup("keep").BooleanOK()
+	row, _ := RowOf([]byte(rawbson.String(doc.Lookup("data")))) // without a readable snapshot, the stored status decides
+	return keep || row.Status != "" && !r.FinalStatuses[row.Status]
 }
 
 // ActiveParentsQuery returns a query for the parents of docs that are still running or have pending work.
 // Such a parent may still need its children, so a purge checks it first. A parent that was never committed
 // does not count as running. ok is false if none of docs has a parent.
-func ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bool) {
+func (r *Rules) ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bool) {
 	var parents []bson.RawValue
 	for _, doc := range docs {
 		if parent := doc.Lookup("parent_id"); parent.Type == bson.TypeString {
 			parents = append(parents, parent)
 		}
 	}
-	running := or(and(not(neverCommittedExpr), not(isTimeExpr("$finished_at"))), mustNotPurgeExpr(now))
+	running := or(and(not(neverCommittedExpr), not(isTimeExpr("$finished_at"))), r.mustNotPurgeExpr(now))
 	return Query{Filter: append(AnyID(parents), e("$expr", running)), Fields: bson.D{e("spawns.child_id", 1), e("dead.entry.child_id", 1)}}, len(parents) > 0
 }
 

@@ -39,6 +39,8 @@ type Rules struct {
 	FinalStatuses map[string]bool // statuses that mark an execution as finished
 	ProcessedMax  int             // number of processed event IDs to keep; negative keeps all
 	TraceMax      int             // number of trace steps to keep; negative keeps all
+	// GuessesStatuses means that FinalStatuses may not be the application's, so Adopt keeps the finished_at of its commits.
+	GuessesStatuses bool
 	// CountsEveryAttempt guarantees that no handler has been called for an entry before its attempt 1, unless WasBuried. The
 	// count then includes an attempt that may have begun under the lease of an earlier entry.
 	CountsEveryAttempt bool

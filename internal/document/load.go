@@ -19,6 +19,7 @@ type KnownState struct {
 	CommitID        CommitID    // ID of the commit that created Version; zero if absent
 	Stored          Promoted    // status and the other top-level copies of snapshot values
 	StoredIsCurrent bool        // the latest commit wrote the fields in Stored, so they agree with the snapshot
+	HasFinishedAt   bool        // finished_at is known to be stored; the status does not imply that, because settings can change
 	Labels          Labels      // stored labels, or UnknownLabels
 	TraceNext       int64       // position for the next step in the trace; may also be AbsentTrace or UnknownTrace
 	SeqHigh         [2]int64    // highest sequence number used, indexed by Kind
@@ -34,7 +35,7 @@ const (
 var loadProjection = bson.D{
 	e("data", 1), e("version", 1), e("commits", 1),
 	e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
-	e("labels", 1), e("trace_next", 1), e("seq_hi", 1), e("due_at", 1), e("lease", 1),
+	e("labels", 1), e("trace_next", 1), e("seq_hi", 1), e("due_at", 1), e("lease", 1), e("finished_at", 1),
 }
 
 var encodedLoadProjection = rawbson.MustMarshal(loadProjection)
@@ -84,7 +85,7 @@ func HandledFilter(id, eventID string) bson.D { return append(ByID(id), e("proce
 func (r *Reader) KnownState(version int64) KnownState {
 	k := KnownState{Version: version, CommitID: readCommitIDForVersion(r.Field("commits"), version), Labels: r.labelsOrUnknown(), TraceNext: AbsentTrace}
 	if k.CommitID.IsForVersion(version) {
-		k.Stored, k.StoredIsCurrent = r.Promoted(), true
+		k.Stored, k.StoredIsCurrent, k.HasFinishedAt = r.Promoted(), true, r.Field("finished_at").Type != 0
 	}
 	if next := r.Field("trace_next"); !rawbson.IsMissing(next) {
 		n, ok := rawbson.WholeNumber(next)

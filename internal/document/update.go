@@ -68,9 +68,9 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 	dst = c.appendNewLease(dst)
 	if c.Mode == ModeFillStub {
 		dst = c.appendEmptyDefaultFields(dst)
-		if r.FinalStatuses[c.Promoted.Status] {
-			dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now) // AppendTrace set this too, so that Purge could delete an abandoned trace
-		}
+	}
+	if r.finishesExecution(c) { // replaces a time from AppendTrace, or from a status that is no longer a finished one
+		dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now)
 	}
 	return dst
 }
@@ -281,7 +281,7 @@ func (r *Rules) appendDueTimerAndFinishTimes(dst []byte, c *Commit) []byte {
 	if at, armed := c.EarliestTimer(); armed {
 		dst = bsoncore.AppendDoubleElement(dst, "timer_at", at)
 	}
-	if r.mustSetFinishedAt(c) {
+	if r.mayLackFinishedAt(c) {
 		dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now)
 	}
 	return dst
@@ -303,12 +303,19 @@ func (r *Rules) DueAt(c *Commit) (at float64, ok bool) {
 	return at, ok
 }
 
-func (r *Rules) mustSetFinishedAt(c *Commit) bool {
-	return c.Mode != ModeFillStub && r.FinalStatuses[c.Promoted.Status] && !(c.Base.StoredIsCurrent && r.FinalStatuses[c.Base.Stored.Status])
+// finishesExecution reports whether the commit is known to change the status from unfinished to finished.
+func (r *Rules) finishesExecution(c *Commit) bool {
+	return c.IsFinished && (c.Mode == ModeFillStub || c.Base.StoredIsCurrent && !r.FinalStatuses[c.Base.Stored.Status])
 }
 
+// mayLackFinishedAt reports whether an execution that may have finished earlier needs a finished_at, unless it has one.
+func (r *Rules) mayLackFinishedAt(c *Commit) bool {
+	return c.IsFinished && !r.finishesExecution(c) && !c.Base.HasFinishedAt
+}
+
+// mustUnsetFinishedAt also checks the stored status, because Adopt may have added finished_at since the load.
 func (r *Rules) mustUnsetFinishedAt(c *Commit) bool {
-	return !r.FinalStatuses[c.Promoted.Status] && !(c.Base.StoredIsCurrent && !r.FinalStatuses[c.Base.Stored.Status])
+	return !c.IsFinished && (!c.Base.StoredIsCurrent || c.Base.HasFinishedAt || r.FinalStatuses[c.Base.Stored.Status])
 }
 
 // NewDocument returns the document that a first commit inserts. The fields of the Python library harel come

@@ -241,6 +241,9 @@ func mixedExecutionDocument(i int) bson.D {
 	if i%500 == 0 {
 		status = "RARE"
 	}
+	if i%250 == 1 {
+		status = "DONE"
+	}
 	if i%501 == 0 {
 		definition = "rare"
 	}

@@ -36,7 +36,55 @@ func (b *bundle) createFailedChild(t *testing.T, id, parent string) {
 	b.commit(t, o, mongostore.Changes{})
 }
 
+func (b *bundle) storeFinishingAt(t *testing.T, statuses ...string) *mongostore.Store {
+	t.Helper()
+	return b.newStore(t, func(c *mongostore.Config) { c.FinishedStatuses = statuses })
+}
+
+func commitStatus(t *testing.T, store *mongostore.Store, o *order, status string) {
+	t.Helper()
+	o.Status = status
+	_, err := store.Commit(t.Context(), o, mongostore.Changes{})
+	require.NoError(t, err)
+}
+
 var purgeTests = tests{
+	"KeepsAStatusThatIsNoLongerFinished": func(t *testing.T, b *bundle) {
+		earlier, cached := b.storeFinishingAt(t, "PARKED"), newOrder("cached")
+		for _, o := range []*order{cached, newOrder("loaded"), newOrder("untouched"), newOrder("done later")} {
+			commitStatus(t, earlier, o, "PARKED")
+		}
+		b.createFailedChild(t, "child", "untouched")
+		cutoff := b.clock.Advance(time.Hour)
+		commitStatus(t, b.store, cached, "RUNNING")
+		commitStatus(t, b.store, b.load(t, "loaded"), "RUNNING")
+		commitStatus(t, b.store, b.load(t, "done later"), "DONE")
+
+		n, err := b.store.Purge(t.Context(), mongostore.PurgeOptions{FinishedBefore: cutoff, KeepWhileParentRuns: true})
+		require.NoError(t, err)
+		require.Zero(t, n)
+		require.Equal(t, []string{"child", "untouched"}, b.list(t, mongostore.ListOptions{FinishedBefore: cutoff}))
+		require.EqualValues(t, 1, b.adopt(t))
+		require.Zero(t, b.doc(t, "untouched").Lookup("finished_at"))
+	},
+
+	"DeletesANewlyFinishedStatusAfterACommitOrAdopt": func(t *testing.T, b *bundle) {
+		earlier := b.storeFinishingAt(t, "DONE")
+		commitStatus(t, earlier, newOrder("committed"), "FAILED")
+		commitStatus(t, earlier, newOrder("adopted"), "FAILED")
+		commitStatus(t, b.store, b.load(t, "committed"), "FAILED")
+		cutoff := b.clock.Advance(time.Hour)
+		require.EqualValues(t, 1, b.purge(t, cutoff, 0))
+		require.EqualValues(t, 1, b.adopt(t))
+		require.EqualValues(t, 1, b.purge(t, cutoff, 0))
+	},
+
+	"KeepsAnExecutionThatHarelHasReopened": func(t *testing.T, b *bundle) {
+		b.createFinished(t, "o-1", mongostore.Changes{})
+		b.set(t, "o-1", d("version", 2, "data", `{"id":"o-1","status":"RUNNING","version":2}`))
+		require.Zero(t, b.purge(t, b.clock.Advance(time.Hour), 0))
+	},
+
 	"DeletesFinishedExecutionsWithoutPendingEntries": func(t *testing.T, b *bundle) {
 		for _, id := range numberedIDs("old-", 25) {
 			b.createFinished(t, id, mongostore.Changes{})

@@ -30,7 +30,7 @@ func Lookup[Store, Runner, Queries any]() Provider[Store, Runner, Queries] {
 type keepSettingsKey struct{}
 
 // KeepStoredSettings returns a ctx with which Setup and Shard do not record the store's Config. It is for tools,
-// whose Config is not that of the application.
+// whose Config is not that of the application. Nor does Adopt apply FinishedStatuses to the application's commits.
 func KeepStoredSettings(ctx context.Context) context.Context {
 	return context.WithValue(ctx, keepSettingsKey{}, true)
 }
