@@ -222,7 +222,7 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 // the same time as its server. While waiting it logs the cause to Config.Logger, at once and then every
 // minute. A rejected login, or a ping that Atlas rejects for another reason, is tried three times, 1 s and
 // 2 s apart; the error includes the server's message. If uri has more than one @, the host may be part of the
-// password, so the log and the error's text omit the cause.
+// password, so the log, the error and the errors that it wraps omit the cause; errors.Is still matches it.
 //
 // Returns ErrInvalid if uri or cfg is invalid, and otherwise the last ping error.
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {

@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
 var (
@@ -85,10 +87,20 @@ func HideAmbiguousHost(uri string, err error) error {
 	if strings.Count(uri, "@") < 2 || (IsLoginFailure(err) || IsCommandError(err)) && !quotesDatabase {
 		return err
 	}
-	return hiddenHostError{err}
+	hidden := &hiddenHostError{matches: func(target error) bool { return errors.Is(err, target) }}
+	if reply := (mongo.CommandError{}); errors.As(err, &reply) {
+		hidden.cause = mongo.CommandError{Code: reply.Code, Name: reply.Name, Labels: reply.Labels}
+	}
+	return hidden
 }
 
-type hiddenHostError struct{ cause error }
+// hiddenHostError does not wrap the driver's error, because error trackers print every error of a chain.
+type hiddenHostError struct {
+	matches func(target error) bool
+	cause   error // the code and labels of a command's error, or nil
+}
+
+func (e hiddenHostError) Is(target error) bool { return e.matches(target) }
 
 func (e hiddenHostError) Unwrap() error { return e.cause }
 

@@ -62,5 +62,8 @@ func TestServerErrorIsHiddenOnlyIfItQuotesPartOfAPassword(t *testing.T) {
 	t.Parallel()
 	err := mongo.CommandError{Code: 73, Message: "invalid db name: tail@db.invalid"}
 	require.NotContains(t, mongox.HideAmbiguousHost("mongodb://ann:p@localhost/tail@db.invalid", err).Error(), "tail")
+	var wrapped mongo.CommandError
+	require.ErrorAs(t, mongox.HideAmbiguousHost("mongodb://ann:p@localhost/tail@db.invalid", err), &wrapped)
+	require.Equal(t, mongo.CommandError{Code: 73}, wrapped)
 	require.Equal(t, err, mongox.HideAmbiguousHost("mongodb://ann:p@localhost/?appName=a@b", err))
 }

@@ -3,6 +3,8 @@ package store_test
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"strings"
@@ -151,4 +153,7 @@ func TestConnectRevealsNoPartOfAnUnescapedPassword(t *testing.T) {
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.ErrorContains(t, err, "%40")
 	require.NotRegexp(t, `127\.0\.0\.1|secret`, err.Error()+log.String())
+	for ; err != nil; err = errors.Unwrap(err) { // error trackers print each wrapped error
+		require.NotRegexp(t, `127\.0\.0\.1|secret`, fmt.Sprintf("%+v %#v", err, err))
+	}
 }
