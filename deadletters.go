@@ -103,7 +103,7 @@ func (s *Store) deadLetterMalformedEntries(ctx context.Context, l *Lease, malfor
 // Requeue makes dead-lettered entries pending again, each at its original position in its execution: an event
 // is delivered before events with higher sequence numbers. If a timer's path has been armed again, the newer
 // timer is kept. Attempts restart at 1. Entries that are not dead letters are ignored, and malformed entries
-// stay dead letters.
+// stay dead letters. The order of the arguments does not matter.
 //
 // Requeue takes one round trip per entry, and returns the number of entries moved. If the server's reply is
 // lost, an entry is counted if it turns out to be pending again.
@@ -121,7 +121,7 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 }
 
 // applyToEachEntry validates all entries, then applies change to each until the first error. It returns the
-// number of entries changed.
+// number of entries changed. It works in delivery order, because a relay may deliver a requeued entry at once.
 func applyToEachEntry(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
 	keys, err := validateEntryKeys(entries)
 	if err != nil {
@@ -130,6 +130,10 @@ func applyToEachEntry(ctx context.Context, entries []Entry, change func(context.
 	if ctx, err = rejectTransaction(ctx); err != nil {
 		return 0, err
 	}
+	rank := [...]int{document.Spawns: 0, document.Outbox: 1, document.Timers: 2}
+	slices.SortStableFunc(keys, func(a, b entryKey) int {
+		return cmp.Or(cmp.Compare(rank[a.Kind], rank[b.Kind]), cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.At, b.At))
+	})
 	for _, key := range keys {
 		changed, err := change(ctx, key)
 		if changed {

@@ -1,24 +1,46 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
 // Requeue schedules dead letters for delivery again, with their attempt counts reset, and returns how many it
 // requeued. IDs that do not exist or are not dead letters are ignored. A requeued delivery is ordered by its
 // original sequence number among the unfinished deliveries of its key, but does not start while a later one
-// is running.
+// is running. The order of the IDs does not matter.
 //
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count
 // the deliveries that were already requeued.
 func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error) {
-	return s.applyToDeliveryIDBatches(ctx, "requeue", deliveryIDs, s.requeueBatch)
+	var found []storedDelivery
+	total, err := s.applyToDeliveryIDBatches(ctx, "requeue", deliveryIDs, func(ctx context.Context, refs []deliveryRef) (int, error) {
+		docs, err := s.findByRefs(ctx, s.deliveries, refs, kv("handler", 1, "key", 1, "sequence", 1))
+		found = append(found, mapSlice(docs, decodeDelivery)...)
+		return 0, err
+	})
+	if err != nil {
+		return 0, err
+	}
+	// A bus may claim a delivery as soon as it is written, so the earlier ones of its key must be written first.
+	slices.SortStableFunc(found, func(a, b storedDelivery) int { return cmp.Compare(a.sequence, b.sequence) })
+	for batch := range slices.Chunk(found, requeueBatchSize) {
+		n, err := s.requeueBatch(withoutSession(ctx), batch)
+		if total += n; err != nil {
+			return total, wrapErr("requeue", err)
+		}
+	}
+	return total, nil
 }
+
+// requeueBatchSize is small because behind a router, each delivery of one key takes a command, and a batch has one timeout.
+const requeueBatchSize = 100
 
 // applyToDeliveryIDBatches validates all IDs, calls do for each batch that fits in a command, and sums the results.
 func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliveryIDs []string, do func(context.Context, []deliveryRef) (int, error)) (int, error) {
@@ -47,13 +69,13 @@ func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliver
 
 // requeueBatch makes the given dead letters deliverable again. A dead letter with a key rejoins the queue of
 // its handler and key, so that it runs in order. One without a key is due at once.
-func (s *Store) requeueBatch(ctx context.Context, refs []deliveryRef) (int, error) {
+func (s *Store) requeueBatch(ctx context.Context, batch []storedDelivery) (int, error) {
 	now := s.now()
 	// Treat a delivery with a damaged handler or key as unordered, because no claim would find its queue.
 	keyed := kv("$and", bson.A{fieldIsStringExpr("$handler"), fieldIsStringExpr("$key"), kv("$gt", bson.A{"$key", ""})})
 	either := func(ifKeyed, otherwise any) bson.D { return kv("$cond", bson.A{keyed, ifKeyed, otherwise}) }
 	const remove = "$$REMOVE"
-	matched, err := s.updateMatching(ctx, "requeue", refs, kv("status", statusDead), bson.A{
+	pipeline := bson.A{
 		kv("$set", kv(
 			"status", either(statusWaitingForPredecessor, statusPending),
 			"available_at", now,
@@ -64,28 +86,30 @@ func (s *Store) requeueBatch(ctx context.Context, refs []deliveryRef) (int, erro
 			"suspect_since", either(now, remove),
 		)),
 		kv("$unset", bson.A{"finished_at", "token", "runs", "deaths", "failing_since", "stuck_at"}),
-	})
+	}
+	steps := make([][]deliveryRef, len(batch)) // step n has the n-th delivery of each queue, because one statement writes in any order
+	countByQueue, handlers := map[string]int{}, map[string]bool{}
+	for _, d := range batch {
+		handlers[d.handlerID] = true
+		keyQueue := keyQueueName(d.handlerID, d.orderingKey)
+		steps[countByQueue[keyQueue]] = append(steps[countByQueue[keyQueue]], d.ref)
+		if keyQueue != "" {
+			countByQueue[keyQueue]++
+		}
+	}
+	matched, err := s.updateMatching(ctx, "requeue", kv("status", statusDead), pipeline, steps...)
 	if err != nil {
 		return 0, err
 	}
-	docs, err := s.findByRefs(ctx, s.deliveries, refs, nil)
-	keyQueues, handlers := map[string]bool{}, map[string]bool{}
-	for _, d := range mapSlice(docs, decodeDelivery) {
-		handlers[d.handlerID] = true
-		if keyQueue := keyQueueName(d.handlerID, d.orderingKey); keyQueue != "" {
-			keyQueues[keyQueue] = true
-		}
-	}
-	if err == nil {
-		err = s.unblockStalledKeyQueues(ctx, mapKeys(keyQueues))
-	}
+	err = s.unblockStalledKeyQueues(ctx, mapKeys(countByQueue))
 	s.wakeHandlers(handlers, now)
 	return matched, err
 }
 
-// updateMatching applies an update pipeline to those of refs that match conditions, and returns their number.
-func (s *Store) updateMatching(ctx context.Context, op string, refs []deliveryRef, conditions bson.D, pipeline bson.A) (int, error) {
-	matched, err := s.updateDeliveries(ctx, s.updateEach(refs, conditions, pipeline)...)
+// updateMatching applies an update pipeline to the deliveries that match conditions, step by step, and returns their number.
+func (s *Store) updateMatching(ctx context.Context, op string, conditions bson.D, pipeline bson.A, steps ...[]deliveryRef) (int, error) {
+	updates := mapSlice(steps, func(refs []deliveryRef) []mongo.WriteModel { return s.updateEach(refs, conditions, pipeline) })
+	matched, err := s.updateDeliveriesInSteps(ctx, updates...)
 	if isOutcomeUnknown(err) {
 		return 0, unknownOutcomeError(op, err, ctx.Err())
 	}
@@ -112,8 +136,8 @@ func (s *Store) Discard(ctx context.Context, deliveryIDs ...string) (int, error)
 // holder that calls Complete would find its token on a completed delivery, and wrongly report success.
 func (s *Store) discardBatch(ctx context.Context, refs []deliveryRef) (int, error) {
 	reason := kv("$cond", bson.A{fieldIsStringExpr("$last_error"), kv("$concat", bson.A{"discarded: ", "$last_error"}), "discarded"})
-	return s.updateMatching(ctx, "discard", refs, kv("status", statusDead), bson.A{
+	return s.updateMatching(ctx, "discard", kv("status", statusDead), bson.A{
 		kv("$set", kv("status", statusCompleted, "finished_at", s.now(), "last_error", reason)),
 		kv("$unset", "token"),
-	})
+	}, refs)
 }

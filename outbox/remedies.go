@@ -23,7 +23,7 @@ func (s *Store) RetryNow(ctx context.Context, deliveryIDs ...string) (int, error
 func (s *Store) retryBatchNow(ctx context.Context, refs []deliveryRef) (int, error) {
 	now := s.now()
 	backingOff := kv("status", statusPending, "attempts", kv("$gt", 0), "due_at", kv("$gt", now))
-	matched, err := s.updateMatching(ctx, "retry now", refs, backingOff, bson.A{kv("$set", kv("available_at", now, "due_at", now))})
+	matched, err := s.updateMatching(ctx, "retry now", backingOff, bson.A{kv("$set", kv("available_at", now, "due_at", now))}, refs)
 	if matched == 0 && err == nil {
 		return 0, nil
 	}
@@ -59,12 +59,12 @@ func (s *Store) interruptBatch(ctx context.Context, refs []deliveryRef) (int, er
 	now := s.now()
 	// On a first attempt, the failure history may be left over from before a requeue.
 	ifRetried := func(field string) bson.D { return kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), field, nil}) }
-	return s.updateMatching(ctx, "interrupt", refs, kv("status", statusProcessing, "due_at", kv("$gt", now)), bson.A{
+	return s.updateMatching(ctx, "interrupt", kv("status", statusProcessing, "due_at", kv("$gt", now)), bson.A{
 		kv("$set", kv(
 			"status", statusPending, "available_at", "$due_at", "last_error", texts.Interrupted, "stuck_at", stuckAtExpr(now),
 			"runs", kv("$max", bson.A{ifRetried("$runs"), int64(1)}), "deaths", int64(0),
 			"failing_since", kv("$ifNull", bson.A{ifRetried("$failing_since"), now}),
 		)),
 		kv("$unset", "token"),
-	})
+	}, refs)
 }
