@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -171,11 +172,18 @@ func validateSignal(name, key string, payload []byte) error {
 func cancelCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, args []string) error {
 		var hasQueued, hasDelayed, hasBegun bool
+		repeats := map[string]error{} // the skipError of each run that is already cancelled
 		return a.changeRuns(ctx, args, runChange{
 			commandName: "cancel", describeEffect: func() string { return describeCancellation(hasQueued, hasDelayed, hasBegun) },
 			check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 				if wait := x.explainWait(run); wait != "" {
 					a.logf("%s: %s", a.nameItem(run.Summary.ID), wait)
+				}
+				if id := run.Summary.ID; run.Summary.FinishedAt.IsZero() && runformat.Parse(run.Data).Cancel {
+					repeats[id] = needsNoChange(a.nameItem(id)+" has already been asked to stop", "")
+					if !a.changesConfirmed {
+						a.logf("%s", repeats[id])
+					}
 				}
 				switch {
 				case wasNeverAdmitted(run):
@@ -187,7 +195,10 @@ func cancelCommand(*flag.FlagSet) commandFunc {
 				}
 				return checkStoppable(ctx, x, run)
 			},
-			perform: func(ctx context.Context, e *flow.Engine, id string) error { return e.Cancel(ctx, id) },
+			// A repeat still calls Cancel, which keeps the signals that SignalWithStart has sent since from starting another run.
+			perform: func(ctx context.Context, e *flow.Engine, id string) error {
+				return cmp.Or(e.Cancel(ctx, id), repeats[id])
+			},
 		})
 	}
 }

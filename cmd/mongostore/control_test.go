@@ -200,3 +200,14 @@ func TestRunIDsAsArguments(t *testing.T) {
 	require.NoError(t, err)
 	s.requireRun(t, "terminate full a b -yes", exitProblemFound, "damaged", "terminate: 2 of ")
 }
+
+func TestRepeatedCancelIsNoChange(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "a", "b")
+	s.requireRun(t, "cancel a -yes", exitOK, "1 of 1")
+	s.requireRun(t, "cancel a -yes -json", exitOK, `"done":0`, "run a has already been asked to stop")
+	s.requireRun(t, "cancel a", exitDryRun, "run a has already been asked to stop")
+	s.requireRun(t, "cancel a b -yes", exitOK, "1 of 2")
+}
