@@ -28,12 +28,14 @@ type app struct {
 	jsonOutput       bool
 	changesConfirmed bool // -yes: apply changes instead of doing a dry run
 	showsVersion     bool
+	guessesStatuses  bool // the application's Config.FinishedStatuses are not recorded or not readable
 
-	commands     []subcommand // the table subcommands; a direct reference from a subcommand would be an initialization cycle
-	line         commandLine
-	uriSource    string   // the flag or variable that set uri
-	warnings     []string // warnings about the command line wait until connect, so that a usage error stays one line
-	foundNothing bool     // a listing was empty
+	commands      []subcommand // the table subcommands; a direct reference from a subcommand would be an initialization cycle
+	line          commandLine
+	uriSource     string   // the flag or variable that set uri
+	warnings      []string // warnings about the command line wait until connect, so that a usage error stays one line
+	stdinVariants []string // see lineVariants
+	foundNothing  bool     // a listing was empty
 
 	client         *mongo.Client
 	openedStore    filterExplainer   // nil until a store is opened

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -22,6 +24,7 @@ type backend interface {
 	stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error]
 	deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[pendingOrDeadEntry, error]
 	// findDeadLetter and findPendingEntry look up an entry by ID. If there is none, they return an *exitError.
+	// For a delivery with another status, they return the delivery too.
 	findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error)
 	findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error)
 	requeue(ctx context.Context, some []pendingOrDeadEntry) (int, error)
@@ -66,8 +69,17 @@ type pendingOrDeadEntry struct {
 	Content      json.RawMessage `json:"content,omitempty"` // the event's payload, or the child execution's input
 
 	storeEntry mongostore.Entry
+	position   int64 // the sequence number, or a timer's time
 
 	isDeadLetteredRun bool
+}
+
+// sortInDeliveryOrder puts the entries of each execution, and the deliveries of each key, in the order in which they are delivered.
+// The kinds child, event and timer are delivered in their alphabetical order.
+func sortInDeliveryOrder(entries []pendingOrDeadEntry) {
+	slices.SortStableFunc(entries, func(a, b pendingOrDeadEntry) int {
+		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.position, b.position))
+	})
 }
 
 // withoutPayload drops the entry's payload and error text, to save memory when many entries are requeued.

@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/notify"
@@ -118,6 +119,20 @@ func hasIndexWithKeys(ctx context.Context, coll *mongo.Collection, spec indexes.
 	default:
 		return false, err
 	}
+}
+
+// findAnyID returns one of the IDs that a collection holds, or "" if it holds none of them.
+func (a *app) findAnyID(ctx context.Context, name string, ids []string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	const overheadBytes = 1 << 10 // limits a batch to some thousand IDs
+	for _, batch := range mongox.SplitBatches(ids, func(id string) int { return len(id) + overheadBytes }) {
+		doc, err := a.collection(name).FindOne(ctx, document.AnyID(batch), options.FindOne().SetProjection(document.OnlyID)).Raw()
+		if !errors.Is(err, mongo.ErrNoDocuments) {
+			return rawbson.String(doc.Lookup("_id")), err
+		}
+	}
+	return "", nil
 }
 
 // selectedCollection returns the main collection of the store that the flags select.

@@ -46,11 +46,11 @@ func newEntry(source mongostore.Entry, attempts int) pendingOrDeadEntry {
 	e := pendingOrDeadEntry{ID: source.EntryID(), Execution: admin.ExecutionIDOf(source), Attempts: attempts, storeEntry: source}
 	switch source := source.(type) {
 	case mongostore.OutboxEntry:
-		e.Kind, e.Target = "event", source.TargetID
+		e.Kind, e.Target, e.position = "event", source.TargetID, source.Seq
 	case mongostore.SpawnEntry:
-		e.Kind, e.Target = "child", source.ChildID
+		e.Kind, e.Target, e.position = "child", source.ChildID, source.Seq
 	case mongostore.Timer:
-		e.Kind, e.Target, e.DueAt = "timer", source.Path, source.FireAt
+		e.Kind, e.Target, e.DueAt, e.position = "timer", source.Path, source.FireAt, source.FireAt.UnixMicro()
 	}
 	return e
 }
@@ -233,6 +233,9 @@ func (x *executionBackend) moveToDeadLetters(ctx context.Context, e pendingOrDea
 }
 
 func (x *executionBackend) countPurgeable(ctx context.Context, filter purgeFilter) (int64, error) {
+	if err := x.app.checkFinishedStatuses(ctx, filter.finishedBefore); err != nil {
+		return 0, err
+	}
 	opts := filter.toPurgeOptions()
 	opts.Batch = 50_000 // large batches save round trips to the server
 	return x.CountPurgeable(ctx, opts)

@@ -157,7 +157,7 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	}
 	store, err := a.newExecutionBackend(ctx)
 	if err == nil {
-		a.openedStore = store
+		a.openedStore, err = store, a.rejectAmbiguousLines(ctx)
 	}
 	return store, err
 }
@@ -171,7 +171,7 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 		err = a.verifyCollectionExists(ctx, a.names.deliveries, indexes.Deliveries)
 	}
 	if err == nil {
-		a.openedStore = store
+		a.openedStore, err = store, a.rejectAmbiguousLines(ctx)
 	}
 	return store, err
 }

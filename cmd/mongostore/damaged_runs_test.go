@@ -99,3 +99,17 @@ func TestRepairSaysIfItCannotCheckARun(t *testing.T) {
 	commit(t, s.engine.Store(), order{Header: mongostore.Header{ID: id}}, mongostore.Changes{})
 	s.requireRun(t, "repair -flow -yes "+id, exitOK, "cannot check the checkpoints")
 }
+
+func TestRepairAllReportsRunsThatDoNotDecode(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "bad-checkpoint")
+	_, err := s.coll("flow_checkpoints").UpdateMany(t.Context(), bson.M{}, bson.M{"$set": bson.M{"kind": 5}})
+	require.NoError(t, err)
+	s.start(t, "bad-state", "bad-type", "healthy")
+	require.NoError(t, s.engine.Store().AppendTrace(t.Context(), "traced", map[string]string{"note": "before the run"}))
+	s.overwrite(t, "flow_executions", "bad-state", "data", `{"status":"WAITING","calls":7}`)
+	s.overwrite(t, "flow_executions", "bad-type", "data", 5)
+	s.requireRun(t, "repair -flow -all -yes", exitProblemFound, "3 runs are damaged", "bad-checkpoint", "bad-state", "bad-type")
+}

@@ -32,6 +32,7 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 			doc = append(doc, bson.E{Key: "outbox", Value: bson.A{bson.D{{Key: "seq", Value: i + 1}}}}, bson.E{Key: "due_at", Value: now},
 				bson.E{Key: "timers", Value: bson.D{{Key: "a", Value: now - 900}}}, bson.E{Key: "timer_at", Value: now - 900})
 		case i < 3010:
+			doc[2].Value = "DONE"
 			doc = append(doc, bson.E{Key: "finished_at", Value: now - 900})
 		}
 		docs = append(docs, doc)
@@ -77,11 +78,12 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		{"pending work by definition", func() error { _, err := doctor.splitByDefinition(ctx, x); return err }, 3000},
 		{"pending work by handler", func() error { _, err := doctor.splitByHandler(ctx, d); return err }, 1},
 		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
+		{"unknown finished statuses", func() error { a.guessesStatuses = true; return a.checkFinishedStatuses(ctx, time.Now()) }, 10},
 		{"the limits that runs wait for", func() error { _, err := set.Diagnose(ctx, time.Now(), 0); return err }, 1},
 		{"whether a store is a queue", func() error { _, err := a.holdsRuns(ctx, "flow_executions", false); return err }, 1},
 		{"a run's indexed tickets", func() error { _, err := x.hasField(ctx, "x-4000", "tickets.limit"); return err }, 1},
 		{"a run in another queue", func() error { require.True(t, a.queueHasRun(ctx, "", "x-0050")); return nil }, 1},
-		{"an execution among IDs", func() error { _, err := a.hasAnyExecution(ctx, []string{"absent", "x-5000"}); return err }, 1},
+		{"an execution among IDs", func() error { _, err := a.findAnyID(ctx, "executions", []string{"absent", "x-5000"}); return err }, 1},
 		{"deliveries that can be purged", func() error { _, err := d.countPurgeable(ctx, before); return err }, 21},
 		{"an event and its deliveries", func() error { _, err := d.Named(ctx, "e-5"); return err }, 3},
 	} {

@@ -6,14 +6,9 @@ import (
 	"flag"
 	"slices"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
-
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 )
@@ -61,25 +56,14 @@ func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	found, err := a.hasAnyExecution(ctx, ids)
+	found, err := a.findAnyID(ctx, a.names.executions, slices.Concat(ids, a.stdinVariants))
 	if mongox.HasCode(err, mongox.CodeUnauthorized) { // the user may have privileges only on the queue
 		err = nil
 	}
-	if err == nil && !found && a.queueHasRun(ctx, a.queueName, ids[0]) {
+	if err == nil && found == "" && a.queueHasRun(ctx, a.queueName, ids[0]) {
 		a.selectStore(true)
 	}
 	return err
-}
-
-func (a *app) hasAnyExecution(ctx context.Context, ids []string) (bool, error) {
-	executions := a.collection(a.names.executions)
-	for batch := range slices.Chunk(ids, 100) {
-		filter := bson.D{{Key: "_id", Value: bson.D{{Key: "$in", Value: batch}}}}
-		if err := executions.FindOne(ctx, filter, options.FindOne().SetProjection(document.OnlyID)).Err(); !errors.Is(err, mongo.ErrNoDocuments) {
-			return err == nil, err
-		}
-	}
-	return false, nil
 }
 
 func (x *executionBackend) planResume(in *mongostore.Inspection) (itemChange, error) {

@@ -38,3 +38,22 @@ func TestPurgeDryRunCountMatchesDeletions(t *testing.T) {
 	require.Equal(t, exitUsage, r.code)
 	require.Contains(t, r.err, "cannot be used with -outbox")
 }
+
+func TestPurgeAndRepairUseOnlyKnownFinishedStatuses(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFixture(t, mongotest.Standalone(t))
+	s.requireRun(t, "setup -yes", exitOK) // records no settings
+	store := s.openStore(t, mongostore.Config{FinishedStatuses: []string{"SHIPPED"}})
+	for _, status := range []string{"SHIPPED", "FAILED"} {
+		commit(t, store, order{Header: mongostore.Header{ID: status, Status: status}}, mongostore.Changes{})
+	}
+	s.requireRun(t, "repair -all -yes", exitOK, "0 of 2")
+	s.requireRefusal(t, "purge -older 0s", exitProblemFound, "SHIPPED", "Store.Setup")
+
+	s.setUpStore(t, mongostore.Config{FinishedStatuses: []string{"FAILED"}})
+	s.requireRun(t, "purge -older 0s", exitOK, "nothing to purge")
+	s.requireRun(t, "repair -all -yes", exitOK, "2 of 2")
+	s.requireChange(t, "purge -older 0s", 1)
+	require.NoError(t, store.Load(t.Context(), "SHIPPED", &order{}))
+}

@@ -28,7 +28,7 @@ func repairCommand(flags *flag.FlagSet) commandFunc {
 		case err != nil:
 			return err
 		case *all:
-			return a.repairAll(ctx)
+			return x.repairAll(ctx)
 		}
 		return x.changeEach(ctx, ids, "repair", "be checked, and repaired if damaged", (*executionBackend).planRepair)
 	}
@@ -86,18 +86,25 @@ func (x *executionBackend) findUnrepairableDamage(ctx context.Context, id string
 }
 
 // repairAll calls Adopt. Only a scan can tell how many executions need it, so the preview counts all.
-func (a *app) repairAll(ctx context.Context) error {
+func (x *executionBackend) repairAll(ctx context.Context) error {
+	a := x.app
 	countCtx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	n, err := a.collection(a.names.executions).EstimatedDocumentCount(countCtx)
 	if err != nil {
 		return err
 	}
-	damaged := 0
-	store, err := a.newStoreWithPrefix(ctx, a.names.prefix, func(damage *mongostore.DamagedError) {
-		damaged++
-		a.warnDamagedDocument(damage)
-	})
+	if a.guessesStatuses {
+		ctx = admin.KeepStoredSettings(ctx)
+	}
+	reported := map[string]bool{}
+	report := func(damage *mongostore.DamagedError) {
+		if !reported[damage.ExecutionID] {
+			reported[damage.ExecutionID] = true
+			a.warnDamagedDocument(damage)
+		}
+	}
+	store, err := a.newStoreWithPrefix(ctx, a.names.prefix, report)
 	if err != nil {
 		return err
 	}
@@ -106,8 +113,32 @@ func (a *app) repairAll(ctx context.Context) error {
 	if err := a.applyChange(ctx, c); err != nil {
 		return err
 	}
-	if damaged > 0 {
+	if x.engine != nil {
+		if err := x.reportDamagedRuns(ctx, store, report); err != nil {
+			return err
+		}
+	}
+	if damaged := len(reported); damaged > 0 {
 		return &exitError{exitProblemFound, pluralize(damaged, c.singularNoun+" is", c.pluralNoun+" are") + " damaged in other fields", "use `mongostore " + a.withQueue("repair") + " ID` for each"}
+	}
+	return nil
+}
+
+// reportDamagedRuns decodes the state, the checkpoints and the latest stream items of every run, which Adopt cannot.
+func (x *executionBackend) reportDamagedRuns(ctx context.Context, runs *mongostore.Store, report func(*mongostore.DamagedError)) error {
+	var checked atomic.Int64
+	defer x.app.showProgress("runs checked", &checked)()
+	for run, err := range runs.All(ctx, mongostore.ListOptions{}) {
+		if err == nil {
+			_, err = x.engine.Describe(ctx, run.ID)
+		}
+		var damage *mongostore.DamagedError
+		if errors.As(err, &damage) {
+			report(damage)
+		} else if err != nil && !errors.Is(err, mongostore.ErrNotFound) && !errors.Is(err, mongostore.ErrInvalid) { // deleted, or not a run's ID
+			return err
+		}
+		checked.Add(1)
 	}
 	return nil
 }

@@ -69,6 +69,7 @@ func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 func (a *app) readConfig(ctx context.Context) (mongostore.Config, error) {
 	cfg, err := a.readConfigAt(ctx, a.names.prefix)
 	cfg.Prefix, cfg.OnDamaged = a.configPrefix, a.warnDamagedDocument
+	a.guessesStatuses = cfg.FinishedStatuses == nil && !a.useFlow
 	if mongox.HasCode(err, mongox.CodeUnauthorized) { // after other errors, defaults could differ from the application's settings
 		return cfg, nil
 	}
@@ -93,6 +94,26 @@ func (a *app) newStoreWithPrefix(ctx context.Context, prefix string, onDamaged f
 	}
 	cfg.OnDamaged = onDamaged
 	return mongostore.New(a.client, cfg)
+}
+
+// checkFinishedStatuses fails if the command assumes the default statuses, but an execution that finished before cutoff has another.
+func (a *app) checkFinishedStatuses(ctx context.Context, cutoff time.Time) error {
+	if !a.guessesStatuses {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	doc, err := a.collection(a.names.executions).FindOne(ctx, bson.M{
+		"finished_at": bson.M{"$lt": document.Seconds(cutoff)}, "status": bson.M{"$nin": bson.A{"DONE", "CANCELLED", "FAILED", nil}},
+	}).Raw()
+	if errors.Is(err, mongo.ErrNoDocuments) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	problem := "the application's finished statuses are unknown, and may include " + shellQuoteID(rawbson.String(doc.Lookup("status")))
+	remedy := "record them with Store.Setup and let this user read " + a.names.counters + ", or call Store.Purge"
+	return &exitError{exitProblemFound, problem, remedy}
 }
 
 // isDeliveredByRelays reports whether the application's relays deliver one kind of entry. field is the

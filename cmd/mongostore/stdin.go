@@ -55,7 +55,35 @@ func (a *app) readStdinIDs(ctx context.Context) ([]string, error) {
 	if len(ids) == 0 { // without IDs, some subcommands would select by their flags instead
 		return nil, &exitError{exitNotFound, "standard input has no IDs, so nothing was changed", ""}
 	}
+	a.stdinVariants = lineVariants(data)
 	return ids, nil
+}
+
+// lineVariants returns the other IDs that the lines of data may mean: each line as it is written, with and without its
+// carriage return and byte order mark. A line as -ids prints it has only one meaning.
+func lineVariants(data []byte) (variants []string) {
+	text, _ := decodeText(data) // parseIDs has accepted data
+	for line := range strings.SplitSeq(text, "\n") {
+		for _, part := range slices.Compact(append([]string{line}, strings.Split(line, "\r")...)) {
+			for _, variant := range slices.Compact([]string{part, strings.TrimPrefix(part, "\ufeff")}) {
+				id, _ := parseIDLine(trimBlank(variant))
+				if variant != id && variant != shellword.Quote(id) || strings.Contains(variant, "\r") {
+					variants = append(variants, variant)
+				}
+			}
+		}
+	}
+	return variants
+}
+
+// rejectAmbiguousLines fails if a line of standard input was read as one ID, but is also another ID in the selected store.
+func (a *app) rejectAmbiguousLines(ctx context.Context) error {
+	id, err := a.findAnyID(ctx, a.selectedCollection(), a.stdinVariants)
+	if id != "" {
+		return usageErrorf("standard input is ambiguous, because %s exists; put the ID that you mean in single quotes, "+
+			"or write it as -ids prints it", a.nameItem(id))
+	}
+	return err
 }
 
 // readAll reads r to its end, unless ctx ends first. Ctrl-C does not interrupt a read.
@@ -148,7 +176,7 @@ func parseIDLine(line string) (id string, ok bool) {
 	case singleQuotedPattern.MatchString(line):
 		return strings.ReplaceAll(line[1:len(line)-1], `'\''`, "'"), len(line) > 2
 	}
-	return line, line[0] != '\''
+	return line, !strings.HasPrefix(line, "'")
 }
 
 // unescapeSingleQuoted decodes the backslash escapes in the text after an opening quote.

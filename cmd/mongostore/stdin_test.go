@@ -127,3 +127,39 @@ func TestIDsArePipedBetweenCommands(t *testing.T) {
 	s.requireRun(t, "show -", exitNotFound, "execution - not found")
 	s.requireDryRunThenChange(t, entries, "requeue", "-")
 }
+
+func TestLineThatIsAStoredIDIsNotReadAsAnother(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newStoreFixture(t)
+	commit(t, s.store, order{Header: mongostore.Header{ID: "order-7"}}, mongostore.Changes{})
+	for input, id := range map[string]string{
+		"order-7 \n": "order-7 ", "\ufefforder-7\n": "\ufefforder-7", "\ufefforder-7 \r\n": "order-7 ", "order-7\r\n": "order-7\r",
+		`"order-7"`: `"order-7"`, encodeUTF16(binary.LittleEndian, "\ufeff\torder-7\r\n"): "\torder-7",
+	} {
+		commit(t, s.store, order{Header: mongostore.Header{ID: id}}, mongostore.Changes{})
+		s.stdin = input
+		s.requireRun(t, "delete - -yes", exitUsage, "is ambiguous", shellword.Quote(id))
+		s.stdin = shellword.Quote(id) + "\r\n"
+		s.requireRun(t, "delete - -yes", exitOK, "1 of 1")
+	}
+	s.stdin = "\ufefforder-7 \r\n"
+	s.requireRun(t, "delete - -yes", exitOK, "1 of 1")
+}
+
+func TestAmbiguousLineStopsChangesOfRunsAndDeliveries(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	runs := newFlowFixture(t, mongostore.Config{}, "")
+	runs.start(t, "r", "r ")
+	runs.stdin = "r \n"
+	for _, line := range []string{"terminate -", "cancel -", "signal - approval", "resume -", "delete -flow -"} {
+		runs.requireRun(t, line+" -yes", exitUsage, "is ambiguous")
+	}
+	events := newFixture(t, mongotest.ReplicaSet(t))
+	publish(t, events.setUpOutbox(t), "", "e", "e ")
+	events.stdin = "mailer:e \n"
+	for _, name := range []string{"bury", "discard", "requeue", "interrupt"} {
+		events.requireRun(t, name+" -outbox - -yes", exitUsage, "is ambiguous")
+	}
+}
