@@ -39,7 +39,7 @@ func entryFromDelivery(d outbox.Delivery) pendingOrDeadEntry {
 	return pendingOrDeadEntry{
 		ID: d.ID, Kind: "delivery", Handler: d.Handler, Type: d.Message.Type, Key: d.Message.Key, Status: d.Status,
 		Attempts: d.Attempt, Error: d.LastError, FailingSince: d.StuckSince, DueAt: d.DueAt, LeasedUntil: d.Until,
-		RunningSince: d.RunningSince,
+		RunningSince: d.RunningSince, position: d.Sequence,
 	}
 }
 
@@ -70,10 +70,14 @@ func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (pendingO
 
 func (d *outboxBackend) findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	e, err := d.findDelivery(ctx, id)
-	if err == nil && (e.Status == "dead" || e.Status == "completed") {
+	if err == nil && e.isFinishedDelivery() {
 		err = notFoundError("unfinished delivery", id, "stuck -outbox")
 	}
 	return e, err
+}
+
+func (e pendingOrDeadEntry) isFinishedDelivery() bool {
+	return e.Status == "dead" || e.Status == "completed"
 }
 
 func (d *outboxBackend) findDelivery(ctx context.Context, id string) (pendingOrDeadEntry, error) {
@@ -102,7 +106,7 @@ func (d *outboxBackend) moveToDeadLetters(ctx context.Context, e pendingOrDeadEn
 	err := d.Bury(ctx, &outbox.Delivery{ID: e.ID}, cause)
 	if errors.Is(err, mongostore.ErrLeaseLost) {
 		problem := "cannot bury " + shellQuoteID(e.ID) + ", which is being processed or is waiting behind another delivery"
-		return &exitError{exitNotFound, problem, "check with `mongostore " + d.app.withOutbox("show") + "` and try again"}
+		return &skipError{exitError{exitNotFound, problem, "check with `mongostore " + d.app.withOutbox("show") + "` and try again"}}
 	}
 	return err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"flag"
 	"strings"
-	"sync/atomic"
 
 	"github.com/execstore/mongostore/internal/admin"
 )
@@ -19,28 +18,33 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 			return err
 		}
 		var found []pendingOrDeadEntry
-		for _, id := range uniqueIDs(ids) {
-			e, err := store.findPendingEntry(ctx, id)
-			if err != nil {
+		ids = uniqueIDs(ids)
+		for _, id := range ids {
+			var e pendingOrDeadEntry
+			if e, err = store.findPendingEntry(ctx, id); err == nil {
+				found = append(found, e)
+			} else if !e.isFinishedDelivery() { // the list of a handler's deliveries includes finished ones
 				return store.explainMissingEntry(ctx, id, err)
 			}
-			found = append(found, e)
 		}
-		var done atomic.Int64
-		return a.applyChange(ctx, plannedChange{
-			commandName: "bury", affectedCount: int64(len(found)), singularNoun: "entry", pluralNoun: "entries", effectDescription: "be dead-lettered", doneCount: &done,
-			perform: func(ctx context.Context) (int64, error) {
-				for _, e := range found {
-					if *cause != buriedByHand {
-						e.Error = "" // a cause from the user replaces the last error
-					}
-					if err := store.moveToDeadLetters(ctx, e, admin.ManualCause(*cause, e.Error)); err != nil {
-						return done.Load(), err
-					}
-					done.Add(1)
-				}
-				return done.Load(), nil
-			},
+		if len(found) == 0 {
+			return err
+		}
+		if skipped := len(ids) - len(found); skipped > 0 {
+			a.logf("skipping %s already completed or dead", pluralize(skipped, "delivery that is", "deliveries that are"))
+		}
+		sortInDeliveryOrder(found) // only the head of a key's queue can be buried
+		set := &changeSet{app: a}
+		for _, e := range found {
+			if *cause != buriedByHand {
+				e.Error = "" // a cause from the user replaces the last error
+			}
+			set.changes = append(set.changes, func(ctx context.Context) error {
+				return store.moveToDeadLetters(ctx, e, admin.ManualCause(*cause, e.Error))
+			})
+		}
+		return set.applyAs(ctx, plannedChange{
+			commandName: "bury", singularNoun: "entry", pluralNoun: "entries", effectDescription: "be dead-lettered",
 		})
 	}
 }

@@ -62,12 +62,17 @@ func (s *changeSet) flushRefusal() {
 
 // apply previews and performs the changes as applyChange does. effect is plannedChange.effectDescription.
 func (s *changeSet) apply(ctx context.Context, commandName, effect string) error {
+	singular, plural := s.app.itemNouns()
+	return s.applyAs(ctx, plannedChange{commandName: commandName, effectDescription: effect, singularNoun: singular, pluralNoun: plural})
+}
+
+// applyAs is apply with the wording of c.
+func (s *changeSet) applyAs(ctx context.Context, c plannedChange) error {
 	if len(s.changes) == 0 && s.refusal != nil {
 		return s.refusal
 	}
 	var done atomic.Int64
-	c := plannedChange{commandName: commandName, affectedCount: int64(len(s.changes)), effectDescription: effect, doneCount: &done}
-	c.singularNoun, c.pluralNoun = s.app.itemNouns()
+	c.affectedCount, c.doneCount = int64(len(s.changes)), &done
 	c.perform = func(ctx context.Context) (int64, error) {
 		for _, change := range s.changes {
 			if err := change(ctx); err == nil {
@@ -172,8 +177,7 @@ func forOneDelivery(method func(context.Context, ...string) (int, error)) func(c
 	}
 }
 
-// uniqueIDs removes duplicates from ids and keeps their order. Outbox deliveries with the same key form a
-// queue, and must be dead-lettered front to back: removing the head makes the next delivery the head.
+// uniqueIDs removes duplicates from ids and keeps their order.
 func uniqueIDs(ids []string) (all []string) {
 	seen := make(map[string]bool, len(ids))
 	for _, id := range ids {

@@ -46,6 +46,7 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
+		sortInDeliveryOrder(found.letters) // workers deliver one batch before the next is requeued
 		c := a.changeDeadLetters("requeue", found.letters, store.requeue, "not requeued (malformed, or changed by another process; `mongostore "+a.withStore("discard")+"` removes malformed ones)")
 		c.effectDescription = "be requeued, with the attempt count reset"
 		c.successHint = "Run `mongostore " + a.withStore("watch") + "` to confirm that PENDING falls and DEAD does not rise.\n"
