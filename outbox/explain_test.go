@@ -283,3 +283,32 @@ func TestAClaimOfFirstAttemptsUsesTheIndex(t *testing.T) {
 	require.LessOrEqual(t, totals.KeysExamined, retries+totals.Returned+1)
 	require.LessOrEqual(t, totals.DocsExamined, retries+totals.Returned)
 }
+
+func TestStatsAndBacklogReadNoCompletedDelivery(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "stores many documents")
+	b := newFreshBundle(t)
+	b.append(t, msgs("e", "k", 2, "h")...)
+	finished := []any{kv("_id", "h:dead", "status", "dead", "finished_at", time.Now())}
+	finished = append(finished, kv("_id", "h:damaged", "status", "completed", "finished_at", "yesterday"))
+	for _, id := range jobIDs("h:done", 500) {
+		finished = append(finished, kv("_id", id, "handler", "h", "status", "completed", "finished_at", time.Now()))
+	}
+	_, err := b.deliveries.InsertMany(t.Context(), finished)
+	require.NoError(t, err)
+	s, sent := b.monitoredStore(t)
+	sent.Reset()
+	all, err := s.Stats(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, outbox.Stats{Pending: 1, Due: 1, Waiting: 1, Completed: 501, Dead: 1, OldestDue: all.OldestDue}, all)
+	backlog, err := s.Backlog(t.Context())
+	require.NoError(t, err)
+	all.Completed = 0
+	require.Equal(t, all, backlog)
+	if mongotest.WantsSharded() {
+		return // Explain cannot read a pipeline that is split over shards
+	}
+	require.Less(t, mongotest.Explain(t, b.deliveries.Database(), sent.Commands()[0].Body).DocsExamined, int64(10))
+	totals := mongotest.Explain(t, b.deliveries.Database(), sent.Commands()[1].Body)
+	require.Less(t, totals.KeysExamined+totals.DocsExamined, int64(20))
+}

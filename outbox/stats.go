@@ -25,32 +25,48 @@ type Stats struct {
 	LongRunning int64
 }
 
-// Stats counts the deliveries by status. It reads one index key per delivery.
+// Stats counts the deliveries by status. It reads the same documents as Backlog, and one index key for each completed
+// delivery. For a periodic check, use Backlog.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
+	// Unlike $exists, a range is answered from the index alone. The second count covers damaged times.
+	isTime := kv("$gte", time.Time{})
+	return s.readStats(ctx, countFinishedStages(statusCompleted, isTime),
+		countFinishedStages(statusCompleted, kv("$exists", true, "$not", isTime)))
+}
+
+// Backlog is like Stats, but leaves Stats.Completed zero. It reads only unfinished deliveries and dead letters, in one round
+// trip and outside any transaction in ctx. Returns an error only if that query fails.
+func (s *Store) Backlog(ctx context.Context) (Stats, error) { return s.readStats(ctx) }
+
+func countFinishedStages(status string, finishedAt bson.D) bson.A {
+	return bson.A{kv("$match", kv("status", status, "finished_at", finishedAt)), kv("$count", "n"), kv("$set", kv("_id", status))}
+}
+
+// readStats counts the backlog, and adds the results of the pipelines in extraCounts.
+func (s *Store) readStats(ctx context.Context, extraCounts ...bson.A) (Stats, error) {
 	var out Stats
-	finished := func(status string) bson.A {
-		return bson.A{kv("$match", kv("status", status, "finished_at", kv("$exists", true))), kv("$count", "n"), kv("$set", kv("_id", status))}
-	}
 	count := func(when bson.D) bson.D { return kv("$sum", kv("$cond", bson.A{when, 1, 0})) }
 	now := s.now()
 	isDue := kv("$lte", bson.A{"$due_at", now})
-	docs, err := s.aggregateDeliveries(withoutSession(ctx),
-		bson.A{
+	backlog := []bson.A{
+		{
 			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // the condition on handler is always true; it only makes the server use the (handler, due_at) index
 			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunningExpr(now)),
 				"due", count(isDue), "kept_back", count(kv("$and", bson.A{kv("$gt", bson.A{"$attempts", 0}), kv("$not", bson.A{isDue})})))),
 		},
-		bson.A{kv("$match", kv("waiting_lane", kv("$gte", ""))), kv("$count", "n"), kv("$set", kv("_id", statusWaitingForPredecessor))},
-		finished(statusCompleted), finished(statusDead),
-	)
+		{kv("$match", kv("waiting_lane", kv("$gte", ""))), kv("$count", "n"), kv("$set", kv("_id", statusWaitingForPredecessor))},
+		countFinishedStages(statusDead, kv("$exists", true)),
+	}
+	docs, err := s.aggregateDeliveries(withoutSession(ctx), append(backlog, extraCounts...)...)
 	counts := map[string]*int64{statusWaitingForPredecessor: &out.Waiting, statusPending: &out.Pending, statusProcessing: &out.Processing, statusCompleted: &out.Completed, statusDead: &out.Dead}
 	for _, doc := range docs {
 		status := rawbson.String(doc.Lookup("_id"))
-		if count := counts[status]; count != nil {
-			*count, _ = doc.Lookup("n").AsInt64OK()
-		}
-		if due, ok := doc.Lookup("due").AsInt64OK(); ok {
-			out.Due += due
+		due, isScheduled := doc.Lookup("due").AsInt64OK()
+		out.Due += due
+		// A damaged delivery may have a due_at in any status, and must not count twice.
+		if count := counts[status]; count != nil && (!isScheduled || status == statusPending || status == statusProcessing) {
+			n, _ := doc.Lookup("n").AsInt64OK()
+			*count += n
 		}
 		switch status {
 		case statusPending:

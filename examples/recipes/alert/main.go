@@ -116,7 +116,7 @@ func (r *report) checkPauses(ctx context.Context, store *mongostore.Store) {
 }
 
 func (r *report) checkOutbox(ctx context.Context, events *outbox.Store) {
-	stats, err := events.Stats(ctx)
+	stats, err := events.Backlog(ctx)
 	if r.readFailed(err) {
 		return
 	}
