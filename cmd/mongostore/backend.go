@@ -9,12 +9,16 @@ import (
 	"unicode/utf8"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // backend is the interface that the subcommands use for both the execution store and the outbox store.
 type backend interface {
 	readStats(ctx context.Context) (storeStats, error)
+	// readBacklog is like readStats, but does not count completed work, so that its cost follows the backlog.
+	readBacklog(ctx context.Context) (storeStats, error)
+	OldestFailure(ctx context.Context) (admin.Failure, error)
 	// listColumns returns the column headings of the table that the list subcommand prints.
 	listColumns() []string
 	listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error]

@@ -20,9 +20,17 @@ type outboxBackend struct {
 }
 
 func (d *outboxBackend) readStats(ctx context.Context) (storeStats, error) {
+	return readOutboxStats(ctx, d.Stats)
+}
+
+func (d *outboxBackend) readBacklog(ctx context.Context) (storeStats, error) {
+	return readOutboxStats(ctx, d.Backlog)
+}
+
+func readOutboxStats(ctx context.Context, read func(context.Context) (outbox.Stats, error)) (storeStats, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	s, err := d.Stats(ctx)
+	s, err := read(ctx)
 	return storeStats{oldestDueAt: s.OldestDue, counts: []namedStatistic{
 		{"pending", s.Pending, "pending deliveries (next for their handler and key)", "list -outbox -status pending"},
 		{"due", s.Due, "due (can be claimed now)", ""},

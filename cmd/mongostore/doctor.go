@@ -80,7 +80,9 @@ type checkup struct {
 	settings            *storedSettings
 	settingsErr         error       // the cause if the settings could not be read
 	limits              *limits.Set // nil unless the selected queue has limits
+	failingAfter        time.Duration
 	isRouter            bool
+	isSecondary         bool
 	cluster             *shardkey.Cluster // nil unless the server is a router and the user may read its catalog
 	queues              []*checkup        // nil if a flag selects one part
 	queueNames          []string          // also those that -outbox leaves unchecked
@@ -127,9 +129,10 @@ func (x *checkup) noteUnchecked(problem, fix string) {
 
 func (x *checkup) skipCheck(reason, fix string) { x.noteUnchecked("check skipped: "+reason, fix) }
 
-func doctorCommand(*flag.FlagSet) commandFunc {
+func doctorCommand(flags *flag.FlagSet) commandFunc {
+	failingAfter := flags.Duration("failing-after", time.Hour, "report a handler that has been failing for this `TIME` (default 1h)")
 	return func(ctx context.Context, a *app, _ []string) error {
-		x := &checkup{app: a, currentCheckName: "server"}
+		x := &checkup{app: a, failingAfter: *failingAfter, currentCheckName: "server"}
 		if err := a.connect(ctx); err != nil {
 			f := x.toExitError(err)
 			if f.exitCode != exitServerError {

@@ -25,7 +25,7 @@ func (x *checkup) findQueues(ctx context.Context) (err error) {
 		return err
 	}
 	for _, name := range x.queueNames {
-		x.queues = append(x.queues, &checkup{app: x.forQueue(name), database: x.database, isRouter: x.isRouter})
+		x.queues = append(x.queues, &checkup{app: x.forQueue(name), database: x.database, isRouter: x.isRouter, failingAfter: x.failingAfter})
 	}
 	if x.cluster == nil || len(x.queues) == 0 {
 		return nil

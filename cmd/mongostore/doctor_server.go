@@ -25,8 +25,29 @@ func checkPrimaryReachable(ctx context.Context, x *checkup) error {
 		server, err = mongox.Hello(ctx, x.client)
 		x.isRouter = server.Router
 	}
-	x.skipRemainingChecks = err != nil
-	return err
+	if x.skipRemainingChecks = err != nil; err != nil {
+		return err
+	}
+	return x.checkMemberIsPrimary(ctx)
+}
+
+// checkMemberIsPrimary is needed because a direct connection ignores the read preference.
+func (x *checkup) checkMemberIsPrimary(ctx context.Context) error {
+	reply, err := x.runAdminCommand(ctx, "hello")
+	if err != nil {
+		return err
+	}
+	if isPrimary, known := reply.Lookup("isWritablePrimary").BooleanOK(); isPrimary || !known {
+		return nil
+	}
+	fix := "initiate the replica set, or start a majority of its members: this one knows of no primary"
+	if primary := rawbson.String(reply.Lookup("primary")); primary != "" {
+		fix = "remove directConnection from the connection string, or connect to the primary, " + primary
+	}
+	x.addFinding(severityBad, "this member is not the primary, so it rejects writes, and its data may be out of date", fix)
+	x.isSecondary, _ = reply.Lookup("secondary").BooleanOK()
+	x.skipRemainingChecks = !x.isSecondary // an arbiter or a recovering member rejects reads too
+	return nil
 }
 
 func (x *checkup) runAdminCommand(ctx context.Context, command string, fields ...bson.E) (bson.Raw, error) {
@@ -141,6 +162,9 @@ const probeTimeout = 5 * time.Second
 
 // checkMajorityWrites sends a no-op update to test whether a majority of the replica set acknowledges writes.
 func checkMajorityWrites(ctx context.Context, x *checkup) error {
+	if x.isSecondary { // the check "server" reports that
+		return errNotApplicable
+	}
 	check := checkMajorityOfReplicaSet
 	if x.isRouter {
 		check = checkMajorityOfEachShard

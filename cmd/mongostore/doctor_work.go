@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -43,7 +44,7 @@ func checkOutboxBacklog(ctx context.Context, x *checkup) error {
 
 // checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix.
 func (x *checkup) checkBacklog(ctx context.Context, store backend, readSplit workSplitReader, hints backlogHints) error {
-	s, err := store.readStats(ctx)
+	s, err := store.readBacklog(ctx)
 	if mongox.HasCode(err, mongox.CodeUnauthorized) { // the store exists, so exit code 0 would imply that its work is healthy
 		x.addFinding(severityBad, "cannot read the work of this store: "+x.toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
 		return nil
@@ -59,8 +60,24 @@ func (x *checkup) checkBacklog(ctx context.Context, store backend, readSplit wor
 	if runs, isQueue := store.(runBackend); isQueue && s.countByName("failing") > 0 {
 		err = x.reportFailingRuns(ctx, runs.executionBackend)
 	}
+	err = cmp.Or(err, x.reportLastingFailure(ctx, store, hints.storeFlag))
 	x.reportCounts(s, hints.storeFlag)
 	return err
+}
+
+// reportLastingFailure reports the oldest failure if it has lasted for x.failingAfter.
+func (x *checkup) reportLastingFailure(ctx context.Context, store backend, storeFlag string) error {
+	f, err := store.OldestFailure(ctx)
+	if err != nil || f.Since.IsZero() || x.now().Sub(f.Since) < x.failingAfter {
+		return err
+	}
+	problem := "the handler of " + shellQuoteID(f.ID) + " has been failing for " + x.formatAge(f.Since)
+	if f.Error != "" {
+		problem += "; the error is: " + summarizeError(f.Error)
+	}
+	x.addFinding(severityBad, problem,
+		"run `mongostore stuck"+storeFlag+"` to list all failures; after a fix, `mongostore retry"+storeFlag+" -all -yes` ends the backoffs")
+	return nil
 }
 
 // reportCounts reports the counts that call for an action.

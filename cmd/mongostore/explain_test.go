@@ -76,6 +76,8 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		}, 1},
 		{"pending work by definition", func() error { _, err := doctor.splitByDefinition(ctx, x); return err }, 3000},
 		{"pending work by handler", func() error { _, err := doctor.splitByHandler(ctx, d); return err }, 1},
+		{"the outbox's backlog", func() error { return checkOutboxBacklog(ctx, doctor) }, 1},
+		{"the oldest failure", func() error { _, err := x.OldestFailure(ctx); return err }, 1},
 		{"purgeable executions", func() error { _, err := x.countPurgeable(ctx, before); return err }, 10},
 		{"the limits that runs wait for", func() error { _, err := set.Diagnose(ctx, time.Now(), 0); return err }, 1},
 		{"whether a store is a queue", func() error { _, err := a.holdsRuns(ctx, "flow_executions", false); return err }, 1},
@@ -93,6 +95,7 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 			require.False(t, totals.CollectionScan(), q.name)
 			require.False(t, totals.Stages["SORT"], q.name)
 			require.LessOrEqual(t, totals.DocsExamined, q.maxDocs, "%s: %s", q.name, c.Body)
+			require.Less(t, totals.KeysExamined, int64(len(deliveries)), "%s: %s", q.name, c.Body)
 		}
 	}
 }

@@ -66,8 +66,12 @@ func watchCommand(flags *flag.FlagSet) commandFunc {
 		case err != nil:
 			return err
 		}
+		read := store.readBacklog
+		if a.jsonOutput { // only JSON has the count of completed deliveries
+			read = store.readStats
+		}
 		for lines := 0; ; lines++ {
-			s, err := store.readStats(ctx)
+			s, err := read(ctx)
 			switch {
 			case ctx.Err() != nil:
 				return nil

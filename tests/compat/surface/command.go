@@ -27,7 +27,8 @@ import (
 // ones modify the database.
 var CommandLines = []string{
 	"help", "help list", "list -h", "nonsense", "list -nonsense", "show", "show missing", "list -handler due",
-	"doctor -json", "stats -json", "stats -json -outbox", "stats -uri $URI -db $DB", "stats -uri $SILENT",
+	"doctor -json", "doctor -json -failing-after 2h",
+	"stats -json", "stats -json -outbox", "stats -uri $URI -db $DB", "stats -uri $SILENT",
 	"show stuck -prefix other_", "show e1 -outbox -outbox-prefix other_",
 	"watch -json -every 1h", "watch -json -outbox -every 1h",
 	"stuck -json", "stuck -json -limit 1", "stuck -json -causes", "stuck -json -outbox", "stuck -json -outbox -causes",
