@@ -22,12 +22,21 @@ groups:
           (max by (job, mongostore_store, mongostore_flow_queue) (mongostore_long_running)
             or max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_long_running[4m]))) > 0
         for: 5m
-      # No process reports any store, or one store that was reported within a day is missing. Silence it for a retired queue.
+      # An entry or delivery is still pending an hour after its first failure.
+      - alert: MongostoreHandlerFailing
+        expr: |
+          (max by (job, mongostore_store, mongostore_flow_queue) (mongostore_oldest_failure_age_seconds)
+            or max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_oldest_failure_age_seconds[4m]))) > 3600
+        for: 5m
+      # No process reports any store, or a store or limit that was reported within a day is missing. Silence it for a retired queue.
       - alert: MongostoreGaugesMissing
         expr: |
           absent(mongostore_dead)
           or group by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[1d]))
             unless group by (job, mongostore_store, mongostore_flow_queue) (mongostore_dead)
+          or group by (job, mongostore_flow_queue, mongostore_flow_limit)
+              (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds[1d]))
+            unless group by (job, mongostore_flow_queue, mongostore_flow_limit) (mongostore_flow_limit_oldest_wait_age_seconds)
         for: 3m
 
   - name: mongostore-flow
@@ -41,6 +50,13 @@ groups:
         expr: |
           (max by (job, mongostore_flow_queue) (mongostore_flow_stopped_schedules)
             or max by (job, mongostore_flow_queue) (last_over_time(mongostore_flow_stopped_schedules[4m]))) > 0
+        for: 5m
+      # A run or step has waited 15 minutes for a slot. Raise the time for a limit under which long waits are normal.
+      - alert: MongostoreLimitWaitLong
+        expr: |
+          (max by (job, mongostore_flow_queue, mongostore_flow_limit) (mongostore_flow_limit_oldest_wait_age_seconds)
+            or max by (job, mongostore_flow_queue, mongostore_flow_limit)
+              (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds[4m]))) > 900
         for: 5m
       - alert: MongostoreQueueUnreadable
         expr: max by (job, mongostore_flow_queue) (mongostore_flow_unreadable) > 0

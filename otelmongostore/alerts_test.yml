@@ -14,6 +14,32 @@ tests:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: "{}", value: 6}]}
       - {expr: ALERTS, eval_time: 10m}
 
+  - name: a handler alerts once it has been failing for an hour, also across a gap
+    interval: 1m
+    input_series:
+      - {series: 'mongostore_oldest_failure_age_seconds{mongostore_store="outbox"}', values: 0+60x69 stale _ 4320 0}
+    alert_rule_test:
+      - {alertname: MongostoreHandlerFailing, eval_time: 60m}
+      - {alertname: MongostoreHandlerFailing, eval_time: 66m, exp_alerts: [{exp_labels: {mongostore_store: outbox}}]}
+      - {alertname: MongostoreHandlerFailing, eval_time: 72m, exp_alerts: [{exp_labels: {mongostore_store: outbox}}]}
+      - {alertname: MongostoreHandlerFailing, eval_time: 73m}
+
+  - name: a long wait for a limit alerts, and so does a limit that can no longer be read
+    interval: 1m
+    input_series:
+      - {series: mongostore_dead, values: 0x30}
+      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue="a", mongostore_flow_limit="m"}', values: 0+60x29 0}
+      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue="b", mongostore_flow_limit="m"}', values: 60x24 stale}
+    alert_rule_test:
+      - {alertname: MongostoreLimitWaitLong, eval_time: 15m}
+      - alertname: MongostoreLimitWaitLong
+        eval_time: 21m
+        exp_alerts: [{exp_labels: {mongostore_flow_queue: a, mongostore_flow_limit: m}}]
+      - {alertname: MongostoreLimitWaitLong, eval_time: 30m}
+      - alertname: MongostoreGaugesMissing
+        eval_time: 30m
+        exp_alerts: [{exp_labels: {mongostore_flow_queue: b, mongostore_flow_limit: m}}]
+
   - name: short gaps neither raise nor reset an alert
     interval: 1m
     input_series:

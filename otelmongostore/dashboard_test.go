@@ -49,14 +49,20 @@ func TestDashboardShowsEachQueue(t *testing.T) {
 			}
 			require.Regexp(t, `by \([^)]*mongostore_flow_queue`, target.Expr, panel.Title)
 			require.Contains(t, target.LegendFormat, "{{mongostore_flow_queue}}", panel.Title)
-			if panel.Type == "stat" && strings.Contains(target.Expr, ") (mongostore_flow_") {
-				require.True(t, target.Instant, "%s would keep its last value while the queue cannot be read", panel.Title)
-			}
 		}
 	}
 	for name := range prometheusNames(t) {
 		if strings.HasPrefix(name, "mongostore_flow_") && !strings.Contains(name, "duration_seconds_") {
 			require.Contains(t, all, name)
+		}
+	}
+}
+
+func TestDashboardShowsNoStaleValue(t *testing.T) {
+	t.Parallel()
+	for _, panel := range dashboardPanels(t) {
+		for _, target := range panel.Targets {
+			require.True(t, panel.Type != "stat" || target.Instant, "%s would keep its last value while nothing reports it", panel.Title)
 		}
 	}
 }
@@ -105,6 +111,8 @@ func prometheusNames(t *testing.T) map[string]bool {
 	e, err := flow.New(f.store, flow.Options{Queue: "agents"})
 	require.NoError(t, err)
 	_, err = f.WatchEngine(e)
+	require.NoError(t, err)
+	_, err = f.WatchLimits(newLimitedEngine(t, f))
 	require.NoError(t, err)
 	f.FinishRecorder()(flow.FinishedRun{Queue: "agents", Workflow: "answer", Status: "DONE"})
 	bus, err := outbox.NewBus(f.events, outbox.BusConfig{})

@@ -8,6 +8,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -15,10 +16,11 @@ import (
 type backlogStats struct {
 	dueCount, leasedCount, longRunningCount, backingOffCount, pausedCount, deadLetterCount int64
 	oldestDueAt                                                                            time.Time // zero if nothing is due
+	oldestFailureAt                                                                        time.Time // zero if nothing is failing
 }
 
-func backlogOf(st mongostore.Stats) backlogStats {
-	return backlogStats{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Paused, st.Dead, st.OldestDue}
+func backlogOf(st mongostore.Stats, oldest admin.Failure) backlogStats {
+	return backlogStats{st.Due, st.Leased, st.LongRunning, st.BackingOff, st.Paused, st.Dead, st.OldestDue, oldest.Since}
 }
 
 var backlogGauges = []gauge[backlogStats]{
@@ -29,6 +31,9 @@ var backlogGauges = []gauge[backlogStats]{
 	{"mongostore.paused", "{item}", "Number of paused executions. Always 0 for the outbox.", func(b backlogStats) float64 { return float64(b.pausedCount) }},
 	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlogStats) float64 { return float64(b.deadLetterCount) }},
 	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlogStats.oldestDueAgeSeconds},
+	{"mongostore.oldest_failure.age", "s", "Longest time that an entry or outbox delivery has been failing.", func(b backlogStats) float64 {
+		return ageSeconds(b.oldestFailureAt)
+	}},
 }
 
 func (b backlogStats) oldestDueAgeSeconds() float64 { return ageSeconds(b.oldestDueAt) }
@@ -40,16 +45,17 @@ func ageSeconds(since time.Time) float64 {
 	return max(time.Since(since).Seconds(), 0) // since can be in the future
 }
 
-// Watch registers gauges that report a store's backlog from Store.Stats whenever metrics are collected. Their
+// Watch registers gauges that report a store's backlog from Store.Stats and Store.Stuck whenever metrics are collected. Their
 // attribute mongostore.store is "executions". For a queue of package flow, use [Telemetry.WatchEngine].
 //
-//	mongostore.due             executions that a relay can claim now
-//	mongostore.leased          executions that a relay has leased
-//	mongostore.long_running    leased executions whose handler has run for StuckAfter or longer
-//	mongostore.backing_off     executions that wait for a retry after a handler error
-//	mongostore.paused          executions that Store.Pause has paused
-//	mongostore.dead            dead-lettered entries
-//	mongostore.oldest_due.age  how long the oldest due execution has waited, in seconds
+//	mongostore.due                 executions that a relay can claim now
+//	mongostore.leased              executions that a relay has leased
+//	mongostore.long_running        leased executions whose handler has run for StuckAfter or longer
+//	mongostore.backing_off         executions that wait for a retry after a handler error
+//	mongostore.paused              executions that Store.Pause has paused
+//	mongostore.dead                dead-lettered entries
+//	mongostore.oldest_due.age      how long the oldest due execution has waited, in seconds
+//	mongostore.oldest_failure.age  the age of the oldest Stuck.Since, in seconds; 0 if no entry is failing
 //
 // Stats cover the whole database, so all processes report the same values: call Watch in one process, or
 // aggregate with max. The cost of Stats grows with the backlog, so Watch spends at most 5% of the time
@@ -60,7 +66,11 @@ func ageSeconds(since time.Time) float64 {
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)
-		return backlogOf(st), err
+		if err != nil {
+			return backlogStats{}, err
+		}
+		oldest, err := admin.ForStore(store).OldestFailure(ctx)
+		return backlogOf(st, oldest), err
 	})
 }
 
@@ -69,8 +79,12 @@ func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 // an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("outbox", func(ctx context.Context) (backlogStats, error) {
-		st, err := store.Stats(ctx)
-		return backlogStats{st.Due, st.Processing, st.LongRunning, st.BackingOff, 0, st.Dead, st.OldestDue}, err
+		st, err := store.Backlog(ctx)
+		if err != nil {
+			return backlogStats{}, err
+		}
+		oldest, err := admin.ForOutbox(store).OldestFailure(ctx)
+		return backlogStats{st.Due, st.Processing, st.LongRunning, st.BackingOff, 0, st.Dead, st.OldestDue, oldest.Since}, err
 	})
 }
 

@@ -1,6 +1,7 @@
 package otelmongostore
 
 import (
+	"context"
 	"errors"
 	"slices"
 
@@ -8,7 +9,13 @@ import (
 	"go.opentelemetry.io/otel/metric"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 )
+
+type queueStats struct {
+	runs          flow.Stats
+	oldestFailure admin.Failure // of an entry, as after crashes; runs covers failing steps
+}
 
 var runGauges = []gauge[flow.Stats]{
 	{"mongostore.flow.retrying", "{run}", "Number of runs that are blocked or retrying a step.", func(s flow.Stats) float64 {
@@ -54,13 +61,19 @@ func (t Telemetry) WatchEngine(engine *flow.Engine) (metric.Registration, error)
 	}
 	attributes := t.withAttributes(attribute.String(storeKey, "flow"), attribute.String(queueKey, engine.Queue()))
 	instruments := slices.Concat(backlog.observables(), runs.observables(), []metric.Observable{unreadable})
-	return watch(meter, instruments, engine.Stats, func(o metric.Observer, current flow.Stats, ok bool) {
+	read := func(ctx context.Context) (s queueStats, err error) {
+		if s.runs, err = engine.Stats(ctx); err == nil {
+			s.oldestFailure, err = admin.ForStore(engine.Store()).OldestFailure(ctx)
+		}
+		return s, err
+	}
+	return watch(meter, instruments, read, func(o metric.Observer, current queueStats, ok bool) {
 		if !ok {
 			o.ObserveFloat64(unreadable, 1, attributes)
 			return
 		}
 		o.ObserveFloat64(unreadable, 0, attributes)
-		backlog.observe(o, backlogOf(current.Stats), attributes)
-		runs.observe(o, current, attributes)
+		backlog.observe(o, backlogOf(current.runs.Stats, current.oldestFailure), attributes)
+		runs.observe(o, current.runs, attributes)
 	})
 }

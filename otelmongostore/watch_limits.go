@@ -32,8 +32,8 @@ var limitGauges = []struct {
 }
 
 // WatchLimits registers gauges that report the limits of an engine's queue from Engine.LimitStats whenever metrics are
-// collected. Their attribute mongostore.flow.limit is the limit's name. Keys are never reported, because their number is
-// unbounded.
+// collected. Their attribute mongostore.flow.limit is the limit's name, and mongostore.flow.queue is the queue's name, which
+// is omitted for the default queue. Keys are never reported, because their number is unbounded.
 //
 //	mongostore.flow.limit.holders          slots in use
 //	mongostore.flow.limit.waiting          runs and steps that wait for a slot, counted up to about 10,000 runs
@@ -43,7 +43,7 @@ var limitGauges = []struct {
 //	mongostore.flow.limit.rate             the total Rate in effect, as starts per Quota.Per
 //
 // A limit without a total Concurrency has no concurrency gauge, and one without a total Rate has no rate or starts gauge.
-// The engine need not be running. For several queues, set Telemetry.Attributes to tell them apart.
+// The engine need not be running.
 //
 // Aggregation, caching and errors are as for [Telemetry.Watch], except that a damaged limit does not hide the others.
 // Returns an error if the MeterProvider cannot register the gauges.
@@ -58,7 +58,10 @@ func (t Telemetry) WatchLimits(engine *flow.Engine) (metric.Registration, error)
 		}
 		observed[i], instruments[i] = gauge, gauge
 	}
-	common := metric.WithAttributes(sanitizeAttributes(t.Attributes...)...)
+	common := t.withAttributes()
+	if queue := engine.Queue(); queue != "" { // the default queue keeps the series that earlier releases reported
+		common = t.withAttributes(attribute.String(queueKey, queue))
+	}
 	return watch(meter, instruments, engine.LimitStats, func(o metric.Observer, limits []flow.LimitStats, _ bool) {
 		for _, limit := range limits {
 			name := metric.WithAttributes(sanitizeAttributes(attribute.String("mongostore.flow.limit", limit.Name))...)

@@ -92,3 +92,20 @@ func TestLimitStatsErrorDoesNotBlockOtherMetrics(t *testing.T) {
 	require.NotContains(t, metrics, "mongostore.flow.limit.holders")
 	require.Contains(t, metrics, "mongostore.due")
 }
+
+func TestWatchLimitsSeparatesQueues(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	idle, err := flow.New(f.store, flow.Options{Queue: "idle", Limits: map[string]flow.Limit{"model": {Total: flow.Quota{Concurrency: 1}}}})
+	require.NoError(t, err)
+	require.NoError(t, idle.Setup(t.Context()))
+	_, err = idle.Drain(t.Context())
+	require.NoError(t, err)
+	for _, e := range []*flow.Engine{newLimitedEngine(t, f), idle} {
+		_, err = f.WatchLimits(e)
+		require.NoError(t, err)
+	}
+	waiting := f.collectMetrics(t)["mongostore.flow.limit.waiting"]
+	require.Equal(t, 3.0, waiting[attributeSet("mongostore.flow.limit", "model")])
+	require.Contains(t, waiting, attributeSet("mongostore.flow.limit", "model", "mongostore.flow.queue", "idle"))
+}
