@@ -22,7 +22,7 @@ type leaseFinishUpdate struct {
 
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the claim order
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
-	reportsUnknownOutcome     bool // see confirmOwnFinish; a relay does not need to know who has finished its work
+	reportsUnknownOutcome     bool // see confirmOwnFinish; a relay does not need to know which holder finished
 }
 
 func isTimerKey(k document.Key) bool { return k.Kind == document.Timers }

@@ -34,9 +34,8 @@ groups:
           absent(mongostore_dead)
           or group by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[1d]))
             unless group by (job, mongostore_store, mongostore_flow_queue) (mongostore_dead)
-          or group by (job, mongostore_flow_queue, mongostore_flow_limit)
-              (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds[1d]))
-            unless group by (job, mongostore_flow_queue, mongostore_flow_limit) (mongostore_flow_limit_oldest_wait_age_seconds)
+          or group by (job, mongostore_flow_limit) (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds[1d]))
+            unless group by (job, mongostore_flow_limit) (mongostore_flow_limit_oldest_wait_age_seconds)
         for: 3m
 
   - name: mongostore-flow

@@ -43,9 +43,10 @@ func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duratio
 		defer close(done)
 		ctx, cancel := detachWithTimeout(ctx, maxTxnLifetime)
 		defer cancel()
-		mongox.AbortOnServer(ctx, session, writeconcern.WCMajority)
+		reply := mongox.AbortOnServer(ctx, session, writeconcern.WCMajority)
 		mongox.AbortInDriverOnly(ctx, session)
-		if txn.hasLostRouter { // another mongos may have answered the abort, without informing the shards
+		// After a network error, the driver sends the abort to any mongos. One that does not know the transaction informs no shard.
+		if txn.store.routing().IsSharded() && mongox.HasCode(reply, mongox.CodeNoSuchTransaction) && !txn.wasRejected {
 			mongox.KillSession(ctx, session)
 		}
 	}()
@@ -82,7 +83,8 @@ func (s *Store) preventCommit(ctx context.Context, err error) error {
 	}
 	ctx, cancel := withGracePeriod(ctx, maxTxnLifetime, abortWaitAfterCtxDone)
 	defer cancel()
-	if isWriteConflict(err) || mongox.AbortOnServer(ctx, mongo.SessionFromContext(ctx), 1) { // a conflict has already aborted it
+	// A conflict has already aborted the transaction.
+	if isWriteConflict(err) || mongox.IsAnswered(mongox.AbortOnServer(ctx, mongo.SessionFromContext(ctx), 1)) {
 		return err
 	}
 	return fmt.Errorf("%w; the transaction is incomplete and must be aborted", err)

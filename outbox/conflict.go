@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/mongo"
-
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 )
@@ -39,55 +37,40 @@ type txnRetries struct {
 	store       *Store
 	holdsWorker bool // the transaction delivers an entry for a relay or a bus
 
-	tries           int
-	overload        mongox.Backoff
-	firstConflictAt time.Time // by Config.Clock
-	wasDelayed      bool      // the latest retry followed a conflict or an overload
-	hasWarned       bool
+	tries         int
+	overload      mongox.Backoff
+	firstFailedAt time.Time // by Config.Clock
+	hasWarned     bool
 }
 
 // awaitNextTry waits after a try that took the given time and failed with cause. It returns an error if no try must follow.
 func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Duration) error {
-	delay := conflictBackoff(r.tries)
-	r.tries, r.wasDelayed = r.tries+1, isWriteConflict(cause) || mongox.IsOverloaded(cause)
-	if isWriteConflict(cause) {
-		if r.recordConflict(cause) && r.holdsWorker {
-			return runner.Postpone(lastingConflictRetryDelay, cause)
-		}
-		// Only one transaction at a time succeeds on a key, so the delay must grow with their number and their duration.
+	delay, now := conflictBackoff(r.tries), r.store.now()
+	r.tries, r.firstFailedAt = r.tries+1, cmp.Or(r.firstFailedAt, now)
+	isLasting := now.Sub(r.firstFailedAt) >= lastingConflictThreshold
+	if isWriteConflict(cause) && isLasting && !r.hasWarned {
+		r.hasWarned = true
+		r.store.rateLimitedLog.Warn("outbox: a transaction keeps conflicting; many others write the same key or document, "+
+			"or an abandoned transaction locks it for up to 90 s", "tries", r.tries, "error", cause)
+	}
+	// Only one transaction at a time succeeds on a key, so the delay must grow with their number and their duration. The first tries
+	// are exempt, because the others may wait for another key.
+	if isWriteConflict(cause) && r.tries > 2 {
 		others := r.store.txnsAwaitingRetry.Add(1) - 1
 		defer r.store.txnsAwaitingRetry.Add(-1)
-		if r.tries > 2 { // the others may wait for another key, which must not prolong a brief conflict
-			delay = max(delay, rand.N(min(time.Duration(others)*min(took, maxContendedTry)/3, maxContendedDelay)+1))
-		}
+		delay = max(delay, rand.N(min(time.Duration(others)*min(took, maxContendedTry)/3, maxContendedDelay)+1))
 	}
-	if r.holdsWorker {
+	if r.holdsWorker && (isWriteConflict(cause) || mongox.IsOverloaded(cause)) {
 		delay = min(delay, lastingConflictThreshold)
+		// A try that the handler's timeout cut short would count as an attempt.
+		if deadline, ok := ctx.Deadline(); isLasting || ok && time.Until(deadline) < 2*(delay+took) {
+			return runner.Postpone(lastingConflictRetryDelay, cause)
+		}
 	}
 	if !r.overload.Wait(ctx, cause, delay) {
 		return errors.Join(ctx.Err(), cause)
 	}
 	return nil
-}
-
-// excuseTimeout keeps a handler's timeout from counting as an attempt if a conflict or an overload has used up its time.
-func (r *txnRetries) excuseTimeout(err error) error {
-	if r.holdsWorker && r.wasDelayed && mongo.IsTimeout(err) && !runner.IsPermanent(err) {
-		return runner.Postpone(lastingConflictRetryDelay, err)
-	}
-	return err
-}
-
-func (r *txnRetries) recordConflict(cause error) (isLasting bool) {
-	now := r.store.now()
-	r.firstConflictAt = cmp.Or(r.firstConflictAt, now)
-	isLasting = now.Sub(r.firstConflictAt) >= lastingConflictThreshold
-	if isLasting && !r.hasWarned {
-		r.hasWarned = true
-		r.store.rateLimitedLog.Warn("outbox: a transaction keeps conflicting; many others write the same key or document, "+
-			"or an abandoned transaction locks it for up to 90 s", "tries", r.tries, "error", cause)
-	}
-	return isLasting
 }
 
 // withConflictingKeys adds the first keys of entries to a write conflict, because the server does not name the document.

@@ -98,17 +98,15 @@ func TestLockedKeyFreesTheWorkerOfABus(t *testing.T) {
 	require.Equal(t, 1, drain(t, bus))
 }
 
-func TestLockedKeyChangesNoCountOfAHandlerThatTimesOut(t *testing.T) {
+func TestLockedKeyKeepsTheCountsOfEarlierAttempts(t *testing.T) {
 	t.Parallel()
 	b := newBundle(t)
-	bus, calls := b.newBus(t, outbox.BusConfig{}), 0
+	s := b.storeWithSlowConflicts(t, new(mongotest.LogBuffer))
+	bus := newBusOn(t, s, outbox.BusConfig{})
 	subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
-		if calls++; calls > 1 {
-			return context.DeadlineExceeded
-		}
-		return b.store.Append(ctx, msg("next", "locked"))
+		return s.Append(ctx, msg("next", "locked"))
 	}, outbox.SubscribeOptions{Transactional: true, MaxAttempts: 2})
-	b.publish(t, bus, outbox.PublishOptions{ID: "e-1"}, placed{})
+	b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e-1"}, placed{})
 	edit(t, b.deliveries, "h:e-1", kv("$set", kv("attempts", 1, "runs", 1, "deaths", 1))) // as after a crash
 	defer b.lockKey(t, "locked")()
 

@@ -240,7 +240,7 @@ func isRetryableReadError(err error) bool {
 // classifyTransientError reports whether err, or any error that it wraps, allows retrying the transaction.
 // fromServer is false if one of those errors may be due to a network failure.
 func classifyTransientError(err error) (transient, fromServer bool) {
-	fromServer = true
+	transient, fromServer = mongox.IsOverloaded(err), true
 	walkErrors(err, func(err error) {
 		if isTransientError(err) {
 			transient = true
@@ -255,7 +255,7 @@ func classifyTransientError(err error) (transient, fromServer bool) {
 func isTransientError(err error) bool {
 	switch err := err.(type) {
 	case mongo.ServerError:
-		return err.HasErrorLabel(labelTransientTxnError) || mongox.IsOverloaded(err)
+		return err.HasErrorLabel(labelTransientTxnError)
 	// A connection pool error may lack the transient label, so use its Retryable method. Check the error's
 	// package, because errors of other libraries can have such a method too.
 	case driver.RetryablePoolError:

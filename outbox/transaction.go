@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -82,13 +83,12 @@ func (s *Store) joinOrTransact(ctx context.Context, retries txnRetries, fn func(
 
 // transactAndWake runs fn in a transaction until it commits or fails permanently, and then wakes the handlers. It replaces the
 // driver's WithTransaction, which gives up after 120 s regardless of ctx and can retry without backoff.
-func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func(ctx context.Context) error) (err error) {
+func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func(ctx context.Context) error) error {
 	if err := s.requireTransactionSupport(ctx); err != nil {
 		return wrapErr("transaction", err)
 	}
 	shared := &txnSession{store: s}
 	defer shared.endSession(ctx)
-	defer func() { err = retries.excuseTimeout(err) }()
 	for ctx.Err() == nil {
 		txn, began := newTxnAttempt(shared), time.Now()
 		switch retry, err := txn.runAndCommit(ctx, fn); {
@@ -150,7 +150,7 @@ type txnAttempt struct {
 	sessionMu            sync.Mutex // serializes calls that use the session
 	commitSent           bool       // a commit may have been sent
 	mayBeOpenAfterCommit bool       // the commit was not sent or not answered, although the driver considers the transaction committed
-	hasLostRouter        bool       // after a network error, the driver forgets which mongos has the transaction
+	wasRejected          bool       // the callback has returned an error reply of the server
 	appendErr            error      // of the first Append that failed partway
 
 	hasBlockedDeliveryByHandlerKey map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
@@ -185,7 +185,7 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 		err = txn.appendErr
 	}
 	if err != nil {
-		txn.hasLostRouter = txn.store.routing().IsSharded() && mongo.IsNetworkError(err)
+		txn.wasRejected = errors.As(err, new(mongo.ServerError)) && !mongo.IsNetworkError(err)
 		return txn.shouldRetryAfterCallbackError(ctx, err), err
 	}
 	if !txn.session.TransactionRunning() {

@@ -28,6 +28,7 @@ type app struct {
 	jsonOutput       bool
 	changesConfirmed bool // -yes: apply changes instead of doing a dry run
 	showsVersion     bool
+	countsCompleted  bool // the output has the number of completed deliveries, whose cost does not follow the backlog
 	guessesStatuses  bool // the application's Config.FinishedStatuses are not recorded or not readable
 
 	commands      []subcommand // the table subcommands; a direct reference from a subcommand would be an initialization cycle

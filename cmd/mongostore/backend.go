@@ -18,8 +18,6 @@ import (
 // backend is the interface that the subcommands use for both the execution store and the outbox store.
 type backend interface {
 	readStats(ctx context.Context) (storeStats, error)
-	// readBacklog is like readStats, but does not count completed work, so that its cost follows the backlog.
-	readBacklog(ctx context.Context) (storeStats, error)
 	OldestFailure(ctx context.Context) (admin.Failure, error)
 	// listColumns returns the column headings of the table that the list subcommand prints.
 	listColumns() []string
@@ -82,7 +80,8 @@ type pendingOrDeadEntry struct {
 // The kinds child, event and timer are delivered in their alphabetical order.
 func sortInDeliveryOrder(entries []pendingOrDeadEntry) {
 	slices.SortStableFunc(entries, func(a, b pendingOrDeadEntry) int {
-		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.position, b.position))
+		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Handler, b.Handler), cmp.Compare(a.Key, b.Key),
+			cmp.Compare(a.position, b.position))
 	})
 }
 

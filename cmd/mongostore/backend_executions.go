@@ -30,10 +30,6 @@ func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {
 	return x.describeStats(s), err
 }
 
-func (x *executionBackend) readBacklog(ctx context.Context) (storeStats, error) {
-	return x.backend().readStats(ctx)
-}
-
 func (x *executionBackend) describeStats(s mongostore.Stats) storeStats {
 	return storeStats{oldestDueAt: s.OldestDue, counts: []namedStatistic{
 		{"pending", s.Pending, "executions with pending entries (due now or later)", ""},

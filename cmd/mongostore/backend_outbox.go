@@ -20,14 +20,10 @@ type outboxBackend struct {
 }
 
 func (d *outboxBackend) readStats(ctx context.Context) (storeStats, error) {
-	return readOutboxStats(ctx, d.Stats)
-}
-
-func (d *outboxBackend) readBacklog(ctx context.Context) (storeStats, error) {
-	return readOutboxStats(ctx, d.Backlog)
-}
-
-func readOutboxStats(ctx context.Context, read func(context.Context) (outbox.Stats, error)) (storeStats, error) {
+	read := d.Backlog
+	if d.app.countsCompleted {
+		read = d.Stats
+	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	s, err := read(ctx)

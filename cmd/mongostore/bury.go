@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"flag"
+	"slices"
 	"strings"
 
 	"github.com/execstore/mongostore/internal/admin"
@@ -34,6 +35,9 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 			a.logf("skipping %s already completed or dead", pluralize(skipped, "delivery that is", "deliveries that are"))
 		}
 		sortInDeliveryOrder(found) // only the head of a key's queue can be buried
+		if !a.useOutbox {
+			slices.Reverse(found) // burying an execution's first entry lets a relay deliver the next
+		}
 		set := &changeSet{app: a}
 		for _, e := range found {
 			if *cause != buriedByHand {

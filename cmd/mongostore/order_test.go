@@ -71,6 +71,18 @@ func TestRequeueAllKeepsTheOrderOfAnExecution(t *testing.T) {
 	s.requireRun(t, "requeue -all -yes", exitOK, "102 of 102")
 }
 
+func TestBuryUnblocksNoEntryThatItHasYetToBury(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "needs a new database")
+	s := newFixture(t, mongotest.Standalone(t))
+	store := s.setUpStore(t, mongostore.Config{})
+	commit(t, store, order{Header: mongostore.Header{ID: "o"}}, changesEmittingTo("a", "b"))
+	in, err := store.Inspect(t.Context(), "o")
+	require.NoError(t, err)
+	s.restrictWrites(t, "executions", bson.M{"outbox.0.seq": bson.M{"$ne": in.Outbox[1].Seq}})
+	s.requireRun(t, "bury -yes "+in.Outbox[0].EntryID()+" "+in.Outbox[1].EntryID(), exitOK, "2 of 2")
+}
+
 func TestRetiredHandlersDeliveriesAreBuried(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 func repairCommand(flags *flag.FlagSet) commandFunc {
@@ -114,7 +115,9 @@ func (x *executionBackend) repairAll(ctx context.Context) error {
 		return err
 	}
 	if x.engine != nil {
-		if err := x.reportDamagedRuns(ctx, store, report); err != nil {
+		if err := x.reportDamagedRuns(ctx, store, report); mongox.IsAccessDenied(err) { // the repair itself is complete
+			a.logf("cannot check the checkpoints: %s", a.toExitError(err))
+		} else if err != nil {
 			return err
 		}
 	}

@@ -15,6 +15,7 @@ func statsCommand(flags *flag.FlagSet) commandFunc {
 	running := flags.Bool("running", false, "list the work in progress with its age, oldest first")
 	limit := addLimitFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
+		a.countsCompleted = true
 		if !*running && (a.line.isSet("limit") || a.line.isSet("ids")) {
 			return usageErrorf("-limit and -ids require -running")
 		}
@@ -66,12 +67,9 @@ func watchCommand(flags *flag.FlagSet) commandFunc {
 		case err != nil:
 			return err
 		}
-		read := store.readBacklog
-		if a.jsonOutput { // only JSON has the count of completed deliveries
-			read = store.readStats
-		}
+		a.countsCompleted = a.jsonOutput
 		for lines := 0; ; lines++ {
-			s, err := read(ctx)
+			s, err := store.readStats(ctx)
 			switch {
 			case ctx.Err() != nil:
 				return nil

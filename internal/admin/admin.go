@@ -73,7 +73,7 @@ func ForBus(bus *outbox.Bus) *Deliveries {
 	return &Deliveries{store, queries}
 }
 
-// KeepStoredSettings returns a ctx with which Setup, Shard and Adopt do not take the store's Config for the application's.
+// KeepStoredSettings returns a ctx with which Setup and Shard do not record the store's Config, and Adopt keeps finish times.
 func KeepStoredSettings(ctx context.Context) context.Context { return hook.KeepStoredSettings(ctx) }
 
 type unreadableKey struct{}

@@ -308,7 +308,7 @@ func (r *Rules) finishesExecution(c *Commit) bool {
 	return c.IsFinished && (c.Mode == ModeFillStub || c.Base.StoredIsCurrent && !r.FinalStatuses[c.Base.Stored.Status])
 }
 
-// mayLackFinishedAt reports whether an execution that may have finished earlier needs a finished_at, unless it has one.
+// mayLackFinishedAt reports whether the commit sets finished_at with $min, which keeps the time of an earlier finish.
 func (r *Rules) mayLackFinishedAt(c *Commit) bool {
 	return c.IsFinished && !r.finishesExecution(c) && !c.Base.HasFinishedAt
 }

@@ -17,38 +17,43 @@ const (
 	maxAbortResends     = 8               // at once for each client; thousands of aborts can be pending on an overloaded server
 )
 
-// AbortOnServer aborts the session's transaction, and retries until the server replies, ctx is done or the client is closed. It reports
-// whether the server has replied or never knew the transaction. w is the write concern: 1 or "majority".
+// AbortOnServer aborts the session's transaction, and retries until the server replies, ctx is done or the client is closed. It returns
+// the error of the last try; see IsAnswered. w is the write concern: 1 or "majority".
 //
 // The driver still considers the transaction open, so later commands fail instead of running outside it. Session.AbortTransaction
 // reports no error, and gives up if the pool is paused or a handshake fails. The server then holds the locks for a minute.
-func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) (isEnded bool) {
+func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) error {
 	if isStarting(sess) {
-		return true
+		return nil
 	}
 	command := bson.D{{Key: "abortTransaction", Value: 1}, {Key: "writeConcern", Value: bson.D{{Key: "w", Value: w}}}}
 	return resendUntilReply(mongo.NewSessionContext(ctx, sess), sess.Client(), command)
 }
 
 // KillSession aborts the session's transaction on every shard, through any mongos. It needs no privilege, and retries like AbortOnServer.
+// The strict Stable API lacks the command.
 func KillSession(ctx context.Context, sess *mongo.Session) {
-	resendUntilReply(WithoutSession(ctx), sess.Client(), bson.D{{Key: "killSessions", Value: bson.A{sess.ID()}}})
+	_ = resendUntilReply(WithoutSession(ctx), sess.Client(), bson.D{{Key: "killSessions", Value: bson.A{sess.ID()}}})
 }
 
-func resendUntilReply(ctx context.Context, client *mongo.Client, command bson.D) (hasReply bool) {
+// IsAnswered reports whether the server has processed a command that returned err, so that a resend would change nothing.
+func IsAnswered(err error) bool {
+	return err == nil || IsRejection(err) || errors.As(err, new(mongo.WriteException))
+}
+
+func resendUntilReply(ctx context.Context, client *mongo.Client, command bson.D) error {
 	encoded, _ := bson.Marshal(command) // the client's registry may alter strings
 	var backoff Backoff
 	for release := func() {}; ; {
 		try, cancel := context.WithTimeout(ctx, abortReplyTimeout)
 		err := client.Database("admin").RunCommand(try, bson.Raw(encoded)).Err()
 		cancel()
-		hasReply = err == nil || IsRejection(err) || errors.As(err, new(mongo.WriteException))
-		isDone := hasReply || errors.Is(err, mongo.ErrClientDisconnected) || !backoff.Wait(ctx, err, abortResendInterval)
+		isDone := IsAnswered(err) || errors.Is(err, mongo.ErrClientDisconnected) || !backoff.Wait(ctx, err, abortResendInterval)
 		if release(); isDone {
-			return hasReply
+			return err
 		}
 		if release, err = takeSlot(ctx, PoolOf(client).abortResends); err != nil {
-			return false
+			return err
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver"
 
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -23,9 +24,15 @@ func IsOverloaded(err error) bool {
 	if err == nil {
 		return false
 	}
-	var reply mongo.ServerError
-	// The driver puts the same label on every failed handshake.
-	isLabeled := errors.As(err, &reply) && reply.HasErrorLabel("SystemOverloadedError") && !mongo.IsNetworkError(err)
+	// The reply to a handshake is no mongo.ServerError.
+	for cause, reply := err, (driver.Error{}); errors.As(cause, &reply); cause = reply.Wrapped {
+		if reply.Code == codeRequestRateExceeded || reply.Code == codeSystemOverloaded {
+			return true
+		}
+	}
+	var labeled mongo.LabeledError
+	// The driver puts the same label on every network error of a handshake.
+	isLabeled := errors.As(err, &labeled) && labeled.HasErrorLabel("SystemOverloadedError") && !mongo.IsNetworkError(err)
 	return isLabeled || HasCode(err, codeRequestRateExceeded, codeSystemOverloaded)
 }
 

@@ -10,12 +10,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver"
 )
 
 func TestOverloadIsTransient(t *testing.T) {
 	t.Parallel()
 	for _, err := range []error{
 		mongo.CommandError{Code: 463},
+		fmt.Errorf("handshake: %w", driver.Error{Labels: []string{"NetworkError"}, Wrapped: driver.Error{Code: 462}}),
 		fmt.Errorf("wrapped: %w", mongo.CommandError{Code: CodeAtlasError, Labels: []string{"SystemOverloadedError"}}),
 		mongo.WriteException{WriteErrors: mongo.WriteErrors{{Code: 462}}},
 	} {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,10 +15,15 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
+
+// exemptFromShedding is for the client that controls shedLoad, which could otherwise not turn the rate limiter off.
+var exemptFromShedding = options.Client().SetAppName("control")
 
 // shedLoad makes the server reject commands as an overloaded one does, until the returned function is called. MongoDB 8.3 has
 // a rate limiter for that. On earlier versions, the proxy rejects the given share of the commands.
@@ -27,11 +33,11 @@ func shedLoad(t *testing.T, control *mongo.Client, proxy *mongotest.Proxy, perce
 		command := bson.D{{Key: "setParameter", Value: 1}, {Key: name, Value: value}}
 		return control.Database("admin").RunCommand(t.Context(), command).Err()
 	}
-	if set("ingressRequestAdmissionRatePerSec", 5) == nil && set("ingressRequestAdmissionBurstCapacitySecs", 1.0) == nil {
+	if set("ingressRequestRateLimiterApplicationExemptions", bson.M{"appNames": bson.A{*exemptFromShedding.AppName}}) == nil {
+		require.NoError(t, set("ingressRequestAdmissionRatePerSec", 5))
+		require.NoError(t, set("ingressRequestAdmissionBurstCapacitySecs", 1.0))
 		require.NoError(t, set("ingressRequestRateLimiterEnabled", true))
-		return func() {
-			require.Eventually(t, func() bool { return set("ingressRequestRateLimiterEnabled", false) == nil }, mongotest.Timeout, time.Millisecond)
-		}
+		return func() { require.NoError(t, set("ingressRequestRateLimiterEnabled", false)) }
 	}
 	var seen atomic.Int64
 	proxy.OnRequest(func(*mongotest.Message) mongotest.Action {
@@ -64,7 +70,8 @@ func TestWorkloadsUnderLoadShedding(t *testing.T) {
 	cluster, proxy, rejected := sheddingCluster(t)
 	config := workloadConfig{
 		fault: "load shedding", kind: "server-error", topology: "replica set of one", seed: mongotest.Seed(t), committers: 16,
-		workersPerRole: 4, transactions: true, checkClient: cluster.Client(), client: roundRobin(cluster.Client(mongotest.Through(proxy))),
+		workersPerRole: 4, transactions: true, checkClient: cluster.Client(exemptFromShedding),
+		client: roundRobin(cluster.Client(mongotest.Through(proxy))),
 	}
 	w, rnd := config.start(t), config.random(1000)
 	for end := time.Now().Add(faultDuration(t)); time.Now().Before(end); {
@@ -82,7 +89,10 @@ func TestFlowRepeatsNoStepUnderLoadShedding(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	const runs, steps = 200, 5
 	cluster, proxy, rejected := sheddingCluster(t)
-	e, err := flow.New(newExecutionStore(t, cluster.Client(mongotest.Through(proxy)), "flow"), flow.Options{})
+	log := slog.New(slog.NewTextHandler(t.Output(), nil))
+	store, err := mongostore.New(cluster.Client(mongotest.Through(proxy)), mongostore.Config{Database: "flow", Logger: log})
+	require.NoError(t, err)
+	e, err := flow.New(store, flow.Options{})
 	require.NoError(t, err)
 	var calls atomic.Int64
 	begun := make(chan struct{})
@@ -112,9 +122,11 @@ func TestFlowRepeatsNoStepUnderLoadShedding(t *testing.T) {
 	running.Go(func() { assert.NoError(t, e.Run(ctx)) })
 
 	mongotest.Receive(t, begun)
-	stop := shedLoad(t, cluster.Client(), proxy, 90)
+	stop := shedLoad(t, cluster.Client(exemptFromShedding), proxy, 90)
+	log.Info("shedding has begun")
 	time.Sleep(8 * time.Second)
 	stop()
+	log.Info("shedding has ended")
 
 	for _, h := range handles {
 		_, err := h.Result(ctx)
