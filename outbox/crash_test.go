@@ -68,6 +68,7 @@ func TestAttemptLimitIsExact(t *testing.T) {
 				require.Equal(t, calls < limit, b.drainUntilCrash(t, process, bus), "after %d calls", calls)
 			}
 			require.Equal(t, "dead", b.status(t, "h:poison"))
+			require.EqualValues(t, limit, b.doc(t, "h:poison").Lookup("attempts").AsInt64())
 		})
 	}
 }

@@ -94,6 +94,7 @@ type finishRequest struct {
 	delivery    *Delivery
 	finalStatus string // statusCompleted or statusDead
 	errorText   string
+	isExhausted bool        // the handler was not called, so the claim is no attempt
 	ref         deliveryRef // set by prepareFinishRequests
 }
 
@@ -208,10 +209,13 @@ func (s *Store) makeClaimsSeeUnblockedDeliveries(requests []finishRequest) {
 // buildFinishUpdates returns the updates that complete or dead-letter deliveries, grouped by token,
 // status and cause.
 func (s *Store) buildFinishUpdates(requests []finishRequest) (models []mongo.WriteModel) {
-	type kind struct{ token, status, cause string }
+	type kind struct {
+		token, status, cause string
+		isExhausted          bool
+	}
 	groups := make(map[kind][]deliveryRef)
 	for _, f := range requests {
-		k := kind{f.delivery.Token, f.finalStatus, f.errorText}
+		k := kind{f.delivery.Token, f.finalStatus, f.errorText, f.isExhausted}
 		groups[k] = append(groups[k], f.ref)
 	}
 	for k, refs := range groups {
@@ -219,7 +223,11 @@ func (s *Store) buildFinishUpdates(requests []finishRequest) (models []mongo.Wri
 		if k.cause != "" {
 			set = append(set, kv("last_error", k.cause)...)
 		}
-		models = append(models, s.updateEach(refs, leasedWithToken(k.token), kv("$set", set, "$unset", kv("due_at", "", "active_lane", "", "stuck_at", "")))...)
+		update := kv("$set", set, "$unset", kv("due_at", "", "active_lane", "", "stuck_at", ""))
+		if k.isExhausted {
+			update = append(update, kv("$inc", kv("attempts", int64(-1)))...)
+		}
+		models = append(models, s.updateEach(refs, leasedWithToken(k.token), update)...)
 	}
 	return models
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
@@ -28,12 +27,12 @@ func TestFailedAppendCannotBeCommitted(t *testing.T) {
 					return nil
 				}
 				if isOwnSession {
-					assert.Error(t, u.coll.Database().Client().UseSession(t.Context(), func(ctx context.Context) error {
+					require.Error(t, u.coll.Database().Client().UseSession(t.Context(), func(ctx context.Context) error {
 						session := mongo.SessionFromContext(ctx)
 						return errors.Join(session.StartTransaction(), ignoreError(ctx), session.CommitTransaction(ctx))
 					}))
 				} else {
-					assert.Error(t, u.store.Transaction(t.Context(), ignoreError))
+					require.Error(t, u.store.Transaction(t.Context(), ignoreError))
 				}
 
 				u.append(t, msg("e-1", "k"))

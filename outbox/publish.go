@@ -74,7 +74,7 @@ func (b *Bus) subscribersOf(typ string) []string {
 // The handler returns a Permanent error if the type has no subscriber, the event is not valid JSON, or its
 // type, key or payload differs from that of a stored event with the same ID, regardless of
 // Config.StrictAppend. After 2 s of write conflicts, it returns an error that frees the relay's worker. The relay
-// retries the entry 5 s later, and counts no attempt.
+// retries the entry 5 s later, and does not count the conflict toward MaxAttempts. Stuck lists the entry meanwhile.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {

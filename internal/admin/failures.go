@@ -26,9 +26,9 @@ func (f Failure) older(other Failure) Failure {
 }
 
 // OldestFailure returns the entry that has been failing longest, or the zero value. It reads Stuck up to the first page with one.
-func (x *Executions) OldestFailure(ctx context.Context) (oldest Failure, _ error) {
+func (e *Executions) OldestFailure(ctx context.Context) (oldest Failure, _ error) {
 	for cursor := ""; ; {
-		rows, next, err := x.StuckRows(ctx, cursor, 0)
+		rows, next, err := e.StuckRows(ctx, cursor, 0)
 		for _, s := range rows {
 			oldest = oldest.older(Failure{s.Entry.EntryID(), s.Since, s.LastError})
 		}
@@ -39,11 +39,11 @@ func (x *Executions) OldestFailure(ctx context.Context) (oldest Failure, _ error
 }
 
 // OldestFailure is like Executions.OldestFailure, but for deliveries.
-func (x *Deliveries) OldestFailure(ctx context.Context) (oldest Failure, _ error) {
+func (d *Deliveries) OldestFailure(ctx context.Context) (oldest Failure, _ error) {
 	for cursor := ""; ; {
-		rows, next, err := UnpackPage(x.StuckRows(ctx, outbox.StuckOptions{Cursor: cursor}))
-		for _, d := range rows {
-			oldest = oldest.older(Failure{d.ID, d.StuckSince, d.LastError})
+		rows, next, err := UnpackPage(d.StuckRows(ctx, outbox.StuckOptions{Cursor: cursor}))
+		for _, row := range rows {
+			oldest = oldest.older(Failure{row.ID, row.StuckSince, row.LastError})
 		}
 		if cursor = next; err != nil || next == "" || !oldest.Since.IsZero() {
 			return oldest, err

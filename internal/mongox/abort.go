@@ -66,7 +66,7 @@ func isStarting(sess *mongo.Session) bool {
 		return false
 	}
 	state := client.FieldByName("TransactionState")
-	return state.CanUint() && state.Uint() == uint64(session.Starting) //nolint:staticcheck // see the import of package session
+	return state.CanUint() && state.Uint() == uint64(session.Starting)
 }
 
 // AbortInDriverOnly aborts the transaction in the driver only: with an expired context, no command is sent.

@@ -70,7 +70,10 @@ func (b *Backoff) Wait(ctx context.Context, err error, usual time.Duration) bool
 func RetryWhileOverloaded(ctx context.Context, send func() error) error {
 	var backoff Backoff
 	for {
-		if err := send(); !IsOverloaded(err) || !backoff.Wait(ctx, err, 0) {
+		err := send()
+		// A shed handshake or heartbeat makes the driver clear its pool, which fails the waiting commands without wrapping the cause.
+		isPoolCleared := errors.As(err, new(driver.RetryablePoolError))
+		if !IsOverloaded(err) && !isPoolCleared || !backoff.Wait(ctx, err, minOverloadDelay) {
 			return err
 		}
 	}

@@ -52,3 +52,15 @@ func TestOverloadRetriesUntilShortlyBeforeTheDeadline(t *testing.T) {
 		require.LessOrEqual(t, time.Since(tries[len(tries)-1]), minOverloadDelay)
 	})
 }
+
+type poolClearedError struct{ error }
+
+func (poolClearedError) Retryable() bool { return true }
+
+func TestOverloadRetriesAfterThePoolIsCleared(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		results, tries := []error{poolClearedError{errors.New("cleared")}, nil}, 0
+		require.NoError(t, RetryWhileOverloaded(t.Context(), func() error { tries++; return results[tries-1] }))
+	})
+}
