@@ -144,7 +144,9 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 	<-applied
 	c.overwriteCommitID("overwritten")
 	require.NoError(t, c.direct.Delete(t.Context(), "deleted", 2))
-	mongotest.FailCommand(t, c.direct.client, mongotest.FailPoint{Commands: []string{"update"}, AppName: "retrying", Times: 1, ErrorCode: overQuota, ErrorLabels: []string{}})
+	mongotest.FailCommand(t, c.direct.client, mongotest.FailPoint{
+		Commands: []string{"update"}, AppName: "retrying", Times: 1, ErrorCode: overQuota, ErrorLabels: []string{},
+	})
 	close(loseReply)
 
 	require.NoError(t, (<-results["applied"]).err)

@@ -251,7 +251,8 @@ func (sub *subscription) resumeLeaseRenewal(d *Delivery) {
 
 // enqueueFinishRequest queues d to be completed or dead-lettered in a background batch.
 func (sub *subscription) enqueueFinishRequest(job *runner.Job, d *Delivery, status string, cause error, took time.Duration) {
-	f := finishRequest{delivery: d, finalStatus: status, errorText: texts.ErrorText(cause), isExhausted: errors.Is(cause, errAttemptsExhausted)}
+	f := finishRequest{delivery: d, finalStatus: status, errorText: texts.ErrorText(cause)}
+	f.isExhausted = errors.Is(cause, errAttemptsExhausted)
 	sub.bus.deliveryOutcomeBatcher.Add(queuedFinishRequest{finishRequest: f, shutdownCtx: job.CleanupContext(), sub: sub, onResult: func(err error) {
 		defer job.Done()
 		switch {

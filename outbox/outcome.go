@@ -186,7 +186,8 @@ func (txn *txnAttempt) confirmCommitFailed(ctx context.Context, err error) error
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
 	txn.allowAbortAfterCommit(ctx)
-	if abortErr := txn.sendAbort(ctx, abortWaitAfterCommitAttempt); abortErr != nil && !mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
+	abortErr := txn.sendAbort(ctx, abortWaitAfterCommitAttempt)
+	if abortErr != nil && !mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
 		return txn.failWithUnknownOutcome(ctx, err)
 	}
 	return wrapErr("commit", err)
