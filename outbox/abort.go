@@ -43,12 +43,8 @@ func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duratio
 		defer close(done)
 		ctx, cancel := detachWithTimeout(ctx, maxTxnLifetime)
 		defer cancel()
-		reply := mongox.AbortOnServer(ctx, session, writeconcern.WCMajority)
+		_ = txn.store.abortOnServer(ctx, session, txn.callbackErr)
 		mongox.AbortInDriverOnly(ctx, session)
-		// After a network error, the driver sends the abort to any mongos. One that does not know the transaction informs no shard.
-		if txn.store.routing().IsSharded() && mongox.HasCode(reply, mongox.CodeNoSuchTransaction) && !txn.wasRejected {
-			mongox.KillSession(ctx, session)
-		}
 	}()
 	waiting, cancel := withGracePeriod(ctx, txn.store.opTimeout, grace)
 	defer cancel()
@@ -57,6 +53,16 @@ func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duratio
 	case <-waiting.Done():
 		txn.backgroundAbortDone = done
 	}
+}
+
+// abortOnServer aborts a transaction that has failed with cause. After a network error, the driver sends the abort to any mongos. One
+// that does not know the transaction informs no shard, so the session is then killed.
+func (s *Store) abortOnServer(ctx context.Context, session *mongo.Session, cause error) error {
+	isResent, err := mongox.AbortOnServer(ctx, session, writeconcern.WCMajority)
+	if s.routing().IsSharded() && mongox.HasCode(err, mongox.CodeNoSuchTransaction) && (isResent || mongo.IsNetworkError(cause)) {
+		return mongox.KillSession(ctx, session)
+	}
+	return err
 }
 
 // allowAbortAfterCommit works around a driver quirk: after a commit, a command gets the transaction ID only if CommitTransaction has
@@ -84,7 +90,7 @@ func (s *Store) preventCommit(ctx context.Context, err error) error {
 	ctx, cancel := withGracePeriod(ctx, maxTxnLifetime, abortWaitAfterCtxDone)
 	defer cancel()
 	// A conflict has already aborted the transaction.
-	if isWriteConflict(err) || mongox.IsAnswered(mongox.AbortOnServer(ctx, mongo.SessionFromContext(ctx), 1)) {
+	if isWriteConflict(err) || mongox.IsAnswered(s.abortOnServer(ctx, mongo.SessionFromContext(ctx), err)) {
 		return err
 	}
 	return fmt.Errorf("%w; the transaction is incomplete and must be aborted", err)

@@ -42,6 +42,27 @@ func TestFailedAppendCannotBeCommitted(t *testing.T) {
 	}
 }
 
+func TestFailedAppendReportsThatItCouldNotAbort(t *testing.T) {
+	t.Parallel()
+	u := newTxnFixture(t)
+	require.NoError(t, u.coll.Database().Client().UseSession(t.Context(), func(ctx context.Context) error {
+		session := mongo.SessionFromContext(ctx)
+		require.NoError(t, session.StartTransaction())
+		short, cancel := context.WithCancel(ctx)
+		defer cancel()
+		u.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command != "insert" && m.Command != "abortTransaction" {
+				return mongotest.Pass
+			}
+			cancel()
+			return mongotest.Drop
+		})
+		require.ErrorContains(t, u.store.Append(short, msg("e-1", "k")), "must be aborted")
+		u.proxy.OnRequest(nil)
+		return session.AbortTransaction(ctx)
+	}))
+}
+
 func TestFailedClaimReleasesItsLeases(t *testing.T) {
 	t.Parallel()
 	for _, collection := range []string{"outbox_deliveries", "outbox_events"} {

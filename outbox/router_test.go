@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -62,6 +63,15 @@ func TestAbortReachesTheShardsThroughAnotherRouter(t *testing.T) {
 	store, err := outbox.New(cluster.Client(mongotest.Through(proxies...)), outbox.Config{})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
+	kills := func() int { return proxies[0].Seen("killSessions") + proxies[1].Seen("killSessions") }
+	require.ErrorIs(t, store.Transaction(t.Context(), func(ctx context.Context) error {
+		users := mongo.SessionFromContext(ctx).Client().Database("harel").Collection("users")
+		require.NoError(t, insert(ctx, users, "taken"))
+		require.Error(t, insert(ctx, users, "taken"))
+		return errCallback
+	}), errCallback)
+	require.Zero(t, kills(), "only a network error needs the kill, which involves every shard")
+
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var isCut atomic.Bool

@@ -2,7 +2,6 @@ package outbox
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 
@@ -150,8 +149,8 @@ type txnAttempt struct {
 	sessionMu            sync.Mutex // serializes calls that use the session
 	commitSent           bool       // a commit may have been sent
 	mayBeOpenAfterCommit bool       // the commit was not sent or not answered, although the driver considers the transaction committed
-	wasRejected          bool       // the callback has returned an error reply of the server
-	appendErr            error      // of the first Append that failed partway
+	callbackErr          error
+	appendErr            error // of the first Append that failed partway
 
 	hasBlockedDeliveryByHandlerKey map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
 	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
@@ -185,7 +184,7 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 		err = txn.appendErr
 	}
 	if err != nil {
-		txn.wasRejected = errors.As(err, new(mongo.ServerError)) && !mongo.IsNetworkError(err)
+		txn.callbackErr = err
 		return txn.shouldRetryAfterCallbackError(ctx, err), err
 	}
 	if !txn.session.TransactionRunning() {

@@ -22,9 +22,9 @@ const (
 //
 // The driver still considers the transaction open, so later commands fail instead of running outside it. Session.AbortTransaction
 // reports no error, and gives up if the pool is paused or a handshake fails. The server then holds the locks for a minute.
-func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) error {
+func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) (isResent bool, _ error) {
 	if isStarting(sess) {
-		return nil
+		return false, nil
 	}
 	command := bson.D{{Key: "abortTransaction", Value: 1}, {Key: "writeConcern", Value: bson.D{{Key: "w", Value: w}}}}
 	return resendUntilReply(mongo.NewSessionContext(ctx, sess), sess.Client(), command)
@@ -32,8 +32,9 @@ func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) error {
 
 // KillSession aborts the session's transaction on every shard, through any mongos. It needs no privilege, and retries like AbortOnServer.
 // The strict Stable API lacks the command.
-func KillSession(ctx context.Context, sess *mongo.Session) {
-	_ = resendUntilReply(WithoutSession(ctx), sess.Client(), bson.D{{Key: "killSessions", Value: bson.A{sess.ID()}}})
+func KillSession(ctx context.Context, sess *mongo.Session) error {
+	_, err := resendUntilReply(WithoutSession(ctx), sess.Client(), bson.D{{Key: "killSessions", Value: bson.A{sess.ID()}}})
+	return err
 }
 
 // IsAnswered reports whether the server has processed a command that returned err, so that a resend would change nothing.
@@ -41,19 +42,19 @@ func IsAnswered(err error) bool {
 	return err == nil || IsRejection(err) || errors.As(err, new(mongo.WriteException))
 }
 
-func resendUntilReply(ctx context.Context, client *mongo.Client, command bson.D) error {
+func resendUntilReply(ctx context.Context, client *mongo.Client, command bson.D) (isResent bool, _ error) {
 	encoded, _ := bson.Marshal(command) // the client's registry may alter strings
 	var backoff Backoff
-	for release := func() {}; ; {
+	for release := func() {}; ; isResent = true {
 		try, cancel := context.WithTimeout(ctx, abortReplyTimeout)
 		err := client.Database("admin").RunCommand(try, bson.Raw(encoded)).Err()
 		cancel()
 		isDone := IsAnswered(err) || errors.Is(err, mongo.ErrClientDisconnected) || !backoff.Wait(ctx, err, abortResendInterval)
 		if release(); isDone {
-			return err
+			return isResent, err
 		}
 		if release, err = takeSlot(ctx, PoolOf(client).abortResends); err != nil {
-			return err
+			return isResent, err
 		}
 	}
 }

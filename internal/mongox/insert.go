@@ -150,7 +150,7 @@ func (c *DurableCollection) isLocked(ctx context.Context, doc bson.Raw) bool {
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)
 		defer cancel()
-		_ = AbortOnServer(ctx, session, 1) // without a reply, the server aborts the transaction after a minute
+		_, _ = AbortOnServer(ctx, session, 1) // without a reply, the server aborts the transaction after a minute
 		AbortInDriverOnly(ctx, session)
 		session.EndSession(ctx)
 	}()
