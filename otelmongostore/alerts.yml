@@ -29,13 +29,18 @@ groups:
             or max by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_oldest_failure_age_seconds[4m]))) > 3600
         for: 5m
       # No process reports any store, or a store or limit that was reported within a day is missing. Silence it for a retired queue.
+      # A limit without a queue label matches any queue, because earlier releases omit that label.
       - alert: MongostoreGaugesMissing
         expr: |
           absent(mongostore_dead)
           or group by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[1d]))
             unless group by (job, mongostore_store, mongostore_flow_queue) (mongostore_dead)
-          or group by (job, mongostore_flow_limit) (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds[1d]))
+          or group by (job, mongostore_flow_limit)
+              (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue=""}[1d]))
             unless group by (job, mongostore_flow_limit) (mongostore_flow_limit_oldest_wait_age_seconds)
+          or group by (job, mongostore_flow_queue, mongostore_flow_limit)
+              (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue!=""}[1d]))
+            unless group by (job, mongostore_flow_queue, mongostore_flow_limit) (mongostore_flow_limit_oldest_wait_age_seconds)
         for: 3m
 
   - name: mongostore-flow

@@ -29,7 +29,9 @@ tests:
     input_series:
       - {series: mongostore_dead, values: 0x30}
       - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue="a", mongostore_flow_limit="m"}', values: 0+60x29 0}
-      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue="b", mongostore_flow_limit="x"}', values: 60x24 stale}
+      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue="b", mongostore_flow_limit="m"}', values: 60x24 stale}
+      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_limit="m"}', values: 0 stale} # before an upgrade
+      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_limit="x"}', values: 0 stale}
     alert_rule_test:
       - {alertname: MongostoreLimitWaitLong, eval_time: 15m}
       - alertname: MongostoreLimitWaitLong
@@ -38,7 +40,7 @@ tests:
       - {alertname: MongostoreLimitWaitLong, eval_time: 30m}
       - alertname: MongostoreGaugesMissing
         eval_time: 30m
-        exp_alerts: [{exp_labels: {mongostore_flow_limit: x}}]
+        exp_alerts: [{exp_labels: {mongostore_flow_queue: b, mongostore_flow_limit: m}}, {exp_labels: {mongostore_flow_limit: x}}]
 
   - name: short gaps neither raise nor reset an alert
     interval: 1m
