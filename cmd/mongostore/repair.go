@@ -116,7 +116,7 @@ func (x *executionBackend) repairAll(ctx context.Context) error {
 	}
 	if x.engine != nil {
 		if err := x.reportDamagedRuns(ctx, store, report); mongox.IsAccessDenied(err) { // the repair itself is complete
-			a.logf("cannot check the checkpoints: %s", a.toExitError(err))
+			a.logf("cannot check the state and checkpoints of the runs: %s", a.toExitError(err))
 		} else if err != nil {
 			return err
 		}

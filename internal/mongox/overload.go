@@ -66,7 +66,7 @@ func (b *Backoff) Wait(ctx context.Context, err error, usual time.Duration) bool
 	return wait.For(ctx, delay)
 }
 
-// RetryWhileOverloaded calls send, which must be idempotent, until the server accepts it or ctx is done.
+// RetryWhileOverloaded calls send, which must be idempotent, again after each overload or cleared pool, until ctx is done.
 func RetryWhileOverloaded(ctx context.Context, send func() error) error {
 	var backoff Backoff
 	for {
