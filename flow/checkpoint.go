@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // The kinds of checkpoints.
@@ -64,8 +65,14 @@ type checkpoint struct {
 	duration            time.Duration
 }
 
+// startedChild returns the run ID of a child, if cp records its successful start.
+func (cp *checkpoint) startedChild() (id string, ok bool) {
+	call := runformat.ParseCall(cp.name)
+	return call.Name, call.Kind == runformat.ChildStartKind && cp.kind == kindResult
+}
+
 func (cp *checkpoint) marshal(g generationID) bson.Raw {
-	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(g.run)+len(cp.name)+payloadSize(cp.data)))
+	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(g.run)+len(cp.name)+cp.data.Size()))
 	doc = rawbson.AppendDocument(doc, "_id", func(id []byte) []byte {
 		id = bsoncore.AppendObjectIDElement(id, "gen", g.generation)
 		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.run), "name", cp.name)

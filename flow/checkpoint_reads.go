@@ -15,6 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // read returns the checkpoints of a generation, oldest first.
@@ -108,7 +109,8 @@ func (s *checkpointStore) readNamed(ctx context.Context, h *history, names []str
 
 // readConsumedSignals returns the numbers of the signals that waits have consumed, ignoring numbers below first.
 func (s *checkpointStore) readConsumedSignals(ctx context.Context, g generationID, first int64) (map[int64]bool, error) {
-	waits := bson.D{{Key: "$gte", Value: g.key("signal ")}, {Key: "$lt", Value: g.key("signal!")}}
+	lower, upper := runformat.SignalKind.Bounds()
+	waits := bson.D{{Key: "$gte", Value: g.key(lower)}, {Key: "$lt", Value: g.key(upper)}}
 	filter := bson.D{{Key: "_id", Value: waits}, {Key: "_id.run", Value: g.run}, {Key: "signal", Value: rawbson.Op("$gte", first)}}
 	docs, err := s.findAll(ctx, filter, rawbson.Op("signal", 1))
 	if err != nil {

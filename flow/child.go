@@ -3,8 +3,6 @@ package flow
 import (
 	"cmp"
 	"errors"
-	"fmt"
-	"strings"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -50,20 +48,20 @@ func launchChild[In, Out any](
 		c.blockIfInvalid(caller, invalid("w", "must be a workflow whose engine uses the same store"))
 	}
 	c.awaitQueued()
-	started := c.replay(startPrefix + id)
+	started := c.replay(runformat.ChildStartKind.Call(id))
 	if started != nil && started.kind != kindResult && started.kind != kindSkipped {
 		return ch, nil, c.errorOf(started, id)
 	}
 	ch = child{parent: a.id, call: failedCall{Child: id, Queue: w.engine.name}}
 	if resumes := a.initial.ResumedChildren[id]; o == nil {
-		ch.resultName, result = c.replayLatest(childCheckpointName, id, resumes)
+		ch.resultName, result = c.replayLatest(runformat.ChildCall, id, resumes)
 	} else {
 		ch.resultName, result = c.reachChildResults(id, resumes)
 	}
 	switch {
 	case started != nil:
 	case result != nil: // the child notified before its start had a checkpoint, and may have been deleted since
-		started = &checkpoint{name: startPrefix + id, kind: kindResult, attempts: 1, at: result.at.Add(-result.duration), seq: result.seq - 1}
+		started = &checkpoint{name: runformat.ChildStartKind.Call(id), kind: kindResult, attempts: 1, at: result.at.Add(-result.duration), seq: result.seq - 1}
 		if o != nil {
 			started.data.JSON = attachedMark
 		}
@@ -82,21 +80,11 @@ func launchChild[In, Out any](
 	return ch, result, c.errorOf(started, id)
 }
 
-const startPrefix = "start "
-
-// childCheckpointName returns the checkpoint name of a child's result. resumes is how often Resume has retried the child.
-func childCheckpointName(id string, resumes int) string {
-	if resumes > 0 {
-		return fmt.Sprintf("retry-child %d %s", resumes, id)
-	}
-	return "child " + id
-}
-
 // startChild creates the child run, and stores a checkpoint of its start. Unlike a step it has no retries of its own: a
 // database error ends the activation.
 func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	a := c.activation
-	cp := &checkpoint{name: startPrefix + child.ID, kind: kindResult, attempts: 1}
+	cp := &checkpoint{name: runformat.ChildStartKind.Call(child.ID), kind: kindResult, attempts: 1}
 	c.confirmItem()
 	c.confirmHistory()
 	for mayBegin := false; !mayBegin; {
@@ -139,8 +127,8 @@ func (r *run) unfinishedChildren(checkpoints []*checkpoint) (children []Pending)
 		stored[cp.name] = true
 	}
 	for _, cp := range checkpoints {
-		id, isStart := strings.CutPrefix(cp.name, startPrefix)
-		if name := childCheckpointName(id, r.ResumedChildren[id]); isStart && cp.kind == kindResult && !stored[name] {
+		id, isStart := cp.startedChild()
+		if name := runformat.ChildCall(id, r.ResumedChildren[id]); isStart && !stored[name] {
 			children = append(children, Pending{Name: name, Since: cp.at})
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Child is a run that StartChild has started. It is valid in all branches of the run that started it, until that continues as
@@ -69,7 +71,7 @@ func (a *activation) validateChildOptions(e *Engine, o StartOptions) error {
 // they do not show how far the function has come. It returns the latest result, or nil.
 func (c *Context) reachChildResults(id string, resumes int) (name string, cp *checkpoint) {
 	for n := range resumes + 1 {
-		name = childCheckpointName(id, n)
+		name = runformat.ChildCall(id, n)
 		cp = c.activation.history.get(name)
 		c.reach(name, cp)
 	}
@@ -87,7 +89,7 @@ func (c *Context) attach(q *queue, child *run) {
 	}))
 	a.hasAttachedChild.Store(true)
 	r, link := c.snapshot(time.Time{}), &child.Parent
-	link.Attached, link.Compensates = true, c.sawCancel || r.Cancel && !c.mustCancel(r, startPrefix+child.ID)
+	link.Attached, link.Compensates = true, c.sawCancel || r.Cancel && !c.mustCancel(r, runformat.ChildStartKind.Call(child.ID))
 	if !link.Compensates {
 		link.Deadline = r.pendingDeadline()
 	}

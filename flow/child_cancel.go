@@ -1,13 +1,10 @@
 package flow
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
-
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
@@ -18,36 +15,25 @@ import (
 
 // family identifies the attached children of one generation of a run.
 type family struct {
-	ParentID   string        `json:"cancel_children_of"`
-	Generation bson.ObjectID `json:"generation"`
-	Queues     []string      `json:"queues"`
-
+	runformat.Family
 	beforeCancel func() error // if not nil, it precedes each cancellation, and may prevent it
 }
 
 func (r *run) family() family {
-	return family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}
+	return family{Family: runformat.Family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}}
 }
 
 // emitEvent makes an engine cancel the children once the run has no activation, which could still start more of them.
 func (f family) emitEvent(ch *mongostore.Changes) {
 	if len(f.Queues) > 0 {
-		event, _ := json.Marshal(f) // none of its fields can fail
+		event, _ := json.Marshal(f.Family) // none of its fields can fail
 		ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(event)})
 	}
 }
 
-func parseFamilyEvent(event mongostore.OutboxEntry) (f family, ok bool) {
-	if !bytes.HasPrefix(event.Event, []byte("{")) {
-		return f, false
-	}
-	err := json.Unmarshal(event.Event, &f)
-	return f, err == nil && f.ParentID != ""
-}
-
 func isFamilyEvent(entry mongostore.Entry) bool {
 	event, _ := entry.(mongostore.OutboxEntry)
-	_, ok := parseFamilyEvent(event)
+	_, ok := runformat.ParseFamilyEvent(event.Event)
 	return ok
 }
 
@@ -98,7 +84,7 @@ func (e *Engine) tryCancelChildren(ctx context.Context, f family, reason cancelR
 func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f family, reason cancelReason) error {
 	err := e.cancel(ctx, q, id, func(r *run) error {
 		link := &r.Parent
-		isAffected := r.parentGeneration() == generationID{f.Generation, f.ParentID} && link.Attached && !isFinished(r.Status)
+		isAffected := r.parentGeneration() == generationID{f.Generation, f.ParentID} && link.Attached && !runformat.IsFinished(r.Status)
 		if !isAffected || reason == afterEnd && r.Cancel || reason == afterCancel && (link.Compensates || link.Cancelled) {
 			return errUnchanged
 		}

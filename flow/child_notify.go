@@ -19,7 +19,7 @@ func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry)
 	if err := e.runs.Load(ctx, event.ExecutionID, &child); err != nil {
 		return err
 	}
-	if !isFinished(child.Status) { // Resume has reopened it
+	if !runformat.IsFinished(child.Status) { // Resume has reopened it
 		return e.dropEvent(ctx, &child, event)
 	}
 	q, err := e.queueNamed(child.Parent.Queue)
@@ -37,11 +37,11 @@ func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry)
 
 // mayNeedResultOf reports whether r started child in its current generation, and is unfinished or can be reopened by Resume.
 func (r *run) mayNeedResultOf(child *run) bool {
-	return r.Generation == child.Parent.Generation && (!isFinished(r.Status) || len(r.failedCalls()) > 0)
+	return r.Generation == child.Parent.Generation && (!runformat.IsFinished(r.Status) || len(r.failedCalls()) > 0)
 }
 
 func (q *queue) deliverResult(ctx context.Context, child *run, now time.Time) error {
-	cp := child.resultForParent(childCheckpointName(child.ID, child.Parent.Resumes), now)
+	cp := child.resultForParent(runformat.ChildCall(child.ID, child.Parent.Resumes), now)
 	if _, err := q.checkpoints.insert(ctx, child.parentGeneration(), cp); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // A former lease holder may create an attached child after another engine has cancelled the others. That engine never learns of
@@ -49,7 +50,8 @@ func (a *activation) cancelIfStray() error {
 			return err
 		}
 	}
-	if err := a.cancelChild(a.ctx, a.queue, r.ID, family{ParentID: r.ParentID, Generation: r.Parent.Generation}, afterEnd); err != nil {
+	f := family{Family: runformat.Family{ParentID: r.ParentID, Generation: r.Parent.Generation}}
+	if err := a.cancelChild(a.ctx, a.queue, r.ID, f, afterEnd); err != nil {
 		return err
 	}
 	_, err = a.refresh()
@@ -65,5 +67,5 @@ func (q *queue) hasEnded(ctx context.Context, g generationID, mustBeCurrent bool
 		return err == nil, err
 	}
 	generation := objectIDIn(docs[0], "member") // zero if the run is damaged
-	return isFinished(rawbson.String(docs[0].Lookup("status"))) || !generation.IsZero() && generation != g.generation, nil
+	return runformat.IsFinished(rawbson.String(docs[0].Lookup("status"))) || !generation.IsZero() && generation != g.generation, nil
 }

@@ -1,6 +1,10 @@
 package flow
 
-import "time"
+import (
+	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
 
 // awaitedChild is a child whose result the activation has found missing.
 type awaitedChild struct {
@@ -44,7 +48,7 @@ func (a *activation) pendingChildren() (children []Pending) {
 // attached, and so ends by itself.
 func (c *Context) awaitChild(ch child) *checkpoint {
 	a, name := c.activation, ch.resultName
-	if a.initial.wasResumed() {
+	if a.initial.WasResumed() {
 		if cp := c.checkChildAfterResume(name, ch.call, ch.since); cp != nil {
 			return c.store(cp)
 		}
@@ -83,7 +87,7 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 	case child == nil:
 		const message = "the child was deleted before its result was stored"
 		return c.stamp(&checkpoint{name: name, kind: kindError, message: message, attempts: 1}, since)
-	case isFinished(child.Status):
+	case runformat.IsFinished(child.Status):
 		return child.resultForParent(name, a.now())
 	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled
 		c.stopIf(a.cancelLateChild(call))

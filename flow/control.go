@@ -31,7 +31,7 @@ func (e *Engine) Cancel(ctx context.Context, id string) error {
 		return err
 	}
 	return e.cancel(ctx, e.queue, id, func(r *run) error {
-		if isFinished(r.Status) {
+		if runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
 		return nil
@@ -54,7 +54,7 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*
 	if err != nil {
 		return err
 	}
-	if isFinished(r.Status) {
+	if runformat.IsFinished(r.Status) {
 		e.warnOfUnreadSignals(r, r.Signals)
 	}
 	e.announceStop(q, r)
@@ -64,7 +64,7 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*
 
 // finishUnbegun finishes a cancelled run whose function has never been called, and reports whether it did.
 func (r *run) finishUnbegun(ch *mongostore.Changes) bool {
-	isUnbegun := r.Cancel && (r.isDelayed() || r.wasNeverAdmitted())
+	isUnbegun := r.Cancel && (r.isDelayed() || r.WasNeverAdmitted(r.Status, r.ActivePath))
 	if isUnbegun {
 		r.finish(ch, runformat.Cancelled, ErrCancelled.Error())
 	}
@@ -76,7 +76,7 @@ func (e *Engine) announceStop(q *queue, r *run) {
 	if q == e.queue {
 		e.keepers.noteVersion(r.ID, r.Version)
 	}
-	if isFinished(r.Status) {
+	if runformat.IsFinished(r.Status) {
 		e.announceEnd(q, r)
 	}
 }
@@ -101,7 +101,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	}
 	var terminated *run
 	err = e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
-		if terminated = r; isFinished(r.Status) {
+		if terminated = r; runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
 		r.finish(ch, runformat.Failed, storable(cmp.Or(reason, "terminated")))
@@ -157,7 +157,7 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 	switch {
 	case err != nil:
 		return err
-	case !isFinished(r.Status):
+	case !runformat.IsFinished(r.Status):
 		return fmt.Errorf("%w: run %q is %s; cancel or terminate it first", mongostore.ErrConflict, id, r.Status)
 	case slices.ContainsFunc(pendingAndDeadEntries(stored), isNotifyEvent):
 		return fmt.Errorf("%w: run %q has yet to notify its parent", mongostore.ErrConflict, id)

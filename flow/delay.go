@@ -28,10 +28,7 @@ func (r *run) endDelay(ch *mongostore.Changes, now time.Time) {
 	r.begin(ch, now)
 }
 
-// isDelayed reports whether the run waits for StartAt, and no earlier release has woken it.
-func (r *run) isDelayed() bool {
-	return r.Status == runformat.Waiting && r.ActivePath == runformat.StartCall
-}
+func (r *run) isDelayed() bool { return runformat.IsDelayed(r.Status, r.ActivePath) }
 
 // isPremature reports whether an earlier release has woken a delayed run, as its Cancel does, but has not executed it.
 func (a *activation) isPremature() bool {
@@ -55,7 +52,7 @@ func (a *activation) startAgain() error {
 		return nil
 	})
 	_, err := a.runs.Commit(a.ctx, r, ch)
-	if a.nudgeChanged(before, r.Tickets, err); err == nil && isFinished(r.Status) {
+	if a.nudgeChanged(before, r.Tickets, err); err == nil && runformat.IsFinished(r.Status) {
 		a.announceEnd(a.queue, r)
 	}
 	return err

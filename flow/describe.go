@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Description is the stored state of a run.
@@ -137,7 +138,7 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 		consumed[cp.signal] = true
 		delete(r.Calls, cp.name)
 	}
-	if !isFinished(r.Status) {
+	if !runformat.IsFinished(r.Status) {
 		maps.DeleteFunc(r.Calls, func(_ string, call callState) bool { return call.Select != "" && !r.Calls[call.Select].Pending })
 		d.Pending = sortedByName(append(r.pendingCalls(r.unfinishedChildren(checkpoints)), r.pendingTimes()...))
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/limits"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -243,8 +244,8 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 	if string(event.Event) == notifyEvent {
 		return e.notifyParent(ctx, event)
 	}
-	if f, ok := parseFamilyEvent(event); ok {
-		return e.cancelChildren(ctx, f, afterEnd)
+	if f, ok := runformat.ParseFamilyEvent(event.Event); ok {
+		return e.cancelChildren(ctx, family{Family: f}, afterEnd)
 	}
 	return e.activate(ctx, event)
 }

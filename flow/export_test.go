@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Activate handles a wake event without a relay.
@@ -24,7 +25,7 @@ func (e *Engine) InsertResult(ctx context.Context, id, step, result string) erro
 	if err := e.runs.Load(ctx, id, &r); err != nil {
 		return err
 	}
-	cp := &checkpoint{name: stepCheckpointName(step, 0), kind: kindResult, data: payload{JSON: result}, attempts: 1, at: e.now()}
+	cp := &checkpoint{name: runformat.StepCall(step, 0), kind: kindResult, data: payload{JSON: result}, attempts: 1, at: e.now()}
 	_, err := e.checkpoints.insert(ctx, r.generationID(), cp)
 	return err
 }

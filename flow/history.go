@@ -3,8 +3,9 @@ package flow
 import (
 	"container/list"
 	"maps"
-	"strings"
 	"sync"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // history holds checkpoints of one generation that are known to be durable. During an activation it also holds those
@@ -30,7 +31,7 @@ func (h *history) add(cp *checkpoint) (isNew bool) {
 		return false
 	}
 	h.byName, h.lastSeq = withKey(h.byName, cp.name, cp), max(h.lastSeq, cp.seq)
-	h.bytes += checkpointOverheadBytes + len(cp.name) + len(cp.mapName) + len(cp.message) + payloadSize(cp.data)
+	h.bytes += checkpointOverheadBytes + len(cp.name) + len(cp.mapName) + len(cp.message) + cp.data.Size()
 	if cp.signal != 0 {
 		h.consumedSignals = withKey(h.consumedSignals, cp.signal, true)
 	}
@@ -80,9 +81,9 @@ func (h *history) hasConsumedAny() bool {
 func (h *history) hasIncompleteChild(resumes map[string]int) bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	for name, cp := range h.byName {
-		if id, ok := strings.CutPrefix(name, startPrefix); ok && cp.data.JSON == attachedMark {
-			if result := h.byName[childCheckpointName(id, resumes[id])]; result == nil || result.kind != kindResult {
+	for _, cp := range h.byName {
+		if id, ok := cp.startedChild(); ok && cp.data.JSON == attachedMark {
+			if result := h.byName[runformat.ChildCall(id, resumes[id])]; result == nil || result.kind != kindResult {
 				return true
 			}
 		}
@@ -128,8 +129,8 @@ func (h *history) summary() historySummary {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	s := historySummary{lastSeq: h.lastSeq, gaps: map[int]bool{}}
-	for name, cp := range h.byName {
-		if id, ok := strings.CutPrefix(name, startPrefix); ok && cp.kind == kindResult && h.byName[childCheckpointName(id, 0)] == nil {
+	for _, cp := range h.byName {
+		if id, ok := cp.startedChild(); ok && h.byName[runformat.ChildCall(id, 0)] == nil {
 			s.gaps[cp.seq+1] = true
 		}
 	}

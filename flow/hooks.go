@@ -28,7 +28,7 @@ func (e *Engine) cancelIf(ctx context.Context, id string, check func(string, str
 		return err
 	}
 	return e.cancel(ctx, e.queue, id, func(r *run) error {
-		if err := check(r.DefinitionID, r.Status, &r.State); err != nil || !isFinished(r.Status) {
+		if err := check(r.DefinitionID, r.Status, &r.State); err != nil || !runformat.IsFinished(r.Status) {
 			return err
 		}
 		return r.finishedError()

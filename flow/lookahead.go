@@ -2,7 +2,8 @@ package flow
 
 import (
 	"maps"
-	"strings"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // lookahead says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. It is
@@ -125,6 +126,8 @@ func (a *activation) withoutMovedSteps(d dryRun) callPaths {
 	return d.reached
 }
 
+func isStepName(name string) bool { return runformat.ParseCall(name).Kind == runformat.StepKind }
+
 func allKeys[V any](m map[string]V, isTrue func(string) bool) bool {
 	for key := range m {
 		if !isTrue(key) {
@@ -196,9 +199,10 @@ func (c *Context) mayHaveCheckpointAhead(name string) bool {
 }
 
 func (l *lookahead) allows(name string) bool {
-	if isStepName(name) || strings.HasPrefix(name, mapPrefix) {
+	kind := runformat.ParseCall(name).Kind
+	if kind == runformat.StepKind || kind == runformat.MapKind {
 		return l.allowsSteps
 	}
-	needsSignal := strings.HasPrefix(name, "signal ") || strings.HasPrefix(name, selectPrefix)
+	needsSignal := kind == runformat.SignalKind || kind == runformat.SelectKind
 	return l.allowsOtherCalls && (!needsSignal || name == l.lastGuessed)
 }

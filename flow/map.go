@@ -1,6 +1,10 @@
 package flow
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
 
 // Map calls fn for each item, in order and with at most limit items in progress, and returns the results in that order. Each
 // item is a branch as in Parallel, and the next one begins as soon as any has succeeded. An item that waits is still in progress.
@@ -24,7 +28,7 @@ func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c 
 	if fn == nil {
 		c.blockIfInvalid("Map", invalid("fn", "must not be nil"))
 	}
-	p, results := c.newPool(mapPrefix+name, len(items), limit), make([]Out, len(items))
+	p, results := c.newPool(runformat.MapKind.Call(name), len(items), limit), make([]Out, len(items))
 	p.body = func(branch *Context, i int) error {
 		out, err := fn(branch, i, items[i])
 		if err == nil {
@@ -34,5 +38,3 @@ func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c 
 	}
 	return results, p.run()
 }
-
-const mapPrefix = "map "

@@ -220,7 +220,7 @@ func (a *activation) blockedState(bug *bugError) callState {
 
 func (a *activation) afterCommit(r *run) {
 	switch {
-	case isFinished(r.Status):
+	case runformat.IsFinished(r.Status):
 		a.warnOfUnreadSignals(r, r.Signals)
 		if unreached := a.unreachedCount(); unreached > 0 && r.Cancel && r.Status != runformat.Done {
 			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",

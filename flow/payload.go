@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"strings"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/codec"
@@ -18,9 +17,6 @@ const (
 	maxUnreadSignalBytes = 1 << 20
 	maxUnreadSignals     = 1000
 )
-
-// payloadSize omits the leading white space that codec.MarkIntegers adds, which does not count against a limit.
-func payloadSize(p payload) int { return len(strings.TrimLeft(p.JSON, " \t")) + len(p.Binary) }
 
 // encode encodes a value of run id with Config.Codec. Its errors match ErrInvalid and name field.
 func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err error) {

@@ -60,7 +60,7 @@ func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 	switch {
 	case !s.MayRepeatAfterCrash: // what other branches have queued since the step began must not keep it from being stored
 		return c.storeAheadOfQueue(cp)
-	case cp.kind != kindResult, payloadSize(cp.data) > maxBatchedCheckpointBytes:
+	case cp.kind != kindResult, cp.data.Size() > maxBatchedCheckpointBytes:
 		c.stopIf(a.storeQueued()) // not awaitQueued: another process may have had a result that it could queue
 		cp = c.storeAheadOfQueue(cp)
 	default:
@@ -98,7 +98,7 @@ func (a *activation) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 	case len(p.queued) >= maxQueuedCheckpoints, p.queuedBytes >= maxQueuedBytes:
 		return true, nil
 	}
-	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+payloadSize(cp.data)
+	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.data.Size()
 	if p.timer == nil {
 		p.timer = time.AfterFunc(a.pipelineDelay, func() { _ = a.storeQueued() }) // an error fails the activation
 	}
@@ -159,7 +159,7 @@ func (p *pipeline) endInsert(series []*checkpoint, err error) {
 		return
 	}
 	for _, cp := range series {
-		p.queuedBytes -= payloadSize(cp.data)
+		p.queuedBytes -= cp.data.Size()
 	}
 	p.queued, p.storedCount = slices.Delete(p.queued, 0, len(series)), p.storedCount+len(series)
 }

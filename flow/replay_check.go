@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // CheckReplay reports whether this engine's code can continue a stored run. Call it with the new code before a deploy, for each
@@ -61,8 +62,8 @@ func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, err
 	report := replayReport{id: a.id, failure: d.failure, stoppedAt: d.stoppedAt}
 	for _, name := range a.callsToReach() {
 		call := name
-		if id, isChild := strings.CutPrefix(name, childCheckpointName("", 0)); isChild { // it may finish before its start is stored
-			call = startPrefix + id
+		if child := runformat.ParseCall(name); child.Kind == runformat.ChildKind && child.Resumes == 0 {
+			call = runformat.ChildStartKind.Call(child.Name) // a child may finish before its start is stored
 		}
 		if !d.reached.has(name) && !d.sources[name] && !slices.Contains(d.stoppedAt, name) && !slices.Contains(d.stoppedAt, call) {
 			report.unreached = append(report.unreached, name)

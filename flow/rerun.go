@@ -48,7 +48,7 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 	opts := mongostore.UpdateOptions{EventID: key, Create: true}
 	err := e.updateInto(ctx, fresh.ID, r, opts, func(r *run, ch *mongostore.Changes) (err error) {
 		replaced, dropped, failure = generationID{}, nil, ""
-		starts := r.Version == 0 || isFinished(r.Status)
+		starts := r.Version == 0 || runformat.IsFinished(r.Status)
 		switch {
 		case r.Version > 0 && r.DefinitionID != fresh.DefinitionID:
 			return errUnchanged

@@ -96,7 +96,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 			lastProblem = err.Error()
 		case r.DefinitionID != workflow:
 			return nil, invalid("id", fmt.Sprintf("belongs to a run of workflow %q, not %q", r.DefinitionID, workflow))
-		case isFinished(r.Status):
+		case runformat.IsFinished(r.Status):
 			return r, nil
 		default:
 			lastProblem = r.Outcome

@@ -23,20 +23,9 @@ func (r *run) setFailedCalls(calls []failedCall) {
 }
 
 // failedCalls returns the calls that Resume would retry.
-func (r *run) failedCalls() (calls []failedCall) {
-	if r.Status != runformat.Failed {
-		return nil
-	}
-	if len(r.FailedSteps) == 0 && r.Failure.Outcome == r.Outcome {
-		return r.Failure.Calls
-	}
-	for _, name := range r.FailedSteps {
-		calls = append(calls, failedCall{Step: name})
-	}
-	return calls
+func (r *run) failedCalls() []failedCall {
+	return runformat.FailedCalls(r.Status, r.Outcome, r.FailedSteps, r.Failure)
 }
-
-func (r *run) wasResumed() bool { return len(r.Resumes) > 0 || len(r.ResumedChildren) > 0 }
 
 // Resume retries a run now. It ends the backoff of a failing step or a blocked run, and continues a run that was
 // dead-lettered because it kept crashing its process. A wait decodes its rejected signals again. For any other
@@ -64,7 +53,7 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 	switch {
 	case err != nil || requeued > 0:
 		return err
-	case isFinished(r.Status):
+	case runformat.IsFinished(r.Status):
 		return e.resumeFinished(ctx, e.queue, r)
 	}
 	return e.retryNow(ctx, id)
@@ -73,7 +62,7 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 // retryNow implements runquery.RetryNow.
 func (e *Engine) retryNow(ctx context.Context, id string) error {
 	return e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
-		if isFinished(r.Status) {
+		if runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
 		r.endBackoffs(func(string) bool { return true })
@@ -81,7 +70,7 @@ func (e *Engine) retryNow(ctx context.Context, id string) error {
 			r.RetryRequests++
 		}
 		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
-		if r.Status != runformat.Waiting || hasRejectedSignal || r.wasResumed() { // an earlier release may have dropped a child's result
+		if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() { // an earlier release may have dropped a child's result
 			r.interrupt(ch)
 		}
 		return nil
@@ -96,7 +85,7 @@ func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
 	var reopened *run
 	var calls []failedCall
 	err := q.update(ctx, r.ID, "", func(r *run, ch *mongostore.Changes) error {
-		if reopened, calls = r, r.failedCalls(); !isFinished(r.Status) { // a concurrent call was faster
+		if reopened, calls = r, r.failedCalls(); !runformat.IsFinished(r.Status) { // a concurrent call was faster
 			return errUnchanged
 		}
 		if err := e.checkResumable(ctx, r); err != nil {

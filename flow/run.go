@@ -41,20 +41,18 @@ func (e *Engine) newGeneration(input payload) runformat.GenerationState {
 	return runformat.GenerationState{Generation: bson.NewObjectIDFromTimestamp(e.now()), Input: input}
 }
 
-func isFinished(status string) bool { return slices.Contains(runformat.FinishedStatuses, status) }
-
 func (r *run) isSuspended() bool { return runformat.IsSuspended(r.Status) }
 
 // isAt reports whether the run is unfinished and in the given generation.
 func (r *run) isAt(generation bson.ObjectID) bool {
-	return r.Generation == generation && !isFinished(r.Status)
+	return r.Generation == generation && !runformat.IsFinished(r.Status)
 }
 
 // isClean reports whether, as of the run's last commit, every attempt that has begun has a stored outcome. CleanVersion is a
 // version rather than a flag, so that it expires when an earlier release, which leaves the field unchanged, commits the run.
 func (r *run) isClean() bool {
 	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending && !r.hasInterruptedRetry() &&
-		!r.isQueuedInDoubt()
+		!r.IsQueuedInDoubt()
 }
 
 // hasInterruptedRetry reports whether the run waits to retry a step that has an attempt without a stored outcome. Only a step with

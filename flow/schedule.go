@@ -216,7 +216,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 		}
 		s.setCheckAt(p.next)
 		isTaken := errors.Is(err, mongostore.ErrExists)
-		if isTaken || existing != nil && isFinished(existing.Status) {
+		if isTaken || existing != nil && runformat.IsFinished(existing.Status) {
 			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; "+
 				"call Engine.RestartSchedule, or delete that run and restart", "run", s.id)
 		}
@@ -235,7 +235,7 @@ func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (fai
 	for _, s := range schedules {
 		failures = errors.Join(failures, s.storeChangeIfInactive(ctx))
 		err := e.update(ctx, s.id, "", func(r *run, ch *mongostore.Changes) error {
-			if isFinished(r.Status) || r.DefinitionID != s.id {
+			if runformat.IsFinished(r.Status) || r.DefinitionID != s.id {
 				return errUnchanged
 			}
 			r.interrupt(ch)

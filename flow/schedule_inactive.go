@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -19,7 +18,7 @@ func (r *run) callsAfterEnd() (kept map[string]callState) {
 		return nil
 	}
 	for name, call := range r.Calls {
-		if strings.HasPrefix(name, sleepPrefix) {
+		if runformat.ParseCall(name).Kind == runformat.SleepKind {
 			kept = withKey(kept, name, callState{Since: call.Since})
 		}
 	}
@@ -38,7 +37,7 @@ func (e *Engine) readPlan(ctx context.Context, r *run, last time.Time) (planned,
 		checkpoints[cp.name] = cp
 	}
 	planned = plannedTime(last, r.Calls, checkpoints)
-	name := sleepPrefix + planned.Format(time.RFC3339Nano)
+	name := runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))
 	if cp := checkpoints[name]; cp != nil {
 		since = cp.at
 	}
@@ -49,7 +48,7 @@ func (e *Engine) readPlan(ctx context.Context, r *run, last time.Time) (planned,
 // would take its own start for the deploy, and skip the times in between.
 func (s *schedule) storeChangeIfInactive(ctx context.Context) error {
 	read, stored, err := s.engine.inspect(ctx, s.id)
-	if err == nil && read.DefinitionID == s.id && (isFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
+	if err == nil && read.DefinitionID == s.id && (runformat.IsFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
 		err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
 			if r.Generation != read.Generation { // it has continued meanwhile
 				return errUnchanged
@@ -83,7 +82,7 @@ func (s *schedule) applyChange(ctx context.Context, r *run) error {
 		p = s.skipTimesBeforeChange(first)
 	}
 	r.ChangedAt, r.ChangedNext = time.Time{}, time.Time{}
-	if r.Input, r.Calls = scheduleInput(p.last), p.calls(s.engine.now()); isFinished(r.Status) {
+	if r.Input, r.Calls = scheduleInput(p.last), p.calls(s.engine.now()); runformat.IsFinished(r.Status) {
 		r.Calls = r.callsAfterEnd()
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -113,7 +114,7 @@ func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
 		defer s.mu.Unlock()
 		s.seenPausedAt = now
 		return nil, nil
-	case r.DefinitionID != s.id, isFinished(r.Status), r.Cancel, len(stored.Dead) > 0:
+	case r.DefinitionID != s.id, runformat.IsFinished(r.Status), r.Cancel, len(stored.Dead) > 0:
 		return nil, nil
 	}
 	return r, nil
@@ -137,7 +138,7 @@ func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
 // started, because it may come from newer code. It is also false if next has jitter, because a worker would start a duplicate run.
 func (s *schedule) replaceOlderPlan(r *run, own schedulePosition) (first time.Time, kind timeKind, ok bool) {
 	planned := plannedTime(own.last, r.Calls, nil)
-	plan := r.Calls[sleepPrefix+planned.Format(time.RFC3339Nano)]
+	plan := r.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
 	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
 		return first, kind, false
 	}

@@ -2,7 +2,6 @@ package flow
 
 import (
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -53,7 +52,7 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 		c.stopIf(err)
 		r := stored.Summary
 		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // that run may have occupied the only worker
-		if r.DefinitionID == s.workflow && (!isFinished(r.Status) || finishedTooLate) {
+		if r.DefinitionID == s.workflow && (!runformat.IsFinished(r.Status) || finishedTooLate) {
 			return at, true
 		}
 	}
@@ -93,7 +92,7 @@ func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind timeKind) s
 // suspendUntilNextPoll does not return. The schedule polls, because only a child notifies another run, and scheduled runs
 // are independent. The call has no checkpoint, so a long wait does not grow the history.
 func suspendUntilNextPoll(c *Context, runID string) {
-	a, name := c.activation, runformat.PreviousRunPrefix+runID
+	a, name := c.activation, runformat.PreviousRunKind.Call(runID)
 	call, _ := a.callStateOrNew(name)
 	now := a.now()
 	call.Until = roundUp(now.Add(min(max(now.Sub(call.Since)/10, time.Second), time.Minute)))
@@ -103,7 +102,7 @@ func suspendUntilNextPoll(c *Context, runID string) {
 
 func waitsForPreviousRun(r *run) bool {
 	for name, call := range r.Calls {
-		if call.Pending && strings.HasPrefix(name, runformat.PreviousRunPrefix) {
+		if call.Pending && runformat.ParseCall(name).Kind == runformat.PreviousRunKind {
 			return true
 		}
 	}

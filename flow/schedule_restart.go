@@ -30,7 +30,7 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 		switch {
 		case r.DefinitionID != id || !isSchedule || r.Status == runformat.Done:
 			return fmt.Errorf("%w: %q is a run of workflow %q, and no schedule", mongostore.ErrNotFound, id, r.DefinitionID)
-		case !isFinished(r.Status):
+		case !runformat.IsFinished(r.Status):
 			return errUnchanged
 		}
 		replaced = r.generationID()

@@ -3,10 +3,10 @@ package flow
 import (
 	"encoding/json"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // This file decides which times of a schedule get a run. It sends no commands.
@@ -26,7 +26,7 @@ func (p schedulePosition) calls(now time.Time) map[string]callState {
 	if p.next.IsZero() || !document.FitsTime(until) {
 		return nil
 	}
-	return map[string]callState{sleepPrefix + p.next.Format(time.RFC3339Nano): {Since: now, Until: until, Pending: true}}
+	return map[string]callState{runformat.SleepKind.Call(p.next.Format(time.RFC3339Nano)): {Since: now, Until: until, Pending: true}}
 }
 
 // scheduleInput encodes last as JSON. It does not use Config.Codec, which need not support times.
@@ -40,8 +40,9 @@ func scheduleInput(last time.Time) payload {
 func plannedTime(last time.Time, calls map[string]callState, checkpoints map[string]*checkpoint) (planned time.Time) {
 	var newest time.Time
 	consider := func(name string, since time.Time) (time.Time, bool) {
-		at, err := time.Parse(time.RFC3339Nano, strings.TrimPrefix(name, sleepPrefix))
-		isPlan := err == nil && at.After(last)
+		call := runformat.ParseCall(name)
+		at, err := time.Parse(time.RFC3339Nano, call.Name)
+		isPlan := call.Kind == runformat.SleepKind && err == nil && at.After(last)
 		if isPlan && (since.After(newest) || since.Equal(newest) && at.After(planned)) {
 			planned, newest = at, since
 		}

@@ -32,7 +32,7 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Select", validateName("name", name))
-	w := c.newTimedWait(selectPrefix+name, timeout)
+	w := c.newTimedWait(runformat.SelectKind.Call(name), timeout)
 	w.sources = c.checkedSources(sources)
 	c.activation.noteSourcesInDryRun(w)
 	cp := c.await(w)
@@ -54,8 +54,6 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	return i, nil
 }
 
-const selectPrefix = runformat.SelectPrefix
-
 // source is a signal or a child. It is zero for a nil *Child.
 type source struct {
 	signal       string
@@ -67,9 +65,9 @@ func (s source) source() source { return s }
 
 func (s source) name() string {
 	if s.child != nil {
-		return childCheckpointName(s.child.call.Child, 0)
+		return runformat.ChildCall(s.child.call.Child, 0)
 	}
-	return "signal " + s.signal
+	return runformat.SignalKind.Call(s.signal)
 }
 
 func (s source) validate(c *Context, field string) error {
@@ -107,7 +105,7 @@ func (c *Context) checkedSources(sources []Source) []source {
 }
 
 // sourceCall returns the name of a signal's pending call.
-func (w waitCall) sourceCall(s source) string { return w.name + runformat.SelectSignalInfix + s.signal }
+func (w waitCall) sourceCall(s source) string { return runformat.SelectSourceCall(w.name, s.signal) }
 
 func (a *activation) noteSourcesInDryRun(w waitCall) {
 	if a.dry != nil {
@@ -175,5 +173,5 @@ func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Ti
 		return false
 	}
 	c.stopIf(err)
-	return stored.parentGeneration() == a.id && isFinished(stored.Status) && !isLate(inspection.Summary.FinishedAt)
+	return stored.parentGeneration() == a.id && runformat.IsFinished(stored.Status) && !isLate(inspection.Summary.FinishedAt)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // haveSameState reports whether b, which derives from a, has the same signals with the same errors.
@@ -32,7 +33,7 @@ func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key s
 	}
 	var dropped []signal
 	err = e.update(ctx, id, key, func(r *run, ch *mongostore.Changes) (err error) {
-		if isFinished(r.Status) {
+		if runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
 		dropped, err = e.addSignal(ctx, r, ch, s)
@@ -102,7 +103,7 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 func fitSignalLimits(signals []signal) bool {
 	size := 0
 	for _, s := range signals {
-		size += payloadSize(s.Payload)
+		size += s.Payload.Size()
 	}
 	return len(signals) <= maxUnreadSignals && size <= maxUnreadSignalBytes
 }

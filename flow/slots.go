@@ -103,7 +103,7 @@ func (a *activation) beginWithTickets() error {
 			return err
 		}
 	}
-	if own, _ := a.initial.ownTicket(); a.hasWorkflow() {
+	if own, _ := a.initial.OwnTicket(); a.hasWorkflow() {
 		a.markBegun(own)
 	}
 	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // a crashed process may have left that of a step with a checkpoint

@@ -6,8 +6,9 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"strings"
 	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // StepOptions configures the attempts of a step. A zero field takes its value from Options.Step.
@@ -165,20 +166,8 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	}
 	c.ignoresCancel = s.IgnoreCancel
 	var cp *checkpoint
-	if s.checkpointName, cp = c.replayLatest(stepCheckpointName, s.name, a.initial.Resumes[s.name]); cp == nil {
+	if s.checkpointName, cp = c.replayLatest(runformat.StepCall, s.name, a.initial.Resumes[s.name]); cp == nil {
 		cp = c.retryUntilStored(s)
 	}
 	return cp, c.noteFailure(c.errorOf(cp, s.name), failedCall{Step: s.name})
-}
-
-// stepCheckpointName returns the checkpoint name of a step's outcome. resumes is how often Resume has retried the step.
-func stepCheckpointName(name string, resumes int) string {
-	if resumes > 0 {
-		return fmt.Sprintf("retry %d %s", resumes, name)
-	}
-	return "step " + name
-}
-
-func isStepName(checkpointName string) bool {
-	return strings.HasPrefix(checkpointName, "step ") || strings.HasPrefix(checkpointName, "retry ")
 }

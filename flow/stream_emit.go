@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 const maxItemBytes = 1 << 20
@@ -53,7 +55,7 @@ func (t *attempt) callEmitting(ctx context.Context) (_ payload, err error) {
 	a := t.branch.activation
 	em := &emitter{activation: a, step: t.name, isTransaction: t.isTransaction}
 	for resumes := a.initial.Resumes[t.name]; resumes > 0 && em.failed == 0; resumes-- { // an Interceptor may have rejected an attempt
-		if cp := a.history.get(stepCheckpointName(t.name, resumes-1)); cp != nil {
+		if cp := a.history.get(runformat.StepCall(t.name, resumes-1)); cp != nil {
 			em.failed = cp.streamAttempt
 		}
 	}

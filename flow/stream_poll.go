@@ -15,6 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // logReaders serves the readers of an engine that have reached the end of their logs.
@@ -208,7 +209,7 @@ func parsePoll(docs []bson.Raw) (chunks map[logID][]*chunk, runs map[string]runS
 	for _, doc := range docs {
 		g, isChunk := generationOf(doc)
 		if !isChunk {
-			runs[rawbson.String(doc.Lookup("_id"))] = runSummary{true, isFinished(rawbson.String(doc.Lookup("status"))), originOf(doc)}
+			runs[rawbson.String(doc.Lookup("_id"))] = runSummary{true, runformat.IsFinished(rawbson.String(doc.Lookup("status"))), originOf(doc)}
 			continue
 		}
 		c, err := parseChunk(logID(g), doc)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // logReader is one iteration of Engine.Stream. It runs in the consumer's goroutine, and reads only when that asks for an item.
@@ -93,7 +94,7 @@ func (r *logReader) load(ctx context.Context) error {
 			return err
 		}
 	}
-	r.isFinished, r.finalEnd, r.limit = isFinished(stored.Status), stored.Stream.End, stored.logLimit()
+	r.isFinished, r.finalEnd, r.limit = runformat.IsFinished(stored.Status), stored.Stream.End, stored.logLimit()
 	r.isSettled, r.version = r.isFinished && stored.Version == r.version, stored.Version
 	r.mustLoad, r.mustRead, r.loadedAt = false, r.isPositioned, time.Now()
 	if r.isFinished && !r.isPositioned {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"maps"
 	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // closeLog compares the attempts in the log with the checkpoints, once all steps have returned. The two can disagree, because
@@ -21,7 +23,7 @@ func (a *activation) closeLog(o outcome) error {
 		return err
 	}
 	for _, step := range slices.Sorted(maps.Keys(unresolved)) {
-		cp := a.history.get(stepCheckpointName(step, a.initial.Resumes[step]))
+		cp := a.history.get(runformat.StepCall(step, a.initial.Resumes[step]))
 		switch {
 		case cp == nil && o.returned: // after a crash or a deploy, the function has not called the step again
 			err = a.restoreAttempt(ctx, step, 0)

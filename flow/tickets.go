@@ -45,34 +45,13 @@ func (r *run) dropTickets(isDropped func(ticket) bool) {
 	r.Tickets = slices.DeleteFunc(slices.Clone(r.Tickets), isDropped)
 }
 
-// ownTicket returns the ticket of the run itself. ok is false if there is none.
-func (r *run) ownTicket() (_ ticket, ok bool) {
-	if i := slices.IndexFunc(r.Tickets, func(t ticket) bool { return !isStepTicket(t) }); i >= 0 {
-		return r.Tickets[i], true
-	}
-	return ticket{}, false
-}
-
 // lacksSlot reports whether the run needs a slot of its own before its function may be called.
 func (r *run) lacksSlot() bool {
-	own, ok := r.ownTicket()
+	own, ok := r.OwnTicket()
 	return r.Ticket.Limit != "" && (!ok || own.IsWaiting())
 }
 
-// isQueued reports whether the run waits for a slot of its own, and no earlier release has executed it meanwhile.
-func (r *run) isQueued() bool {
-	own, ok := r.ownTicket()
-	return ok && own.IsWaiting() && r.Status == runformat.Waiting && r.ActivePath == own.CallName()
-}
-
-// isQueuedInDoubt reports whether the run is queued although an attempt may lack a stored outcome.
-func (r *run) isQueuedInDoubt() bool {
-	own, _ := r.ownTicket()
-	return own.MayHaveBegun && own.IsWaiting()
-}
-
-// wasNeverAdmitted reports whether the run is queued, and its function has never been called.
-func (r *run) wasNeverAdmitted() bool { return r.isQueued() && !r.isQueuedInDoubt() && !r.wasResumed() }
+func (r *run) isQueued() bool { return r.IsQueued(r.Status, r.ActivePath) }
 
 // begin makes a new or reopened run due, or queues it if it needs a slot.
 func (r *run) begin(ch *mongostore.Changes, now time.Time) {
@@ -92,7 +71,7 @@ func (r *run) enqueue(own ticket) {
 
 // admit gives a slot to each waiting ticket in isRated, and wakes the run.
 func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Time) {
-	if r.Tickets = append([]ticket{}, r.Tickets...); isFinished(r.Status) { // an earlier release has finished it
+	if r.Tickets = append([]ticket{}, r.Tickets...); runformat.IsFinished(r.Status) { // an earlier release has finished it
 		r.dropTickets(ticket.IsWaiting)
 	}
 	admitsAny := false
@@ -116,7 +95,7 @@ func (r *run) revokeStepSlots(now time.Time) {
 	}
 	r.Tickets = slices.Clone(r.Tickets)
 	for i, t := range r.Tickets {
-		if isStepSlot(t) && !isFinished(r.Status) {
+		if isStepSlot(t) && !runformat.IsFinished(r.Status) {
 			r.Tickets[i] = newTicket(t.Ticket, t.Call, now)
 			r.Tickets[i].MayHaveBegun = true
 		}

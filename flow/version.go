@@ -1,6 +1,10 @@
 package flow
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
 
 // Version returns the version of the workflow's code with which the run, or its latest ContinueAsNew, began. Raise current with
 // each change that runs in progress must not get, and branch on the result. A run has version 0 if code without this call has
@@ -22,15 +26,13 @@ func Version(c *Context, current int) int {
 	if current < 0 {
 		c.blockIfInvalid("Version", invalid("current", fmt.Sprintf("must not be negative, got %d", current)))
 	}
-	return c.checkVersion(c.fixNumber(versionName, func() int {
+	return c.checkVersion(c.fixNumber(runformat.VersionCall, func() int {
 		if a := c.activation; a.history.count()+len(a.initial.Calls) > 0 {
 			return 0
 		}
 		return current
 	}), current)
 }
-
-const versionName = "version"
 
 // checkVersion returns version, or blocks the run if that is above current.
 func (c *Context) checkVersion(version, current int) int {
@@ -46,7 +48,7 @@ func (c *Context) checkFirstCall() {
 		return
 	}
 	c.hasMadeCall = true
-	if c.activation.history.get(versionName) != nil {
-		c.checkVersion(c.fixNumber(versionName, nil), 0)
+	if c.activation.history.get(runformat.VersionCall) != nil {
+		c.checkVersion(c.fixNumber(runformat.VersionCall, nil), 0)
 	}
 }

@@ -1,10 +1,10 @@
 package flow
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // WaitForSignal returns the payload of the oldest unread signal with the given name, and suspends the run until
@@ -22,7 +22,7 @@ func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, er
 	defer c.endCall()
 	c.blockIfInvalid("WaitForSignal", validateName("name", name))
 	c.signalWaits = withKey(c.signalWaits, name, c.signalWaits[name]+1)
-	w := c.newTimedWait(fmt.Sprintf("signal %s#%d", name, c.signalWaits[name]), timeout)
+	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaits[name]), timeout)
 	w.signal = source{signal: name, checkPayload: checkPayload[T]}
 	cp := c.await(w)
 	return valueOf[T](c, cp, c.errorOf(cp, name))
@@ -59,10 +59,8 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	if !document.FitsTime(roundUp(t)) {
 		c.blockIfInvalid("SleepUntil", invalid("t", "must be before the year 10000"))
 	}
-	return c.errorOf(c.await(waitCall{name: sleepPrefix + name, deadline: t, kindAtDeadline: kindResult}), name)
+	return c.errorOf(c.await(waitCall{name: runformat.SleepKind.Call(name), deadline: t, kindAtDeadline: kindResult}), name)
 }
-
-const sleepPrefix = "sleep "
 
 // waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.
 type waitCall struct {

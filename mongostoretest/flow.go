@@ -55,10 +55,10 @@ func formatRun(run *flow.Description) string {
 		isPending[call.Name] = true
 	}
 	for _, call := range run.Pending {
-		switch {
+		switch selectCall, _ := runformat.ParseSelectSource(call.Name, isPending); {
 		case call.Name == runformat.StartCall, call.Name == runformat.DeadlineCall:
 			fmt.Fprintf(&b, "\n  %s at %s", call.Name, formatTime(call.Until))
-		case runformat.SelectOfSource(call.Name, isPending) != "": // the Select has the timeout
+		case selectCall != "": // the Select has the timeout
 			fmt.Fprintf(&b, "\n  %s", call.Name)
 		case runformat.IsLimitCall(call.Name):
 			fmt.Fprintf(&b, "\n  %s, waiting for a slot since %s", call.Name, formatTime(call.Since))

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -174,13 +175,13 @@ func (p *runPage) extractCalls(r *pageRequest, pending []flow.Pending) (calls []
 		isPending[call.Name] = true
 	}
 	for _, call := range pending {
-		switch owner := runformat.SelectOfSource(call.Name, isPending); {
+		switch owner, signal := runformat.ParseSelectSource(call.Name, isPending); {
 		case call.Name == runformat.StartCall:
 			p.Start = r.newTimeView(call.Until)
 		case call.Name == runformat.DeadlineCall:
 			p.Deadline = r.newTimeView(call.Until)
 		case owner != "":
-			signalsBySelect[owner] = append(signalsBySelect[owner], call.Name[len(owner+runformat.SelectSignalInfix):])
+			signalsBySelect[owner] = append(signalsBySelect[owner], signal)
 		default:
 			calls = append(calls, call)
 		}
@@ -205,7 +206,7 @@ func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending, signal
 		if row.LimitURL != "" && len(p.LimitCalls) < rowsPerPreviewTable {
 			p.LimitCalls = append(p.LimitCalls, row)
 		}
-		if p.SignalNames = append(p.SignalNames, signals...); row.Type == "signal" {
+		if p.SignalNames = append(p.SignalNames, signals...); row.Type == runformat.SignalKind {
 			p.SignalNames = append(p.SignalNames, row.Name)
 		}
 	}
@@ -227,34 +228,27 @@ func (p *runPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCa
 
 // callName is a parsed flow.Checkpoint.Name.
 type callName struct {
-	Type     string  // step, sleep, signal, start, child, limit, select, map, version or previous run
+	Type     runformat.CallKind
 	Name     string  // as the workflow passed it
 	Note     string  // distinguishes calls that have the same name
 	Child    runLink // set for a child; has no URL if no queue of the site holds that
 	LimitURL string  // set for a wait for a slot
 }
 
-func (p *runPage) parseCallName(name string) (c callName) {
-	if runformat.IsLimitCall(name) {
+func (p *runPage) parseCallName(name string) callName {
+	call := runformat.ParseCall(name)
+	c := callName{Type: call.Kind, Name: call.Name}
+	if call.Resumes > 0 {
+		c.Note = "resume " + strconv.Itoa(call.Resumes)
+	} else if call.Wait > 1 {
+		c.Note = "#" + strconv.Itoa(call.Wait)
+	}
+	switch call.Kind {
+	case runformat.LimitKind:
 		return p.parseLimitCall(name)
-	}
-	if id, ok := strings.CutPrefix(name, runformat.PreviousRunPrefix); ok {
-		return callName{Type: "previous run", Name: id, Child: runLink{Run: id, URL: pageURL("execution", "id", id)}}
-	}
-	c.Type, c.Name, _ = strings.Cut(name, " ")
-	if retried, isRetry := map[string]string{"retry": "step", "retry-child": "child"}[c.Type]; isRetry {
-		count, name, _ := strings.Cut(c.Name, " ")
-		c.Type, c.Name, c.Note = retried, name, "resume "+count
-	}
-	switch c.Type {
-	case "signal":
-		if i := strings.LastIndexByte(c.Name, '#'); i >= 0 {
-			c.Name, c.Note = c.Name[:i], c.Name[i:]
-		}
-		if c.Note == "#1" {
-			c.Note = ""
-		}
-	case "child":
+	case runformat.PreviousRunKind:
+		c.Child = runLink{Run: c.Name, URL: pageURL("execution", "id", c.Name)}
+	case runformat.ChildKind:
 		c.Child = p.Family.linkToChild(c.Name)
 	}
 	return c

@@ -41,7 +41,7 @@ func (p *runPage) setSlots() {
 }
 
 func newLimitName(t runformat.Ticket) callName {
-	c := callName{Type: "limit", Name: t.Limit, LimitURL: limitURL(t.Limit)}
+	c := callName{Type: runformat.LimitKind, Name: t.Limit, LimitURL: limitURL(t.Limit)}
 	if t.Key != "" {
 		c.Note = "key " + t.Key
 	}

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/execstore/mongostore/flow"
@@ -51,7 +50,7 @@ func (c runCall) isWait() bool {
 	switch cp := c.checkpoint; {
 	case cp == nil:
 		return c.attempt == nil || c.pending != nil && isLong
-	case cp.Attempts > 1, strings.HasPrefix(cp.Name, "child "), strings.HasPrefix(cp.Name, "retry-child "):
+	case cp.Attempts > 1, runformat.ParseCall(cp.Name).Kind == runformat.ChildKind:
 		return isLong
 	default:
 		return cp.Attempts == 0
@@ -91,8 +90,8 @@ func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 
 // childCallOf maps the call "start ID" to the call "child ID", which waits for that child. For other calls it returns "".
 func childCallOf(name string) string {
-	if id, ok := strings.CutPrefix(name, "start "); ok {
-		return "child " + id
+	if call := runformat.ParseCall(name); call.Kind == runformat.ChildStartKind {
+		return runformat.ChildCall(call.Name, 0)
 	}
 	return ""
 }
@@ -174,7 +173,8 @@ func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
 	default:
 		row.Outcome = cp.Kind
 	}
-	if row.Class == "good" && slices.Contains([]string{"sleep", "signal", "select"}, row.Type) { // so that the steps stand out
+	waits := []runformat.CallKind{runformat.SleepKind, runformat.SignalKind, runformat.SelectKind}
+	if row.Class == "good" && slices.Contains(waits, row.Type) { // so that the steps stand out
 		row.Class = "waited"
 	}
 	m.setValue(&row, run, cp)
@@ -187,19 +187,19 @@ func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 	var winner string
 	var value json.RawMessage
 	switch {
-	case row.Type == "start": // its value only marks the child as attached
-	case row.Type == "select":
+	case row.Type == runformat.ChildStartKind: // its value only marks the child as attached
+	case row.Type == runformat.SelectKind:
 		if cp.Decode(&winner) == nil {
 			row.Note = "chose " + winner
 		}
-	case row.Type == "map":
+	case row.Type == runformat.MapKind:
 		if run.Summary.Status != runformat.Done { // only the start of a Map has a checkpoint
 			row.Outcome = "started"
 		}
 		if cp.Decode(&value) == nil {
 			row.Note = "limit " + string(value)
 		}
-	case row.Type == "version":
+	case cp.Name == runformat.VersionCall:
 		if cp.Decode(&value) == nil {
 			row.Name = string(value)
 		}

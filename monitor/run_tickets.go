@@ -1,8 +1,6 @@
 package monitor
 
 import (
-	"strings"
-
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -21,7 +19,7 @@ func (p *runPage) parseLimitCall(name string) callName {
 	if t, ok := p.tickets[name]; ok {
 		return newLimitName(t)
 	}
-	return callName{Type: "limit", Name: strings.TrimPrefix(name, runformat.LimitCallPrefix), LimitURL: pageURL("limits")}
+	return callName{Type: runformat.LimitKind, Name: runformat.ParseCall(name).Name, LimitURL: pageURL("limits")}
 }
 
 // activePath is the active path of an execution in a listing. Text is escaped.

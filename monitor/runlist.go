@@ -2,9 +2,7 @@ package monitor
 
 import (
 	"context"
-	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -177,20 +175,18 @@ func (r *pageRequest) newRunListRow(run runquery.Row, f executionFilter) runList
 // WaitsForSlot reports whether the run's first pending call is a wait for a slot of a limit.
 func (r runListRow) WaitsForSlot() bool { return runformat.IsLimitCall(r.ActivePath) }
 
-var (
-	firstSignalPattern  = regexp.MustCompile(`((?:^|, )signal .*?)#1\b`)
-	resumedStepPattern  = regexp.MustCompile(`(^|, )retry \d+ `)
-	resumedChildPattern = regexp.MustCompile(`(^|, )retry-child \d+ `)
-)
-
 // describeCalls removes the counters that only distinguish the checkpoints from a list of calls.
 func describeCalls(calls string) string {
 	if calls == runformat.StartCall {
 		return "its start time"
 	}
-	calls = resumedChildPattern.ReplaceAllString(resumedStepPattern.ReplaceAllString(calls, "${1}step "), "${1}child ")
-	return strings.TrimSpace(firstSignalPattern.ReplaceAllString(calls, "$1"))
+	return runformat.WithoutCounters(calls)
 }
 
 // describeStep is describeCalls for a column that has only steps.
-func describeStep(call string) string { return strings.TrimPrefix(describeCalls(call), "step ") }
+func describeStep(name string) string {
+	if call := runformat.ParseCall(name); call.Kind == runformat.StepKind {
+		return call.Name
+	}
+	return describeCalls(name)
+}

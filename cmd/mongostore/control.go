@@ -12,7 +12,6 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -90,7 +89,7 @@ func (x *executionBackend) explainWait(in *mongostore.Inspection) string {
 	switch {
 	case x.engine == nil || in.Summary.Status != runformat.Waiting:
 		return ""
-	case admin.IsDelayed(in.Summary) && len(in.Timers) > 0:
+	case runformat.IsDelayed(in.Summary.Status, in.Summary.ActivePath) && len(in.Timers) > 0:
 		return "it is delayed until " + formatTime(in.Timers[0].FireAt)
 	}
 	return x.limitWait(in)
@@ -127,7 +126,7 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 				}
 			}
 			a.noteOtherAwaitedSignals(run, name)
-			if admin.IsDelayed(run.Summary) {
+			if runformat.IsDelayed(run.Summary.Status, run.Summary.ActivePath) {
 				a.logf("%s reads no signal yet: %s", a.nameItem(run.Summary.ID), x.explainWait(run))
 			}
 			return checkUnfinished(ctx, x, run)
@@ -188,7 +187,7 @@ func cancelCommand(*flag.FlagSet) commandFunc {
 				switch {
 				case wasNeverAdmitted(run):
 					hasQueued = true
-				case admin.IsDelayed(run.Summary):
+				case runformat.IsDelayed(run.Summary.Status, run.Summary.ActivePath):
 					hasDelayed = true
 				case run.Summary.FinishedAt.IsZero():
 					hasBegun = true

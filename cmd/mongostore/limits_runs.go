@@ -49,12 +49,7 @@ func (e executionRow) beginsWithLimitWait() bool {
 // wasNeverAdmitted reports whether a run still waits for its first slot. Engine.Cancel ends such a run at once.
 func wasNeverAdmitted(in *mongostore.Inspection) bool {
 	var run runformat.State
-	if json.Unmarshal(in.Data, &run) != nil || in.Summary.Status != runformat.Waiting || len(run.Resumes)+len(run.ResumedChildren) > 0 {
-		return false
-	}
-	return slices.ContainsFunc(run.Tickets, func(t runformat.IssuedTicket) bool {
-		return t.Call == "" && t.IsWaiting() && !t.MayHaveBegun && t.CallName() == in.Summary.ActivePath
-	})
+	return json.Unmarshal(in.Data, &run) == nil && run.WasNeverAdmitted(in.Summary.Status, in.Summary.ActivePath)
 }
 
 // noteLimits tells the reader of a queue's counts or stuck work that those leave out the runs that wait for a slot.

@@ -152,10 +152,10 @@ func (d executionDetails) awaitedCalls() string {
 	var selects, others []string
 	signals := map[string][]string{}
 	for _, call := range d.PendingCalls {
-		switch owner := runformat.SelectOfSource(call.Name, isPending); {
+		switch owner, signal := runformat.ParseSelectSource(call.Name, isPending); {
 		case owner != "":
-			signals[owner] = append(signals[owner], call.Name[len(owner+": "):])
-		case strings.HasPrefix(call.Name, runformat.SelectPrefix):
+			signals[owner] = append(signals[owner], "signal "+signal)
+		case runformat.ParseCall(call.Name).Kind == runformat.SelectKind:
 			selects = append(selects, call.Name)
 		case call.Name != runformat.DeadlineCall:
 			others = append(others, call.Name)

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -35,7 +34,7 @@ func retriedCall(run *mongostore.Inspection) runformat.CallState {
 // retry. Resume also checks the run's relatives.
 func EndedWithFailedCall(snapshot []byte) bool {
 	s := runformat.Parse(snapshot)
-	return len(s.FailedSteps) > 0 || s.Status == runformat.Failed && len(s.Failure.Calls) > 0 && s.Failure.Outcome == s.Outcome
+	return len(runformat.FailedCalls(s.Status, s.Outcome, s.FailedSteps, s.Failure)) > 0
 }
 
 // RunThatNeedsEntriesOf returns the ID of the workflow run that would wait forever if the entries of run were
@@ -103,16 +102,12 @@ func (e *Executions) HasCustomCodec() bool {
 // CancelsChildren reports whether an entry of a run is the event with which an engine cancels its children after Terminate.
 func CancelsChildren(entry mongostore.Entry) bool {
 	event, _ := entry.(mongostore.OutboxEntry)
-	return bytes.HasPrefix(event.Event, []byte(`{"cancel_children_of":`))
+	_, ok := runformat.ParseFamilyEvent(event.Event)
+	return ok
 }
 
 // HasChildrenToCancel reports whether a run has a pending or dead entry for which CancelsChildren is true.
 func HasChildrenToCancel(run *mongostore.Inspection) bool {
 	return slices.ContainsFunc(run.Outbox, func(e mongostore.OutboxEntry) bool { return CancelsChildren(e) }) ||
 		slices.ContainsFunc(run.Dead, func(d mongostore.DeadLetter) bool { return CancelsChildren(d.Entry) })
-}
-
-// IsDelayed reports whether a run waits for its flow.StartOptions.At.
-func IsDelayed(run mongostore.Summary) bool {
-	return run.Status == runformat.Waiting && run.ActivePath == runformat.StartCall
 }

@@ -5,6 +5,7 @@ package runformat
 import (
 	"encoding/json"
 	"slices"
+	"strings"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -23,19 +24,6 @@ const (
 
 // FinishedStatuses are the statuses of a run that has ended. Do not modify the slice.
 var FinishedStatuses = []string{Done, Cancelled, Failed}
-
-// IsSuspended reports whether a run with this status waits for a timer, a signal, a child or a slot.
-func IsSuspended(status string) bool { return status == Waiting || status == Retrying }
-
-// BlockedCall is the name of the pending call that stands for a bug. It is also the ActivePath of the blocked run.
-const BlockedCall = "blocked"
-
-// StartCall and DeadlineCall name the pending calls that stand for StartOptions.At and StartOptions.Timeout. StartCall is
-// also the ActivePath of a delayed run.
-const (
-	StartCall    = "start"
-	DeadlineCall = "deadline"
-)
 
 // CheckpointScanID is the _id of the document in a queue's counters collection that records the progress of the
 // scan for orphaned checkpoints.
@@ -156,6 +144,13 @@ type ParentLink struct {
 	Cancelled   bool      `json:"cancelled,omitempty"`   // the parent's cancellation or deadline has reached the child
 }
 
+// Family identifies the attached children of one generation of a run. As an event, it asks an engine to cancel them.
+type Family struct {
+	ParentID   string        `json:"cancel_children_of"`
+	Generation bson.ObjectID `json:"generation"`
+	Queues     []string      `json:"queues"`
+}
+
 // Payload is an encoded value of the user. JSON is kept as a string, so that no value can make the snapshot
 // around it unreadable. The zero payload means that there is no value.
 type Payload struct {
@@ -163,6 +158,9 @@ type Payload struct {
 	Binary []byte `json:"binary,omitzero"`   // the output of a custom Config.Codec; not nil even if empty
 	IsJSON bool   `json:"is_json,omitempty"` // Binary is packed JSON text instead; see flow/packing.go
 }
+
+// Size returns the bytes that count against a limit. It omits the leading white space that codec.MarkIntegers adds.
+func (p Payload) Size() int { return len(strings.TrimLeft(p.JSON, " \t")) + len(p.Binary) }
 
 // Signal is a signal in a run's snapshot.
 type Signal struct {

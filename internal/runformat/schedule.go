@@ -9,9 +9,6 @@ import (
 // SchedulePrefix begins both the ID and the workflow name of a schedule's own run.
 const SchedulePrefix = "schedule "
 
-// PreviousRunPrefix begins the name of the pending call of a schedule that waits for its previous run.
-const PreviousRunPrefix = "previous run "
-
 // IsSchedule reports whether a run with this ID and workflow is that of a schedule.
 func IsSchedule(id, workflow string) bool {
 	return id == workflow && strings.HasPrefix(id, SchedulePrefix)

@@ -1,6 +1,6 @@
 package runformat
 
-import "strings"
+import ()
 
 // LimitsPrefix follows the prefix of a queue in the names of the collections that hold its limits. No queue has such a
 // name, because a queue's name has no underscore.
@@ -16,19 +16,13 @@ type Ticket struct {
 	Priority int    `json:"priority,omitempty"`
 }
 
-// LimitCallPrefix begins the name of the pending call of a run that waits for a slot.
-const LimitCallPrefix = "limit "
-
 // CallName returns the name of the pending call of a run that waits with this ticket.
 func (t Ticket) CallName() string {
 	if t.Key == "" {
-		return LimitCallPrefix + t.Limit
+		return LimitKind.Call(t.Limit)
 	}
-	return LimitCallPrefix + t.Limit + " " + t.Key
+	return LimitKind.Call(t.Limit + " " + t.Key)
 }
-
-// IsLimitCall reports whether a pending call is a wait for a slot.
-func IsLimitCall(name string) bool { return strings.HasPrefix(name, LimitCallPrefix) }
 
 // The states of an IssuedTicket. In any state but TicketWaiting, the ticket has a slot.
 const (

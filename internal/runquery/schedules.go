@@ -83,8 +83,8 @@ func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 		s.chosenRun = runformat.ScheduledRunID(s.Name, chosen)
 	}
 	for name, call := range state.Calls {
-		if previous, waits := strings.CutPrefix(name, runformat.PreviousRunPrefix); waits && call.Pending {
-			s.awaitedRun = previous
+		if parsed := runformat.ParseCall(name); parsed.Kind == runformat.PreviousRunKind && call.Pending {
+			s.awaitedRun = parsed.Name
 		} else if call.Pending && call.Until.After(s.Last) {
 			s.Next = call.Until
 		}

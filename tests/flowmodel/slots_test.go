@@ -156,7 +156,7 @@ func (s *scenario) checkCancelOfQueuedRun(before mongostore.Summary) {
 // checkWaitsForSlots requires that a suspended run waits only for limits that are in use, and that Cancel has ended the
 // waits that it can end. An engine has just drained.
 func (s *scenario) checkWaitsForSlots(id string) {
-	if !strings.Contains(s.runs[id].ActivePath, runformat.LimitCallPrefix) || s.isDelayed(id) {
+	if !strings.Contains(s.runs[id].ActivePath, runformat.LimitKind.Call("")) || s.isDelayed(id) {
 		return
 	}
 	tickets, err := s.storedTickets(id)

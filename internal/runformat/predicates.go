@@ -1,0 +1,78 @@
+package runformat
+
+import (
+	"bytes"
+	"encoding/json"
+	"slices"
+)
+
+// IsFinished reports whether a run with this status has ended.
+func IsFinished(status string) bool { return slices.Contains(FinishedStatuses, status) }
+
+// IsSuspended reports whether a run with this status waits for a timer, a signal, a child or a slot.
+func IsSuspended(status string) bool { return status == Waiting || status == Retrying }
+
+// IsDelayed reports whether a run waits for its StartAt, and no earlier release has woken it.
+func IsDelayed(status, activePath string) bool { return status == Waiting && activePath == StartCall }
+
+// OwnTicket returns the ticket of the run itself, as opposed to those of its steps. ok is false if there is none.
+func (s *State) OwnTicket() (_ IssuedTicket, ok bool) {
+	if i := slices.IndexFunc(s.Tickets, func(t IssuedTicket) bool { return t.Call == "" }); i >= 0 {
+		return s.Tickets[i], true
+	}
+	return IssuedTicket{}, false
+}
+
+// IsQueued reports whether the run waits for a slot of its own, and no earlier release has executed it meanwhile.
+func (s *State) IsQueued(status, activePath string) bool {
+	own, ok := s.OwnTicket()
+	return ok && own.IsWaiting() && status == Waiting && activePath == own.CallName()
+}
+
+// IsQueuedInDoubt reports whether the run is queued although an attempt may lack a stored outcome.
+func (s *State) IsQueuedInDoubt() bool {
+	own, _ := s.OwnTicket()
+	return own.MayHaveBegun && own.IsWaiting()
+}
+
+// WasNeverAdmitted reports whether the run is queued, and its function has never been called. Cancel ends such a run at once.
+func (s *State) WasNeverAdmitted(status, activePath string) bool {
+	return s.IsQueued(status, activePath) && !s.IsQueuedInDoubt() && !s.WasResumed()
+}
+
+// WasResumed reports whether Resume has reopened the run in this generation.
+func (s *GenerationState) WasResumed() bool { return len(s.Resumes) > 0 || len(s.ResumedChildren) > 0 }
+
+// RetriedCall returns the state of the call that a Failing names. The run is retrying that call if the result has Attempts.
+func (s *GenerationState) RetriedCall(name string) CallState {
+	if name == BlockedCall {
+		return s.Blocked
+	}
+	if call := s.Calls[name]; !call.Cancelled {
+		return call
+	}
+	return CallState{}
+}
+
+// FailedCalls returns the calls that Resume would retry. The arguments are the fields of the run.
+func FailedCalls(status, outcome string, failedSteps []string, failure Failure) (calls []FailedCall) {
+	if status != Failed {
+		return nil
+	}
+	if len(failedSteps) == 0 && failure.Outcome == outcome {
+		return failure.Calls
+	}
+	for _, name := range failedSteps {
+		calls = append(calls, FailedCall{Step: name})
+	}
+	return calls
+}
+
+// ParseFamilyEvent decodes an event of a run, if it is the one that cancels the run's children.
+func ParseFamilyEvent(event []byte) (f Family, ok bool) {
+	if !bytes.HasPrefix(event, []byte("{")) {
+		return f, false
+	}
+	err := json.Unmarshal(event, &f)
+	return f, err == nil && f.ParentID != ""
+}
