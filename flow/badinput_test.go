@@ -194,22 +194,24 @@ func TestInvalidArgumentInWorkflowBlocksRun(t *testing.T) {
 		foreign := flow.Register[int, int](f.engineOn(f.client, mongostore.Config{Prefix: "other_"}, flow.Options{}), "child", nil)
 		nothing, each := failTimes(0), func(*flow.Context, int, int) error { return nil }
 		bugs := map[string]blockingBug{
-			"Do, empty name":      {"invalid name:", func(c *flow.Context) { _ = flow.Do(c, "", nothing) }},
-			"Do, long name":       {"invalid name:", func(c *flow.Context) { _ = flow.Do(c, invalidNames[3], nothing) }},
-			"Do, nil":             {"invalid fn:", func(c *flow.Context) { _ = flow.Do(c, "x", nil) }},
-			"Do, two options":     {"invalid opts:", func(c *flow.Context) { _ = flow.Do(c, "x", nothing, flow.StepOptions{}, flow.StepOptions{}) }},
-			"Step, nil":           {"invalid fn:", func(c *flow.Context) { _, _ = flow.Step[int](c, "x", nil) }},
-			"Transaction, nil":    {"invalid fn:", func(c *flow.Context) { _, _ = flow.Transaction[int](c, "x", nil) }},
-			"WaitForSignal, NUL":  {"invalid name:", func(c *flow.Context) { _, _ = flow.WaitForSignal[int](c, "\x00", 0) }},
-			"Sleep, not UTF-8":    {"invalid name:", func(c *flow.Context) { _ = flow.Sleep(c, "\xff", 0) }},
-			"SleepUntil, too far": {"invalid t:", func(c *flow.Context) { _ = flow.SleepUntil(c, "x", time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC)) }},
-			"Parallel, nil":       {"invalid branches[0]:", func(c *flow.Context) { _ = flow.Parallel(c, nil) }},
-			"ForEach, limit":      {"invalid limit:", func(c *flow.Context) { _ = flow.ForEach(c, []int{1}, 0, each) }},
-			"ForEach, nil":        {"invalid fn:", func(c *flow.Context) { _ = flow.ForEach(c, []int{1}, 1, nil) }},
-			"RunChild, id":        {"invalid id:", func(c *flow.Context) { _, _ = flow.RunChild(c, child, "", 0) }},
-			"RunChild, input":     {"invalid in:", func(c *flow.Context) { _, _ = flow.RunChild(c, child, "x", math.NaN()) }},
-			"RunChild, nil":       {"invalid w:", func(c *flow.Context) { _, _ = flow.RunChild[int, int](c, nil, "x", 0) }},
-			"RunChild, store":     {"invalid w:", func(c *flow.Context) { _, _ = flow.RunChild(c, foreign, "x", 0) }},
+			"Do, empty name":     {"invalid name:", func(c *flow.Context) { _ = flow.Do(c, "", nothing) }},
+			"Do, long name":      {"invalid name:", func(c *flow.Context) { _ = flow.Do(c, invalidNames[3], nothing) }},
+			"Do, nil":            {"invalid fn:", func(c *flow.Context) { _ = flow.Do(c, "x", nil) }},
+			"Do, two options":    {"invalid opts:", func(c *flow.Context) { _ = flow.Do(c, "x", nothing, flow.StepOptions{}, flow.StepOptions{}) }},
+			"Step, nil":          {"invalid fn:", func(c *flow.Context) { _, _ = flow.Step[int](c, "x", nil) }},
+			"Transaction, nil":   {"invalid fn:", func(c *flow.Context) { _, _ = flow.Transaction[int](c, "x", nil) }},
+			"WaitForSignal, NUL": {"invalid name:", func(c *flow.Context) { _, _ = flow.WaitForSignal[int](c, "\x00", 0) }},
+			"Sleep, not UTF-8":   {"invalid name:", func(c *flow.Context) { _ = flow.Sleep(c, "\xff", 0) }},
+			"SleepUntil, too far": {"invalid t:", func(c *flow.Context) {
+				_ = flow.SleepUntil(c, "x", time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC))
+			}},
+			"Parallel, nil":   {"invalid branches[0]:", func(c *flow.Context) { _ = flow.Parallel(c, nil) }},
+			"ForEach, limit":  {"invalid limit:", func(c *flow.Context) { _ = flow.ForEach(c, []int{1}, 0, each) }},
+			"ForEach, nil":    {"invalid fn:", func(c *flow.Context) { _ = flow.ForEach(c, []int{1}, 1, nil) }},
+			"RunChild, id":    {"invalid id:", func(c *flow.Context) { _, _ = flow.RunChild(c, child, "", 0) }},
+			"RunChild, input": {"invalid in:", func(c *flow.Context) { _, _ = flow.RunChild(c, child, "x", math.NaN()) }},
+			"RunChild, nil":   {"invalid w:", func(c *flow.Context) { _, _ = flow.RunChild[int, int](c, nil, "x", 0) }},
+			"RunChild, store": {"invalid w:", func(c *flow.Context) { _, _ = flow.RunChild(c, foreign, "x", 0) }},
 		}
 		e := requireEachBugBlocks(f, bugs)
 

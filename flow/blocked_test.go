@@ -148,7 +148,9 @@ func TestBackoffOfBlockedRunDoublesUpToMinuteAndRestartsAfterFix(t *testing.T) {
 		began := f.clock.Now()
 		for i, seconds := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
 			f.drain(e)
-			want := flow.Pending{Name: "blocked", Error: "panic: nil map", Attempts: i + 1, Since: began, Until: f.clock.Advance(seconds * time.Second)}
+			want := flow.Pending{
+				Name: "blocked", Error: "panic: nil map", Attempts: i + 1, Since: began, Until: f.clock.Advance(seconds * time.Second),
+			}
 			require.Equal(t, want, requireBlockedBy(f, e, "run", "nil map"))
 		}
 

@@ -199,7 +199,8 @@ func TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun(t *testing.T) {
 			require.NoError(t, e.Cancel(t.Context(), id))
 			f.drain(e)
 
-			require.Equal(t, []string{"step reserve: result", "step charge: result", "step ship: cancelled", "step refund: result"}, f.checkpoints(e, id), id)
+			require.Equal(t, []string{"step reserve: result", "step charge: result", "step ship: cancelled", "step refund: result"},
+				f.checkpoints(e, id), id)
 			require.Equal(t, []string{"reserve", "charge", "charge", "refund"}, steps.all(), id)
 		}
 	})

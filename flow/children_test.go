@@ -256,9 +256,12 @@ func TestInvalidChildBlocksItsParent(t *testing.T) {
 			id, field string
 			in        any
 		}{
-			"no ID": {child, "", "id", 1}, "no workflow": {nil, "c", "w", 1}, "other store": {foreign, "c", "w", 1}, "bad input": {child, "c", "in", make(chan int)},
+			"no ID": {child, "", "id", 1}, "no workflow": {nil, "c", "w", 1},
+			"other store": {foreign, "c", "w", 1}, "bad input": {child, "c", "in", make(chan int)},
 		} {
-			start(f, flow.Register(e, name, func(c *flow.Context, _ int) (int, error) { return flow.RunChild(c, test.child, test.id, test.in) }), name, 0)
+			start(f, flow.Register(e, name, func(c *flow.Context, _ int) (int, error) {
+				return flow.RunChild(c, test.child, test.id, test.in)
+			}), name, 0)
 			f.drain(e)
 
 			f.requireStatus(e, name, "RETRYING")
@@ -299,7 +302,9 @@ func TestParentRecordsTheStartOfAChildThatNotifiedFirst(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		parents, children := f.engine(flow.Options{}), f.engine(flow.Options{Queue: "children"})
 		child := flow.Register(children, "child", func(_ *flow.Context, n int) (int, error) { return 2 * n, nil })
-		run := start(f, flow.Register(parents, "parent", func(c *flow.Context, n int) (int, error) { return flow.RunChild(c, child, "c", n) }), "p", 21)
+		run := start(f, flow.Register(parents, "parent", func(c *flow.Context, n int) (int, error) {
+			return flow.RunChild(c, child, "c", n)
+		}), "p", 21)
 		f.drain(parents)
 		_, err := f.client.Database(f.db).Collection("flow_checkpoints").DeleteMany(t.Context(), bson.M{}) // as after a crash before the insert
 		require.NoError(t, err)

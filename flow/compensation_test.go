@@ -177,7 +177,7 @@ func TestDeferredCompensationDoesNotRunAfterGoexit(t *testing.T) {
 func TestCancelledBranchCompensatesWhileASiblingRetries(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var log effectLog
-		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return 50 * time.Millisecond }}})
+		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: constantBackoff(50 * time.Millisecond)}})
 		e.SetTimeSlice(time.Hour)
 		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			return 0, flow.Parallel(c, func(c *flow.Context) error {

@@ -89,7 +89,8 @@ func TestActivationSeesChangesSinceThePreviousOneUnderItsLease(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		sender := f.engine(flow.Options{})
 		afterCommit := sync.OnceFunc(func() { assert.NoError(t, sender.Signal(f.ctx(), "r", "s", "in time", "")) })
-		e := f.engineOn(clientWithCommandHook(f, "delete flow_checkpoints", afterCommit), mongostore.Config{Clock: f.clock}, flow.Options{Workers: 1})
+		e := f.engineOn(clientWithCommandHook(f, "delete flow_checkpoints", afterCommit),
+			mongostore.Config{Clock: f.clock}, flow.Options{Workers: 1})
 		run := start(f, flow.Register(e, "w", func(c *flow.Context, isFirst bool) (string, error) {
 			if isFirst {
 				return "", errors.Join(new(stepJournal).do(c, "work"), flow.ContinueAsNew(false))

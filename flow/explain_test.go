@@ -38,7 +38,9 @@ func TestCheckpointQueryCostIsProportionalToResult(t *testing.T) {
 			require.NoError(t, e.Shard(t.Context()))
 		}
 		w := registerProcedure(e, "w", func(c *flow.Context) error {
-			return flow.ForEach(c, make([]int, explainedSteps), 1, func(c *flow.Context, i, _ int) error { return new(stepJournal).do(c, fmt.Sprint(i)) })
+			return flow.ForEach(c, make([]int, explainedSteps), 1, func(c *flow.Context, i, _ int) error {
+				return new(stepJournal).do(c, fmt.Sprint(i))
+			})
 		})
 		for i := range explainedRuns {
 			start(f, w, fmt.Sprint(i), 0)
@@ -95,7 +97,9 @@ func (q checkpointQueries) explainBatchedRead() {
 			})
 		}
 		readers.Wait()
-		batches = slices.DeleteFunc(commandsTo(q.rec, "find flow_checkpoints"), func(find bson.Raw) bool { return find.Lookup("filter", "$or").Type == 0 })
+		batches = slices.DeleteFunc(commandsTo(q.rec, "find flow_checkpoints"), func(find bson.Raw) bool {
+			return find.Lookup("filter", "$or").Type == 0
+		})
 		return len(batches) > 0
 	})
 	for _, find := range batches {
@@ -195,7 +199,9 @@ func (q checkpointQueries) explainPurge() {
 
 func (q checkpointQueries) requireGenerationReads(want int) {
 	q.t.Helper()
-	reads := slices.DeleteFunc(commandsTo(q.rec, "find flow_executions"), func(find bson.Raw) bool { return find.Lookup("projection", "member").Type == 0 })
+	reads := slices.DeleteFunc(commandsTo(q.rec, "find flow_executions"), func(find bson.Raw) bool {
+		return find.Lookup("projection", "member").Type == 0
+	})
 	require.Len(q.t, reads, want)
 	for _, find := range reads {
 		ids, err := find.Lookup("filter", "_id", "$in").Array().Values()

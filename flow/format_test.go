@@ -33,7 +33,8 @@ func (f *fixture) insertStoredRuns() {
 	const now = 1704067200.0
 	db := f.client.Database(f.db)
 	_, err := db.Collection("flow_executions").InsertMany(f.ctx(), []bson.M{
-		{"_id": "order-1", "definition_id": "order", "version": 3, "data": storedParent, "timers": bson.M{"wake": now + 3600}, "due_at": now + 3600},
+		{"_id": "order-1", "definition_id": "order", "version": 3, "data": storedParent,
+			"timers": bson.M{"wake": now + 3600}, "due_at": now + 3600},
 		{"_id": "pack-1", "definition_id": "pack", "version": 2, "data": storedChild, "due_at": now,
 			"outbox": bson.A{bson.M{"seq": 1, "target_id": "order-1", "event": `"notify"`}}},
 	})
@@ -75,7 +76,9 @@ func TestStoredRunsContinue(t *testing.T) {
 		f.clock.RunUntilIdle(t, e)
 
 		require.Equal(t, []any{21.0, "receipt", "first", "61cad85b8c81fc993893f7528f141a44", 42.0, "second"}, result(f, order.Handle("order-1")))
-		require.Equal(t, []flow.StepInfo{{RunID: "order-1", Workflow: "order", Step: "ship", Attempt: 5, Carried: map[string]string{"trace": "t1"}}}, attempts)
+		require.Equal(t, []flow.StepInfo{
+			{RunID: "order-1", Workflow: "order", Step: "ship", Attempt: 5, Carried: map[string]string{"trace": "t1"}},
+		}, attempts)
 		page, err := e.Store().List(t.Context(), mongostore.ListOptions{Labels: map[string]string{"shop": "eu"}})
 		require.NoError(t, err)
 		require.Len(t, page.Items, 1)

@@ -100,8 +100,9 @@ func TestOpTimeoutAppliesToEachCommandThatReadsAHistory(t *testing.T) {
 		const steps = 7
 		var latest atomic.Pointer[time.Time]
 		var getMores, reusedDeadlines atomic.Int32
-		client := f.server.Client(t, options.Client().SetMonitor(&event.CommandMonitor{Started: func(ctx context.Context, e *event.CommandStartedEvent) {
-			if collection, _ := e.Command.Lookup("collection").StringValueOK(); collection != "flow_checkpoints" && commandTarget(e.Command) != "find flow_checkpoints" {
+		monitor := &event.CommandMonitor{Started: func(ctx context.Context, e *event.CommandStartedEvent) {
+			collection, _ := e.Command.Lookup("collection").StringValueOK()
+			if collection != "flow_checkpoints" && commandTarget(e.Command) != "find flow_checkpoints" {
 				return
 			}
 			deadline, _ := ctx.Deadline()
@@ -110,7 +111,8 @@ func TestOpTimeoutAppliesToEachCommandThatReadsAHistory(t *testing.T) {
 					reusedDeadlines.Add(1)
 				}
 			}
-		}}))
+		}}
+		client := f.server.Client(t, options.Client().SetMonitor(monitor))
 		large := func(c *flow.Context) error {
 			for i := range steps {
 				if _, err := flow.Step(c, fmt.Sprint(i), func(context.Context) (string, error) { return strings.Repeat("x", 5<<20), nil }); err != nil {

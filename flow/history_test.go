@@ -29,7 +29,9 @@ func TestNoResultDependsOnTheCacheOfCheckpoints(t *testing.T) {
 	}{
 		"late insert by a former lease holder": {func(f *fixture, id bson.D) error {
 			id[2].Value = "step second"
-			_, err := f.client.Database(f.db).Collection("flow_checkpoints").InsertOne(f.ctx(), bson.M{"_id": id, "kind": "result", "data": `"late"`, "seq": 1, "at": f.clock.Now()})
+			_, err := f.client.Database(f.db).Collection("flow_checkpoints").InsertOne(f.ctx(), bson.M{
+				"_id": id, "kind": "result", "data": `"late"`, "seq": 1, "at": f.clock.Now(),
+			})
 			return err
 		}, "first1 late"},
 		"restored backup": {func(f *fixture, _ bson.D) error {

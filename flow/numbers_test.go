@@ -72,7 +72,8 @@ func TestTypedAndRawIntegersAreKeptWhenReceivedAsAny(t *testing.T) {
 		f.drain(e)
 
 		require.Equal(t, []string{
-			"int64 1234567890123456800", "int64 1234567890123456800", "map[string]interface {} map[ID:1234567890123456800]", "float64 1.2345678901234568e+18",
+			"int64 1234567890123456800", "int64 1234567890123456800", "map[string]interface {} map[ID:1234567890123456800]",
+			"float64 1.2345678901234568e+18",
 		}, result(f, run))
 	})
 }

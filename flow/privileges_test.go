@@ -29,7 +29,9 @@ func TestEngineWorksWithApplicationRole(t *testing.T) {
 	root := createUser(node.Client(), "root")
 	var privileges bson.A
 	for _, name := range []string{"flow_executions", "flow_checkpoints", "flow_counters", "flow_bell"} {
-		privileges = append(privileges, bson.M{"resource": bson.M{"db": "shop", "collection": name}, "actions": bson.A{"find", "insert", "update", "remove"}})
+		privileges = append(privileges, bson.M{
+			"resource": bson.M{"db": "shop", "collection": name}, "actions": bson.A{"find", "insert", "update", "remove"},
+		})
 	}
 	role := bson.D{{Key: "createRole", Value: "app"}, {Key: "privileges", Value: privileges}, {Key: "roles", Value: bson.A{}}}
 	require.NoError(t, root.Database("admin").RunCommand(t.Context(), role).Err())

@@ -137,7 +137,9 @@ func TestResultsOfAnotherEngineArePolledInBatches(t *testing.T) {
 		}
 
 		pollUntil(f, "two polls share a read", func() bool {
-			return slices.ContainsFunc(commandsTo(rec, "find flow_executions"), func(find bson.Raw) bool { return strings.Contains(find.String(), "$in") })
+			return slices.ContainsFunc(commandsTo(rec, "find flow_executions"), func(find bson.Raw) bool {
+				return strings.Contains(find.String(), "$in")
+			})
 		})
 		f.drain(worker)
 		waiters.Wait()

@@ -97,7 +97,9 @@ func startFailingFamily(f *fixture) *family {
 			return n + 1, nil
 		})
 	})
-	middle := flow.Register(m.children, "middle", func(c *flow.Context, n int) (int, error) { return flow.RunChild(c, m.leaf, c.RunID()+"/0", n) })
+	middle := flow.Register(m.children, "middle", func(c *flow.Context, n int) (int, error) {
+		return flow.RunChild(c, m.leaf, c.RunID()+"/0", n)
+	})
 	m.root = start(f, flow.Register(m.parents, "root", func(c *flow.Context, _ int) (int, error) {
 		var results [3]int
 		err := flow.ForEach(c, results[:], 3, func(c *flow.Context, i, _ int) (err error) {
@@ -156,7 +158,10 @@ func TestResumeRefusesAChildWhoseParentHasHandledItsFailure(t *testing.T) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
 		child := registerProcedure(e, "child", func(c *flow.Context) error { return declineStep(c, "ship") })
-		start(f, registerProcedure(e, "parent", steps.order(func(c *flow.Context) error { _, err := flow.RunChild(c, child, "c", 0); return err })), "r", 0)
+		start(f, registerProcedure(e, "parent", steps.order(func(c *flow.Context) error {
+			_, err := flow.RunChild(c, child, "c", 0)
+			return err
+		})), "r", 0)
 		f.drain(e)
 
 		require.Equal(t, []string{"charge", "refund"}, steps.all())

@@ -130,7 +130,8 @@ func TestResumeRetriesFailedStepWithSameKeyAndNewAttempts(t *testing.T) {
 		require.Equal(t, stepLog{"reserve", "ship"}, executed)
 		require.Equal(t, []int{5}, slices.Collect(maps.Values(keys)))
 		require.Equal(t, []string{
-			"step reserve: result", "step charge: error", "retry 1 charge: error", "retry 2 charge: result", "step ship: result", "sleep replay: result",
+			"step reserve: result", "step charge: error", "retry 1 charge: error", "retry 2 charge: result",
+			"step ship: result", "sleep replay: result",
 		}, f.checkpoints(e, "run"))
 	})
 }

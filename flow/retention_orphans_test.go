@@ -70,8 +70,9 @@ func TestNoDamagedSnapshotLosesCheckpointsOrStopsTheCleanup(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		snapshots := map[string]any{
 			"number": 7, "binary": []byte("{}"), "null": nil, "no generation": "{}", "wrong type": `{"generation":7}`, "not UTF-8": "{\xff",
-			"split character": `{"generation":"` + strings.Repeat("é", 11) + `€"}`, "bad first byte": `{"generation":"` + strings.Repeat("\x80", 24) + `"}`,
-			"truncated": `{"generation":"` + bson.NewObjectID().Hex() + `"`,
+			"split character": `{"generation":"` + strings.Repeat("é", 11) + `€"}`,
+			"bad first byte":  `{"generation":"` + strings.Repeat("\x80", 24) + `"}`,
+			"truncated":       `{"generation":"` + bson.NewObjectID().Hex() + `"`,
 		}
 		e := f.engine(flow.Options{Retention: time.Hour})
 		w := registerStepThenSleep(e, new(stepJournal))

@@ -164,7 +164,9 @@ func insertOrphanedCheckpoints(f *fixture, id string, began time.Time, count int
 	f.t.Helper()
 	generation, docs := bson.NewObjectIDFromTimestamp(began), make([]bson.M, count)
 	for i := range docs {
-		docs[i] = bson.M{"_id": bson.D{{Key: "gen", Value: generation}, {Key: "run", Value: id}, {Key: "name", Value: fmt.Sprint("step ", i)}}, "kind": "result"}
+		docs[i] = bson.M{
+			"_id": bson.D{{Key: "gen", Value: generation}, {Key: "run", Value: id}, {Key: "name", Value: fmt.Sprint("step ", i)}}, "kind": "result",
+		}
 	}
 	_, err := f.client.Database(f.db).Collection("flow_checkpoints").InsertMany(f.ctx(), docs)
 	require.NoError(f.t, err)

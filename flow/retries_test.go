@@ -78,7 +78,9 @@ func TestAttemptsAreCountedAcrossEngines(t *testing.T) {
 
 		d := f.describe(e, "run")
 		require.Equal(t, []string{"RETRYING", "step call", "failure 2"}, []string{d.Summary.Status, d.Summary.ActivePath, d.Summary.Outcome})
-		require.Equal(t, []flow.Pending{{Name: "step call", Error: "failure 2", Attempts: 2, Since: began, Until: began.Add(3 * time.Hour)}}, d.Pending)
+		require.Equal(t, []flow.Pending{
+			{Name: "step call", Error: "failure 2", Attempts: 2, Since: began, Until: began.Add(3 * time.Hour)},
+		}, d.Pending)
 
 		f.clock.RunUntilIdle(t, deployFunc(f, fn))
 		require.Equal(t, `flow: step "call" failed: failure 3`, requireRunFailed(f, e, run))

@@ -94,7 +94,8 @@ func testScheduleAndRetentionWithRole(t *testing.T, f *fixture) {
 	job := flow.Register(e, "job", func(c *flow.Context, _ int) (int, error) {
 		return 0, flow.Do(c, "work", func(context.Context) error { ids = append(ids, c.RunID()); return nil })
 	})
-	job.Schedule("daily", func(after time.Time) time.Time { return after.Truncate(24 * time.Hour).Add(24 * time.Hour) }, func(time.Time) int { return 0 })
+	job.Schedule("daily", func(after time.Time) time.Time { return after.Truncate(24 * time.Hour).Add(24 * time.Hour) },
+		func(time.Time) int { return 0 })
 	f.clock.RunFor(t, 49*time.Hour, e)
 	require.GreaterOrEqual(t, len(ids), 2)
 	_, err := e.Describe(f.ctx(), ids[0])

@@ -132,7 +132,9 @@ func TestShutdownKeepsAnOutcomeThatAStepHasReturned(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
 				stopping, shutDown := context.WithCancel(f.ctx())
 				defer shutDown()
-				old := f.engine(flow.Options{StopTimeout: map[bool]time.Duration{true: time.Millisecond, false: mongotest.Timeout}[test.outlastsStopTimeout]})
+				old := f.engine(flow.Options{
+					StopTimeout: map[bool]time.Duration{true: time.Millisecond, false: mongotest.Timeout}[test.outlastsStopTimeout],
+				})
 				old.WaitForSlowWrites()
 				start(f, registerFunc(old, func(c *flow.Context) (any, error) {
 					return flow.Step(c, "charge", func(ctx context.Context) (any, error) {
@@ -160,7 +162,9 @@ func TestShutdownKeepsTheDeadlinesAndAttemptsOfOtherBranches(t *testing.T) {
 		stopping, shutDown := context.WithCancel(f.ctx())
 		defer shutDown()
 		failed := make(chan struct{})
-		e := f.engine(flow.Options{StopTimeout: time.Millisecond, Step: flow.StepOptions{Backoff: func(int) time.Duration { close(failed); return time.Hour }}})
+		e := f.engine(flow.Options{
+			StopTimeout: time.Millisecond, Step: flow.StepOptions{Backoff: func(int) time.Duration { close(failed); return time.Hour }},
+		})
 		e.WaitForSlowWrites()
 		start(f, registerProcedure(e, "w", inParallel(
 			func(c *flow.Context) error { return flow.Do(c, "flaky", failTimes(1)) },

@@ -38,7 +38,9 @@ func addUnreadSignals(f *fixture, e *flow.Engine, id string, count, payloadBytes
 	patchSnapshot(f, e, id, func(fields map[string]any) {
 		signals := make([]any, count)
 		for i := range signals {
-			signals[i] = map[string]any{"number": i + 1, "name": longestSignalName, "payload": map[string]any{"json": string(quotedJSON(payloadBytes))}}
+			signals[i] = map[string]any{
+				"number": i + 1, "name": longestSignalName, "payload": map[string]any{"json": string(quotedJSON(payloadBytes))},
+			}
 		}
 		fields["signals"], fields["last_signal"] = signals, count
 	})
@@ -105,7 +107,8 @@ func TestRunWithLargestInputTakesAllSignalsAndCanBeStopped(t *testing.T) {
 		for i := range keys {
 			keys[i] = fmt.Sprintf("%01024d", i)
 		}
-		_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "run", map[string]any{"$set": map[string]any{"processed": keys}})
+		_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "run",
+			map[string]any{"$set": map[string]any{"processed": keys}})
 		require.NoError(t, err)
 
 		require.NoError(t, inUserTransaction(f, func(ctx context.Context) error {

@@ -147,7 +147,8 @@ func TestNoStepRepeatsIfARunIsDeletedBeforeItsCheckpointsAreRead(t *testing.T) {
 				assert.NoError(t, errors.Join(operator.Terminate(f.ctx(), "r", ""), operator.Delete(f.ctx(), "r")))
 			}
 		})
-		account, e := txAccount{f, client.Database(f.db).Collection("accounts")}, f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{})
+		account := txAccount{f, client.Database(f.db).Collection("accounts")}
+		e := f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{})
 		newTxAccount(f)
 		start(f, registerProcedure(e, "order", func(c *flow.Context) error {
 			_, err := flow.Transaction(c, "charge", func(ctx context.Context) (int, error) { return 0, account.add(ctx, 1) })

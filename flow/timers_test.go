@@ -100,7 +100,8 @@ func TestDeadlineIsFixedWhenCallIsFirstReached(t *testing.T) {
 			ended[cp.Name] = cp.At.Sub(began)
 		}
 		require.Equal(t, map[string]time.Duration{
-			"sleep first": time.Hour, "sleep replay": 61 * time.Minute, "sleep for": 2 * time.Hour, "sleep until": 3 * time.Hour, "signal x#1": 4 * time.Hour,
+			"sleep first": time.Hour, "sleep replay": 61 * time.Minute,
+			"sleep for": 2 * time.Hour, "sleep until": 3 * time.Hour, "signal x#1": 4 * time.Hour,
 		}, ended)
 	})
 }
@@ -233,7 +234,9 @@ func TestOldLeaseHolderBeforeDeadlineSeesTimeoutOfNewHolder(t *testing.T) {
 
 func TestRelayOfUserAndEngineOnOneStoreSeeOnlyTheirOwnTimers(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		store, err := mongostore.New(f.client, mongostore.Config{Database: f.db, Clock: f.clock, RelayKinds: mongostore.KindOutbox | mongostore.KindTimer})
+		store, err := mongostore.New(f.client, mongostore.Config{
+			Database: f.db, Clock: f.clock, RelayKinds: mongostore.KindOutbox | mongostore.KindTimer,
+		})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
 		var delivered []string

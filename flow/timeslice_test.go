@@ -43,7 +43,9 @@ func TestLongSeriesOfStepsStoresItsLabelsOnTheWay(t *testing.T) {
 
 func TestBranchesThatOnlyRetryGiveUpTheirWorker(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Workers: 1, Step: flow.StepOptions{Backoff: func(int) time.Duration { return 20 * time.Millisecond }}})
+		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{
+			Workers: 1, Step: flow.StepOptions{Backoff: func(int) time.Duration { return 20 * time.Millisecond }},
+		})
 		e.SetTimeSlice(100 * time.Millisecond)
 		w := flow.Register(e, "fan out", func(c *flow.Context, _ int) (int, error) {
 			return 0, flow.ForEach(c, make([]int, 3), 3, func(c *flow.Context, i, _ int) error {
@@ -90,7 +92,7 @@ func TestCancelEndsTheRetriesOfAStepWhoseAttemptsOutlastTheTimeSlice(t *testing.
 func TestBranchKeepsRetryingWhileASiblingThatOnceFailedWorks(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		const slice = 300 * time.Millisecond
-		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return 10 * time.Millisecond }}})
+		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: constantBackoff(10 * time.Millisecond)}})
 		e.SetTimeSlice(slice)
 		var copies, pings atomic.Int32
 		copying, pinged := make(chan struct{}), make(chan struct{})

@@ -69,7 +69,9 @@ func TestTransactionKeepsOnlyWritesAndEventsOfSuccessfulAttempt(t *testing.T) {
 		e, run := startFunc(f, func(c *flow.Context) (string, error) {
 			id, err := flow.Transaction(c, "book", func(ctx context.Context) (string, error) {
 				calls++
-				msg := outbox.Message{ID: fmt.Sprint("attempt ", calls), Type: "booked", Key: flow.IdempotencyKey(ctx), Payload: 1, Handlers: []string{"mail"}}
+				msg := outbox.Message{
+					ID: fmt.Sprint("attempt ", calls), Type: "booked", Key: flow.IdempotencyKey(ctx), Payload: 1, Handlers: []string{"mail"},
+				}
 				if err := errors.Join(account.add(ctx, 10), events.Append(ctx, msg)); err != nil || calls == 1 {
 					return "", errors.Join(err, errors.New("try again"))
 				}
@@ -254,7 +256,8 @@ func TestStartAndSignalAbortAndCommitWithTransaction(t *testing.T) {
 				if _, err := w.Start(ctx, "new", 0); err != nil {
 					return err
 				}
-				return errors.Join(e.Signal(ctx, "new", "item", item, "key"), e.Signal(ctx, "waiting", "item", item, "key"), account.add(ctx, 1), outcome)
+				return errors.Join(e.Signal(ctx, "new", "item", item, "key"), e.Signal(ctx, "waiting", "item", item, "key"),
+					account.add(ctx, 1), outcome)
 			})
 		}
 
