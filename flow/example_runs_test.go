@@ -3,10 +3,12 @@ package flow_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/flow/cron"
 )
 
 // A service calls Run in the background, and cancels its ctx to shut down.
@@ -127,4 +129,44 @@ func ExampleContinueAsNew() {
 	// copying page 2
 	// copying page 3
 	// 3 <nil>
+}
+
+func ExampleEngine_Queue() {
+	_, db, done := exampleEngineWithDatabase()
+	defer done()
+	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Logger: slog.Default()})
+	exampleCheck(err)
+
+	e, err := flow.New(store, flow.Options{Queue: "billing"})
+	exampleCheck(err)
+	fmt.Println(e.Queue())
+	// Output: billing
+}
+
+// After an outage, each missed day is billed, one at a time and in order.
+func ExampleWorkflow_ScheduleWith() {
+	ctx := context.Background()
+	e, clock, done := exampleEngineWithClock() // a fake Config.Clock, so that the example does not wait
+	defer done()
+
+	billing := flow.Register(e, "billing", func(c *flow.Context, day string) (string, error) {
+		return "billed", flow.Do(c, "bill", func(context.Context) error {
+			fmt.Println("billing on", day)
+			return nil
+		})
+	})
+	weekdays, err := cron.Parse("0 6 * * MON-FRI", time.UTC)
+	exampleCheck(err)
+	day := func(at time.Time) string { return at.Weekday().String() }
+	billing.ScheduleWith("billing", weekdays, day, flow.ScheduleOptions{SkipOverlap: true, CatchUp: 7 * 24 * time.Hour})
+
+	for _, d := range []time.Duration{0, 72 * time.Hour, time.Second, time.Second} { // the clock starts on a Monday
+		clock.Advance(d)
+		_, err := e.Drain(ctx) // a service calls e.Run instead
+		exampleCheck(err)
+	}
+	// Output:
+	// billing on Monday
+	// billing on Tuesday
+	// billing on Wednesday
 }

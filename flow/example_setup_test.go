@@ -12,6 +12,8 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
+func TestMain(m *testing.M) { mongotest.Main(m) }
+
 // exampleEngine returns an Engine with the default settings on an empty database.
 func exampleEngine() (e *flow.Engine, done func()) {
 	tb, done := mongotest.NewExampleTB()
@@ -32,7 +34,7 @@ func exampleEngineWithDatabase() (e *flow.Engine, db *mongo.Database, done func(
 	return newExampleEngine(tb, db, nil), db, done
 }
 
-// exampleDatabase reuses the databases of the tests, because creating the indexes takes longer than an example.
+// exampleDatabase reuses the database of earlier examples, because creating the indexes takes longer than an example.
 func exampleDatabase(tb testing.TB) *mongo.Database {
 	client, name := mongotest.ReplicaSet(tb).IndexedDatabase(tb, "flow", func(client *mongo.Client, name string) {
 		exampleCheck(newExampleEngine(tb, client.Database(name), nil).Setup(tb.Context()))

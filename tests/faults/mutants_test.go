@@ -26,7 +26,7 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"claim does not check which leases it won", "tests/faults", "TestLeaseInvariants"},
 	{"a commit that takes the lease counts as a started attempt", "tests/store", handoverTests + "CrashBeforeTheHandlerCostsNoAttempt"},
 	{"a commit takes the lease ahead of older events", "tests/store", handoverTests + "OlderEventIsNotOvertaken"},
-	{"flow: the last commit ends the lease of a paused run", "flow", "TestLastCommitKeepsAPause"},
+	{"flow: the last commit ends the lease of a paused run", "tests/flow", "TestLastCommitKeepsAPause"},
 	{"claim returns entries from a stale read", "tests/store", "TestContract/Standalone/Claims/NeverReturnsEntriesFromStaleRead"},
 	{"concurrent commits share sequence numbers", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
 	{"reserved sequence numbers ignore other writers", ".", "TestSeqReserveIsUsedWithoutContention"},
@@ -37,29 +37,32 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"outbox: waiting delivery is not marked for repair", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
 	{"outbox: claim does not recheck the key", "outbox", propertyTest},
 	{"outbox: completion does not promote the next delivery", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},
-	{"flow: a checkpoint that does not decode is returned as an error", "flow", "TestCheckpointThatNoLongerDecodesBlocksUntilRollback"},
-	{"flow: a suspension is returned as an error", "flow", "TestSuspensionIsNotAnErrorAndRunsDeferredFunctions"},
-	{"flow: a database error is returned to the function", "flow", "TestDatabaseErrorIsNeverReturnedByCall"},
-	{"flow: Transaction inserts its checkpoint outside the transaction", "flow", "TestTransactionIsAbortedByCheckpointOfOtherLeaseHolder"},
-	{"flow: Resume reopens a run after its compensation", "flow", "TestResumeRefusesRunThatDidNotEndWithFailedStep"},
-	{"flow: a step that a crashed process may have begun is cancelled", "flow", "TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun"},
-	{"flow: Delete removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
-	{"flow: retention removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
-	{"flow: the loser of a duplicate insert keeps its own result", "flow", "TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit"},
-	{"flow: a step begins before the queued checkpoints are stored", "flow", "TestNothingActsOnAResultThatCannotBeStored"},
+	{"flow: a checkpoint that does not decode is returned as an error", "tests/flow", "TestCheckpointThatNoLongerDecodesBlocksUntilRollback"},
+	{"flow: a suspension is returned as an error", "tests/flow", "TestSuspensionIsNotAnErrorAndRunsDeferredFunctions"},
+	{"flow: a database error is returned to the function", "tests/flow", "TestDatabaseErrorIsNeverReturnedByCall"},
+	{
+		"flow: Transaction inserts its checkpoint outside the transaction",
+		"tests/flow", "TestTransactionIsAbortedByCheckpointOfOtherLeaseHolder",
+	},
+	{"flow: Resume reopens a run after its compensation", "tests/flow", "TestResumeRefusesRunThatDidNotEndWithFailedStep"},
+	{"flow: a step that a crashed process may have begun is cancelled", "tests/flow", "TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun"},
+	{"flow: Delete removes the checkpoints before their run", "tests/flow", "TestRunIsDeletedBeforeItsCheckpoints"},
+	{"flow: retention removes the checkpoints before their run", "tests/flow", "TestRunIsDeletedBeforeItsCheckpoints"},
+	{"flow: the loser of a duplicate insert keeps its own result", "tests/flow", "TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit"},
+	{"flow: a step begins before the queued checkpoints are stored", "tests/flow", "TestNothingActsOnAResultThatCannotBeStored"},
 	{
 		"flow: a pipelined step that a crashed process may have begun is cancelled",
-		"flow", "TestCancelAfterACrashEndsTheFirstStepThatNoProcessCanHaveBegun",
+		"tests/flow", "TestCancelAfterACrashEndsTheFirstStepThatNoProcessCanHaveBegun",
 	},
-	{"flow: a pass admits its choice although the limit's commit has failed", "flow", "TestLimitHoldsWhenTwoPassesRace"},
-	{"flow: a slot stays taken after its ticket is gone", "flow", "TestLimitSlotIsFreeOnceItsTicketIsGone"},
-	{"flow: a terminated run frees its slot while its step runs", "flow", "TestLimitCountsATerminatedRunUntilItsStepReturns"},
-	{"flow: Delete frees the slot of a running step", "flow", "TestLimitCountsATerminatedRunUntilItsStepReturns"},
+	{"flow: a pass admits its choice although the limit's commit has failed", "tests/flow", "TestLimitHoldsWhenTwoPassesRace"},
+	{"flow: a slot stays taken after its ticket is gone", "tests/flow", "TestLimitSlotIsFreeOnceItsTicketIsGone"},
+	{"flow: a terminated run frees its slot while its step runs", "tests/flow", "TestLimitCountsATerminatedRunUntilItsStepReturns"},
+	{"flow: Delete frees the slot of a running step", "tests/flow", "TestLimitCountsATerminatedRunUntilItsStepReturns"},
 	{"flow: Transaction does not check its run", "tests/flowmodel", modelTest},
 	{"flow: an activation does not recheck its run after reading the checkpoints", "tests/flowmodel", modelTest},
 	{"flow: a cancelled run executes its first step", "tests/flowmodel", modelTest},
 	{"flow: a call that a deploy has added is cancelled before a stored result", "tests/flowmodel", modelTest},
-	{"flow: a resumed parent misses the result of a child", "flow", "TestResumedParentGetsTheResultOfAChildThatFinishedMeanwhile"},
+	{"flow: a resumed parent misses the result of a child", "tests/flow", "TestResumedParentGetsTheResultOfAChildThatFinishedMeanwhile"},
 	{"flow: Resume refuses a parent whose child has failed", "tests/flowmodel", modelTest},
 	{"flow: a shutdown discards a permanent error", "tests/flowmodel", modelTest},
 	{"flow: a signal that does not decode blocks its run", "tests/flowmodel", modelTest},
@@ -94,7 +97,7 @@ func TestMutants(t *testing.T) {
 	for _, m := range mutants {
 		t.Run(m.rule, func(t *testing.T) {
 			symptom := caught
-			if m.pkg == "flow" || strings.HasPrefix(m.test, handoverTests) {
+			if m.pkg == "tests/flow" || strings.HasPrefix(m.test, handoverTests) {
 				symptom = failedAssertion
 			}
 			tests := mutation.Build(t, m.pkg, m.rule)

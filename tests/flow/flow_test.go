@@ -1,3 +1,17 @@
+// Package flow_test has the black-box tests of package flow. Read the test in this file first; main_test.go has the fixture.
+// The name of every other file begins with its group:
+//
+//   - step: errors, retries, interceptors, transactions and pipelined checkpoints
+//   - signal, wait: signals; timers, Select and the cost of waiting runs
+//   - parallel, map, child: Parallel and ForEach; Map; child runs
+//   - cancel: Cancel, Terminate, deadlines, interruptible steps and compensation
+//   - replay: names of calls, deploys, versions, blocked runs and the cache of checkpoints
+//   - run: delays, results, labels, pauses, reruns, failing runs, Resume, Delete and ContinueAsNew
+//   - stream, limits, schedule, retention: the features with those names
+//   - lease: lost leases, crashes, stalled engines and commits that take the lease
+//   - engine: setup, privileges, invalid input, workers, time slices, overload and shutdown
+//   - storage: the stored format, codecs, numbers and size limits
+//   - cost: the commands, query plans and traffic of runs and checkpoints
 package flow_test
 
 import (

@@ -100,7 +100,7 @@ func TestAttemptCountsIfAnActivationFailsBeforeAnyShutdown(t *testing.T) {
 		f.clock.Advance(time.Hour)
 		claim()
 
-		err := e.Activate(f.ctx(), expired)
+		err := internalsOf(e).Activate(f.ctx(), expired)
 
 		require.ErrorIs(t, err, mongostore.ErrLeaseLost)
 		require.True(t, runner.IsCounted(err))

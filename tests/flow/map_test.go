@@ -73,7 +73,7 @@ func TestItemThatComputesBeforeItsFirstCallDoesNotStallANewMap(t *testing.T) {
 func TestItemsOfAMapCostNoCommit(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
-		e.SetTimeSlice(time.Hour)
+		*internalsOf(e).TimeSlice = time.Hour
 		start(f, registerFunc(e, func(c *flow.Context) ([]int, error) {
 			return mapOver(c, 20, 2, func(c *flow.Context, i int) error { return new(stepJournal).do(c, fmt.Sprint(i)) })
 		}), "run", 0)

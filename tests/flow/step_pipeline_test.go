@@ -2,6 +2,7 @@ package flow_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -25,7 +28,7 @@ const insertCheckpoints = "insert flow_checkpoints"
 
 // withHeldQueue makes e send its queued checkpoints only when something waits for them.
 func withHeldQueue(e *flow.Engine) *flow.Engine {
-	e.SetPipelineDelay(time.Hour)
+	*internalsOf(e).PipelineDelay = time.Hour
 	return e
 }
 
@@ -176,13 +179,13 @@ func TestNothingActsOnAResultThatCannotBeStored(t *testing.T) {
 				}), "r", 0)
 				require.NoError(t, e.Signal(t.Context(), "r", "go", nil, ""))
 				before := f.describe(e, "r").Summary.Version
-				e.WaitForSlowWrites()
+				waitForSlowWrites(e)
 				require.NoError(t, e.Run(ctx))
 
 				require.Equal(t, []string{"a", "b", "c"}, steps.all())
 				require.ElementsMatch(t, resultsOf("ab"), f.checkpoints(e, "r"))
 				require.Equal(t, before, f.describe(e, "r").Summary.Version, "the activation has committed")
-				require.Zero(t, e.CachedHistoryBytes())
+				require.Zero(t, internalsOf(e).CachedHistoryBytes())
 				_, err := e.Describe(t.Context(), "child")
 				require.ErrorIs(t, err, mongostore.ErrNotFound)
 			})
@@ -192,7 +195,18 @@ func TestNothingActsOnAResultThatCannotBeStored(t *testing.T) {
 
 // insertResultOf stores the result "rival" of a step, as another lease holder would.
 func insertResultOf(f *fixture, id, step string) {
-	assert.NoError(f.t, f.engine(flow.Options{}).InsertResult(f.ctx(), id, step, `"rival"`))
+	stored, err := f.engine(flow.Options{}).Store().Inspect(f.ctx(), id)
+	var run struct{ Generation bson.ObjectID }
+	if !assert.NoError(f.t, err) || !assert.NoError(f.t, json.Unmarshal(stored.Data, &run)) {
+		return
+	}
+	_, err = f.client.Database(f.db).Collection("flow_checkpoints").InsertOne(f.ctx(), bson.M{
+		"_id":  bson.D{{Key: "gen", Value: run.Generation}, {Key: "run", Value: id}, {Key: "name", Value: "step " + step}},
+		"kind": "result", "data": `"rival"`, "attempts": int64(1), "at": f.clock.Now(), "seq": int64(0), "duration": int64(0),
+	})
+	if !mongo.IsDuplicateKeyError(err) { // a lease holder accepts a result that is already stored
+		assert.NoError(f.t, err)
+	}
 }
 
 func TestReplacedResultAffectsOnlyItsOwnRun(t *testing.T) {
@@ -289,7 +303,7 @@ func TestShutdownStoresTheQueue(t *testing.T) {
 		fn := inOrder(steps.repeatables("ab"), steps.repeatable("c", shutDown), steps.repeatable("d"))
 		old := engineWith(f, fn)
 		start(f, flow.Register[int, int](f.engine(flow.Options{}), "w", nil), "r", 0)
-		old.WaitForSlowWrites()
+		waitForSlowWrites(old)
 
 		require.NoError(t, old.Run(ctx))
 		require.Equal(t, resultsOf("abc"), f.checkpoints(old, "r"))
@@ -320,7 +334,7 @@ func TestShutdownDoesNotWaitForeverForTheQueue(t *testing.T) {
 func TestSaveOfLabelsStoresTheQueueFirst(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := withHeldQueue(f.engine(flow.Options{}))
-		e.SetTimeSlice(60 * time.Millisecond)
+		*internalsOf(e).TimeSlice = 60 * time.Millisecond
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
 			err := new(stepJournal).repeatable("a")(c)
 			c.SetLabel("seen", "a")

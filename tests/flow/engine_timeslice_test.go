@@ -21,7 +21,7 @@ func TestLongSeriesOfStepsStoresItsLabelsOnTheWay(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const slice = 200 * time.Millisecond
 		e := f.engine(flow.Options{})
-		e.SetTimeSlice(slice)
+		*internalsOf(e).TimeSlice = slice
 		w := flow.Register(e, "import", func(c *flow.Context, _ int) (string, error) {
 			c.SetLabel("stage", "copying")
 			if err := flow.Do(c, "copy", func(context.Context) error { time.Sleep(slice); return nil }); err != nil {
@@ -46,7 +46,7 @@ func TestBranchesThatOnlyRetryGiveUpTheirWorker(t *testing.T) {
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{
 			Workers: 1, Step: flow.StepOptions{Backoff: func(int) time.Duration { return 20 * time.Millisecond }},
 		})
-		e.SetTimeSlice(100 * time.Millisecond)
+		*internalsOf(e).TimeSlice = 100 * time.Millisecond
 		w := flow.Register(e, "fan out", func(c *flow.Context, _ int) (int, error) {
 			return 0, flow.ForEach(c, make([]int, 3), 3, func(c *flow.Context, i, _ int) error {
 				return flow.Do(c, fmt.Sprint("call ", i), func(context.Context) error { return errors.New("unavailable") })
@@ -79,7 +79,7 @@ func TestCancelEndsTheRetriesOfAStepWhoseAttemptsOutlastTheTimeSlice(t *testing.
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		const slice = 200 * time.Millisecond
 		e := f.engine(flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return time.Minute }}})
-		e.SetTimeSlice(slice)
+		*internalsOf(e).TimeSlice = slice
 		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			return 0, flow.Do(c, "export", func(context.Context) error { time.Sleep(slice); return errors.New("timed out") })
 		}), "r", 0)
@@ -93,7 +93,7 @@ func TestBranchKeepsRetryingWhileASiblingThatOnceFailedWorks(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		const slice = 300 * time.Millisecond
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: constantBackoff(10 * time.Millisecond)}})
-		e.SetTimeSlice(slice)
+		*internalsOf(e).TimeSlice = slice
 		var copies, pings atomic.Int32
 		copying, pinged := make(chan struct{}), make(chan struct{})
 		run := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (retried bool, err error) {
@@ -161,7 +161,7 @@ func TestBugBlocksARunWhosePendingCallsDoNotFit(t *testing.T) {
 func TestRunWhoseReplayOutlastsTheTimeSliceStillFinishes(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
-		e.SetTimeSlice(0)
+		*internalsOf(e).TimeSlice = 0
 		activations := 0
 		run := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			if activations++; activations > 10 {

@@ -17,7 +17,7 @@ import (
 // streamingEngine is an engine on the fake clock that writes items as often as one on the system clock.
 func streamingEngine(f *fixture, opts flow.Options) *flow.Engine {
 	e := f.engine(opts)
-	e.SetStreamDelay(0)
+	*internalsOf(e).StreamDelay = 0
 	return e
 }
 

@@ -141,7 +141,7 @@ func TestLimitBranchesTakeFreeSlotsAfterLongRunningSteps(t *testing.T) {
 		opts := concurrencyOf(2)
 		opts.StuckAfter = time.Millisecond
 		e := f.engine(opts)
-		e.SetTimeSlice(200 * time.Millisecond)
+		*internalsOf(e).TimeSlice = 200 * time.Millisecond
 		run := start(f, registerProcedure(e, "w", func(c *flow.Context) error {
 			return flow.ForEach(c, make([]int, branches), branches, func(c *flow.Context, i, _ int) error {
 				return flow.Do(c, fmt.Sprint(i), func(context.Context) error {

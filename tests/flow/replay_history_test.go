@@ -56,7 +56,7 @@ func TestNoResultDependsOnTheCacheOfCheckpoints(t *testing.T) {
 					return first + " " + step(c, "second"), err
 				})
 				f.drain(e)
-				require.Positive(t, e.CachedHistoryBytes())
+				require.Positive(t, internalsOf(e).CachedHistoryBytes())
 				var first struct {
 					ID bson.D `bson:"_id"`
 				}
@@ -76,17 +76,17 @@ func TestCacheOfCheckpointsStaysWithinItsBound(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		const bound = 50 << 10
 		e := f.engine(flow.Options{})
-		e.SetHistoryCacheBytes(bound)
+		*internalsOf(e).MaxHistoryCacheBytes = bound
 		w := registerProcedure(e, "w", inOrder(storeCachedHistory, sleepFor("nap", time.Minute)))
 		for i := range 5 {
 			start(f, w, fmt.Sprint(i), 0)
 		}
 		f.drain(e)
-		require.InDelta(t, 45<<10, e.CachedHistoryBytes(), 5<<10)
+		require.InDelta(t, 45<<10, internalsOf(e).CachedHistoryBytes(), 5<<10)
 
 		f.clock.RunUntilIdle(t, e)
 
-		require.Zero(t, e.CachedHistoryBytes(), "finished runs are not cached")
+		require.Zero(t, internalsOf(e).CachedHistoryBytes(), "finished runs are not cached")
 	})
 }
 
@@ -95,7 +95,7 @@ func TestQueriesOfAnActivationReadOnlyItsOwnRun(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.client, f.db = f.server.Database(t)
 		e, rec := engineWithRecorder(f, flow.Options{})
-		e.SetTimeSlice(100 * time.Millisecond)
+		*internalsOf(e).TimeSlice = 100 * time.Millisecond
 		work, isWorking, finish := newGate(f)
 		child := registerProcedure(e, "child", waitFor("go"))
 		run := start(f, registerProcedure(e, "w", inOrder(storeCachedHistory, waitFor("go"), inParallel(

@@ -3,18 +3,26 @@ package flow_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
+
+// internalsOf returns the settings and the state of an engine that its API does not expose.
+var internalsOf = hook.Lookup[flow.Engine, flow.Engine, hook.EngineInternals[mongostore.OutboxEntry]]().OfStore
+
+// waitForSlowWrites keeps a shutdown from ending the write of an outcome on a busy machine.
+func waitForSlowWrites(e *flow.Engine) { *internalsOf(e).ExtraWriteTime = time.Minute }
 
 // fixture is a database with the collections of the default queue, and a fake clock.
 type fixture struct {

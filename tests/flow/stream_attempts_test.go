@@ -89,7 +89,7 @@ func TestCancelledStepKeepsItsItems(t *testing.T) {
 // freezeAfterEmitting starts the run "r" in a process whose step emits the texts, loses its lease, and after a thaw calls then.
 func freezeAfterEmitting(f *fixture, texts []string, then func(context.Context) error) *freezingProcess {
 	p := newFreezingProcess(f)
-	p.SetStreamDelay(time.Millisecond)
+	*internalsOf(p.Engine).StreamDelay = time.Millisecond
 	start(f, registerOneStep(p.Engine, func(ctx context.Context) error {
 		f.expectNoError(emitAll(ctx, texts...))
 		p.freeze()

@@ -135,7 +135,7 @@ func TestShutdownKeepsAnOutcomeThatAStepHasReturned(t *testing.T) {
 				old := f.engine(flow.Options{
 					StopTimeout: map[bool]time.Duration{true: time.Millisecond, false: mongotest.Timeout}[test.outlastsStopTimeout],
 				})
-				old.WaitForSlowWrites()
+				waitForSlowWrites(old)
 				start(f, registerFunc(old, func(c *flow.Context) (any, error) {
 					return flow.Step(c, "charge", func(ctx context.Context) (any, error) {
 						if shutDown(); test.outlastsStopTimeout {
@@ -165,7 +165,7 @@ func TestShutdownKeepsTheDeadlinesAndAttemptsOfOtherBranches(t *testing.T) {
 		e := f.engine(flow.Options{
 			StopTimeout: time.Millisecond, Step: flow.StepOptions{Backoff: func(int) time.Duration { close(failed); return time.Hour }},
 		})
-		e.WaitForSlowWrites()
+		waitForSlowWrites(e)
 		start(f, registerProcedure(e, "w", inParallel(
 			func(c *flow.Context) error { return flow.Do(c, "flaky", failTimes(1)) },
 			func(c *flow.Context) error {

@@ -128,7 +128,7 @@ func (q *limitQueries) readAsTools() {
 	exists, err := set.Exists(q.ctx())
 	require.NoError(q.t, err)
 	require.True(q.t, exists)
-	versions, err := q.e.ReadVersions(q.ctx(), q.started[:3])
+	versions, err := internalsOf(q.e).ReadVersions(q.ctx(), q.started[:3])
 	require.NoError(q.t, err)
 	require.Len(q.t, versions, 3)
 }

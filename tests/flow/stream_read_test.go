@@ -45,7 +45,7 @@ func readInBackground(ctx context.Context, e *flow.Engine, id string, after int6
 
 func awaitWaitingReaders(f *fixture, e *flow.Engine, n int) {
 	f.t.Helper()
-	pollUntil(f, "the readers wait", func() bool { return e.WaitingReaders() == n })
+	pollUntil(f, "the readers wait", func() bool { return internalsOf(e).WaitingReaders() == n })
 }
 
 func TestReconnectingReaderGetsTheLastAttemptOfAKilledWriter(t *testing.T) {
@@ -56,7 +56,7 @@ func TestReconnectingReaderGetsTheLastAttemptOfAKilledWriter(t *testing.T) {
 		}
 		proxy := mongotest.NewProxy(t, f.server.Addr(t))
 		p, gate := newFreezingProcessOn(f, mongotest.Connect(t, proxy.URI(), mongotest.Through(proxy)), 1), newStepGate(f)
-		p.SetStreamDelay(time.Millisecond)
+		*internalsOf(p.Engine).StreamDelay = time.Millisecond
 		start(f, registerOneStep(p.Engine, func(ctx context.Context) error {
 			f.expectNoError(emitAll(ctx, texts[:4000]...))
 			p.frozen <- struct{}{}
@@ -107,7 +107,7 @@ func TestChunkWhoseReplyIsLostIsStoredOnce(t *testing.T) {
 func TestFormerLeaseHolderCannotEmitAfterASilentRetry(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		p := newFreezingProcess(f)
-		p.SetStreamMaxPause(time.Nanosecond)
+		*internalsOf(p.Engine).StreamMaxPause = time.Nanosecond
 		workflow := func(step func(context.Context) error) func(*flow.Context) error {
 			return func(c *flow.Context) error { return errors.Join(say(c, "first", "a"), flow.Do(c, "s", step)) }
 		}
@@ -132,7 +132,7 @@ func TestEmitWaitsWhileTheBufferIsFull(t *testing.T) {
 			stored.Add(1) // a chunk has up to three items
 		})
 		e := f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{})
-		e.SetStreamDelay(time.Hour)
+		*internalsOf(e).StreamDelay = time.Hour
 		start(f, registerOneStep(e, func(ctx context.Context) (err error) {
 			for range count {
 				err = errors.Join(err, flow.Emit(ctx, strings.Repeat("x", itemBytes)))
@@ -149,7 +149,7 @@ func TestEmitWaitsWhileTheBufferIsFull(t *testing.T) {
 func TestItemsShareOneWrite(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, rec := engineWithRecorder(f, flow.Options{})
-		e.SetStreamDelay(time.Hour)
+		*internalsOf(e).StreamDelay = time.Hour
 		start(f, registerOneStep(e, func(ctx context.Context) error { return emitAll(ctx, make([]string, 1000)...) }), "r", 0)
 		f.drain(e)
 
@@ -168,7 +168,7 @@ func TestIdleReadersShareOneCommandASecond(t *testing.T) {
 			}
 		}
 		reader, rec := engineWithRecorder(f, flow.Options{})
-		reader.SetStreamIdleAfter(time.Nanosecond)
+		*internalsOf(reader).StreamIdleAfter = time.Nanosecond
 		ctx, cancel := context.WithCancel(f.ctx())
 		var waits []func() ([]flow.Item, error)
 		for i := range readers {
@@ -267,7 +267,7 @@ func TestDamagedChunkEndsOnlyItsOwnStream(t *testing.T) {
 		start(f, w, "damaged", 0)
 		start(f, w, "intact", 0)
 		f.drain(e)
-		reader.SetStreamIdleAfter(time.Nanosecond)
+		*internalsOf(reader).StreamIdleAfter = time.Nanosecond
 		damaged, intact := readInBackground(f.ctx(), reader, "damaged", 0), readInBackground(f.ctx(), reader, "intact", 0)
 		awaitWaitingReaders(f, reader, 2)
 

@@ -178,7 +178,7 @@ func TestCancelledBranchCompensatesWhileASiblingRetries(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var log effectLog
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{Step: flow.StepOptions{Backoff: constantBackoff(50 * time.Millisecond)}})
-		e.SetTimeSlice(time.Hour)
+		*internalsOf(e).TimeSlice = time.Hour
 		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			return 0, flow.Parallel(c, func(c *flow.Context) error {
 				_ = flow.Do(c, "reserve", log.step("reserve"), flow.StepOptions{IgnoreCancel: true})

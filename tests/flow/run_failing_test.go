@@ -114,7 +114,7 @@ func TestBlockedRunCountsAsFailingAtOnceUntilItsFixRuns(t *testing.T) {
 		require.NoError(t, old.Terminate(f.ctx(), "silenced", ""))
 
 		fixed := f.engineThatStalls()
-		fixed.SetTimeSlice(60 * time.Millisecond)
+		*internalsOf(fixed).TimeSlice = 60 * time.Millisecond
 		pass, reached, open := newGate(f)
 		var steps stepJournal
 		registerProcedure(fixed, "w", func(c *flow.Context) error { return errors.Join(steps.do(c, "quick"), steps.do(c, "slow", pass)) })
@@ -132,7 +132,7 @@ func TestBlockedRunCountsAsFailingAtOnceUntilItsFixRuns(t *testing.T) {
 func TestRunStaysBlockedDuringTheSlowStepThatHasTheBug(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engineThatStalls()
-		e.SetTimeSlice(60 * time.Millisecond)
+		*internalsOf(e).TimeSlice = 60 * time.Millisecond
 		pass, reached, open := newGate(f)
 		var isRetry atomic.Bool
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
@@ -177,7 +177,7 @@ func TestDeployOfANewWorkflowRaisesNoAlarm(t *testing.T) {
 		limit := slices.Collect(maps.Keys(opts.Limits))[0]
 		opts.LeaseFor = time.Hour
 		old, deployed := f.engine(opts), f.engine(opts)
-		deployed.SetTimeSlice(60 * time.Millisecond)
+		*internalsOf(deployed).TimeSlice = 60 * time.Millisecond
 		pass, reached, open := newGate(f)
 		w := registerOneStep(deployed, func(context.Context) error { pass(); return nil })
 		for _, id := range []string{"a", "b"} {

@@ -62,7 +62,7 @@ func TestWaitingBranchContinuesWhileASiblingWorks(t *testing.T) {
 				var steps stepJournal
 				work, isWorking, finish := newGate(f)
 				e := f.engine(flow.Options{Step: flow.StepOptions{Backoff: constantBackoff(time.Hour)}})
-				e.SetTimeSlice(100 * time.Millisecond) // the slow step outlasts it
+				*internalsOf(e).TimeSlice = 100 * time.Millisecond // the slow step outlasts it
 				child := registerProcedure(e, "child", waitFor("go"))
 				run := start(f, registerProcedure(e, "w", inParallel(
 					func(c *flow.Context) error { return steps.do(c, "slow", work) },
@@ -104,7 +104,7 @@ func TestPauseAndLabelsTakeEffectInsideForEach(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var isLast atomic.Bool
 		e := f.engineOn(f.client, mongostore.Config{}, flow.Options{})
-		e.SetTimeSlice(100 * time.Millisecond)
+		*internalsOf(e).TimeSlice = 100 * time.Millisecond
 		errLast := errors.New("the test has ended")
 		run := start(f, registerProcedure(e, "w", func(c *flow.Context) error {
 			c.SetLabel("stage", "copying")
@@ -209,7 +209,7 @@ func TestTransactionThatSignalsItsOwnRunDoesNotDeadlockWithASave(t *testing.T) {
 				noteSave()
 			}
 		}), mongostore.Config{Clock: f.clock}, flow.Options{LeaseFor: time.Hour})
-		e.SetTimeSlice(100 * time.Millisecond)
+		*internalsOf(e).TimeSlice = 100 * time.Millisecond
 		lock, hasLocked, proceed := newGate(f)
 		start(f, registerProcedure(e, "w", inParallel(
 			func(c *flow.Context) error {
@@ -251,7 +251,7 @@ func TestBranchesContinueAfterASiblingWasStuck(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
 				e := f.engine(flow.Options{StuckAfter: 100 * time.Millisecond, Step: flow.StepOptions{Backoff: constantBackoff(time.Second)}})
-				e.SetTimeSlice(100 * time.Millisecond)
+				*internalsOf(e).TimeSlice = 100 * time.Millisecond
 				released, continued := make(chan struct{}), make(chan struct{})
 				release := sync.OnceFunc(func() { close(released) })
 				work := func(context.Context) error {

@@ -1,0 +1,26 @@
+package hook
+
+import (
+	"context"
+	"time"
+)
+
+// EngineInternals is the part of a flow.Engine that only the tests in tests/flow use. The pointers refer to the engine's
+// settings. No lock guards those, so change them only while the engine is idle.
+type EngineInternals[Event any] struct {
+	TimeSlice            *time.Duration // after this time, an activation ends early
+	PipelineDelay        *time.Duration // after this time, queued checkpoints are sent although no call waits for them
+	ExtraWriteTime       *time.Duration // added to the time that the write of an outcome gets during a shutdown
+	StreamDelay          *time.Duration // after this time, buffered items are written; zero means the interval of the system clock
+	StreamIdleAfter      *time.Duration // after this time without an item, a reader polls once a second
+	StreamMaxPause       *time.Duration // after this time without a write, a writer checks its lease
+	MaxHistoryCacheBytes *int           // the bound of the cache of checkpoints
+
+	CachedHistoryBytes func() int // returns the size of the cache of checkpoints
+	WaitingReaders     func() int // returns the number of stream readers that wait for a poll
+
+	// Activate handles a wake event without a relay.
+	Activate func(ctx context.Context, event Event) error
+	// ReadVersions sends the poll for runs that wait for a slot or have an interruptible step.
+	ReadVersions func(ctx context.Context, ids []string) (map[string]int64, error)
+}
