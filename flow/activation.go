@@ -33,7 +33,7 @@ type activation struct {
 	dry         *dryRun // nil unless this activation is a dry run
 
 	pipeline pipeline
-	stream   logWriter
+	stream   *logWriter
 
 	readingChildren      sync.Mutex
 	cancellingChildren   sync.Mutex
@@ -89,8 +89,6 @@ func (e *bugError) maxBackoff() time.Duration {
 func bugf(format string, args ...any) error {
 	return &bugError{message: fmt.Sprintf(format, args...)}
 }
-
-var errRunEnded = errors.New("the run was terminated or deleted")
 
 func (e *Engine) newActivation(ctx context.Context) *activation {
 	a := &activation{Engine: e, ctx: ctx, began: time.Now(), windingDown: make(chan struct{}), branchCounts: branchCounts{working: 1}}
@@ -166,7 +164,7 @@ func (a *activation) executeAndCommit() error {
 	if err := a.cancelChildrenAfter(o); err != nil {
 		return err
 	}
-	if err := a.closeLog(o); err != nil {
+	if err := a.closeStream(o); err != nil {
 		return err
 	}
 	return a.commit(o)

@@ -50,7 +50,7 @@ func (a *activation) restoreCalls() {
 		}
 	}
 	a.failedAttempts = a.initial.FailedAttempts
-	a.loadLogState()
+	a.stream = a.streams.newWriter(streamHost{a}, a.id, a.initial.Stream, a.began, a.beganClean)
 	a.position, a.lastSeq = newPosition(a.calls, a.history.count()), a.history.lastSeq
 }
 

@@ -19,7 +19,6 @@ const (
 	kindSignal    = "signal"
 	kindTimeout   = "timeout"
 	kindCancelled = "cancelled"
-	kindSkipped   = "skipped" // only in a dry run; never stored
 )
 
 // generationID identifies a generation of a run, and so a set of checkpoints. Start and each ContinueAsNew begin a generation.
@@ -27,8 +26,6 @@ type generationID struct {
 	generation bson.ObjectID
 	run        string
 }
-
-func (r *run) generationID() generationID { return generationID{r.Generation, r.ID} }
 
 // key returns the _id of the named checkpoint, or a bound for a range query. The server compares the fields in this order.
 func (g generationID) key(name any) bson.D {

@@ -140,7 +140,7 @@ func (s *checkpointStore) addWhenDurable(ctx context.Context, h *history, read [
 }
 
 func (s *checkpointStore) awaitJournaled(ctx context.Context, g generationID, name string) error {
-	ctx, cancel := s.withOpTimeout(ctx)
+	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	if needed, err := s.coll.MayReadUnjournaled(ctx); !needed {
 		return err
@@ -158,7 +158,7 @@ type openFunc func(context.Context, *mongo.Collection) (*mongo.Cursor, error)
 // open starts a query with the read concern of Store.Load. Behind a router, a weaker read could miss a checkpoint on a
 // shard that has just failed over. A parent would then wait forever for a child that has already notified it.
 func (s *checkpointStore) open(ctx context.Context, send openFunc) (*mongo.Cursor, error) {
-	ctx, cancel := s.withOpTimeout(ctx)
+	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	routing, err := s.coll.Routing(ctx)
 	if err != nil {
@@ -177,7 +177,7 @@ func (s *checkpointStore) query(ctx context.Context, send openFunc) ([]bson.Raw,
 	if err != nil {
 		return nil, err
 	}
-	return rawbson.ReadAllWithTimeouts(ctx, cursor, s.withOpTimeout)
+	return rawbson.ReadAllWithTimeouts(ctx, cursor, s.support.WithOpTimeout)
 }
 
 // findAll reads whole documents if projection is nil.

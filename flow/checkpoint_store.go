@@ -3,6 +3,7 @@ package flow
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -11,6 +12,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -19,22 +22,26 @@ import (
 
 // checkpointStore reads and writes the checkpoints of a queue. Concurrent calls share commands.
 type checkpointStore struct {
-	coll          *mongox.DurableCollection
-	withOpTimeout func(context.Context) (context.Context, context.CancelFunc)
-	usesMajority  bool
-	inserts       *batch.Group[bson.Raw, bool]
-	series        *batch.Group[[]bson.Raw, struct{}]
-	reads         *batch.Group[generationID, []bson.Raw]
-	storedCount   atomic.Int64
-	isReadOnly    atomic.Bool // the server has denied a reader of a stream an update
+	coll         *mongox.DurableCollection
+	runs         *mongostore.Store
+	support      hook.FlowSupport[mongostore.Store, mongostore.Config]
+	usesMajority bool
+	inserts      *batch.Group[bson.Raw, bool]
+	series       *batch.Group[[]bson.Raw, struct{}]
+	reads        *batch.Group[generationID, []bson.Raw]
+	storedCount  atomic.Int64
+	isReadOnly   atomic.Bool // the server has denied a reader of a stream an update
 }
 
-func newCheckpointStore(runs support) *checkpointStore {
-	s := &checkpointStore{coll: runs.Checkpoints(), withOpTimeout: runs.WithOpTimeout, usesMajority: runs.Config().WriteConcern.W == "majority"}
-	isSharded := func() bool { return s.coll.KnownRouting().IsSharded() }
-	s.inserts = batch.New(batch.Inserts{Coll: s.coll, MayRepeat: true}, batch.Config{WithTimeout: s.withOpTimeout, IsSharded: isSharded, PrefersLargeBatches: true})
-	s.series = batch.New(batch.OrderedInserts{Coll: s.coll}, batch.Config{WithTimeout: s.withOpTimeout, PrefersLargeBatches: true})
-	s.reads = batch.New(checkpointReader{s}, batch.Config{WithTimeout: s.withOpTimeout, IsSharded: isSharded, ReadOnly: true, PrefersLargeBatches: true})
+// newCheckpointStore returns the store for the queue that has the given runs.
+func newCheckpointStore(runs *mongostore.Store, support hook.FlowSupport[mongostore.Store, mongostore.Config]) *checkpointStore {
+	s := &checkpointStore{coll: support.Checkpoints(), runs: runs, support: support, usesMajority: support.Config().WriteConcern.W == "majority"}
+	cfg := batch.Config{WithTimeout: support.WithOpTimeout, PrefersLargeBatches: true}
+	s.series = batch.New(batch.OrderedInserts{Coll: s.coll}, cfg)
+	cfg.IsSharded = func() bool { return s.coll.KnownRouting().IsSharded() }
+	s.inserts = batch.New(batch.Inserts{Coll: s.coll, MayRepeat: true}, cfg)
+	cfg.ReadOnly = true
+	s.reads = batch.New(checkpointReader{s}, cfg)
 	return s
 }
 
@@ -91,7 +98,7 @@ func (s *checkpointStore) insertDocument(ctx context.Context, g generationID, na
 // tryInsert returns the document that is stored under the name. After a duplicate key, it reads that document with
 // an update that changes nothing, which waits until the document is durable.
 func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name any, doc bson.Raw, mayBatch bool) (bson.Raw, error) {
-	opCtx, cancel := s.withOpTimeout(ctx)
+	opCtx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	send := batch.Inserts{Coll: s.coll}.SendOne
 	if mayBatch {
@@ -102,6 +109,9 @@ func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name an
 	}
 	return s.coll.FindOneAndUpdate(opCtx, g.filterByName(name), rawbson.NoChange())
 }
+
+// errResultReplaced means that another process has stored the checkpoint of a step whose result was queued here.
+var errResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
 
 // insertInOrder stores a series of checkpoints durably, each only after those before it. It stops with errResultReplaced at a
 // name that another process has taken.
@@ -129,7 +139,7 @@ func (s *checkpointStore) tryInsertInOrder(ctx context.Context, g generationID, 
 		docs[i] = cp.marshal(g)
 		size += len(docs[i])
 	}
-	ctx, cancel := s.withOpTimeout(ctx)
+	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	if size > maxBatchedCheckpointBytes || s.coll.KnownRouting().IsSharded() {
 		return s.coll.InsertOrdered(ctx, docs)
@@ -163,7 +173,7 @@ func (s *checkpointStore) deleteMatching(ctx context.Context, filters ...bson.D)
 	for i, filter := range filters {
 		deletes[i] = mongo.NewDeleteManyModel().SetFilter(filter).SetHint(document.OnlyID)
 	}
-	ctx, cancel := s.withOpTimeout(ctx)
+	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	if _, err := s.coll.BulkWrite(ctx, deletes, options.BulkWrite().SetOrdered(false)); err != nil {
 		return fmt.Errorf("flow: delete checkpoints: %w", err)

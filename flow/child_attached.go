@@ -138,3 +138,15 @@ func (a *activation) isAwaitedTwice(childID string) bool {
 	defer a.stateMu.Unlock()
 	return a.childWaits[childID] > 1
 }
+
+// hasIncompleteChild reports whether an attached child is not known to have ended DONE.
+func (r *run) hasIncompleteChild(checkpoints map[string]*checkpoint) bool {
+	for _, cp := range checkpoints {
+		if id, ok := cp.startedChild(); ok && cp.data.JSON == attachedMark {
+			if result := checkpoints[runformat.ChildCall(id, r.ResumedChildren[id])]; result == nil || result.kind != kindResult {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -84,7 +84,7 @@ func (e *Engine) tryCancelChildren(ctx context.Context, f family, reason cancelR
 func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f family, reason cancelReason) error {
 	err := e.cancel(ctx, q, id, func(r *run) error {
 		link := &r.Parent
-		isAffected := r.parentGeneration() == generationID{f.Generation, f.ParentID} && link.Attached && !runformat.IsFinished(r.Status)
+		isAffected := r.ParentID == f.ParentID && link.Generation == f.Generation && link.Attached && !runformat.IsFinished(r.Status)
 		if !isAffected || reason == afterEnd && r.Cancel || reason == afterCancel && (link.Compensates || link.Cancelled) {
 			return errUnchanged
 		}

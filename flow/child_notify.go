@@ -9,7 +9,9 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-func (r *run) parentGeneration() generationID { return generationID{r.Parent.Generation, r.ParentID} }
+func (r *run) parentGeneration() generationID {
+	return generationID{generation: r.Parent.Generation, run: r.ParentID}
+}
 
 // notifyParent handles the notify event of a finished child. It inserts the parent's checkpoint, and then commits
 // the parent, which wakes it or tells its current activation. It commits even if the parent is running, which could

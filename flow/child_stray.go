@@ -1,14 +1,9 @@
 package flow
 
 import (
-	"context"
 	"errors"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
-
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -46,7 +41,7 @@ func (a *activation) cancelIfStray() error {
 		return err
 	}
 	for _, mustBeCurrent := range []bool{false, true} { // a stale read must not cancel the child
-		if hasEnded, err := q.hasEnded(a.ctx, r.parentGeneration(), mustBeCurrent); err != nil || !hasEnded {
+		if hasEnded, err := q.checkpoints.hasEnded(a.ctx, r.parentGeneration(), mustBeCurrent); err != nil || !hasEnded {
 			return err
 		}
 	}
@@ -56,16 +51,4 @@ func (a *activation) cancelIfStray() error {
 	}
 	_, err = a.refresh()
 	return err
-}
-
-// hasEnded reports whether a run has left the generation, has finished or is deleted. It transfers no snapshot.
-func (q *queue) hasEnded(ctx context.Context, g generationID, mustBeCurrent bool) (bool, error) {
-	query := document.SnapshotStringQuery([]string{g.run}, "generation", objectIDTextSize)
-	query.Fields = append(query.Fields.(bson.D), bson.E{Key: "status", Value: 1})
-	docs, err := supportOf(q.runs).FindAsLoad(ctx, query, mustBeCurrent)
-	if err != nil || len(docs) == 0 {
-		return err == nil, err
-	}
-	generation := objectIDIn(docs[0], "member") // zero if the run is damaged
-	return runformat.IsFinished(rawbson.String(docs[0].Lookup("status"))) || !generation.IsZero() && generation != g.generation, nil
 }

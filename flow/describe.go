@@ -104,6 +104,8 @@ type Pending struct {
 	Since, Until time.Time
 }
 
+const maxDescribedItems = 100
+
 // Describe reads a run and all its checkpoints, outside any transaction in ctx. That takes two round trips, unless the run is
 // executing or has a stream.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
@@ -127,8 +129,12 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	if d.InProgress, err = e.readAttempts(ctx, stored, checkpoints); err != nil {
 		return nil, err
 	}
-	if d.Items, err = e.latestItems(ctx, r); err != nil {
+	items, err := e.checkpoints.latestItems(ctx, id, r.Status, r.Stream, maxDescribedItems)
+	if err != nil {
 		return nil, err
+	}
+	for _, item := range items {
+		d.Items = append(d.Items, e.newItem(id, item))
 	}
 	consumed := map[int64]bool{}
 	for _, cp := range checkpoints {

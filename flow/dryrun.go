@@ -65,6 +65,9 @@ func (p callPaths) has(name string) bool {
 	return ok
 }
 
+// kindSkipped is the kind of the checkpoints that a dry run invents. They are never stored.
+const kindSkipped = "skipped"
+
 const maxSkippedCalls = 10_000
 
 // runDry makes one dry run. It must not overlap the real call of the function, which may hold a lock of the user's.

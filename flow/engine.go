@@ -64,7 +64,7 @@ type Engine struct {
 	relay        *mongostore.Relay
 	transactions *outbox.Store // only runs transactions; it stores nothing
 	waiters      resultWaiters
-	readers      logReaders
+	streams      *streams
 	histories    historyCache
 	keepers      keepers
 	executing    sync.Map // the activations in progress, by run ID
@@ -81,8 +81,6 @@ type Engine struct {
 
 	timeSlice        time.Duration
 	pipelineDelay    time.Duration
-	streamDelay      time.Duration // zero unless the clock is custom; see untilStreamWrite
-	streamMaxPause   time.Duration // set only in tests; see prepareWrite
 	extraWriteTime   time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp          atomic.Bool
 	lacksRunIndexes  atomic.Bool // see setUpOnce
@@ -90,7 +88,7 @@ type Engine struct {
 	startedSchedules int         // the number of schedules that maintain has started
 	nextHourlyWork   time.Time
 	drainTalliedAt   time.Time // by the system's clock
-	scanned          scanProgress
+	scanner          orphanScanner
 
 	hasIndexWaitExpired bool // see maxIndexWaitAfterDrain
 }
@@ -100,8 +98,9 @@ type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
 var supportOf = hook.Lookup[mongostore.Store, mongostore.Relay, support]().OfStore
 
 const (
-	defaultWorkers   = 64
-	defaultRetention = 30 * 24 * time.Hour
+	defaultHistoryCacheBytes = 64 << 20
+	defaultWorkers           = 64
+	defaultRetention         = 30 * 24 * time.Hour
 )
 
 var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
@@ -131,8 +130,10 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	}
 	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}, timeSlice: defaultTimeSlice}
 	e.histories.maxBytes, e.pipelineDelay = defaultHistoryCacheBytes, defaultPipelineDelay
+	e.scanner = orphanScanner{cleaner: q.orphans, trimsLogs: opts.Retention > 0}
+	e.streams = &streams{store: q.checkpoints, logger: e.log, now: e.now, retention: opts.Retention, maxWritePause: opts.LeaseFor / 4}
 	if root.HasCustomClock() {
-		e.pipelineDelay, e.streamDelay = customClockPipelineDelay, customClockPipelineDelay
+		e.pipelineDelay, e.streams.writeDelay = customClockPipelineDelay, customClockPipelineDelay
 	}
 	e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database, Logger: e.cfg.Logger})
 	if err != nil {

@@ -17,7 +17,7 @@ type history struct {
 	byName          map[string]*checkpoint
 	consumedSignals map[int64]bool
 	begunItems      map[string]int // the highest checkpoint.begunItems, by mapName
-	lastSeq         int
+	lastSeq         int            // the highest Seq; read it only before the history is shared
 	bytes           int
 }
 
@@ -77,18 +77,11 @@ func (h *history) hasConsumedAny() bool {
 	return len(h.consumedSignals) > 0
 }
 
-// hasIncompleteChild reports whether an attached child is not known to have ended DONE.
-func (h *history) hasIncompleteChild(resumes map[string]int) bool {
+// all returns the checkpoints by name, in a map of the caller's own.
+func (h *history) all() map[string]*checkpoint {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	for _, cp := range h.byName {
-		if id, ok := cp.startedChild(); ok && cp.data.JSON == attachedMark {
-			if result := h.byName[runformat.ChildCall(id, resumes[id])]; result == nil || result.kind != kindResult {
-				return true
-			}
-		}
-	}
-	return false
+	return maps.Clone(h.byName)
 }
 
 // clone returns a copy for a dry run, which needs only the checkpoints.
@@ -96,25 +89,6 @@ func (h *history) clone() *history {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return &history{id: h.id, byName: maps.Clone(h.byName), begunItems: maps.Clone(h.begunItems)}
-}
-
-// countNewerThanUnreached finds the newest checkpoint that is not in reached, and counts the checkpoints after it.
-// hasUnreached is false if every checkpoint is in reached.
-func (h *history) countNewerThanUnreached(reached callPaths) (newer int, hasUnreached bool) {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	lastUnreached := -1
-	for name, cp := range h.byName {
-		if !reached.has(name) {
-			lastUnreached = max(lastUnreached, cp.seq)
-		}
-	}
-	for _, cp := range h.byName {
-		if cp.seq > lastUnreached {
-			newer++
-		}
-	}
-	return newer, lastUnreached >= 0
 }
 
 // historySummary describes the checkpoints that need not be read again: those up to lastSeq, apart from gaps.
@@ -142,11 +116,8 @@ func (h *history) summary() historySummary {
 	return s
 }
 
-const (
-	defaultHistoryCacheBytes = 64 << 20
-	// Smaller histories are not cached, because a full read is cheap and can be batched with the reads of other runs.
-	minCachedHistoryBytes = 16 << 10
-)
+// Smaller histories are not cached, because a full read is cheap and can be batched with the reads of other runs.
+const minCachedHistoryBytes = 16 << 10
 
 // historyCache keeps the histories of an engine's most recently executed runs, up to maxBytes. It only saves
 // transfers: readHistory checks each against the server. It is safe for concurrent use.
@@ -162,6 +133,13 @@ type historyCache struct {
 type cachedHistory struct {
 	*history
 	bytes int
+}
+
+// Size returns the bytes that the cached histories use.
+func (c *historyCache) Size() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.bytes
 }
 
 // take removes the history of a generation from the cache and returns it, or nil. Thus no two activations share a history.

@@ -51,12 +51,7 @@ func (a *activation) wakeKeeper() {
 	}
 }
 
-func (k *keeper) signal() {
-	select {
-	case k.wake <- struct{}{}:
-	default:
-	}
-}
+func (k *keeper) signal() { wait.TrySend(k.wake, struct{}{}) }
 
 // stopKeeper waits for a commit that the keeper has begun.
 func (a *activation) stopKeeper() {

@@ -47,11 +47,28 @@ func (a *activation) lookAhead() *lookahead {
 	}
 	a.blockIfChildHidesCheckpoints(d)
 	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
-	if newer, hasUnreached := a.history.countNewerThanUnreached(d.reached); hasUnreached && len(d.guessed) > 0 {
+	if newer, hasUnreached := countNewerThanUnreached(a.history.all(), d.reached); hasUnreached && len(d.guessed) > 0 {
 		l.extraCalls = a.extraCallsAfter(d, newer)
 	}
 	l.allowsSteps = l.allowsSteps || d.hasFailed && a.missesMustFinishStep(d)
 	return l
+}
+
+// countNewerThanUnreached finds the newest checkpoint that is not in reached, and counts the checkpoints after it.
+// hasUnreached is false if every checkpoint is in reached.
+func countNewerThanUnreached(checkpoints map[string]*checkpoint, reached callPaths) (newer int, hasUnreached bool) {
+	lastUnreached := -1
+	for name, cp := range checkpoints {
+		if !reached.has(name) {
+			lastUnreached = max(lastUnreached, cp.seq)
+		}
+	}
+	for _, cp := range checkpoints {
+		if cp.seq > lastUnreached {
+			newer++
+		}
+	}
+	return newer, lastUnreached >= 0
 }
 
 // blockIfChildHidesCheckpoints blocks the run if d has missed checkpoints only because Child.Wait returned ErrCancelled. A deploy

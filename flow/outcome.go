@@ -134,7 +134,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	a.applyProgress(r)
-	a.applyLogState(r)
+	a.stream.applyTo(&r.Stream)
 	a.dropUnusedTickets(r, bug != nil || o.returned)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isStepSlot)
 	isClean := a.unresolvedAttempts == 0 && !a.isInDoubt && (a.beganClean || a.failure == nil)
@@ -180,7 +180,7 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload
 
 // applyEnd finishes r with the outcome of a function that has returned.
 func (a *activation) applyEnd(r *run, ch *mongostore.Changes, o outcome) {
-	hasChildren := len(r.ChildQueues) > 0 && a.history.hasIncompleteChild(r.ResumedChildren)
+	hasChildren := len(r.ChildQueues) > 0 && r.hasIncompleteChild(a.history.all())
 	if hasChildren && r.isOverdue(a.now()) && o.status != runformat.Done { // they may have noticed the deadline first
 		r.Cancel, r.TimedOut = true, true
 	}

@@ -41,8 +41,6 @@ const (
 	customClockPipelineDelay = time.Second
 )
 
-var errResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
-
 // prepareStep makes an ordinary step wait for the queue. For a step that may repeat, it decides whether Cancel may skip it.
 func (c *Context) prepareStep(s *step) {
 	if !s.MayRepeatAfterCrash {

@@ -28,8 +28,8 @@ func openQueue(root support, name string) (*queue, error) {
 	if err != nil {
 		return nil, err
 	}
-	q := &queue{name: name, runs: runs, leases: supportOf(runs), checkpoints: newCheckpointStore(supportOf(runs))}
-	q.orphans, q.clock, q.queries = installOrphanCleaner(q), root.Config().Clock, runquery.Open(runs)
+	q := &queue{name: name, runs: runs, leases: supportOf(runs), checkpoints: newCheckpointStore(runs, supportOf(runs))}
+	q.orphans, q.clock, q.queries = installOrphanCleaner(q.checkpoints), root.Config().Clock, runquery.Open(runs)
 	q.limits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil
 }

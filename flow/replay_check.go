@@ -74,7 +74,7 @@ func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, err
 
 // callsToReach includes the waits for signals, because no other signal wakes the run.
 func (a *activation) callsToReach() []string {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.byName)), maps.Keys(a.unreachedSteps))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.all())), maps.Keys(a.unreachedSteps))
 	for name, call := range a.initial.Calls {
 		if call.Pending && call.Signal != "" && a.history.get(cmp.Or(call.Select, name)) == nil {
 			names = append(names, name)

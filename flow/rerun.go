@@ -92,7 +92,7 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 // replace turns r, which is finished or not stored yet, into fresh.
 func (q *queue) replace(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
 	old := *r
-	stream, err := q.carryLog(ctx, &old)
+	stream, err := q.checkpoints.carryLog(ctx, old.ID, old.Stream)
 	if err != nil {
 		return err
 	}

@@ -2,17 +2,15 @@ package flow
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/mongo"
-
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Handle refers to the run with an ID, and after StartOptions.Rerun to the run that has replaced it. It is safe for concurrent use.
@@ -74,7 +72,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 		r := new(run)
 		select {
 		case <-ctx.Done():
-			return nil, withLastProblem(ctx.Err(), lastProblem)
+			return nil, wait.WithLastProblem(ctx.Err(), lastProblem)
 		case r = <-finished:
 			if err = nil; r.Version < h.minVersion {
 				continue
@@ -104,19 +102,6 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	}
 }
 
-func isFinalReadError(err error) bool {
-	matches := func(target error) bool { return errors.Is(err, target) }
-	return mongox.IsAccessDenied(err) ||
-		slices.ContainsFunc([]error{mongostore.ErrNotFound, mongostore.ErrInvalid, mongostore.ErrDamaged, mongo.ErrClientDisconnected}, matches)
-}
-
-func withLastProblem(ctxErr error, problem string) error {
-	if problem == "" {
-		return ctxErr
-	}
-	return fmt.Errorf("%w; last error: %s", ctxErr, problem)
-}
-
 // resultWaiters hands a run that this engine has finished to the calls of Result that wait for it.
 type resultWaiters struct {
 	mu   sync.Mutex
@@ -127,10 +112,7 @@ func (w *resultWaiters) register(id string) (finished chan *run, unregister func
 	finished = make(chan *run, 1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.byID == nil {
-		w.byID = map[string][]chan *run{}
-	}
-	w.byID[id] = append(w.byID[id], finished)
+	w.byID = withKey(w.byID, id, append(w.byID[id], finished))
 	return finished, func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -145,9 +127,6 @@ func (w *resultWaiters) notify(r *run) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, finished := range w.byID[r.ID] {
-		select {
-		case finished <- r:
-		default:
-		}
+		wait.TrySend(finished, r)
 	}
 }

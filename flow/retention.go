@@ -22,5 +22,5 @@ func (e *Engine) purge(ctx context.Context, now time.Time) error {
 			return err
 		}
 	}
-	return e.deleteOrphanedCheckpoints(ctx, now, cutoff)
+	return e.scanner.scan(ctx, now, cutoff)
 }

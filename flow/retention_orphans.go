@@ -21,7 +21,6 @@ import (
 // orphanCleaner deletes orphans: the checkpoints of generations that no run has, and likewise logs. The engines that
 // share a queue's store also share its cleaner.
 type orphanCleaner struct {
-	runs        *mongostore.Store
 	checkpoints *checkpointStore
 
 	mu           sync.Mutex
@@ -29,8 +28,8 @@ type orphanCleaner struct {
 }
 
 // installOrphanCleaner makes Purge on the queue's store delete the checkpoints of the runs that it deletes.
-func installOrphanCleaner(q *queue) *orphanCleaner {
-	return supportOf(q.runs).InstallPurgeHook(&orphanCleaner{runs: q.runs, checkpoints: q.checkpoints}).(*orphanCleaner)
+func installOrphanCleaner(s *checkpointStore) *orphanCleaner {
+	return s.support.InstallPurgeHook(&orphanCleaner{checkpoints: s}).(*orphanCleaner)
 }
 
 // BeforePurge implements hook.PurgeHook.
@@ -57,26 +56,12 @@ func documentSets(id string, generation, origin bson.ObjectID) (sets []documentS
 	return sets
 }
 
-func (r *run) documentSets() []documentSet { return documentSets(r.ID, r.Generation, r.Stream.Origin) }
-
-const objectIDTextSize = 24
-
-// originField projects the Stream.Origin of a run's snapshot, for originOf.
-var originField = bson.E{Key: "origin", Value: document.SnapshotStringExpr(runformat.StreamOriginMember, objectIDTextSize)}
-
-func originOf(doc bson.Raw) bson.ObjectID { return objectIDIn(doc, originField.Key) }
-
-func objectIDIn(doc bson.Raw, field string) bson.ObjectID {
-	id, _ := bson.ObjectIDFromHex(document.SnapshotString(doc, field))
-	return id
-}
-
 // readDocumentSets returns the documentSets of each run that exists. To avoid transferring snapshots, the server searches their
 // text for the first "generation". That field must precede the run's labels and its parent link.
 func (c *orphanCleaner) readDocumentSets(ctx context.Context, ids []string) (map[string][]documentSet, error) {
 	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
 	query.Fields = append(query.Fields.(bson.D), originField)
-	docs, err := supportOf(c.runs).FindAsLoad(ctx, query, false)
+	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, false)
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the generations of runs: %w", err)
 	}
@@ -131,8 +116,8 @@ func (c *orphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (
 
 // confirmOrphan loads the set's run, because the text search of readDocumentSets can be wrong about a damaged snapshot.
 func (c *orphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (bool, error) {
-	var r run
-	switch err := c.runs.Load(ctx, set.owner().run, &r); {
+	var r storedRun
+	switch err := c.checkpoints.runs.Load(ctx, set.owner().run, &r); {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return true, nil
 	case errors.Is(err, mongostore.ErrDamaged), errors.Is(err, mongostore.ErrInvalid):
@@ -140,7 +125,8 @@ func (c *orphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (boo
 	case err != nil:
 		return false, err
 	}
-	return !r.Generation.IsZero() && r.Generation != set.owner().generation && !slices.Contains(r.documentSets(), set), nil
+	own := documentSets(r.ID, r.Generation, r.Stream.Origin)
+	return !r.Generation.IsZero() && r.Generation != set.owner().generation && !slices.Contains(own, set), nil
 }
 
 // maxGenerationsPerDelete keeps a delete within Config.OpTimeout, although a generation may have thousands of checkpoints.
@@ -155,6 +141,11 @@ func (c *orphanCleaner) delete(ctx context.Context, orphans ...documentSet) erro
 		}
 	}
 	return nil
+}
+
+// deleteRun removes the checkpoints and the log of a run that has been deleted.
+func (c *orphanCleaner) deleteRun(ctx context.Context, id string, run *runformat.State) error {
+	return c.delete(ctx, documentSets(id, run.Generation, run.Stream.Origin)...)
 }
 
 func (c *orphanCleaner) noteFailure(sets []documentSet) {

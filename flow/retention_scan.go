@@ -33,42 +33,52 @@ func (p scanProgress) isValid(now time.Time) bool {
 	return p.mark.Unix() >= 0 && !p.mark.After(now) && !p.fullAt.After(now.Add(maxScanClockSkew))
 }
 
-func (p scanProgress) needsFullScan(now time.Time) bool { return now.Sub(p.fullAt) >= fullScanInterval }
+// orphanScanner finds the orphans that a crash has left. Each engine has its own, and does not use it concurrently.
+type orphanScanner struct {
+	cleaner   *orphanCleaner
+	trimsLogs bool // a scan also deletes the expired chunks of the logs that it keeps
+	progress  scanProgress
+}
 
-// deleteOrphanedCheckpoints scans the generations that began between the mark and cutoff, and once a week also
+// needsFullScan reports whether the next scan would begin at the oldest generation.
+func (s *orphanScanner) needsFullScan(now time.Time) bool {
+	return now.Sub(s.progress.fullAt) >= fullScanInterval
+}
+
+// scan deletes the orphans among the generations that began between the mark and cutoff, and once a week also
 // those behind the mark.
-func (e *Engine) deleteOrphanedCheckpoints(ctx context.Context, now, cutoff time.Time) error {
-	next, isFull := e.scanned, e.scanned.needsFullScan(now)
+func (s *orphanScanner) scan(ctx context.Context, now, cutoff time.Time) error {
+	next, isFull := s.progress, s.needsFullScan(now)
 	if cutoff.After(next.mark) { // never lower the mark: an engine with a shorter retention relies on this full scan
 		next.mark = cutoff
 	}
-	e.scanned.mark = e.orphans.lowerMark(e.scanned.mark)
-	from := e.scanned.mark
+	s.progress.mark = s.cleaner.lowerMark(s.progress.mark)
+	from := s.progress.mark
 	if isFull {
 		from, next.fullAt = time.Unix(0, 0), now
 	}
-	foundAny, err := e.scanGenerations(ctx, from, next.mark, cutoff)
+	foundAny, err := s.scanGenerations(ctx, from, next.mark, cutoff)
 	if err != nil {
 		return err
 	}
-	e.scanned = next
+	s.progress = next
 	if !foundAny { // repeating an empty scan costs less than recording it
 		return nil
 	}
-	return e.writeScanProgress(ctx, next, isFull)
+	return s.writeScanProgress(ctx, next, isFull)
 }
 
 // scanGenerations deletes the orphans among the generations that began in the given period, and reports whether
 // the period had any checkpoints. It trims the other logs to cutoff.
-func (e *Engine) scanGenerations(ctx context.Context, from, before, cutoff time.Time) (foundAny bool, err error) {
+func (s *orphanScanner) scanGenerations(ctx context.Context, from, before, cutoff time.Time) (foundAny bool, err error) {
 	for after := lowestGenerationAt(from); ; foundAny = true {
-		page, more, err := e.checkpoints.generationsBetween(ctx, after, lowestGenerationAt(before))
+		page, more, err := s.cleaner.checkpoints.generationsBetween(ctx, after, lowestGenerationAt(before))
 		if err != nil || len(page) == 0 {
 			return foundAny, err
 		}
-		kept, err := e.orphans.deleteIfOrphaned(ctx, page)
-		if err == nil && e.opts.Retention > 0 {
-			err = e.trimLogs(ctx, kept, cutoff)
+		kept, err := s.cleaner.deleteIfOrphaned(ctx, page)
+		if err == nil && s.trimsLogs {
+			err = s.trimLogs(ctx, kept, cutoff)
 		}
 		if err != nil || !more {
 			return true, err
@@ -77,10 +87,10 @@ func (e *Engine) scanGenerations(ctx context.Context, from, before, cutoff time.
 	}
 }
 
-func (e *Engine) trimLogs(ctx context.Context, sets []documentSet, cutoff time.Time) (err error) {
+func (s *orphanScanner) trimLogs(ctx context.Context, sets []documentSet, cutoff time.Time) (err error) {
 	for _, set := range sets {
 		for log, more := set.(logID); more; {
-			if more, err = e.checkpoints.trimLog(ctx, log, cutoff); err != nil {
+			if more, err = s.cleaner.checkpoints.trimLog(ctx, log, cutoff); err != nil {
 				return err
 			}
 		}
@@ -98,7 +108,7 @@ func lowestGenerationAt(t time.Time) generationID {
 // generationsBetween returns the first generations and logs that have documents and lie strictly between the bounds, in
 // ascending order. A log is followed by the generation that created it, because its chunks may fill the page.
 func (s *checkpointStore) generationsBetween(ctx context.Context, after, before generationID) (found []documentSet, more bool, err error) {
-	ctx, cancel := s.withOpTimeout(ctx)
+	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	filter := rawbson.Op("_id", bson.D{{Key: "$gt", Value: after.key(bson.MaxKey{})}, {Key: "$lt", Value: before.key("")}})
 	opts := options.Find().SetProjection(document.OnlyID).SetSort(document.OnlyID).SetLimit(generationScanPageSize).SetBatchSize(rawbson.MaxBatchSize)
@@ -123,19 +133,18 @@ func (s *checkpointStore) generationsBetween(ctx context.Context, after, before 
 	return found, len(docs) == generationScanPageSize, nil
 }
 
-// parseScanProgress returns zero, which causes a full scan, if the document is damaged or from the future.
-func parseScanProgress(doc bson.Raw, now time.Time) scanProgress {
+// loadProgress continues from the document that the engines share. One that is nil, damaged or from the future causes a full scan.
+func (s *orphanScanner) loadProgress(doc bson.Raw, now time.Time) {
 	mark, hasMark := doc.Lookup("before").TimeOK()
 	fullAt, hasFullAt := doc.Lookup("full_at").TimeOK()
-	if p := (scanProgress{mark, fullAt}); hasMark && hasFullAt && p.isValid(now) {
-		return p
+	if s.progress = (scanProgress{mark, fullAt}); !hasMark || !hasFullAt || !s.progress.isValid(now) {
+		s.progress = scanProgress{}
 	}
-	return scanProgress{}
 }
 
 // writeScanProgress stores p. Only a full scan may lower the stored times, and thus repair an invalid document.
-func (e *Engine) writeScanProgress(ctx context.Context, p scanProgress, isFull bool) error {
-	ctx, cancel := e.root.WithOpTimeout(ctx)
+func (s *orphanScanner) writeScanProgress(ctx context.Context, p scanProgress, isFull bool) error {
+	ctx, cancel := s.cleaner.checkpoints.support.WithOpTimeout(ctx)
 	defer cancel()
 	operator := "$max"
 	if isFull {
@@ -143,7 +152,7 @@ func (e *Engine) writeScanProgress(ctx context.Context, p scanProgress, isFull b
 	}
 	update := rawbson.Op(operator, bson.D{{Key: "before", Value: p.mark}, {Key: "full_at", Value: p.fullAt}})
 	filter := document.ByID(runformat.CheckpointScanID)
-	if _, err := supportOf(e.runs).Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(true)); err != nil {
+	if _, err := s.cleaner.checkpoints.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(true)); err != nil {
 		return fmt.Errorf("flow: record the progress of the checkpoint scan: %w", err)
 	}
 	return nil

@@ -43,6 +43,8 @@ func (e *Engine) newGeneration(input payload) runformat.GenerationState {
 
 func (r *run) isSuspended() bool { return runformat.IsSuspended(r.Status) }
 
+func (r *run) generationID() generationID { return generationID{generation: r.Generation, run: r.ID} }
+
 // isAt reports whether the run is unfinished and in the given generation.
 func (r *run) isAt(generation bson.ObjectID) bool {
 	return r.Generation == generation && !runformat.IsFinished(r.Status)

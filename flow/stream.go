@@ -2,16 +2,14 @@ package flow
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"iter"
-	"slices"
 
 	"github.com/execstore/mongostore"
 )
 
 // ErrItemsExpired is yielded by Engine.Stream if the next item was deleted because it is older than Options.Retention.
-var ErrItemsExpired = errors.New("flow: items of the stream have expired")
+var ErrItemsExpired = errItemsExpired
 
 // Item is an element of a run's stream: a value that a step has passed to Emit, or a notice that such values are void.
 //
@@ -41,15 +39,8 @@ func (i Item) Decode(v any) error {
 	return nil
 }
 
-func (e *Engine) itemsOf(c *chunk) []Item {
-	items := make([]Item, len(c.items))
-	for i, item := range c.items {
-		items[i] = Item{
-			Position: c.first + int64(i), Attempt: item.attempt, Step: item.step, Discard: item.discard,
-			engine: e, runID: c.log.run, data: item.data,
-		}
-	}
-	return items
+func (e *Engine) newItem(runID string, i storedItem) Item {
+	return Item{Position: i.position, Attempt: i.attempt, Step: i.step, Discard: i.discard, engine: e, runID: runID, data: i.data}
 }
 
 // Stream yields the items of a run whose Position is above after, in order and only once they are durable. It waits for more, and
@@ -74,35 +65,10 @@ func (e *Engine) Stream(ctx context.Context, id string, after int64) iter.Seq2[I
 		}
 		ctx, err := checkIDAndContext(ctx, id)
 		if err == nil {
-			err = e.newLogReader(id, after, yield).follow(ctx)
+			err = e.streams.follow(ctx, id, after, func(item storedItem) bool { return yield(e.newItem(id, item), nil) })
 		}
-		if err != nil && !errors.Is(err, errStreamEnded) {
+		if err != nil {
 			yield(Item{}, err)
 		}
 	}
-}
-
-const maxDescribedItems = 100
-
-// latestItems returns the last items of r, oldest first. It sends no command if r has no log.
-func (e *Engine) latestItems(ctx context.Context, r *run) (items []Item, _ error) {
-	for filter, more := r.logID().filterBetween(0, r.logLimit()), r.hasLog(); more && len(items) < maxDescribedItems; {
-		docs, hasMore, err := e.checkpoints.findPage(ctx, filter, nil, -1, maxDescribedItems/4)
-		if err != nil {
-			return nil, err
-		}
-		chunks, err := parseChunks(r.logID(), docs)
-		if err != nil {
-			return nil, err
-		}
-		for _, c := range chunks {
-			if c.reruns < r.Stream.Reruns {
-				hasMore = false
-				break
-			}
-			items, filter = append(e.itemsOf(c), items...), r.logID().filterBetween(0, c.first-1)
-		}
-		more = hasMore
-	}
-	return slices.Clone(items[max(len(items)-maxDescribedItems, 0):]), nil
 }

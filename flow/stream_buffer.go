@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -9,10 +10,23 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
+// Host is the activation that a logWriter writes for. Whatever commits the run or checks its lease stays in package flow.
+type Host interface {
+	Fail(err error)
+	HasEnded() bool // the activation's ctx has ended, so its lease may be lost
+	WriteContext() (context.Context, context.CancelFunc)
+	CheckLease(ctx context.Context) error
+	CommitOrigin(ctx context.Context) error // stores the activation's generation as the run's Stream.Origin
+}
+
 // logWriter is an activation's buffer of items, and its knowledge of the log. It has at most one insert in flight, and
 // sends nothing after a failure.
 type logWriter struct {
-	exists atomic.Bool // the run's snapshot names the log
+	streams    *streams
+	host       Host
+	id         generationID
+	beganClean bool        // no earlier activation can have written chunks that the snapshot does not cover
+	exists     atomic.Bool // the run's snapshot names the log
 
 	sending sync.Mutex // held while the log is read or written
 	logEnd             // guarded by sending
@@ -45,48 +59,14 @@ const (
 	maxBufferedBytes = 1 << 20
 )
 
-// beginAttempt discards the items of the step's earlier attempt, if it may have any, because this one may emit nothing.
-func (a *activation) beginAttempt(em *emitter) {
-	w := &a.stream
-	if !w.exists.Load() {
-		return
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if !a.beganClean || em.failed != 0 || w.state.Unresolved[em.step] != 0 {
-		a.addEntryLocked(logEntry{emitter: em})
-	}
-}
-
-// bufferItem adds an item to the buffer, and first waits if that is full.
-func (a *activation) bufferItem(em *emitter, data payload) error {
-	w := &a.stream
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for w.bufferedBytes >= maxBufferedBytes && !em.hasReturned && !em.mayBlockLog() {
-		oldest := w.writtenCount + 1
-		w.mu.Unlock()
-		_ = a.flushEntries(oldest) // an error empties the buffer
-		w.mu.Lock()
-	}
-	if em.hasReturned {
-		return invalid("ctx", "belongs to a step that has returned")
-	}
-	if a.addEntryLocked(logEntry{em, data}); w.err != nil {
-		return errItemsLost(w.err)
-	}
-	return nil
-}
-
 // addEntryLocked only numbers the entry after a failure, so that its step cannot succeed.
-func (a *activation) addEntryLocked(entry logEntry) {
-	w := &a.stream
+func (w *logWriter) addEntryLocked(entry logEntry) {
 	if entry.emitter.lastEntry = w.writtenCount + len(w.buffered) + 1; w.err != nil {
 		return
 	}
 	w.buffered, w.bufferedBytes = append(w.buffered, entry), w.bufferedBytes+entry.size()
 	if w.timer == nil {
-		w.timer = time.AfterFunc(a.untilStreamWrite(), func() { _ = a.flushAllEntries() }) // an error fails the activation
+		w.timer = time.AfterFunc(w.streams.untilStreamWrite(), func() { _ = w.flushAllEntries() }) // an error fails the activation
 	}
 	if w.bufferedBytes >= maxChunkBytes && w.bufferedBytes-entry.size() < maxChunkBytes {
 		w.timer.Reset(0)
@@ -95,15 +75,14 @@ func (a *activation) addEntryLocked(entry logEntry) {
 
 // untilStreamWrite makes all runs write at the same instants, so that they share commands. With a custom clock, a long
 // delay makes the writes of a test repeatable.
-func (e *Engine) untilStreamWrite() time.Duration {
-	if e.streamDelay > 0 {
-		return e.streamDelay
+func (s *streams) untilStreamWrite() time.Duration {
+	if s.writeDelay > 0 {
+		return s.writeDelay
 	}
 	return streamInterval - time.Duration(time.Now().UnixNano())%streamInterval
 }
 
-func (a *activation) flushAllEntries() error {
-	w := &a.stream
+func (w *logWriter) flushAllEntries() error {
 	w.mu.Lock()
 	if w.timer != nil {
 		w.timer.Stop()
@@ -111,21 +90,20 @@ func (a *activation) flushAllEntries() error {
 	}
 	count := w.writtenCount + len(w.buffered)
 	w.mu.Unlock()
-	return a.flushEntries(count)
+	return w.flushEntries(count)
 }
 
 // flushEntries returns once the activation's first count entries are durable. After an error the activation has failed.
-func (a *activation) flushEntries(count int) error {
-	w := &a.stream
+func (w *logWriter) flushEntries(count int) error {
 	for {
 		if entries, err := w.nextEntries(count); len(entries) == 0 { // without waiting for the writes of later entries
 			return err
 		}
 		w.sending.Lock()
 		if entries, _ := w.nextEntries(count); len(entries) > 0 {
-			err := a.writeEntries(entries)
+			err := w.writeEntries(entries)
 			if w.removeEntries(entries, err); err != nil {
-				a.fail(err)
+				w.host.Fail(err)
 			}
 		}
 		w.sending.Unlock()

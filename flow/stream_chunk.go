@@ -10,26 +10,11 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // logID identifies a run's log. Its chunks are stored among the checkpoints, with their first position as the name. Numbers
 // sort before strings, so no query for the checkpoints of a generation includes them.
 type logID generationID
-
-// logID returns the ID of the run's log, which exists only if hasLog reports so.
-func (r *run) logID() logID { return logID{r.Stream.Origin, r.ID} }
-
-func (r *run) hasLog() bool { return !r.Stream.Origin.IsZero() }
-
-// logLimit returns the last position that can belong to the run. A later chunk comes from a former lease holder. A FAILED run
-// has no limit, because it may have been terminated during a step.
-func (r *run) logLimit() int64 {
-	if r.Status == runformat.Done || r.Status == runformat.Cancelled {
-		return r.Stream.End
-	}
-	return math.MaxInt64
-}
 
 func (l logID) owner() generationID { return generationID(l) }
 
@@ -56,14 +41,21 @@ type chunk struct {
 	items      []storedItem
 }
 
+// storedItem is an element of a log, as described at flow.Item.
 type storedItem struct {
-	step    string
-	attempt int64
-	discard bool
-	data    payload
+	position int64 // derived from the chunk; not stored
+	step     string
+	attempt  int64
+	discard  bool
+	data     payload
 }
 
 func (c *chunk) last() int64 { return c.first + int64(len(c.items)) - 1 }
+
+func (c *chunk) add(item storedItem) {
+	item.position = c.last() + 1
+	c.items = append(c.items, item)
+}
 
 func (c *chunk) marshal() bson.Raw {
 	start, doc := bsoncore.AppendDocumentStart(nil)
@@ -113,7 +105,7 @@ func parseChunk(log logID, doc bson.Raw) (*chunk, error) {
 		item.attempt, _ = rawbson.WholeNumber(rawbson.Field(value, "attempt"))
 		item.discard, _ = rawbson.Field(value, "discard").BooleanOK()
 		item.data = parsePayload(rawbson.Field(value, "data"))
-		c.items = append(c.items, item)
+		c.add(item)
 	}
 	if len(c.items) == 0 {
 		return nil, &mongostore.DamagedError{ExecutionID: log.run, Field: fmt.Sprint("stream chunk ", c.first), Reason: "has no items"}

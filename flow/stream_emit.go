@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -23,7 +23,7 @@ const maxItemBytes = 1 << 20
 // Returns ErrInvalid outside a step, after the step has returned, or if v cannot be encoded in 1 MiB. Any other error means that an
 // earlier write has failed, for example because the lease is lost, so the step should return.
 func Emit(ctx context.Context, v any) error {
-	em, ok := ctx.Value(emitterKey{}).(*emitter)
+	em, ok := ctx.Value(emitterKey{}).(stepEmitter)
 	if !ok {
 		return invalid("ctx", "must belong to a step")
 	}
@@ -32,75 +32,42 @@ func Emit(ctx context.Context, v any) error {
 	if err != nil {
 		return err
 	}
-	return a.bufferItem(em, data)
+	switch err := em.emitter.emit(data); {
+	case errors.Is(err, errStepReturned):
+		return invalid("ctx", "belongs to a step that has returned")
+	case err != nil:
+		return errItemsLost(err)
+	}
+	return nil
 }
 
 type emitterKey struct{}
 
-// emitter is one call of a step's function, which readers see as an attempt.
-type emitter struct {
-	activation    *activation
-	step          string
-	isTransaction bool
-	failed        int64 // the attempt whose error was stored before Resume; 0 if it has no items
-
-	// logWriter.mu guards these fields.
-	attempt     int64 // the position of the first item; 0 until that is stored
-	lastEntry   int   // the number of the emitter's last entry, counted over the activation; 0 if it has none
-	hasReturned bool
+type stepEmitter struct {
+	activation *activation
+	emitter    *emitter
 }
 
 // callEmitting calls the step's function, and then waits until its items are stored.
 func (t *attempt) callEmitting(ctx context.Context) (_ payload, err error) {
 	a := t.branch.activation
-	em := &emitter{activation: a, step: t.name, isTransaction: t.isTransaction}
-	for resumes := a.initial.Resumes[t.name]; resumes > 0 && em.failed == 0; resumes-- { // an Interceptor may have rejected an attempt
+	var failed int64
+	for resumes := a.initial.Resumes[t.name]; resumes > 0 && failed == 0; resumes-- { // an Interceptor may have rejected an attempt
 		if cp := a.history.get(runformat.StepCall(t.name, resumes-1)); cp != nil {
-			em.failed = cp.streamAttempt
+			failed = cp.streamAttempt
 		}
 	}
-	a.beginAttempt(em)
+	em := a.stream.beginAttempt(t.name, t.isTransaction, failed)
 	defer func() { // also after a panic
 		var writeErr error
-		if t.streamAttempt, writeErr = t.endEmitting(em); writeErr != nil {
-			err = writeErr
+		if t.streamAttempt, writeErr = em.end(); errors.Is(writeErr, errLogBlocked) {
+			// A transaction that has signalled its own run blocks the commit that creates the log. The label restarts it.
+			err = mongo.CommandError{Message: writeErr.Error(), Labels: []string{"TransientTransactionError"}}
+		} else if writeErr != nil {
+			t.failure, err = writeErr, errItemsLost(writeErr)
 		}
 	}()
-	return t.fn(context.WithValue(ctx, emitterKey{}, em))
-}
-
-// errLogBlocked restarts a transaction. One that has signalled its own run blocks the commit that creates the log.
-var errLogBlocked = mongo.CommandError{Message: "the transaction delays its own items", Labels: []string{"TransientTransactionError"}}
-
-func (em *emitter) mayBlockLog() bool { return em.isTransaction && !em.activation.stream.exists.Load() }
-
-func (t *attempt) endEmitting(em *emitter) (attempt int64, err error) {
-	a, w := em.activation, &em.activation.stream
-	w.mu.Lock()
-	em.hasReturned = true
-	lastEntry := em.lastEntry
-	w.mu.Unlock()
-	if lastEntry == 0 {
-		return 0, nil
-	}
-	if em.mayBlockLog() {
-		written := make(chan struct{})
-		go func() { _ = a.flushEntries(lastEntry); close(written) }()
-		select {
-		case <-written: // the call below returns the error
-		case <-time.After(a.cfg.OpTimeout / 2):
-			if em.mayBlockLog() {
-				return 0, errLogBlocked
-			}
-		}
-	}
-	if err = a.flushEntries(lastEntry); err != nil {
-		t.failure = err
-		return 0, errItemsLost(err)
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return em.attempt, nil
+	return t.fn(context.WithValue(ctx, emitterKey{}, stepEmitter{a, em}))
 }
 
 // errItemsLost hides the cause from errors.Is, so that nothing mistakes it for an error of the step's own commands.
@@ -109,4 +76,59 @@ func errItemsLost(cause error) error {
 		return fmt.Errorf("%w: its items cannot be stored", ErrFinished)
 	}
 	return errors.New("flow: the step's items cannot be stored: " + cause.Error())
+}
+
+// closeStream stores the buffered items, and discards those of the attempts whose results were not stored.
+func (a *activation) closeStream(o outcome) error {
+	if err := a.stream.flushAllEntries(); err != nil || !a.stream.logExists() || a.hasFailed() && !o.returned {
+		return nil // a failed write has failed the activation, and the next one continues from the stored state
+	}
+	checkpointOf := func(step string) *checkpoint { return a.history.get(runformat.StepCall(step, a.initial.Resumes[step])) }
+	return a.stream.resolve(checkpointOf, o.returned)
+}
+
+// streamHost implements runlog.Host.
+type streamHost struct{ *activation }
+
+func (a streamHost) Fail(err error) { a.fail(err) }
+
+func (a streamHost) HasEnded() bool { return a.ctx.Err() != nil }
+
+func (a streamHost) WriteContext() (context.Context, context.CancelFunc) { return a.writeContext() }
+
+func (a streamHost) CheckLease(ctx context.Context) error {
+	state, err := a.leases.CheckRun(ctx, a.initial)
+	if err == nil && state.LeaseToken != a.event.Token {
+		return mongostore.ErrLeaseLost
+	}
+	return err
+}
+
+func (a streamHost) CommitOrigin(ctx context.Context) error {
+	err := a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+		r.Stream.Origin = a.id.generation
+		return true, false, nil
+	})
+	if errors.Is(err, errRunEnded) || err != nil && a.isPastStopTimeout() {
+		return a.commitOriginLate(ctx)
+	}
+	return err
+}
+
+// commitOriginLate is for a step that outlasts Terminate or StopTimeout.
+func (a streamHost) commitOriginLate(ctx context.Context) error {
+	for {
+		var r run
+		err := a.runs.Load(ctx, a.id.run, &r)
+		if errors.Is(err, mongostore.ErrNotFound) || err == nil && r.Generation != a.id.generation {
+			return errRunEnded
+		}
+		if err == nil {
+			r.Stream.Origin = a.id.generation
+			err = a.leases.CommitUnderLease(ctx, &r, a.event.Token, false)
+		}
+		if !errors.Is(err, mongostore.ErrConflict) {
+			return err
+		}
+	}
 }

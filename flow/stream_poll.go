@@ -3,6 +3,7 @@ package flow
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"maps"
 	"math"
 	"slices"
@@ -16,15 +17,22 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
-// logReaders serves the readers of an engine that have reached the end of their logs.
-type logReaders struct {
-	idleAfter time.Duration // replaces streamIdleAfter in tests
+// streams holds what the stream writers and readers of one engine share. It is safe for concurrent use.
+type streams struct {
+	store         *checkpointStore
+	logger        *slog.Logger
+	now           func() time.Time
+	retention     time.Duration // how long items are kept; negative means forever
+	writeDelay    time.Duration // how long items are buffered; zero means until the next multiple of streamInterval
+	maxWritePause time.Duration // a writer that was idle for longer checks its lease; zero means defaultMaxWritePause
+	IdleAfter     time.Duration // replaces streamIdleAfter in tests
 
 	mu          sync.Mutex
-	subscribers map[string]map[chan *chunk]bool // by run ID
-	polls       map[int64]*sharedPoll           // those that have not begun, by their time in Unix nanoseconds
+	subscribers map[string]map[subscriber]bool // by run ID
+	polls       map[int64]*sharedPoll          // those that have not begun, by their time in Unix nanoseconds
 	backoff     mongox.Backoff
 	pausedUntil int64 // the end of that backoff, in Unix nanoseconds
 }
@@ -52,38 +60,59 @@ type pollRequest struct {
 	err          error
 }
 
-// subscribe returns the chunks that this engine writes for a run. A reader that is busy misses some.
-func (l *logReaders) subscribe(id string) (written chan *chunk, unsubscribe func()) {
-	written = make(chan *chunk, 4)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.subscribers = withKey(l.subscribers, id, withKey(l.subscribers[id], written, true))
-	return written, func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if delete(l.subscribers[id], written); len(l.subscribers[id]) == 0 {
-			delete(l.subscribers, id)
+// subscriber receives what this engine does to a reader's run. A reader that is busy misses some chunks.
+type subscriber struct {
+	written  chan *chunk
+	finished chan struct{}
+}
+
+func (s *streams) subscribe(id string) (sub subscriber, unsubscribe func()) {
+	sub = subscriber{make(chan *chunk, 4), make(chan struct{}, 1)}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.subscribers = withKey(s.subscribers, id, withKey(s.subscribers[id], sub, true))
+	return sub, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if delete(s.subscribers[id], sub); len(s.subscribers[id]) == 0 {
+			delete(s.subscribers, id)
 		}
 	}
 }
 
-func (l *logReaders) publish(c *chunk) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for written := range l.subscribers[c.log.run] {
-		select {
-		case written <- c:
-		default:
-		}
+// notifyFinished lets the readers of a run that this engine has finished end without waiting for a poll.
+func (s *streams) notifyFinished(id string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for sub := range s.subscribers[id] {
+		wait.TrySend(sub.finished, struct{}{})
+	}
+}
+
+// WaitingReaders returns the number of readers that wait for a poll.
+func (s *streams) WaitingReaders() (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.polls {
+		n += len(p.requests)
+	}
+	return n
+}
+
+func (s *streams) publish(c *chunk) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for sub := range s.subscribers[c.log.run] {
+		wait.TrySend(sub.written, c)
 	}
 }
 
 // nextPollAt returns the next multiple of a reader's interval. Each interval divides the longer ones, so idle readers share the
 // commands of all others. The offset puts a poll between two writes.
-func (l *logReaders) nextPollAt(now int64, idleFor time.Duration) int64 {
+func (s *streams) nextPollAt(now int64, idleFor time.Duration) int64 {
 	const offset = int64(streamInterval / 2)
 	interval := int64(streamInterval)
-	if idleFor >= cmp.Or(l.idleAfter, streamIdleAfter) {
+	if idleFor >= cmp.Or(s.IdleAfter, streamIdleAfter) {
 		interval = int64(maxStreamPoll)
 	} else if idleFor >= maxStreamPoll {
 		interval = int64(maxStreamPoll / 4)
@@ -92,45 +121,45 @@ func (l *logReaders) nextPollAt(now int64, idleFor time.Duration) int64 {
 }
 
 // enqueue adds a request to the next poll for a reader that has had no item for idleFor.
-func (l *logReaders) enqueue(e *Engine, request *pollRequest, idleFor time.Duration) (done <-chan struct{}, withdraw func()) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (s *streams) enqueue(request *pollRequest, idleFor time.Duration) (done <-chan struct{}, withdraw func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	now := time.Now().UnixNano()
-	at := l.nextPollAt(max(now, l.pausedUntil), idleFor)
-	p := l.polls[at]
+	at := s.nextPollAt(max(now, s.pausedUntil), idleFor)
+	p := s.polls[at]
 	if p == nil {
 		p = &sharedPoll{requests: map[*pollRequest]bool{}, done: make(chan struct{})}
-		l.polls = withKey(l.polls, at, p)
+		s.polls = withKey(s.polls, at, p)
 		time.AfterFunc(time.Duration(at-now), func() {
 			defer close(p.done)
-			e.answerPoll(l.take(at))
+			s.answerPoll(s.take(at))
 		})
 	}
 	p.requests[request] = true
 	return p.done, func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
+		s.mu.Lock()
+		defer s.mu.Unlock()
 		delete(p.requests, request)
 	}
 }
 
-func (l *logReaders) take(at int64) []*pollRequest {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	defer delete(l.polls, at)
-	return slices.Collect(maps.Keys(l.polls[at].requests))
+func (s *streams) take(at int64) []*pollRequest {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	defer delete(s.polls, at)
+	return slices.Collect(maps.Keys(s.polls[at].requests))
 }
 
-func (l *logReaders) pauseIfOverloaded(err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.pausedUntil = time.Now().Add(l.backoff.Delay(err, 0)).UnixNano()
+func (s *streams) pauseIfOverloaded(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.pausedUntil = time.Now().Add(s.backoff.Delay(err, 0)).UnixNano()
 }
 
 // maxPollBytes keeps the command of a poll below the server's limit. It suffices for about 30,000 runs with short IDs.
 const maxPollBytes = 8 << 20
 
-func (e *Engine) answerPoll(requests []*pollRequest) {
+func (s *streams) answerPoll(requests []*pollRequest) {
 	for len(requests) > 0 {
 		n, ids := 0, map[string]bool{}
 		for size := 0; n < len(requests) && size < maxPollBytes; n++ {
@@ -138,8 +167,8 @@ func (e *Engine) answerPoll(requests []*pollRequest) {
 				ids[id], size = true, size+200+4*len(id)
 			}
 		}
-		err := e.answerInOneCommand(requests[:n])
-		e.readers.pauseIfOverloaded(err)
+		err := s.answerInOneCommand(requests[:n])
+		s.pauseIfOverloaded(err)
 		for _, request := range requests[:n] {
 			request.err = err
 		}
@@ -147,11 +176,11 @@ func (e *Engine) answerPoll(requests []*pollRequest) {
 	}
 }
 
-func (e *Engine) answerInOneCommand(requests []*pollRequest) error {
-	ctx, cancel := e.root.WithOpTimeout(context.Background())
+func (s *streams) answerInOneCommand(requests []*pollRequest) error {
+	ctx, cancel := s.store.support.WithOpTimeout(context.Background())
 	defer cancel()
 	opts := options.Aggregate().SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize)
-	cursor, err := e.checkpoints.coll.Aggregate(ctx, e.pollPipeline(requests), opts)
+	cursor, err := s.store.coll.Aggregate(ctx, s.pollPipeline(requests), opts)
 	if err != nil {
 		return err
 	}
@@ -171,11 +200,11 @@ func (e *Engine) answerInOneCommand(requests []*pollRequest) error {
 	for _, request := range requests {
 		request.chunks, request.run, request.isIncomplete = chunks[request.log], runs[request.log.run], isIncomplete
 	}
-	return e.checkpoints.awaitDurable(ctx, lastChunks...)
+	return s.store.awaitDurable(ctx, lastChunks...)
 }
 
 // pollPipeline reads new chunks and the state of their runs. It joins the two collections so that a poll is one command.
-func (e *Engine) pollPipeline(requests []*pollRequest) bson.A {
+func (s *streams) pollPipeline(requests []*pollRequest) bson.A {
 	op := rawbson.Op
 	ends, runs := map[logID]int64{}, map[string]bool{}
 	for _, request := range requests {
@@ -198,7 +227,7 @@ func (e *Engine) pollPipeline(requests []*pollRequest) bson.A {
 	if len(runs) > 0 {
 		fields := bson.D{{Key: "status", Value: 1}, originField}
 		stages := bson.A{op("$match", document.AnyID(slices.Collect(maps.Keys(runs)))), op("$project", fields)}
-		union := bson.D{{Key: "coll", Value: supportOf(e.runs).Executions().Name()}, {Key: "pipeline", Value: stages}}
+		union := bson.D{{Key: "coll", Value: s.store.support.Executions().Name()}, {Key: "pipeline", Value: stages}}
 		pipeline = append(pipeline, op("$unionWith", union))
 	}
 	return pipeline

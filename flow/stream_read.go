@@ -13,13 +13,14 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // logReader is one iteration of Engine.Stream. It runs in the consumer's goroutine, and reads only when that asks for an item.
 type logReader struct {
-	*Engine
+	*streams
 	id    string
-	yield func(Item, error) bool
+	yield func(storedItem) bool
 	after int64 // as passed to Stream, until the reader is positioned; then the last position that must not be yielded
 
 	log          logID // its generation is zero until the run has a log
@@ -32,7 +33,7 @@ type logReader struct {
 	mustRead     bool  // the log may have chunks that a shared poll should not fetch
 	isFinished   bool  // as of the last load
 	finalEnd     int64 // the Stream.End of the finished run
-	limit        int64 // the run's logLimit
+	limit        int64 // the run's Stream.MaxPosition
 	isSettled    bool  // the last two loads have found the run finished, at the same version
 	version      int64
 	missingSince time.Time // since when the log has ended before finalEnd
@@ -43,33 +44,39 @@ type logReader struct {
 
 var errStreamEnded = errors.New("the stream has ended, or its consumer has stopped")
 
-func (e *Engine) newLogReader(id string, after int64, yield func(Item, error) bool) *logReader {
-	return &logReader{Engine: e, id: id, yield: yield, after: after, mayBeginLate: after <= 0, mustLoad: true, activeAt: time.Now()}
+// errItemsExpired is flow.ErrItemsExpired.
+var errItemsExpired = errors.New("flow: items of the stream have expired")
+
+// follow implements flow.Engine.Stream. It returns nil once the stream has ended or yield has returned false.
+func (s *streams) follow(ctx context.Context, id string, after int64, yield func(storedItem) bool) error {
+	r := &logReader{streams: s, id: id, yield: yield, after: after, mayBeginLate: after <= 0, mustLoad: true, activeAt: time.Now()}
+	if err := r.follow(ctx); !errors.Is(err, errStreamEnded) {
+		return err
+	}
+	return nil
 }
 
 // follow yields items until an error ends the stream.
 func (r *logReader) follow(ctx context.Context) error {
-	finished, unregister := r.waiters.register(r.id)
-	defer unregister()
-	written, unsubscribe := r.readers.subscribe(r.id)
+	sub, unsubscribe := r.subscribe(r.id)
 	defer unsubscribe()
 	var backoff mongox.Backoff
 	for failures, lastProblem := 0, ""; ; {
 		var err error
 		switch {
 		case ctx.Err() != nil:
-			return withLastProblem(ctx.Err(), lastProblem)
+			return wait.WithLastProblem(ctx.Err(), lastProblem)
 		case r.mustLoad:
 			err = r.load(ctx)
 		case r.mustRead:
 			err = r.read(ctx)
 		default:
-			err = r.await(ctx, written, finished)
+			err = r.await(ctx, sub)
 		}
 		switch {
 		case err == nil:
 			failures, lastProblem, backoff = 0, "", mongox.Backoff{}
-		case errors.Is(err, errStreamEnded), errors.Is(err, ErrItemsExpired), isFinalReadError(err):
+		case errors.Is(err, errStreamEnded), errors.Is(err, errItemsExpired), isFinalReadError(err):
 			return err
 		case ctx.Err() == nil:
 			failures, lastProblem = failures+1, err.Error()
@@ -82,19 +89,19 @@ func (r *logReader) follow(ctx context.Context) error {
 
 // load reads the run, and positions the reader once the run has a log.
 func (r *logReader) load(ctx context.Context) error {
-	var stored run
-	if err := r.runs.Load(ctx, r.id, &stored); err != nil {
+	var stored storedRun
+	if err := r.store.runs.Load(ctx, r.id, &stored); err != nil {
 		return err
 	}
-	if r.isPositioned && stored.logID() != r.log {
+	if r.isPositioned && stored.Stream.Origin != r.log.generation {
 		return fmt.Errorf("%w: run %q was deleted, and its ID is used again", mongostore.ErrNotFound, r.id)
 	}
-	if !r.isPositioned && stored.hasLog() {
+	if !r.isPositioned && stored.Stream.Exists() {
 		if err := r.seek(ctx, &stored); err != nil {
 			return err
 		}
 	}
-	r.isFinished, r.finalEnd, r.limit = runformat.IsFinished(stored.Status), stored.Stream.End, stored.logLimit()
+	r.isFinished, r.finalEnd, r.limit = runformat.IsFinished(stored.Status), stored.Stream.End, stored.Stream.MaxPosition(stored.Status)
 	r.isSettled, r.version = r.isFinished && stored.Version == r.version, stored.Version
 	r.mustLoad, r.mustRead, r.loadedAt = false, r.isPositioned, time.Now()
 	if r.isFinished && !r.isPositioned {
@@ -104,13 +111,13 @@ func (r *logReader) load(ctx context.Context) error {
 }
 
 // seek finds the chunk that has the first item to yield.
-func (r *logReader) seek(ctx context.Context, stored *run) error {
-	log, after, start := stored.logID(), r.after, stored.Stream.Start
+func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
+	log, after, start := logID{stored.Stream.Origin, stored.ID}, r.after, stored.Stream.Start
 	switch isNewLog := !r.loadedAt.IsZero(); {
 	case after <= 0 && isNewLog: // all its items are later than the call
 		after = 0
 	case after < 0:
-		_, last, err := r.checkpoints.findChunk(ctx, log, math.MaxInt64)
+		_, last, err := r.store.findChunk(ctx, log, math.MaxInt64)
 		if err != nil {
 			return err
 		}
@@ -120,7 +127,7 @@ func (r *logReader) seek(ctx context.Context, stored *run) error {
 	}
 	var end int64
 	if after > 0 {
-		first, last, err := r.checkpoints.findChunk(ctx, log, after)
+		first, last, err := r.store.findChunk(ctx, log, after)
 		if err != nil {
 			return err
 		}
@@ -134,9 +141,9 @@ func (r *logReader) seek(ctx context.Context, stored *run) error {
 
 // read reads a page with a command of its own.
 func (r *logReader) read(ctx context.Context) error {
-	chunks, more, err := r.checkpoints.readChunks(ctx, r.log, r.end, nil)
+	chunks, more, err := r.store.readChunks(ctx, r.log, r.end, nil)
 	if err == nil {
-		err = r.checkpoints.awaitDurable(ctx, chunks[max(len(chunks)-1, 0):]...)
+		err = r.store.awaitDurable(ctx, chunks[max(len(chunks)-1, 0):]...)
 	}
 	if err != nil {
 		return err
@@ -173,14 +180,14 @@ func (r *logReader) deliver(ctx context.Context, chunks []*chunk) error {
 		if c.first-1 > max(r.end, r.after) && !r.mayBeginLate {
 			return r.explainGap(ctx, c.first)
 		}
-		for _, item := range r.itemsOf(c) {
-			if item.Position <= r.after || c.reruns < r.minReruns {
+		for _, item := range c.items {
+			if item.position <= r.after || c.reruns < r.minReruns {
 				continue
 			}
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-			if !r.yield(item, nil) {
+			if !r.yield(item) {
 				return errStreamEnded
 			}
 		}
@@ -194,22 +201,22 @@ func (r *logReader) explainGap(ctx context.Context, oldest int64) error {
 	if err := r.load(ctx); err != nil { // a deletion of the run also removes the oldest chunks first
 		return err
 	}
-	return fmt.Errorf("%w: those of run %q from position %d to %d", ErrItemsExpired, r.id, max(r.end, r.after)+1, oldest-1)
+	return fmt.Errorf("%w: those of run %q from position %d to %d", errItemsExpired, r.id, max(r.end, r.after)+1, oldest-1)
 }
 
 // await waits for a chunk that this engine writes, for the end of the run in this engine, or for the next shared poll.
-func (r *logReader) await(ctx context.Context, written <-chan *chunk, finished <-chan *run) error {
+func (r *logReader) await(ctx context.Context, sub subscriber) error {
 	request := &pollRequest{log: logID{r.log.generation, r.id}, after: r.end}
 	request.wantsRun = !r.isBusy || time.Since(r.loadedAt) > maxStreamPoll
-	answered, withdraw := r.readers.enqueue(r.Engine, request, time.Since(r.activeAt))
+	answered, withdraw := r.enqueue(request, time.Since(r.activeAt))
 	defer withdraw()
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-finished:
+	case <-sub.finished:
 		r.mustLoad = true
 		return nil
-	case c := <-written:
+	case c := <-sub.written:
 		if r.mustLoad = c.log != r.log; r.mustLoad {
 			return nil
 		}

@@ -99,7 +99,7 @@ func (s *checkpointStore) awaitDurable(ctx context.Context, chunks ...*chunk) er
 	if len(chunks) == 0 {
 		return nil
 	}
-	ctx, cancel := s.withOpTimeout(ctx)
+	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	if needed, err := s.coll.MayReadUnjournaled(ctx); !needed {
 		return err
@@ -151,12 +151,35 @@ func (s *checkpointStore) trimLog(ctx context.Context, log logID, cutoff time.Ti
 }
 
 // carryLog returns the Stream of the run that replaces a finished one. It reads outside any transaction in ctx.
-func (q *queue) carryLog(ctx context.Context, finished *run) (runformat.Stream, error) {
-	if !finished.hasLog() {
+func (s *checkpointStore) carryLog(ctx context.Context, id string, old runformat.Stream) (runformat.Stream, error) {
+	if !old.Exists() {
 		return runformat.Stream{}, nil
 	}
-	_, last, err := q.checkpoints.findChunk(mongox.WithoutSession(ctx), finished.logID(), math.MaxInt64)
-	old := finished.Stream
+	_, last, err := s.findChunk(mongox.WithoutSession(ctx), logID{old.Origin, id}, math.MaxInt64)
 	last = max(last, old.End)
 	return runformat.Stream{Origin: old.Origin, Reruns: old.Reruns + 1, Start: last, End: last, TrimmedAt: old.TrimmedAt}, err
+}
+
+// latestItems returns the last items of a run, oldest first. It sends no command if the run has no log.
+func (s *checkpointStore) latestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []storedItem, _ error) {
+	log := logID{stream.Origin, id}
+	for filter, more := log.filterBetween(0, stream.MaxPosition(status)), stream.Exists(); more && len(items) < limit; {
+		docs, hasMore, err := s.findPage(ctx, filter, nil, -1, limit/4)
+		if err != nil {
+			return nil, err
+		}
+		chunks, err := parseChunks(log, docs)
+		if err != nil {
+			return nil, err
+		}
+		for _, c := range chunks {
+			if c.reruns < stream.Reruns {
+				hasMore = false
+				break
+			}
+			items, filter = append(c.items, items...), log.filterBetween(0, c.first-1)
+		}
+		more = hasMore
+	}
+	return items[max(len(items)-limit, 0):], nil
 }

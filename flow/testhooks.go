@@ -13,20 +13,8 @@ func init() { hook.Register(hook.Provider[Engine, Engine, engineInternals]{OfSto
 func exposeInternals(e *Engine) engineInternals {
 	return engineInternals{
 		TimeSlice: &e.timeSlice, PipelineDelay: &e.pipelineDelay, ExtraWriteTime: &e.extraWriteTime,
-		StreamDelay: &e.streamDelay, StreamIdleAfter: &e.readers.idleAfter, StreamMaxPause: &e.streamMaxPause,
+		StreamDelay: &e.streams.writeDelay, StreamIdleAfter: &e.streams.IdleAfter, StreamMaxPause: &e.streams.maxWritePause,
 		MaxHistoryCacheBytes: &e.histories.maxBytes, Activate: e.activate, ReadVersions: e.readVersions,
-		CachedHistoryBytes: func() int {
-			e.histories.mu.Lock()
-			defer e.histories.mu.Unlock()
-			return e.histories.bytes
-		},
-		WaitingReaders: func() (n int) {
-			e.readers.mu.Lock()
-			defer e.readers.mu.Unlock()
-			for _, p := range e.readers.polls {
-				n += len(p.requests)
-			}
-			return n
-		},
+		CachedHistoryBytes: e.histories.Size, WaitingReaders: e.streams.WaitingReaders,
 	}
 }

@@ -1,6 +1,10 @@
 package runformat
 
-import "go.mongodb.org/mongo-driver/v2/bson"
+import (
+	"math"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
 
 // Stream describes a run's log of items. It is committed before the log's first chunk, so a run without it has no log.
 type Stream struct {
@@ -18,3 +22,15 @@ type Stream struct {
 
 // StreamOriginMember is the name by which a search of a snapshot's text finds Stream.Origin. No label can match it.
 const StreamOriginMember = `stream":{"origin`
+
+// Exists reports whether the run has a log.
+func (s Stream) Exists() bool { return !s.Origin.IsZero() }
+
+// MaxPosition returns the last position that can belong to a run with the given status. A later chunk comes from a former lease
+// holder. A FAILED run has no limit, because it may have been terminated during a step.
+func (s Stream) MaxPosition(status string) int64 {
+	if status == Done || status == Cancelled {
+		return s.End
+	}
+	return math.MaxInt64
+}

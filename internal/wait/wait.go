@@ -3,6 +3,7 @@ package wait
 
 import (
 	"context"
+	"fmt"
 	"time"
 )
 
@@ -51,4 +52,20 @@ func WithDefaultTimeout(ctx context.Context, d time.Duration) (context.Context, 
 		return ctx, func() {}
 	}
 	return context.WithTimeout(ctx, d)
+}
+
+// WithLastProblem adds the reason why a wait went on, if there is one, to the error of its ctx.
+func WithLastProblem(ctxErr error, problem string) error {
+	if problem == "" {
+		return ctxErr
+	}
+	return fmt.Errorf("%w; last error: %s", ctxErr, problem)
+}
+
+// TrySend sends v on c, unless that would block.
+func TrySend[T any](c chan<- T, v T) {
+	select {
+	case c <- v:
+	default:
+	}
 }
