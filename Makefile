@@ -71,7 +71,7 @@ run_elections   = $(call rerun,elections:,$(1),$(1)-elections,-p 1 -parallel 1 $
 
 # $(call cover_flags,NAME) records the coverage of the run NAME.
 cover_flags = $(if $(COVER),-coverpkg=$(COVERED) -coverprofile=.bin/$(1).out)
-COVERED     = .,./outbox,./flow
+COVERED     = .,./outbox,./flow,./internal/runlog
 
 # The part of test/sharded that CI runs: contract topics and other tests whose commands differ most behind a router.
 SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|OutcomeReplicated|Targeting

@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -23,7 +24,7 @@ type activation struct {
 	event    mongostore.OutboxEntry
 	id       generationID
 	initial  *run // as first loaded; never changed
-	history  *history
+	history  *runlog.History
 	began    time.Time
 	// beganClean means that no earlier activation has left an attempt without a stored outcome.
 	beganClean bool
@@ -33,7 +34,7 @@ type activation struct {
 	dry         *dryRun // nil unless this activation is a dry run
 
 	pipeline pipeline
-	stream   *logWriter
+	stream   *runlog.Writer
 
 	readingChildren      sync.Mutex
 	cancellingChildren   sync.Mutex
@@ -278,12 +279,12 @@ func (a *activation) reserveSeqs(n int) int {
 func (a *activation) recordStored(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	if _, isAwaited := a.awaitedChildren[cp.name]; a.history.add(cp) || isAwaited { // several calls may wait for one child
+	if _, isAwaited := a.awaitedChildren[cp.Name]; a.history.Add(cp) || isAwaited { // several calls may wait for one child
 		a.reachedCount++
 	}
 	a.madeProgress = true
-	delete(a.calls, cp.name)
-	delete(a.awaitedChildren, cp.name)
+	delete(a.calls, cp.Name)
+	delete(a.awaitedChildren, cp.Name)
 }
 
 const writeTimeoutWhenStopping = time.Second

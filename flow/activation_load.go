@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // loadRun sets the activation's event and its initial run.
@@ -17,7 +18,7 @@ func (a *activation) loadRun(event mongostore.OutboxEntry) error {
 		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // Update could use a cached snapshot of unknown age
 	}
 	if a.initial.isFirstDue() { // the run became due with this lease, so it has no checkpoints
-		a.history = &history{id: a.initial.generationID()}
+		a.history = &runlog.History{ID: a.initial.generationID()}
 	}
 	return nil
 }
@@ -31,11 +32,11 @@ func (r *run) isFirstDue() bool {
 // because earlier releases reset the attempt count during a shutdown.
 func (a *activation) loadState() (err error) {
 	if a.history == nil {
-		if a.history, err = a.checkpoints.readHistory(a.ctx, a.id, a.histories.take(a.id)); err != nil {
+		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.id, a.histories.Take(a.id)); err != nil {
 			return err
 		}
 	}
-	if isNew := a.initial.isFirstDue() && a.beganClean && a.history.count() == 0; !isNew {
+	if isNew := a.initial.isFirstDue() && a.beganClean && a.history.Count() == 0; !isNew {
 		a.view.predatesHistory = true
 	}
 	a.restoreCalls()
@@ -45,13 +46,13 @@ func (a *activation) loadState() (err error) {
 func (a *activation) restoreCalls() {
 	a.calls, a.labels = map[string]callState{}, maps.Clone(a.initial.Labels)
 	for name, call := range a.initial.Calls {
-		if call.Pending = false; a.history.get(name) == nil && call.Select == "" { // a Select adds its sources again
+		if call.Pending = false; a.history.Get(name) == nil && call.Select == "" { // a Select adds its sources again
 			a.calls[name] = call
 		}
 	}
 	a.failedAttempts = a.initial.FailedAttempts
-	a.stream = a.streams.newWriter(streamHost{a}, a.id, a.initial.Stream, a.began, a.beganClean)
-	a.position, a.lastSeq = newPosition(a.calls, a.history.count()), a.history.lastSeq
+	a.stream = a.streams.NewWriter(streamHost{a}, a.id, a.initial.Stream, a.began, a.beganClean)
+	a.position, a.lastSeq = newPosition(a.calls, a.history.Count()), a.history.LastSeq
 }
 
 // confirmHistory must precede every effect. A run is deleted before its checkpoints, so if the run still exists, loadState has

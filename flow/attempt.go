@@ -7,6 +7,7 @@ import (
 	"maps"
 	"strings"
 
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -38,7 +39,7 @@ func (c *Context) attempt(s *step) *checkpoint {
 	a.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
 	end := a.noteAttempt(try)
-	err := runner.CallHandler(a.log, a.id.run+": "+s.checkpointName, try.intercept)
+	err := runner.CallHandler(a.log, a.id.Run+": "+s.checkpointName, try.intercept)
 	end()
 	cp := c.recordOutcome(try, err)
 	a.addUnresolvedAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
@@ -92,11 +93,11 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a.noteFailedAttempt(s)
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
 	if panicked := try.unreturnedCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
-		cp := &checkpoint{name: s.checkpointName, kind: kindError, message: s.state.Error, attempts: try.number, streamAttempt: try.streamAttempt}
+		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: s.state.Error, Attempts: try.number, StreamAttempt: try.streamAttempt}
 		return c.storeOutcome(s, c.stamp(cp, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
-	a.log.Info("flow: step failed and will be retried", "run", a.id.run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
+	a.log.Info("flow: step failed and will be retried", "run", a.id.Run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
 	s.state.Until, c.mayCancelStep = roundUp(a.now().Add(delay)), true
 	a.setPending(s.checkpointName, s.state)
 	return nil
@@ -117,7 +118,7 @@ func (t *attempt) intercept() error {
 	if a.opts.Interceptor == nil {
 		return t.call(ctx)
 	}
-	info := StepInfo{RunID: a.id.run, Workflow: a.initial.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(a.initial.Carried)}
+	info := StepInfo{RunID: a.id.Run, Workflow: a.initial.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(a.initial.Carried)}
 	t.unreturnedCalls++
 	err := a.opts.Interceptor(ctx, info, t.call)
 	t.unreturnedCalls--
@@ -161,6 +162,6 @@ func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
 	if err != nil {
 		return nil, err
 	}
-	cp := &checkpoint{name: t.checkpointName, kind: kindResult, data: data, attempts: t.number, streamAttempt: t.streamAttempt}
+	cp := &checkpoint{Name: t.checkpointName, Kind: runlog.KindResult, Data: data, Attempts: t.number, StreamAttempt: t.streamAttempt}
 	return t.branch.stamp(cp, t.state.Since), nil
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a
@@ -20,7 +21,7 @@ func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	state.Cancelled = true
 	a.setPending(name, state)
 	c.saveOrYield(func(r *run) bool { return r.Calls[name].Cancelled })
-	return c.store(c.stamp(&checkpoint{name: name, kind: kindCancelled, attempts: state.Attempts}, state.Since))
+	return c.store(c.stamp(&checkpoint{Name: name, Kind: runlog.KindCancelled, Attempts: state.Attempts}, state.Since))
 }
 
 // saveOrYield is saveUnless for a decision that must be stored before the branch continues.

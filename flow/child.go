@@ -7,6 +7,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // RunChild starts a run of w with the given ID, suspends until it has finished, and returns its result. w may
@@ -49,7 +50,7 @@ func launchChild[In, Out any](
 	}
 	c.awaitQueued()
 	started := c.replay(runformat.ChildStartKind.Call(id))
-	if started != nil && started.kind != kindResult && started.kind != kindSkipped {
+	if started != nil && started.Kind != runlog.KindResult && started.Kind != kindSkipped {
 		return ch, nil, c.errorOf(started, id)
 	}
 	ch = child{parent: a.id, call: failedCall{Child: id, Queue: w.engine.name}}
@@ -61,9 +62,9 @@ func launchChild[In, Out any](
 	switch {
 	case started != nil:
 	case result != nil: // the child notified before its start had a checkpoint, and may have been deleted since
-		started = &checkpoint{name: runformat.ChildStartKind.Call(id), kind: kindResult, attempts: 1, at: result.at.Add(-result.duration), seq: result.seq - 1}
+		started = &checkpoint{Name: runformat.ChildStartKind.Call(id), Kind: runlog.KindResult, Attempts: 1, At: result.At.Add(-result.Duration), Seq: result.Seq - 1}
 		if o != nil {
-			started.data.JSON = attachedMark
+			started.Data.JSON = attachedMark
 		}
 		started = c.store(started)
 	default:
@@ -76,7 +77,7 @@ func launchChild[In, Out any](
 		}
 		started = c.startChild(w.engine.queue, r, o != nil)
 	}
-	ch.since, ch.isAttached = started.at, started.data.JSON == attachedMark
+	ch.since, ch.isAttached = started.At, started.Data.JSON == attachedMark
 	return ch, result, c.errorOf(started, id)
 }
 
@@ -84,21 +85,21 @@ func launchChild[In, Out any](
 // database error ends the activation.
 func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	a := c.activation
-	cp := &checkpoint{name: runformat.ChildStartKind.Call(child.ID), kind: kindResult, attempts: 1}
+	cp := &checkpoint{Name: runformat.ChildStartKind.Call(child.ID), Kind: runlog.KindResult, Attempts: 1}
 	c.confirmItem()
 	c.confirmHistory()
 	for mayBegin := false; !mayBegin; {
 		changed := a.nextChange()
 		r := c.snapshot(time.Time{})
-		if state, _ := a.callStateOrNew(cp.name); state.Cancelled || c.mayCancelStep && c.mustCancel(r, cp.name) {
-			return c.cancelStep(cp.name, state)
+		if state, _ := a.callStateOrNew(cp.Name); state.Cancelled || c.mayCancelStep && c.mustCancel(r, cp.Name) {
+			return c.cancelStep(cp.Name, state)
 		}
 		mayBegin = c.mayBeginEffect(changed)
 	}
 	since, seq := a.now(), a.reserveSeqs(2)
-	child.ParentID, child.Carried, child.AncestorLimits = a.id.run, a.initial.Carried, a.initial.heldLimits(a.name)
+	child.ParentID, child.Carried, child.AncestorLimits = a.id.Run, a.initial.Carried, a.initial.heldLimits(a.name)
 	child.Parent = runformat.ParentLink{
-		Queue: a.name, Generation: a.id.generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
+		Queue: a.name, Generation: a.id.Generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
 	}
 	if attaches {
 		c.attach(q, child)
@@ -106,15 +107,15 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	a.addUnresolvedAttempts(1)
 	existing, err := q.create(a.ctx, child)
 	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.id {
-		cp.kind, cp.message, err = kindError, "the ID belongs to a run that this call did not start", nil
+		cp.Kind, cp.Message, err = runlog.KindError, "the ID belongs to a run that this call did not start", nil
 	}
 	c.stopIf(err)
-	if stored := cmp.Or(existing, child); cp.kind == kindResult && stored.Parent.Attached {
-		cp.data.JSON = attachedMark
+	if stored := cmp.Or(existing, child); cp.Kind == runlog.KindResult && stored.Parent.Attached {
+		cp.Data.JSON = attachedMark
 		q.nudgeAfterStart(stored.Ticket, false)
 		c.stopIf(a.cancelLateChild(failedCall{Child: child.ID, Queue: q.name}))
 	}
-	cp.at, cp.seq = since, seq-1 // sort the start before the child's result, even if that is already stored
+	cp.At, cp.Seq = since, seq-1 // sort the start before the child's result, even if that is already stored
 	cp = c.store(c.item.stamp(cp))
 	a.addUnresolvedAttempts(-1)
 	return cp
@@ -124,12 +125,12 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 func (r *run) unfinishedChildren(checkpoints []*checkpoint) (children []Pending) {
 	stored := make(map[string]bool, len(checkpoints))
 	for _, cp := range checkpoints {
-		stored[cp.name] = true
+		stored[cp.Name] = true
 	}
 	for _, cp := range checkpoints {
-		id, isStart := cp.startedChild()
+		id, isStart := cp.StartedChild()
 		if name := runformat.ChildCall(id, r.ResumedChildren[id]); isStart && !stored[name] {
-			children = append(children, Pending{Name: name, Since: cp.at})
+			children = append(children, Pending{Name: name, Since: cp.At})
 		}
 	}
 	return children

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // Child is a run that StartChild has started. It is valid in all branches of the run that started it, until that continues as
@@ -72,7 +73,7 @@ func (a *activation) validateChildOptions(e *Engine, o StartOptions) error {
 func (c *Context) reachChildResults(id string, resumes int) (name string, cp *checkpoint) {
 	for n := range resumes + 1 {
 		name = runformat.ChildCall(id, n)
-		cp = c.activation.history.get(name)
+		cp = c.activation.history.Get(name)
 		c.reach(name, cp)
 	}
 	return name, cp
@@ -100,14 +101,14 @@ func (c *Context) resultOf(ch child) *checkpoint {
 	a := c.activation
 	a.locked(func() { a.childWaits = withKey(a.childWaits, ch.call.Child, a.childWaits[ch.call.Child]+1) })
 	c.awaitQueued()
-	cp := a.history.get(ch.resultName)
+	cp := a.history.Get(ch.resultName)
 	if cp == nil {
 		cp = c.leaveHistory(ch.resultName)
 	}
 	if cp == nil {
 		cp = c.awaitChild(ch)
 	}
-	if cp.kind == kindCancelled && ch.isAttached && !c.sawCancel {
+	if cp.Kind == runlog.KindCancelled && ch.isAttached && !c.sawCancel {
 		return c.checkCancelledChild(ch, cp)
 	}
 	return cp
@@ -142,8 +143,8 @@ func (a *activation) isAwaitedTwice(childID string) bool {
 // hasIncompleteChild reports whether an attached child is not known to have ended DONE.
 func (r *run) hasIncompleteChild(checkpoints map[string]*checkpoint) bool {
 	for _, cp := range checkpoints {
-		if id, ok := cp.startedChild(); ok && cp.data.JSON == attachedMark {
-			if result := checkpoints[runformat.ChildCall(id, r.ResumedChildren[id])]; result == nil || result.kind != kindResult {
+		if id, ok := cp.StartedChild(); ok && cp.Data.JSON == attachedMark {
+			if result := checkpoints[runformat.ChildCall(id, r.ResumedChildren[id])]; result == nil || result.Kind != runlog.KindResult {
 				return true
 			}
 		}

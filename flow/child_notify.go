@@ -7,10 +7,11 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 func (r *run) parentGeneration() generationID {
-	return generationID{generation: r.Parent.Generation, run: r.ParentID}
+	return generationID{Generation: r.Parent.Generation, Run: r.ParentID}
 }
 
 // notifyParent handles the notify event of a finished child. It inserts the parent's checkpoint, and then commits
@@ -44,7 +45,7 @@ func (r *run) mayNeedResultOf(child *run) bool {
 
 func (q *queue) deliverResult(ctx context.Context, child *run, now time.Time) error {
 	cp := child.resultForParent(runformat.ChildCall(child.ID, child.Parent.Resumes), now)
-	if _, err := q.checkpoints.insert(ctx, child.parentGeneration(), cp); err != nil {
+	if _, err := q.checkpoints.Insert(ctx, child.parentGeneration(), cp); err != nil {
 		return err
 	}
 	return q.update(ctx, child.ParentID, "", func(parent *run, ch *mongostore.Changes) error {
@@ -58,13 +59,13 @@ func (q *queue) deliverResult(ctx context.Context, child *run, now time.Time) er
 
 // resultForParent returns the outcome of a finished child as a checkpoint.
 func (r *run) resultForParent(name string, now time.Time) *checkpoint {
-	cp := &checkpoint{name: name, kind: kindResult, data: unpack(r.Result), attempts: 1, at: now, seq: r.Parent.Seq}
-	cp.duration = max(now.Sub(r.Parent.StartedAt), 0)
+	cp := &checkpoint{Name: name, Kind: runlog.KindResult, Data: unpack(r.Result), Attempts: 1, At: now, Seq: r.Parent.Seq}
+	cp.Duration = max(now.Sub(r.Parent.StartedAt), 0)
 	switch {
 	case r.Status == runformat.Cancelled && r.Parent.Cancelled:
-		cp.kind = kindCancelled
+		cp.Kind = runlog.KindCancelled
 	case r.Status != runformat.Done:
-		cp.kind, cp.message = kindError, r.Outcome
+		cp.Kind, cp.Message = runlog.KindError, r.Outcome
 	}
 	return cp
 }

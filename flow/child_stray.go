@@ -19,21 +19,21 @@ func (a *activation) cancelStrayChildren(err error) {
 	ctx, cancel := a.writeContext()
 	defer cancel()
 	r, f := new(run), a.latest().family()
-	switch err = a.runs.Load(ctx, a.id.run, r); {
-	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isAt(a.id.generation):
+	switch err = a.runs.Load(ctx, a.id.Run, r); {
+	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isAt(a.id.Generation):
 		err = a.cancelChildren(ctx, f, afterEnd)
 	case err == nil && r.Cancel:
 		err = a.cancelChildren(ctx, f, afterCancel)
 	}
 	if err != nil {
-		a.log.Warn("flow: failed to check the children of a run after its activation failed", "run", a.id.run, "error", err)
+		a.log.Warn("flow: failed to check the children of a run after its activation failed", "run", a.id.Run, "error", err)
 	}
 }
 
 // cancelIfStray cancels an attached child that has made no call yet, if its parent has finished or started over.
 func (a *activation) cancelIfStray() error {
 	r := a.initial
-	if !r.Parent.Attached || r.Cancel || r.Restarts > 0 || a.history.count()+len(r.Calls) > 0 {
+	if !r.Parent.Attached || r.Cancel || r.Restarts > 0 || a.history.Count()+len(r.Calls) > 0 {
 		return nil
 	}
 	q, err := a.queueNamed(r.Parent.Queue)
@@ -41,7 +41,7 @@ func (a *activation) cancelIfStray() error {
 		return err
 	}
 	for _, mustBeCurrent := range []bool{false, true} { // a stale read must not cancel the child
-		if hasEnded, err := q.checkpoints.hasEnded(a.ctx, r.parentGeneration(), mustBeCurrent); err != nil || !hasEnded {
+		if hasEnded, err := q.checkpoints.HasEnded(a.ctx, r.parentGeneration(), mustBeCurrent); err != nil || !hasEnded {
 			return err
 		}
 	}

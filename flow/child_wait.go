@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // awaitedChild is a child whose result the activation has found missing.
@@ -16,7 +17,7 @@ type awaitedChild struct {
 func (a *activation) addChildWaiters(name string, n int) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	if a.history.get(name) != nil {
+	if a.history.Get(name) != nil {
 		return
 	}
 	awaited, ok := a.awaitedChildren[name]
@@ -60,13 +61,13 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 		if ch.isAttached && a.mayHaveNewResult(name, r) { // it may have finished while the branch made other calls
 			c.stopIf(a.readChildResults(r.Wakeups))
 		}
-		if cp := a.history.get(name); cp != nil {
+		if cp := a.history.Get(name); cp != nil {
 			a.recordStored(cp)
 			c.mayCancelStep = true
 			return cp
 		}
 		if !ch.isAttached && c.mustCancel(r, name) {
-			cp := c.store(c.stamp(&checkpoint{name: name, kind: kindCancelled}, ch.since))
+			cp := c.store(c.stamp(&checkpoint{Name: name, Kind: runlog.KindCancelled}, ch.since))
 			a.wakeParked() // other branches may wait for this child
 			return cp
 		}
@@ -86,7 +87,7 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 	switch {
 	case child == nil:
 		const message = "the child was deleted before its result was stored"
-		return c.stamp(&checkpoint{name: name, kind: kindError, message: message, attempts: 1}, since)
+		return c.stamp(&checkpoint{Name: name, Kind: runlog.KindError, Message: message, Attempts: 1}, since)
 	case runformat.IsFinished(child.Status):
 		return child.resultForParent(name, a.now())
 	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled
@@ -108,9 +109,9 @@ func (a *activation) readChildResults(wakeups int64) error {
 			}
 		}
 	})
-	foundAny, err := a.checkpoints.readNamed(a.ctx, a.history, names)
+	foundAny, err := a.checkpoints.ReadNamed(a.ctx, a.history, names)
 	for _, name := range names {
-		if cp := a.history.get(name); cp != nil {
+		if cp := a.history.Get(name); cp != nil {
 			a.recordStored(cp)
 		} else if err == nil {
 			a.noteChildMissing(name, wakeups)

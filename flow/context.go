@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -45,7 +46,7 @@ type branchState struct {
 func (s *branchState) isAheadOfOtherProcesses() bool { return s.mayCancelStep && !s.mayBeBehind }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
-func (c *Context) RunID() string { return c.activation.id.run }
+func (c *Context) RunID() string { return c.activation.id.Run }
 
 // ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run starts over, by ContinueAsNew, StartOptions.Rerun or
 // Workflow.SignalWithStart, its children need new IDs. ChildID then appends "~1", "~2" and so on. The count begins again if the run is
@@ -170,7 +171,7 @@ func (c *Context) endCall() {
 // replay reserves a checkpoint's name for the current call, and returns the checkpoint if the call has one.
 func (c *Context) replay(name string) *checkpoint {
 	a := c.activation
-	cp := a.history.get(name)
+	cp := a.history.Get(name)
 	if c.reserveName(name, cp); cp == nil {
 		return c.leaveHistory(name)
 	}
@@ -199,16 +200,16 @@ func (c *Context) leaveHistory(name string) *checkpoint {
 // it neither ends a dry run nor shows that the next step has not begun, because a deploy may have added it.
 func (c *Context) fixNumber(name string, choose func() int) int {
 	a := c.activation
-	cp := a.history.get(name)
+	cp := a.history.Get(name)
 	if c.reserveName(name, cp); cp == nil {
 		c.item.endReplay()
-		cp = &checkpoint{name: name, kind: kindResult, data: payload{JSON: strconv.Itoa(choose())}}
+		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: payload{JSON: strconv.Itoa(choose())}}
 		if mayCancelStep := c.mayCancelStep; a.dry == nil {
 			cp = c.store(c.stamp(cp, a.now()))
 			c.mayCancelStep = c.mayCancelStep && mayCancelStep
 		}
 	}
-	return mustDecode[int](c, "the checkpoint "+name, cp.data)
+	return mustDecode[int](c, "the checkpoint "+name, cp.Data)
 }
 
 // replayLatest is like replay, for a step or child that Resume has retried resumes times. Each retry has its own
@@ -216,7 +217,7 @@ func (c *Context) fixNumber(name string, choose func() int) int {
 func (c *Context) replayLatest(checkpointName func(string, int) string, call string, resumes int) (name string, cp *checkpoint) {
 	for earlier := range resumes {
 		name = checkpointName(call, earlier)
-		c.reach(name, c.activation.history.get(name))
+		c.reach(name, c.activation.history.Get(name))
 	}
 	name = checkpointName(call, resumes)
 	return name, c.replay(name)
@@ -224,8 +225,8 @@ func (c *Context) replayLatest(checkpointName func(string, int) string, call str
 
 // stamp sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
 func (c *Context) stamp(cp *checkpoint, since time.Time) *checkpoint {
-	cp.at, cp.seq = c.activation.now(), c.activation.reserveSeqs(1)
-	cp.duration = max(cp.at.Sub(since), 0)
+	cp.At, cp.Seq = c.activation.now(), c.activation.reserveSeqs(1)
+	cp.Duration = max(cp.At.Sub(since), 0)
 	return c.item.stamp(cp)
 }
 
@@ -238,7 +239,7 @@ func (c *Context) store(cp *checkpoint) *checkpoint {
 func (c *Context) storeAheadOfQueue(cp *checkpoint) *checkpoint {
 	ctx, cancel := c.activation.writeContext()
 	defer cancel()
-	stored, err := c.activation.checkpoints.insert(ctx, c.activation.id, cp)
+	stored, err := c.activation.checkpoints.Insert(ctx, c.activation.id, cp)
 	c.stopIf(err)
 	c.activation.recordStored(stored)
 	if c.mayCancelStep = stored == cp; stored != cp { // the other process may hold the lease and have undone the next step
@@ -249,12 +250,12 @@ func (c *Context) storeAheadOfQueue(cp *checkpoint) *checkpoint {
 
 // errorOf returns the error of a call, given its checkpoint. step is for StepError.Step.
 func (c *Context) errorOf(cp *checkpoint, step string) error {
-	switch cp.kind {
-	case kindError:
-		return &StepError{Step: step, Message: cp.message, Attempts: cp.attempts}
-	case kindTimeout:
+	switch cp.Kind {
+	case runlog.KindError:
+		return &StepError{Step: step, Message: cp.Message, Attempts: cp.Attempts}
+	case runlog.KindTimeout:
 		return ErrTimeout
-	case kindCancelled:
+	case runlog.KindCancelled:
 		c.sawCancel = true
 		return ErrCancelled
 	}
@@ -275,10 +276,10 @@ func valueOf[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
 	if err != nil {
 		return v, err
 	}
-	if cp.kind == kindSkipped {
-		return guess[T](c, cp.name), nil
+	if cp.Kind == kindSkipped {
+		return guess[T](c, cp.Name), nil
 	}
-	return mustDecode[T](c, "the checkpoint "+cp.name, cp.data), nil
+	return mustDecode[T](c, "the checkpoint "+cp.Name, cp.Data), nil
 }
 
 // mustDecode decodes p, and blocks the run if that fails. Returning an error could make the function compensate, and

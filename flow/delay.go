@@ -33,7 +33,7 @@ func (r *run) isDelayed() bool { return runformat.IsDelayed(r.Status, r.ActivePa
 // isPremature reports whether an earlier release has woken a delayed run, as its Cancel does, but has not executed it.
 func (a *activation) isPremature() bool {
 	r := a.initial
-	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.followsAttempt(0) && a.history.count()+len(r.Calls) == 0
+	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.followsAttempt(0) && a.history.Count()+len(r.Calls) == 0
 }
 
 // startAgain ends an activation of a run that must not begin yet. It frees the run's slots, which no step can be using,

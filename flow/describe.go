@@ -118,7 +118,7 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	if err != nil {
 		return nil, err
 	}
-	checkpoints, err := e.checkpoints.read(ctx, r.generationID())
+	checkpoints, err := e.checkpoints.Read(ctx, r.generationID())
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +129,7 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	if d.InProgress, err = e.readAttempts(ctx, stored, checkpoints); err != nil {
 		return nil, err
 	}
-	items, err := e.checkpoints.latestItems(ctx, id, r.Status, r.Stream, maxDescribedItems)
+	items, err := e.checkpoints.LatestItems(ctx, id, r.Status, r.Stream, maxDescribedItems)
 	if err != nil {
 		return nil, err
 	}
@@ -139,10 +139,10 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	consumed := map[int64]bool{}
 	for _, cp := range checkpoints {
 		d.Checkpoints = append(d.Checkpoints, Checkpoint{
-			Name: cp.name, Kind: cp.kind, Error: cp.message, Attempts: cp.attempts, At: cp.at, Duration: cp.duration, engine: e, runID: id, data: cp.data,
+			Name: cp.Name, Kind: cp.Kind, Error: cp.Message, Attempts: cp.Attempts, At: cp.At, Duration: cp.Duration, engine: e, runID: id, data: cp.Data,
 		})
-		consumed[cp.signal] = true
-		delete(r.Calls, cp.name)
+		consumed[cp.Signal] = true
+		delete(r.Calls, cp.Name)
 	}
 	if !runformat.IsFinished(r.Status) {
 		maps.DeleteFunc(r.Calls, func(_ string, call callState) bool { return call.Select != "" && !r.Calls[call.Select].Pending })

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // A checkpoint that a replay has not reached belongs to a call that is still ahead, or to one that a deploy has
@@ -73,8 +74,8 @@ const maxSkippedCalls = 10_000
 // runDry makes one dry run. It must not overlap the real call of the function, which may hold a lock of the user's.
 func (a *activation) runDry(opts dryRunOptions) dryRun {
 	d := a.newActivation(a.ctx)
-	d.id, d.initial, d.history, d.labels = a.id, a.initial, a.history.clone(), maps.Clone(a.initial.Labels)
-	d.usedNames, d.unreachedSteps = make(map[string]bool, d.history.count()), maps.Clone(a.unreachedSteps)
+	d.id, d.initial, d.history, d.labels = a.id, a.initial, a.history.Clone(), maps.Clone(a.initial.Labels)
+	d.usedNames, d.unreachedSteps = make(map[string]bool, d.history.Count()), maps.Clone(a.unreachedSteps)
 	d.dry = &dryRun{dryRunOptions: opts}
 	ended := make(chan outcome, 1)
 	go func() { ended <- d.execute() }()
@@ -108,12 +109,12 @@ func (c *Context) skip(name string) (cp *checkpoint) {
 			return
 		}
 		d.skipsLeft--
-		cp, d.skipped = &checkpoint{name: name, kind: kindSkipped}, withKey(d.skipped, name, c.path)
+		cp, d.skipped = &checkpoint{Name: name, Kind: kindSkipped}, withKey(d.skipped, name, c.path)
 		d.guessedBefore = withKey(d.guessedBefore, name, len(d.guessed) > 0)
 		if c.sawCancel {
 			d.compensation = withKey(d.compensation, name, c.path)
 		} else if d.cancels != nil && !c.ignoresCancel && d.cancels(c, name) {
-			cp.kind = kindCancelled
+			cp.Kind = runlog.KindCancelled
 		}
 	})
 	if cp == nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/limits"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -64,8 +65,8 @@ type Engine struct {
 	relay        *mongostore.Relay
 	transactions *outbox.Store // only runs transactions; it stores nothing
 	waiters      resultWaiters
-	streams      *streams
-	histories    historyCache
+	streams      *runlog.Streams
+	histories    runlog.HistoryCache
 	keepers      keepers
 	executing    sync.Map // the activations in progress, by run ID
 	otherQueues  sync.Map // by name; the queues of parents
@@ -88,7 +89,7 @@ type Engine struct {
 	startedSchedules int         // the number of schedules that maintain has started
 	nextHourlyWork   time.Time
 	drainTalliedAt   time.Time // by the system's clock
-	scanner          orphanScanner
+	scanner          runlog.OrphanScanner
 
 	hasIndexWaitExpired bool // see maxIndexWaitAfterDrain
 }
@@ -129,13 +130,13 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 		return nil, err
 	}
 	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}, timeSlice: defaultTimeSlice}
-	e.histories.maxBytes, e.pipelineDelay = defaultHistoryCacheBytes, defaultPipelineDelay
-	e.scanner = orphanScanner{cleaner: q.orphans, trimsLogs: opts.Retention > 0}
-	e.streams = &streams{store: q.checkpoints, logger: e.log, now: e.now, retention: opts.Retention, maxWritePause: opts.LeaseFor / 4}
+	e.histories.MaxBytes, e.pipelineDelay = defaultHistoryCacheBytes, defaultPipelineDelay
+	e.scanner = runlog.OrphanScanner{Cleaner: q.orphans, TrimsLogs: opts.Retention > 0}
+	e.streams = &runlog.Streams{Store: q.checkpoints, Logger: e.log, Now: e.now, Retention: opts.Retention, MaxWritePause: opts.LeaseFor / 4}
 	if root.HasCustomClock() {
-		e.pipelineDelay, e.streams.writeDelay = customClockPipelineDelay, customClockPipelineDelay
+		e.pipelineDelay, e.streams.WriteDelay = customClockPipelineDelay, customClockPipelineDelay
 	}
-	e.transactions, err = outbox.New(q.checkpoints.coll.Database().Client(), outbox.Config{Database: e.cfg.Database, Logger: e.cfg.Logger})
+	e.transactions, err = outbox.New(q.checkpoints.Coll.Database().Client(), outbox.Config{Database: e.cfg.Database, Logger: e.cfg.Logger})
 	if err != nil {
 		return nil, err
 	}

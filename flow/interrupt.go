@@ -3,6 +3,8 @@ package flow
 import (
 	"context"
 	"errors"
+
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // This file ends the ctx of attempts with StepOptions.Interruptible. The keeper reads the run for them.
@@ -10,7 +12,7 @@ import (
 // interruptions is guarded by activation.stateMu.
 type interruptions struct {
 	interruptible map[*attempt]context.CancelCauseFunc // the attempts in progress
-	stopCause     error                                // nil, ErrCancelled or errRunEnded
+	stopCause     error                                // nil, ErrCancelled or ErrRunEnded
 }
 
 func (s *step) isInterruptible() bool { return s.Interruptible && !s.IgnoreCancel }
@@ -56,14 +58,14 @@ func (a *activation) interruptAttempts(cause error) {
 	}
 }
 
-func (i *interruptions) hasRunEnded() bool { return errors.Is(i.stopCause, errRunEnded) }
+func (i *interruptions) hasRunEnded() bool { return errors.Is(i.stopCause, runlog.ErrRunEnded) }
 
 // recordInterruption handles the error of an interrupted attempt. It does not count as an attempt, so it cannot fail the step.
 // The next round of retryUntilStored cancels the step.
 func (c *Context) recordInterruption(s *step) {
 	var hasEnded bool
 	if c.activation.locked(func() { hasEnded = c.activation.hasRunEnded() }); hasEnded {
-		c.stopIf(errRunEnded)
+		c.stopIf(runlog.ErrRunEnded)
 	}
 	s.state.Interrupted, c.mayCancelStep = false, true
 }

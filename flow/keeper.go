@@ -13,6 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -79,7 +80,7 @@ func (a *activation) keep(ctx context.Context, k *keeper) {
 			_, err = a.refresh()
 		}
 		switch {
-		case errors.Is(err, errRunEnded):
+		case errors.Is(err, runlog.ErrRunEnded):
 			a.fail(err)
 			return
 		case errors.Is(err, mongostore.ErrLeaseLost), errors.Is(err, mongostore.ErrTooLarge): // the final commit handles these
@@ -107,7 +108,7 @@ type keptRun struct {
 func (w *keepers) add(a *activation, k *keeper) (remove func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.byRun = withKey(w.byRun, a.id.run, keptRun{a, k}); w.stopPolling == nil {
+	if w.byRun = withKey(w.byRun, a.id.Run, keptRun{a, k}); w.stopPolling == nil {
 		var ctx context.Context
 		ctx, w.stopPolling = context.WithCancel(context.Background())
 		go w.poll(ctx, a.queue)
@@ -115,8 +116,8 @@ func (w *keepers) add(a *activation, k *keeper) (remove func()) {
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.byRun[a.id.run].keeper == k {
-			delete(w.byRun, a.id.run)
+		if w.byRun[a.id.Run].keeper == k {
+			delete(w.byRun, a.id.Run)
 		}
 		if len(w.byRun) == 0 && w.stopPolling != nil {
 			w.stopPolling()
@@ -165,7 +166,7 @@ func (w *keepers) runsToPoll(pollsInterrupts bool) (ids []string) {
 	for _, a := range all {
 		a.locked(func() {
 			if a.awaitingSlots > 0 || pollsInterrupts && len(a.interruptible) > 0 {
-				ids = append(ids, a.id.run)
+				ids = append(ids, a.id.Run)
 			}
 		})
 	}

@@ -4,6 +4,7 @@ import (
 	"maps"
 
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // lookahead says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. It is
@@ -47,7 +48,7 @@ func (a *activation) lookAhead() *lookahead {
 	}
 	a.blockIfChildHidesCheckpoints(d)
 	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
-	if newer, hasUnreached := countNewerThanUnreached(a.history.all(), d.reached); hasUnreached && len(d.guessed) > 0 {
+	if newer, hasUnreached := countNewerThanUnreached(a.history.All(), d.reached); hasUnreached && len(d.guessed) > 0 {
 		l.extraCalls = a.extraCallsAfter(d, newer)
 	}
 	l.allowsSteps = l.allowsSteps || d.hasFailed && a.missesMustFinishStep(d)
@@ -60,11 +61,11 @@ func countNewerThanUnreached(checkpoints map[string]*checkpoint, reached callPat
 	lastUnreached := -1
 	for name, cp := range checkpoints {
 		if !reached.has(name) {
-			lastUnreached = max(lastUnreached, cp.seq)
+			lastUnreached = max(lastUnreached, cp.Seq)
 		}
 	}
 	for _, cp := range checkpoints {
-		if cp.seq > lastUnreached {
+		if cp.Seq > lastUnreached {
 			newer++
 		}
 	}
@@ -172,14 +173,14 @@ func (c *Context) precedesCheckpoint(name string) (precedes bool) {
 		c.yield()
 	}
 	if precedes {
-		a.log.Warn("flow: a cancellation waits until the changed workflow has reached its stored results", "run", a.id.run, "call", name)
+		a.log.Warn("flow: a cancellation waits until the changed workflow has reached its stored results", "run", a.id.Run, "call", name)
 	}
 	return precedes
 }
 
 // isOutdated reports whether a call whose result the dry run guessed now has a real result.
-func (l *lookahead) isOutdated(h *history) bool {
-	return !allKeys(l.guessed, func(name string) bool { return h.get(name) == nil })
+func (l *lookahead) isOutdated(h *runlog.History) bool {
+	return !allKeys(l.guessed, func(name string) bool { return h.Get(name) == nil })
 }
 
 // precedesAny reports whether the branch has yet to reach one of calls, and deletes reached ones from calls. It ignores

@@ -24,7 +24,7 @@ func (e *Engine) maintain(ctx context.Context) error {
 	if now.Before(e.nextHourlyWork) {
 		return nil
 	}
-	if e.scanner.needsFullScan(now) { // at first, and then weekly; another engine may have done that scan
+	if e.scanner.NeedsFullScan(now) { // at first, and then weekly; another engine may have done that scan
 		if err := e.readSharedState(ctx, now); err != nil {
 			return err
 		}
@@ -50,10 +50,10 @@ func (e *Engine) readSharedState(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return fmt.Errorf("flow: read the state that the engines share: %w", err)
 	}
-	e.scanner.loadProgress(nil, now)
+	e.scanner.LoadProgress(nil, now)
 	for _, doc := range docs {
 		if rawbson.String(doc.Lookup("_id")) == runformat.CheckpointScanID {
-			e.scanner.loadProgress(doc, now)
+			e.scanner.LoadProgress(doc, now)
 		} else if err := e.startServingLimits(); err != nil {
 			return err
 		}

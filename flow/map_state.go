@@ -17,7 +17,7 @@ import (
 func (c *Context) newPool(name string, count, limit int) *pool {
 	a := c.activation
 	p := &pool{caller: c, name: name, count: count}
-	p.isExact = a.beganClean && a.history.get(name) != nil
+	p.isExact = a.beganClean && a.history.Get(name) != nil
 	a.addUnresolvedAttempts(1) // after a clean commit, a checkpoint without a state would mean that all items have begun
 	firstLimit := c.fixNumber(name, func() int { return limit })
 	a.addUnresolvedAttempts(-1)
@@ -30,7 +30,7 @@ func (c *Context) newPool(name string, count, limit int) *pool {
 		p.Limit = max(p.Limit, limit)
 	}
 	if !p.isExact {
-		limit, p.stamped = max(limit, firstLimit, p.Limit), a.history.begunItemsOf(name)
+		limit, p.stamped = max(limit, firstLimit, p.Limit), a.history.BegunItemsOf(name)
 	}
 	p.limit = min(limit, count)
 	p.raiseBegun(p.stamped)
@@ -69,7 +69,7 @@ func (a *activation) applyMaps(r *run) {
 // stamp notes in a checkpoint of the item how many items have begun. i may be nil.
 func (i *poolItem) stamp(cp *checkpoint) *checkpoint {
 	if i != nil {
-		cp.mapName, cp.begunItems = i.pool.name, int(i.pool.itemCount.Load())
+		cp.MapName, cp.BegunItems = i.pool.name, int(i.pool.itemCount.Load())
 	}
 	return cp
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // outcome is how a run's function ended in one activation.
@@ -78,8 +79,8 @@ func (a *activation) commit(o outcome) error {
 	bug, isBug := failure.(*bugError)
 	switch {
 	case isBug:
-		a.log.Error("flow: a bug blocks the run", "run", a.id.run, "workflow", a.initial.DefinitionID, "error", bug)
-	case errors.Is(failure, errRunEnded), failure != nil && !o.returned && !a.isPastStopTimeout():
+		a.log.Error("flow: a bug blocks the run", "run", a.id.Run, "workflow", a.initial.DefinitionID, "error", bug)
+	case errors.Is(failure, runlog.ErrRunEnded), failure != nil && !o.returned && !a.isPastStopTimeout():
 		return unlessRunEnded(failure)
 	}
 	ctx, cancel := a.writeContext()
@@ -113,7 +114,7 @@ func (a *activation) commit(o outcome) error {
 // applyProgress writes the activation's consumed signals, tickets and pending calls into r, which may be newer than the run that
 // the function saw. It replaces r's maps and slices instead of changing them. stateMu must be held.
 func (a *activation) applyProgress(r *run) {
-	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return a.history.hasConsumed(s.Number) })
+	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return a.history.HasConsumed(s.Number) })
 	for i, s := range r.Signals {
 		r.Signals[i].Error = cmp.Or(a.decodeErrors[s.Number], s.Error)
 	}
@@ -134,7 +135,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	a.applyProgress(r)
-	a.stream.applyTo(&r.Stream)
+	a.stream.ApplyTo(&r.Stream)
 	a.dropUnusedTickets(r, bug != nil || o.returned)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isStepSlot)
 	isClean := a.unresolvedAttempts == 0 && !a.isInDoubt && (a.beganClean || a.failure == nil)
@@ -152,7 +153,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 			r.endCancellation()
 		}
 		signalsBefore := r.SignalsBefore // the later signals must still restart the run
-		if a.continueAsNew(r, ch, o.value); !a.history.hasConsumedAny() {
+		if a.continueAsNew(r, ch, o.value); !a.history.HasConsumedAny() {
 			r.SignalsBefore = signalsBefore
 		}
 	case bug == nil && o.returned && o.status != runformat.Failed && a.mustRunAgain(r):
@@ -180,7 +181,7 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload
 
 // applyEnd finishes r with the outcome of a function that has returned.
 func (a *activation) applyEnd(r *run, ch *mongostore.Changes, o outcome) {
-	hasChildren := len(r.ChildQueues) > 0 && r.hasIncompleteChild(a.history.all())
+	hasChildren := len(r.ChildQueues) > 0 && r.hasIncompleteChild(a.history.All())
 	if hasChildren && r.isOverdue(a.now()) && o.status != runformat.Done { // they may have noticed the deadline first
 		r.Cancel, r.TimedOut = true, true
 	}
@@ -227,10 +228,10 @@ func (a *activation) afterCommit(r *run) {
 				"run", r.ID, "unreached", unreached)
 		}
 		a.announceEnd(a.queue, r)
-	case r.Generation == a.id.generation:
-		a.histories.put(a.history)
+	case r.Generation == a.id.Generation:
+		a.histories.Put(a.history)
 	default:
-		if err := a.orphans.delete(a.ctx, a.id); err != nil {
+		if err := a.orphans.Delete(a.ctx, a.id); err != nil {
 			a.log.Warn("flow: failed to delete checkpoints after ContinueAsNew; they are kept until the retention ends", "run", r.ID, "error", err)
 		}
 	}

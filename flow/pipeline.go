@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // pipeline is an activation's queue of checkpoints whose steps have already returned; see StepOptions.MayRepeatAfterCrash.
@@ -58,7 +59,7 @@ func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 	switch {
 	case !s.MayRepeatAfterCrash: // what other branches have queued since the step began must not keep it from being stored
 		return c.storeAheadOfQueue(cp)
-	case cp.kind != kindResult, cp.data.Size() > maxBatchedCheckpointBytes:
+	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
 		c.stopIf(a.storeQueued()) // not awaitQueued: another process may have had a result that it could queue
 		cp = c.storeAheadOfQueue(cp)
 	default:
@@ -96,7 +97,7 @@ func (a *activation) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 	case len(p.queued) >= maxQueuedCheckpoints, p.queuedBytes >= maxQueuedBytes:
 		return true, nil
 	}
-	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.data.Size()
+	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.Data.Size()
 	if p.timer == nil {
 		p.timer = time.AfterFunc(a.pipelineDelay, func() { _ = a.storeQueued() }) // an error fails the activation
 	}
@@ -128,7 +129,7 @@ func (a *activation) storeQueued() error {
 	}
 	ctx, cancel := a.writeContext()
 	defer cancel()
-	if err = a.checkpoints.insertInOrder(ctx, a.id, series); errors.Is(err, errResultReplaced) {
+	if err = a.checkpoints.InsertInOrder(ctx, a.id, series); errors.Is(err, runlog.ErrResultReplaced) {
 		err = mongostore.RetryAfter(0, err) // the next activation replays the stored result
 	}
 	if p.endInsert(series, err); err != nil {
@@ -157,7 +158,7 @@ func (p *pipeline) endInsert(series []*checkpoint, err error) {
 		return
 	}
 	for _, cp := range series {
-		p.queuedBytes -= cp.data.Size()
+		p.queuedBytes -= cp.Data.Size()
 	}
 	p.queued, p.storedCount = slices.Delete(p.queued, 0, len(series)), p.storedCount+len(series)
 }

@@ -51,7 +51,7 @@ func (a *activation) unreachedCount() int {
 }
 
 func (a *activation) unreachedCountLocked() int {
-	return a.history.count() - a.reachedCount + len(a.unreachedSteps)
+	return a.history.Count() - a.reachedCount + len(a.unreachedSteps)
 }
 
 // delaysCancel reports whether the call is a step that has begun, and that a cancellation must let finish.
@@ -63,7 +63,7 @@ func (a *activation) markReachedCalls(calls map[string]callState) {
 	for name, call := range calls {
 		isFinal := a.initial.Cancel && call.ReachedAt > 0 // frozen once cancelled, or the limits on extra calls would never be reached
 		if a.usedNames[name] && (a.hasBranches || delaysCancel(call)) && !isFinal {
-			call.ReachedAt = a.history.count() + 1
+			call.ReachedAt = a.history.Count() + 1
 			calls[name] = call
 		}
 	}
@@ -71,7 +71,7 @@ func (a *activation) markReachedCalls(calls map[string]callState) {
 
 // countSinceReached counts the checkpoints since a replay last reached the call. If that is unknown, it counts all.
 func (a *activation) countSinceReached(name string) int {
-	return a.history.count() - max(a.initial.Calls[name].ReachedAt-1, 0)
+	return a.history.Count() - max(a.initial.Calls[name].ReachedAt-1, 0)
 }
 
 // markAddedCalls sets Added in the calls that are not among a.stops, unless the replay has caught up. stateMu must be held.

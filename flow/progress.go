@@ -47,7 +47,7 @@ func (w *watcher) publishAttempts() error {
 		return nil
 	}
 	w.locked(func() {
-		w.published = slices.DeleteFunc(w.published, func(p runformat.Attempt) bool { return w.history.get(p.Name) != nil })
+		w.published = slices.DeleteFunc(w.published, func(p runformat.Attempt) bool { return w.history.Get(p.Name) != nil })
 	})
 	slow := w.slowAttempts(now)
 	if slices.Equal(slow, w.published) {
@@ -68,7 +68,7 @@ func (q *queue) readAttempts(ctx context.Context, stored *mongostore.Inspection,
 	}
 	published, err := q.queries.ReadAttempts(ctx, stored.Summary.ID)
 	for _, attempt := range published {
-		if !slices.ContainsFunc(ended, func(cp *checkpoint) bool { return cp.name == attempt.Name }) {
+		if !slices.ContainsFunc(ended, func(cp *checkpoint) bool { return cp.Name == attempt.Name }) {
 			all = append(all, Attempt(attempt))
 		}
 	}

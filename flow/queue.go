@@ -8,6 +8,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
@@ -17,8 +18,8 @@ type queue struct {
 	runs        *mongostore.Store
 	leases      hook.RunLeases
 	queries     *runquery.Queue
-	checkpoints *checkpointStore
-	orphans     *orphanCleaner
+	checkpoints *runlog.Store
+	orphans     *runlog.OrphanCleaner
 	clock       mongostore.Clock
 	limits      func() (*limits.Set, error) // fails only if the names of the limits' collections would be too long
 }
@@ -28,8 +29,8 @@ func openQueue(root support, name string) (*queue, error) {
 	if err != nil {
 		return nil, err
 	}
-	q := &queue{name: name, runs: runs, leases: supportOf(runs), checkpoints: newCheckpointStore(runs, supportOf(runs))}
-	q.orphans, q.clock, q.queries = installOrphanCleaner(q.checkpoints), root.Config().Clock, runquery.Open(runs)
+	q := &queue{name: name, runs: runs, leases: supportOf(runs), checkpoints: runlog.NewStore(runs, supportOf(runs))}
+	q.orphans, q.clock, q.queries = runlog.InstallOrphanCleaner(q.checkpoints), root.Config().Clock, runquery.Open(runs)
 	q.limits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // CheckReplay reports whether this engine's code can continue a stored run. Call it with the new code before a deploy, for each
@@ -74,9 +75,9 @@ func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, err
 
 // callsToReach includes the waits for signals, because no other signal wakes the run.
 func (a *activation) callsToReach() []string {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.all())), maps.Keys(a.unreachedSteps))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.unreachedSteps))
 	for name, call := range a.initial.Calls {
-		if call.Pending && call.Signal != "" && a.history.get(cmp.Or(call.Select, name)) == nil {
+		if call.Pending && call.Signal != "" && a.history.Get(cmp.Or(call.Select, name)) == nil {
 			names = append(names, name)
 		}
 	}
@@ -96,13 +97,13 @@ func (a *activation) readForCheck(id string) error {
 			return nil
 		}
 		a.id = a.initial.generationID()
-		checkpoints, err := a.checkpoints.read(a.ctx, a.id)
+		checkpoints, err := a.checkpoints.Read(a.ctx, a.id)
 		if err != nil {
 			return err
 		}
-		a.history = &history{id: a.id}
+		a.history = &runlog.History{ID: a.id}
 		for _, cp := range checkpoints {
-			a.history.add(cp)
+			a.history.Add(cp)
 		}
 	}
 }
@@ -110,7 +111,7 @@ func (a *activation) readForCheck(id string) error {
 func (r replayReport) conflict() error {
 	switch {
 	case r.failure != nil:
-		return fmt.Errorf("%w: a bug would block run %q: %w", mongostore.ErrConflict, r.id.run, r.failure)
+		return fmt.Errorf("%w: a bug would block run %q: %w", mongostore.ErrConflict, r.id.Run, r.failure)
 	case len(r.unreached) == 0:
 		return nil
 	}
@@ -118,7 +119,7 @@ func (r replayReport) conflict() error {
 	if len(r.stoppedAt) > 0 {
 		end = "stops at " + quoteNames(r.stoppedAt)
 	}
-	return fmt.Errorf("%w: the replay of run %q does not reach %s; it %s", mongostore.ErrConflict, r.id.run, quoteNames(r.unreached), end)
+	return fmt.Errorf("%w: the replay of run %q does not reach %s; it %s", mongostore.ErrConflict, r.id.Run, quoteNames(r.unreached), end)
 }
 
 const maxQuotedNames = 10

@@ -72,7 +72,7 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 		return err
 	})
 	switch err = unlessUnchanged(err); {
-	case errors.Is(err, ErrTooManySignals) && !replaced.generation.IsZero(): // only a new run can read those signals
+	case errors.Is(err, ErrTooManySignals) && !replaced.Generation.IsZero(): // only a new run can read those signals
 		_, rerunErr := w.rerun(ctx, fresh, nil, "")
 		return nil, errors.Join(err, rerunErr)
 	case err != nil:
@@ -92,7 +92,7 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 // replace turns r, which is finished or not stored yet, into fresh.
 func (q *queue) replace(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
 	old := *r
-	stream, err := q.checkpoints.carryLog(ctx, old.ID, old.Stream)
+	stream, err := q.checkpoints.ContinueLog(ctx, old.ID, old.Stream)
 	if err != nil {
 		return err
 	}
@@ -125,10 +125,10 @@ func (e *Engine) afterRerun(ctx context.Context, r *run, replaced generationID) 
 	if r.isQueued() {
 		e.nudgeAfterStart(r.Ticket, isInTransaction)
 	}
-	if replaced.generation.IsZero() || replaced == r.generationID() || isInTransaction {
+	if replaced.Generation.IsZero() || replaced == r.generationID() || isInTransaction {
 		return
 	}
-	if err := e.orphans.delete(ctx, replaced); err != nil {
+	if err := e.orphans.Delete(ctx, replaced); err != nil {
 		e.log.Warn("flow: failed to delete the checkpoints of a replaced run; they are kept until the retention ends", "run", r.ID, "error", err)
 	}
 }
@@ -160,6 +160,6 @@ func (r *run) noteSignalsBefore() {
 // had the signal from its start, and has read none, would only do the same again.
 func (a *activation) mustRunAgain(r *run) bool {
 	return slices.ContainsFunc(r.Signals, func(s signal) bool {
-		return r.mustRead(s) && (s.Number > r.SignalsBefore || a.history.hasConsumedAny())
+		return r.mustRead(s) && (s.Number > r.SignalsBefore || a.history.HasConsumedAny())
 	})
 }

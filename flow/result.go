@@ -10,6 +10,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -87,7 +88,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 			poll.Reset(backoff.Delay(err, interval))
 		}
 		switch {
-		case isFinalReadError(err):
+		case runlog.IsFinalReadError(err):
 			return nil, err
 		case ctx.Err() != nil && err != nil:
 		case err != nil:

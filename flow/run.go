@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -27,11 +28,13 @@ type run struct {
 }
 
 type (
-	payload    = runformat.Payload
-	signal     = runformat.Signal
-	callState  = runformat.CallState
-	failedCall = runformat.FailedCall
-	period     = runformat.Period
+	checkpoint   = runlog.Checkpoint
+	generationID = runlog.GenerationID
+	payload      = runformat.Payload
+	signal       = runformat.Signal
+	callState    = runformat.CallState
+	failedCall   = runformat.FailedCall
+	period       = runformat.Period
 )
 
 // ExecutionLabels implements mongostore.Labeled.
@@ -43,7 +46,7 @@ func (e *Engine) newGeneration(input payload) runformat.GenerationState {
 
 func (r *run) isSuspended() bool { return runformat.IsSuspended(r.Status) }
 
-func (r *run) generationID() generationID { return generationID{generation: r.Generation, run: r.ID} }
+func (r *run) generationID() generationID { return generationID{Generation: r.Generation, Run: r.ID} }
 
 // isAt reports whether the run is unfinished and in the given generation.
 func (r *run) isAt(generation bson.ObjectID) bool {
@@ -180,7 +183,7 @@ func storable(message string) string {
 	return strings.ReplaceAll(texts.Truncate(message), "\x00", "\uFFFD")
 }
 
-// shorten cuts a text after about maxBytes.
+// shorten cuts a text after about MaxBytes.
 func shorten(text string, maxBytes int) string {
 	if len(text) <= maxBytes {
 		return text

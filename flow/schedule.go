@@ -119,7 +119,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	if !first.After(last) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
-	planned := plannedTime(last, a.initial.Calls, a.history.all())
+	planned := plannedTime(last, a.initial.Calls, a.history.All())
 	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) { // else each poll would add a sleep
 		first = planned
 	}

@@ -28,18 +28,18 @@ func (r *run) callsAfterEnd() (kept map[string]callState) {
 // readPlan returns the result of plannedTime, and when that plan was stored. It ignores damaged checkpoints, because a restart
 // is the remedy for those.
 func (e *Engine) readPlan(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
-	stored, err := e.checkpoints.read(ctx, r.generationID())
+	stored, err := e.checkpoints.Read(ctx, r.generationID())
 	if err != nil && !errors.Is(err, mongostore.ErrDamaged) {
 		return planned, since, err
 	}
 	checkpoints := map[string]*checkpoint{}
 	for _, cp := range stored {
-		checkpoints[cp.name] = cp
+		checkpoints[cp.Name] = cp
 	}
 	planned = plannedTime(last, r.Calls, checkpoints)
 	name := runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))
 	if cp := checkpoints[name]; cp != nil {
-		since = cp.at
+		since = cp.At
 	}
 	return planned, cmp.Or(r.Calls[name].Since, since), nil
 }

@@ -54,7 +54,7 @@ func plannedTime(last time.Time, calls map[string]callState, checkpoints map[str
 		}
 	}
 	for name, cp := range checkpoints {
-		consider(name, cp.at)
+		consider(name, cp.At)
 	}
 	return planned
 }

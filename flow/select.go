@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // Source is something that Select can wait for: a *Child, or the result of OnSignal.
@@ -39,17 +40,17 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	if err := c.errorOf(cp, name); err != nil {
 		return -1, err
 	}
-	if cp.kind == kindSkipped {
-		if guess[bool](c, cp.name) {
+	if cp.Kind == kindSkipped {
+		if guess[bool](c, cp.Name) {
 			return len(sources) - 1, nil
 		}
 		return 0, nil
 	}
 	var winner string
-	_ = json.Unmarshal([]byte(cp.data.JSON), &winner) // a damaged name matches no source
+	_ = json.Unmarshal([]byte(cp.Data.JSON), &winner) // a damaged name matches no source
 	i := slices.IndexFunc(w.sources, func(s source) bool { return s.name() == winner })
 	if i < 0 {
-		c.stopIf(bugf("%q has chosen %q, which is no longer among its sources", cp.name, winner))
+		c.stopIf(bugf("%q has chosen %q, which is no longer among its sources", cp.Name, winner))
 	}
 	return i, nil
 }
@@ -148,7 +149,7 @@ func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *
 		}
 		if isReady {
 			winner, _ := json.Marshal(s.name())
-			return &checkpoint{name: w.name, kind: kindResult, data: payload{JSON: string(winner)}}
+			return &checkpoint{Name: w.name, Kind: runlog.KindResult, Data: payload{JSON: string(winner)}}
 		}
 	}
 	return nil
@@ -160,8 +161,8 @@ func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Ti
 	if a.mayHaveNewResult(ch.resultName, r) {
 		c.stopIf(a.readChildResults(r.Wakeups))
 	}
-	if cp := a.history.get(ch.resultName); cp != nil && !isLate(cp.at) {
-		return cp.kind != kindCancelled || !c.mustCancel(r, w.name)
+	if cp := a.history.Get(ch.resultName); cp != nil && !isLate(cp.At) {
+		return cp.Kind != runlog.KindCancelled || !c.mustCancel(r, w.name)
 	}
 	if !isLate(a.now()) || c.mustCancel(r, w.name) {
 		return false

@@ -33,7 +33,7 @@ func (e *Engine) setUpForExecution(ctx context.Context) error {
 		return err
 	}
 	if err := e.setUpCheckpoints(ctx); err != nil {
-		return supportOf(e.runs).WrapSetupError(e.checkpoints.coll, err)
+		return supportOf(e.runs).WrapSetupError(e.checkpoints.Coll, err)
 	}
 	return e.setUpLimits(ctx)
 }
@@ -79,7 +79,7 @@ func (e *Engine) unlessUnauthorized(err error) error {
 func (e *Engine) setUpCheckpoints(ctx context.Context) error {
 	ctx, cancel := e.root.WithOpTimeout(ctx)
 	defer cancel()
-	coll := e.checkpoints.coll
+	coll := e.checkpoints.Coll
 	if err := indexes.CreateCollection(ctx, coll.Collection); err != nil {
 		return err
 	}
@@ -108,6 +108,6 @@ func (e *Engine) Shard(ctx context.Context) error {
 		}
 		return e.queries.CreateIndexes(ctx)
 	}
-	request := shardkey.Request{Collection: e.checkpoints.coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
-	return supportOf(e.runs).WrapSetupError(e.checkpoints.coll, shardkey.Shard(ctx, e.root.WithOpTimeout, shardRuns, request))
+	request := shardkey.Request{Collection: e.checkpoints.Coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
+	return supportOf(e.runs).WrapSetupError(e.checkpoints.Coll, shardkey.Shard(ctx, e.root.WithOpTimeout, shardRuns, request))
 }

@@ -113,7 +113,7 @@ func (q *queue) unreadSignals(ctx context.Context, r *run) ([]signal, error) {
 	if len(r.Signals) == 0 {
 		return nil, nil
 	}
-	consumed, err := q.checkpoints.readConsumedSignals(mongox.WithoutSession(ctx), r.generationID(), r.Signals[0].Number)
+	consumed, err := q.checkpoints.ReadConsumedSignals(mongox.WithoutSession(ctx), r.generationID(), r.Signals[0].Number)
 	return slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return consumed[s.Number] }), err
 }
 

@@ -30,9 +30,9 @@ func (a *activation) applyTickets(r *run) {
 	if len(r.Tickets)+len(a.requested) == 0 {
 		return
 	}
-	r.dropTickets(func(t ticket) bool { return a.released[t.ID] || isStepTicket(t) && a.history.get(t.Call) != nil })
+	r.dropTickets(func(t ticket) bool { return a.released[t.ID] || isStepTicket(t) && a.history.Get(t.Call) != nil })
 	missing := maps.Clone(a.requested)
-	maps.DeleteFunc(missing, func(call string, _ ticket) bool { return a.history.get(call) != nil })
+	maps.DeleteFunc(missing, func(call string, _ ticket) bool { return a.history.Get(call) != nil })
 	doubtsWaits := !a.trustsWaits()
 	for i, t := range r.Tickets {
 		if doubtsWaits && isWaitingStep(t) && t.ID != a.requested[t.Call].ID {

@@ -104,6 +104,6 @@ func (e *Engine) announceEnd(q *queue, r *run) {
 	if q == e.queue {
 		e.hasFinishedRuns.Store(true)
 		e.waiters.notify(r)
-		e.streams.notifyFinished(r.ID)
+		e.streams.NotifyFinished(r.ID)
 	}
 }

@@ -131,7 +131,7 @@ func IdempotencyKey(ctx context.Context) string {
 	if !ok {
 		return ""
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%s", id.generation.Hex(), id.run, id.name))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%s", id.Generation.Hex(), id.Run, id.name))
 	return hex.EncodeToString(sum[:16])
 }
 

@@ -6,10 +6,11 @@ import (
 	"iter"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // ErrItemsExpired is yielded by Engine.Stream if the next item was deleted because it is older than Options.Retention.
-var ErrItemsExpired = errItemsExpired
+var ErrItemsExpired = runlog.ErrItemsExpired
 
 // Item is an element of a run's stream: a value that a step has passed to Emit, or a notice that such values are void.
 //
@@ -39,8 +40,8 @@ func (i Item) Decode(v any) error {
 	return nil
 }
 
-func (e *Engine) newItem(runID string, i storedItem) Item {
-	return Item{Position: i.position, Attempt: i.attempt, Step: i.step, Discard: i.discard, engine: e, runID: runID, data: i.data}
+func (e *Engine) newItem(runID string, i runlog.Item) Item {
+	return Item{Position: i.Position, Attempt: i.Attempt, Step: i.Step, Discard: i.Discard, engine: e, runID: runID, data: i.Data}
 }
 
 // Stream yields the items of a run whose Position is above after, in order and only once they are durable. It waits for more, and
@@ -65,7 +66,7 @@ func (e *Engine) Stream(ctx context.Context, id string, after int64) iter.Seq2[I
 		}
 		ctx, err := checkIDAndContext(ctx, id)
 		if err == nil {
-			err = e.streams.follow(ctx, id, after, func(item storedItem) bool { return yield(e.newItem(id, item), nil) })
+			err = e.streams.Follow(ctx, id, after, func(item runlog.Item) bool { return yield(e.newItem(id, item), nil) })
 		}
 		if err != nil {
 			yield(Item{}, err)

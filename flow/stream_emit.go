@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 const maxItemBytes = 1 << 20
@@ -28,12 +29,12 @@ func Emit(ctx context.Context, v any) error {
 		return invalid("ctx", "must belong to a step")
 	}
 	a := em.activation
-	data, err := a.encodeUntyped(a.id.run, "v", v, maxItemBytes)
+	data, err := a.encodeUntyped(a.id.Run, "v", v, maxItemBytes)
 	if err != nil {
 		return err
 	}
-	switch err := em.emitter.emit(data); {
-	case errors.Is(err, errStepReturned):
+	switch err := em.emitter.Emit(data); {
+	case errors.Is(err, runlog.ErrStepReturned):
 		return invalid("ctx", "belongs to a step that has returned")
 	case err != nil:
 		return errItemsLost(err)
@@ -45,7 +46,7 @@ type emitterKey struct{}
 
 type stepEmitter struct {
 	activation *activation
-	emitter    *emitter
+	emitter    *runlog.Emitter
 }
 
 // callEmitting calls the step's function, and then waits until its items are stored.
@@ -53,14 +54,14 @@ func (t *attempt) callEmitting(ctx context.Context) (_ payload, err error) {
 	a := t.branch.activation
 	var failed int64
 	for resumes := a.initial.Resumes[t.name]; resumes > 0 && failed == 0; resumes-- { // an Interceptor may have rejected an attempt
-		if cp := a.history.get(runformat.StepCall(t.name, resumes-1)); cp != nil {
-			failed = cp.streamAttempt
+		if cp := a.history.Get(runformat.StepCall(t.name, resumes-1)); cp != nil {
+			failed = cp.StreamAttempt
 		}
 	}
-	em := a.stream.beginAttempt(t.name, t.isTransaction, failed)
+	em := a.stream.BeginAttempt(t.name, t.isTransaction, failed)
 	defer func() { // also after a panic
 		var writeErr error
-		if t.streamAttempt, writeErr = em.end(); errors.Is(writeErr, errLogBlocked) {
+		if t.streamAttempt, writeErr = em.End(); errors.Is(writeErr, runlog.ErrLogBlocked) {
 			// A transaction that has signalled its own run blocks the commit that creates the log. The label restarts it.
 			err = mongo.CommandError{Message: writeErr.Error(), Labels: []string{"TransientTransactionError"}}
 		} else if writeErr != nil {
@@ -72,7 +73,7 @@ func (t *attempt) callEmitting(ctx context.Context) (_ payload, err error) {
 
 // errItemsLost hides the cause from errors.Is, so that nothing mistakes it for an error of the step's own commands.
 func errItemsLost(cause error) error {
-	if errors.Is(cause, errRunEnded) {
+	if errors.Is(cause, runlog.ErrRunEnded) {
 		return fmt.Errorf("%w: its items cannot be stored", ErrFinished)
 	}
 	return errors.New("flow: the step's items cannot be stored: " + cause.Error())
@@ -80,11 +81,11 @@ func errItemsLost(cause error) error {
 
 // closeStream stores the buffered items, and discards those of the attempts whose results were not stored.
 func (a *activation) closeStream(o outcome) error {
-	if err := a.stream.flushAllEntries(); err != nil || !a.stream.logExists() || a.hasFailed() && !o.returned {
+	if err := a.stream.Flush(); err != nil || !a.stream.LogExists() || a.hasFailed() && !o.returned {
 		return nil // a failed write has failed the activation, and the next one continues from the stored state
 	}
-	checkpointOf := func(step string) *checkpoint { return a.history.get(runformat.StepCall(step, a.initial.Resumes[step])) }
-	return a.stream.resolve(checkpointOf, o.returned)
+	checkpointOf := func(step string) *checkpoint { return a.history.Get(runformat.StepCall(step, a.initial.Resumes[step])) }
+	return a.stream.Resolve(checkpointOf, o.returned)
 }
 
 // streamHost implements runlog.Host.
@@ -106,10 +107,10 @@ func (a streamHost) CheckLease(ctx context.Context) error {
 
 func (a streamHost) CommitOrigin(ctx context.Context) error {
 	err := a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
-		r.Stream.Origin = a.id.generation
+		r.Stream.Origin = a.id.Generation
 		return true, false, nil
 	})
-	if errors.Is(err, errRunEnded) || err != nil && a.isPastStopTimeout() {
+	if errors.Is(err, runlog.ErrRunEnded) || err != nil && a.isPastStopTimeout() {
 		return a.commitOriginLate(ctx)
 	}
 	return err
@@ -119,12 +120,12 @@ func (a streamHost) CommitOrigin(ctx context.Context) error {
 func (a streamHost) commitOriginLate(ctx context.Context) error {
 	for {
 		var r run
-		err := a.runs.Load(ctx, a.id.run, &r)
-		if errors.Is(err, mongostore.ErrNotFound) || err == nil && r.Generation != a.id.generation {
-			return errRunEnded
+		err := a.runs.Load(ctx, a.id.Run, &r)
+		if errors.Is(err, mongostore.ErrNotFound) || err == nil && r.Generation != a.id.Generation {
+			return runlog.ErrRunEnded
 		}
 		if err == nil {
-			r.Stream.Origin = a.id.generation
+			r.Stream.Origin = a.id.Generation
 			err = a.leases.CommitUnderLease(ctx, &r, a.event.Token, false)
 		}
 		if !errors.Is(err, mongostore.ErrConflict) {

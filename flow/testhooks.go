@@ -13,8 +13,8 @@ func init() { hook.Register(hook.Provider[Engine, Engine, engineInternals]{OfSto
 func exposeInternals(e *Engine) engineInternals {
 	return engineInternals{
 		TimeSlice: &e.timeSlice, PipelineDelay: &e.pipelineDelay, ExtraWriteTime: &e.extraWriteTime,
-		StreamDelay: &e.streams.writeDelay, StreamIdleAfter: &e.streams.IdleAfter, StreamMaxPause: &e.streams.maxWritePause,
-		MaxHistoryCacheBytes: &e.histories.maxBytes, Activate: e.activate, ReadVersions: e.readVersions,
+		StreamDelay: &e.streams.WriteDelay, StreamIdleAfter: &e.streams.IdleAfter, StreamMaxPause: &e.streams.MaxWritePause,
+		MaxHistoryCacheBytes: &e.histories.MaxBytes, Activate: e.activate, ReadVersions: e.readVersions,
 		CachedHistoryBytes: e.histories.Size, WaitingReaders: e.streams.WaitingReaders,
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -27,7 +28,7 @@ const maxSlotTimeInFunction = time.Second
 func (a *activation) awaitTransactionSlot(ctx context.Context) (release func()) {
 	a.locked(func() {
 		if a.transactionSlots == nil {
-			a.transactionSlots = make(chan struct{}, a.checkpoints.coll.Pool().MaxWrites())
+			a.transactionSlots = make(chan struct{}, a.checkpoints.Coll.Pool().MaxWrites())
 		}
 	})
 	select {
@@ -69,7 +70,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	switch timedOut := ctx.Err() != nil && a.ctx.Err() == nil; {
 	case err == nil:
 		t.result, t.isCommitted = cp, true
-	case mongo.IsDuplicateKeyError(insertErr), errors.Is(insertErr, errRunEnded):
+	case mongo.IsDuplicateKeyError(insertErr), errors.Is(insertErr, runlog.ErrRunEnded):
 		t.isObsolete = true
 		return nil
 	case timedOut, fnErr != nil && !isTransient(fnErr): // a failed attempt
@@ -83,7 +84,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	return err
 }
 
-// insertInTransaction inserts cp. It returns errRunEnded if, as the transaction sees it, the run has finished or has a
+// insertInTransaction inserts cp. It returns ErrRunEnded if, as the transaction sees it, the run has finished or has a
 // new generation. The old checkpoints may then be deleted, so a successful insert would not prove that the step is new.
 // If a checkpoint is inserted and deleted after the transaction's snapshot, the insert causes a write conflict.
 func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *checkpoint) error {
@@ -92,12 +93,12 @@ func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *ch
 	state, err := a.leases.CheckRun(ctx, known)
 	if err == nil && state.HasChanged {
 		var r run
-		if err = a.runs.Load(ctx, a.id.run, &r); errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.id.generation) {
-			return errRunEnded
+		if err = a.runs.Load(ctx, a.id.Run, &r); errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.id.Generation) {
+			return runlog.ErrRunEnded
 		}
 	}
 	if err == nil {
-		_, err = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))
+		_, err = a.checkpoints.Coll.InsertOne(ctx, cp.Marshal(a.id))
 	}
 	return err
 }

@@ -27,7 +27,7 @@ func Version(c *Context, current int) int {
 		c.blockIfInvalid("Version", invalid("current", fmt.Sprintf("must not be negative, got %d", current)))
 	}
 	return c.checkVersion(c.fixNumber(runformat.VersionCall, func() int {
-		if a := c.activation; a.history.count()+len(a.initial.Calls) > 0 {
+		if a := c.activation; a.history.Count()+len(a.initial.Calls) > 0 {
 			return 0
 		}
 		return current
@@ -48,7 +48,7 @@ func (c *Context) checkFirstCall() {
 		return
 	}
 	c.hasMadeCall = true
-	if c.activation.history.get(runformat.VersionCall) != nil {
+	if c.activation.history.Get(runformat.VersionCall) != nil {
 		c.checkVersion(c.fixNumber(runformat.VersionCall, nil), 0)
 	}
 }

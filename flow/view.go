@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // runView is an activation's latest read of its run, which others may change at any time.
@@ -75,17 +76,17 @@ func (a *activation) refreshLocked() (*run, error) {
 
 func (a *activation) reloadLocked(ctx context.Context) error {
 	r := new(run)
-	switch err := a.runs.Load(ctx, a.id.run, r); {
+	switch err := a.runs.Load(ctx, a.id.Run, r); {
 	case errors.Is(err, mongostore.ErrNotFound):
-		a.interruptAttempts(errRunEnded)
-		return errRunEnded
+		a.interruptAttempts(runlog.ErrRunEnded)
+		return runlog.ErrRunEnded
 	case err != nil:
 		return err
-	case r.Version < a.view.latest.Version: // errRunEnded would ack the event, which a stale read must not cause
-		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.id.run)
-	case !r.isAt(a.id.generation):
-		a.interruptAttempts(errRunEnded)
-		return errRunEnded
+	case r.Version < a.view.latest.Version: // ErrRunEnded would ack the event, which a stale read must not cause
+		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.id.Run)
+	case !r.isAt(a.id.Generation):
+		a.interruptAttempts(runlog.ErrRunEnded)
+		return runlog.ErrRunEnded
 	}
 	if a.view.latest = r; r.Cancel {
 		a.interruptAttempts(ErrCancelled)
@@ -103,7 +104,7 @@ func (a *activation) latest() *run {
 
 // unlessRunEnded returns nil if the run has ended. An activation need not commit then: Terminate has removed its event.
 func unlessRunEnded(err error) error {
-	if errors.Is(err, errRunEnded) {
+	if errors.Is(err, runlog.ErrRunEnded) {
 		return nil
 	}
 	return err

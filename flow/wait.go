@@ -5,6 +5,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // WaitForSignal returns the payload of the oldest unread signal with the given name, and suspends the run until
@@ -34,7 +35,7 @@ func checkPayload[T any](e *Engine, p payload) error {
 }
 
 func (c *Context) newTimedWait(name string, timeout time.Duration) waitCall {
-	w := waitCall{name: name, kindAtDeadline: kindTimeout}
+	w := waitCall{name: name, kindAtDeadline: runlog.KindTimeout}
 	if timeout != 0 {
 		w.deadline = c.activation.now().Add(timeout)
 	}
@@ -59,7 +60,7 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	if !document.FitsTime(roundUp(t)) {
 		c.blockIfInvalid("SleepUntil", invalid("t", "must be before the year 10000"))
 	}
-	return c.errorOf(c.await(waitCall{name: runformat.SleepKind.Call(name), deadline: t, kindAtDeadline: kindResult}), name)
+	return c.errorOf(c.await(waitCall{name: runformat.SleepKind.Call(name), deadline: t, kindAtDeadline: runlog.KindResult}), name)
 }
 
 // waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.
@@ -71,7 +72,7 @@ type waitCall struct {
 	sources        []source // of Select
 }
 
-func (w waitCall) isSleep() bool { return w.kindAtDeadline != kindTimeout }
+func (w waitCall) isSleep() bool { return w.kindAtDeadline != runlog.KindTimeout }
 
 // await returns the checkpoint of a wait, or suspends the branch if the wait has no outcome yet.
 func (c *Context) await(w waitCall) *checkpoint {
@@ -121,9 +122,9 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 	case cp != nil:
 		return cp
 	case c.mustCancel(r, w.name):
-		return &checkpoint{name: w.name, kind: kindCancelled}
+		return &checkpoint{Name: w.name, Kind: runlog.KindCancelled}
 	case isOver, w.isSleep() && r.Cancel && !c.sawCancel: // a sleep that a deploy has added must not delay the compensation
-		return &checkpoint{name: w.name, kind: w.kindAtDeadline}
+		return &checkpoint{Name: w.name, Kind: w.kindAtDeadline}
 	case r.Cancel && !c.sawCancel && w.sources != nil:
 		c.stopIf(bugf("the run is cancelled, but a deploy has put %q ahead of stored results; send a signal or remove the call", w.name))
 	case r.Cancel && !c.sawCancel: // the signal may never come, so block the run to make the wait visible
@@ -139,7 +140,7 @@ func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) 
 		return c.checkSelect(r, w, isLate)
 	}
 	if s, ok := c.nextSignal(r, w.signal, isLate); ok {
-		return &checkpoint{name: w.name, kind: kindSignal, data: s.Payload, signal: s.Number}
+		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Signal: s.Number}
 	}
 	return nil
 }
@@ -157,7 +158,7 @@ const maxDecodeErrorBytes = 300
 func (c *Context) nextSignal(r *run, w source, isLate func(time.Time) bool) (signal, bool) {
 	a := c.activation
 	for _, s := range r.Signals {
-		if s.Name != w.signal || a.history.hasConsumed(s.Number) {
+		if s.Name != w.signal || a.history.HasConsumed(s.Number) {
 			continue
 		}
 		if r.Cancel && !c.sawCancel && r.mustRead(s) { // the cancelled function would drop it, so it is left for the restart
@@ -183,6 +184,6 @@ func (a *activation) rejectSignal(s signal, cause error) {
 		a.decodeErrors = withKey(a.decodeErrors, s.Number, reason)
 	})
 	if isNew {
-		a.log.Warn("flow: a wait has passed over a signal that does not decode", "run", a.id.run, "signal", s.Name, "error", reason)
+		a.log.Warn("flow: a wait has passed over a signal that does not decode", "run", a.id.Run, "signal", s.Name, "error", reason)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -24,7 +25,7 @@ func (a *activation) watch() (stop func()) {
 		var backoff mongox.Backoff
 		for !a.hasFailed() {
 			err := w.tick()
-			if errors.Is(err, errRunEnded) { // after any other error, the next tick tries again
+			if errors.Is(err, runlog.ErrRunEnded) { // after any other error, the next tick tries again
 				a.fail(err)
 			}
 			select {

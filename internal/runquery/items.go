@@ -3,7 +3,6 @@ package runquery
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -13,6 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // Item is an item of a run's stream, as in flow.Item.
@@ -30,28 +30,25 @@ const (
 )
 
 // LatestItems returns up to limit items from the end of a run's stream, oldest first. It returns fewer once it has read about 1 MiB
-// or 1,000 chunks, or at a damaged chunk. Unlike flow.Engine.Describe, it reads no checkpoints. The format is that of
-// flow/stream_chunk.go.
+// or 1,000 chunks, or at a damaged chunk. Unlike flow.Engine.Describe, it reads no checkpoints.
 func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []Item, _ error) {
-	last := int64(math.MaxInt64)
-	if status == runformat.Done || status == runformat.Cancelled { // later chunks come from a former lease holder
-		last = stream.End
-	}
-	for chunks, size, more := 0, 0, !stream.Origin.IsZero(); more && len(items) < limit && chunks < maxReadChunks && size < maxItemsBytes; {
+	last := stream.MaxPosition(status)
+	for chunks, size, more := 0, 0, stream.Exists(); more && len(items) < limit && chunks < maxReadChunks && size < maxItemsBytes; {
 		docs, err := q.findChunks(ctx, id, stream.Origin, last)
 		if err != nil {
 			return nil, fmt.Errorf("flow: read a stream: %w", err)
 		}
 		more = len(docs) == chunksPerQuery
 		for _, doc := range docs {
-			found := decodeChunk(doc)
-			if reruns, _ := rawbson.WholeNumber(doc.Lookup("reruns")); reruns < stream.Reruns || len(found) == 0 || size >= maxItemsBytes {
+			found := runlog.ItemsOf(doc, stream)
+			if len(found) == 0 || size >= maxItemsBytes {
 				more = false
 				break
 			}
 			last, chunks, size = found[0].Position-1, chunks+1, size+len(doc)
-			slices.Reverse(found)
-			items = append(items, found...)
+			for _, i := range slices.Backward(found) {
+				items = append(items, Item{Position: i.Position, Attempt: i.Attempt, Step: i.Step, Discard: i.Discard, JSON: []byte(i.Data.JSON)})
+			}
 		}
 	}
 	items = items[:min(len(items), limit)]
@@ -63,28 +60,10 @@ func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runfo
 func (q *Queue) findChunks(ctx context.Context, id string, origin bson.ObjectID, last int64) ([]bson.Raw, error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
-	key := func(position int64) bson.D {
-		return bson.D{{Key: "gen", Value: origin}, {Key: "run", Value: id}, {Key: "name", Value: position}}
-	}
-	filter := bson.D{{Key: "_id", Value: bson.D{{Key: "$gte", Value: key(0)}, {Key: "$lte", Value: key(last)}}}, {Key: "_id.run", Value: id}}
 	opts := options.Find().SetHint(document.OnlyID).SetSort(rawbson.Op("_id", -1)).SetLimit(chunksPerQuery)
-	cursor, err := q.support.Checkpoints().Find(ctx, filter, opts)
+	cursor, err := q.support.Checkpoints().Find(ctx, runlog.ChunksUpTo(id, origin, last), opts)
 	if err != nil {
 		return nil, err
 	}
 	return rawbson.ReadAll(ctx, cursor)
-}
-
-func decodeChunk(doc bson.Raw) (items []Item) {
-	first, _ := rawbson.WholeNumber(doc.Lookup("_id", "name"))
-	array, _ := doc.Lookup("items").ArrayOK()
-	values, _ := array.Values()
-	for i, value := range values {
-		item := Item{Position: first + int64(i), Step: rawbson.String(rawbson.Field(value, "step"))}
-		item.Attempt, _ = rawbson.WholeNumber(rawbson.Field(value, "attempt"))
-		item.Discard, _ = rawbson.Field(value, "discard").BooleanOK()
-		item.JSON = []byte(rawbson.String(rawbson.Field(value, "data")))
-		items = append(items, item)
-	}
-	return items
 }

@@ -4,22 +4,22 @@ package mutation
 var flowEdits = []Edit{
 	{
 		Rule: "flow: a checkpoint that does not decode is returned as an error", File: "flow/context.go",
-		Old: `return mustDecode[T](c, "the checkpoint "+cp.name, cp.data), nil`,
-		New: "return decodeAs[T](c.activation.Engine, cp.data)",
+		Old: `return mustDecode[T](c, "the checkpoint "+cp.Name, cp.Data), nil`,
+		New: "return decodeAs[T](c.activation.Engine, cp.Data)",
 	},
 	{
 		Rule: "flow: a suspension is returned as an error", File: "flow/wait.go",
 		Old: "if !c.park(changed, state.Until) {\n\t\t\tc.stop()",
-		New: `if _ = changed; true { return &checkpoint{kind: kindError, message: "suspended"}`,
+		New: `if _ = changed; true { return &checkpoint{Kind: runlog.KindError, Message: "suspended"}`,
 	},
 	{
 		Rule: "flow: a database error is returned to the function", File: "flow/context.go",
 		Old: "c.activation.id, cp)",
-		New: "c.activation.id, cp); if err != nil { return &checkpoint{kind: kindError, message: err.Error()} }",
+		New: "c.activation.id, cp); if err != nil { return &checkpoint{Kind: runlog.KindError, Message: err.Error()} }",
 	},
 	{
 		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/transaction.go",
-		Old: "_, err = a.checkpoints.coll.InsertOne(ctx, cp.marshal(a.id))",
+		Old: "_, err = a.checkpoints.Coll.InsertOne(ctx, cp.Marshal(a.id))",
 		New: "_ = ctx",
 	},
 	{
@@ -40,12 +40,12 @@ var flowEdits = []Edit{
 	{
 		Rule: "flow: Delete removes the checkpoints before their run", File: "flow/control.go",
 		Old: "if err := e.runs.Delete(",
-		New: "if err := e.checkpoints.delete(ctx, r.generationID()); err != nil { return err }; if err := e.runs.Delete(",
+		New: "if err := e.orphans.Delete(ctx, r.generationID()); err != nil { return err }; if err := e.runs.Delete(",
 	},
 	{
 		Rule: "flow: retention removes the checkpoints before their run", File: "flow/retention.go",
 		Old: "if _, err := e.runs.Purge(",
-		New: "_ = e.deleteOrphanedCheckpoints(ctx, now, cutoff); if _, err := e.runs.Purge(",
+		New: "_ = e.scanner.Scan(ctx, now, cutoff); if _, err := e.runs.Purge(",
 	},
 	{
 		Rule: "flow: retention removes the checkpoints before their run", File: "internal/document/delete.go",
@@ -53,7 +53,7 @@ var flowEdits = []Edit{
 		New: `Filter: append(AnyID(ids), e("finished_at", nil)), Fields: op("member"`,
 	},
 	{
-		Rule: "flow: the loser of a duplicate insert keeps its own result", File: "flow/checkpoint_store.go",
+		Rule: "flow: the loser of a duplicate insert keeps its own result", File: "internal/runlog/checkpoint_store.go",
 		Old: "return parseCheckpoint(g, stored)",
 		New: "return cp, nil",
 	},
@@ -116,7 +116,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child_wait.go",
-		Old: "if a.initial.wasResumed() {",
+		Old: "if a.initial.WasResumed() {",
 		New: "if false {",
 	},
 	{

@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"cmp"
@@ -20,14 +20,14 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// streams holds what the stream writers and readers of one engine share. It is safe for concurrent use.
-type streams struct {
-	store         *checkpointStore
-	logger        *slog.Logger
-	now           func() time.Time
-	retention     time.Duration // how long items are kept; negative means forever
-	writeDelay    time.Duration // how long items are buffered; zero means until the next multiple of streamInterval
-	maxWritePause time.Duration // a writer that was idle for longer checks its lease; zero means defaultMaxWritePause
+// Streams holds what the stream writers and readers of one engine share. It is safe for concurrent use.
+type Streams struct {
+	Store         *Store
+	Logger        *slog.Logger
+	Now           func() time.Time
+	Retention     time.Duration // how long items are kept; negative means forever
+	WriteDelay    time.Duration // how long items are buffered; zero means until the next multiple of streamInterval
+	MaxWritePause time.Duration // a writer that was idle for longer checks its lease; zero means defaultMaxWritePause
 	IdleAfter     time.Duration // replaces streamIdleAfter in tests
 
 	mu          sync.Mutex
@@ -66,7 +66,7 @@ type subscriber struct {
 	finished chan struct{}
 }
 
-func (s *streams) subscribe(id string) (sub subscriber, unsubscribe func()) {
+func (s *Streams) subscribe(id string) (sub subscriber, unsubscribe func()) {
 	sub = subscriber{make(chan *chunk, 4), make(chan struct{}, 1)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -80,8 +80,8 @@ func (s *streams) subscribe(id string) (sub subscriber, unsubscribe func()) {
 	}
 }
 
-// notifyFinished lets the readers of a run that this engine has finished end without waiting for a poll.
-func (s *streams) notifyFinished(id string) {
+// NotifyFinished lets the readers of a run that this engine has finished end without waiting for a poll.
+func (s *Streams) NotifyFinished(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for sub := range s.subscribers[id] {
@@ -90,7 +90,7 @@ func (s *streams) notifyFinished(id string) {
 }
 
 // WaitingReaders returns the number of readers that wait for a poll.
-func (s *streams) WaitingReaders() (n int) {
+func (s *Streams) WaitingReaders() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range s.polls {
@@ -99,17 +99,17 @@ func (s *streams) WaitingReaders() (n int) {
 	return n
 }
 
-func (s *streams) publish(c *chunk) {
+func (s *Streams) publish(c *chunk) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for sub := range s.subscribers[c.log.run] {
+	for sub := range s.subscribers[c.log.Run] {
 		wait.TrySend(sub.written, c)
 	}
 }
 
 // nextPollAt returns the next multiple of a reader's interval. Each interval divides the longer ones, so idle readers share the
 // commands of all others. The offset puts a poll between two writes.
-func (s *streams) nextPollAt(now int64, idleFor time.Duration) int64 {
+func (s *Streams) nextPollAt(now int64, idleFor time.Duration) int64 {
 	const offset = int64(streamInterval / 2)
 	interval := int64(streamInterval)
 	if idleFor >= cmp.Or(s.IdleAfter, streamIdleAfter) {
@@ -121,7 +121,7 @@ func (s *streams) nextPollAt(now int64, idleFor time.Duration) int64 {
 }
 
 // enqueue adds a request to the next poll for a reader that has had no item for idleFor.
-func (s *streams) enqueue(request *pollRequest, idleFor time.Duration) (done <-chan struct{}, withdraw func()) {
+func (s *Streams) enqueue(request *pollRequest, idleFor time.Duration) (done <-chan struct{}, withdraw func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now().UnixNano()
@@ -143,14 +143,14 @@ func (s *streams) enqueue(request *pollRequest, idleFor time.Duration) (done <-c
 	}
 }
 
-func (s *streams) take(at int64) []*pollRequest {
+func (s *Streams) take(at int64) []*pollRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer delete(s.polls, at)
 	return slices.Collect(maps.Keys(s.polls[at].requests))
 }
 
-func (s *streams) pauseIfOverloaded(err error) {
+func (s *Streams) pauseIfOverloaded(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pausedUntil = time.Now().Add(s.backoff.Delay(err, 0)).UnixNano()
@@ -159,11 +159,11 @@ func (s *streams) pauseIfOverloaded(err error) {
 // maxPollBytes keeps the command of a poll below the server's limit. It suffices for about 30,000 runs with short IDs.
 const maxPollBytes = 8 << 20
 
-func (s *streams) answerPoll(requests []*pollRequest) {
+func (s *Streams) answerPoll(requests []*pollRequest) {
 	for len(requests) > 0 {
 		n, ids := 0, map[string]bool{}
 		for size := 0; n < len(requests) && size < maxPollBytes; n++ {
-			if id := requests[n].log.run; !ids[id] {
+			if id := requests[n].log.Run; !ids[id] {
 				ids[id], size = true, size+200+4*len(id)
 			}
 		}
@@ -176,11 +176,11 @@ func (s *streams) answerPoll(requests []*pollRequest) {
 	}
 }
 
-func (s *streams) answerInOneCommand(requests []*pollRequest) error {
-	ctx, cancel := s.store.support.WithOpTimeout(context.Background())
+func (s *Streams) answerInOneCommand(requests []*pollRequest) error {
+	ctx, cancel := s.Store.support.WithOpTimeout(context.Background())
 	defer cancel()
 	opts := options.Aggregate().SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize)
-	cursor, err := s.store.coll.Aggregate(ctx, s.pollPipeline(requests), opts)
+	cursor, err := s.Store.Coll.Aggregate(ctx, s.pollPipeline(requests), opts)
 	if err != nil {
 		return err
 	}
@@ -198,26 +198,26 @@ func (s *streams) answerInOneCommand(requests []*pollRequest) error {
 		lastChunks = append(lastChunks, ofLog[len(ofLog)-1])
 	}
 	for _, request := range requests {
-		request.chunks, request.run, request.isIncomplete = chunks[request.log], runs[request.log.run], isIncomplete
+		request.chunks, request.run, request.isIncomplete = chunks[request.log], runs[request.log.Run], isIncomplete
 	}
-	return s.store.awaitDurable(ctx, lastChunks...)
+	return s.Store.awaitDurable(ctx, lastChunks...)
 }
 
 // pollPipeline reads new chunks and the state of their runs. It joins the two collections so that a poll is one command.
-func (s *streams) pollPipeline(requests []*pollRequest) bson.A {
+func (s *Streams) pollPipeline(requests []*pollRequest) bson.A {
 	op := rawbson.Op
 	ends, runs := map[logID]int64{}, map[string]bool{}
 	for _, request := range requests {
-		if end, ok := ends[request.log]; !request.log.generation.IsZero() && (!ok || request.after < end) {
+		if end, ok := ends[request.log]; !request.log.Generation.IsZero() && (!ok || request.after < end) {
 			ends[request.log] = request.after
 		}
 		if request.wantsRun {
-			runs[request.log.run] = true
+			runs[request.log.Run] = true
 		}
 	}
 	ranges, ids := bson.A{}, bson.A{}
 	for log, end := range ends {
-		ranges, ids = append(ranges, op("_id", log.between(end+1, math.MaxInt64))), append(ids, log.run)
+		ranges, ids = append(ranges, op("_id", log.between(end+1, math.MaxInt64))), append(ids, log.Run)
 	}
 	filter := op("_id", op("$in", ids))
 	if len(ranges) > 0 {
@@ -227,7 +227,7 @@ func (s *streams) pollPipeline(requests []*pollRequest) bson.A {
 	if len(runs) > 0 {
 		fields := bson.D{{Key: "status", Value: 1}, originField}
 		stages := bson.A{op("$match", document.AnyID(slices.Collect(maps.Keys(runs)))), op("$project", fields)}
-		union := bson.D{{Key: "coll", Value: s.store.support.Executions().Name()}, {Key: "pipeline", Value: stages}}
+		union := bson.D{{Key: "coll", Value: s.Store.support.Executions().Name()}, {Key: "pipeline", Value: stages}}
 		pipeline = append(pipeline, op("$unionWith", union))
 	}
 	return pipeline

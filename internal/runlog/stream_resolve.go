@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"cmp"
@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// resolve compares the attempts in the log with the checkpoints, once all steps have returned and their items are stored. The two
+// Resolve compares the attempts in the log with the checkpoints, once all steps have returned and their items are stored. The two
 // can disagree, because the checkpoint of a former lease holder may win although a later attempt has replaced its items.
 // hasReturned says whether the workflow function has returned.
-func (w *logWriter) resolve(checkpointOf func(step string) *checkpoint, hasReturned bool) error {
+func (w *Writer) Resolve(checkpointOf func(step string) *Checkpoint, hasReturned bool) error {
 	ctx, cancel := w.host.WriteContext()
 	defer cancel()
 	unresolved, err := w.unresolvedAttemptsInLog(ctx)
@@ -24,10 +24,10 @@ func (w *logWriter) resolve(checkpointOf func(step string) *checkpoint, hasRetur
 			err = w.restoreAttempt(ctx, step, 0)
 		case cp == nil: // a retry will discard the items
 			continue
-		case cp.kind == kindError && cp.streamAttempt != unresolved[step]: // Resume would discard the wrong attempt
+		case cp.Kind == KindError && cp.StreamAttempt != unresolved[step]: // Resume would discard the wrong attempt
 			err = w.restoreAttempt(ctx, step, 0)
-		case cp.kind == kindResult && cp.streamAttempt != unresolved[step]:
-			err = w.restoreAttempt(ctx, step, cp.streamAttempt)
+		case cp.Kind == KindResult && cp.StreamAttempt != unresolved[step]:
+			err = w.restoreAttempt(ctx, step, cp.StreamAttempt)
 		}
 		if err != nil {
 			return err
@@ -37,7 +37,7 @@ func (w *logWriter) resolve(checkpointOf func(step string) *checkpoint, hasRetur
 	return nil
 }
 
-func (w *logWriter) withState(change func()) {
+func (w *Writer) withState(change func()) {
 	w.sending.Lock()
 	defer w.sending.Unlock()
 	w.mu.Lock()
@@ -46,7 +46,7 @@ func (w *logWriter) withState(change func()) {
 }
 
 // unresolvedAttemptsInLog returns a copy of Stream.Unresolved. It first reads the log if another process may have written to it.
-func (w *logWriter) unresolvedAttemptsInLog(ctx context.Context) (map[string]int64, error) {
+func (w *Writer) unresolvedAttemptsInLog(ctx context.Context) (map[string]int64, error) {
 	w.sending.Lock()
 	defer w.sending.Unlock()
 	if !w.beganClean {
@@ -59,8 +59,8 @@ func (w *logWriter) unresolvedAttemptsInLog(ctx context.Context) (map[string]int
 }
 
 // restoreAttempt discards the step's latest items, and appends those of an earlier attempt again. attempt is 0 if that has none.
-func (w *logWriter) restoreAttempt(ctx context.Context, step string, attempt int64) (err error) {
-	em := &emitter{writer: w, step: step}
+func (w *Writer) restoreAttempt(ctx context.Context, step string, attempt int64) (err error) {
+	em := &Emitter{writer: w, step: step}
 	var log logID
 	var end int64
 	w.withState(func() {
@@ -73,14 +73,14 @@ func (w *logWriter) restoreAttempt(ctx context.Context, step string, attempt int
 	return cmp.Or(err, w.flushEntries(em.lastEntry))
 }
 
-func (w *logWriter) copyItems(ctx context.Context, em *emitter, log logID, attempt, end int64) error {
-	first, _, err := w.streams.store.findChunk(ctx, log, attempt)
+func (w *Writer) copyItems(ctx context.Context, em *Emitter, log logID, attempt, end int64) error {
+	first, _, err := w.streams.Store.findChunk(ctx, log, attempt)
 	if err != nil {
 		return err
 	}
-	return w.streams.store.forEachChunk(ctx, log, first-1, nil, func(c *chunk) bool {
+	return w.streams.Store.forEachChunk(ctx, log, first-1, nil, func(c *chunk) bool {
 		for _, item := range c.items {
-			if item.attempt == attempt && (item.discard || em.emit(item.data) != nil) { // the caller's flush reports the error
+			if item.Attempt == attempt && (item.Discard || em.Emit(item.Data) != nil) { // the caller's flush reports the error
 				return false
 			}
 		}

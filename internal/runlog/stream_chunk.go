@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"fmt"
@@ -10,13 +10,14 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // logID identifies a run's log. Its chunks are stored among the checkpoints, with their first position as the name. Numbers
 // sort before strings, so no query for the checkpoints of a generation includes them.
-type logID generationID
+type logID GenerationID
 
-func (l logID) owner() generationID { return generationID(l) }
+func (l logID) owner() GenerationID { return GenerationID(l) }
 
 // between is a condition on _id for the chunks that begin at the positions from first to last.
 func (l logID) between(first, last int64) bson.D {
@@ -24,7 +25,7 @@ func (l logID) between(first, last int64) bson.D {
 }
 
 func (l logID) filterBetween(first, last int64) bson.D {
-	return bson.D{{Key: "_id", Value: l.between(first, last)}, {Key: "_id.run", Value: l.run}}
+	return bson.D{{Key: "_id", Value: l.between(first, last)}, {Key: "_id.run", Value: l.Run}}
 }
 
 // filter selects all chunks.
@@ -38,30 +39,30 @@ type chunk struct {
 	generation bson.ObjectID // of the writer
 	reruns     int64         // the writer's Stream.Reruns
 	at         time.Time
-	items      []storedItem
+	items      []Item
 }
 
-// storedItem is an element of a log, as described at flow.Item.
-type storedItem struct {
-	position int64 // derived from the chunk; not stored
-	step     string
-	attempt  int64
-	discard  bool
-	data     payload
+// Item is an element of a log, as described at flow.Item.
+type Item struct {
+	Position int64 // derived from the chunk; not stored
+	Step     string
+	Attempt  int64
+	Discard  bool
+	Data     runformat.Payload
 }
 
 func (c *chunk) last() int64 { return c.first + int64(len(c.items)) - 1 }
 
-func (c *chunk) add(item storedItem) {
-	item.position = c.last() + 1
+func (c *chunk) add(item Item) {
+	item.Position = c.last() + 1
 	c.items = append(c.items, item)
 }
 
 func (c *chunk) marshal() bson.Raw {
 	start, doc := bsoncore.AppendDocumentStart(nil)
 	doc = rawbson.AppendDocument(doc, "_id", func(id []byte) []byte {
-		id = bsoncore.AppendObjectIDElement(id, "gen", c.log.generation)
-		return bsoncore.AppendInt64Element(bsoncore.AppendStringElement(id, "run", c.log.run), "name", c.first)
+		id = bsoncore.AppendObjectIDElement(id, "gen", c.log.Generation)
+		return bsoncore.AppendInt64Element(bsoncore.AppendStringElement(id, "run", c.log.Run), "name", c.first)
 	})
 	doc = bsoncore.AppendObjectIDElement(doc, "nonce", c.nonce)
 	doc = bsoncore.AppendObjectIDElement(doc, "generation", c.generation)
@@ -78,12 +79,12 @@ func (c *chunk) marshal() bson.Raw {
 	return rawbson.EndDocument(doc, start)
 }
 
-func (i storedItem) appendFields(doc []byte) []byte {
-	doc = bsoncore.AppendInt64Element(bsoncore.AppendStringElement(doc, "step", i.step), "attempt", i.attempt)
-	if i.discard {
+func (i Item) appendFields(doc []byte) []byte {
+	doc = bsoncore.AppendInt64Element(bsoncore.AppendStringElement(doc, "step", i.Step), "attempt", i.Attempt)
+	if i.Discard {
 		return bsoncore.AppendBooleanElement(doc, "discard", true)
 	}
-	return appendPayload(doc, i.data)
+	return appendPayload(doc, i.Data)
 }
 
 // chunkPosition returns the first position of a chunk's document. ok is false for a checkpoint.
@@ -101,14 +102,14 @@ func parseChunk(log logID, doc bson.Raw) (*chunk, error) {
 	items, _ := doc.Lookup("items").ArrayOK()
 	values, _ := items.Values()
 	for _, value := range values {
-		item := storedItem{step: rawbson.String(rawbson.Field(value, "step"))}
-		item.attempt, _ = rawbson.WholeNumber(rawbson.Field(value, "attempt"))
-		item.discard, _ = rawbson.Field(value, "discard").BooleanOK()
-		item.data = parsePayload(rawbson.Field(value, "data"))
+		item := Item{Step: rawbson.String(rawbson.Field(value, "step"))}
+		item.Attempt, _ = rawbson.WholeNumber(rawbson.Field(value, "attempt"))
+		item.Discard, _ = rawbson.Field(value, "discard").BooleanOK()
+		item.Data = parsePayload(rawbson.Field(value, "data"))
 		c.add(item)
 	}
 	if len(c.items) == 0 {
-		return nil, &mongostore.DamagedError{ExecutionID: log.run, Field: fmt.Sprint("stream chunk ", c.first), Reason: "has no items"}
+		return nil, &mongostore.DamagedError{ExecutionID: log.Run, Field: fmt.Sprint("stream chunk ", c.first), Reason: "has no items"}
 	}
 	return c, nil
 }
@@ -121,4 +122,17 @@ func parseChunks(log logID, docs []bson.Raw) (chunks []*chunk, err error) {
 		}
 	}
 	return chunks, nil
+}
+
+// ChunksUpTo returns the filter for the chunks of a run's log that begin at or before a position.
+func ChunksUpTo(id string, origin bson.ObjectID, last int64) bson.D {
+	return logID{origin, id}.filterBetween(0, last)
+}
+
+// ItemsOf returns the items in a chunk's document. It returns none if the chunk is damaged, or precedes the stream's latest Rerun.
+func ItemsOf(doc bson.Raw, stream runformat.Stream) []Item {
+	if c, err := parseChunk(logID{}, doc); err == nil && c.reruns >= stream.Reruns {
+		return c.items
+	}
+	return nil
 }

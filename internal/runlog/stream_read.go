@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"cmp"
@@ -18,9 +18,9 @@ import (
 
 // logReader is one iteration of Engine.Stream. It runs in the consumer's goroutine, and reads only when that asks for an item.
 type logReader struct {
-	*streams
+	*Streams
 	id    string
-	yield func(storedItem) bool
+	yield func(Item) bool
 	after int64 // as passed to Stream, until the reader is positioned; then the last position that must not be yielded
 
 	log          logID // its generation is zero until the run has a log
@@ -44,12 +44,12 @@ type logReader struct {
 
 var errStreamEnded = errors.New("the stream has ended, or its consumer has stopped")
 
-// errItemsExpired is flow.ErrItemsExpired.
-var errItemsExpired = errors.New("flow: items of the stream have expired")
+// ErrItemsExpired is flow.ErrItemsExpired.
+var ErrItemsExpired = errors.New("flow: items of the stream have expired")
 
-// follow implements flow.Engine.Stream. It returns nil once the stream has ended or yield has returned false.
-func (s *streams) follow(ctx context.Context, id string, after int64, yield func(storedItem) bool) error {
-	r := &logReader{streams: s, id: id, yield: yield, after: after, mayBeginLate: after <= 0, mustLoad: true, activeAt: time.Now()}
+// Follow implements flow.Engine.Stream. It returns nil once the stream has ended or yield has returned false.
+func (s *Streams) Follow(ctx context.Context, id string, after int64, yield func(Item) bool) error {
+	r := &logReader{Streams: s, id: id, yield: yield, after: after, mayBeginLate: after <= 0, mustLoad: true, activeAt: time.Now()}
 	if err := r.follow(ctx); !errors.Is(err, errStreamEnded) {
 		return err
 	}
@@ -76,7 +76,7 @@ func (r *logReader) follow(ctx context.Context) error {
 		switch {
 		case err == nil:
 			failures, lastProblem, backoff = 0, "", mongox.Backoff{}
-		case errors.Is(err, errStreamEnded), errors.Is(err, errItemsExpired), isFinalReadError(err):
+		case errors.Is(err, errStreamEnded), errors.Is(err, ErrItemsExpired), IsFinalReadError(err):
 			return err
 		case ctx.Err() == nil:
 			failures, lastProblem = failures+1, err.Error()
@@ -90,10 +90,10 @@ func (r *logReader) follow(ctx context.Context) error {
 // load reads the run, and positions the reader once the run has a log.
 func (r *logReader) load(ctx context.Context) error {
 	var stored storedRun
-	if err := r.store.runs.Load(ctx, r.id, &stored); err != nil {
+	if err := r.Store.runs.Load(ctx, r.id, &stored); err != nil {
 		return err
 	}
-	if r.isPositioned && stored.Stream.Origin != r.log.generation {
+	if r.isPositioned && stored.Stream.Origin != r.log.Generation {
 		return fmt.Errorf("%w: run %q was deleted, and its ID is used again", mongostore.ErrNotFound, r.id)
 	}
 	if !r.isPositioned && stored.Stream.Exists() {
@@ -117,7 +117,7 @@ func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 	case after <= 0 && isNewLog: // all its items are later than the call
 		after = 0
 	case after < 0:
-		_, last, err := r.store.findChunk(ctx, log, math.MaxInt64)
+		_, last, err := r.Store.findChunk(ctx, log, math.MaxInt64)
 		if err != nil {
 			return err
 		}
@@ -127,7 +127,7 @@ func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 	}
 	var end int64
 	if after > 0 {
-		first, last, err := r.store.findChunk(ctx, log, after)
+		first, last, err := r.Store.findChunk(ctx, log, after)
 		if err != nil {
 			return err
 		}
@@ -141,9 +141,9 @@ func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 
 // read reads a page with a command of its own.
 func (r *logReader) read(ctx context.Context) error {
-	chunks, more, err := r.store.readChunks(ctx, r.log, r.end, nil)
+	chunks, more, err := r.Store.readChunks(ctx, r.log, r.end, nil)
 	if err == nil {
-		err = r.store.awaitDurable(ctx, chunks[max(len(chunks)-1, 0):]...)
+		err = r.Store.awaitDurable(ctx, chunks[max(len(chunks)-1, 0):]...)
 	}
 	if err != nil {
 		return err
@@ -181,7 +181,7 @@ func (r *logReader) deliver(ctx context.Context, chunks []*chunk) error {
 			return r.explainGap(ctx, c.first)
 		}
 		for _, item := range c.items {
-			if item.position <= r.after || c.reruns < r.minReruns {
+			if item.Position <= r.after || c.reruns < r.minReruns {
 				continue
 			}
 			if ctx.Err() != nil {
@@ -201,12 +201,12 @@ func (r *logReader) explainGap(ctx context.Context, oldest int64) error {
 	if err := r.load(ctx); err != nil { // a deletion of the run also removes the oldest chunks first
 		return err
 	}
-	return fmt.Errorf("%w: those of run %q from position %d to %d", errItemsExpired, r.id, max(r.end, r.after)+1, oldest-1)
+	return fmt.Errorf("%w: those of run %q from position %d to %d", ErrItemsExpired, r.id, max(r.end, r.after)+1, oldest-1)
 }
 
 // await waits for a chunk that this engine writes, for the end of the run in this engine, or for the next shared poll.
 func (r *logReader) await(ctx context.Context, sub subscriber) error {
-	request := &pollRequest{log: logID{r.log.generation, r.id}, after: r.end}
+	request := &pollRequest{log: logID{r.log.Generation, r.id}, after: r.end}
 	request.wantsRun = !r.isBusy || time.Since(r.loadedAt) > maxStreamPoll
 	answered, withdraw := r.enqueue(request, time.Since(r.activeAt))
 	defer withdraw()
@@ -238,7 +238,7 @@ func (r *logReader) applyAnswer(ctx context.Context, request *pollRequest) error
 		return nil
 	}
 	if request.wantsRun {
-		r.mustLoad = !request.run.exists || request.run.isFinished || request.run.origin != r.log.generation
+		r.mustLoad = !request.run.exists || request.run.isFinished || request.run.origin != r.log.Generation
 		r.loadedAt = time.Now()
 	}
 	r.isBusy = len(request.chunks) > 0

@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"context"
@@ -23,7 +23,7 @@ const chunksPerPage = 200
 var withoutValues = rawbson.Op("items.data", 0)
 
 // findPage returns the first reply to a query for at most limit chunks. order is 1 or -1, and projection may be nil.
-func (s *checkpointStore) findPage(ctx context.Context, filter, projection bson.D, order, limit int) ([]bson.Raw, bool, error) {
+func (s *Store) findPage(ctx context.Context, filter, projection bson.D, order, limit int) ([]bson.Raw, bool, error) {
 	var docs []bson.Raw
 	var more bool
 	opts := options.Find().SetHint(document.OnlyID).SetSort(rawbson.Op("_id", order)).SetLimit(int64(limit)).SetBatchSize(rawbson.MaxBatchSize)
@@ -43,7 +43,7 @@ func (s *checkpointStore) findPage(ctx context.Context, filter, projection bson.
 }
 
 // readChunks returns a page of the chunks that begin after a position.
-func (s *checkpointStore) readChunks(ctx context.Context, log logID, after int64, projection bson.D) (_ []*chunk, more bool, _ error) {
+func (s *Store) readChunks(ctx context.Context, log logID, after int64, projection bson.D) (_ []*chunk, more bool, _ error) {
 	docs, more, err := s.findPage(ctx, log.filterBetween(after+1, math.MaxInt64), projection, 1, chunksPerPage)
 	if err != nil {
 		return nil, false, err
@@ -53,7 +53,7 @@ func (s *checkpointStore) readChunks(ctx context.Context, log logID, after int64
 }
 
 // forEachChunk calls fn for the chunks that begin after a position, until it returns false.
-func (s *checkpointStore) forEachChunk(ctx context.Context, log logID, after int64, projection bson.D, fn func(*chunk) bool) error {
+func (s *Store) forEachChunk(ctx context.Context, log logID, after int64, projection bson.D, fn func(*chunk) bool) error {
 	for {
 		chunks, more, err := s.readChunks(ctx, log, after, projection)
 		for _, c := range chunks {
@@ -68,7 +68,7 @@ func (s *checkpointStore) forEachChunk(ctx context.Context, log logID, after int
 }
 
 // findChunk returns the bounds of the last chunk that begins at or before a position, or zeros if there is none.
-func (s *checkpointStore) findChunk(ctx context.Context, log logID, position int64) (first, last int64, err error) {
+func (s *Store) findChunk(ctx context.Context, log logID, position int64) (first, last int64, err error) {
 	docs, _, err := s.findPage(ctx, log.filterBetween(0, position), withoutValues, -1, 1)
 	if len(docs) == 0 {
 		return 0, 0, err
@@ -81,10 +81,10 @@ func (s *checkpointStore) findChunk(ctx context.Context, log logID, position int
 }
 
 // insertChunk stores c durably, and reports false if another chunk has its position.
-func (s *checkpointStore) insertChunk(ctx context.Context, c *chunk) (isStored bool, err error) {
+func (s *Store) insertChunk(ctx context.Context, c *chunk) (isStored bool, err error) {
 	stored, err := s.insertDocument(ctx, c.log.owner(), c.first, c.marshal())
 	if err != nil {
-		return false, fmt.Errorf("flow: store items of run %q: %w", c.log.run, err)
+		return false, fmt.Errorf("flow: store items of run %q: %w", c.log.Run, err)
 	}
 	nonce, _ := stored.Lookup("nonce").ObjectIDOK()
 	return nonce == c.nonce, nil
@@ -95,13 +95,13 @@ const journalDelay = 200 * time.Millisecond
 
 // awaitDurable returns once the chunks, which a query has returned, and those before them cannot be lost. Only a standalone
 // server shows an insert earlier. A user that may not write cannot make it flush its journal, and waits for journalDelay.
-func (s *checkpointStore) awaitDurable(ctx context.Context, chunks ...*chunk) error {
+func (s *Store) awaitDurable(ctx context.Context, chunks ...*chunk) error {
 	if len(chunks) == 0 {
 		return nil
 	}
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
-	if needed, err := s.coll.MayReadUnjournaled(ctx); !needed {
+	if needed, err := s.Coll.MayReadUnjournaled(ctx); !needed {
 		return err
 	}
 	var keys, nonces bson.A
@@ -110,15 +110,15 @@ func (s *checkpointStore) awaitDurable(ctx context.Context, chunks ...*chunk) er
 	}
 	found, err := s.countJournaled(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$in", keys)}, {Key: "nonce", Value: rawbson.Op("$in", nonces)}})
 	if err == nil && found < len(chunks) {
-		err = fmt.Errorf("flow: items of run %q have disappeared", chunks[0].log.run)
+		err = fmt.Errorf("flow: items of run %q have disappeared", chunks[0].log.Run)
 	}
 	return err
 }
 
-func (s *checkpointStore) countJournaled(ctx context.Context, filter bson.D) (int, error) {
+func (s *Store) countJournaled(ctx context.Context, filter bson.D) (int, error) {
 	if !s.isReadOnly.Load() {
 		update := mongo.NewUpdateManyModel().SetFilter(filter).SetUpdate(rawbson.NoChange())
-		switch res, err := s.coll.UpdateUnordered(ctx, []mongo.WriteModel{update}); {
+		switch res, err := s.Coll.UpdateUnordered(ctx, []mongo.WriteModel{update}); {
 		case err == nil:
 			return int(res.MatchedCount), nil
 		case !mongox.HasCode(err, mongox.CodeUnauthorized):
@@ -134,7 +134,7 @@ func (s *checkpointStore) countJournaled(ctx context.Context, filter bson.D) (in
 }
 
 // trimLog deletes a page of the chunks that were written before cutoff. It keeps the last chunk, so that positions never restart.
-func (s *checkpointStore) trimLog(ctx context.Context, log logID, cutoff time.Time) (more bool, err error) {
+func (s *Store) trimLog(ctx context.Context, log logID, cutoff time.Time) (more bool, err error) {
 	docs, more, err := s.findPage(ctx, log.filter(), rawbson.Op("at", 1), 1, chunksPerPage)
 	expired := 0
 	for ; expired < len(docs)-1; expired++ {
@@ -150,8 +150,8 @@ func (s *checkpointStore) trimLog(ctx context.Context, log logID, cutoff time.Ti
 	return more, s.deleteMatching(ctx, log.filterBetween(0, last))
 }
 
-// carryLog returns the Stream of the run that replaces a finished one. It reads outside any transaction in ctx.
-func (s *checkpointStore) carryLog(ctx context.Context, id string, old runformat.Stream) (runformat.Stream, error) {
+// ContinueLog returns the Stream of the run that replaces a finished one. It reads outside any transaction in ctx.
+func (s *Store) ContinueLog(ctx context.Context, id string, old runformat.Stream) (runformat.Stream, error) {
 	if !old.Exists() {
 		return runformat.Stream{}, nil
 	}
@@ -160,8 +160,8 @@ func (s *checkpointStore) carryLog(ctx context.Context, id string, old runformat
 	return runformat.Stream{Origin: old.Origin, Reruns: old.Reruns + 1, Start: last, End: last, TrimmedAt: old.TrimmedAt}, err
 }
 
-// latestItems returns the last items of a run, oldest first. It sends no command if the run has no log.
-func (s *checkpointStore) latestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []storedItem, _ error) {
+// LatestItems returns the last items of a run, oldest first. It sends no command if the run has no log.
+func (s *Store) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []Item, _ error) {
 	log := logID{stream.Origin, id}
 	for filter, more := log.filterBetween(0, stream.MaxPosition(status)), stream.Exists(); more && len(items) < limit; {
 		docs, hasMore, err := s.findPage(ctx, filter, nil, -1, limit/4)

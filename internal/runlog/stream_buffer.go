@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// Host is the activation that a logWriter writes for. Whatever commits the run or checks its lease stays in package flow.
+// Host is the activation that a Writer writes for. Whatever commits the run or checks its lease stays in package flow.
 type Host interface {
 	Fail(err error)
 	HasEnded() bool // the activation's ctx has ended, so its lease may be lost
@@ -19,12 +19,12 @@ type Host interface {
 	CommitOrigin(ctx context.Context) error // stores the activation's generation as the run's Stream.Origin
 }
 
-// logWriter is an activation's buffer of items, and its knowledge of the log. It has at most one insert in flight, and
+// Writer is an activation's buffer of items, and its knowledge of the log. It has at most one insert in flight, and
 // sends nothing after a failure.
-type logWriter struct {
-	streams    *streams
+type Writer struct {
+	streams    *Streams
 	host       Host
-	id         generationID
+	id         GenerationID
 	beganClean bool        // no earlier activation can have written chunks that the snapshot does not cover
 	exists     atomic.Bool // the run's snapshot names the log
 
@@ -42,8 +42,8 @@ type logWriter struct {
 
 // logEntry is an item that has no position yet. An entry without data only discards the step's earlier attempt.
 type logEntry struct {
-	emitter *emitter
-	data    payload
+	emitter *Emitter
+	data    runformat.Payload
 }
 
 func (e logEntry) hasData() bool { return e.data.JSON != "" || e.data.Binary != nil }
@@ -60,13 +60,13 @@ const (
 )
 
 // addEntryLocked only numbers the entry after a failure, so that its step cannot succeed.
-func (w *logWriter) addEntryLocked(entry logEntry) {
+func (w *Writer) addEntryLocked(entry logEntry) {
 	if entry.emitter.lastEntry = w.writtenCount + len(w.buffered) + 1; w.err != nil {
 		return
 	}
 	w.buffered, w.bufferedBytes = append(w.buffered, entry), w.bufferedBytes+entry.size()
 	if w.timer == nil {
-		w.timer = time.AfterFunc(w.streams.untilStreamWrite(), func() { _ = w.flushAllEntries() }) // an error fails the activation
+		w.timer = time.AfterFunc(w.streams.untilStreamWrite(), func() { _ = w.Flush() }) // an error fails the activation
 	}
 	if w.bufferedBytes >= maxChunkBytes && w.bufferedBytes-entry.size() < maxChunkBytes {
 		w.timer.Reset(0)
@@ -75,14 +75,15 @@ func (w *logWriter) addEntryLocked(entry logEntry) {
 
 // untilStreamWrite makes all runs write at the same instants, so that they share commands. With a custom clock, a long
 // delay makes the writes of a test repeatable.
-func (s *streams) untilStreamWrite() time.Duration {
-	if s.writeDelay > 0 {
-		return s.writeDelay
+func (s *Streams) untilStreamWrite() time.Duration {
+	if s.WriteDelay > 0 {
+		return s.WriteDelay
 	}
 	return streamInterval - time.Duration(time.Now().UnixNano())%streamInterval
 }
 
-func (w *logWriter) flushAllEntries() error {
+// Flush returns once the items that were emitted before the call are durable.
+func (w *Writer) Flush() error {
 	w.mu.Lock()
 	if w.timer != nil {
 		w.timer.Stop()
@@ -94,7 +95,7 @@ func (w *logWriter) flushAllEntries() error {
 }
 
 // flushEntries returns once the activation's first count entries are durable. After an error the activation has failed.
-func (w *logWriter) flushEntries(count int) error {
+func (w *Writer) flushEntries(count int) error {
 	for {
 		if entries, err := w.nextEntries(count); len(entries) == 0 { // without waiting for the writes of later entries
 			return err
@@ -111,7 +112,7 @@ func (w *logWriter) flushEntries(count int) error {
 }
 
 // nextEntries returns the entries of the next chunk, or none if count entries are written or a write has failed.
-func (w *logWriter) nextEntries(count int) ([]logEntry, error) {
+func (w *Writer) nextEntries(count int) ([]logEntry, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.writtenCount >= count {
@@ -124,7 +125,7 @@ func (w *logWriter) nextEntries(count int) ([]logEntry, error) {
 	return w.buffered[:n], w.err
 }
 
-func (w *logWriter) removeEntries(written []logEntry, err error) {
+func (w *Writer) removeEntries(written []logEntry, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err != nil {

@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"context"
@@ -33,26 +33,26 @@ func (p scanProgress) isValid(now time.Time) bool {
 	return p.mark.Unix() >= 0 && !p.mark.After(now) && !p.fullAt.After(now.Add(maxScanClockSkew))
 }
 
-// orphanScanner finds the orphans that a crash has left. Each engine has its own, and does not use it concurrently.
-type orphanScanner struct {
-	cleaner   *orphanCleaner
-	trimsLogs bool // a scan also deletes the expired chunks of the logs that it keeps
+// OrphanScanner finds the orphans that a crash has left. Each engine has its own, and does not use it concurrently.
+type OrphanScanner struct {
+	Cleaner   *OrphanCleaner
+	TrimsLogs bool // a scan also deletes the expired chunks of the logs that it keeps
 	progress  scanProgress
 }
 
-// needsFullScan reports whether the next scan would begin at the oldest generation.
-func (s *orphanScanner) needsFullScan(now time.Time) bool {
+// NeedsFullScan reports whether the next scan would begin at the oldest generation.
+func (s *OrphanScanner) NeedsFullScan(now time.Time) bool {
 	return now.Sub(s.progress.fullAt) >= fullScanInterval
 }
 
-// scan deletes the orphans among the generations that began between the mark and cutoff, and once a week also
+// Scan deletes the orphans among the generations that began between the mark and cutoff, and once a week also
 // those behind the mark.
-func (s *orphanScanner) scan(ctx context.Context, now, cutoff time.Time) error {
-	next, isFull := s.progress, s.needsFullScan(now)
+func (s *OrphanScanner) Scan(ctx context.Context, now, cutoff time.Time) error {
+	next, isFull := s.progress, s.NeedsFullScan(now)
 	if cutoff.After(next.mark) { // never lower the mark: an engine with a shorter retention relies on this full scan
 		next.mark = cutoff
 	}
-	s.progress.mark = s.cleaner.lowerMark(s.progress.mark)
+	s.progress.mark = s.Cleaner.lowerMark(s.progress.mark)
 	from := s.progress.mark
 	if isFull {
 		from, next.fullAt = time.Unix(0, 0), now
@@ -70,14 +70,14 @@ func (s *orphanScanner) scan(ctx context.Context, now, cutoff time.Time) error {
 
 // scanGenerations deletes the orphans among the generations that began in the given period, and reports whether
 // the period had any checkpoints. It trims the other logs to cutoff.
-func (s *orphanScanner) scanGenerations(ctx context.Context, from, before, cutoff time.Time) (foundAny bool, err error) {
+func (s *OrphanScanner) scanGenerations(ctx context.Context, from, before, cutoff time.Time) (foundAny bool, err error) {
 	for after := lowestGenerationAt(from); ; foundAny = true {
-		page, more, err := s.cleaner.checkpoints.generationsBetween(ctx, after, lowestGenerationAt(before))
+		page, more, err := s.Cleaner.checkpoints.generationsBetween(ctx, after, lowestGenerationAt(before))
 		if err != nil || len(page) == 0 {
 			return foundAny, err
 		}
-		kept, err := s.cleaner.deleteIfOrphaned(ctx, page)
-		if err == nil && s.trimsLogs {
+		kept, err := s.Cleaner.deleteIfOrphaned(ctx, page)
+		if err == nil && s.TrimsLogs {
 			err = s.trimLogs(ctx, kept, cutoff)
 		}
 		if err != nil || !more {
@@ -87,10 +87,10 @@ func (s *orphanScanner) scanGenerations(ctx context.Context, from, before, cutof
 	}
 }
 
-func (s *orphanScanner) trimLogs(ctx context.Context, sets []documentSet, cutoff time.Time) (err error) {
+func (s *OrphanScanner) trimLogs(ctx context.Context, sets []documentSet, cutoff time.Time) (err error) {
 	for _, set := range sets {
 		for log, more := set.(logID); more; {
-			if more, err = s.cleaner.checkpoints.trimLog(ctx, log, cutoff); err != nil {
+			if more, err = s.Cleaner.checkpoints.trimLog(ctx, log, cutoff); err != nil {
 				return err
 			}
 		}
@@ -99,20 +99,20 @@ func (s *orphanScanner) trimLogs(ctx context.Context, sets []documentSet, cutoff
 }
 
 // lowestGenerationAt returns a bound below all generations that began in the second of t.
-func lowestGenerationAt(t time.Time) generationID {
-	g := generationID{generation: bson.NewObjectIDFromTimestamp(t)}
-	clear(g.generation[4:]) // keep only the time
+func lowestGenerationAt(t time.Time) GenerationID {
+	g := GenerationID{Generation: bson.NewObjectIDFromTimestamp(t)}
+	clear(g.Generation[4:]) // keep only the time
 	return g
 }
 
 // generationsBetween returns the first generations and logs that have documents and lie strictly between the bounds, in
 // ascending order. A log is followed by the generation that created it, because its chunks may fill the page.
-func (s *checkpointStore) generationsBetween(ctx context.Context, after, before generationID) (found []documentSet, more bool, err error) {
+func (s *Store) generationsBetween(ctx context.Context, after, before GenerationID) (found []documentSet, more bool, err error) {
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	filter := rawbson.Op("_id", bson.D{{Key: "$gt", Value: after.key(bson.MaxKey{})}, {Key: "$lt", Value: before.key("")}})
 	opts := options.Find().SetProjection(document.OnlyID).SetSort(document.OnlyID).SetLimit(generationScanPageSize).SetBatchSize(rawbson.MaxBatchSize)
-	cursor, err := s.coll.Find(ctx, filter, opts)
+	cursor, err := s.Coll.Find(ctx, filter, opts)
 	var docs []bson.Raw
 	if err == nil {
 		docs, err = rawbson.ReadAll(ctx, cursor)
@@ -133,8 +133,8 @@ func (s *checkpointStore) generationsBetween(ctx context.Context, after, before 
 	return found, len(docs) == generationScanPageSize, nil
 }
 
-// loadProgress continues from the document that the engines share. One that is nil, damaged or from the future causes a full scan.
-func (s *orphanScanner) loadProgress(doc bson.Raw, now time.Time) {
+// LoadProgress continues from the document that the engines share. One that is nil, damaged or from the future causes a full scan.
+func (s *OrphanScanner) LoadProgress(doc bson.Raw, now time.Time) {
 	mark, hasMark := doc.Lookup("before").TimeOK()
 	fullAt, hasFullAt := doc.Lookup("full_at").TimeOK()
 	if s.progress = (scanProgress{mark, fullAt}); !hasMark || !hasFullAt || !s.progress.isValid(now) {
@@ -143,8 +143,8 @@ func (s *orphanScanner) loadProgress(doc bson.Raw, now time.Time) {
 }
 
 // writeScanProgress stores p. Only a full scan may lower the stored times, and thus repair an invalid document.
-func (s *orphanScanner) writeScanProgress(ctx context.Context, p scanProgress, isFull bool) error {
-	ctx, cancel := s.cleaner.checkpoints.support.WithOpTimeout(ctx)
+func (s *OrphanScanner) writeScanProgress(ctx context.Context, p scanProgress, isFull bool) error {
+	ctx, cancel := s.Cleaner.checkpoints.support.WithOpTimeout(ctx)
 	defer cancel()
 	operator := "$max"
 	if isFull {
@@ -152,7 +152,7 @@ func (s *orphanScanner) writeScanProgress(ctx context.Context, p scanProgress, i
 	}
 	update := rawbson.Op(operator, bson.D{{Key: "before", Value: p.mark}, {Key: "full_at", Value: p.fullAt}})
 	filter := document.ByID(runformat.CheckpointScanID)
-	if _, err := s.cleaner.checkpoints.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(true)); err != nil {
+	if _, err := s.Cleaner.checkpoints.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(true)); err != nil {
 		return fmt.Errorf("flow: record the progress of the checkpoint scan: %w", err)
 	}
 	return nil

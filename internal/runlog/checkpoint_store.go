@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"bytes"
@@ -20,33 +20,33 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// checkpointStore reads and writes the checkpoints of a queue. Concurrent calls share commands.
-type checkpointStore struct {
-	coll         *mongox.DurableCollection
+// Store reads and writes the checkpoints of a queue. Concurrent calls share commands.
+type Store struct {
+	Coll         *mongox.DurableCollection
 	runs         *mongostore.Store
 	support      hook.FlowSupport[mongostore.Store, mongostore.Config]
 	usesMajority bool
 	inserts      *batch.Group[bson.Raw, bool]
 	series       *batch.Group[[]bson.Raw, struct{}]
-	reads        *batch.Group[generationID, []bson.Raw]
+	reads        *batch.Group[GenerationID, []bson.Raw]
 	storedCount  atomic.Int64
 	isReadOnly   atomic.Bool // the server has denied a reader of a stream an update
 }
 
-// newCheckpointStore returns the store for the queue that has the given runs.
-func newCheckpointStore(runs *mongostore.Store, support hook.FlowSupport[mongostore.Store, mongostore.Config]) *checkpointStore {
-	s := &checkpointStore{coll: support.Checkpoints(), runs: runs, support: support, usesMajority: support.Config().WriteConcern.W == "majority"}
+// NewStore returns the store for the queue that has the given runs.
+func NewStore(runs *mongostore.Store, support hook.FlowSupport[mongostore.Store, mongostore.Config]) *Store {
+	s := &Store{Coll: support.Checkpoints(), runs: runs, support: support, usesMajority: support.Config().WriteConcern.W == "majority"}
 	cfg := batch.Config{WithTimeout: support.WithOpTimeout, PrefersLargeBatches: true}
-	s.series = batch.New(batch.OrderedInserts{Coll: s.coll}, cfg)
-	cfg.IsSharded = func() bool { return s.coll.KnownRouting().IsSharded() }
-	s.inserts = batch.New(batch.Inserts{Coll: s.coll, MayRepeat: true}, cfg)
+	s.series = batch.New(batch.OrderedInserts{Coll: s.Coll}, cfg)
+	cfg.IsSharded = func() bool { return s.Coll.KnownRouting().IsSharded() }
+	s.inserts = batch.New(batch.Inserts{Coll: s.Coll, MayRepeat: true}, cfg)
 	cfg.ReadOnly = true
 	s.reads = batch.New(checkpointReader{s}, cfg)
 	return s
 }
 
-// maxBatchedCheckpointBytes keeps a large insert from delaying a batch.
-const maxBatchedCheckpointBytes = 64 << 10
+// MaxBatchedCheckpointBytes keeps a large insert from delaying a batch.
+const MaxBatchedCheckpointBytes = 64 << 10
 
 // insertRetryPeriod is long enough for a failover to finish.
 const insertRetryPeriod = 30 * time.Second
@@ -55,14 +55,14 @@ func insertRetryDelay(try int) time.Duration {
 	return time.Duration(min(try, 10)) * 50 * time.Millisecond
 }
 
-// insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won, and the
+// Insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won, and the
 // stored checkpoint otherwise.
-func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkpoint) (*checkpoint, error) {
-	doc := cp.marshal(g)
-	stored, err := s.insertDocument(ctx, g, cp.name, doc)
+func (s *Store) Insert(ctx context.Context, g GenerationID, cp *Checkpoint) (*Checkpoint, error) {
+	doc := cp.Marshal(g)
+	stored, err := s.insertDocument(ctx, g, cp.Name, doc)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.name, g.run, err)
+		return nil, fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.Name, g.Run, err)
 	case bytes.Equal(stored, doc):
 		return cp, nil
 	}
@@ -72,8 +72,8 @@ func (s *checkpointStore) insert(ctx context.Context, g generationID, cp *checkp
 // insertDocument inserts a checkpoint or a chunk, and returns the document that has its name. It retries for insertRetryPeriod,
 // unless the server rejects the write. The period restarts if doc was not sent while other inserts succeeded, because doc was
 // then only queued behind them. It also restarts while the server sheds load, to which a repeated step would only add.
-func (s *checkpointStore) insertDocument(ctx context.Context, g generationID, name any, doc bson.Raw) (bson.Raw, error) {
-	began, mayBatch := time.Now(), len(doc) <= maxBatchedCheckpointBytes
+func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, doc bson.Raw) (bson.Raw, error) {
+	began, mayBatch := time.Now(), len(doc) <= MaxBatchedCheckpointBytes
 	var backoff mongox.Backoff
 	for try := 0; ; try++ {
 		storedBefore := s.storedCount.Load()
@@ -97,35 +97,35 @@ func (s *checkpointStore) insertDocument(ctx context.Context, g generationID, na
 
 // tryInsert returns the document that is stored under the name. After a duplicate key, it reads that document with
 // an update that changes nothing, which waits until the document is durable.
-func (s *checkpointStore) tryInsert(ctx context.Context, g generationID, name any, doc bson.Raw, mayBatch bool) (bson.Raw, error) {
+func (s *Store) tryInsert(ctx context.Context, g GenerationID, name any, doc bson.Raw, mayBatch bool) (bson.Raw, error) {
 	opCtx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
-	send := batch.Inserts{Coll: s.coll}.SendOne
+	send := batch.Inserts{Coll: s.Coll}.SendOne
 	if mayBatch {
 		send = s.inserts.Do
 	}
 	if inserted, err := send(opCtx, doc); inserted || err != nil && !mongo.IsDuplicateKeyError(err) {
 		return doc, err
 	}
-	return s.coll.FindOneAndUpdate(opCtx, g.filterByName(name), rawbson.NoChange())
+	return s.Coll.FindOneAndUpdate(opCtx, g.filterByName(name), rawbson.NoChange())
 }
 
-// errResultReplaced means that another process has stored the checkpoint of a step whose result was queued here.
-var errResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
+// ErrResultReplaced means that another process has stored the checkpoint of a step whose result was queued here.
+var ErrResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
 
-// insertInOrder stores a series of checkpoints durably, each only after those before it. It stops with errResultReplaced at a
+// InsertInOrder stores a series of checkpoints durably, each only after those before it. It stops with ErrResultReplaced at a
 // name that another process has taken.
-func (s *checkpointStore) insertInOrder(ctx context.Context, g generationID, series []*checkpoint) error {
+func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
 	if s.tryInsertInOrder(ctx, g, series) == nil {
 		s.storedCount.Add(1)
 		return nil
 	}
 	// Any prefix may be stored, or may still arrive. insert recognizes those checkpoints, and retries the others.
 	for _, cp := range series {
-		if stored, err := s.insert(ctx, g, cp); err != nil {
+		if stored, err := s.Insert(ctx, g, cp); err != nil {
 			return err
 		} else if stored != cp {
-			return fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.name, g.run, errResultReplaced)
+			return fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.Name, g.Run, ErrResultReplaced)
 		}
 	}
 	return nil
@@ -133,31 +133,31 @@ func (s *checkpointStore) insertInOrder(ctx context.Context, g generationID, ser
 
 // tryInsertInOrder sends one command. Behind a router, runs do not share it: the router would visit their shards one after the
 // other, and continue after a write concern error. The checkpoints of one run are on one shard, which gets them in one command.
-func (s *checkpointStore) tryInsertInOrder(ctx context.Context, g generationID, series []*checkpoint) error {
+func (s *Store) tryInsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
 	docs, size := make([]bson.Raw, len(series)), 0
 	for i, cp := range series {
-		docs[i] = cp.marshal(g)
+		docs[i] = cp.Marshal(g)
 		size += len(docs[i])
 	}
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
-	if size > maxBatchedCheckpointBytes || s.coll.KnownRouting().IsSharded() {
-		return s.coll.InsertOrdered(ctx, docs)
+	if size > MaxBatchedCheckpointBytes || s.Coll.KnownRouting().IsSharded() {
+		return s.Coll.InsertOrdered(ctx, docs)
 	}
 	_, err := s.series.Do(ctx, docs)
 	return err
 }
 
-// documentSet is the checkpoints of a generationID, or the chunks of a logID.
+// documentSet is the checkpoints of a GenerationID, or the chunks of a logID.
 type documentSet interface {
-	owner() generationID
+	owner() GenerationID
 	filter() bson.D
 }
 
-func (g generationID) owner() generationID { return g }
+func (g GenerationID) owner() GenerationID { return g }
 
 // delete removes generations and logs that no run has any more.
-func (s *checkpointStore) delete(ctx context.Context, sets ...documentSet) error {
+func (s *Store) delete(ctx context.Context, sets ...documentSet) error {
 	filters := make([]bson.D, len(sets))
 	for i, set := range sets {
 		filters[i] = set.filter()
@@ -165,7 +165,7 @@ func (s *checkpointStore) delete(ctx context.Context, sets ...documentSet) error
 	return s.deleteMatching(ctx, filters...)
 }
 
-func (s *checkpointStore) deleteMatching(ctx context.Context, filters ...bson.D) error {
+func (s *Store) deleteMatching(ctx context.Context, filters ...bson.D) error {
 	if len(filters) == 0 {
 		return nil
 	}
@@ -175,7 +175,7 @@ func (s *checkpointStore) deleteMatching(ctx context.Context, filters ...bson.D)
 	}
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
-	if _, err := s.coll.BulkWrite(ctx, deletes, options.BulkWrite().SetOrdered(false)); err != nil {
+	if _, err := s.Coll.BulkWrite(ctx, deletes, options.BulkWrite().SetOrdered(false)); err != nil {
 		return fmt.Errorf("flow: delete checkpoints: %w", err)
 	}
 	return nil

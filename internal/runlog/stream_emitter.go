@@ -1,27 +1,29 @@
-package flow
+package runlog
 
 import (
 	"errors"
 	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// emitter is one call of a step's function, which readers see as an attempt.
-type emitter struct {
-	writer        *logWriter
+// Emitter is one call of a step's function, which readers see as an attempt.
+type Emitter struct {
+	writer        *Writer
 	step          string
 	isTransaction bool
 	failed        int64 // the attempt whose error was stored before Resume; 0 if it has no items
 
-	// logWriter.mu guards these fields.
+	// Writer.mu guards these fields.
 	attempt     int64 // the position of the first item; 0 until that is stored
 	lastEntry   int   // the number of the emitter's last entry, counted over the activation; 0 if it has none
 	hasReturned bool
 }
 
-// beginAttempt returns the emitter for one call of a step's function. It discards the items of the step's earlier attempt, if that
+// BeginAttempt returns the emitter for one call of a step's function. It discards the items of the step's earlier attempt, if that
 // may have any, because this one may emit nothing. failed is the StreamAttempt of the error that Resume retries, or 0.
-func (w *logWriter) beginAttempt(step string, isTransaction bool, failed int64) *emitter {
-	em := &emitter{writer: w, step: step, isTransaction: isTransaction, failed: failed}
+func (w *Writer) BeginAttempt(step string, isTransaction bool, failed int64) *Emitter {
+	em := &Emitter{writer: w, step: step, isTransaction: isTransaction, failed: failed}
 	if !w.exists.Load() {
 		return em
 	}
@@ -33,11 +35,11 @@ func (w *logWriter) beginAttempt(step string, isTransaction bool, failed int64) 
 	return em
 }
 
-// errStepReturned rejects an item that is emitted after the step's function has returned.
-var errStepReturned = errors.New("the step has returned")
+// ErrStepReturned rejects an item that is emitted after the step's function has returned.
+var ErrStepReturned = errors.New("the step has returned")
 
-// emit adds an item to the buffer, and first waits if that is full.
-func (em *emitter) emit(data payload) error {
+// Emit adds an item to the buffer, and first waits if that is full.
+func (em *Emitter) Emit(data runformat.Payload) error {
 	w := em.writer
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -48,19 +50,19 @@ func (em *emitter) emit(data payload) error {
 		w.mu.Lock()
 	}
 	if em.hasReturned {
-		return errStepReturned
+		return ErrStepReturned
 	}
 	w.addEntryLocked(logEntry{em, data})
 	return w.err
 }
 
-func (em *emitter) mayBlockLog() bool { return em.isTransaction && !em.writer.exists.Load() }
+func (em *Emitter) mayBlockLog() bool { return em.isTransaction && !em.writer.exists.Load() }
 
-// errLogBlocked means that the emitter's transaction may be blocking the commit that creates the log.
-var errLogBlocked = errors.New("the transaction delays its own items")
+// ErrLogBlocked means that the emitter's transaction may be blocking the commit that creates the log.
+var ErrLogBlocked = errors.New("the transaction delays its own items")
 
-// end waits until the emitter's items are stored, and returns their Item.Attempt, or 0 if there are none.
-func (em *emitter) end() (attempt int64, err error) {
+// End waits until the emitter's items are stored, and returns their Item.Attempt, or 0 if there are none.
+func (em *Emitter) End() (attempt int64, err error) {
 	w := em.writer
 	w.mu.Lock()
 	em.hasReturned = true
@@ -74,9 +76,9 @@ func (em *emitter) end() (attempt int64, err error) {
 		go func() { _ = w.flushEntries(lastEntry); close(written) }()
 		select {
 		case <-written: // the call below returns the error
-		case <-time.After(w.streams.store.support.Config().OpTimeout / 2):
+		case <-time.After(w.streams.Store.support.Config().OpTimeout / 2):
 			if em.mayBlockLog() {
-				return 0, errLogBlocked
+				return 0, ErrLogBlocked
 			}
 		}
 	}

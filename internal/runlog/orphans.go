@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"cmp"
@@ -18,22 +18,22 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// orphanCleaner deletes orphans: the checkpoints of generations that no run has, and likewise logs. The engines that
+// OrphanCleaner deletes orphans: the checkpoints of generations that no run has, and likewise logs. The engines that
 // share a queue's store also share its cleaner.
-type orphanCleaner struct {
-	checkpoints *checkpointStore
+type OrphanCleaner struct {
+	checkpoints *Store
 
 	mu           sync.Mutex
 	oldestFailed time.Time // start of the oldest generation whose deletion has failed; zero if there is none
 }
 
-// installOrphanCleaner makes Purge on the queue's store delete the checkpoints of the runs that it deletes.
-func installOrphanCleaner(s *checkpointStore) *orphanCleaner {
-	return s.support.InstallPurgeHook(&orphanCleaner{checkpoints: s}).(*orphanCleaner)
+// InstallOrphanCleaner makes Purge on the queue's store delete the checkpoints of the runs that it deletes.
+func InstallOrphanCleaner(s *Store) *OrphanCleaner {
+	return s.support.InstallPurgeHook(&OrphanCleaner{checkpoints: s}).(*OrphanCleaner)
 }
 
 // BeforePurge implements hook.PurgeHook.
-func (c *orphanCleaner) BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error) {
+func (c *OrphanCleaner) BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error) {
 	stored, err := c.readDocumentSets(ctx, ids)
 	if err != nil {
 		return nil, err
@@ -48,7 +48,7 @@ func (c *orphanCleaner) BeforePurge(ctx context.Context, ids []string) (after fu
 // documentSets returns the generation and the log of a run. It leaves out those whose ObjectID is zero.
 func documentSets(id string, generation, origin bson.ObjectID) (sets []documentSet) {
 	if !generation.IsZero() {
-		sets = append(sets, generationID{generation, id})
+		sets = append(sets, GenerationID{generation, id})
 	}
 	if !origin.IsZero() {
 		sets = append(sets, logID{origin, id})
@@ -58,7 +58,7 @@ func documentSets(id string, generation, origin bson.ObjectID) (sets []documentS
 
 // readDocumentSets returns the documentSets of each run that exists. To avoid transferring snapshots, the server searches their
 // text for the first "generation". That field must precede the run's labels and its parent link.
-func (c *orphanCleaner) readDocumentSets(ctx context.Context, ids []string) (map[string][]documentSet, error) {
+func (c *OrphanCleaner) readDocumentSets(ctx context.Context, ids []string) (map[string][]documentSet, error) {
 	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
 	query.Fields = append(query.Fields.(bson.D), originField)
 	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, false)
@@ -74,7 +74,7 @@ func (c *orphanCleaner) readDocumentSets(ctx context.Context, ids []string) (map
 }
 
 // deleteIfOrphaned deletes each of the sets that no run has, and returns the others. A run that cannot be read keeps its sets.
-func (c *orphanCleaner) deleteIfOrphaned(ctx context.Context, sets []documentSet) (kept []documentSet, err error) {
+func (c *OrphanCleaner) deleteIfOrphaned(ctx context.Context, sets []documentSet) (kept []documentSet, err error) {
 	if len(sets) == 0 {
 		return nil, nil
 	}
@@ -83,13 +83,13 @@ func (c *orphanCleaner) deleteIfOrphaned(ctx context.Context, sets []documentSet
 		c.noteFailure(sets)
 		return nil, err
 	}
-	return kept, c.delete(ctx, orphans...)
+	return kept, c.Delete(ctx, orphans...)
 }
 
-func (c *orphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (orphans, kept []documentSet, err error) {
+func (c *OrphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (orphans, kept []documentSet, err error) {
 	ids := make([]string, len(sets))
 	for i, set := range sets {
-		ids[i] = set.owner().run
+		ids[i] = set.owner().Run
 	}
 	stored, err := c.readDocumentSets(ctx, ids)
 	if err != nil {
@@ -115,9 +115,9 @@ func (c *orphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (
 }
 
 // confirmOrphan loads the set's run, because the text search of readDocumentSets can be wrong about a damaged snapshot.
-func (c *orphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (bool, error) {
+func (c *OrphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (bool, error) {
 	var r storedRun
-	switch err := c.checkpoints.runs.Load(ctx, set.owner().run, &r); {
+	switch err := c.checkpoints.runs.Load(ctx, set.owner().Run, &r); {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return true, nil
 	case errors.Is(err, mongostore.ErrDamaged), errors.Is(err, mongostore.ErrInvalid):
@@ -126,14 +126,14 @@ func (c *orphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (boo
 		return false, err
 	}
 	own := documentSets(r.ID, r.Generation, r.Stream.Origin)
-	return !r.Generation.IsZero() && r.Generation != set.owner().generation && !slices.Contains(own, set), nil
+	return !r.Generation.IsZero() && r.Generation != set.owner().Generation && !slices.Contains(own, set), nil
 }
 
 // maxGenerationsPerDelete keeps a delete within Config.OpTimeout, although a generation may have thousands of checkpoints.
 const maxGenerationsPerDelete = 100
 
-// delete removes generations and logs that no run has any more. If that fails, the next scan covers them.
-func (c *orphanCleaner) delete(ctx context.Context, orphans ...documentSet) error {
+// Delete removes generations and logs that no run has any more. If that fails, the next scan covers them.
+func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) error {
 	for sets := range slices.Chunk(orphans, maxGenerationsPerDelete) {
 		if err := c.checkpoints.delete(ctx, sets...); err != nil {
 			c.noteFailure(orphans)
@@ -143,23 +143,23 @@ func (c *orphanCleaner) delete(ctx context.Context, orphans ...documentSet) erro
 	return nil
 }
 
-// deleteRun removes the checkpoints and the log of a run that has been deleted.
-func (c *orphanCleaner) deleteRun(ctx context.Context, id string, run *runformat.State) error {
-	return c.delete(ctx, documentSets(id, run.Generation, run.Stream.Origin)...)
+// DeleteRun removes the checkpoints and the log of a run that has been deleted.
+func (c *OrphanCleaner) DeleteRun(ctx context.Context, id string, run *runformat.State) error {
+	return c.Delete(ctx, documentSets(id, run.Generation, run.Stream.Origin)...)
 }
 
-func (c *orphanCleaner) noteFailure(sets []documentSet) {
+func (c *OrphanCleaner) noteFailure(sets []documentSet) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, set := range sets {
-		if began := set.owner().generation.Timestamp(); c.oldestFailed.IsZero() || began.Before(c.oldestFailed) {
+		if began := set.owner().Generation.Timestamp(); c.oldestFailed.IsZero() || began.Before(c.oldestFailed) {
 			c.oldestFailed = began
 		}
 	}
 }
 
 // lowerMark returns the scan's low-water mark, lowered to cover the generations whose deletion has failed since the last call.
-func (c *orphanCleaner) lowerMark(mark time.Time) time.Time {
+func (c *OrphanCleaner) lowerMark(mark time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.oldestFailed.IsZero() && c.oldestFailed.Before(mark) {

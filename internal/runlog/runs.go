@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"context"
@@ -21,11 +21,11 @@ type storedRun struct {
 	runformat.State
 }
 
-// errRunEnded means that the run of an activation has finished, was deleted or has a new generation.
-var errRunEnded = errors.New("the run was terminated or deleted")
+// ErrRunEnded means that the run of an activation has finished, was deleted or has a new generation.
+var ErrRunEnded = errors.New("the run was terminated or deleted")
 
-// isFinalReadError reports whether reading a run or its stream again would fail in the same way.
-func isFinalReadError(err error) bool {
+// IsFinalReadError reports whether reading a run or its stream again would fail in the same way.
+func IsFinalReadError(err error) bool {
 	matches := func(target error) bool { return errors.Is(err, target) }
 	return mongox.IsAccessDenied(err) ||
 		slices.ContainsFunc([]error{mongostore.ErrNotFound, mongostore.ErrInvalid, mongostore.ErrDamaged, mongo.ErrClientDisconnected}, matches)
@@ -43,14 +43,14 @@ func objectIDIn(doc bson.Raw, field string) bson.ObjectID {
 	return id
 }
 
-// hasEnded reports whether a run has left the generation, has finished or is deleted. It transfers no snapshot.
-func (s *checkpointStore) hasEnded(ctx context.Context, g generationID, mustBeCurrent bool) (bool, error) {
-	query := document.SnapshotStringQuery([]string{g.run}, "generation", objectIDTextSize)
+// HasEnded reports whether a run has left the generation, has finished or is deleted. It transfers no snapshot.
+func (s *Store) HasEnded(ctx context.Context, g GenerationID, mustBeCurrent bool) (bool, error) {
+	query := document.SnapshotStringQuery([]string{g.Run}, "generation", objectIDTextSize)
 	query.Fields = append(query.Fields.(bson.D), bson.E{Key: "status", Value: 1})
 	docs, err := s.support.FindAsLoad(ctx, query, mustBeCurrent)
 	if err != nil || len(docs) == 0 {
 		return err == nil, err
 	}
 	generation := objectIDIn(docs[0], "member") // zero if the run is damaged
-	return runformat.IsFinished(rawbson.String(docs[0].Lookup("status"))) || !generation.IsZero() && generation != g.generation, nil
+	return runformat.IsFinished(rawbson.String(docs[0].Lookup("status"))) || !generation.IsZero() && generation != g.Generation, nil
 }

@@ -1,4 +1,4 @@
-package flow
+package runlog
 
 import (
 	"cmp"
@@ -18,19 +18,19 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// read returns the checkpoints of a generation, oldest first.
-func (s *checkpointStore) read(ctx context.Context, g generationID) ([]*checkpoint, error) {
+// Read returns the checkpoints of a generation, oldest first.
+func (s *Store) Read(ctx context.Context, g GenerationID) ([]*Checkpoint, error) {
 	docs, err := s.reads.Do(ctx, g)
 	all, err := parseCheckpoints(g, docs, err)
-	slices.SortStableFunc(all, func(a, b *checkpoint) int { return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.seq, b.seq)) })
+	slices.SortStableFunc(all, func(a, b *Checkpoint) int { return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.Seq, b.Seq)) })
 	return all, err
 }
 
-func parseCheckpoints(g generationID, docs []bson.Raw, err error) ([]*checkpoint, error) {
+func parseCheckpoints(g GenerationID, docs []bson.Raw, err error) ([]*Checkpoint, error) {
 	if err != nil {
-		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.run, err)
+		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.Run, err)
 	}
-	all := make([]*checkpoint, len(docs))
+	all := make([]*Checkpoint, len(docs))
 	for i, doc := range docs {
 		if all[i], err = parseCheckpoint(g, doc); err != nil {
 			return nil, err
@@ -39,17 +39,17 @@ func parseCheckpoints(g generationID, docs []bson.Raw, err error) ([]*checkpoint
 	return all, nil
 }
 
-// readHistory returns all checkpoints of a generation. If the cached history is not nil and agrees with the server, it
+// ReadHistory returns all checkpoints of a generation. If the cached history is not nil and agrees with the server, it
 // transfers only the checkpoints that the cached history lacks.
-func (s *checkpointStore) readHistory(ctx context.Context, g generationID, cached *history) (h *history, err error) {
-	var missing []*checkpoint
+func (s *Store) ReadHistory(ctx context.Context, g GenerationID, cached *History) (h *History, err error) {
+	var missing []*Checkpoint
 	var agrees bool
 	if cached != nil {
 		missing, agrees, err = s.readBeyond(ctx, g, cached.summary())
 	}
 	if h = cached; !agrees && err == nil {
-		h = &history{id: g}
-		missing, err = s.read(ctx, g)
+		h = &History{ID: g}
+		missing, err = s.Read(ctx, g)
 	}
 	if err != nil {
 		return nil, err
@@ -59,7 +59,7 @@ func (s *checkpointStore) readHistory(ctx context.Context, g generationID, cache
 
 // readBeyond returns the checkpoints that known does not cover. agrees reports whether the server's remaining checkpoints
 // match the count and checksum in known. They may not, because a former lease holder can insert a checkpoint with any seq.
-func (s *checkpointStore) readBeyond(ctx context.Context, g generationID, known historySummary) (beyond []*checkpoint, agrees bool, err error) {
+func (s *Store) readBeyond(ctx context.Context, g GenerationID, known historySummary) (beyond []*Checkpoint, agrees bool, err error) {
 	op := rawbson.Op
 	gaps := slices.AppendSeq([]int{}, maps.Keys(known.gaps))
 	isBeyond := op("$or", bson.A{op("$gt", bson.A{"$seq", known.lastSeq}), op("$gte", bson.A{op("$indexOfArray", bson.A{gaps, "$seq"}), 0})})
@@ -87,15 +87,15 @@ func (s *checkpointStore) readBeyond(ctx context.Context, g generationID, known 
 
 const maxNamesPerQuery = 1000
 
-// readNamed adds those of the named checkpoints that exist to h, and reports whether there were any.
-func (s *checkpointStore) readNamed(ctx context.Context, h *history, names []string) (foundAny bool, err error) {
+// ReadNamed adds those of the named checkpoints that exist to h, and reports whether there were any.
+func (s *Store) ReadNamed(ctx context.Context, h *History, names []string) (foundAny bool, err error) {
 	for names := range slices.Chunk(names, maxNamesPerQuery) {
 		keys := make(bson.A, len(names))
 		for i, name := range names {
-			keys[i] = h.id.key(name)
+			keys[i] = h.ID.key(name)
 		}
-		docs, err := s.findAll(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$in", keys)}, {Key: "_id.run", Value: h.id.run}}, nil)
-		found, err := parseCheckpoints(h.id, docs, err)
+		docs, err := s.findAll(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$in", keys)}, {Key: "_id.run", Value: h.ID.Run}}, nil)
+		found, err := parseCheckpoints(h.ID, docs, err)
 		if err == nil {
 			err = s.addWhenDurable(ctx, h, found)
 		}
@@ -107,14 +107,14 @@ func (s *checkpointStore) readNamed(ctx context.Context, h *history, names []str
 	return foundAny, nil
 }
 
-// readConsumedSignals returns the numbers of the signals that waits have consumed, ignoring numbers below first.
-func (s *checkpointStore) readConsumedSignals(ctx context.Context, g generationID, first int64) (map[int64]bool, error) {
+// ReadConsumedSignals returns the numbers of the signals that waits have consumed, ignoring numbers below first.
+func (s *Store) ReadConsumedSignals(ctx context.Context, g GenerationID, first int64) (map[int64]bool, error) {
 	lower, upper := runformat.SignalKind.Bounds()
 	waits := bson.D{{Key: "$gte", Value: g.key(lower)}, {Key: "$lt", Value: g.key(upper)}}
-	filter := bson.D{{Key: "_id", Value: waits}, {Key: "_id.run", Value: g.run}, {Key: "signal", Value: rawbson.Op("$gte", first)}}
+	filter := bson.D{{Key: "_id", Value: waits}, {Key: "_id.run", Value: g.Run}, {Key: "signal", Value: rawbson.Op("$gte", first)}}
 	docs, err := s.findAll(ctx, filter, rawbson.Op("signal", 1))
 	if err != nil {
-		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.run, err)
+		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.Run, err)
 	}
 	consumed := map[int64]bool{}
 	for _, doc := range docs {
@@ -126,28 +126,28 @@ func (s *checkpointStore) readConsumedSignals(ctx context.Context, g generationI
 
 // addWhenDurable adds checkpoints that a query has returned to h. A standalone server shows another process's insert
 // before journaling it, and a replay must not act on a result that a server crash can still lose.
-func (s *checkpointStore) addWhenDurable(ctx context.Context, h *history, read []*checkpoint) error {
+func (s *Store) addWhenDurable(ctx context.Context, h *History, read []*Checkpoint) error {
 	if len(read) == 0 {
 		return nil
 	}
-	if err := s.awaitJournaled(ctx, h.id, read[len(read)-1].name); err != nil {
+	if err := s.awaitJournaled(ctx, h.ID, read[len(read)-1].Name); err != nil {
 		return err
 	}
 	for _, cp := range read {
-		h.add(cp)
+		h.Add(cp)
 	}
 	return nil
 }
 
-func (s *checkpointStore) awaitJournaled(ctx context.Context, g generationID, name string) error {
+func (s *Store) awaitJournaled(ctx context.Context, g GenerationID, name string) error {
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
-	if needed, err := s.coll.MayReadUnjournaled(ctx); !needed {
+	if needed, err := s.Coll.MayReadUnjournaled(ctx); !needed {
 		return err
 	}
-	res, err := s.coll.UpdateOne(ctx, g.filterByName(name), rawbson.NoChange())
+	res, err := s.Coll.UpdateOne(ctx, g.filterByName(name), rawbson.NoChange())
 	if err == nil && res.MatchedCount == 0 {
-		err = fmt.Errorf("flow: a checkpoint of run %q has disappeared", g.run)
+		err = fmt.Errorf("flow: a checkpoint of run %q has disappeared", g.Run)
 	}
 	return err
 }
@@ -157,14 +157,14 @@ type openFunc func(context.Context, *mongo.Collection) (*mongo.Cursor, error)
 
 // open starts a query with the read concern of Store.Load. Behind a router, a weaker read could miss a checkpoint on a
 // shard that has just failed over. A parent would then wait forever for a child that has already notified it.
-func (s *checkpointStore) open(ctx context.Context, send openFunc) (*mongo.Cursor, error) {
+func (s *Store) open(ctx context.Context, send openFunc) (*mongo.Cursor, error) {
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
-	routing, err := s.coll.Routing(ctx)
+	routing, err := s.Coll.Routing(ctx)
 	if err != nil {
 		return nil, err
 	}
-	coll := s.coll.Collection
+	coll := s.Coll.Collection
 	if s.usesMajority {
 		coll = routing.WholeTransactionReader(coll)
 	}
@@ -172,7 +172,7 @@ func (s *checkpointStore) open(ctx context.Context, send openFunc) (*mongo.Curso
 }
 
 // query returns all results. Config.OpTimeout applies to each command, because a long history needs any number of getMores.
-func (s *checkpointStore) query(ctx context.Context, send openFunc) ([]bson.Raw, error) {
+func (s *Store) query(ctx context.Context, send openFunc) ([]bson.Raw, error) {
 	cursor, err := s.open(ctx, send)
 	if err != nil {
 		return nil, err
@@ -181,7 +181,7 @@ func (s *checkpointStore) query(ctx context.Context, send openFunc) ([]bson.Raw,
 }
 
 // findAll reads whole documents if projection is nil.
-func (s *checkpointStore) findAll(ctx context.Context, filter, projection bson.D) ([]bson.Raw, error) {
+func (s *Store) findAll(ctx context.Context, filter, projection bson.D) ([]bson.Raw, error) {
 	return s.query(ctx, findByID(filter, projection))
 }
 
@@ -196,19 +196,19 @@ func findByID(filter, projection bson.D) openFunc {
 }
 
 // checkpointReader implements batch.Sender for reads of whole generations.
-type checkpointReader struct{ store *checkpointStore }
+type checkpointReader struct{ store *Store }
 
-func (r checkpointReader) SendOne(ctx context.Context, g generationID) ([]bson.Raw, error) {
+func (r checkpointReader) SendOne(ctx context.Context, g GenerationID) ([]bson.Raw, error) {
 	return r.store.findAll(ctx, g.filter(), nil)
 }
 
-func (r checkpointReader) Probe(ctx context.Context, g generationID) error {
+func (r checkpointReader) Probe(ctx context.Context, g GenerationID) error {
 	_, err := r.store.findAll(ctx, g.filter(), document.OnlyID)
 	return err
 }
 
 // SendBatch reads only the cursor's first batch. If that is incomplete, each request is sent again on its own.
-func (r checkpointReader) SendBatch(ctx context.Context, requests []generationID, _ time.Duration) []batch.Result[[]bson.Raw] {
+func (r checkpointReader) SendBatch(ctx context.Context, requests []GenerationID, _ time.Duration) []batch.Result[[]bson.Raw] {
 	filters := make(bson.A, len(requests))
 	for i, g := range requests {
 		filters[i] = g.filter()
@@ -219,7 +219,7 @@ func (r checkpointReader) SendBatch(ctx context.Context, requests []generationID
 	if err == nil {
 		docs, truncated, err = rawbson.FirstBatch(ctx, cursor)
 	}
-	byGeneration := map[generationID][]bson.Raw{}
+	byGeneration := map[GenerationID][]bson.Raw{}
 	for _, doc := range docs {
 		g, _ := generationOf(doc)
 		byGeneration[g] = append(byGeneration[g], doc)

@@ -1,0 +1,131 @@
+package runlog
+
+import (
+	"fmt"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// The kinds of checkpoints.
+const (
+	KindResult    = "result"
+	KindError     = "error"
+	KindSignal    = "signal"
+	KindTimeout   = "timeout"
+	KindCancelled = "cancelled"
+)
+
+// GenerationID identifies a generation of a run, and so a set of checkpoints. Start and each ContinueAsNew begin a generation.
+type GenerationID struct {
+	Generation bson.ObjectID
+	Run        string
+}
+
+// key returns the _id of the named checkpoint, or a bound for a range query. The server compares the fields in this order.
+func (g GenerationID) key(name any) bson.D {
+	return bson.D{{Key: "gen", Value: g.Generation}, {Key: "run", Value: g.Run}, {Key: "name", Value: name}}
+}
+
+// filter selects the generation's checkpoints. The redundant condition on _id.run lets a router query only one shard.
+func (g GenerationID) filter() bson.D {
+	names := bson.D{{Key: "$gte", Value: g.key("")}, {Key: "$lt", Value: g.key(bson.MaxKey{})}}
+	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.Run}}
+}
+
+func (g GenerationID) filterByName(name any) bson.D {
+	return bson.D{{Key: "_id", Value: g.key(name)}, {Key: "_id.run", Value: g.Run}}
+}
+
+// generationOf returns the generation to which a checkpoint's document belongs.
+func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
+	generation, hasGeneration := doc.Lookup("_id", "gen").ObjectIDOK()
+	id, hasRun := doc.Lookup("_id", "run").StringValueOK()
+	return GenerationID{generation, id}, hasGeneration && hasRun
+}
+
+// Checkpoint is the immutable outcome of one call. docs/storage-format.md#the-checkpoint describes its document.
+type Checkpoint struct {
+	Name, Kind, Message string
+	Data                runformat.Payload
+	Signal              int64  // the number of the signal that the call consumed
+	StreamAttempt       int64  // the Item.Attempt of the items that belong to this outcome; 0 if there are none
+	MapName             string // of the innermost Map to which the call belongs, or empty
+	BegunItems          int    // of that Map
+	Attempts, Seq       int
+	At                  time.Time
+	Duration            time.Duration
+}
+
+// StartedChild returns the run ID of a child, if cp records its successful start.
+func (cp *Checkpoint) StartedChild() (id string, ok bool) {
+	call := runformat.ParseCall(cp.Name)
+	return call.Name, call.Kind == runformat.ChildStartKind && cp.Kind == KindResult
+}
+
+// Marshal returns the checkpoint's document.
+func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
+	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(g.Run)+len(cp.Name)+cp.Data.Size()))
+	doc = rawbson.AppendDocument(doc, "_id", func(id []byte) []byte {
+		id = bsoncore.AppendObjectIDElement(id, "gen", g.Generation)
+		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.Run), "name", cp.Name)
+	})
+	doc = bsoncore.AppendStringElement(doc, "kind", cp.Kind)
+	doc = appendPayload(doc, cp.Data)
+	if cp.StreamAttempt != 0 {
+		doc = bsoncore.AppendInt64Element(doc, "stream_attempt", cp.StreamAttempt)
+	}
+	if cp.MapName != "" {
+		doc = bsoncore.AppendInt64Element(bsoncore.AppendStringElement(doc, "map", cp.MapName), "begun", int64(cp.BegunItems))
+	}
+	if cp.Message != "" {
+		doc = bsoncore.AppendStringElement(doc, "error", cp.Message)
+	}
+	if cp.Signal != 0 {
+		doc = bsoncore.AppendInt64Element(doc, "signal", cp.Signal)
+	}
+	doc = bsoncore.AppendInt64Element(doc, "attempts", int64(cp.Attempts))
+	doc = bsoncore.AppendDateTimeElement(doc, "at", cp.At.UnixMilli())
+	doc = bsoncore.AppendInt64Element(doc, "seq", int64(cp.Seq))
+	return rawbson.EndDocument(bsoncore.AppendInt64Element(doc, "duration", int64(cp.Duration)), start)
+}
+
+// appendPayload appends the field "data", unless p is zero.
+func appendPayload(doc []byte, p runformat.Payload) []byte {
+	switch {
+	case p.JSON != "":
+		return bsoncore.AppendStringElement(doc, "data", p.JSON)
+	case p.Binary != nil:
+		return bsoncore.AppendBinaryElement(doc, "data", bson.TypeBinaryGeneric, p.Binary)
+	}
+	return doc
+}
+
+func parsePayload(data bson.RawValue) (p runformat.Payload) {
+	p.JSON, _ = data.StringValueOK()
+	_, p.Binary, _ = data.BinaryOK()
+	return p
+}
+
+// parseCheckpoint returns ErrDamaged for an unknown kind, because a guess could repeat or skip an effect.
+func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
+	text := func(path ...string) string { s, _ := doc.Lookup(path...).StringValueOK(); return s }
+	number := func(field string) int64 { n, _ := rawbson.WholeNumber(doc.Lookup(field)); return n }
+	cp := &Checkpoint{
+		Name: text("_id", "name"), Kind: text("kind"), Message: text("error"), Data: parsePayload(doc.Lookup("data")),
+		Signal: number("signal"), Attempts: int(number("attempts")), Seq: int(number("seq")), Duration: time.Duration(number("duration")),
+	}
+	cp.StreamAttempt, cp.MapName, cp.BegunItems = number("stream_attempt"), text("map"), int(number("begun"))
+	at, _ := doc.Lookup("at").TimeOK()
+	cp.At = at.UTC()
+	switch cp.Kind {
+	case KindResult, KindError, KindSignal, KindTimeout, KindCancelled:
+		return cp, nil
+	}
+	return nil, &mongostore.DamagedError{ExecutionID: g.Run, Field: "checkpoint " + cp.Name, Reason: fmt.Sprintf("has the unknown kind %q", cp.Kind)}
+}
