@@ -189,7 +189,7 @@ func (a *activation) execute() (o outcome) {
 		a.fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true})
 		return o
 	}
-	root := &Context{activation: a, branchState: branchState{mayCancelStep: a.beganClean || a.initial.InheritedCancel}}
+	root := &Context{activation: a, branchState: branchState{cancelGuard: newCancelGuard(a.beganClean, a.initial.InheritedCancel)}}
 	var wg sync.WaitGroup
 	var returned bool
 	wg.Go(func() {

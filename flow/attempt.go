@@ -55,7 +55,7 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 		c.stop()
 	case try.isCommitted:
 		a.recordStored(try.result)
-		c.mayCancelStep = true
+		c.cancelGuard.gotNewCheckpoint()
 		return try.result
 	case try.isObsolete: // the next activation, if there is one, replays the checkpoint
 		a.windDown()
@@ -98,7 +98,8 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
 	a.log.Info("flow: step failed and will be retried", "run", a.id.Run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
-	s.state.Until, c.mayCancelStep = roundUp(a.now().Add(delay)), true
+	s.state.Until = roundUp(a.now().Add(delay))
+	c.cancelGuard.attemptFailed()
 	a.setPending(s.checkpointName, s.state)
 	return nil
 }

@@ -91,7 +91,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	for mayBegin := false; !mayBegin; {
 		changed := a.nextChange()
 		r := c.snapshot(time.Time{})
-		if state, _ := a.callStateOrNew(cp.Name); state.Cancelled || c.mayCancelStep && c.mustCancel(r, cp.Name) {
+		if state, _ := a.callStateOrNew(cp.Name); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
 			return c.cancelStep(cp.Name, state)
 		}
 		mayBegin = c.mayBeginEffect(changed)

@@ -63,7 +63,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 		}
 		if cp := a.history.Get(name); cp != nil {
 			a.recordStored(cp)
-			c.mayCancelStep = true
+			c.cancelGuard.gotNewCheckpoint()
 			return cp
 		}
 		if !ch.isAttached && c.mustCancel(r, name) {

@@ -30,20 +30,12 @@ type Context struct {
 
 // branchState is what a new branch inherits from the branch that calls Parallel, and hands back when it returns.
 type branchState struct {
-	sawCancel bool // a call has returned ErrCancelled
-	// mayCancelStep means that no process can have begun the branch's next step, because this activation began clean or wrote
-	// the preceding checkpoint itself. Cancelling a step that has begun could hide an effect that the function must undo.
-	// It also holds during the step's backoff, and after this activation has seen an attempt fail.
-	mayCancelStep bool
-	// mayBeBehind limits mayCancelStep to calls that wait for the queue. A crashed process may have begun the next step with
-	// MayRepeatAfterCrash, because it did not need the preceding checkpoint for that.
-	mayBeBehind     bool
+	sawCancel       bool // a call has returned ErrCancelled
+	cancelGuard     cancelGuard
 	repeatableSteps int                       // the number of steps with MayRepeatAfterCrash so far, including replayed ones
 	signalWaits     map[string]int            // the number of waits so far, by signal name
 	lastFailures    map[*StepError]failedCall // failed calls after which the branch has made no other call
 }
-
-func (s *branchState) isAheadOfOtherProcesses() bool { return s.mayCancelStep && !s.mayBeBehind }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
 func (c *Context) RunID() string { return c.activation.id.Run }
@@ -175,7 +167,7 @@ func (c *Context) replay(name string) *checkpoint {
 	if c.reserveName(name, cp); cp == nil {
 		return c.leaveHistory(name)
 	}
-	c.mayCancelStep = a.beganClean
+	c.cancelGuard.replayedCheckpoint()
 	return cp
 }
 
@@ -204,9 +196,9 @@ func (c *Context) fixNumber(name string, choose func() int) int {
 	if c.reserveName(name, cp); cp == nil {
 		c.item.endReplay()
 		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: payload{JSON: strconv.Itoa(choose())}}
-		if mayCancelStep := c.mayCancelStep; a.dry == nil {
+		if before := c.cancelGuard; a.dry == nil {
 			cp = c.store(c.stamp(cp, a.now()))
-			c.mayCancelStep = c.mayCancelStep && mayCancelStep
+			c.cancelGuard.storedMarker(before)
 		}
 	}
 	return mustDecode[int](c, "the checkpoint "+name, cp.Data)
@@ -242,8 +234,11 @@ func (c *Context) storeAheadOfQueue(cp *checkpoint) *checkpoint {
 	stored, err := c.activation.checkpoints.Insert(ctx, c.activation.id, cp)
 	c.stopIf(err)
 	c.activation.recordStored(stored)
-	if c.mayCancelStep = stored == cp; stored != cp { // the other process may hold the lease and have undone the next step
-		c.activation.windDown()
+	if stored == cp {
+		c.cancelGuard.gotNewCheckpoint()
+	} else {
+		c.cancelGuard.lostInsertRace()
+		c.activation.windDown() // the other process may hold the lease and have undone the next step
 	}
 	return stored
 }

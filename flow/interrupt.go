@@ -67,5 +67,6 @@ func (c *Context) recordInterruption(s *step) {
 	if c.activation.locked(func() { hasEnded = c.activation.hasRunEnded() }); hasEnded {
 		c.stopIf(runlog.ErrRunEnded)
 	}
-	s.state.Interrupted, c.mayCancelStep = false, true
+	s.state.Interrupted = false
+	c.cancelGuard.attemptFailed()
 }

@@ -86,7 +86,8 @@ func (c *Context) newBranch(index int) *Context {
 // joinBranches continues after the current call's branches have ended, or stops if any of them has stopped.
 func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 	c.parallelCalls++
-	if c.mayCancelStep = false; !allReturned || c.stopped.Load() {
+	c.cancelGuard.branchesEnded()
+	if !allReturned || c.stopped.Load() {
 		c.stop()
 	}
 	for _, branch := range branches {
@@ -97,9 +98,9 @@ func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 // join merges the state of a returned branch into s. Only one branch can have waited for a given signal, because two
 // would have used the same checkpoint name. The higher count of waits is therefore the right one.
 func (s *branchState) join(branch branchState) {
-	s.mayBeBehind = !s.isAheadOfOtherProcesses() && !branch.isAheadOfOtherProcesses()
+	s.cancelGuard.joinedBranch(branch.cancelGuard)
 	s.repeatableSteps = max(s.repeatableSteps, branch.repeatableSteps)
-	s.sawCancel, s.mayCancelStep = s.sawCancel || branch.sawCancel, s.mayCancelStep || branch.mayCancelStep
+	s.sawCancel = s.sawCancel || branch.sawCancel
 	for name, waits := range branch.signalWaits {
 		s.signalWaits = withKey(s.signalWaits, name, max(s.signalWaits[name], waits))
 	}

@@ -49,8 +49,7 @@ func (c *Context) prepareStep(s *step) {
 		c.confirmItem()
 		return
 	}
-	c.mayBeBehind = !c.activation.beganClean && !c.isAheadOfOtherProcesses()
-	c.mayCancelStep = c.mayCancelStep && !c.mayBeBehind
+	c.cancelGuard.reachedRepeatableStep()
 }
 
 // storeOutcome stores the checkpoint of a step and returns it, as store does. If the step allows that, it only queues the checkpoint.
@@ -65,7 +64,7 @@ func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 	default:
 		c.stopIf(a.enqueue(cp))
 		a.recordStored(cp)
-		c.mayCancelStep = true // cancelStep stores the queue first, and fails if another process was ahead
+		c.cancelGuard.gotNewCheckpoint() // cancelStep stores the queue first, and fails if another process was ahead
 	}
 	if c.repeatableSteps%stepsPerBarrier == 0 {
 		c.awaitQueued()
@@ -108,7 +107,7 @@ func (a *activation) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 // its queue, because no other process can then have passed this one with checkpoints of its own.
 func (c *Context) awaitQueued() {
 	c.stopIf(c.activation.storeQueued())
-	c.mayBeBehind = false
+	c.cancelGuard.passedBarrier()
 }
 
 // storeQueued returns once the checkpoints that were queued before the call are durable. After an error the activation

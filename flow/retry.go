@@ -22,9 +22,13 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		}
 		isBackingOff := a.now().Before(s.state.Until)
 		t := a.ticketOf(r, s)
-		c.mayCancelStep = c.mayCancelStep && !s.state.Interrupted || isBackingOff || a.isUnbegun(t, s) // no attempt begins in a wait
+		if isBackingOff || a.isUnbegun(t, s) {
+			c.cancelGuard.foundStepWaiting()
+		} else if s.state.Interrupted {
+			c.cancelGuard.foundInterruptedAttempt()
+		}
 		switch {
-		case s.state.Cancelled, !s.IgnoreCancel && c.mayCancelStep && c.mustCancel(r, s.checkpointName):
+		case s.state.Cancelled, !s.IgnoreCancel && c.cancelGuard.allowsCancel() && c.mustCancel(r, s.checkpointName):
 			a.releaseTicket(t)
 			return c.cancelStep(s.checkpointName, s.state)
 		case isBackingOff:
@@ -58,7 +62,7 @@ func (c *Context) noteIfStopped(s *step) {
 	defer a.stateMu.Unlock()
 	call := a.calls[s.checkpointName]
 	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
-	if c.mayBeBehind && call.Pending { // the step may have succeeded in a crashed process; see hasInterruptedRetry
+	if c.cancelGuard.mayBeBehindOtherProcess() && call.Pending { // the step may have succeeded in a crashed process; see hasInterruptedRetry
 		call.Interrupted, a.isInDoubt = true, true
 	}
 	a.calls[s.checkpointName] = call

@@ -182,14 +182,14 @@ func (c *Context) replaceTicket(s *step, old ticket) {
 		return
 	}
 	t := newTicket(runformat.Ticket(s.Ticket), s.checkpointName, a.now())
-	t.MayHaveBegun = !c.mayCancelStep
+	t.MayHaveBegun = !c.cancelGuard.allowsCancel()
 	a.locked(func() { a.requested = withKey(a.requested, t.Call, t) })
 }
 
 // awaitSlot parks the branch until changed is ready, or stops it. The ticket stands for the pending call.
 func (c *Context) awaitSlot(s *step, changed <-chan struct{}) {
 	a := c.activation
-	s.state.Interrupted = s.state.Interrupted || !c.mayCancelStep // the doubt must outlast a suspension
+	s.state.Interrupted = s.state.Interrupted || !c.cancelGuard.allowsCancel() // the doubt must outlast a suspension
 	a.locked(func() { a.calls[s.checkpointName], a.awaitingSlots = s.state, a.awaitingSlots+1 })
 	defer a.locked(func() { a.awaitingSlots-- })
 	a.wakeKeeper()

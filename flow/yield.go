@@ -55,6 +55,6 @@ func (c *Context) mayBeginEffect(changed <-chan struct{}) bool {
 // yield ends the branch, and asks for another activation at once.
 func (c *Context) yield() {
 	a := c.activation
-	a.locked(func() { a.mustYield, a.isInDoubt = true, a.isInDoubt || !c.isAheadOfOtherProcesses() })
+	a.locked(func() { a.mustYield, a.isInDoubt = true, a.isInDoubt || !c.cancelGuard.isAheadOfOtherProcesses() })
 	c.stop()
 }

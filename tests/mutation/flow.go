@@ -28,9 +28,9 @@ var flowEdits = []Edit{
 		New: "t.result = cp",
 	},
 	{
-		Rule: "flow: a step that a crashed process may have begun is cancelled", File: "flow/context.go",
-		Old: "c.mayCancelStep = a.beganClean",
-		New: "c.mayCancelStep = true",
+		Rule: "flow: a step that a crashed process may have begun is cancelled", File: "flow/cancel_guard.go",
+		Old: "g.mayCancelStep = g.beganClean",
+		New: "g.mayCancelStep = true",
 	},
 	{
 		Rule: "flow: Resume reopens a run after its compensation", File: "flow/context.go",
@@ -63,9 +63,9 @@ var flowEdits = []Edit{
 		New: "c.confirmItem()\n",
 	},
 	{
-		Rule: "flow: a pipelined step that a crashed process may have begun is cancelled", File: "flow/pipeline.go",
-		Old: "c.mayCancelStep && !c.mayBeBehind",
-		New: "c.mayCancelStep || false",
+		Rule: "flow: a pipelined step that a crashed process may have begun is cancelled", File: "flow/cancel_guard.go",
+		Old: "g.mayCancelStep && !g.mayBeBehind",
+		New: "g.mayCancelStep || false",
 	},
 	{
 		Rule: "flow: a pass admits its choice although the limit's commit has failed", File: "internal/limits/pass.go",
@@ -100,8 +100,8 @@ var flowEdits = []Edit{
 		New: "; false && !isNew {",
 	},
 	{
-		Rule: "flow: a cancelled run executes its first step", File: "flow/activation.go",
-		Old: "mayCancelStep: a.beganClean || ",
+		Rule: "flow: a cancelled run executes its first step", File: "flow/cancel_guard.go",
+		Old: "mayCancelStep: beganClean || ",
 		New: "mayCancelStep: ",
 	},
 	{
