@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -17,86 +16,50 @@ import (
 
 // activation is one replay of a run's function, from its wake event until all branches have returned or stopped. One
 // commit then stores the outcome and acks the event. That commit fails if the event's lease was lost.
+//
+// Each feature keeps its state in a part with a type of its own. CONTRIBUTING.md lists the locks and their order.
 type activation struct {
 	*Engine
-	ctx      context.Context // ends with the lease, or StopTimeout after a shutdown began
-	stopping <-chan struct{} // closed when a shutdown begins
-	event    mongostore.OutboxEntry
-	id       generationID
-	initial  *run // as first loaded; never changed
-	history  *runlog.History
-	began    time.Time
-	// beganClean means that no earlier activation has left an attempt without a stored outcome.
-	beganClean bool
-	// windingDown is closed by windDown, after which no branch begins an attempt or waits in memory.
-	windingDown chan struct{}
-	windDown    func()
-	dry         *dryRun // nil unless this activation is a dry run
+	ctx     context.Context // ends with the lease, or StopTimeout after a shutdown began
+	event   mongostore.OutboxEntry
+	initial *run // the run as the activation first loaded it; never changed
+	began   time.Time
 
-	pipeline pipeline
-	stream   *runlog.Writer
+	// These parts have locks of their own.
+	history          *runlog.History
+	view             runView
+	pipeline         pipeline
+	stream           *runlog.Writer
+	keeper           keeper
+	transactionSlots transactionSlots
 
-	readingChildren      sync.Mutex
-	cancellingChildren   sync.Mutex
-	hasCancelledChildren atomic.Bool
-	hasAttachedChild     atomic.Bool
-
-	view                   runView
-	hasResetCrashCount     bool // guarded by view.mu
-	mayHaveResetCrashCount bool // likewise; also set if the commit's reply was lost
-
-	stateMu sync.Mutex
-	branchCounts
-	signalState
-	position
-	ticketChanges
-	interruptions
-	attemptLog
-	keeper             *keeper // nil until a ticket changes, a branch waits for a slot or an interruptible step begins
-	hasStoppedKeeper   bool
-	lookahead          *lookahead // nil unless the run was cancelled before the activation began
-	calls              map[string]callState
-	awaitedChildren    map[string]awaitedChild       // by checkpoint name
-	childWaits         map[string]int                // by run ID: the calls of Child.Wait
-	maps               map[string]runformat.MapState // by call; zero once all items have begun
-	seenRetryRequests  map[string]int64              // by checkpoint name: the value of run.RetryRequests that last ended a backoff
-	labels             map[string]string
-	transactionSlots   chan struct{} // nil until the first transaction
-	lastSeq            int
-	unresolvedAttempts int   // attempts that have begun and have no recorded outcome
-	isInDoubt          bool  // a branch stopped before a step that another process may have begun
-	madeProgress       bool  // a call has a new checkpoint
-	mustYield          bool  // a branch stopped although it could have continued
-	failure            error // the first bug or other reason that stops all branches
-
-	nextGenerationCalls map[string]callState // stored by ContinueAsNew; only a schedule has any
-}
-
-// bugError blocks a run until a deploy fixes the cause.
-type bugError struct {
-	message        string
-	needsNewerCode bool // during a deploy, another engine already has that code
-}
-
-func (e *bugError) Error() string { return e.message }
-
-func (e *bugError) maxBackoff() time.Duration {
-	if e.needsNewerCode {
-		return 10 * time.Second
-	}
-	return time.Minute
-}
-
-func bugf(format string, args ...any) error {
-	return &bugError{message: fmt.Sprintf(format, args...)}
+	// The other parts share stateMu, so that a commit stores their states as of one instant.
+	stateMu       sync.Mutex
+	failure       error // the first bug or other reason that stops all branches
+	labels        map[string]string
+	branches      branchSet
+	calls         callTable
+	position      position
+	clean         cleanState
+	signals       signalState
+	tickets       ticketChanges
+	children      childSet
+	maps          mapStates
+	attempts      attemptLog
+	interruptions interruptions
+	dry           dryRunner
 }
 
 func (e *Engine) newActivation(ctx context.Context) *activation {
-	a := &activation{Engine: e, ctx: ctx, began: time.Now(), windingDown: make(chan struct{}), branchCounts: branchCounts{working: 1}}
-	a.stopping, _ = ctx.Value(stoppingKey{}).(<-chan struct{})
-	a.windDown = sync.OnceFunc(func() { close(a.windingDown) })
+	a := &activation{Engine: e, ctx: ctx, began: time.Now()}
+	a.branches = newBranchSet(ctx, &a.stateMu)
+	a.calls.mu, a.clean.mu, a.interruptions.mu = &a.stateMu, &a.stateMu, &a.stateMu
+	a.view.activation, a.pipeline.activation, a.keeper.activation, a.position.activation = a, a, a, a
+	a.signals.activation, a.tickets.activation, a.children.activation, a.dry.activation = a, a, a, a
 	return a
 }
+
+func (a *activation) generationID() generationID { return a.initial.generationID() }
 
 // activate handles a wake event. An error makes the relay deliver the event again.
 func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) error {
@@ -115,8 +78,8 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if a.initial.lacksSlot() {
 		return a.requeue()
 	}
-	a.id, a.view.latest = a.initial.generationID(), a.initial
-	a.beganClean = a.initial.isClean() && a.followsAttempt(0)
+	a.view.run = a.initial
+	a.clean.beganClean = a.initial.isClean() && a.followsAttempt(0)
 	if err := a.loadState(); err != nil {
 		return unlessRunEnded(err)
 	}
@@ -126,11 +89,9 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if err := a.cancelIfStray(); err != nil {
 		return unlessRunEnded(err)
 	}
-	if a.initial.Cancel && a.unreachedCount() > 0 {
-		a.lookahead = a.lookAhead()
-	}
+	a.dry.prepare()
 	err := a.executeAndCommit()
-	if a.cancelStrayChildren(err); err == nil {
+	if a.children.cancelStrays(err); err == nil {
 		return nil
 	}
 	if ctx.Err() != nil {
@@ -147,22 +108,22 @@ func (a *activation) followsAttempt(n int) bool {
 
 func (a *activation) executeAndCommit() error {
 	if len(a.initial.Tickets) > 0 {
-		if err := a.beginWithTickets(); err != nil {
+		if err := a.tickets.beginActivation(); err != nil {
 			return unlessRunEnded(err)
 		}
 	}
-	if _, err := a.enforceStop(a.latest()); err != nil {
-		a.stopKeeper()
+	if _, err := a.enforceStop(a.view.latest()); err != nil {
+		a.keeper.stop()
 		return unlessRunEnded(err)
 	}
 	stopWatching := a.watch()
 	o := a.execute()
 	stopWatching()
-	a.stopKeeper()
-	if err := a.closePipeline(); err != nil {
+	a.keeper.stop()
+	if err := a.pipeline.close(); err != nil {
 		return err
 	}
-	if err := a.cancelChildrenAfter(o); err != nil {
+	if err := a.children.cancelIfReturned(o); err != nil {
 		return err
 	}
 	if err := a.closeStream(o); err != nil {
@@ -189,7 +150,7 @@ func (a *activation) execute() (o outcome) {
 		a.fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true})
 		return o
 	}
-	root := &Context{activation: a, branchState: branchState{cancelGuard: newCancelGuard(a.beganClean, a.initial.InheritedCancel)}}
+	root := &Context{activation: a, branchState: branchState{cancelGuard: newCancelGuard(a.clean.beganClean, a.initial.InheritedCancel)}}
 	var wg sync.WaitGroup
 	var returned bool
 	wg.Go(func() {
@@ -219,7 +180,7 @@ func (a *activation) fail(cause error) {
 	if a.failure == nil {
 		a.failure = cause
 	}
-	a.windDown()
+	a.branches.windDown()
 }
 
 // hasFailed reports whether the activation has failed. If a.ctx has ended, it first records that as the failure.
@@ -231,8 +192,6 @@ func (a *activation) hasFailed() bool {
 	defer a.stateMu.Unlock()
 	return a.failure != nil
 }
-
-func (a *activation) isStopping() bool { return isClosed(a.stopping) }
 
 // isPastStopTimeout reports whether a shutdown has ended a.ctx. The activation then still holds its lease.
 func (a *activation) isPastStopTimeout() bool {
@@ -248,43 +207,14 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// callStateOrNew returns the state of a call that has no checkpoint, and whether the call was never reached before.
-func (a *activation) callStateOrNew(name string) (call callState, isNew bool) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	call, ok := a.calls[name]
-	if !ok {
-		call.Since = a.now()
-	}
-	return call, !ok
-}
-
-// setPending records a call's deadline or retry state for the commit.
-func (a *activation) setPending(name string, call callState) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	call.Pending = true
-	a.calls[name] = call
-}
-
-// reserveSeqs returns the last of n new values for checkpoint.seq.
-func (a *activation) reserveSeqs(n int) int {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	a.lastSeq += n
-	return a.lastSeq
-}
-
 // recordStored records that a call, which had no checkpoint when the replay reached it, now has a durable or queued one.
 func (a *activation) recordStored(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	if _, isAwaited := a.awaitedChildren[cp.Name]; a.history.Add(cp) || isAwaited { // several calls may wait for one child
-		a.reachedCount++
+	if wasAwaited := a.children.endWaitLocked(cp.Name); a.history.Add(cp) || wasAwaited { // several calls may wait for one child
+		a.position.countNewCheckpointLocked()
 	}
-	a.madeProgress = true
-	delete(a.calls, cp.Name)
-	delete(a.awaitedChildren, cp.Name)
+	a.calls.noteCheckpointLocked(cp.Name)
 }
 
 const writeTimeoutWhenStopping = time.Second

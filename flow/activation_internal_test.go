@@ -50,13 +50,14 @@ func (u *unansweredCommits) CommitUnderLease(_ context.Context, r any, _ string,
 func TestRespectedAttemptRestartsAfterACommitThatMayHaveRestartedTheCount(t *testing.T) {
 	t.Parallel()
 	leases := new(unansweredCommits)
-	a := &activation{Engine: &Engine{queue: &queue{leases: leases}}, ctx: t.Context(), event: mongostore.OutboxEntry{Attempt: 3}}
-	a.view.latest = new(run)
-	a.view.latest.Tickets = []ticket{{ID: "1", Call: "step", State: runformat.TicketWaiting}}
+	a := (&Engine{queue: &queue{leases: leases}}).newActivation(t.Context())
+	a.event.Attempt = 3
+	a.view.run = new(run)
+	a.view.run.Tickets = []ticket{{ID: "1", Call: "step", State: runformat.TicketWaiting}}
 
 	var attempts []int
 	for i, resetsCrashCount := range []bool{false, true, false} {
-		err := a.commitUnderLease(func(*run) (bool, bool, error) { return true, resetsCrashCount, nil })
+		err := a.view.commitUnderLease(func(*run) (bool, bool, error) { return true, resetsCrashCount, nil })
 		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 		attempts = append(attempts, leases.runs[i].TicketsRespected.Attempt)
 	}

@@ -32,38 +32,21 @@ func (r *run) isFirstDue() bool {
 // because earlier releases reset the attempt count during a shutdown.
 func (a *activation) loadState() (err error) {
 	if a.history == nil {
-		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.id, a.histories.Take(a.id)); err != nil {
+		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.generationID(), a.histories.Take(a.generationID())); err != nil {
 			return err
 		}
 	}
-	if isNew := a.initial.isFirstDue() && a.beganClean && a.history.Count() == 0; !isNew {
+	if isNew := a.initial.isFirstDue() && a.clean.beganClean && a.history.Count() == 0; !isNew {
 		a.view.predatesHistory = true
 	}
-	a.restoreCalls()
+	a.restoreParts()
 	return nil
 }
 
-func (a *activation) restoreCalls() {
-	a.calls, a.labels = map[string]callState{}, maps.Clone(a.initial.Labels)
-	for name, call := range a.initial.Calls {
-		if call.Pending = false; a.history.Get(name) == nil && call.Select == "" { // a Select adds its sources again
-			a.calls[name] = call
-		}
-	}
-	a.failedAttempts = a.initial.FailedAttempts
-	a.stream = a.streams.NewWriter(streamHost{a}, a.id, a.initial.Stream, a.began, a.beganClean)
-	a.position, a.lastSeq = newPosition(a.calls, a.history.Count()), a.history.LastSeq
-}
-
-// confirmHistory must precede every effect. A run is deleted before its checkpoints, so if the run still exists, loadState has
-// missed no checkpoint. An activation that only passes waits saves this read.
-func (c *Context) confirmHistory() {
-	v := &c.activation.view
-	var err error
-	v.mu.Lock()
-	if v.predatesHistory {
-		_, err = c.activation.refreshLocked()
-	}
-	v.mu.Unlock()
-	c.stopIf(err)
+func (a *activation) restoreParts() {
+	a.labels = maps.Clone(a.initial.Labels)
+	a.calls.restore(a.initial.Calls, a.history)
+	a.position.restore(a.calls.byName)
+	a.attempts = attemptLog{activation: a, failed: a.initial.FailedAttempts}
+	a.stream = a.streams.NewWriter(streamHost{a}, a.generationID(), a.initial.Stream, a.began, a.clean.beganClean)
 }

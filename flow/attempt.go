@@ -35,18 +35,16 @@ type attempt struct {
 func (c *Context) attempt(s *step) *checkpoint {
 	a := c.activation
 	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1, yieldsToCancel: c.yieldsToCancel(s)}
-	defer a.countAttempt()()
-	a.addUnresolvedAttempts(1)
+	defer a.branches.countAttempt()()
+	a.clean.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
-	end := a.noteAttempt(try)
-	err := runner.CallHandler(a.log, a.id.Run+": "+s.checkpointName, try.intercept)
+	end := a.attempts.noteRunning(try)
+	err := runner.CallHandler(a.log, a.initial.ID+": "+s.checkpointName, try.intercept)
 	end()
 	cp := c.recordOutcome(try, err)
-	a.addUnresolvedAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
+	a.clean.addUnresolvedAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
 	return cp
 }
-
-func (a *activation) addUnresolvedAttempts(n int) { a.locked(func() { a.unresolvedAttempts += n }) }
 
 func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	a := c.activation
@@ -58,8 +56,7 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 		c.cancelGuard.gotNewCheckpoint()
 		return try.result
 	case try.isObsolete: // the next activation, if there is one, replays the checkpoint
-		a.windDown()
-		c.yield()
+		c.restartActivation()
 	case try.result != nil:
 		return c.storeOutcome(try.step, try.result)
 	case try.failure != nil:
@@ -70,7 +67,7 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	case try.wasInterrupted:
 		c.recordInterruption(try.step)
 		return nil
-	case a.isStopping() && !try.returnedBeforeShutdown && mayStemFromShutdown(err):
+	case a.branches.isStopping() && !try.returnedBeforeShutdown && mayStemFromShutdown(err):
 		c.yield()
 	}
 	return c.recordFailedAttempt(try, err)
@@ -90,17 +87,17 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a, s := c.activation, try.step
 	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, storable(err.Error()), false
 	s.state.MustFinish = s.IgnoreCancel
-	a.noteFailedAttempt(s)
+	a.attempts.noteFailure(s)
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
 	if panicked := try.unreturnedCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
 		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: s.state.Error, Attempts: try.number, StreamAttempt: try.streamAttempt}
 		return c.storeOutcome(s, c.stamp(cp, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
-	a.log.Info("flow: step failed and will be retried", "run", a.id.Run, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
+	a.log.Info("flow: step failed and will be retried", "run", a.initial.ID, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
 	s.state.Until = roundUp(a.now().Add(delay))
 	c.cancelGuard.attemptFailed()
-	a.setPending(s.checkpointName, s.state)
+	a.calls.setPending(s.checkpointName, s.state)
 	return nil
 }
 
@@ -113,13 +110,14 @@ func (t *attempt) intercept() error {
 	ctx := t.withStepID(a.ctx)
 	if t.isInterruptible() {
 		var end func()
-		ctx, end = a.beginInterruptible(ctx, t)
+		ctx, end = a.interruptions.begin(ctx, t)
 		defer end()
+		a.keeper.wake()
 	}
 	if a.opts.Interceptor == nil {
 		return t.call(ctx)
 	}
-	info := StepInfo{RunID: a.id.Run, Workflow: a.initial.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(a.initial.Carried)}
+	info := StepInfo{RunID: a.initial.ID, Workflow: a.initial.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(a.initial.Carried)}
 	t.unreturnedCalls++
 	err := a.opts.Interceptor(ctx, info, t.call)
 	t.unreturnedCalls--
@@ -127,7 +125,7 @@ func (t *attempt) intercept() error {
 }
 
 func (t *attempt) withStepID(ctx context.Context) context.Context {
-	return context.WithValue(ctx, stepKey{}, stepID{t.branch.activation.id, t.name})
+	return context.WithValue(ctx, stepKey{}, stepID{t.branch.activation.generationID(), t.name})
 }
 
 func (t *attempt) call(ctx context.Context) error {
@@ -137,12 +135,13 @@ func (t *attempt) call(ctx context.Context) error {
 	t.wasCalled = true
 	t.unreturnedCalls++
 	ctx = t.withStepID(ctx) // the interceptor may have replaced ctx
+	a := t.branch.activation
 	var releaseSlot func()
 	if t.isTransaction {
-		releaseSlot = t.branch.activation.awaitTransactionSlot(ctx)
+		releaseSlot = a.transactionSlots.acquire(ctx, a.checkpoints.Coll.Pool().MaxWrites())
 		defer releaseSlot()
 	}
-	t.branch.activation.markBegun(t.slot)
+	a.tickets.markBegun(t.slot)
 	if t.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, t.Timeout)
@@ -154,7 +153,7 @@ func (t *attempt) call(ctx context.Context) error {
 		t.result, t.err = t.callFunction(ctx)
 	}
 	t.unreturnedCalls--
-	t.returnedBeforeShutdown = !t.branch.activation.isStopping()
+	t.returnedBeforeShutdown = !a.branches.isStopping()
 	return t.err
 }
 

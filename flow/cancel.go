@@ -1,17 +1,15 @@
 package flow
 
 import (
-	"errors"
 	"strings"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a
 // stored checkpoint is not cancelled: the function must first reach that checkpoint, to learn which effect to undo.
 func (c *Context) mustCancel(r *run, name string) bool {
-	return r.Cancel && !c.sawCancel && !c.precedesCheckpoint(name)
+	return r.Cancel && !c.sawCancel && !c.activation.dry.precedesCheckpoint(c, name)
 }
 
 // cancelStep commits the decision to cancel a step, and then stores its checkpoint. Only the commit checks the lease.
@@ -19,19 +17,9 @@ func (c *Context) mustCancel(r *run, name string) bool {
 func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	a := c.activation
 	state.Cancelled = true
-	a.setPending(name, state)
+	a.calls.setPending(name, state)
 	c.saveOrYield(func(r *run) bool { return r.Calls[name].Cancelled })
 	return c.store(c.stamp(&checkpoint{Name: name, Kind: runlog.KindCancelled, Attempts: state.Attempts}, state.Since))
-}
-
-// saveOrYield is saveUnless for a decision that must be stored before the branch continues.
-func (c *Context) saveOrYield(isStored func(*run) bool) {
-	err := c.activation.saveUnless(isStored)
-	if errors.Is(err, mongostore.ErrTooLarge) { // the activation's final commit can shrink the run
-		c.activation.windDown()
-		c.yield()
-	}
-	c.stopIf(err)
 }
 
 // withoutRepeatedCancel removes the lines of a joined error that only repeat ErrCancelled. Each cancelled branch adds one.

@@ -53,7 +53,7 @@ func launchChild[In, Out any](
 	if started != nil && started.Kind != runlog.KindResult && started.Kind != kindSkipped {
 		return ch, nil, c.errorOf(started, id)
 	}
-	ch = child{parent: a.id, call: failedCall{Child: id, Queue: w.engine.name}}
+	ch = child{parent: a.generationID(), call: failedCall{Child: id, Queue: w.engine.name}}
 	if resumes := a.initial.ResumedChildren[id]; o == nil {
 		ch.resultName, result = c.replayLatest(runformat.ChildCall, id, resumes)
 	} else {
@@ -72,7 +72,7 @@ func launchChild[In, Out any](
 		c.blockIfInvalid(caller, err)
 		r := a.newRun(w.name, id, input)
 		if o != nil {
-			c.blockIfInvalid(caller, a.validateChildOptions(w.engine, *o))
+			c.blockIfInvalid(caller, a.children.validateOptions(w.engine, *o))
 			r.applyOptions(*o)
 		}
 		started = c.startChild(w.engine.queue, r, o != nil)
@@ -89,35 +89,35 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	c.confirmItem()
 	c.confirmHistory()
 	for mayBegin := false; !mayBegin; {
-		changed := a.nextChange()
+		changed := a.branches.nextChange()
 		r := c.snapshot(time.Time{})
-		if state, _ := a.callStateOrNew(cp.Name); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
+		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
 			return c.cancelStep(cp.Name, state)
 		}
 		mayBegin = c.mayBeginEffect(changed)
 	}
-	since, seq := a.now(), a.reserveSeqs(2)
-	child.ParentID, child.Carried, child.AncestorLimits = a.id.Run, a.initial.Carried, a.initial.heldLimits(a.name)
+	since, seq := a.now(), a.calls.reserveSeqs(2)
+	child.ParentID, child.Carried, child.AncestorLimits = a.initial.ID, a.initial.Carried, a.initial.heldLimits(a.name)
 	child.Parent = runformat.ParentLink{
-		Queue: a.name, Generation: a.id.Generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
+		Queue: a.name, Generation: a.initial.Generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
 	}
 	if attaches {
 		c.attach(q, child)
 	}
-	a.addUnresolvedAttempts(1)
+	a.clean.addUnresolvedAttempts(1)
 	existing, err := q.create(a.ctx, child)
-	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.id {
+	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.generationID() {
 		cp.Kind, cp.Message, err = runlog.KindError, "the ID belongs to a run that this call did not start", nil
 	}
 	c.stopIf(err)
 	if stored := cmp.Or(existing, child); cp.Kind == runlog.KindResult && stored.Parent.Attached {
 		cp.Data.JSON = attachedMark
 		q.nudgeAfterStart(stored.Ticket, false)
-		c.stopIf(a.cancelLateChild(failedCall{Child: child.ID, Queue: q.name}))
+		c.stopIf(a.children.cancelLateChild(failedCall{Child: child.ID, Queue: q.name}))
 	}
 	cp.At, cp.Seq = since, seq-1 // sort the start before the child's result, even if that is already stored
 	cp = c.store(c.item.stamp(cp))
-	a.addUnresolvedAttempts(-1)
+	a.clean.addUnresolvedAttempts(-1)
 	return cp
 }
 

@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -58,11 +57,11 @@ func (ch *Child[Out]) source() source {
 // attachedMark is the data of the checkpoint of an attached child's start.
 const attachedMark = `"attached"`
 
-func (a *activation) validateChildOptions(e *Engine, o StartOptions) error {
+func (s *childSet) validateOptions(e *Engine, o StartOptions) error {
 	if o.Rerun {
 		return invalid("StartOptions.Rerun", "must not be set for a child")
 	}
-	if slices.Contains(a.initial.heldLimits(a.name), qualifiedLimit(e.name, o.Ticket.Limit)) { // parents could hold all slots
+	if slices.Contains(s.activation.initial.heldLimits(s.activation.name), qualifiedLimit(e.name, o.Ticket.Limit)) { // parents could hold all slots
 		return invalid("StartOptions.Ticket.Limit", fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", o.Ticket.Limit))
 	}
 	return e.validateStartOptions("StartOptions", o)
@@ -83,12 +82,12 @@ func (c *Context) reachChildResults(id string, resumes int) (name string, cp *ch
 // even after a crash before the checkpoint of the start.
 func (c *Context) attach(q *queue, child *run) {
 	a := c.activation
-	c.stopIf(a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+	c.stopIf(a.view.commitIf(func(r *run) (mustCommit bool) {
 		mustCommit = !slices.Contains(r.ChildQueues, q.name)
 		r.ChildQueues = append(slices.Clip(r.ChildQueues), q.name)
-		return mustCommit, false, nil
+		return mustCommit
 	}))
-	a.hasAttachedChild.Store(true)
+	a.children.hasAttachedAny.Store(true)
 	r, link := c.snapshot(time.Time{}), &child.Parent
 	link.Attached, link.Compensates = true, c.sawCancel || r.Cancel && !c.mustCancel(r, runformat.ChildStartKind.Call(child.ID))
 	if !link.Compensates {
@@ -99,7 +98,9 @@ func (c *Context) attach(q *queue, child *run) {
 // resultOf returns the checkpoint of a child's result, and waits for it if necessary.
 func (c *Context) resultOf(ch child) *checkpoint {
 	a := c.activation
-	a.locked(func() { a.childWaits = withKey(a.childWaits, ch.call.Child, a.childWaits[ch.call.Child]+1) })
+	a.locked(func() {
+		a.children.waitCounts = withKey(a.children.waitCounts, ch.call.Child, a.children.waitCounts[ch.call.Child]+1)
+	})
 	c.awaitQueued()
 	cp := a.history.Get(ch.resultName)
 	if cp == nil {
@@ -109,35 +110,15 @@ func (c *Context) resultOf(ch child) *checkpoint {
 		cp = c.awaitChild(ch)
 	}
 	if cp.Kind == runlog.KindCancelled && ch.isAttached && !c.sawCancel {
-		return c.checkCancelledChild(ch, cp)
+		return a.dry.checkCancelledChild(c, ch, cp)
 	}
 	return cp
 }
 
-// checkCancelledChild makes sure that blockIfChildHidesCheckpoints has been able to check a result before the function sees it.
-func (c *Context) checkCancelledChild(ch child, cp *checkpoint) *checkpoint {
-	a := c.activation
-	if a.dry == nil {
-		if r := c.snapshot(time.Time{}); r.Cancel && !a.initial.Cancel && a.unreachedCount() > 0 {
-			a.windDown()
-			c.yield()
-		}
-		return cp
-	}
-	var skips bool
-	a.locked(func() {
-		a.dry.cancelledChild, skips = cmp.Or(a.dry.cancelledChild, ch.call.Child), a.dry.skipsCancelledChildren
-	})
-	if skips {
-		return c.leaveHistory(ch.resultName)
-	}
-	return cp
-}
-
-func (a *activation) isAwaitedTwice(childID string) bool {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	return a.childWaits[childID] > 1
+func (s *childSet) isAwaitedTwice(childID string) bool {
+	s.activation.stateMu.Lock()
+	defer s.activation.stateMu.Unlock()
+	return s.waitCounts[childID] > 1
 }
 
 // hasIncompleteChild reports whether an attached child is not known to have ended DONE.

@@ -100,23 +100,24 @@ func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f family,
 }
 
 // passOnCancellation cancels the children if r is cancelled, unless an activation has done that.
-func (a *activation) passOnCancellation(r *run) error {
+func (s *childSet) passOnCancellation(r *run) error {
 	if !r.Cancel || len(r.ChildQueues) == 0 || r.ChildrenCancelled {
 		return nil
 	}
-	a.cancellingChildren.Lock()
-	defer a.cancellingChildren.Unlock()
-	if a.hasCancelledChildren.Load() {
+	s.cancelMu.Lock()
+	defer s.cancelMu.Unlock()
+	if s.hasCancelledAll.Load() {
 		return nil
 	}
-	err := a.cancelChildren(a.ctx, r.family(), afterCancel)
-	a.hasCancelledChildren.Store(err == nil)
+	err := s.activation.cancelChildren(s.activation.ctx, r.family(), afterCancel)
+	s.hasCancelledAll.Store(err == nil)
 	return err
 }
 
 // cancelLateChild cancels a new or reopened child that passOnCancellation may have missed.
-func (a *activation) cancelLateChild(call failedCall) error {
-	r := a.latest()
+func (s *childSet) cancelLateChild(call failedCall) error {
+	a := s.activation
+	r := a.view.latest()
 	q, err := a.queueNamed(call.Queue)
 	if err != nil || !r.Cancel {
 		return err
@@ -124,27 +125,28 @@ func (a *activation) cancelLateChild(call failedCall) error {
 	return a.cancelChild(a.ctx, q, call.Child, r.family(), afterCancel)
 }
 
-// cancelChildrenAfter must precede the commit of o. After the commit, a crash would leave the children running.
-func (a *activation) cancelChildrenAfter(o outcome) error {
+// cancelIfReturned must precede the commit of o. After the commit, a crash would leave the children running.
+func (s *childSet) cancelIfReturned(o outcome) error {
+	a := s.activation
 	var isBlocked bool
 	a.locked(func() { _, isBlocked = a.failure.(*bugError) })
-	f := a.latest().family()
+	f := a.view.latest().family()
 	if !o.returned || isBlocked || len(f.Queues) == 0 {
 		return nil
 	}
 	ctx, cancel := a.writeContext()
 	defer cancel()
 	if len(o.failedCalls) > 0 {
-		f.beforeCancel = a.forbidResume
+		f.beforeCancel = s.forbidResume
 	}
 	return unlessRunEnded(a.cancelChildren(ctx, f, afterEnd))
 }
 
 // forbidResume keeps a failed run from continuing after a child has undone its work. The commit also checks the lease, so that a
 // former holder cannot cancel a child that Resume has reopened.
-func (a *activation) forbidResume() error {
-	return a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+func (s *childSet) forbidResume() error {
+	return s.activation.view.commitIf(func(r *run) (mustCommit bool) {
 		mustCommit, r.ChildrenAbandoned = !r.ChildrenAbandoned, true
-		return mustCommit, false, nil
+		return mustCommit
 	})
 }

@@ -10,23 +10,24 @@ import (
 // A former lease holder may create an attached child after another engine has cancelled the others. That engine never learns of
 // the child. So the former holder looks for such strays, and in case it crashes, each attached child checks its parent.
 
-// cancelStrayChildren is for an activation that has ended with err.
-func (a *activation) cancelStrayChildren(err error) {
+// cancelStrays is for an activation that has ended with err.
+func (s *childSet) cancelStrays(err error) {
+	a := s.activation
 	var hasRunEnded bool
-	if a.locked(func() { hasRunEnded = a.hasRunEnded() }); !a.hasAttachedChild.Load() || err == nil && !hasRunEnded {
+	if a.locked(func() { hasRunEnded = a.interruptions.hasRunEndedLocked() }); !s.hasAttachedAny.Load() || err == nil && !hasRunEnded {
 		return
 	}
 	ctx, cancel := a.writeContext()
 	defer cancel()
-	r, f := new(run), a.latest().family()
-	switch err = a.runs.Load(ctx, a.id.Run, r); {
-	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isAt(a.id.Generation):
+	r, f := new(run), a.view.latest().family()
+	switch err = a.runs.Load(ctx, a.initial.ID, r); {
+	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isAt(a.initial.Generation):
 		err = a.cancelChildren(ctx, f, afterEnd)
 	case err == nil && r.Cancel:
 		err = a.cancelChildren(ctx, f, afterCancel)
 	}
 	if err != nil {
-		a.log.Warn("flow: failed to check the children of a run after its activation failed", "run", a.id.Run, "error", err)
+		a.log.Warn("flow: failed to check the children of a run after its activation failed", "run", a.initial.ID, "error", err)
 	}
 }
 
@@ -49,6 +50,6 @@ func (a *activation) cancelIfStray() error {
 	if err := a.cancelChild(a.ctx, a.queue, r.ID, f, afterEnd); err != nil {
 		return err
 	}
-	_, err = a.refresh()
+	_, err = a.view.refresh()
 	return err
 }

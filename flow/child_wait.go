@@ -1,11 +1,37 @@
 package flow
 
 import (
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
 )
+
+// childSet is what an activation knows about the children of its run. Its methods are in the files child_*.go.
+type childSet struct {
+	activation      *activation
+	readMu          sync.Mutex  // held while results are read, so that the branches share one read
+	cancelMu        sync.Mutex  // held while the run's cancellation is passed to the children
+	hasCancelledAll atomic.Bool // the run's cancellation has reached all attached children
+	hasAttachedAny  atomic.Bool // this activation may have created an attached child
+
+	// activation.stateMu guards these fields.
+	awaited    map[string]awaitedChild // by the checkpoint name of the result
+	waitCounts map[string]int          // the number of calls of Child.Wait, by the child's run ID
+}
+
+func (s *childSet) applyLocked(r *run) {
+	r.ChildrenCancelled = r.ChildrenCancelled || s.hasCancelledAll.Load()
+}
+
+// endWaitLocked notes that the named checkpoint exists, and reports whether it is a child's result that was missing until now.
+func (s *childSet) endWaitLocked(name string) (wasAwaited bool) {
+	_, wasAwaited = s.awaited[name]
+	delete(s.awaited, name)
+	return wasAwaited
+}
 
 // awaitedChild is a child whose result the activation has found missing.
 type awaitedChild struct {
@@ -13,31 +39,32 @@ type awaitedChild struct {
 	waiters   int   // the calls that wait for it; a Select may have ended
 }
 
-// addChildWaiters adds n to the number of calls that wait for a child's result, unless that has been read.
-func (a *activation) addChildWaiters(name string, n int) {
+// addWaiters adds n to the number of calls that wait for a child's result, unless that has been read.
+func (s *childSet) addWaiters(name string, n int) {
+	a := s.activation
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	if a.history.Get(name) != nil {
 		return
 	}
-	awaited, ok := a.awaitedChildren[name]
+	awaited, ok := s.awaited[name]
 	if awaited.waiters += n; !ok {
 		awaited.checkedAt = a.initial.Wakeups
 	}
-	a.awaitedChildren = withKey(a.awaitedChildren, name, awaited)
+	s.awaited = withKey(s.awaited, name, awaited)
 }
 
 // mayHaveNewResult reports whether r has changed since an awaited result was last found missing.
-func (a *activation) mayHaveNewResult(name string, r *run) bool {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	awaited, ok := a.awaitedChildren[name]
+func (s *childSet) mayHaveNewResult(name string, r *run) bool {
+	s.activation.stateMu.Lock()
+	defer s.activation.stateMu.Unlock()
+	awaited, ok := s.awaited[name]
 	return ok && awaited.checkedAt < r.Wakeups
 }
 
-// pendingChildren returns the waits for children. stateMu must be held.
-func (a *activation) pendingChildren() (children []Pending) {
-	for name, awaited := range a.awaitedChildren {
+// pendingLocked returns the waits for children. stateMu must be held.
+func (s *childSet) pendingLocked() (children []Pending) {
+	for name, awaited := range s.awaited {
 		if awaited.waiters > 0 {
 			children = append(children, Pending{Name: name})
 		}
@@ -54,12 +81,12 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 			return c.store(cp)
 		}
 	}
-	a.addChildWaiters(name, 1)
+	a.children.addWaiters(name, 1)
 	for {
-		changed := a.nextChange()
+		changed := a.branches.nextChange()
 		r := c.snapshot(time.Time{})
-		if ch.isAttached && a.mayHaveNewResult(name, r) { // it may have finished while the branch made other calls
-			c.stopIf(a.readChildResults(r.Wakeups))
+		if ch.isAttached && a.children.mayHaveNewResult(name, r) { // it may have finished while the branch made other calls
+			c.stopIf(a.children.readResults(r.Wakeups))
 		}
 		if cp := a.history.Get(name); cp != nil {
 			a.recordStored(cp)
@@ -68,7 +95,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 		}
 		if !ch.isAttached && c.mustCancel(r, name) {
 			cp := c.store(c.stamp(&checkpoint{Name: name, Kind: runlog.KindCancelled}, ch.since))
-			a.wakeParked() // other branches may wait for this child
+			a.branches.wakeParked() // other branches may wait for this child
 			return cp
 		}
 		if !c.park(changed, time.Time{}) {
@@ -82,7 +109,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
 	a := c.activation
 	c.confirmHistory()
-	child, err := a.resumeChild(a.ctx, a.latest(), call, a.initial.ResumedChildren[call.Child])
+	child, err := a.resumeChild(a.ctx, a.view.latest(), call, a.initial.ResumedChildren[call.Child])
 	c.stopIf(err)
 	switch {
 	case child == nil:
@@ -91,19 +118,20 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 	case runformat.IsFinished(child.Status):
 		return child.resultForParent(name, a.now())
 	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled
-		c.stopIf(a.cancelLateChild(call))
+		c.stopIf(a.children.cancelLateChild(call))
 	}
 	return nil
 }
 
-// readChildResults reads the child results that branches wait for. wakeups is the current run.Wakeups, which each
+// readResults reads the child results that branches wait for. wakeups is the current run.Wakeups, which each
 // result increments, so a child that was already checked at that value is skipped.
-func (a *activation) readChildResults(wakeups int64) error {
-	a.readingChildren.Lock() // so that the branches share a read
-	defer a.readingChildren.Unlock()
+func (s *childSet) readResults(wakeups int64) error {
+	a := s.activation
+	s.readMu.Lock()
+	defer s.readMu.Unlock()
 	var names []string
 	a.locked(func() {
-		for name, awaited := range a.awaitedChildren {
+		for name, awaited := range s.awaited {
 			if awaited.checkedAt < wakeups {
 				names = append(names, name)
 			}
@@ -114,20 +142,20 @@ func (a *activation) readChildResults(wakeups int64) error {
 		if cp := a.history.Get(name); cp != nil {
 			a.recordStored(cp)
 		} else if err == nil {
-			a.noteChildMissing(name, wakeups)
+			s.noteMissing(name, wakeups)
 		}
 	}
 	if foundAny {
-		a.wakeParked()
+		a.branches.wakeParked()
 	}
 	return err
 }
 
-func (a *activation) noteChildMissing(name string, wakeups int64) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if awaited, ok := a.awaitedChildren[name]; ok {
+func (s *childSet) noteMissing(name string, wakeups int64) {
+	s.activation.stateMu.Lock()
+	defer s.activation.stateMu.Unlock()
+	if awaited, ok := s.awaited[name]; ok {
 		awaited.checkedAt = wakeups
-		a.awaitedChildren[name] = awaited
+		s.awaited[name] = awaited
 	}
 }

@@ -38,7 +38,7 @@ type branchState struct {
 }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
-func (c *Context) RunID() string { return c.activation.id.Run }
+func (c *Context) RunID() string { return c.activation.initial.ID }
 
 // ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run starts over, by ContinueAsNew, StartOptions.Rerun or
 // Workflow.SignalWithStart, its children need new IDs. ChildID then appends "~1", "~2" and so on. The count begins again if the run is
@@ -80,7 +80,7 @@ func (c *Context) runBranch(fn func()) (returned bool) {
 		case wasStopped: // whatever the function returns or panics with afterwards is ignored
 			returned = false
 		case p != nil:
-			if c.activation.dry == nil {
+			if !c.activation.dry.isActive() {
 				c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
 			}
 			c.activation.fail(bugf("panic: %v", p))
@@ -121,7 +121,7 @@ func (c *Context) snapshot(notBefore time.Time) *run {
 	if c.activation.hasFailed() {
 		c.stop()
 	}
-	r, err := c.activation.snapshot(notBefore)
+	r, err := c.activation.view.snapshot(notBefore)
 	c.stopIf(err)
 	r, err = c.activation.enforceStop(r)
 	c.stopIf(err)
@@ -152,11 +152,11 @@ func (c *Context) enterCall() {
 	if cause := unwindingCause(); cause != "" { // else a deferred undo is stored, although the fixed code will continue
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
-	c.activation.countCalls(1)
+	c.activation.branches.countCalls(1)
 }
 
 func (c *Context) endCall() {
-	c.activation.countCalls(-1)
+	c.activation.branches.countCalls(-1)
 	c.release()
 }
 
@@ -182,8 +182,8 @@ func (c *Context) reserveName(name string, cp *checkpoint) {
 // leaveHistory notes that the current call has no checkpoint. It returns nil, except in a dry run.
 func (c *Context) leaveHistory(name string) *checkpoint {
 	c.item.endReplay()
-	if c.activation.dry != nil {
-		return c.skip(name)
+	if c.activation.dry.isActive() {
+		return c.activation.dry.skip(c, name)
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func (c *Context) fixNumber(name string, choose func() int) int {
 	if c.reserveName(name, cp); cp == nil {
 		c.item.endReplay()
 		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: payload{JSON: strconv.Itoa(choose())}}
-		if before := c.cancelGuard; a.dry == nil {
+		if before := c.cancelGuard; !a.dry.isActive() {
 			cp = c.store(c.stamp(cp, a.now()))
 			c.cancelGuard.storedMarker(before)
 		}
@@ -217,7 +217,7 @@ func (c *Context) replayLatest(checkpointName func(string, int) string, call str
 
 // stamp sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
 func (c *Context) stamp(cp *checkpoint, since time.Time) *checkpoint {
-	cp.At, cp.Seq = c.activation.now(), c.activation.reserveSeqs(1)
+	cp.At, cp.Seq = c.activation.now(), c.activation.calls.reserveSeqs(1)
 	cp.Duration = max(cp.At.Sub(since), 0)
 	return c.item.stamp(cp)
 }
@@ -231,14 +231,14 @@ func (c *Context) store(cp *checkpoint) *checkpoint {
 func (c *Context) storeAheadOfQueue(cp *checkpoint) *checkpoint {
 	ctx, cancel := c.activation.writeContext()
 	defer cancel()
-	stored, err := c.activation.checkpoints.Insert(ctx, c.activation.id, cp)
+	stored, err := c.activation.checkpoints.Insert(ctx, c.activation.generationID(), cp)
 	c.stopIf(err)
 	c.activation.recordStored(stored)
 	if stored == cp {
 		c.cancelGuard.gotNewCheckpoint()
 	} else {
 		c.cancelGuard.lostInsertRace()
-		c.activation.windDown() // the other process may hold the lease and have undone the next step
+		c.activation.branches.windDown() // the other process may hold the lease and have undone the next step
 	}
 	return stored
 }
@@ -272,7 +272,9 @@ func valueOf[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
 		return v, err
 	}
 	if cp.Kind == kindSkipped {
-		return guess[T](c, cp.Name), nil
+		var guessed T
+		c.activation.dry.guess(c, cp.Name, &guessed)
+		return guessed, nil
 	}
 	return mustDecode[T](c, "the checkpoint "+cp.Name, cp.Data), nil
 }

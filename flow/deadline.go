@@ -62,25 +62,25 @@ func (a *activation) enforceStop(r *run) (*run, error) {
 		if err := a.commitTimeout(); err != nil {
 			return nil, err
 		}
-		r = a.latest()
+		r = a.view.latest()
 	}
-	return r, a.passOnCancellation(r)
+	return r, a.children.passOnCancellation(r)
 }
 
 func (a *activation) commitTimeout() error {
 	now := a.now()
-	err := a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+	err := a.view.commitIf(func(r *run) bool {
 		if !r.isOverdue(now) {
-			return false, false, nil
+			return false
 		}
 		r.Cancel, r.TimedOut = true, true
 		r.Parent.Cancelled = !r.Parent.Deadline.IsZero() && !now.Before(r.Parent.Deadline)
 		r.Wakeups++ // a branch may have stopped already
-		return true, false, nil
+		return true
 	})
-	if err == nil && a.latest().Cancel {
-		a.interruptAttempts(ErrCancelled)
-		a.wakeParked()
+	if err == nil && a.view.latest().Cancel {
+		a.interruptions.interrupt(ErrCancelled)
+		a.branches.wakeParked()
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"time"
@@ -9,22 +10,20 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// A checkpoint that a replay has not reached belongs to a call that is still ahead, or to one that a deploy has
-// removed. Only the function can tell which. So the activation of a cancelled run first calls the function in a dry
-// run, which executes no step and stores nothing.
-
-// branchPath identifies a branch by the calls of Parallel that lead to it. The function itself has an empty path.
-type branchPath []struct{ call, branch int }
-
-// isConcurrentWith reports whether the paths lead into different branches of one Parallel.
-func (p branchPath) isConcurrentWith(other branchPath) bool {
-	for i := range min(len(p), len(other)) {
-		if p[i] != other[i] {
-			return p[i].call == other[i].call
-		}
-	}
-	return false
+// dryRunner makes the dry runs of an activation. A dry run calls the workflow function, but executes no step and stores nothing.
+// A cancelled run needs one if its replay has not reached all checkpoints. Such a checkpoint belongs to a call that is still ahead,
+// or to one that a deploy has removed, and only the function can tell which.
+//
+// The rules in the files dryrun*.go are frozen: add no case to them. Other files use only the methods of dryRunner, and must not
+// depend on how a dry run guesses. See docs/design.md#cancellation.
+type dryRunner struct {
+	activation *activation
+	current    *dryRun    // nil unless this activation is itself a dry run
+	lookahead  *lookahead // nil unless the run was cancelled before the activation began
 }
+
+// isActive reports whether this activation is a dry run.
+func (dr *dryRunner) isActive() bool { return dr.current != nil }
 
 // dryRunOptions says what the calls without a checkpoint return.
 type dryRunOptions struct {
@@ -72,11 +71,12 @@ const kindSkipped = "skipped"
 const maxSkippedCalls = 10_000
 
 // runDry makes one dry run. It must not overlap the real call of the function, which may hold a lock of the user's.
-func (a *activation) runDry(opts dryRunOptions) dryRun {
+func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
+	a := dr.activation
 	d := a.newActivation(a.ctx)
-	d.id, d.initial, d.history, d.labels = a.id, a.initial, a.history.Clone(), maps.Clone(a.initial.Labels)
-	d.usedNames, d.unreachedSteps = make(map[string]bool, d.history.Count()), maps.Clone(a.unreachedSteps)
-	d.dry = &dryRun{dryRunOptions: opts}
+	d.initial, d.history, d.labels = a.initial, a.history.Clone(), maps.Clone(a.initial.Labels)
+	d.position.restore(a.calls.byName)
+	d.dry.current = &dryRun{dryRunOptions: opts}
 	ended := make(chan outcome, 1)
 	go func() { ended <- d.execute() }()
 	var limit <-chan time.Time
@@ -93,18 +93,18 @@ func (a *activation) runDry(opts dryRunOptions) dryRun {
 	}
 	d.stateMu.Lock()
 	defer d.stateMu.Unlock()
-	result := *d.dry
-	*d.dry = dryRun{} // the function may still be running
+	result := *d.dry.current
+	*d.dry.current = dryRun{} // the function may still be running
 	result.failure = d.failure
-	result.hasFailed, result.unreachedCount = d.failure != nil || o.returned && o.status == runformat.Failed, d.unreachedCountLocked()
+	result.hasFailed, result.unreachedCount = d.failure != nil || o.returned && o.status == runformat.Failed, d.position.unreachedCountLocked()
 	return result
 }
 
 // skip returns the outcome of a call that has no checkpoint in a dry run.
-func (c *Context) skip(name string) (cp *checkpoint) {
-	a, d := c.activation, c.activation.dry
+func (dr *dryRunner) skip(c *Context, name string) (cp *checkpoint) {
+	a, d := dr.activation, dr.current
 	a.locked(func() {
-		if d.skipsLeft == 0 || a.failure != nil || d.cancels == nil && a.unreachedCountLocked() == 0 {
+		if d.skipsLeft == 0 || a.failure != nil || d.cancels == nil && a.position.unreachedCountLocked() == 0 {
 			d.stoppedAt = append(d.stoppedAt, name)
 			return
 		}
@@ -123,14 +123,49 @@ func (c *Context) skip(name string) (cp *checkpoint) {
 	return cp
 }
 
-// guess returns the result of a skipped call.
-func guess[T any](c *Context, name string) (v T) {
-	a, d := c.activation, c.activation.dry
-	a.locked(func() {
+// guess sets the result of a skipped call. result points to a zero value, which only changes if it is a bool.
+func (dr *dryRunner) guess(c *Context, name string, result any) {
+	d := dr.current
+	dr.activation.locked(func() {
 		d.guessed, d.lastGuessed = withKey(d.guessed, name, c.path), name
-		if b, isBool := any(&v).(*bool); isBool {
+		if b, isBool := result.(*bool); isBool {
 			*b = d.guessesTrue
 		}
 	})
-	return v
+}
+
+// noteReachedLocked records a call that has the checkpoint cp, or is a step that has begun and must finish. A cancellation may end
+// the retries of any other step, so it need not wait until the function reaches that.
+func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) {
+	a, d := dr.activation, dr.current
+	if d != nil && (cp != nil || a.position.unreachedSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
+		d.reached = withKey(d.reached, name, c.path)
+		d.ignoresCancel = withKey(d.ignoresCancel, name, c.ignoresCancel)
+	}
+}
+
+// noteSources records the signals for which a Select would wait, so that CheckReplay does not report them as removed.
+func (dr *dryRunner) noteSources(w waitCall) {
+	if d := dr.current; d != nil {
+		for _, s := range w.sources {
+			dr.activation.locked(func() { d.sources = withKey(d.sources, w.sourceCall(s), true) })
+		}
+	}
+}
+
+// checkCancelledChild makes sure that blockIfChildHidesCheckpoints has been able to check a result before the function sees it.
+func (dr *dryRunner) checkCancelledChild(c *Context, ch child, cp *checkpoint) *checkpoint {
+	a, d := dr.activation, dr.current
+	if d == nil {
+		if r := c.snapshot(time.Time{}); r.Cancel && !a.initial.Cancel && a.position.unreachedCount() > 0 {
+			c.restartActivation()
+		}
+		return cp
+	}
+	var skips bool
+	a.locked(func() { d.cancelledChild, skips = cmp.Or(d.cancelledChild, ch.call.Child), d.skipsCancelledChildren })
+	if skips {
+		return c.leaveHistory(ch.resultName)
+	}
+	return cp
 }

@@ -161,6 +161,9 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 // to this store or run a relay on it.
 func (e *Engine) Store() *mongostore.Store { return e.runs }
 
+// Queue returns Options.Queue, which is empty for the default queue.
+func (e *Engine) Queue() string { return e.name }
+
 func (e *Engine) now() time.Time { return e.cfg.Clock.Now().UTC() }
 
 // Run executes runs until ctx is done, and then returns nil. It first calls Setup and starts the schedules. Once

@@ -3,6 +3,7 @@ package flow
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -74,4 +75,23 @@ func atMostOne[T any](opts []T) (one T, err error) {
 		one = opts[0]
 	}
 	return one, nil
+}
+
+// bugError blocks a run until a deploy fixes the cause.
+type bugError struct {
+	message        string
+	needsNewerCode bool // during a deploy, another engine already has that code
+}
+
+func (e *bugError) Error() string { return e.message }
+
+func (e *bugError) maxBackoff() time.Duration {
+	if e.needsNewerCode {
+		return 10 * time.Second
+	}
+	return time.Minute
+}
+
+func bugf(format string, args ...any) error {
+	return &bugError{message: fmt.Sprintf(format, args...)}
 }

@@ -3,14 +3,16 @@ package flow
 import (
 	"context"
 	"errors"
+	"sync"
 
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // This file ends the ctx of attempts with StepOptions.Interruptible. The keeper reads the run for them.
 
-// interruptions is guarded by activation.stateMu.
+// interruptions holds the running attempts that Cancel or Terminate can interrupt.
 type interruptions struct {
+	mu            *sync.Mutex                          // activation.stateMu
 	interruptible map[*attempt]context.CancelCauseFunc // the attempts in progress
 	stopCause     error                                // nil, ErrCancelled or ErrRunEnded
 }
@@ -23,48 +25,51 @@ func (c *Context) yieldsToCancel(s *step) bool {
 	if !s.isInterruptible() || c.sawCancel {
 		return false
 	}
-	r := c.activation.latest()
+	r := c.activation.view.latest()
 	if c.mustCancel(r, s.checkpointName) {
-		c.activation.interruptAttempts(ErrCancelled)
+		c.activation.interruptions.interrupt(ErrCancelled)
 		return true
 	}
 	return !r.Cancel
 }
 
-// beginInterruptible returns the ctx for an attempt. end must be called when the attempt has returned.
-func (a *activation) beginInterruptible(ctx context.Context, t *attempt) (_ context.Context, end func()) {
+// begin returns the ctx for an attempt. end must be called when the attempt has returned.
+func (i *interruptions) begin(ctx context.Context, t *attempt) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	a.locked(func() { a.interruptible = withKey(a.interruptible, t, cancel) })
-	a.interruptAttempts(nil)
-	a.wakeKeeper()
+	i.mu.Lock()
+	i.interruptible = withKey(i.interruptible, t, cancel)
+	i.mu.Unlock()
+	i.interrupt(nil)
 	return ctx, func() {
-		a.locked(func() { delete(a.interruptible, t) })
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		delete(i.interruptible, t)
 		t.wasInterrupted = errors.Is(context.Cause(ctx), ErrCancelled)
 		cancel(nil)
 	}
 }
 
-// interruptAttempts ends the ctx of the attempts that cause, or an earlier cause, applies to.
-func (a *activation) interruptAttempts(cause error) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if cause != nil && !a.hasRunEnded() {
-		a.stopCause = cause
+// interrupt ends the ctx of the attempts that cause, or an earlier cause, applies to.
+func (i *interruptions) interrupt(cause error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if cause != nil && !i.hasRunEndedLocked() {
+		i.stopCause = cause
 	}
-	for t, cancel := range a.interruptible {
-		if a.hasRunEnded() || a.stopCause != nil && t.yieldsToCancel {
+	for t, cancel := range i.interruptible {
+		if i.hasRunEndedLocked() || i.stopCause != nil && t.yieldsToCancel {
 			cancel(ErrCancelled)
 		}
 	}
 }
 
-func (i *interruptions) hasRunEnded() bool { return errors.Is(i.stopCause, runlog.ErrRunEnded) }
+func (i *interruptions) hasRunEndedLocked() bool { return errors.Is(i.stopCause, runlog.ErrRunEnded) }
 
 // recordInterruption handles the error of an interrupted attempt. It does not count as an attempt, so it cannot fail the step.
 // The next round of retryUntilStored cancels the step.
 func (c *Context) recordInterruption(s *step) {
 	var hasEnded bool
-	if c.activation.locked(func() { hasEnded = c.activation.hasRunEnded() }); hasEnded {
+	if c.activation.locked(func() { hasEnded = c.activation.interruptions.hasRunEndedLocked() }); hasEnded {
 		c.stopIf(runlog.ErrRunEnded)
 	}
 	s.state.Interrupted = false

@@ -21,11 +21,15 @@ import (
 // admissions in the background. It also reads a cancellation while an interruptible step runs.
 
 type keeper struct {
-	wake          chan struct{}
-	quit          context.CancelFunc
-	done          chan struct{}
+	activation    *activation
 	storedVersion atomic.Int64 // a version that the run is known to have reached
 	isDeleted     atomic.Bool  // a poll has not found the run
+
+	mu        sync.Mutex
+	wakeups   chan struct{} // nil until the goroutine starts
+	quit      context.CancelFunc
+	isStopped bool
+	goroutine sync.WaitGroup
 }
 
 const (
@@ -38,57 +42,55 @@ const (
 	interruptPollInterval = time.Second
 )
 
-// wakeKeeper starts the keeper, or makes it check the tickets again.
-func (a *activation) wakeKeeper() {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if a.keeper == nil && !a.hasStoppedKeeper {
-		ctx, quit := context.WithCancel(a.ctx)
-		a.keeper = &keeper{wake: make(chan struct{}, 1), quit: quit, done: make(chan struct{})}
-		go a.keep(ctx, a.keeper)
+// wake starts the keeper's goroutine, or makes it check the run again.
+func (k *keeper) wake() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.wakeups == nil && !k.isStopped {
+		ctx, quit := context.WithCancel(k.activation.ctx)
+		k.wakeups, k.quit = make(chan struct{}, 1), quit
+		k.goroutine.Go(func() { k.run(ctx) })
 	}
-	if a.keeper != nil {
-		a.keeper.signal()
-	}
+	wait.TrySend(k.wakeups, struct{}{})
 }
 
-func (k *keeper) signal() { wait.TrySend(k.wake, struct{}{}) }
-
-// stopKeeper waits for a commit that the keeper has begun.
-func (a *activation) stopKeeper() {
-	var k *keeper
-	if a.locked(func() { k, a.hasStoppedKeeper = a.keeper, true }); k != nil {
+// stop ends the goroutine, and waits for a commit that it has begun.
+func (k *keeper) stop() {
+	k.mu.Lock()
+	k.isStopped = true
+	if k.quit != nil {
 		k.quit()
-		<-k.done
 	}
+	k.mu.Unlock()
+	k.goroutine.Wait()
 }
 
-func (a *activation) keep(ctx context.Context, k *keeper) {
-	defer close(k.done)
-	defer a.keepers.add(a, k)()
+func (k *keeper) run(ctx context.Context) {
+	a := k.activation
+	defer a.keepers.add(k)()
 	var backoff mongox.Backoff
 	for {
 		select {
-		case <-k.wake:
+		case <-k.wakeups:
 		case <-ctx.Done():
 		}
 		if !wait.For(ctx, keeperDelay) || ctx.Err() != nil {
 			return
 		}
-		err := a.saveTickets()
-		if err == nil && (k.isDeleted.Swap(false) || k.storedVersion.Load() > a.latest().Version) {
-			_, err = a.refresh()
+		err := a.tickets.save()
+		if err == nil && (k.isDeleted.Swap(false) || k.storedVersion.Load() > a.view.latest().Version) {
+			_, err = a.view.refresh()
 		}
 		switch {
 		case errors.Is(err, runlog.ErrRunEnded):
 			a.fail(err)
 			return
 		case errors.Is(err, mongostore.ErrLeaseLost), errors.Is(err, mongostore.ErrTooLarge): // the final commit handles these
-			a.windDown()
+			a.branches.windDown()
 			return
 		case err != nil:
 			backoff.Wait(ctx, err, keeperRetryDelay)
-			k.signal()
+			k.wake()
 		}
 	}
 }
@@ -96,19 +98,15 @@ func (a *activation) keep(ctx context.Context, k *keeper) {
 // keepers holds the keepers of an engine, and notifies them when their runs have changed. One command polls for all of them.
 type keepers struct {
 	mu          sync.Mutex
-	byRun       map[string]keptRun
+	byRun       map[string]*keeper
 	stopPolling context.CancelFunc // nil while byRun is empty
 }
 
-type keptRun struct {
-	*activation
-	keeper *keeper
-}
-
-func (w *keepers) add(a *activation, k *keeper) (remove func()) {
+func (w *keepers) add(k *keeper) (remove func()) {
+	a := k.activation
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.byRun = withKey(w.byRun, a.id.Run, keptRun{a, k}); w.stopPolling == nil {
+	if w.byRun = withKey(w.byRun, a.initial.ID, k); w.stopPolling == nil {
 		var ctx context.Context
 		ctx, w.stopPolling = context.WithCancel(context.Background())
 		go w.poll(ctx, a.queue)
@@ -116,8 +114,8 @@ func (w *keepers) add(a *activation, k *keeper) (remove func()) {
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.byRun[a.id.Run].keeper == k {
-			delete(w.byRun, a.id.Run)
+		if w.byRun[a.initial.ID] == k {
+			delete(w.byRun, a.initial.ID)
 		}
 		if len(w.byRun) == 0 && w.stopPolling != nil {
 			w.stopPolling()
@@ -163,10 +161,11 @@ func (w *keepers) runsToPoll(pollsInterrupts bool) (ids []string) {
 	w.mu.Lock()
 	all := slices.Collect(maps.Values(w.byRun))
 	w.mu.Unlock()
-	for _, a := range all {
+	for _, k := range all {
+		a := k.activation
 		a.locked(func() {
-			if a.awaitingSlots > 0 || pollsInterrupts && len(a.interruptible) > 0 {
-				ids = append(ids, a.id.Run)
+			if a.tickets.awaitingSlots > 0 || pollsInterrupts && len(a.interruptions.interruptible) > 0 {
+				ids = append(ids, a.initial.ID)
 			}
 		})
 	}
@@ -177,17 +176,17 @@ func (w *keepers) runsToPoll(pollsInterrupts bool) (ids []string) {
 func (w *keepers) noteVersion(id string, version int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if k := w.byRun[id].keeper; k != nil && version > k.storedVersion.Load() {
+	if k := w.byRun[id]; k != nil && version > k.storedVersion.Load() {
 		k.storedVersion.Store(version)
-		k.signal()
+		k.wake()
 	}
 }
 
 func (w *keepers) noteDeleted(id string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if k := w.byRun[id].keeper; k != nil {
+	if k := w.byRun[id]; k != nil {
 		k.isDeleted.Store(true)
-		k.signal()
+		k.wake()
 	}
 }

@@ -60,8 +60,8 @@ func (p *pool) run() error {
 	if p.count == 0 {
 		return nil
 	}
-	c.activation.countCalls(-1)
-	defer c.activation.countCalls(1)
+	c.activation.branches.countCalls(-1)
+	defer c.activation.branches.countCalls(1)
 	defer p.awaitRunning()
 	p.runItems()
 	if p.Stopped && !p.Cancelled && !slices.ContainsFunc(p.items, (*poolItem).hasNotSucceeded) {
@@ -125,7 +125,7 @@ func (p *pool) beginItem() {
 	p.items, p.free, p.running, p.Begun = append(p.items, item), p.free-1, p.running+1, max(p.Begun, index+1)
 	p.itemCount.Add(1)
 	p.recordState()
-	p.caller.activation.addWorkingBranches(1)
+	p.caller.activation.branches.addWorking(1)
 	go func() {
 		defer func() { p.events <- poolEvent{item, true} }()
 		item.hasReturned = item.branch.runBranch(func() { item.err = p.body(item.branch, index) })
@@ -139,13 +139,13 @@ func (i *poolItem) endReplay() {
 	}
 	i.leaving.Do(func() {
 		i.pool.caller.item.endReplay()
-		i.pool.caller.activation.addWorkingBranches(1)
+		i.pool.caller.activation.branches.addWorking(1)
 		i.pool.events <- poolEvent{i, false}
 	})
 }
 
 func (p *pool) nextEvent() poolEvent {
-	p.caller.activation.addWorkingBranches(-1)
+	p.caller.activation.branches.addWorking(-1)
 	event := <-p.events
 	if event.hasEnded {
 		p.running--
@@ -187,7 +187,7 @@ func (p *pool) handle(event poolEvent) {
 
 func (p *pool) isCancelled() bool {
 	c := p.caller
-	return !c.sawCancel && c.activation.dry == nil && c.snapshot(time.Time{}).Cancel
+	return !c.sawCancel && !c.activation.dry.isActive() && c.snapshot(time.Time{}).Cancel
 }
 
 // decideStop makes the number of begun items final, unless a deploy has put the other items ahead of stored results.
@@ -200,7 +200,7 @@ func (p *pool) decideStop() {
 		p.allowed = len(p.items) + p.free
 		return
 	}
-	if p.Stopped, p.Cancelled = true, !p.hasFailure; c.activation.dry == nil {
+	if p.Stopped, p.Cancelled = true, !p.hasFailure; !c.activation.dry.isActive() {
 		p.recordState()
 		c.saveOrYield(func(r *run) bool { return r.Maps[p.name] == p.MapState })
 	}
@@ -211,7 +211,7 @@ func (p *pool) nextItemPrecedesCheckpoint() bool {
 	c, own := p.caller, p.caller.path
 	defer func() { c.path = own }()
 	c.path = c.newBranch(p.Begun).path
-	return c.precedesCheckpoint(p.name)
+	return c.activation.dry.precedesCheckpoint(c, p.name)
 }
 
 func (p *pool) join() error {

@@ -17,10 +17,10 @@ import (
 func (c *Context) newPool(name string, count, limit int) *pool {
 	a := c.activation
 	p := &pool{caller: c, name: name, count: count}
-	p.isExact = a.beganClean && a.history.Get(name) != nil
-	a.addUnresolvedAttempts(1) // after a clean commit, a checkpoint without a state would mean that all items have begun
+	p.isExact = a.clean.beganClean && a.history.Get(name) != nil
+	a.clean.addUnresolvedAttempts(1) // after a clean commit, a checkpoint without a state would mean that all items have begun
 	firstLimit := c.fixNumber(name, func() int { return limit })
-	a.addUnresolvedAttempts(-1)
+	a.clean.addUnresolvedAttempts(-1)
 	if stored, ok := a.initial.Maps[name]; ok {
 		p.MapState, p.keepsCount = stored, stored.Begun >= count
 	} else if p.isExact {
@@ -55,12 +55,15 @@ func (p *pool) recordState() {
 	a.locked(func() { a.maps = withKey(a.maps, p.name, state) })
 }
 
-// applyMaps writes the states of the activation's pools into r. stateMu must be held.
-func (a *activation) applyMaps(r *run) {
-	if len(a.maps) > 0 {
+// mapStates holds the state of each call of Map, by name. A state is zero once all items have begun. activation.stateMu guards it.
+type mapStates map[string]runformat.MapState
+
+// applyLocked writes the states of the activation's pools into r. stateMu must be held.
+func (m mapStates) applyLocked(r *run) {
+	if len(m) > 0 {
 		all := map[string]runformat.MapState{}
 		maps.Copy(all, r.Maps)
-		maps.Copy(all, a.maps)
+		maps.Copy(all, m)
 		maps.DeleteFunc(all, func(_ string, state runformat.MapState) bool { return state.Begun == 0 })
 		r.Maps = all
 	}
@@ -86,6 +89,6 @@ func (c *Context) confirmItem() {
 			c.saveOrYield(func(r *run) bool { return r.Maps[p.name].Limit == p.Limit })
 		}
 	}
-	c.stopIf(c.activation.refreshUnlessReadSince(time.Now()))
+	c.stopIf(c.activation.view.refreshUnlessReadSince(time.Now()))
 	i.isConfirmed.Store(true)
 }

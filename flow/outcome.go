@@ -46,7 +46,7 @@ func (c *Context) resumableCalls(err error) (calls []failedCall) {
 			continue
 		}
 		call, isLast := c.lastFailures[failure]
-		if !isLast || c.activation.isAwaitedTwice(call.Child) { // a retry would also change what the other call has returned
+		if !isLast || c.activation.children.isAwaitedTwice(call.Child) { // a retry would also change what the other call has returned
 			return nil
 		}
 		calls = append(calls, call)
@@ -79,7 +79,7 @@ func (a *activation) commit(o outcome) error {
 	bug, isBug := failure.(*bugError)
 	switch {
 	case isBug:
-		a.log.Error("flow: a bug blocks the run", "run", a.id.Run, "workflow", a.initial.DefinitionID, "error", bug)
+		a.log.Error("flow: a bug blocks the run", "run", a.initial.ID, "workflow", a.initial.DefinitionID, "error", bug)
 	case errors.Is(failure, runlog.ErrRunEnded), failure != nil && !o.returned && !a.isPastStopTimeout():
 		return unlessRunEnded(failure)
 	}
@@ -88,10 +88,10 @@ func (a *activation) commit(o outcome) error {
 	a.view.mu.Lock()
 	defer a.view.mu.Unlock()
 	for droppedCalls := false; ; {
-		r, ch := *a.view.latest, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
+		r, ch := *a.view.run, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 		a.applyOutcome(&r, &ch, o, bug)
 		err := a.commitShrinking(ctx, &r, ch)
-		a.nudgeChanged(a.view.latest.Tickets, r.Tickets, err)
+		a.nudgeChanged(a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
 			a.afterCommit(&r)
@@ -101,53 +101,37 @@ func (a *activation) commit(o outcome) error {
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{message: "the state of the pending calls does not fit the run: " + err.Error()}
-			a.locked(func() { a.calls, a.failedAttempts = maps.Clone(a.initial.Calls), nil })
+			a.locked(func() {
+				a.calls.revertLocked(a.initial.Calls)
+				a.attempts.dropFailuresLocked()
+			})
 		case !errors.Is(err, mongostore.ErrConflict):
 			return err
 		}
-		if err = a.reloadLocked(ctx); err != nil {
+		if err = a.view.reloadLocked(ctx); err != nil {
 			return unlessRunEnded(err)
 		}
 	}
 }
 
-// applyProgress writes the activation's consumed signals, tickets and pending calls into r, which may be newer than the run that
-// the function saw. It replaces r's maps and slices instead of changing them. stateMu must be held.
-func (a *activation) applyProgress(r *run) {
-	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return a.history.HasConsumed(s.Number) })
-	for i, s := range r.Signals {
-		r.Signals[i].Error = cmp.Or(a.decodeErrors[s.Number], s.Error)
-	}
-	a.applyTickets(r)
-	a.applyMaps(r)
-	r.ChildrenCancelled = r.ChildrenCancelled || a.hasCancelledChildren.Load()
-	r.Calls = withShortErrors(a.calls)
-	a.markAddedCalls(r.Calls)
-	a.markReachedCalls(r.Calls)
-	r.endBackoffs(func(name string) bool {
-		return r.RetryRequests > max(a.initial.RetryRequests, a.seenRetryRequests[name])
-	})
-	r.FailedAttempts, r.Failing = a.failedAttempts, a.longestFailing(r, !a.madeProgress)
-}
-
-// applyOutcome changes r as applyProgress does, and gives it its next status.
+// applyOutcome changes r as applyProgressLocked does, and gives it its next status.
 func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug *bugError) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	a.applyProgress(r)
+	a.applyProgressLocked(r)
 	a.stream.ApplyTo(&r.Stream)
-	a.dropUnusedTickets(r, bug != nil || o.returned)
+	a.tickets.dropUnusedLocked(r, bug != nil || o.returned)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isStepSlot)
-	isClean := a.unresolvedAttempts == 0 && !a.isInDoubt && (a.beganClean || a.failure == nil)
+	isClean := a.clean.endsCleanLocked(a.failure != nil)
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
-	} else if r.Blocked = (callState{}); a.failure == nil || a.madeProgress || o.returned { // a partial replay would restore older labels
+	} else if r.Blocked = (callState{}); a.failure == nil || a.calls.hasNewCheckpoint || o.returned { // a partial replay would restore older labels
 		r.Labels = maps.Clone(a.labels)
 	}
-	if r.Failing = a.longestFailing(r, !a.madeProgress && (a.mustYield || a.failure != nil)); bug != nil {
+	if r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil)); bug != nil {
 		r.Failing = bug.failingSince(r.Blocked.Since)
 	}
-	switch isUnseen := func(s signal) bool { return s.Number > a.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) }; {
+	switch {
 	case bug == nil && o.returned && o.status == "":
 		if o.sawCancel {
 			r.endCancellation()
@@ -163,10 +147,10 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		r.noteSignalsBefore()
 	case bug == nil && o.returned:
 		a.applyEnd(r, ch, o)
-	case wasInterrupted, bug == nil && (a.mustYield || a.failure != nil || slices.ContainsFunc(r.Signals, isUnseen)):
+	case wasInterrupted, bug == nil && (a.branches.hasYielded || a.failure != nil || a.signals.hasUncheckedLocked(r)):
 		r.activate(ch)
 	default:
-		r.suspend(ch, a.pendingChildren(), a.now())
+		r.suspend(ch, a.children.pendingLocked(), a.now())
 	}
 	r.setCleanVersion(isClean)
 	r.markTicketsRespected(0)
@@ -174,7 +158,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 
 func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload) {
 	r.GenerationState = a.newGeneration(input)
-	r.Calls, r.InheritedCancel = a.nextGenerationCalls, r.Cancel
+	r.Calls, r.InheritedCancel = a.calls.ofNextGeneration, r.Cancel
 	r.Restarts++
 	r.activate(ch)
 }
@@ -202,16 +186,6 @@ func (a *activation) applyEnd(r *run, ch *mongostore.Changes, o outcome) {
 	r.dropTickets(func(ticket) bool { return true })
 }
 
-// withShortErrors returns a copy of calls whose error texts have at most about 1 MiB in total.
-func withShortErrors(calls map[string]callState) map[string]callState {
-	short := make(map[string]callState, len(calls))
-	for name, call := range calls {
-		call.Error = shorten(call.Error, (1<<20)/len(calls))
-		short[name] = call
-	}
-	return short
-}
-
 // blockedState returns the retry state after one more activation that met a bug.
 func (a *activation) blockedState(bug *bugError) callState {
 	now, before := a.now(), a.initial.Blocked
@@ -223,15 +197,15 @@ func (a *activation) afterCommit(r *run) {
 	switch {
 	case runformat.IsFinished(r.Status):
 		a.warnOfUnreadSignals(r, r.Signals)
-		if unreached := a.unreachedCount(); unreached > 0 && r.Cancel && r.Status != runformat.Done {
+		if unreached := a.position.unreachedCount(); unreached > 0 && r.Cancel && r.Status != runformat.Done {
 			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
 				"run", r.ID, "unreached", unreached)
 		}
 		a.announceEnd(a.queue, r)
-	case r.Generation == a.id.Generation:
+	case r.Generation == a.initial.Generation:
 		a.histories.Put(a.history)
 	default:
-		if err := a.orphans.Delete(a.ctx, a.id); err != nil {
+		if err := a.orphans.Delete(a.ctx, a.generationID()); err != nil {
 			a.log.Warn("flow: failed to delete checkpoints after ContinueAsNew; they are kept until the retention ends", "run", r.ID, "error", err)
 		}
 	}

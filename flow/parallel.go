@@ -56,15 +56,15 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	branches, errs, returned := make([]*Context, n), make([]error, n), make([]bool, n)
 	var wg sync.WaitGroup
 	var ended atomic.Int64
-	c.activation.addWorkingBranches(n - 1) // the caller's own count covers the last branch to end
-	c.activation.countCalls(-1)
-	defer c.activation.countCalls(1)
+	c.activation.branches.addWorking(n - 1) // the caller's own count covers the last branch to end
+	c.activation.branches.countCalls(-1)
+	defer c.activation.branches.countCalls(1)
 	for i := range branches {
 		branches[i] = c.newBranch(i)
 		wg.Go(func() {
 			defer func() {
 				if ended.Add(1) < int64(n) {
-					c.activation.addWorkingBranches(-1)
+					c.activation.branches.addWorking(-1)
 				}
 			}()
 			returned[i] = branches[i].runBranch(func() { errs[i] = body(branches[i], i) })
@@ -107,4 +107,17 @@ func (s *branchState) join(branch branchState) {
 	for failure, call := range branch.lastFailures {
 		s.lastFailures = withKey(s.lastFailures, failure, call)
 	}
+}
+
+// branchPath identifies a branch by the calls of Parallel that lead to it. The function itself has an empty path.
+type branchPath []struct{ call, branch int }
+
+// isConcurrentWith reports whether the paths lead into different branches of one Parallel.
+func (p branchPath) isConcurrentWith(other branchPath) bool {
+	for i := range min(len(p), len(other)) {
+		if p[i] != other[i] {
+			return p[i].call == other[i].call
+		}
+	}
+	return false
 }

@@ -1,20 +1,36 @@
 package flow
 
-import "time"
+import (
+	"context"
+	"sync"
+	"time"
+)
 
 // A branch that must wait is parked: it stays in memory while another branch works. Once none works, the activation winds
 // down, the parked branches stop, and the run is suspended. If the working branches make no progress, the watcher evicts
 // the parked ones: it stops them early, in case they hold a lock.
 
-// branchCounts is guarded by activation.stateMu.
+// branchSet tracks which branches of an activation work and which are parked, and tells them when to continue or stop.
+type branchSet struct {
+	stopping <-chan struct{} // closed when a shutdown begins
+	// windingDown is closed by windDown, after which no branch begins an attempt or waits in memory.
+	windingDown chan struct{}
+	windDown    func()
+
+	mu *sync.Mutex // activation.stateMu
+	branchCounts
+	changed    chan struct{}    // closed by wakeParked; nil until a branch asks for it
+	evicted    [2]chan struct{} // by parkReason; closed by evictParked; nil until a branch parks
+	hasYielded bool             // a branch stopped although it could have continued
+}
+
+// branchCounts is the part of a branchSet that the watcher copies.
 type branchCounts struct {
 	working   int // branches that have not ended, and are neither parked nor waiting for branches
 	retrying  int // working branches that are only retrying a failing step, past the time slice
 	parked    int
-	inCalls   int              // working branches that are inside a call
-	callCount int              // grows with each call, and so shows whether the function makes progress
-	changed   chan struct{}    // closed by wakeParked; nil until a branch asks for it
-	evicted   [2]chan struct{} // by parkReason; closed by evictParked; nil until a branch parks
+	inCalls   int // working branches that are inside a call
+	callCount int // grows with each call, and so shows whether the function makes progress
 	// evictedUntil is the earliest deadline of the branches that were evicted, or zero.
 	evictedUntil time.Time
 	// attemptsBeforeEviction counts the running attempts that began before any branch was evicted.
@@ -29,62 +45,72 @@ const (
 	parkedInBackoff            // or for a slot
 )
 
+func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
+	windingDown := make(chan struct{})
+	b := branchSet{mu: stateMu, windingDown: windingDown, windDown: sync.OnceFunc(func() { close(windingDown) })}
+	b.stopping, _ = ctx.Value(stoppingKey{}).(<-chan struct{})
+	b.working = 1
+	return b
+}
+
+func (b *branchSet) isStopping() bool { return isClosed(b.stopping) }
+
 // countAttempt notes that an attempt runs until end is called.
-func (a *activation) countAttempt() (end func()) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if isClosed(a.evicted[parkedInWait]) {
-		a.hasAttemptSinceEviction = true
+func (b *branchSet) countAttempt() (end func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if isClosed(b.evicted[parkedInWait]) {
+		b.hasAttemptSinceEviction = true
 		return func() {}
 	}
-	a.attemptsBeforeEviction++
+	b.attemptsBeforeEviction++
 	return func() {
-		a.locked(func() {
-			a.attemptsBeforeEviction--
-			a.hasAttemptSinceEviction = isClosed(a.evicted[parkedInWait])
-		})
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.attemptsBeforeEviction--
+		b.hasAttemptSinceEviction = isClosed(b.evicted[parkedInWait])
 	}
 }
 
-func (a *activation) addWorkingBranches(n int) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if a.working += n; a.working == 0 {
-		a.windDown()
+func (b *branchSet) addWorking(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.working += n; b.working == 0 {
+		b.windDown()
 	}
 }
 
 // countCalls notes that a working branch has entered or left a call.
-func (a *activation) countCalls(n int) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	a.inCalls += n
-	a.callCount++
+func (b *branchSet) countCalls(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.inCalls += n
+	b.callCount++
 }
 
 // nextChange returns a channel that is closed when parked branches should check their conditions again. Get it before
 // checking them, or a change can be missed.
-func (a *activation) nextChange() <-chan struct{} {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	return channelAt(&a.changed)
+func (b *branchSet) nextChange() <-chan struct{} {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return channelAt(&b.changed)
 }
 
-func (a *activation) wakeParked() {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if a.changed != nil {
-		close(a.changed)
-		a.changed = nil
+func (b *branchSet) wakeParked() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.changed != nil {
+		close(b.changed)
+		b.changed = nil
 	}
 }
 
 // evictParked stops the branches that are parked for the given reason, now or later. That runs their deferred functions.
-func (a *activation) evictParked(reason parkReason) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if !isClosed(channelAt(&a.evicted[reason])) {
-		close(a.evicted[reason])
+func (b *branchSet) evictParked(reason parkReason) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !isClosed(channelAt(&b.evicted[reason])) {
+		close(b.evicted[reason])
 	}
 }
 
@@ -105,30 +131,23 @@ func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time
 	var evicted <-chan struct{}
 	a.locked(func() {
 		c.countAsParked(1)
-		if evicted = channelAt(&a.evicted[reason]); a.working == 0 {
-			a.windDown()
+		if evicted = channelAt(&a.branches.evicted[reason]); a.branches.working == 0 {
+			a.branches.windDown()
 		}
 	})
 	defer a.locked(func() {
 		c.countAsParked(-1)
-		continues = continues && !isClosed(a.windingDown)
+		continues = continues && !isClosed(a.branches.windingDown)
 		if !continues {
-			a.evictedUntil = earlier(a.evictedUntil, until)
+			a.branches.evictedUntil = earlier(a.branches.evictedUntil, until)
 		}
 	})
-	return a.awaitChange(changed, evicted, until)
-}
-
-func (c *Context) countAsParked(n int) {
-	a := c.activation
-	a.parked, a.working, a.inCalls = a.parked+n, a.working-n, a.inCalls-n
-	if c.isRetrying {
-		a.retrying -= n
-	}
+	return c.awaitChange(changed, evicted, until)
 }
 
 // awaitChange reports false if the branch must stop. evicted may be nil.
-func (a *activation) awaitChange(changed, evicted <-chan struct{}, until time.Time) (continues bool) {
+func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time) (continues bool) {
+	a := c.activation
 	var due <-chan time.Time
 	if !until.IsZero() {
 		timer := time.NewTimer(until.Sub(a.now()))
@@ -141,29 +160,37 @@ func (a *activation) awaitChange(changed, evicted <-chan struct{}, until time.Ti
 	case <-due:
 		return true
 	case <-evicted:
-	case <-a.windingDown:
-	case <-a.stopping:
+	case <-a.branches.windingDown:
+	case <-a.branches.stopping:
 	case <-a.ctx.Done():
 	}
 	return false
 }
 
-func (c *Context) setRetrying(isRetrying bool) {
-	a := c.activation
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	switch {
-	case isRetrying && !c.isRetrying:
-		a.retrying++
-	case !isRetrying && c.isRetrying:
-		a.retrying--
-	}
-	c.isRetrying = isRetrying
+// areAllOnlyRetrying reports whether the run holds its worker only to retry failing steps.
+func (b *branchSet) areAllOnlyRetrying() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.retrying == b.working
 }
 
-// allBranchesOnlyRetry reports whether the run holds its worker only to retry failing steps.
-func (a *activation) allBranchesOnlyRetry() bool {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	return a.retrying == a.working
+func (c *Context) countAsParked(n int) {
+	b := &c.activation.branches
+	b.parked, b.working, b.inCalls = b.parked+n, b.working-n, b.inCalls-n
+	if c.isRetrying {
+		b.retrying -= n
+	}
+}
+
+func (c *Context) setRetrying(isRetrying bool) {
+	b := &c.activation.branches
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case isRetrying && !c.isRetrying:
+		b.retrying++
+	case !isRetrying && c.isRetrying:
+		b.retrying--
+	}
+	c.isRetrying = isRetrying
 }

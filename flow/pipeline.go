@@ -13,7 +13,8 @@ import (
 // pipeline is an activation's queue of checkpoints whose steps have already returned; see StepOptions.MayRepeatAfterCrash.
 // It has at most one insert in flight, and sends nothing after a failure, so the stored checkpoints are a prefix of the queued ones.
 type pipeline struct {
-	sending sync.Mutex // held during an insert
+	activation *activation
+	sending    sync.Mutex // held during an insert
 
 	mu          sync.Mutex
 	queued      []*checkpoint // oldest first; includes those in flight
@@ -59,10 +60,10 @@ func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 	case !s.MayRepeatAfterCrash: // what other branches have queued since the step began must not keep it from being stored
 		return c.storeAheadOfQueue(cp)
 	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
-		c.stopIf(a.storeQueued()) // not awaitQueued: another process may have had a result that it could queue
+		c.stopIf(a.pipeline.storeQueued()) // not awaitQueued: another process may have had a result that it could queue
 		cp = c.storeAheadOfQueue(cp)
 	default:
-		c.stopIf(a.enqueue(cp))
+		c.stopIf(a.pipeline.enqueue(cp))
 		a.recordStored(cp)
 		c.cancelGuard.gotNewCheckpoint() // cancelStep stores the queue first, and fails if another process was ahead
 	}
@@ -73,19 +74,18 @@ func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 }
 
 // enqueue adds cp to the queue, and first waits if the queue is full.
-func (a *activation) enqueue(cp *checkpoint) error {
+func (p *pipeline) enqueue(cp *checkpoint) error {
 	for {
-		if isFull, err := a.tryEnqueue(cp); !isFull {
+		if isFull, err := p.tryEnqueue(cp); !isFull {
 			return err
 		}
-		if err := a.storeQueued(); err != nil {
+		if err := p.storeQueued(); err != nil {
 			return err
 		}
 	}
 }
 
-func (a *activation) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
-	p := &a.pipeline
+func (p *pipeline) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -98,7 +98,7 @@ func (a *activation) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 	}
 	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.Data.Size()
 	if p.timer == nil {
-		p.timer = time.AfterFunc(a.pipelineDelay, func() { _ = a.storeQueued() }) // an error fails the activation
+		p.timer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.storeQueued() }) // an error fails the activation
 	}
 	return false, nil
 }
@@ -106,14 +106,14 @@ func (a *activation) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 // awaitQueued is storeQueued, but stops the branch after an error. It is for the points at which every process waits for
 // its queue, because no other process can then have passed this one with checkpoints of its own.
 func (c *Context) awaitQueued() {
-	c.stopIf(c.activation.storeQueued())
+	c.stopIf(c.activation.pipeline.storeQueued())
 	c.cancelGuard.passedBarrier()
 }
 
 // storeQueued returns once the checkpoints that were queued before the call are durable. After an error the activation
 // has failed, and must store nothing more: its state may depend on results that are lost.
-func (a *activation) storeQueued() error {
-	p := &a.pipeline
+func (p *pipeline) storeQueued() error {
+	a := p.activation
 	p.mu.Lock()
 	isEmpty, wantedCount, err := len(p.queued) == 0, p.storedCount+len(p.queued), p.err
 	p.mu.Unlock()
@@ -128,7 +128,7 @@ func (a *activation) storeQueued() error {
 	}
 	ctx, cancel := a.writeContext()
 	defer cancel()
-	if err = a.checkpoints.InsertInOrder(ctx, a.id, series); errors.Is(err, runlog.ErrResultReplaced) {
+	if err = a.checkpoints.InsertInOrder(ctx, a.generationID(), series); errors.Is(err, runlog.ErrResultReplaced) {
 		err = mongostore.RetryAfter(0, err) // the next activation replays the stored result
 	}
 	if p.endInsert(series, err); err != nil {
@@ -162,10 +162,10 @@ func (p *pipeline) endInsert(series []*checkpoint, err error) {
 	p.queued, p.storedCount = slices.Delete(p.queued, 0, len(series)), p.storedCount+len(series)
 }
 
-// closePipeline is the last storeQueued of an activation. A goroutine that the function has leaked can queue nothing after it.
-func (a *activation) closePipeline() error {
-	a.pipeline.mu.Lock()
-	a.pipeline.isClosed = true
-	a.pipeline.mu.Unlock()
-	return a.storeQueued()
+// close is the last storeQueued of an activation. A goroutine that the function has leaked can queue nothing after it.
+func (p *pipeline) close() error {
+	p.mu.Lock()
+	p.isClosed = true
+	p.mu.Unlock()
+	return p.storeQueued()
 }

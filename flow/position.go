@@ -3,6 +3,7 @@ package flow
 // position is how far a replay has come, compared with earlier activations. A replay has "caught up" once it is as far as
 // they were. After a deploy, it may make new calls before that. It is guarded by activation.stateMu.
 type position struct {
+	activation     *activation
 	usedNames      map[string]bool
 	reachedCount   int             // the number of checkpoints whose calls the function has reached
 	unreachedSteps map[string]bool // the steps without a checkpoint that have begun, and so may have had an effect
@@ -10,9 +11,9 @@ type position struct {
 	hasBranches    bool
 }
 
-// newPosition returns the position at the start of a replay. calls holds the stored calls that have no checkpoint.
-func newPosition(calls map[string]callState, checkpointCount int) position {
-	p := position{usedNames: make(map[string]bool, checkpointCount)}
+// restore sets the position at the start of a replay. calls holds the stored calls that have no checkpoint.
+func (p *position) restore(calls map[string]callState) {
+	p.usedNames = make(map[string]bool, p.activation.history.Count())
 	for name, call := range calls {
 		if call.Attempts > 0 || call.Interrupted {
 			p.unreachedSteps = withKey(p.unreachedSteps, name, true)
@@ -21,66 +22,63 @@ func newPosition(calls map[string]callState, checkpointCount int) position {
 			p.stops = withKey(p.stops, name, true)
 		}
 	}
-	return p
 }
 
 // reach notes that the branch has reached a call. cp is its checkpoint or nil.
 func (c *Context) reach(name string, cp *checkpoint) (isDuplicate bool) {
-	a := c.activation
+	a, p := c.activation, &c.activation.position
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	isDuplicate, a.usedNames[name] = a.usedNames[name], true
-	a.hasBranches = a.hasBranches || len(c.path) > 0
+	isDuplicate, p.usedNames[name] = p.usedNames[name], true
+	p.hasBranches = p.hasBranches || len(c.path) > 0
 	if cp != nil && !isDuplicate {
-		a.reachedCount++
+		p.reachedCount++
 	}
-	// A begun step counts only if it must finish. A cancellation may end the retries of any other step, so it need not wait for it.
-	if a.dry != nil && (cp != nil || a.unreachedSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
-		a.dry.reached = withKey(a.dry.reached, name, c.path)
-		a.dry.ignoresCancel = withKey(a.dry.ignoresCancel, name, c.ignoresCancel)
-	}
-	delete(a.unreachedSteps, name)
+	a.dry.noteReachedLocked(c, name, cp)
+	delete(p.unreachedSteps, name)
 	return isDuplicate
 }
 
+func (p *position) countNewCheckpointLocked() { p.reachedCount++ }
+
 // unreachedCount counts the checkpoints and the begun steps that the function has not reached.
-func (a *activation) unreachedCount() int {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	return a.unreachedCountLocked()
+func (p *position) unreachedCount() int {
+	p.activation.stateMu.Lock()
+	defer p.activation.stateMu.Unlock()
+	return p.unreachedCountLocked()
 }
 
-func (a *activation) unreachedCountLocked() int {
-	return a.history.Count() - a.reachedCount + len(a.unreachedSteps)
+func (p *position) unreachedCountLocked() int {
+	return p.activation.history.Count() - p.reachedCount + len(p.unreachedSteps)
 }
 
 // delaysCancel reports whether the call is a step that has begun, and that a cancellation must let finish.
 func delaysCancel(s callState) bool { return s.Interrupted || s.MustFinish }
 
-// markReachedCalls sets ReachedAt to the number of checkpoints plus one, in the calls that the replay has reached. After a
+// markReachedCallsLocked sets ReachedAt to the number of checkpoints plus one, in the calls that the replay has reached. After a
 // deploy, this separates the checkpoints of added calls from those that sibling branches stored earlier. stateMu must be held.
-func (a *activation) markReachedCalls(calls map[string]callState) {
+func (p *position) markReachedCallsLocked(calls map[string]callState) {
 	for name, call := range calls {
-		isFinal := a.initial.Cancel && call.ReachedAt > 0 // frozen once cancelled, or the limits on extra calls would never be reached
-		if a.usedNames[name] && (a.hasBranches || delaysCancel(call)) && !isFinal {
-			call.ReachedAt = a.history.Count() + 1
+		isFinal := p.activation.initial.Cancel && call.ReachedAt > 0 // frozen once cancelled, or the limits on extra calls would never be reached
+		if p.usedNames[name] && (p.hasBranches || delaysCancel(call)) && !isFinal {
+			call.ReachedAt = p.activation.history.Count() + 1
 			calls[name] = call
 		}
 	}
 }
 
 // countSinceReached counts the checkpoints since a replay last reached the call. If that is unknown, it counts all.
-func (a *activation) countSinceReached(name string) int {
-	return a.history.Count() - max(a.initial.Calls[name].ReachedAt-1, 0)
+func (p *position) countSinceReached(name string) int {
+	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
 }
 
-// markAddedCalls sets Added in the calls that are not among a.stops, unless the replay has caught up. stateMu must be held.
-func (a *activation) markAddedCalls(calls map[string]callState) {
-	if a.unreachedCountLocked() == 0 || len(a.stops) > 0 && allKeys(a.stops, func(name string) bool { return a.usedNames[name] }) {
+// markAddedCallsLocked sets Added in the calls that are not among p.stops, unless the replay has caught up. stateMu must be held.
+func (p *position) markAddedCallsLocked(calls map[string]callState) {
+	if p.unreachedCountLocked() == 0 || len(p.stops) > 0 && allKeys(p.stops, func(name string) bool { return p.usedNames[name] }) {
 		return
 	}
 	for name, call := range calls {
-		call.Added = !a.stops[name]
+		call.Added = !p.stops[name]
 		calls[name] = call
 	}
 }

@@ -8,37 +8,37 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	c.prepareTicket(s)
 	c.confirmHistory()
 	c.prepareStep(s)
-	if s.state, _ = a.callStateOrNew(s.checkpointName); s.state.Attempts > 0 {
-		a.noteFailingStep(s)
+	if s.state, _ = a.calls.stateOrNew(s.checkpointName, a.now); s.state.Attempts > 0 {
+		a.attempts.noteFailingStep(s)
 	}
 	defer c.setRetrying(false)
 	defer c.noteIfStopped(s)
 	for seenRetryRequests := a.initial.RetryRequests; ; {
-		changed := a.nextChange()
+		changed := a.branches.nextChange()
 		r := c.snapshot(time.Time{})
 		if r.RetryRequests != seenRetryRequests { // Resume ends the backoff
 			s.state.Until, seenRetryRequests = time.Time{}, r.RetryRequests
-			a.locked(func() { a.seenRetryRequests = withKey(a.seenRetryRequests, s.checkpointName, r.RetryRequests) })
+			a.locked(func() { a.calls.noteRetryRequestLocked(s.checkpointName, r.RetryRequests) })
 		}
 		isBackingOff := a.now().Before(s.state.Until)
-		t := a.ticketOf(r, s)
-		if isBackingOff || a.isUnbegun(t, s) {
+		t := a.tickets.ticketOf(r, s)
+		if isBackingOff || a.tickets.isUnbegun(t, s) {
 			c.cancelGuard.foundStepWaiting()
 		} else if s.state.Interrupted {
 			c.cancelGuard.foundInterruptedAttempt()
 		}
 		switch {
 		case s.state.Cancelled, !s.IgnoreCancel && c.cancelGuard.allowsCancel() && c.mustCancel(r, s.checkpointName):
-			a.releaseTicket(t)
+			a.tickets.release(t)
 			return c.cancelStep(s.checkpointName, s.state)
 		case isBackingOff:
-			a.releaseTicket(t)
+			a.tickets.release(t)
 			c.awaitBackoff(s, changed, s.state.Until)
 		case !fits(t, s):
 			c.replaceTicket(s, t)
 		case t.IsWaiting():
 			c.awaitSlot(s, changed)
-		case c.isRetrying && a.allBranchesOnlyRetry(): // retries must not hold a worker throughout an outage
+		case c.isRetrying && a.branches.areAllOnlyRetrying(): // retries must not hold a worker throughout an outage
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
 		case c.mayBeginEffect(changed):
 			if cp := c.attemptInSlot(s, t); cp != nil {
@@ -46,7 +46,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			}
 			c.setRetrying(a.isPastTimeSlice())
 			if a.root.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.snapshot(time.Time{}), s.checkpointName)) {
-				c.awaitBackoff(s, a.nextChange(), time.Time{}) // park even for a backoff of zero, or the loop would spin
+				c.awaitBackoff(s, a.branches.nextChange(), time.Time{}) // park even for a backoff of zero, or the loop would spin
 			}
 		}
 	}
@@ -60,12 +60,13 @@ func (c *Context) noteIfStopped(s *step) {
 	a := c.activation
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	call := a.calls[s.checkpointName]
+	call := a.calls.byName[s.checkpointName]
 	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
 	if c.cancelGuard.mayBeBehindOtherProcess() && call.Pending { // the step may have succeeded in a crashed process; see hasInterruptedRetry
-		call.Interrupted, a.isInDoubt = true, true
+		call.Interrupted = true
+		a.clean.suspectForeignAttemptLocked()
 	}
-	a.calls[s.checkpointName] = call
+	a.calls.setLocked(s.checkpointName, call)
 }
 
 const maxBackoffInMemory = time.Second
@@ -75,9 +76,9 @@ const maxBackoffInMemory = time.Second
 // because a test may advance that clock only after the run is suspended.
 func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time) {
 	a := c.activation
-	a.setPending(s.checkpointName, s.state)
+	a.calls.setPending(s.checkpointName, s.state)
 	isShort := !c.isRetrying && !a.root.HasCustomClock() && until.Sub(a.now()) <= maxBackoffInMemory
-	if isShort && a.awaitChange(changed, nil, until) || !isShort && c.parkFor(parkedInBackoff, changed, until) {
+	if isShort && c.awaitChange(changed, nil, until) || !isShort && c.parkFor(parkedInBackoff, changed, until) {
 		return
 	}
 	if s.state.Until.IsZero() { // no timer would wake the run

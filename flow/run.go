@@ -53,32 +53,6 @@ func (r *run) isAt(generation bson.ObjectID) bool {
 	return r.Generation == generation && !runformat.IsFinished(r.Status)
 }
 
-// isClean reports whether, as of the run's last commit, every attempt that has begun has a stored outcome. CleanVersion is a
-// version rather than a flag, so that it expires when an earlier release, which leaves the field unchanged, commits the run.
-func (r *run) isClean() bool {
-	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending && !r.hasInterruptedRetry() &&
-		!r.IsQueuedInDoubt()
-}
-
-// hasInterruptedRetry reports whether the run waits to retry a step that has an attempt without a stored outcome. Only a step with
-// MayRepeatAfterCrash suspends a run in that state.
-func (r *run) hasInterruptedRetry() bool {
-	for _, call := range r.Calls {
-		if call.Pending && call.Interrupted {
-			return true
-		}
-	}
-	return false
-}
-
-// setCleanVersion makes the run's next commit count as clean or not, unless the status implies that. An outdated value is
-// not cleared, because removing a field makes the commit decode the snapshot again.
-func (r *run) setCleanVersion(isClean bool) {
-	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == runformat.Running || r.Blocked.Pending) {
-		r.CleanVersion = r.Version + 1
-	}
-}
-
 func (r *run) waitsForSignal(name string) bool {
 	for _, call := range r.Calls {
 		if call.Pending && call.Signal == name {

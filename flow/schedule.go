@@ -125,12 +125,12 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	}
 	first, kind := s.reconcile(last, first, planned)
 	switch chosen := a.initial.ChosenTime; {
-	case s.opts.SkipOverlap && chosen.After(last) && a.dry == nil: // an earlier activation may have started that run
+	case s.opts.SkipOverlap && chosen.After(last) && !a.dry.isActive(): // an earlier activation may have started that run
 		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
 	case kind == timeBeforeChange: // a sleep would store first as the plan, and hide the change from the next activation
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
 	}
-	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dry != nil {
+	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dry.isActive() {
 		return payload{}, err
 	}
 	if s.opts.SkipOverlap {
@@ -145,9 +145,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 
 // continueSchedule continues as new. The same commit stores the plan, so that a deploy right after it is detected.
 func continueSchedule(a *activation, p schedulePosition) (payload, error) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	a.nextGenerationCalls = p.calls(a.now())
+	a.locked(func() { a.calls.setNextGenerationLocked(p.calls(a.now())) })
 	return scheduleInput(p.last), &continueAsNewError{}
 }
 

@@ -14,7 +14,7 @@ import (
 func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind timeKind) (payload, error) {
 	a := c.activation
 	c.confirmHistory()
-	if a.latest().Cancel { // the sleep is over, and cannot report that
+	if a.view.latest().Cancel { // the sleep is over, and cannot report that
 		return payload{}, ErrCancelled
 	}
 	chosen, passed := s.chooseTime(first, kind, a.now())
@@ -62,16 +62,16 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 // storeChosenTime records the time of the schedule's newest run. It must precede the start of that run, or else an activation
 // after a crash could choose a later time, and overlap a run that nothing records. The commit fails if the lease is lost.
 func storeChosenTime(c *Context, at time.Time) {
-	c.stopIf(c.activation.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+	c.stopIf(c.activation.view.commitIf(func(r *run) (mustCommit bool) {
 		mustCommit, r.ChosenTime = !r.ChosenTime.Equal(at), at
-		return mustCommit, false, nil
+		return mustCommit
 	}))
 }
 
 // storeChange records since when a changed next applies, because another engine may end the wait for the previous run.
 func (s *schedule) storeChange(c *Context, first time.Time, kind timeKind) {
-	c.stopIf(c.activation.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
-		return kind == timeMissedByOld && s.noteChange(r, first), false, nil
+	c.stopIf(c.activation.view.commitIf(func(r *run) bool {
+		return kind == timeMissedByOld && s.noteChange(r, first)
 	}))
 }
 
@@ -93,10 +93,10 @@ func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind timeKind) s
 // are independent. The call has no checkpoint, so a long wait does not grow the history.
 func suspendUntilNextPoll(c *Context, runID string) {
 	a, name := c.activation, runformat.PreviousRunKind.Call(runID)
-	call, _ := a.callStateOrNew(name)
+	call, _ := a.calls.stateOrNew(name, a.now)
 	now := a.now()
 	call.Until = roundUp(now.Add(min(max(now.Sub(call.Since)/10, time.Second), time.Minute)))
-	a.setPending(name, call)
+	a.calls.setPending(name, call)
 	c.stop()
 }
 

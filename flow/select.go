@@ -35,13 +35,14 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	c.blockIfInvalid("Select", validateName("name", name))
 	w := c.newTimedWait(runformat.SelectKind.Call(name), timeout)
 	w.sources = c.checkedSources(sources)
-	c.activation.noteSourcesInDryRun(w)
+	c.activation.dry.noteSources(w)
 	cp := c.await(w)
 	if err := c.errorOf(cp, name); err != nil {
 		return -1, err
 	}
 	if cp.Kind == kindSkipped {
-		if guess[bool](c, cp.Name) {
+		var choosesLast bool
+		if c.activation.dry.guess(c, cp.Name, &choosesLast); choosesLast {
 			return len(sources) - 1, nil
 		}
 		return 0, nil
@@ -77,7 +78,7 @@ func (s source) validate(c *Context, field string) error {
 		return validateName(field+".name", s.signal)
 	case s.child == nil:
 		return invalid(field, "must not be nil")
-	case s.child.parent != c.activation.id:
+	case s.child.parent != c.activation.generationID():
 		return invalid(field, "must come from StartChild in this run")
 	}
 	return nil
@@ -108,22 +109,14 @@ func (c *Context) checkedSources(sources []Source) []source {
 // sourceCall returns the name of a signal's pending call.
 func (w waitCall) sourceCall(s source) string { return runformat.SelectSourceCall(w.name, s.signal) }
 
-func (a *activation) noteSourcesInDryRun(w waitCall) {
-	if a.dry != nil {
-		for _, s := range w.sources {
-			a.locked(func() { a.dry.sources = withKey(a.dry.sources, w.sourceCall(s), true) })
-		}
-	}
-}
-
 // addSources makes a signal or a child's result wake the run. Each signal gets a pending call of its own, which is what the Signal
 // of every release looks for.
 func (a *activation) addSources(w waitCall, since time.Time) {
 	for _, s := range w.sources {
 		if s.child != nil {
-			a.addChildWaiters(s.child.resultName, 1)
+			a.children.addWaiters(s.child.resultName, 1)
 		} else {
-			a.setPending(w.sourceCall(s), callState{Since: since, Signal: s.signal, Select: w.name})
+			a.calls.setPending(w.sourceCall(s), callState{Since: since, Signal: s.signal, Select: w.name})
 		}
 	}
 }
@@ -131,9 +124,9 @@ func (a *activation) addSources(w waitCall, since time.Time) {
 func (a *activation) removeSources(w waitCall) {
 	for _, s := range w.sources {
 		if s.child != nil {
-			a.addChildWaiters(s.child.resultName, -1)
+			a.children.addWaiters(s.child.resultName, -1)
 		} else {
-			a.locked(func() { delete(a.calls, w.sourceCall(s)) })
+			a.locked(func() { a.calls.removeLocked(w.sourceCall(s)) })
 		}
 	}
 }
@@ -158,8 +151,8 @@ func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *
 // isChildReady reads the child itself after the deadline, because busy workers may have delayed its notification.
 func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Time) bool) bool {
 	a := c.activation
-	if a.mayHaveNewResult(ch.resultName, r) {
-		c.stopIf(a.readChildResults(r.Wakeups))
+	if a.children.mayHaveNewResult(ch.resultName, r) {
+		c.stopIf(a.children.readResults(r.Wakeups))
 	}
 	if cp := a.history.Get(ch.resultName); cp != nil && !isLate(cp.At) {
 		return cp.Kind != runlog.KindCancelled || !c.mustCancel(r, w.name)
@@ -174,5 +167,5 @@ func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Ti
 		return false
 	}
 	c.stopIf(err)
-	return stored.parentGeneration() == a.id && runformat.IsFinished(stored.Status) && !isLate(inspection.Summary.FinishedAt)
+	return stored.parentGeneration() == a.generationID() && runformat.IsFinished(stored.Status) && !isLate(inspection.Summary.FinishedAt)
 }

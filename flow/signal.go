@@ -12,11 +12,6 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// haveSameState reports whether b, which derives from a, has the same signals with the same errors.
-func haveSameState(a, b []signal) bool {
-	return slices.EqualFunc(a, b, func(a, b signal) bool { return a.Number == b.Number && a.Error == b.Error })
-}
-
 // Signal sends a payload to a run, for a WaitForSignal with the same name. The run need not be waiting yet.
 // Signal joins an open transaction in ctx.
 //

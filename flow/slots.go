@@ -16,6 +16,7 @@ import (
 // ticketChanges is what an activation has done to the run's tickets, which a pass may change at the same time. It is guarded
 // by activation.stateMu.
 type ticketChanges struct {
+	activation      *activation
 	requested       map[string]ticket // by call; they may not be stored yet
 	released, begun map[string]bool   // by ID
 	ticketedCalls   map[string]bool   // the steps with a Ticket that the replay has reached
@@ -25,20 +26,22 @@ type ticketChanges struct {
 	storedAtVersion int64
 }
 
-// applyTickets writes the activation's changes into the tickets of r. stateMu must be held.
-func (a *activation) applyTickets(r *run) {
-	if len(r.Tickets)+len(a.requested) == 0 {
+// applyLocked writes the activation's changes into the tickets of r. stateMu must be held.
+func (tc *ticketChanges) applyLocked(r *run) {
+	if len(r.Tickets)+len(tc.requested) == 0 {
 		return
 	}
-	r.dropTickets(func(t ticket) bool { return a.released[t.ID] || isStepTicket(t) && a.history.Get(t.Call) != nil })
-	missing := maps.Clone(a.requested)
-	maps.DeleteFunc(missing, func(call string, _ ticket) bool { return a.history.Get(call) != nil })
-	doubtsWaits := !a.trustsWaits()
+	r.dropTickets(func(t ticket) bool {
+		return tc.released[t.ID] || isStepTicket(t) && tc.activation.history.Get(t.Call) != nil
+	})
+	missing := maps.Clone(tc.requested)
+	maps.DeleteFunc(missing, func(call string, _ ticket) bool { return tc.activation.history.Get(call) != nil })
+	doubtsWaits := !tc.trustsWaits()
 	for i, t := range r.Tickets {
-		if doubtsWaits && isWaitingStep(t) && t.ID != a.requested[t.Call].ID {
+		if doubtsWaits && isWaitingStep(t) && t.ID != tc.requested[t.Call].ID {
 			r.Tickets[i].MayHaveBegun = true
 		}
-		if delete(missing, t.Call); a.begun[t.ID] {
+		if delete(missing, t.Call); tc.begun[t.ID] {
 			r.Tickets[i].State = runformat.TicketBegun
 		}
 	}
@@ -49,8 +52,9 @@ func (a *activation) applyTickets(r *run) {
 // deploy, another engine soon takes the run.
 const unknownWorkflowGrace = time.Minute
 
-// dropUnusedTickets is for the commit that ends the activation. stateMu must be held.
-func (a *activation) dropUnusedTickets(r *run, hasEnded bool) {
+// dropUnusedLocked is for the commit that ends the activation. stateMu must be held.
+func (tc *ticketChanges) dropUnusedLocked(r *run, hasEnded bool) {
+	a := tc.activation
 	bug, _ := a.failure.(*bugError)
 	blocked := a.initial.Blocked
 	if bug != nil && bug.needsNewerCode && (!blocked.Pending || a.now().Sub(blocked.Since) < unknownWorkflowGrace) {
@@ -58,16 +62,16 @@ func (a *activation) dropUnusedTickets(r *run, hasEnded bool) {
 	}
 	isReplayComplete := a.failure == nil
 	r.dropTickets(func(t ticket) bool {
-		return isStepTicket(t) && (hasEnded || isReplayComplete && !a.ticketedCalls[t.Call])
+		return isStepTicket(t) && (hasEnded || isReplayComplete && !tc.ticketedCalls[t.Call])
 	})
 }
 
-// saveTickets commits the changes to the tickets, unless they are stored.
-func (a *activation) saveTickets() error {
-	return a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
+// save commits the changes to the tickets, unless they are stored.
+func (tc *ticketChanges) save() error {
+	return tc.activation.view.commitIf(func(r *run) bool {
 		before := r.Tickets
-		a.locked(func() { a.applyTickets(r) })
-		return !slices.Equal(before, r.Tickets), false, nil
+		tc.activation.locked(func() { tc.applyLocked(r) })
+		return !slices.Equal(before, r.Tickets)
 	})
 }
 
@@ -84,30 +88,31 @@ func (a *activation) requeue() error {
 
 // markBegun notes that the work of a ticket begins now, if a rate counts it. The ticket counts until a pass sees that, so the
 // work need not wait for the commit. If it did, a slow reply could delay the work until its start no longer counts.
-func (a *activation) markBegun(t ticket) {
+func (tc *ticketChanges) markBegun(t ticket) {
 	if t.IsRated && t.State != runformat.TicketBegun {
-		a.locked(func() { a.begun = withKey(a.begun, t.ID, true) })
-		a.wakeKeeper()
+		tc.activation.locked(func() { tc.begun = withKey(tc.begun, t.ID, true) })
+		tc.activation.keeper.wake()
 	}
 }
 
-// beginWithTickets precedes the call of the function of a run that has tickets.
-func (a *activation) beginWithTickets() error {
+// beginActivation precedes the call of the function of a run that has tickets.
+func (tc *ticketChanges) beginActivation() error {
+	a := tc.activation
 	_ = a.startServingLimits()                                 // it fails only for a queue whose name is too long to have limits
 	if slices.ContainsFunc(a.initial.Tickets, isWaitingStep) { // record this attempt, so that the waits can be cancelled after a crash
-		err := a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
-			a.locked(func() { a.applyTickets(r) })
-			return true, false, nil
+		err := a.view.commitIf(func(r *run) bool {
+			a.locked(func() { tc.applyLocked(r) })
+			return true
 		})
 		if err != nil && !errors.Is(err, mongostore.ErrTooLarge) {
 			return err
 		}
 	}
 	if own, _ := a.initial.OwnTicket(); a.hasWorkflow() {
-		a.markBegun(own)
+		tc.markBegun(own)
 	}
 	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // a crashed process may have left that of a step with a checkpoint
-		a.wakeKeeper()
+		a.keeper.wake()
 	}
 	return nil
 }
@@ -123,76 +128,80 @@ func (c *Context) prepareTicket(s *step) {
 		reason := fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", s.Ticket.Limit)
 		c.blockIfInvalid("step "+s.name, invalid("StepOptions.Ticket.Limit", reason))
 	}
-	a.locked(func() { a.ticketedCalls = withKey(a.ticketedCalls, s.checkpointName, true) })
+	a.locked(func() { a.tickets.ticketedCalls = withKey(a.tickets.ticketedCalls, s.checkpointName, true) })
 }
 
 // ticketOf returns the ticket that a step has, as of r or a newer run, or the zero ticket.
-func (a *activation) ticketOf(r *run, s *step) ticket {
+func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
 	if r.Tickets == nil && s.Ticket == (Ticket{}) {
 		return ticket{}
 	}
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	if r.Version > a.storedAtVersion {
-		a.storedByCall, a.storedAtVersion = make(map[string]ticket, len(r.Tickets)), r.Version
+	tc.activation.stateMu.Lock()
+	defer tc.activation.stateMu.Unlock()
+	if r.Version > tc.storedAtVersion {
+		tc.storedByCall, tc.storedAtVersion = make(map[string]ticket, len(r.Tickets)), r.Version
 		for _, t := range r.Tickets {
-			a.storedByCall[t.Call] = t
+			tc.storedByCall[t.Call] = t
 		}
 	}
-	if t, ok := a.storedByCall[s.checkpointName]; ok && !a.released[t.ID] {
+	if t, ok := tc.storedByCall[s.checkpointName]; ok && !tc.released[t.ID] {
 		return t
 	}
-	return a.requested[s.checkpointName]
+	return tc.requested[s.checkpointName]
 }
 
 // trustsWaits reports whether every process that may have executed the run before this activation has respected its tickets.
-func (a *activation) trustsWaits() bool {
+func (tc *ticketChanges) trustsWaits() bool {
+	a := tc.activation
 	respected := a.initial.TicketsRespected
-	return a.beganClean || respected.Version == a.initial.Version && a.followsAttempt(respected.Attempt)
+	return a.clean.beganClean || respected.Version == a.initial.Version && a.followsAttempt(respected.Attempt)
 }
 
 // isUnbegun reports whether a step's ticket shows that no process has an attempt of the step without an outcome.
-func (a *activation) isUnbegun(t ticket, s *step) bool {
-	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && a.trustsWaits()
+func (tc *ticketChanges) isUnbegun(t ticket, s *step) bool {
+	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.trustsWaits()
 }
 
 // fits reports whether a step asks for t, or for no ticket if t is zero. A ticket keeps its place if only the priority has changed.
 func fits(t ticket, s *step) bool { return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key }
 
-// releaseTicket gives up a step's ticket, if it has one. The keeper commits that at once, whatever the other branches do.
-func (a *activation) releaseTicket(t ticket) {
+// release gives up a step's ticket, if it has one. The keeper commits that at once, whatever the other branches do.
+func (tc *ticketChanges) release(t ticket) {
 	if t.ID == "" {
 		return
 	}
-	a.locked(func() {
-		if requested, ok := a.requested[t.Call]; ok {
-			a.released = withKey(a.released, requested.ID, true)
-			delete(a.requested, t.Call)
+	tc.activation.locked(func() {
+		if requested, ok := tc.requested[t.Call]; ok {
+			tc.released = withKey(tc.released, requested.ID, true)
+			delete(tc.requested, t.Call)
 		}
-		a.released = withKey(a.released, t.ID, true)
+		tc.released = withKey(tc.released, t.ID, true)
 	})
-	a.wakeKeeper()
+	tc.activation.keeper.wake()
 }
 
 // replaceTicket gives a step the ticket that it asks for, or none, instead of old. A deploy may have changed its Ticket.
 func (c *Context) replaceTicket(s *step, old ticket) {
 	a := c.activation
-	if a.releaseTicket(old); s.Ticket == (Ticket{}) {
-		c.stopIf(a.saveTickets()) // after a crash, the stored ticket would show that the step had not begun
+	if a.tickets.release(old); s.Ticket == (Ticket{}) {
+		c.stopIf(a.tickets.save()) // after a crash, the stored ticket would show that the step had not begun
 		return
 	}
 	t := newTicket(runformat.Ticket(s.Ticket), s.checkpointName, a.now())
 	t.MayHaveBegun = !c.cancelGuard.allowsCancel()
-	a.locked(func() { a.requested = withKey(a.requested, t.Call, t) })
+	a.locked(func() { a.tickets.requested = withKey(a.tickets.requested, t.Call, t) })
 }
 
 // awaitSlot parks the branch until changed is ready, or stops it. The ticket stands for the pending call.
 func (c *Context) awaitSlot(s *step, changed <-chan struct{}) {
 	a := c.activation
 	s.state.Interrupted = s.state.Interrupted || !c.cancelGuard.allowsCancel() // the doubt must outlast a suspension
-	a.locked(func() { a.calls[s.checkpointName], a.awaitingSlots = s.state, a.awaitingSlots+1 })
-	defer a.locked(func() { a.awaitingSlots-- })
-	a.wakeKeeper()
+	a.locked(func() {
+		a.calls.setLocked(s.checkpointName, s.state)
+		a.tickets.awaitingSlots++
+	})
+	defer a.locked(func() { a.tickets.awaitingSlots-- })
+	a.keeper.wake()
 	if !c.parkFor(parkedInBackoff, changed, time.Time{}) {
 		c.stop()
 	}
@@ -201,6 +210,6 @@ func (c *Context) awaitSlot(s *step, changed <-chan struct{}) {
 // attemptInSlot is attempt for a step that holds t, or the zero ticket. Each attempt needs a new ticket.
 func (c *Context) attemptInSlot(s *step, t ticket) *checkpoint {
 	s.slot = t
-	defer c.activation.releaseTicket(t)
+	defer c.activation.tickets.release(t)
 	return c.attempt(s)
 }

@@ -29,7 +29,7 @@ func Emit(ctx context.Context, v any) error {
 		return invalid("ctx", "must belong to a step")
 	}
 	a := em.activation
-	data, err := a.encodeUntyped(a.id.Run, "v", v, maxItemBytes)
+	data, err := a.encodeUntyped(a.initial.ID, "v", v, maxItemBytes)
 	if err != nil {
 		return err
 	}
@@ -106,9 +106,9 @@ func (a streamHost) CheckLease(ctx context.Context) error {
 }
 
 func (a streamHost) CommitOrigin(ctx context.Context) error {
-	err := a.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) {
-		r.Stream.Origin = a.id.Generation
-		return true, false, nil
+	err := a.view.commitIf(func(r *run) bool {
+		r.Stream.Origin = a.initial.Generation
+		return true
 	})
 	if errors.Is(err, runlog.ErrRunEnded) || err != nil && a.isPastStopTimeout() {
 		return a.commitOriginLate(ctx)
@@ -120,12 +120,12 @@ func (a streamHost) CommitOrigin(ctx context.Context) error {
 func (a streamHost) commitOriginLate(ctx context.Context) error {
 	for {
 		var r run
-		err := a.runs.Load(ctx, a.id.Run, &r)
-		if errors.Is(err, mongostore.ErrNotFound) || err == nil && r.Generation != a.id.Generation {
+		err := a.runs.Load(ctx, a.initial.ID, &r)
+		if errors.Is(err, mongostore.ErrNotFound) || err == nil && r.Generation != a.initial.Generation {
 			return runlog.ErrRunEnded
 		}
 		if err == nil {
-			r.Stream.Origin = a.id.Generation
+			r.Stream.Origin = a.initial.Generation
 			err = a.leases.CommitUnderLease(ctx, &r, a.event.Token, false)
 		}
 		if !errors.Is(err, mongostore.ErrConflict) {

@@ -23,17 +23,19 @@ const maxUnexplainedAborts = 5
 // using a connection, and may be waiting for another branch.
 const maxSlotTimeInFunction = time.Second
 
-// awaitTransactionSlot keeps the transactions of many branches from taking every connection, which would delay the
-// renewal of their own lease. It returns early if ctx ends, and the transaction then fails.
-func (a *activation) awaitTransactionSlot(ctx context.Context) (release func()) {
-	a.locked(func() {
-		if a.transactionSlots == nil {
-			a.transactionSlots = make(chan struct{}, a.checkpoints.Coll.Pool().MaxWrites())
-		}
-	})
+// transactionSlots limits the concurrent transactions of an activation. Those of many branches could otherwise take every
+// connection, and delay the renewal of their own lease.
+type transactionSlots struct {
+	once  sync.Once
+	taken chan struct{}
+}
+
+// acquire waits for one of limit slots. It returns early if ctx ends, and the transaction then fails.
+func (s *transactionSlots) acquire(ctx context.Context, limit int) (release func()) {
+	s.once.Do(func() { s.taken = make(chan struct{}, limit) })
 	select {
-	case a.transactionSlots <- struct{}{}:
-		return sync.OnceFunc(func() { <-a.transactionSlots })
+	case s.taken <- struct{}{}:
+		return sync.OnceFunc(func() { <-s.taken })
 	case <-ctx.Done():
 		return func() {}
 	}
@@ -45,7 +47,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	a := t.branch.activation
 	var cp *checkpoint
 	var fnErr, insertErr error
-	aborts, known := 0, a.latest() // read it now: a save may hold view.mu while it waits for the transaction
+	aborts, known := 0, a.view.latest() // read it now: a save may hold view.mu while it waits for the transaction
 	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
 		// Count the retries after aborts that the function did not report. The insert fails with such an abort, or behind a
 		// router only the commit does.
@@ -93,12 +95,12 @@ func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *ch
 	state, err := a.leases.CheckRun(ctx, known)
 	if err == nil && state.HasChanged {
 		var r run
-		if err = a.runs.Load(ctx, a.id.Run, &r); errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.id.Generation) {
+		if err = a.runs.Load(ctx, a.initial.ID, &r); errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.initial.Generation) {
 			return runlog.ErrRunEnded
 		}
 	}
 	if err == nil {
-		_, err = a.checkpoints.Coll.InsertOne(ctx, cp.Marshal(a.id))
+		_, err = a.checkpoints.Coll.InsertOne(ctx, cp.Marshal(a.generationID()))
 	}
 	return err
 }

@@ -14,12 +14,16 @@ import (
 
 // runView is an activation's latest read of its run, which others may change at any time.
 type runView struct {
-	mu               sync.Mutex // held during a read or a save, which the branches share
-	latest           *run       // replaced, never changed
-	readAt           time.Time  // when the read began, by Config.Clock
-	readAtSystemTime time.Time
-	predatesHistory  bool // the read began before that of the checkpoints ended
-	isPaused         atomic.Bool
+	activation *activation
+	isPaused   atomic.Bool
+
+	mu                     sync.Mutex // held during a read or a save, which the branches share
+	run                    *run       // replaced, never changed
+	readAt                 time.Time  // when the read began, by Config.Clock
+	readAtSystemTime       time.Time
+	predatesHistory        bool // the read began before that of the checkpoints ended
+	hasResetCrashCount     bool
+	mayHaveResetCrashCount bool // also set if the commit's reply was lost
 }
 
 // maxSnapshotAge limits how long an activation can overlook Cancel, Terminate, Pause or a signal between its calls.
@@ -27,79 +31,115 @@ const maxSnapshotAge = time.Second
 
 // snapshot returns the run, which the caller must not change. It reads the run again if the last read is old, or
 // began before notBefore.
-func (a *activation) snapshot(notBefore time.Time) (*run, error) {
-	v := &a.view
+func (v *runView) snapshot(notBefore time.Time) (*run, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if !v.readAt.Before(notBefore) && a.now().Sub(v.readAt) <= maxSnapshotAge && time.Since(v.readAtSystemTime) <= maxSnapshotAge {
-		return v.latest, nil
+	if !v.readAt.Before(notBefore) && v.activation.now().Sub(v.readAt) <= maxSnapshotAge && time.Since(v.readAtSystemTime) <= maxSnapshotAge {
+		return v.run, nil
 	}
-	return a.refreshLocked()
+	return v.refreshLocked()
 }
 
 // refresh is like snapshot, but always reads.
-func (a *activation) refresh() (*run, error) {
-	a.view.mu.Lock()
-	defer a.view.mu.Unlock()
-	return a.refreshLocked()
+func (v *runView) refresh() (*run, error) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.refreshLocked()
 }
 
 // refreshUnlessReadSince lets concurrent callers share a read. since is a time of the system's clock.
-func (a *activation) refreshUnlessReadSince(since time.Time) (err error) {
-	a.view.mu.Lock()
-	defer a.view.mu.Unlock()
-	if !a.view.readAtSystemTime.After(since) {
-		_, err = a.refreshLocked()
+func (v *runView) refreshUnlessReadSince(since time.Time) (err error) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if !v.readAtSystemTime.After(since) {
+		_, err = v.refreshLocked()
 	}
 	return err
 }
 
 // refreshLocked transfers the snapshot only if it has changed, because the input and the unread signals can make it large.
-func (a *activation) refreshLocked() (*run, error) {
-	v, now, began := &a.view, a.now(), time.Now()
-	state, err := a.leases.CheckRun(a.ctx, v.latest)
+func (v *runView) refreshLocked() (*run, error) {
+	a := v.activation
+	now, began := a.now(), time.Now()
+	state, err := a.leases.CheckRun(a.ctx, v.run)
 	if err == nil && state.HasChanged {
-		err = a.reloadLocked(a.ctx)
+		err = v.reloadLocked(a.ctx)
 	}
 	if err != nil {
 		return nil, err
 	}
 	v.readAt, v.readAtSystemTime, v.predatesHistory = now, began, false
-	if state.LeaseToken != a.event.Token || v.latest.isSuspended() { // another activation has taken over
-		a.windDown()
+	if state.LeaseToken != a.event.Token || v.run.isSuspended() { // another activation has taken over
+		a.branches.windDown()
 	}
 	if v.isPaused.Swap(state.IsPaused) != state.IsPaused {
-		a.wakeParked()
+		a.branches.wakeParked()
 	}
-	return v.latest, nil
+	return v.run, nil
 }
 
-func (a *activation) reloadLocked(ctx context.Context) error {
+func (v *runView) reloadLocked(ctx context.Context) error {
+	a := v.activation
 	r := new(run)
-	switch err := a.runs.Load(ctx, a.id.Run, r); {
+	switch err := a.runs.Load(ctx, a.initial.ID, r); {
 	case errors.Is(err, mongostore.ErrNotFound):
-		a.interruptAttempts(runlog.ErrRunEnded)
+		a.interruptions.interrupt(runlog.ErrRunEnded)
 		return runlog.ErrRunEnded
 	case err != nil:
 		return err
-	case r.Version < a.view.latest.Version: // ErrRunEnded would ack the event, which a stale read must not cause
-		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.id.Run)
-	case !r.isAt(a.id.Generation):
-		a.interruptAttempts(runlog.ErrRunEnded)
+	case r.Version < v.run.Version: // ErrRunEnded would ack the event, which a stale read must not cause
+		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.initial.ID)
+	case !r.isAt(a.initial.Generation):
+		a.interruptions.interrupt(runlog.ErrRunEnded)
 		return runlog.ErrRunEnded
 	}
-	if a.view.latest = r; r.Cancel {
-		a.interruptAttempts(ErrCancelled)
+	if v.run = r; r.Cancel {
+		a.interruptions.interrupt(ErrCancelled)
 	}
-	a.wakeParked()
+	a.branches.wakeParked()
 	return nil
 }
 
 // latest returns the run as last read, however long ago.
-func (a *activation) latest() *run {
-	a.view.mu.Lock()
-	defer a.view.mu.Unlock()
-	return a.view.latest
+func (v *runView) latest() *run {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.run
+}
+
+// commitIf applies change to a copy of the latest run, and commits that if change reports true. The activation continues. After a
+// conflict commitIf calls change again. The commit fails if the lease was lost.
+func (v *runView) commitIf(change func(*run) bool) error {
+	return v.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) { return change(r), false, nil })
+}
+
+// commitUnderLease is like commitIf. It can also reset the count of crashes after which the relay dead-letters the wake event.
+func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCount bool, _ error)) error {
+	a := v.activation
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for {
+		r := *v.run
+		mustCommit, resetsCrashCount, err := change(&r)
+		if err != nil || !mustCommit {
+			return err
+		}
+		v.mayHaveResetCrashCount = v.mayHaveResetCrashCount || resetsCrashCount
+		if r.markTicketsRespected(a.event.Attempt); v.mayHaveResetCrashCount {
+			r.markTicketsRespected(1)
+		}
+		err = a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount)
+		if a.nudgeChanged(v.run.Tickets, r.Tickets, err); err == nil {
+			v.run, v.hasResetCrashCount = &r, v.hasResetCrashCount || resetsCrashCount
+			return nil
+		}
+		if !errors.Is(err, mongostore.ErrConflict) {
+			return err
+		}
+		if err := v.reloadLocked(a.ctx); err != nil {
+			return err
+		}
+	}
 }
 
 // unlessRunEnded returns nil if the run has ended. An activation need not commit then: Terminate has removed its event.
@@ -108,4 +148,17 @@ func unlessRunEnded(err error) error {
 		return nil
 	}
 	return err
+}
+
+// confirmHistory must precede every effect. A run is deleted before its checkpoints, so if the run still exists, loadState has
+// missed no checkpoint. An activation that only passes waits saves this read.
+func (c *Context) confirmHistory() {
+	v := &c.activation.view
+	var err error
+	v.mu.Lock()
+	if v.predatesHistory {
+		_, err = v.refreshLocked()
+	}
+	v.mu.Unlock()
+	c.stopIf(err)
 }

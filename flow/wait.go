@@ -81,16 +81,16 @@ func (c *Context) await(w waitCall) *checkpoint {
 	}
 	c.awaitQueued()
 	a := c.activation
-	state, isNew := a.callStateOrNew(w.name)
+	state, isNew := a.calls.stateOrNew(w.name, a.now)
 	if state.Signal = w.signal.signal; isNew && !w.deadline.IsZero() {
 		if state.Until = w.deadline.UTC(); w.deadline.After(state.Since) {
 			state.Until = roundUp(w.deadline)
 		}
 	}
-	a.setPending(w.name, state)
+	a.calls.setPending(w.name, state)
 	a.addSources(w, state.Since)
 	for ; ; isNew = false {
-		changed := a.nextChange()
+		changed := a.branches.nextChange()
 		if cp := c.checkWait(w, state, isNew); cp != nil {
 			c.yieldIfDue()
 			cp = c.store(c.stamp(cp, state.Since))
@@ -143,47 +143,4 @@ func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) 
 		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Signal: s.Number}
 	}
 	return nil
-}
-
-// signalState is what an activation has learned about unread signals. It is guarded by activation.stateMu.
-type signalState struct {
-	decodeErrors  map[int64]string // by signal number
-	lastPassedFor map[string]int64 // by signal name: the highest signal number that the pending wait has checked
-}
-
-// maxDecodeErrorBytes keeps the errors of 1,000 signals from filling the run.
-const maxDecodeErrorBytes = 300
-
-// nextSignal returns the oldest unread signal that the wait can take.
-func (c *Context) nextSignal(r *run, w source, isLate func(time.Time) bool) (signal, bool) {
-	a := c.activation
-	for _, s := range r.Signals {
-		if s.Name != w.signal || a.history.HasConsumed(s.Number) {
-			continue
-		}
-		if r.Cancel && !c.sawCancel && r.mustRead(s) { // the cancelled function would drop it, so it is left for the restart
-			continue
-		}
-		if isLate(s.At) {
-			break
-		}
-		err := w.checkPayload(a.Engine, s.Payload)
-		if err == nil {
-			return s, true
-		}
-		a.rejectSignal(s, err)
-	}
-	a.locked(func() { a.lastPassedFor = withKey(a.lastPassedFor, w.signal, r.LastSignal) })
-	return signal{}, false
-}
-
-func (a *activation) rejectSignal(s signal, cause error) {
-	reason, isNew := shorten(storable(cause.Error()), maxDecodeErrorBytes), false
-	a.locked(func() {
-		isNew = s.Error == "" && a.decodeErrors[s.Number] == ""
-		a.decodeErrors = withKey(a.decodeErrors, s.Number, reason)
-	})
-	if isNew {
-		a.log.Warn("flow: a wait has passed over a signal that does not decode", "run", a.id.Run, "signal", s.Name, "error", reason)
-	}
 }

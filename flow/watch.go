@@ -3,10 +3,8 @@ package flow
 import (
 	"cmp"
 	"errors"
-	"maps"
 	"time"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
@@ -60,7 +58,7 @@ const (
 func (w *watcher) tick() (err error) {
 	var counts branchCounts
 	var awaitingSlots int
-	w.locked(func() { counts, awaitingSlots = w.branchCounts, w.awaitingSlots })
+	w.locked(func() { counts, awaitingSlots = w.branches.branchCounts, w.tickets.awaitingSlots })
 	if counts.callCount != w.seenCallCount {
 		w.movedAt, w.seenCallCount = time.Now(), counts.callCount
 	}
@@ -68,23 +66,23 @@ func (w *watcher) tick() (err error) {
 	stillFor, stuckAfter := time.Since(w.movedAt), cmp.Or(w.opts.StuckAfter, runner.DefaultStuckAfter)
 	isOutsideCalls := counts.inCalls == 0 && stillFor > maxTimeOutsideCalls
 	if counts.parked > 0 && isOutsideCalls || counts.parked > awaitingSlots && stuckAfter > 0 && stillFor > stuckAfter {
-		w.runAtEviction = cmp.Or(w.runAtEviction, w.latest())
-		w.evictParked(parkedInWait)
+		w.runAtEviction = cmp.Or(w.runAtEviction, w.view.latest())
+		w.branches.evictParked(parkedInWait)
 		// A long call evicts no branch in a backoff, whose retries would otherwise stop until that call has returned.
 		if isOutsideCalls {
-			w.evictParked(parkedInBackoff)
+			w.branches.evictParked(parkedInBackoff)
 		}
 	}
 	// Only a new activation restarts the evicted branches, so wind down once they can continue. Do not do so during the
 	// stuck attempt, which would only stop more branches. Nor do so before any attempt: a branch that computes for a long
 	// time would then never reach its step.
 	if counts.hasAttemptSinceEviction && counts.attemptsBeforeEviction == 0 && w.mayEvictedContinue(counts.evictedUntil) {
-		w.windDown()
+		w.branches.windDown()
 	}
 	if counts.parked > 0 {
 		err = w.readForParked()
 	}
-	_, stopErr := w.enforceStop(w.latest())
+	_, stopErr := w.enforceStop(w.view.latest())
 	err = errors.Join(err, stopErr, w.publishAttempts())
 	if time.Since(w.savedAt) >= w.timeSlice/savesPerTimeSlice {
 		err = errors.Join(err, w.saveUnless(w.hasProgressOf))
@@ -94,71 +92,18 @@ func (w *watcher) tick() (err error) {
 }
 
 func (w *watcher) mayEvictedContinue(until time.Time) bool {
-	r := w.latest()
+	r := w.view.latest()
 	return r.Wakeups != w.runAtEviction.Wakeups || r.LastSignal != w.runAtEviction.LastSignal || !until.IsZero() && !w.now().Before(until)
 }
 
 func (w *watcher) readForParked() error {
-	r, err := w.refresh()
+	r, err := w.view.refresh()
 	if err != nil {
 		return err
 	}
 	if now := w.now(); w.root.HasCustomClock() && !now.Equal(w.wokenAt) { // the timers of parked branches run in real time
 		w.wokenAt = now
-		w.wakeParked()
+		w.branches.wakeParked()
 	}
-	return w.readChildResults(r.Wakeups)
-}
-
-// saveUnless commits the progress without ending the activation. It skips the commit if isStored reports that the run
-// already has what the caller needs, so concurrent callers share one commit. The commit fails if the lease was lost.
-func (a *activation) saveUnless(isStored func(*run) bool) error {
-	return a.commitUnderLease(func(r *run) (mustCommit, resetsCrashCount bool, _ error) {
-		if isStored(r) {
-			return false, false, nil
-		}
-		a.locked(func() {
-			a.applyProgress(r)
-			r.Labels, resetsCrashCount = maps.Clone(a.labels), a.madeProgress && a.event.Attempt > 1
-		})
-		return true, resetsCrashCount, a.storeQueued() // only now, because other branches may have added to r until it was copied
-	})
-}
-
-// commitUnderLease commits what change does to a copy of the latest run. After a conflict it calls change again.
-func (a *activation) commitUnderLease(change func(*run) (mustCommit, resetsCrashCount bool, _ error)) error {
-	a.view.mu.Lock()
-	defer a.view.mu.Unlock()
-	for {
-		r := *a.view.latest
-		mustCommit, resetsCrashCount, err := change(&r)
-		if err != nil || !mustCommit {
-			return err
-		}
-		a.mayHaveResetCrashCount = a.mayHaveResetCrashCount || resetsCrashCount
-		if r.markTicketsRespected(a.event.Attempt); a.mayHaveResetCrashCount {
-			r.markTicketsRespected(1)
-		}
-		err = a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount)
-		if a.nudgeChanged(a.view.latest.Tickets, r.Tickets, err); err == nil {
-			a.view.latest, a.hasResetCrashCount = &r, a.hasResetCrashCount || resetsCrashCount
-			return nil
-		}
-		if !errors.Is(err, mongostore.ErrConflict) {
-			return err
-		}
-		if err := a.reloadLocked(a.ctx); err != nil {
-			return err
-		}
-	}
-}
-
-// hasProgressOf reports whether a save would leave r as it is.
-func (a *activation) hasProgressOf(r *run) bool {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
-	saved := *r
-	a.applyProgress(&saved)
-	return maps.Equal(r.Labels, a.labels) && maps.Equal(r.Calls, saved.Calls) && haveSameState(r.Signals, saved.Signals) &&
-		r.Failing == saved.Failing
+	return w.children.readResults(r.Wakeups)
 }

@@ -18,17 +18,17 @@ func (c *Context) yieldIfDue() {
 	var mustSave, mustYield bool
 	a.locked(func() {
 		// The relay dead-letters an event after ten crashes, and cannot see checkpoints. A commit resets the count.
-		mustSave = a.madeProgress && a.event.Attempt > 1
-		if a.working == 1 && (mustSave || a.madeProgress && a.isPastTimeSlice()) {
-			a.windDown()
+		mustSave = a.calls.hasNewCheckpoint && a.event.Attempt > 1
+		if a.branches.working == 1 && (mustSave || a.calls.hasNewCheckpoint && a.isPastTimeSlice()) {
+			a.branches.windDown()
 			mustYield = true
 		}
 	})
-	if mustYield || a.isStopping() {
+	if mustYield || a.branches.isStopping() {
 		c.yield()
 	}
 	if mustSave {
-		c.stopIf(a.saveUnless(func(*run) bool { return a.hasResetCrashCount }))
+		c.stopIf(a.saveUnless(func(*run) bool { return a.view.hasResetCrashCount }))
 	}
 }
 
@@ -36,7 +36,7 @@ func (c *Context) yieldIfDue() {
 // change, and the caller must read the run again. It may also end the branch.
 func (c *Context) mayBeginEffect(changed <-chan struct{}) bool {
 	a := c.activation
-	if isClosed(a.windingDown) {
+	if isClosed(a.branches.windingDown) {
 		c.yield()
 	}
 	if a.view.isPaused.Load() {
@@ -55,6 +55,17 @@ func (c *Context) mayBeginEffect(changed <-chan struct{}) bool {
 // yield ends the branch, and asks for another activation at once.
 func (c *Context) yield() {
 	a := c.activation
-	a.locked(func() { a.mustYield, a.isInDoubt = true, a.isInDoubt || !c.cancelGuard.isAheadOfOtherProcesses() })
+	a.locked(func() {
+		a.branches.hasYielded = true
+		if !c.cancelGuard.isAheadOfOtherProcesses() {
+			a.clean.suspectForeignAttemptLocked()
+		}
+	})
 	c.stop()
+}
+
+// restartActivation is like yield, but also stops the other branches before their next attempts.
+func (c *Context) restartActivation() {
+	c.activation.branches.windDown()
+	c.yield()
 }

@@ -14,12 +14,12 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a database error is returned to the function", File: "flow/context.go",
-		Old: "c.activation.id, cp)",
-		New: "c.activation.id, cp); if err != nil { return &checkpoint{Kind: runlog.KindError, Message: err.Error()} }",
+		Old: "c.activation.generationID(), cp)",
+		New: "c.activation.generationID(), cp); if err != nil { return &checkpoint{Kind: runlog.KindError, Message: err.Error()} }",
 	},
 	{
 		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/transaction.go",
-		Old: "_, err = a.checkpoints.Coll.InsertOne(ctx, cp.Marshal(a.id))",
+		Old: "_, err = a.checkpoints.Coll.InsertOne(ctx, cp.Marshal(a.generationID()))",
 		New: "_ = ctx",
 	},
 	{
@@ -106,7 +106,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a call that a deploy has added is cancelled before a stored result", File: "flow/cancel.go",
-		Old: " && !c.precedesCheckpoint(name)",
+		Old: " && !c.activation.dry.precedesCheckpoint(c, name)",
 		New: "",
 	},
 	{
@@ -130,12 +130,12 @@ var flowEdits = []Edit{
 		New: ":",
 	},
 	{
-		Rule: "flow: a signal that does not decode blocks its run", File: "flow/wait.go",
+		Rule: "flow: a signal that does not decode blocks its run", File: "flow/signal_receive.go",
 		Old: "err := w.checkPayload(a.Engine, s.Payload)",
 		New: "var err error",
 	},
 	{
-		Rule: "flow: a late signal wins", File: "flow/wait.go",
+		Rule: "flow: a late signal wins", File: "flow/signal_receive.go",
 		Old: "if isLate(s.At) {",
 		New: "if false {",
 	},

@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -19,26 +18,6 @@ const (
 	maxPublishedAttempts = 20
 )
 
-// noteAttempt notes that try runs until end is called.
-func (a *activation) noteAttempt(try *attempt) (end func()) {
-	now := a.now()
-	a.locked(func() { a.runningAttempts = withKey(a.runningAttempts, try, now) })
-	return func() { a.locked(func() { delete(a.runningAttempts, try) }) }
-}
-
-// slowAttempts returns the oldest attempts that are running.
-func (a *activation) slowAttempts(now time.Time) (slow []runformat.Attempt) {
-	a.locked(func() {
-		for try, began := range a.runningAttempts {
-			if now.Sub(began) >= minPublishedAge {
-				slow = append(slow, runformat.Attempt{Name: try.checkpointName, Number: try.number, At: began})
-			}
-		}
-	})
-	slices.SortFunc(slow, func(a, b runformat.Attempt) int { return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.Name, b.Name)) })
-	return slow[:min(len(slow), maxPublishedAttempts)]
-}
-
 // publishAttempts writes only if Describe would otherwise miss an attempt, or show one that has failed. Describe itself leaves out
 // the steps that have a checkpoint.
 func (w *watcher) publishAttempts() error {
@@ -46,10 +25,8 @@ func (w *watcher) publishAttempts() error {
 	if now.Sub(w.publishedAt) < publishInterval {
 		return nil
 	}
-	w.locked(func() {
-		w.published = slices.DeleteFunc(w.published, func(p runformat.Attempt) bool { return w.history.Get(p.Name) != nil })
-	})
-	slow := w.slowAttempts(now)
+	w.published = slices.DeleteFunc(w.published, func(p runformat.Attempt) bool { return w.history.Get(p.Name) != nil })
+	slow := w.attempts.slowAttempts(now)
 	if slices.Equal(slow, w.published) {
 		return nil
 	}

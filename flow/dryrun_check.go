@@ -56,11 +56,11 @@ func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, err
 	if err := a.readForCheck(id); err != nil {
 		return replayReport{}, err
 	}
-	d := a.runDry(dryRunOptions{abandon: ctx.Done()})
+	d := a.dry.runDry(dryRunOptions{abandon: ctx.Done()})
 	if err := ctx.Err(); err != nil {
 		return replayReport{}, err
 	}
-	report := replayReport{id: a.id, failure: d.failure, stoppedAt: d.stoppedAt}
+	report := replayReport{id: a.generationID(), failure: d.failure, stoppedAt: d.stoppedAt}
 	for _, name := range a.callsToReach() {
 		call := name
 		if child := runformat.ParseCall(name); child.Kind == runformat.ChildKind && child.Resumes == 0 {
@@ -75,7 +75,7 @@ func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, err
 
 // callsToReach includes the waits for signals, because no other signal wakes the run.
 func (a *activation) callsToReach() []string {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.unreachedSteps))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.position.unreachedSteps))
 	for name, call := range a.initial.Calls {
 		if call.Pending && call.Signal != "" && a.history.Get(cmp.Or(call.Select, name)) == nil {
 			names = append(names, name)
@@ -92,16 +92,15 @@ func (a *activation) readForCheck(id string) error {
 		if err := a.runs.Load(a.ctx, id, a.initial); err != nil {
 			return err
 		}
-		if a.history != nil && a.id == a.initial.generationID() {
-			a.restoreCalls()
+		if a.history != nil && a.history.ID == a.generationID() {
+			a.restoreParts()
 			return nil
 		}
-		a.id = a.initial.generationID()
-		checkpoints, err := a.checkpoints.Read(a.ctx, a.id)
+		checkpoints, err := a.checkpoints.Read(a.ctx, a.generationID())
 		if err != nil {
 			return err
 		}
-		a.history = &runlog.History{ID: a.id}
+		a.history = &runlog.History{ID: a.generationID()}
 		for _, cp := range checkpoints {
 			a.history.Add(cp)
 		}

@@ -34,24 +34,31 @@ const maxExtraStepAttempts = 20
 // missed ones. The limit depends on whether the dry run failed, missed one of position.stops, or did both.
 const maxCallsAfterFailure, maxStepsAfterMissedStop, maxStepsAfterBoth = 5, 20, 1000
 
-func (a *activation) lookAhead() *lookahead {
+// prepare makes the dry runs that precedesCheckpoint needs, if the run is cancelled. It must precede the real call of the function.
+func (dr *dryRunner) prepare() {
+	if a := dr.activation; a.initial.Cancel && a.position.unreachedCount() > 0 {
+		dr.lookahead = dr.lookAhead()
+	}
+}
+
+func (dr *dryRunner) lookAhead() *lookahead {
 	// Unless the code has changed, the first pass reaches every checkpoint without a guess.
-	d := a.runDry(dryRunOptions{})
+	d := dr.runDry(dryRunOptions{})
 	if d.unreachedCount == 0 {
 		return &lookahead{ahead: d.reached}
 	}
-	if d = a.runDry(dryRunOptions{skipsLeft: maxSkippedCalls}); d.unreachedCount > 0 && len(d.guessed) > 0 {
-		other := a.runDry(dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: true})
+	if d = dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls}); d.unreachedCount > 0 && len(d.guessed) > 0 {
+		other := dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: true})
 		if other.unreachedCount < d.unreachedCount || other.unreachedCount == d.unreachedCount && d.hasFailed {
 			d = other
 		}
 	}
-	a.blockIfChildHidesCheckpoints(d)
-	l := &lookahead{ahead: a.withoutMovedSteps(d), guessed: d.guessed}
-	if newer, hasUnreached := countNewerThanUnreached(a.history.All(), d.reached); hasUnreached && len(d.guessed) > 0 {
-		l.extraCalls = a.extraCallsAfter(d, newer)
+	dr.blockIfChildHidesCheckpoints(d)
+	l := &lookahead{ahead: dr.withoutMovedSteps(d), guessed: d.guessed}
+	if newer, hasUnreached := countNewerThanUnreached(dr.activation.history.All(), d.reached); hasUnreached && len(d.guessed) > 0 {
+		l.extraCalls = dr.extraCallsAfter(d, newer)
 	}
-	l.allowsSteps = l.allowsSteps || d.hasFailed && a.missesMustFinishStep(d)
+	l.allowsSteps = l.allowsSteps || d.hasFailed && dr.missesMustFinishStep(d)
 	return l
 }
 
@@ -74,33 +81,34 @@ func countNewerThanUnreached(checkpoints map[string]*checkpoint, reached callPat
 
 // blockIfChildHidesCheckpoints blocks the run if d has missed checkpoints only because Child.Wait returned ErrCancelled. A deploy
 // has then added that child before them. Unlike other added calls, it cannot be made in spite of the cancellation.
-func (a *activation) blockIfChildHidesCheckpoints(d dryRun) {
+func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 	for _, guessesTrue := range []bool{false, true} {
 		if d.unreachedCount == 0 || d.cancelledChild == "" {
 			return
 		}
 		opts := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: guessesTrue, skipsCancelledChildren: true}
-		if other := a.runDry(opts); other.unreachedCount < d.unreachedCount {
-			a.fail(bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child", d.cancelledChild))
+		if other := dr.runDry(opts); other.unreachedCount < d.unreachedCount {
+			dr.activation.fail(bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child", d.cancelledChild))
 		}
 	}
 }
 
 // missesMustFinishStep reports whether d did not reach a step that must finish, and that a recent replay still reached.
 // Deploys often remove a step that is stuck, so this justifies only a few extra steps, and no other calls.
-func (a *activation) missesMustFinishStep(d dryRun) bool {
-	return !allKeys(a.unreachedSteps, func(name string) bool {
+func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
+	a := dr.activation
+	return !allKeys(a.position.unreachedSteps, func(name string) bool {
 		return !delaysCancel(a.initial.Calls[name]) || d.skipped.has(name) || d.reached.has(name) ||
-			a.countSinceReached(name) >= maxCallsAfterFailure
+			a.position.countSinceReached(name) >= maxCallsAfterFailure
 	})
 }
 
 // extraCallsAfter chooses the extra calls after a dry run that has missed checkpoints, either because of its guesses or
 // because their calls were removed. newer is the number of checkpoints after the missed ones.
-func (a *activation) extraCallsAfter(d dryRun, newer int) (l extraCalls) {
-	for name := range a.stops {
+func (dr *dryRunner) extraCallsAfter(d dryRun, newer int) (l extraCalls) {
+	for name := range dr.activation.position.stops {
 		if path, isReached := d.skipped[name]; !isReached {
-			l.missesStop, newer = true, min(newer, a.countSinceReached(name))
+			l.missesStop, newer = true, min(newer, dr.activation.position.countSinceReached(name))
 		} else if d.guessedBefore[name] {
 			l.stopsAhead = withKey(l.stopsAhead, name, path)
 		}
@@ -121,9 +129,10 @@ func (a *activation) extraCallsAfter(d dryRun, newer int) (l extraCalls) {
 // withoutMovedSteps returns the calls that d has reached. If the run had stopped only at waits, it omits the steps that a
 // deploy has moved after those waits, so that a wait can be cancelled at once. It omits nothing if such a step has
 // IgnoreCancel, or if reaching those steps makes the function compensate with more calls.
-func (a *activation) withoutMovedSteps(d dryRun) callPaths {
+func (dr *dryRunner) withoutMovedSteps(d dryRun) callPaths {
+	a := dr.activation
 	passesWait := false
-	for name := range a.stops {
+	for name := range a.position.stops {
 		if isStepName(name) {
 			return d.reached
 		}
@@ -133,11 +142,11 @@ func (a *activation) withoutMovedSteps(d dryRun) callPaths {
 		return d.reached
 	}
 	opts, ahead := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: d.guessesTrue}, maps.Clone(d.reached)
-	opts.cancels = func(_ *Context, name string) bool { return a.stops[name] }
-	early := a.runDry(opts)
+	opts.cancels = func(_ *Context, name string) bool { return a.position.stops[name] }
+	early := dr.runDry(opts)
 	opts.cancels = func(c *Context, _ string) bool { return !c.precedesAny(ahead) }
-	late := a.runDry(opts)
-	if allKeys(a.stops, early.skipped.has) && allKeys(late.compensation, early.compensation.has) &&
+	late := dr.runDry(opts)
+	if allKeys(a.position.stops, early.skipped.has) && allKeys(late.compensation, early.compensation.has) &&
 		allKeys(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) && !d.ignoresCancel[name] }) {
 		return early.reached
 	}
@@ -157,23 +166,22 @@ func allKeys[V any](m map[string]V, isTrue func(string) bool) bool {
 
 // precedesCheckpoint reports whether the function reaches a stored checkpoint, or a step that has begun, only after
 // the named call. If the answer needs a new dry run, it ends the activation.
-func (c *Context) precedesCheckpoint(name string) (precedes bool) {
-	a := c.activation
-	if a.unreachedCount() == 0 {
+func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool) {
+	a := dr.activation
+	if a.position.unreachedCount() == 0 {
 		return false
 	}
 	var isKnown bool
 	a.locked(func() {
-		if l := a.lookahead; l != nil && !l.isOutdated(a.history) {
-			isKnown, precedes = true, c.precedesAny(l.ahead) || c.mayHaveCheckpointAhead(name)
+		if l := dr.lookahead; l != nil && !l.isOutdated(a.history) {
+			isKnown, precedes = true, c.precedesAny(l.ahead) || l.mayHaveCheckpointAhead(c, name)
 		}
 	})
 	if !isKnown {
-		a.windDown()
-		c.yield()
+		c.restartActivation()
 	}
 	if precedes {
-		a.log.Warn("flow: a cancellation waits until the changed workflow has reached its stored results", "run", a.id.Run, "call", name)
+		a.log.Warn("flow: a cancellation waits until the changed workflow has reached its stored results", "run", a.initial.ID, "call", name)
 	}
 	return precedes
 }
@@ -187,7 +195,7 @@ func (l *lookahead) isOutdated(h *runlog.History) bool {
 // the order in which the dry run made them, because a loop over a map changes that order. stateMu must be held.
 func (c *Context) precedesAny(calls callPaths) bool {
 	for name, path := range calls {
-		if c.activation.usedNames[name] {
+		if c.activation.position.usedNames[name] {
 			delete(calls, name)
 		} else if !path.isConcurrentWith(c.path) {
 			return true
@@ -198,14 +206,14 @@ func (c *Context) precedesAny(calls callPaths) bool {
 
 // mayHaveCheckpointAhead reports whether to make the named call as one of the extraCalls, because it leads to the real
 // result of a call that the dry run guessed. stateMu must be held.
-func (c *Context) mayHaveCheckpointAhead(name string) bool {
-	a, l := c.activation, c.activation.lookahead
+func (l *lookahead) mayHaveCheckpointAhead(c *Context, name string) bool {
+	a := c.activation
 	switch {
-	case a.calls[name].Attempts >= maxExtraStepAttempts && !l.retriesForever:
+	case a.calls.byName[name].Attempts >= maxExtraStepAttempts && !l.retriesForever:
 		return false
 	case c.precedesAny(l.stopsAhead):
 		return true
-	case !l.allows(name), a.stops[name] && !l.missesStop:
+	case !l.allows(name), a.position.stops[name] && !l.missesStop:
 		return false
 	}
 	for call, path := range l.guessed {

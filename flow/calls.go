@@ -1,0 +1,85 @@
+package flow
+
+import (
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/execstore/mongostore/internal/runlog"
+)
+
+// callTable holds the state of the calls that have no checkpoint yet, such as a deadline or the number of failed attempts. Each
+// commit stores it in run.Calls. All its maps are keyed by the name of the call.
+type callTable struct {
+	mu                *sync.Mutex // activation.stateMu
+	byName            map[string]callState
+	seenRetryRequests map[string]int64     // the value of run.RetryRequests that last ended the step's backoff
+	ofNextGeneration  map[string]callState // the calls with which ContinueAsNew begins; only a schedule has any
+	lastSeq           int                  // the highest sequence number that a checkpoint has or will have
+	hasNewCheckpoint  bool                 // this activation has completed at least one call
+}
+
+// restore takes over the stored calls that still have no checkpoint. None is pending until the replay reaches it again.
+func (t *callTable) restore(stored map[string]callState, history *runlog.History) {
+	t.byName, t.lastSeq = map[string]callState{}, history.LastSeq
+	for name, call := range stored {
+		if call.Pending = false; history.Get(name) == nil && call.Select == "" { // a Select adds the calls for its signals again
+			t.byName[name] = call
+		}
+	}
+}
+
+// stateOrNew returns the state of a call, and whether no replay has reached the call before.
+func (t *callTable) stateOrNew(name string, now func() time.Time) (call callState, isNew bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	call, ok := t.byName[name]
+	if !ok {
+		call.Since = now()
+	}
+	return call, !ok
+}
+
+// setPending records that a branch waits at the call, so that a suspended run is woken by the call's deadline or signal.
+func (t *callTable) setPending(name string, call callState) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	call.Pending = true
+	t.setLocked(name, call)
+}
+
+func (t *callTable) setLocked(name string, call callState) { t.byName[name] = call }
+
+func (t *callTable) removeLocked(name string) { delete(t.byName, name) }
+
+func (t *callTable) revertLocked(stored map[string]callState) { t.byName = maps.Clone(stored) }
+
+func (t *callTable) setNextGenerationLocked(calls map[string]callState) { t.ofNextGeneration = calls }
+
+func (t *callTable) noteCheckpointLocked(name string) {
+	t.hasNewCheckpoint = true
+	t.removeLocked(name)
+}
+
+func (t *callTable) noteRetryRequestLocked(name string, request int64) {
+	t.seenRetryRequests = withKey(t.seenRetryRequests, name, request)
+}
+
+// reserveSeqs reserves n sequence numbers for checkpoints, and returns the last.
+func (t *callTable) reserveSeqs(n int) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lastSeq += n
+	return t.lastSeq
+}
+
+// applyLocked writes the calls into r, with at most about 1 MiB of error texts. If Resume was called after a step last looked at
+// the run, it ends that step's backoff. Otherwise this commit would restore the backoff that Resume has ended.
+func (t *callTable) applyLocked(r, initial *run) {
+	r.Calls = make(map[string]callState, len(t.byName))
+	for name, call := range t.byName {
+		call.Error = shorten(call.Error, (1<<20)/len(t.byName))
+		r.Calls[name] = call
+	}
+	r.endBackoffs(func(name string) bool { return r.RetryRequests > max(initial.RetryRequests, t.seenRetryRequests[name]) })
+}

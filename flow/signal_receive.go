@@ -1,0 +1,65 @@
+package flow
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// signalState is what an activation has learned about unread signals. It is guarded by activation.stateMu.
+type signalState struct {
+	activation    *activation
+	decodeErrors  map[int64]string // by signal number
+	lastPassedFor map[string]int64 // by signal name: the highest signal number that the pending wait has checked
+}
+
+// maxDecodeErrorBytes keeps the errors of 1,000 signals from filling the run.
+const maxDecodeErrorBytes = 300
+
+// nextSignal returns the oldest unread signal that the wait can take.
+func (c *Context) nextSignal(r *run, w source, isLate func(time.Time) bool) (signal, bool) {
+	a := c.activation
+	for _, s := range r.Signals {
+		if s.Name != w.signal || a.history.HasConsumed(s.Number) {
+			continue
+		}
+		if r.Cancel && !c.sawCancel && r.mustRead(s) { // the cancelled function would drop it, so it is left for the restart
+			continue
+		}
+		if isLate(s.At) {
+			break
+		}
+		err := w.checkPayload(a.Engine, s.Payload)
+		if err == nil {
+			return s, true
+		}
+		a.signals.reject(s, err)
+	}
+	a.locked(func() { a.signals.lastPassedFor = withKey(a.signals.lastPassedFor, w.signal, r.LastSignal) })
+	return signal{}, false
+}
+
+func (st *signalState) reject(s signal, cause error) {
+	a := st.activation
+	reason, isNew := shorten(storable(cause.Error()), maxDecodeErrorBytes), false
+	a.locked(func() {
+		isNew = s.Error == "" && st.decodeErrors[s.Number] == ""
+		st.decodeErrors = withKey(st.decodeErrors, s.Number, reason)
+	})
+	if isNew {
+		a.log.Warn("flow: a wait has passed over a signal that does not decode", "run", a.initial.ID, "signal", s.Name, "error", reason)
+	}
+}
+
+// applyLocked removes the consumed signals from r, and records why the others did not decode.
+func (st *signalState) applyLocked(r *run) {
+	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return st.activation.history.HasConsumed(s.Number) })
+	for i, s := range r.Signals {
+		r.Signals[i].Error = cmp.Or(st.decodeErrors[s.Number], s.Error)
+	}
+}
+
+// hasUncheckedLocked reports whether a signal has arrived after its wait last checked. Nothing would wake the run if it suspended.
+func (st *signalState) hasUncheckedLocked(r *run) bool {
+	return slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Number > st.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) })
+}
