@@ -64,8 +64,8 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a pipelined step that a crashed process may have begun is cancelled", File: "flow/cancel_guard.go",
-		Old: "g.mayCancelStep && !g.mayBeBehind",
-		New: "g.mayCancelStep || false",
+		Old: "= g.mayCancelStep && !g.mayBeBehind",
+		New: "= g.mayCancelStep || false",
 	},
 	{
 		Rule: "flow: a pass admits its choice although the limit's commit has failed", File: "internal/limits/pass.go",
