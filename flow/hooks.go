@@ -2,6 +2,7 @@ package flow
 
 import (
 	"context"
+	"errors"
 
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runformat"
@@ -9,20 +10,30 @@ import (
 )
 
 func init() {
-	hook.Register(hook.Provider[Engine, Engine, runquery.CancelIf]{OfStore: func(e *Engine) runquery.CancelIf { return e.cancelIf }})
-	hook.Register(hook.Provider[Engine, Engine, runquery.RetryNow]{OfStore: func(e *Engine) runquery.RetryNow { return e.retryNow }})
-	hook.Register(hook.Provider[Engine, Engine, runquery.CheckSnapshot]{
-		OfStore: func(*Engine) runquery.CheckSnapshot { return checkSnapshot },
-	})
+	hook.Register(hook.Provider[Engine, Engine, runquery.Control]{OfStore: func(e *Engine) runquery.Control { return engineControl{e} }})
 }
 
-func checkSnapshot(id string, snapshot []byte) error {
+// engineControl implements runquery.Control for the command and the monitor, without adding exported methods to Engine.
+type engineControl struct{ *Engine }
+
+func (e engineControl) RetryNow(ctx context.Context, id string) error { return e.retryNow(ctx, id) }
+
+func (e engineControl) Recommit(ctx context.Context, id string) (bool, error) {
+	err := e.retryNow(ctx, id) // a WAITING run has no backoff that this could end
+	if errors.Is(err, ErrFinished) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+func (engineControl) CheckSnapshot(id string, snapshot []byte) error {
 	_, err := decodeRun(id, snapshot)
 	return err
 }
 
-// cancelIf implements runquery.CancelIf. After a separate check, Cancel could reach a new run with the same ID.
-func (e *Engine) cancelIf(ctx context.Context, id string, check func(string, string, *runformat.State) error) error {
+// CancelIf checks and cancels the same version of a run. If the caller checked first and then called Cancel, a rerun could replace
+// the run in between, and be cancelled by mistake.
+func (e engineControl) CancelIf(ctx context.Context, id string, check func(string, string, *runformat.State) error) error {
 	ctx, err := checkIDAndContext(ctx, id)
 	if err != nil {
 		return err

@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
@@ -192,13 +190,10 @@ func newBulkReport(r *pageRequest, action *bulkAction, f executionFilter, result
 	return page
 }
 
-var (
-	cancellerOf = hook.Lookup[flow.Engine, flow.Engine, runquery.CancelIf]().OfStore
-	errSkipRun  = errors.New("the run needs no cancellation")
-)
+var errSkipRun = errors.New("the run needs no cancellation")
 
 func (m *monitor) cancelTarget(ctx context.Context, t bulkTarget) (outcome runOutcome, _ error) {
-	err := cancellerOf(m.runs.engine)(ctx, t.id, func(workflow, status string, run *runformat.State) error {
+	err := runquery.ControlOf(m.runs.engine).CancelIf(ctx, t.id, func(workflow, status string, run *runformat.State) error {
 		switch {
 		case !t.is(run.Generation.Hex(), run.StartedAt):
 			outcome = runIsGone
@@ -234,7 +229,7 @@ func (m *monitor) resumeTarget(ctx context.Context, t bulkTarget) (runOutcome, e
 	case !exists || run.Err == nil && !t.is(run.Generation, run.StartedAt):
 		return runIsGone, nil
 	default:
-		outcome, err := m.resumeListedRun(ctx, run.Row)
+		outcome, err := m.applyVerdict(ctx, run.Row, runquery.ResumeVerdict(run.Condition()), runResumed)
 		if t.depth > 0 && outcome == runHasNothingFailed {
 			outcome = runResumedByParent
 		}

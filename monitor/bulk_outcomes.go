@@ -29,6 +29,7 @@ const (
 	runResumedByParent
 	runIsDeadLettered
 	runRetried
+	runWaitsForSlot
 	runOutcomeCount
 )
 
@@ -46,6 +47,7 @@ var runOutcomeTexts = [runOutcomeCount]struct{ one, many string }{
 	runIsGone:            {"run had been deleted or replaced", "runs had been deleted or replaced"},
 	runResumedByParent:   {"child was continuing with its parent", "children were continuing with their parents"},
 	runIsDeadLettered:    {"run is dead-lettered, and must be resumed instead", "runs are dead-lettered, and must be resumed instead"},
+	runWaitsForSlot:      {"run retries as soon as it gets a slot", "runs retry as soon as they get slots"},
 	runIsSchedule:        {"schedule was left unchanged", "schedules were left unchanged"},
 	runActionFailed:      {"run had an error, and may or may not have changed", "runs had an error, and may or may not have changed"},
 }

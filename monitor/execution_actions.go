@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, error) {
@@ -202,7 +203,14 @@ func (m *monitor) repairExecution(r *pageRequest, selected []string) (string, er
 	if len(selected) != 1 {
 		return "", errOneExecutionExpected
 	}
-	fields, err := m.executionStore.Repair(r.ctx, unescapeFilterValue(selected[0]))
+	id := unescapeFilterValue(selected[0])
+	fields, err := m.executionStore.Repair(r.ctx, id)
+	var tickets runquery.TicketRepair
+	if err == nil && m.runs != nil && m.runs.err == nil {
+		if tickets, err = m.runs.queries.RestoreTickets(r.ctx, runquery.ControlOf(m.runs.engine), id, len(fields) > 0); tickets.Commits {
+			fields = append(fields, "tickets")
+		}
+	}
 	if errors.Is(err, mongostore.ErrDamaged) {
 		text := "The execution's state is unreadable, and a repair never changes it. Restore the document from a backup, " +
 			"or remove it with " + m.suggestCommand("delete", "ID") + "."
@@ -210,6 +218,14 @@ func (m *monitor) repairExecution(r *pageRequest, selected []string) (string, er
 			text += " These fields were repaired: " + strings.Join(fields, ", ") + "."
 		}
 		return "", &pageError{Code: http.StatusConflict, Title: "Cannot repair the state", Text: text, Detail: err.Error()}
+	}
+	switch {
+	case len(tickets.LimitsToRepair) > 0:
+		return lostSlotsSummary, nil
+	case tickets.NeedsResume && len(fields) > 0:
+		return "repaired but dead-lettered", nil
+	case tickets.NeedsResume:
+		return "intact but dead-lettered", nil
 	}
 	return fmt.Sprintf("repaired %d", len(fields)), err
 }

@@ -21,6 +21,9 @@ var runNotices = map[string]notice{
 	"already asked":  {"Nothing was changed. The run had already been asked to cancel.", false},
 	"nothing failed": {"Nothing was changed. The run has no failed or dead-lettered work.", false},
 
+	"repaired but dead-lettered": {"The run was repaired. It has dead letters, and may not get a slot until it is resumed.", true},
+	"intact but dead-lettered":   {"Nothing was changed. The run has dead letters, and may not get a slot until it is resumed.", false},
+
 	"schedule restarted":            {"The schedule was restarted.", true},
 	"schedule restarted but paused": {"The schedule was restarted, but starts no runs until it is resumed.", true},
 	"schedule not stopped":          {"Nothing was changed. The schedule is not stopped.", false},
@@ -34,6 +37,9 @@ var runNotices = map[string]notice{
 	"override removed": {"The override was removed. The declared quota applies again.", true},
 	"no override":      {"Nothing was changed. The quota has no override.", false},
 }
+
+// lostSlotsSummary reports a repair after which the run's limits need a repair too.
+const lostSlotsSummary = "repaired but slots lost"
 
 type countedNotice struct{ one, many, outcome, whyNone string }
 
@@ -78,6 +84,10 @@ func (m *monitor) qualifySummary(r *pageRequest, action, done string) string {
 func (m *monitor) noticeFor(done string) notice {
 	if n, ok := runNotices[done]; ok && m.runs != nil {
 		return n
+	}
+	if done == lostSlotsSummary && m.runs != nil {
+		command := m.suggestCommand("limits repair", "NAME")
+		return notice{"The run was repaired, but its limits may no longer count its slots. Run " + command + " for each of them.", true}
 	}
 	if strings.HasPrefix(done, outcomesSummaryPrefix) && m.runs != nil {
 		return outcomesNotice(done)

@@ -16,6 +16,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
@@ -81,10 +82,16 @@ func (m *monitor) cancelRun(r *pageRequest, selected []string) (string, error) {
 
 func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
-		if !admin.HasFailedWork(run) && !isFinished(run) { // for a finished run, Resume explains why it cannot be reopened
+		verdict := runquery.ResumeVerdict(runquery.ConditionOf(run))
+		switch s := run.Summary; {
+		case verdict == runquery.SkipHealthy:
 			return "nothing failed", nil
+		case verdict == runquery.SkipFinished:
+			return "", fmt.Errorf("%w: %q is %s, and only a run that ended with a failed step can be resumed", flow.ErrFinished, s.ID, s.Status)
+		case !verdict.ChangesRun():
+			return countOutcomes([]runResult{{Outcome: skipOutcomes[verdict]}}).summary(), nil
 		}
-		err := m.runs.engine.Resume(r.ctx, run.Summary.ID)
+		err := verdict.Apply(r.ctx, runquery.ControlOf(m.runs.engine), run.Summary.ID)
 		if !run.Summary.PausedAt.IsZero() {
 			return "still paused", err
 		}

@@ -2,16 +2,11 @@ package monitor
 
 import (
 	"context"
-	"errors"
 	"strings"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runquery"
 )
-
-var retrierOf = hook.Lookup[flow.Engine, flow.Engine, runquery.RetryNow]().OfStore
 
 // retryRun ends the backoff of one run.
 func (m *monitor) retryRun(r *pageRequest, selected []string) (string, error) {
@@ -40,7 +35,6 @@ func (m *monitor) retryRuns(r *pageRequest, selected []string) (string, error) {
 	return counts.summary(), nil
 }
 
-// endBackoff avoids Engine.Resume, which would reopen a run that has failed since the operator loaded the page.
 func (m *monitor) endBackoff(ctx context.Context, id string) (runOutcome, error) {
 	rows, err := m.runs.queries.Find(ctx, []string{id})
 	switch {
@@ -48,24 +42,6 @@ func (m *monitor) endBackoff(ctx context.Context, id string) (runOutcome, error)
 		return runActionFailed, err
 	case len(rows) == 0:
 		return runIsGone, nil
-	case rows[0].Err != nil:
-		return runActionFailed, rows[0].Err
-	case rows[0].IsFinished():
-		return runAlreadyFinished, nil
-	case rows[0].IsDeadLettered:
-		return runIsDeadLettered, nil
-	case rows[0].Failure == nil:
-		return runHasNothingFailed, nil
 	}
-	switch err := retrierOf(m.runs.engine)(ctx, id); {
-	case errors.Is(err, mongostore.ErrNotFound):
-		return runIsGone, nil
-	case errors.Is(err, flow.ErrFinished):
-		return runAlreadyFinished, nil
-	case err != nil:
-		return runActionFailed, err
-	case !rows[0].PausedAt.IsZero():
-		return runResumedButPaused, nil
-	}
-	return runRetried, nil
+	return m.applyVerdict(ctx, rows[0], runquery.RetryVerdict(rows[0].Condition(), runquery.RetryOptions{}), runRetried)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // backend is the interface that the subcommands use for both the execution store and the outbox store.
@@ -73,7 +74,7 @@ type pendingOrDeadEntry struct {
 	storeEntry mongostore.Entry
 	position   int64 // the sequence number, or a timer's time
 
-	isDeadLetteredRun bool
+	runCondition runquery.Condition // set only for a run
 }
 
 // sortInDeliveryOrder puts the entries of each execution, and the deliveries of each key, in the order in which they are delivered.

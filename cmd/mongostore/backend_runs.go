@@ -66,7 +66,7 @@ func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEnt
 func entryFromRetryingRun(row runquery.Row, isFailing bool) pendingOrDeadEntry {
 	f := row.Failure
 	e := pendingOrDeadEntry{
-		ID: row.ID, Kind: "run", Execution: row.ID, Status: row.Status, Call: f.Call, Failing: &isFailing, isDeadLetteredRun: row.IsDeadLettered,
+		ID: row.ID, Kind: "run", Execution: row.ID, Status: row.Status, Call: f.Call, Failing: &isFailing, runCondition: row.Condition(),
 		Target: cmp.Or(row.ActivePath, f.Call), Attempts: f.Attempts, Error: f.Error, FailingSince: f.Since, PausedAt: row.PausedAt,
 	}
 	if row.Status == runformat.Retrying {

@@ -7,13 +7,9 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runquery"
 )
-
-var snapshotCheckerOf = hook.Lookup[flow.Engine, flow.Engine, runquery.CheckSnapshot]().OfStore
 
 func deleteCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, ids []string) error {
@@ -45,7 +41,7 @@ func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, er
 	conflict := cannotChange(name+" has changed meanwhile, and was not deleted", "run the command again")
 	switch {
 	case x.engine == nil:
-	case s.Err != nil || snapshotCheckerOf(x.engine)(s.ID, in.Data) != nil: // the engine can neither end nor delete it
+	case s.Err != nil || runquery.ControlOf(x.engine).CheckSnapshot(s.ID, in.Data) != nil: // the engine can neither end nor delete it
 		a.logf("%s is damaged, so no parent is notified, and its checkpoints stay for up to a week after flow.Options.Retention has passed", name)
 	case s.FinishedAt.IsZero():
 		if wait := x.explainWait(in); wait != "" {

@@ -3,17 +3,9 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"slices"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
-
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -68,59 +60,4 @@ func (a *app) noteLimits(ctx context.Context, store backend) {
 	if set, _ := existingLimits(ctx, runs.Store); set != nil { // on error, give no hint
 		a.logf("waits for limits are not included: see `mongostore %s`", a.withQueue("limits"))
 	}
-}
-
-// reindexTickets commits a WAITING run that has tickets, if it was just repaired or is missing from their index. A pass removes
-// a damaged run from that index, and only a commit adds it again. The run's own next commit may be a long backoff away.
-func (x *executionBackend) reindexTickets(ctx context.Context, id string, wasRepaired bool) (hasCommitted bool, _ error) {
-	in, err := x.Inspect(ctx, id)
-	if err != nil || in.Summary.Status != runformat.Waiting || len(ticketsOf(in.Data)) == 0 {
-		return false, err
-	}
-	hasStates, err := x.hasField(ctx, id, "tickets.states")
-	isIndexed := hasStates
-	if err == nil && hasStates && len(waitingTicketsOf(in.Data)) > 0 { // a pass removes only the waiting tickets
-		isIndexed, err = x.hasField(ctx, id, "tickets.limit")
-	}
-	if err != nil || isIndexed && !wasRepaired { // after a repair, a pass may be about to remove the run
-		return false, err
-	}
-	a := x.app
-	if len(in.Dead) > 0 {
-		a.logf("%s has dead letters, and may not get a slot until %s", a.nameItem(id), a.suggest("resume", id))
-		return false, nil
-	}
-	if err := retrierOf(x.engine)(ctx, id); errors.Is(err, flow.ErrFinished) {
-		return false, nil
-	} else if err != nil {
-		return false, err
-	}
-	if !hasStates {
-		a.warnOfLostSlots(id, ticketsOf(in.Data))
-	}
-	return true, nil
-}
-
-// warnOfLostSlots names the limits that have freed the slots of a run while it was missing from the index.
-func (a *app) warnOfLostSlots(id string, tickets []runformat.IssuedTicket) {
-	var held []string
-	for _, t := range tickets {
-		if !t.IsWaiting() {
-			held = append(held, t.Limit)
-		}
-	}
-	for _, name := range uniqueIDs(held) {
-		a.logf("limit %s may no longer count the slot of %s: run %s", shellQuoteID(name), a.nameItem(id), a.suggest("limits repair -yes", name))
-	}
-}
-
-func (x *executionBackend) hasField(ctx context.Context, id, path string) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
-	defer cancel()
-	filter := append(document.ByID(id), bson.E{Key: path, Value: rawbson.Op("$exists", true)})
-	err := x.app.collection(x.app.names.executions).FindOne(ctx, filter, options.FindOne().SetProjection(document.OnlyID)).Err()
-	if errors.Is(err, mongo.ErrNoDocuments) {
-		return false, nil
-	}
-	return err == nil, err
 }

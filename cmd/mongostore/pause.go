@@ -8,9 +8,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 func pauseCommand(*flag.FlagSet) commandFunc {
@@ -82,37 +82,34 @@ func (x *executionBackend) planResume(in *mongostore.Inspection) (itemChange, er
 	return nil, needsNoChange(notPaused, "")
 }
 
-// planResumeRun plans a call of Engine.Resume. It rejects the runs that Engine.Resume would reject.
 func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange, error) {
 	s, name := in.Summary, x.app.nameItem(in.Summary.ID)
-	switch {
+	switch verdict := runquery.ResumeVerdict(runquery.ConditionOf(in)); {
 	case s.Err != nil:
 		return nil, s.Err
-	case len(in.Dead) > 0, admin.EndedWithFailedCall(in.Data):
-		return x.resumeRun(s.ID), nil
-	case admin.IsRetrying(in) && s.Status != runformat.Waiting:
-		return x.retryRun(s.ID), nil
-	case admin.IsRetrying(in):
+	case verdict.ChangesRun():
+		return x.planVerdict(verdict, s.ID), nil
+	case verdict == runquery.SkipWaitingForSlot:
 		return nil, needsNoChange(name+" is neither paused nor in a backoff", x.explainWait(in))
-	case s.Status == runformat.Failed:
+	case verdict == runquery.SkipFinished && s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")
-	case !s.FinishedAt.IsZero():
+	case verdict == runquery.SkipFinished:
 		return nil, cannotChange(name+" has finished as "+s.Status, "")
 	}
 	return nil, needsNoChange(name+" is neither paused nor failing", x.explainWait(in))
 }
 
-func (x *executionBackend) resumeRun(id string) itemChange {
-	return x.app.changeByID(forUnfinishedRun(x.engine.Resume), id, cannotChange(x.app.nameItem(id)+" has finished meanwhile", ""))
-}
-
-// forUnfinishedRun adapts a method of the engine for changeByID.
-func forUnfinishedRun(method func(context.Context, string) error) func(context.Context, string) (bool, error) {
-	return func(ctx context.Context, id string) (bool, error) {
-		err := method(ctx, id)
+// planVerdict returns the change that applies a verdict to a run.
+func (x *executionBackend) planVerdict(verdict runquery.Verdict, id string) itemChange {
+	ifFinished := cannotChange
+	if verdict == runquery.EndBackoff {
+		ifFinished = needsNoChange
+	}
+	return x.app.changeByID(func(ctx context.Context, id string) (bool, error) {
+		err := verdict.Apply(ctx, runquery.ControlOf(x.engine), id)
 		if errors.Is(err, flow.ErrFinished) {
 			return false, nil
 		}
 		return true, err
-	}
+	}, id, ifFinished(x.app.nameItem(id)+" has finished meanwhile", ""))
 }

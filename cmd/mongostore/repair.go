@@ -10,6 +10,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 func repairCommand(flags *flag.FlagSet) commandFunc {
@@ -54,10 +55,11 @@ func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, er
 	repair := func(ctx context.Context, id string) (bool, error) {
 		fields, err := x.Repair(ctx, id)
 		if err == nil && x.engine != nil {
-			var hasCommitted bool
-			if hasCommitted, err = x.reindexTickets(ctx, id, len(fields) > 0); hasCommitted {
+			var tickets runquery.TicketRepair
+			if tickets, err = x.runQueries().RestoreTickets(ctx, runquery.ControlOf(x.engine), id, len(fields) > 0); tickets.Commits {
 				fields = append(fields, "tickets")
 			}
+			a.warnAboutTickets(id, tickets)
 		}
 		if err == nil && x.engine != nil && hasSnapshot {
 			err = x.findUnrepairableDamage(ctx, id)
@@ -74,6 +76,16 @@ func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, er
 		return len(fields) > 0, err
 	}
 	return a.changeByID(repair, id, needsNoChange(a.nameItem(id)+" needs no repair", "")), nil
+}
+
+func (a *app) warnAboutTickets(id string, tickets runquery.TicketRepair) {
+	run := a.nameItem(id)
+	if tickets.NeedsResume {
+		a.logf("%s has dead letters, and may not get a slot until %s", run, a.suggest("resume", id))
+	}
+	for _, name := range tickets.LimitsToRepair {
+		a.logf("limit %s may no longer count the slot of %s: run %s", shellQuoteID(name), run, a.suggest("limits repair -yes", name))
+	}
 }
 
 // findUnrepairableDamage reports damage to a run that the store cannot see. It only logs other errors: the repair is complete.

@@ -6,10 +6,6 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -42,14 +38,14 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 	var paused, dead, active, interrupted int
 	var runs []pendingOrDeadEntry
 	for e, err := range filterByCause(labelRunningEntries(store.stuckEntries(ctx)), cause) {
-		switch {
+		switch verdict := e.bulkRetryVerdict(); {
 		case err != nil:
 			return err
-		case !e.PausedAt.IsZero():
+		case verdict == runquery.SkipPaused:
 			paused++
-		case e.isDeadLetteredRun && e.Status != runformat.Retrying:
+		case verdict == runquery.SkipDeadLettered:
 			dead++
-		case e.Kind == "run" && e.Status != runformat.Waiting: // a WAITING run needs a slot, and has no backoff
+		case verdict.ChangesRun():
 			runs = append(runs, e)
 		case e.LeasedUntil.After(a.now()) || !e.DueAt.After(a.now()):
 			active++
@@ -85,6 +81,12 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 	return set.apply(ctx, "retry", retryEffect)
 }
 
+// bulkRetryVerdict is the verdict of -all and -cause. For an entry that is not a run, it only says whether the execution is paused.
+func (e pendingOrDeadEntry) bulkRetryVerdict() runquery.Verdict {
+	e.runCondition.IsPaused = !e.PausedAt.IsZero()
+	return runquery.RetryVerdict(e.runCondition, runquery.RetryOptions{SkipPaused: true, RequeueBackoff: true})
+}
+
 func (a *app) warnIfInterrupted(id, lastError string) {
 	if lastError == texts.Interrupted {
 		a.logf("%s was interrupted, so a retry now may overlap the old handler", a.nameItem(id))
@@ -100,29 +102,24 @@ func (a *app) alreadyInProgress(id string) error {
 }
 
 func (x *executionBackend) retryNow(e pendingOrDeadEntry) itemChange {
-	switch {
-	case e.isDeadLetteredRun: // the timer of its backoff was buried
-		return x.resumeRun(e.ID)
-	case e.Kind == "run":
-		return x.retryRun(e.ID)
+	if e.Kind == "run" {
+		return x.planVerdict(e.bulkRetryVerdict(), e.ID)
 	}
 	return x.app.changeByID(x.RetryNow, e.Execution, x.app.notBackingOff(e.Execution))
-}
-
-var retrierOf = hook.Lookup[flow.Engine, flow.Engine, runquery.RetryNow]().OfStore
-
-func (x *executionBackend) retryRun(id string) itemChange {
-	return x.app.changeByID(forUnfinishedRun(retrierOf(x.engine)), id, needsNoChange(x.app.nameItem(id)+" has finished meanwhile", ""))
 }
 
 func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, error) {
 	a, id, now := x.app, in.Summary.ID, x.app.now()
 	hasDueEntry := slices.ContainsFunc(pendingEntries(in), func(e pendingOrDeadEntry) bool { return e.Attempts > 0 || !e.DueAt.After(now) })
-	switch {
-	case !in.Summary.PausedAt.IsZero():
+	condition := runquery.ConditionOf(in)
+	if x.engine == nil { // the application's own snapshot may look like that of a run
+		condition.IsRetrying, condition.MayReopen = false, false
+	}
+	switch verdict := runquery.RetryVerdict(condition, runquery.RetryOptions{SkipPaused: true}); {
+	case verdict == runquery.SkipPaused:
 		return nil, cannotChange(a.nameItem(id)+" is paused", "use "+a.suggest("resume", id))
-	case in.LeasedUntil.After(now) && x.engine != nil && admin.IsRetrying(in): // another step may be in a backoff
-		return x.retryRun(id), nil
+	case in.LeasedUntil.After(now) && verdict.ChangesRun(): // another step may be in a backoff
+		return x.planVerdict(verdict, id), nil
 	case in.LeasedUntil.After(now):
 		return nil, a.alreadyInProgress(id)
 	case hasDueEntry: // only the store can tell whether the entry is in a backoff
@@ -130,11 +127,11 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 			a.warnIfInterrupted(id, in.Stuck.LastError)
 		}
 		return x.retryNow(pendingOrDeadEntry{Execution: id}), nil
-	case len(in.Dead) > 0:
+	case verdict == runquery.SkipDeadLettered:
 		return nil, cannotChange(a.nameItem(id)+" has dead letters, which are not retried", "use "+a.suggestForDeadLetters("requeue", id))
-	case x.engine != nil && admin.IsRetrying(in) && in.Summary.Status != runformat.Waiting:
-		return x.retryRun(id), nil
-	case x.engine != nil && admin.EndedWithFailedCall(in.Data):
+	case verdict.ChangesRun():
+		return x.planVerdict(verdict, id), nil
+	case verdict == runquery.SkipFailed:
 		return nil, cannotChange(a.nameItem(id)+" has finished as FAILED", "to reopen it, use "+a.suggest("resume", id))
 	}
 	return nil, needsNoChange(a.nameItem(id)+" is not waiting for a retry", x.explainWait(in))

@@ -7,7 +7,6 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Target is a run that an operator may cancel or resume.
@@ -16,17 +15,6 @@ type Target struct {
 	Generation      string // in hexadecimal; empty if the snapshot is damaged
 	IsAskedToCancel bool
 }
-
-// CancelIf is flow.Engine.Cancel, but changes nothing if check returns an error. check sees the state that the commit replaces, and
-// may be called more than once. Package flow registers it with package hook.
-type CancelIf func(ctx context.Context, id string, check func(workflow, status string, state *runformat.State) error) error
-
-// RetryNow is flow.Engine.Resume, but it neither requeues dead letters nor reopens a run that has failed since the caller read it.
-// Package flow registers it with package hook.
-type RetryNow func(ctx context.Context, id string) error
-
-// CheckSnapshot returns ErrDamaged if an engine cannot decode a run's snapshot. Package flow registers it with package hook.
-type CheckSnapshot func(id string, snapshot []byte) error
 
 // FindTargets returns the runs with these IDs that exist, by ID. The server searches each snapshot, which may be too large to
 // fetch. The patterns cannot match inside a string, where quotes are escaped.

@@ -1,0 +1,158 @@
+package runquery
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// Condition holds the facts about a run that decide the effect of an operator's retry or resume.
+type Condition struct {
+	Status                   string
+	IsPaused, IsDeadLettered bool
+	IsRetrying               bool // a bug blocks the run, or a step has failed and is waiting for or making another attempt
+	MayReopen                bool // the run is FAILED, and may have a failed step or child that flow.Engine.Resume can retry
+}
+
+// Condition returns the condition of a listed run. A listing lacks the failed calls, so MayReopen is set for every FAILED run.
+func (r Row) Condition() Condition {
+	return Condition{
+		Status: r.Status, IsPaused: !r.PausedAt.IsZero(), IsDeadLettered: r.IsDeadLettered,
+		IsRetrying: r.Failure != nil, MayReopen: r.Status == runformat.Failed,
+	}
+}
+
+// ConditionOf returns the condition of a run whose whole document was read.
+func ConditionOf(run *mongostore.Inspection) Condition {
+	return Condition{
+		Status: run.Summary.Status, IsPaused: !run.Summary.PausedAt.IsZero(), IsDeadLettered: len(run.Dead) > 0,
+		IsRetrying: admin.IsRetrying(run), MayReopen: admin.EndedWithFailedCall(run.Data),
+	}
+}
+
+// Verdict is the change that a retry or a resume makes to a run, or the reason why it skips the run.
+// The command and the monitor put the same verdict into their own words.
+type Verdict int
+
+// The verdicts. Those that begin with Skip leave the run unchanged.
+const (
+	SkipHealthy        Verdict = iota // the run is unfinished, and nothing in it has failed
+	SkipFinished                      // the run has finished, and cannot be reopened
+	SkipFailed                        // the run has finished as FAILED, and only a resume may reopen it
+	SkipDeadLettered                  // the run has dead letters, which only a resume requeues
+	SkipPaused                        // the run is paused, and RetryOptions.SkipPaused is set
+	SkipWaitingForSlot                // the failed step's backoff is over, and its next attempt waits for a slot of a limit
+	EndBackoff                        // the failing steps, or the blocked run, are attempted again now
+	Requeue                           // the run's dead letters are requeued
+	Reopen                            // the FAILED run continues, and retries its failed steps and children
+)
+
+// ChangesRun reports whether v is a change, and not a reason to skip the run.
+func (v Verdict) ChangesRun() bool { return v == EndBackoff || v == Requeue || v == Reopen }
+
+// Apply makes the change that v names, if any. It returns the errors of flow.Engine.Resume.
+func (v Verdict) Apply(ctx context.Context, engine Control, id string) error {
+	switch {
+	case v == EndBackoff: // if the step has failed permanently since the run was read, Resume would reopen the run and repeat the step
+		return engine.RetryNow(ctx, id)
+	case v.ChangesRun():
+		return engine.Resume(ctx, id)
+	}
+	return nil
+}
+
+// ResumeVerdict decides how a resume changes a run. It ignores a pause, because the change takes effect when the pause ends.
+func ResumeVerdict(run Condition) Verdict {
+	switch {
+	case run.IsDeadLettered:
+		return Requeue
+	case run.MayReopen:
+		return Reopen
+	case slices.Contains(runformat.FinishedStatuses, run.Status):
+		return SkipFinished
+	case !run.IsRetrying:
+		return SkipHealthy
+	case run.Status == runformat.Waiting:
+		return SkipWaitingForSlot
+	}
+	return EndBackoff
+}
+
+// RetryOptions holds the two rules in which the command's retry differs from the monitor's, which uses the zero value.
+type RetryOptions struct {
+	// SkipPaused leaves a paused run unchanged. The command sets it, because scripts rely on its exit code for a paused run.
+	SkipPaused bool
+	// RequeueBackoff requeues a RETRYING run whose backoff timer was dead-lettered. The command sets it for -all and -cause.
+	RequeueBackoff bool
+}
+
+// RetryVerdict decides how a retry changes a run. Unlike a resume, a retry never reopens a run, and by default requeues nothing.
+func RetryVerdict(run Condition, opts RetryOptions) Verdict {
+	switch v := ResumeVerdict(run); {
+	case run.IsPaused && opts.SkipPaused:
+		return SkipPaused
+	case v == Requeue && (!opts.RequeueBackoff || run.Status != runformat.Retrying):
+		return SkipDeadLettered
+	case v == Reopen:
+		return SkipFailed
+	default:
+		return v
+	}
+}
+
+// TicketRepair describes how a repair restores a run to the index of tickets, through which limits find their runs.
+type TicketRepair struct {
+	Commits        bool     // the repair commits the run, which indexes its tickets again
+	NeedsResume    bool     // the tickets are not restored until an operator resumes the run, because it has dead letters
+	LimitsToRepair []string // the limits that may have given the run's slot to another run while it was not in the index
+}
+
+// RepairVerdict decides whether to restore a run's tickets. indexed is the field tickets of the run's document. wasRepaired means
+// that the run was damaged until now. It is then committed even if it is in the index, because a limit may be about to remove it.
+func RepairVerdict(run *mongostore.Inspection, indexed bson.RawValue, wasRepaired bool) (repair TicketRepair) {
+	var state struct{ Tickets []runformat.IssuedTicket }
+	_ = json.Unmarshal(run.Data, &state) // tickets that cannot be decoded cannot be restored
+	isStored := func(name string) bool { return !rawbson.IsMissing(rawbson.Field(indexed, name)) }
+	isIndexed := isStored("states") && (isStored("limit") || !slices.ContainsFunc(state.Tickets, runformat.IssuedTicket.IsWaiting))
+	switch {
+	case run.Summary.Status != runformat.Waiting || len(state.Tickets) == 0 || isIndexed && !wasRepaired:
+		return repair
+	case len(run.Dead) > 0:
+		return TicketRepair{NeedsResume: true}
+	}
+	for _, t := range state.Tickets {
+		if !isStored("states") && !t.IsWaiting() && !slices.Contains(repair.LimitsToRepair, t.Limit) {
+			repair.LimitsToRepair = append(repair.LimitsToRepair, t.Limit)
+		}
+	}
+	repair.Commits = true
+	return repair
+}
+
+// RestoreTickets applies RepairVerdict to a run, after Store.Repair. A limit removes a damaged run from the index of tickets, and only
+// a commit adds it again. Without this commit, a repaired run could get no slot until a long backoff has ended.
+func (q *Queue) RestoreTickets(ctx context.Context, engine Control, id string, wasRepaired bool) (TicketRepair, error) {
+	run, err := q.store.Inspect(ctx, id)
+	if err != nil {
+		return TicketRepair{}, err
+	}
+	docs, err := q.find(ctx, document.Query{Filter: document.ByID(id), Fields: rawbson.Op("tickets", 1)})
+	if len(docs) == 0 {
+		return TicketRepair{}, err
+	}
+	repair := RepairVerdict(run, docs[0].Lookup("tickets"), wasRepaired)
+	if repair.Commits {
+		if hasCommitted, err := engine.Recommit(ctx, id); !hasCommitted {
+			return TicketRepair{}, err
+		}
+	}
+	return repair, nil
+}
