@@ -8,11 +8,8 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
-
-// parentQueuePattern finds runformat.ParentLink.Queue in a snapshot. No text of the application can match it, because quotes are
-// escaped there.
-const parentQueuePattern = `"parent":\{"queue":"([^"]*)","generation"`
 
 // WithParentIn returns those results of Children whose parent is in the named queue. Runs of different queues can have the same ID,
 // so ParentID alone does not identify a parent. A damaged run has no ParentID, and is left out.
@@ -31,7 +28,7 @@ func (q *Queue) WithParentIn(ctx context.Context, queue string, children []Row) 
 		return children, nil
 	}
 	text := rawbson.Op("$convert", bson.D{{Key: "input", Value: "$data"}, {Key: "to", Value: "string"}, {Key: "onError", Value: ""}})
-	link := rawbson.Op("$regexFind", bson.D{{Key: "input", Value: text}, {Key: "regex", Value: parentQueuePattern}})
+	link := rawbson.Op("$regexFind", bson.D{{Key: "input", Value: text}, {Key: "regex", Value: runformat.ParentQueuePattern}})
 	docs, err := q.aggregate(ctx, rawbson.Op("$match", document.AnyID(uncertain)), rawbson.Op("$project", rawbson.Op("link", link)))
 	isForeign := map[string]bool{}
 	for _, doc := range docs {

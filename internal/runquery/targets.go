@@ -7,6 +7,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Target is a run that an operator may cancel or resume.
@@ -17,7 +18,7 @@ type Target struct {
 }
 
 // FindTargets returns the runs with these IDs that exist, by ID. The server searches each snapshot, which may be too large to
-// fetch. The patterns cannot match inside a string, where quotes are escaped.
+// fetch.
 func (q *Queue) FindTargets(ctx context.Context, ids []string) (map[string]Target, error) {
 	if len(ids) == 0 {
 		return nil, nil
@@ -27,8 +28,8 @@ func (q *Queue) FindTargets(ctx context.Context, ids []string) (map[string]Targe
 		return rawbson.Op(operator, bson.D{{Key: "input", Value: snapshot}, {Key: "regex", Value: pattern}})
 	}
 	fields := append(bson.D{
-		{Key: "generation", Value: search("$regexFind", `,"generation":"([0-9a-f]{24})","input":`)},
-		{Key: "cancel", Value: search("$regexMatch", `,"cancel":true[,}]`)},
+		{Key: "generation", Value: search("$regexFind", runformat.GenerationPattern)},
+		{Key: "cancel", Value: search("$regexMatch", runformat.CancelPattern)},
 	}, rowFields...)
 	docs, err := q.find(ctx, document.Query{Filter: document.AnyID(ids), Fields: fields})
 	targets := make(map[string]Target, len(docs))
