@@ -31,7 +31,7 @@ func (q *Queue) PublishAttempts(ctx context.Context, wake mongostore.OutboxEntry
 // ReadAttempts returns what the holder of a run's lease has last passed to PublishAttempts. It ignores a damaged value.
 func (q *Queue) ReadAttempts(ctx context.Context, id string) ([]runformat.Attempt, error) {
 	fields := bson.D{{Key: "lease.token", Value: 1}, {Key: "lease.steps", Value: 1}, {Key: "outbox.seq", Value: 1}}
-	docs, err := q.find(ctx, document.Query{Filter: document.ByID(id), Fields: fields})
+	docs, err := q.findRuns(ctx, document.Query{Filter: document.ByID(id), Fields: fields})
 	if len(docs) == 0 {
 		return nil, err
 	}

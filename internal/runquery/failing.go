@@ -25,13 +25,13 @@ type FailureCounts struct {
 	IsPartial                  bool // there may be more
 }
 
-const failureBatchSize = 1001
+const retryingRunsBatchSize = 1001
 
 // CountFailures reads every run that is retrying, or if maxRuns is positive, about twice that many at most.
 func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts, err error) {
 	now := q.store.Now()
 	c.RetryingByWorkflow, c.FailingByWorkflow = map[string]int{}, map[string]int{}
-	c.IsPartial, err = q.scanRetrying(ctx, position{}, maxRuns, func(r Row, _ position) bool {
+	c.IsPartial, err = q.scanRetryingRuns(ctx, listPosition{}, maxRuns, func(r Row, _ listPosition) bool {
 		c.RetryingByWorkflow[r.DefinitionID]++
 		if c.Retrying++; !r.Failure.IsStuck(now) {
 			return true
@@ -47,32 +47,32 @@ func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts
 	return c, err
 }
 
-var failingDigest = cursor.Digest("failing runs")
+var retryingCursorDigest = cursor.Digest("failing runs")
 
 // Failing returns a page of the runs that CountFailures counts as failing when it gets maxRuns, longest stuck first. next is the
 // cursor of the next page, or empty. Returns ErrInvalid for a foreign cursor.
 func (q *Queue) Failing(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
 	now := q.store.Now()
-	return q.pageOfRetrying(ctx, after, limit, maxRuns, func(r Row) bool { return r.Failure.IsStuck(now) })
+	return q.listRetryingRuns(ctx, after, limit, maxRuns, func(r Row) bool { return r.Failure.IsStuck(now) })
 }
 
 // Retrying is like Failing, for all runs that CountFailures counts as retrying.
 func (q *Queue) Retrying(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
-	return q.pageOfRetrying(ctx, after, limit, maxRuns, func(Row) bool { return true })
+	return q.listRetryingRuns(ctx, after, limit, maxRuns, func(Row) bool { return true })
 }
 
-func (q *Queue) pageOfRetrying(
+func (q *Queue) listRetryingRuns(
 	ctx context.Context, after string, limit, maxRuns int, isWanted func(Row) bool,
 ) (rows []Row, next string, _ error) {
-	last, err := decodePosition(after, failingDigest)
+	last, err := decodeCursor(after, retryingCursorDigest)
 	if err != nil {
 		return nil, "", err
 	}
-	_, err = q.scanRetrying(ctx, last, maxRuns, func(r Row, at position) bool {
+	_, err = q.scanRetryingRuns(ctx, last, maxRuns, func(r Row, at listPosition) bool {
 		switch {
 		case !isWanted(r):
 		case len(rows) == limit:
-			next = last.encode(failingDigest)
+			next = last.encodeCursor(retryingCursorDigest)
 		default:
 			rows, last = append(rows, r), at
 		}
@@ -85,7 +85,7 @@ func (q *Queue) pageOfRetrying(
 func (q *Queue) AllFailing(ctx context.Context) iter.Seq2[Row, error] {
 	return func(yield func(Row, error) bool) {
 		now := q.store.Now()
-		_, err := q.scanRetrying(ctx, position{}, 0, func(r Row, _ position) bool { return !r.Failure.IsStuck(now) || yield(r, nil) })
+		_, err := q.scanRetryingRuns(ctx, listPosition{}, 0, func(r Row, _ listPosition) bool { return !r.Failure.IsStuck(now) || yield(r, nil) })
 		if err != nil {
 			yield(Row{}, err)
 		}
@@ -96,24 +96,26 @@ func (q *Queue) AllFailing(ctx context.Context) iter.Seq2[Row, error] {
 // same order. An error ends the iteration.
 func (q *Queue) AllRetrying(ctx context.Context) iter.Seq2[Row, error] {
 	return func(yield func(Row, error) bool) {
-		if _, err := q.scanRetrying(ctx, position{}, 0, func(r Row, _ position) bool { return yield(r, nil) }); err != nil {
+		if _, err := q.scanRetryingRuns(ctx, listPosition{}, 0, func(r Row, _ listPosition) bool { return yield(r, nil) }); err != nil {
 			yield(Row{}, err)
 		}
 	}
 }
 
-// scanRetrying passes each run that has a Failure to visit, until that returns false. It first reads the index of failing runs, and
+// scanRetryingRuns passes each run that has a Failure to visit, until that returns false. It first reads the index of failing runs, and
 // then the RETRYING runs that earlier releases have left out of it. Without that index, it reads the RETRYING and then the
 // RUNNING runs. If maxRuns is positive, it bounds each of the two parts.
-func (q *Queue) scanRetrying(ctx context.Context, at position, maxRuns int, visit func(Row, position) bool) (isPartial bool, _ error) {
-	size := failureBatchSize
+func (q *Queue) scanRetryingRuns(
+	ctx context.Context, at listPosition, maxRuns int, visit func(Row, listPosition) bool,
+) (isPartial bool, _ error) {
+	size := retryingRunsBatchSize
 	if maxRuns > 0 {
 		size = maxRuns
 	}
 	for {
-		docs, err := q.find(ctx, retryingQuery(at, size))
-		if errors.Is(err, errNoIndex) {
-			at = position{phase: withoutIndex}
+		docs, err := q.findRuns(ctx, retryingRunsQuery(at, size))
+		if errors.Is(err, errIndexMissing) {
+			at = listPosition{phase: phaseByID}
 			continue
 		}
 		if err != nil {
@@ -121,42 +123,43 @@ func (q *Queue) scanRetrying(ctx context.Context, at position, maxRuns int, visi
 		}
 		for _, doc := range docs {
 			r := q.decodeRow(doc)
-			at.id = r.ID
-			at.time, _ = doc.Lookup("run", "failing", "stuck_at").AsFloat64OK()
-			if isNew := at.phase != withoutTime || !r.isMarked; isNew && r.Failure != nil && !visit(r, at) {
+			at.runID = r.ID
+			at.sortTime, _ = doc.Lookup("run", "failing", "stuck_at").AsFloat64OK()
+			if isNew := at.phase != phaseMissingTime || !r.isInFailingIndex; isNew && r.Failure != nil && !visit(r, at) {
 				return isPartial, nil
 			}
 		}
 		hasMore := len(docs) == size
 		switch isPartial = isPartial || hasMore && maxRuns > 0; {
 		case hasMore && maxRuns <= 0:
-		case at.phase == byTime:
-			at = position{phase: withoutTime}
-		case at.phase == withoutIndex:
-			at = position{phase: runningWithoutIndex}
+		case at.phase == phaseByTime:
+			at = listPosition{phase: phaseMissingTime}
+		case at.phase == phaseByID:
+			at = listPosition{phase: phaseRunningByID}
 		default:
 			return isPartial, nil
 		}
 	}
 }
 
-func retryingQuery(after position, limit int) document.Query {
-	const stuckAt = "run.failing.stuck_at"
-	laterID := bson.E{Key: "_id", Value: rawbson.Op("$gt", after.id)}
-	if after.phase != byTime {
+func retryingRunsQuery(after listPosition, limit int) document.Query {
+	const stuckAtPath = "run.failing.stuck_at"
+	laterID := bson.E{Key: "_id", Value: rawbson.Op("$gt", after.runID)}
+	if after.phase != phaseByTime {
 		filter := bson.D{{Key: "status", Value: runformat.Retrying}, laterID}
-		if after.phase == runningWithoutIndex {
+		if after.phase == phaseRunningByID {
 			filter[0].Value = runformat.Running
 		}
-		return document.Query{Filter: filter, Fields: rowFields, Sort: document.OnlyID, Limit: limit}
+		return document.Query{Filter: filter, Fields: rowProjection, Sort: document.OnlyID, Limit: limit}
 	}
 	// An earlier release that finishes a run leaves it in the index.
 	unfinished := bson.E{Key: "finished_at", Value: rawbson.Op("$exists", false)}
-	filter := bson.D{{Key: stuckAt, Value: rawbson.Op("$gte", math.Inf(-1))}, unfinished}
-	if after.id != "" {
+	filter := bson.D{{Key: stuckAtPath, Value: rawbson.Op("$gte", math.Inf(-1))}, unfinished}
+	if after.runID != "" {
 		filter = rawbson.Op("$or", bson.A{
-			bson.D{{Key: stuckAt, Value: after.time}, laterID, unfinished}, bson.D{{Key: stuckAt, Value: rawbson.Op("$gt", after.time)}, unfinished},
+			bson.D{{Key: stuckAtPath, Value: after.sortTime}, laterID, unfinished},
+			bson.D{{Key: stuckAtPath, Value: rawbson.Op("$gt", after.sortTime)}, unfinished},
 		})
 	}
-	return document.Query{Filter: filter, Fields: rowFields, Sort: indexes.FailingRuns.Keys, Hint: indexes.FailingRuns.Keys, Limit: limit}
+	return document.Query{Filter: filter, Fields: rowProjection, Sort: indexes.FailingRuns.Keys, Hint: indexes.FailingRuns.Keys, Limit: limit}
 }

@@ -14,25 +14,25 @@ import (
 // WithParentIn returns those results of Children whose parent is in the named queue. Runs of different queues can have the same ID,
 // so ParentID alone does not identify a parent. A damaged run has no ParentID, and is left out.
 func (q *Queue) WithParentIn(ctx context.Context, queue string, children []Row) ([]Row, error) {
-	_, own := q.store.Origin()
+	_, ownQueue := q.store.Origin()
 	children = slices.DeleteFunc(slices.Clone(children), func(r Row) bool {
-		return r.Err != nil || r.Kind != "" && (r.Kind == KindChild) != (queue == own)
+		return r.Err != nil || r.Kind != "" && (r.Kind == KindChild) != (queue == ownQueue)
 	})
-	var uncertain []string
+	var idsToCheck []string
 	for _, r := range children {
 		if r.Kind != KindChild {
-			uncertain = append(uncertain, r.ID)
+			idsToCheck = append(idsToCheck, r.ID)
 		}
 	}
-	if len(uncertain) == 0 {
+	if len(idsToCheck) == 0 {
 		return children, nil
 	}
 	text := rawbson.Op("$convert", bson.D{{Key: "input", Value: "$data"}, {Key: "to", Value: "string"}, {Key: "onError", Value: ""}})
 	link := rawbson.Op("$regexFind", bson.D{{Key: "input", Value: text}, {Key: "regex", Value: runformat.ParentQueuePattern}})
-	docs, err := q.aggregate(ctx, rawbson.Op("$match", document.AnyID(uncertain)), rawbson.Op("$project", rawbson.Op("link", link)))
-	isForeign := map[string]bool{}
+	docs, err := q.aggregateRuns(ctx, rawbson.Op("$match", document.AnyID(idsToCheck)), rawbson.Op("$project", rawbson.Op("link", link)))
+	hasOtherParent := map[string]bool{}
 	for _, doc := range docs {
-		isForeign[rawbson.String(doc.Lookup("_id"))] = rawbson.String(doc.Lookup("link", "captures", "0")) != queue
+		hasOtherParent[rawbson.String(doc.Lookup("_id"))] = rawbson.String(doc.Lookup("link", "captures", "0")) != queue
 	}
-	return slices.DeleteFunc(children, func(r Row) bool { return isForeign[r.ID] }), err
+	return slices.DeleteFunc(children, func(r Row) bool { return hasOtherParent[r.ID] }), err
 }

@@ -34,16 +34,16 @@ func (f Filter) Matches(r Row) bool {
 			return false
 		}
 	}
+	isInPeriod := !r.StartedAt.IsZero() && !r.StartedAt.Before(f.From) && (f.Before.IsZero() || r.StartedAt.Before(f.Before))
 	return (f.Workflow == "" || r.DefinitionID == f.Workflow) && strings.HasPrefix(r.ID, f.IDPrefix) &&
 		(f.ParentID == "" || r.ParentID == f.ParentID) && (len(f.Statuses) == 0 || slices.Contains(f.Statuses, r.Status)) &&
-		(!f.hasPeriod() || !r.StartedAt.IsZero() && !r.StartedAt.Before(f.From) && (f.Before.IsZero() || r.StartedAt.Before(f.Before))) &&
-		(!f.TopLevel || r.Kind != KindChild)
+		(!f.filtersByStartTime() || isInPeriod) && (!f.TopLevel || r.Kind != KindChild)
 }
 
-func (f Filter) hasPeriod() bool { return !f.From.IsZero() || !f.Before.IsZero() }
+func (f Filter) filtersByStartTime() bool { return !f.From.IsZero() || !f.Before.IsZero() }
 
-// digest leaves out the period, so that a cursor remains valid for a period such as "the last hour".
-func (f Filter) digest() []byte {
+// cursorDigest leaves out the period, so that a cursor remains valid for a period such as "the last hour".
+func (f Filter) cursorDigest() []byte {
 	return cursor.Digest("runs %q %q %q %q %q %t", f.Workflow, f.IDPrefix, f.ParentID, f.Statuses, f.Labels, f.TopLevel)
 }
 
@@ -68,22 +68,22 @@ func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExam
 	if _, err := q.store.List(ctx, none); err != nil {
 		return nil, err
 	}
-	at, err := decodePosition(after, f.digest())
+	at, err := decodeCursor(after, f.cursorDigest())
 	if err != nil {
 		return nil, err
 	}
-	if f.IDPrefix == "" && f.ParentID == "" && at.phase != withoutIndex {
-		next, err := q.newestFirst(ctx, f, maxExamined)
+	if f.IDPrefix == "" && f.ParentID == "" && at.phase != phaseByID {
+		next, err := q.newestFirstReader(ctx, f, maxExamined)
 		if err != nil {
 			return nil, err
 		}
 		page, err := fillPage(next, f, at, limit, maxExamined)
-		if !errors.Is(err, errNoIndex) {
+		if !errors.Is(err, errIndexMissing) {
 			return page, err
 		}
-		at = position{}
+		at = listPosition{}
 	}
-	page, err := fillPage(q.inIDOrder(ctx, f), f, at, limit, maxExamined)
+	page, err := fillPage(q.idOrderReader(ctx, f), f, at, limit, maxExamined)
 	if err != nil {
 		return nil, err
 	}
@@ -91,15 +91,15 @@ func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExam
 	return page, nil
 }
 
-// source returns the n candidates that follow a position, or fewer at the end of the listing.
-type source func(after position, n int) ([]candidate, error)
+// candidateReader returns the n candidates that follow a position, or fewer at the end of the listing.
+type candidateReader func(after listPosition, n int) ([]candidateRun, error)
 
-type candidate struct {
+type candidateRun struct {
 	Row
-	position position
+	position listPosition
 }
 
-func fillPage(next source, f Filter, at position, limit, maxExamined int) (*Page, error) {
+func fillPage(next candidateReader, f Filter, at listPosition, limit, maxExamined int) (*Page, error) {
 	const maxBatchSize = 1000
 	page := new(Page)
 	for n, examined := min(limit+1, maxBatchSize), 0; ; n = min(4*n, maxBatchSize, maxExamined-examined) {
@@ -109,7 +109,7 @@ func fillPage(next source, f Filter, at position, limit, maxExamined int) (*Page
 		}
 		for _, c := range candidates {
 			if isMatch := f.Matches(c.Row); isMatch && len(page.Rows) == limit {
-				page.Next = at.encode(f.digest())
+				page.Next = at.encodeCursor(f.cursorDigest())
 				return page, nil
 			} else if isMatch {
 				page.Rows = append(page.Rows, c.Row)
@@ -120,14 +120,14 @@ func fillPage(next source, f Filter, at position, limit, maxExamined int) (*Page
 			return page, nil
 		}
 		if examined += n; examined >= maxExamined {
-			page.Next, page.IsCutShort = at.encode(f.digest()), len(page.Rows) < limit
+			page.Next, page.IsCutShort = at.encodeCursor(f.cursorDigest()), len(page.Rows) < limit
 			return page, nil
 		}
 	}
 }
 
-// inIDOrder passes only those conditions to the server that one index serves, so that it examines no further runs.
-func (q *Queue) inIDOrder(ctx context.Context, f Filter) source {
+// idOrderReader passes only those conditions to the server that one index serves, so that it examines no further runs.
+func (q *Queue) idOrderReader(ctx context.Context, f Filter) candidateReader {
 	listing := document.Listing{IDPrefix: f.IDPrefix}
 	switch {
 	case f.ParentID != "":
@@ -135,19 +135,19 @@ func (q *Queue) inIDOrder(ctx context.Context, f Filter) source {
 	case len(f.Labels) > 0:
 		listing.Labels = firstLabel(f.Labels)
 	default:
-		listing.DefinitionID, listing.Statuses = f.Workflow, knownStatuses(f.Statuses)
+		listing.DefinitionID, listing.Statuses = f.Workflow, keepValidStatuses(f.Statuses)
 	}
-	return func(after position, n int) (found []candidate, _ error) {
-		docs, err := q.find(ctx, listing.Query(after.id, n).WithFields(rowFields))
+	return func(after listPosition, n int) (found []candidateRun, _ error) {
+		docs, err := q.findRuns(ctx, listing.Query(after.runID, n).WithFields(rowProjection))
 		for _, r := range q.decodeRows(docs) {
-			found = append(found, candidate{r, position{phase: withoutIndex, id: r.ID}})
+			found = append(found, candidateRun{r, listPosition{phase: phaseByID, runID: r.ID}})
 		}
 		return found, err
 	}
 }
 
-// knownStatuses drops the statuses that no run can have. If that leaves none, it returns one that matches nothing.
-func knownStatuses(statuses []string) []string {
+// keepValidStatuses drops the statuses that no run can have. If that leaves none, it returns one that matches nothing.
+func keepValidStatuses(statuses []string) []string {
 	known := slices.DeleteFunc(slices.Clone(Statuses), func(s string) bool { return !slices.Contains(statuses, s) })
 	if len(known) == 0 && len(statuses) > 0 {
 		return []string{"none"}
@@ -160,7 +160,7 @@ func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	docs, err := q.find(ctx, document.Query{Filter: document.AnyID(ids), Fields: rowFields, Sort: document.OnlyID})
+	docs, err := q.findRuns(ctx, document.Query{Filter: document.AnyID(ids), Fields: rowProjection, Sort: document.OnlyID})
 	return q.decodeRows(docs), err
 }
 
@@ -169,6 +169,6 @@ func (q *Queue) Children(ctx context.Context, parents []string, limit int) ([]Ro
 	if len(parents) == 0 {
 		return nil, nil
 	}
-	docs, err := q.find(ctx, childrenQuery(parents, limit))
+	docs, err := q.findRuns(ctx, childrenQuery(parents, limit))
 	return q.decodeRows(docs), err
 }

@@ -14,21 +14,21 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// maxMergedRanges is the number of index ranges that the server merges. With more, it would read all their runs and sort them.
-const maxMergedRanges = 200
+// maxMergedIndexRanges is the number of index ranges that the server merges. With more, it would read all their runs and sort them.
+const maxMergedIndexRanges = 200
 
 const startedAtPath = "run.started_at"
 
-// newestFirst reads the index of labels if f has a rare label or no other condition, and otherwise that of workflows and statuses.
+// newestFirstReader reads the index of labels if f has a rare label or no other condition, and otherwise that of workflows and statuses.
 // Both have the same order, so the choice may differ between pages.
-func (q *Queue) newestFirst(ctx context.Context, f Filter, maxExamined int) (source, error) {
+func (q *Queue) newestFirstReader(ctx context.Context, f Filter, maxExamined int) (candidateReader, error) {
 	if len(f.Labels) > 0 {
-		label, isRare, err := q.rarestLabel(ctx, f.Labels, maxExamined)
+		label, isRare, err := q.findRareLabel(ctx, f.Labels, maxExamined)
 		if err != nil || isRare || f.Workflow == "" && len(f.Statuses) == 0 {
-			return q.mergeRanges(ctx, f, indexes.RunsByLabel, []bson.D{rawbson.Op("labels", label)}, nil), err
+			return q.mergedRangesReader(ctx, f, indexes.RunsByLabel, []bson.D{rawbson.Op("labels", label)}, nil), err
 		}
 	}
-	workflows, statuses, kinds := []string{f.Workflow}, knownStatuses(f.Statuses), []string{KindTop, KindSchedule}
+	workflows, statuses, kinds := []string{f.Workflow}, keepValidStatuses(f.Statuses), []string{KindTop, KindSchedule}
 	if len(statuses) == 0 {
 		statuses = Statuses
 	}
@@ -37,26 +37,26 @@ func (q *Queue) newestFirst(ctx context.Context, f Filter, maxExamined int) (sou
 	}
 	var err error
 	if f.Workflow == "" {
-		workflows, err = q.definitions(ctx)
+		workflows, err = q.distinctDefinitionIDs(ctx)
 	}
 	var ranges []bson.D
-	for some := range slices.Chunk(workflows, maxMergedRanges/(len(statuses)*len(kinds))) {
+	for some := range slices.Chunk(workflows, maxMergedIndexRanges/(len(statuses)*len(kinds))) {
 		ranges = append(ranges, bson.D{
 			{Key: "definition_id", Value: rawbson.Op("$in", some)}, {Key: "status", Value: rawbson.Op("$in", statuses)},
 		})
 	}
-	return q.mergeRanges(ctx, f, indexes.RunsByStart, ranges, kinds), err
+	return q.mergedRangesReader(ctx, f, indexes.RunsByStart, ranges, kinds), err
 }
 
-// rarestLabel returns the stored form of the label that the fewest runs have, among the first few. isRare means fewer than limit.
-func (q *Queue) rarestLabel(ctx context.Context, labels map[string]string, limit int) (label string, isRare bool, _ error) {
-	const maxCounted = 3
+// findRareLabel returns the stored form of the label that the fewest runs have, among the first few. isRare means fewer than limit.
+func (q *Queue) findRareLabel(ctx context.Context, labels map[string]string, limit int) (label string, isRare bool, _ error) {
+	const maxLabelsToCount = 3
 	all := document.EncodeLabels(labels)
 	label = all[0]
-	for _, candidate := range all[:min(len(all), maxCounted)] {
-		n, err := q.count(ctx, rawbson.Op("labels", candidate), limit)
+	for _, counted := range all[:min(len(all), maxLabelsToCount)] {
+		n, err := q.countRuns(ctx, rawbson.Op("labels", counted), limit)
 		if err != nil || n < limit {
-			return candidate, true, err
+			return counted, true, err
 		}
 	}
 	return label, false, nil
@@ -67,23 +67,25 @@ func firstLabel(labels map[string]string) map[string]string {
 	return map[string]string{name: labels[name]}
 }
 
-// mergeRanges reads ranges of an index that ends with the start time and the ID. kinds is nil if the index lacks the kind.
-func (q *Queue) mergeRanges(ctx context.Context, f Filter, index indexes.Spec, ranges []bson.D, kinds []string) source {
-	return func(after position, n int) (found []candidate, _ error) {
-		for _, part := range partsAfter(after, f, kinds) {
+// mergedRangesReader reads ranges of an index that ends with the start time and the ID. kinds is nil if the index lacks the kind.
+func (q *Queue) mergedRangesReader(ctx context.Context, f Filter, index indexes.Spec, ranges []bson.D, kinds []string) candidateReader {
+	return func(after listPosition, n int) (found []candidateRun, _ error) {
+		for _, section := range remainingSections(after, f, kinds) {
 			var rows []Row
 			for _, r := range ranges {
-				docs, err := q.find(ctx, document.Query{
-					Filter: slices.Concat(r, part.filter), Fields: rowFields, Sort: part.sort, Hint: index.Keys, Limit: n - len(found),
+				docs, err := q.findRuns(ctx, document.Query{
+					Filter: slices.Concat(r, section.filter), Fields: rowProjection, Sort: section.sort, Hint: index.Keys, Limit: n - len(found),
 				})
 				if err != nil {
 					return nil, err
 				}
 				rows = append(rows, q.decodeRows(docs)...)
 			}
-			slices.SortFunc(rows, func(a, b Row) int { return cmp.Or(cmp.Compare(b.startedAt, a.startedAt), cmp.Compare(b.ID, a.ID)) })
+			slices.SortFunc(rows, func(a, b Row) int {
+				return cmp.Or(cmp.Compare(b.startedAtSeconds, a.startedAtSeconds), cmp.Compare(b.ID, a.ID))
+			})
 			for _, r := range rows[:min(len(rows), n-len(found))] {
-				found = append(found, candidate{r, position{part.phase, r.startedAt, r.ID}})
+				found = append(found, candidateRun{r, listPosition{section.phase, r.startedAtSeconds, r.ID}})
 			}
 			if len(found) == n {
 				break
@@ -93,15 +95,15 @@ func (q *Queue) mergeRanges(ctx context.Context, f Filter, index indexes.Spec, r
 	}
 }
 
-// part is a section of a listing that one range per workflow and status holds.
-type part struct {
-	phase        phase
+// sectionQuery is a section of a listing that one range per workflow and status holds.
+type sectionQuery struct {
+	phase        listPhase
 	filter, sort bson.D
 }
 
-// partsAfter returns the rest of a listing: the runs that started at the same time as the last one, the older runs, and those
-// whose start is unknown. In one $or, the parts would exceed maxMergedRanges.
-func partsAfter(after position, f Filter, kinds []string) (parts []part) {
+// remainingSections returns the rest of a listing: the runs that started at the same time as the last one, the older runs, and those
+// whose start is unknown. In one $or, the parts would exceed maxMergedIndexRanges.
+func remainingSections(after listPosition, f Filter, kinds []string) (sections []sectionQuery) {
 	sort := bson.D{{Key: startedAtPath, Value: -1}, {Key: "_id", Value: -1}}
 	var known, unknown, earlierID bson.D
 	unknownSort := sort
@@ -110,10 +112,10 @@ func partsAfter(after position, f Filter, kinds []string) (parts []part) {
 		known, unknown = rawbson.Op("run.kind", rawbson.Op("$in", kinds)), rawbson.Op("run.kind", rawbson.Op("$not", rawbson.Op("$gte", "")))
 		unknownSort = slices.Concat(rawbson.Op("run.kind", -1), sort)
 	}
-	if after.id != "" {
-		earlierID = rawbson.Op("_id", rawbson.Op("$lt", after.id))
+	if after.runID != "" {
+		earlierID = rawbson.Op("_id", rawbson.Op("$lt", after.runID))
 	}
-	if after.phase == byTime {
+	if after.phase == phaseByTime {
 		from, before := math.Inf(-1), math.Inf(1)
 		if !f.From.IsZero() {
 			from = document.Seconds(f.From)
@@ -121,20 +123,22 @@ func partsAfter(after position, f Filter, kinds []string) (parts []part) {
 		if !f.Before.IsZero() {
 			before = document.Seconds(f.Before)
 		}
-		if after.id != "" {
-			parts = append(parts, part{byTime, slices.Concat(known, rawbson.Op(startedAtPath, after.time), earlierID), sort[1:]})
-			before, earlierID = min(before, after.time), nil
+		if after.runID != "" {
+			sameStart := slices.Concat(known, rawbson.Op(startedAtPath, after.sortTime), earlierID)
+			sections = append(sections, sectionQuery{phaseByTime, sameStart, sort[1:]})
+			before, earlierID = min(before, after.sortTime), nil
 		}
 		period := bson.D{{Key: "$gte", Value: from}, {Key: "$lt", Value: before}}
-		parts = append(parts, part{byTime, slices.Concat(known, rawbson.Op(startedAtPath, period)), sort})
+		sections = append(sections, sectionQuery{phaseByTime, slices.Concat(known, rawbson.Op(startedAtPath, period)), sort})
 	}
-	if !f.hasPeriod() {
-		parts = append(parts, part{withoutTime, slices.Concat(unknown, rawbson.Op(startedAtPath, nil), earlierID), unknownSort})
+	if !f.filtersByStartTime() {
+		noStart := slices.Concat(unknown, rawbson.Op(startedAtPath, nil), earlierID)
+		sections = append(sections, sectionQuery{phaseMissingTime, noStart, unknownSort})
 	}
-	return parts
+	return sections
 }
 
 func childrenQuery(parents []string, limit int) document.Query {
 	filter := rawbson.Op("parent_id", rawbson.Op("$in", parents))
-	return document.Query{Filter: filter, Fields: rowFields, Sort: indexes.Ascending("parent_id", "_id"), Limit: limit}
+	return document.Query{Filter: filter, Fields: rowProjection, Sort: indexes.Ascending("parent_id", "_id"), Limit: limit}
 }

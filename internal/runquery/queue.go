@@ -23,18 +23,18 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
+type flowSupport = hook.FlowSupport[mongostore.Store, mongostore.Config]
 
-var supportOf = hook.Lookup[mongostore.Store, mongostore.Relay, support]().OfStore
+var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, flowSupport]().OfStore
 
 // Queue reads the runs of one queue. It is safe for concurrent use.
 type Queue struct {
 	store   *admin.Executions
-	support support
+	support flowSupport
 }
 
 // Open does no network I/O. store must be the result of flow.Engine.Store.
-func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store), supportOf(store)} }
+func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store), flowSupportOf(store)} }
 
 // CreateIndexes builds indexes.Runs, and returns the errors of mongostore.Store.Setup.
 func (q *Queue) CreateIndexes(ctx context.Context) error {
@@ -54,8 +54,8 @@ func (q *Queue) IsEmpty(ctx context.Context) bool {
 func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
 	for _, index := range indexes.Runs {
 		filter := rawbson.Op(index.Keys[0].Key, "")
-		switch _, err := q.find(ctx, document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, Limit: 1}); {
-		case errors.Is(err, errNoIndex):
+		switch _, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, Limit: 1}); {
+		case errors.Is(err, errIndexMissing):
 			return true, nil
 		case err != nil:
 			return false, err
@@ -64,10 +64,10 @@ func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-var errNoIndex = errors.New("the index does not exist")
+var errIndexMissing = errors.New("the index does not exist")
 
-// find returns errNoIndex if the hinted index is missing, because the query could otherwise scan the collection.
-func (q *Queue) find(ctx context.Context, query document.Query) ([]bson.Raw, error) {
+// findRuns returns errIndexMissing if the hinted index is missing, because the query could otherwise scan the collection.
+func (q *Queue) findRuns(ctx context.Context, query document.Query) ([]bson.Raw, error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	opts := options.Find().SetProjection(query.Fields).SetSort(query.Sort).SetHint(query.Hint).SetBatchSize(rawbson.MaxBatchSize)
@@ -79,12 +79,12 @@ func (q *Queue) find(ctx context.Context, query document.Query) ([]bson.Raw, err
 	}
 	cursor, err := q.support.Executions().Find(ctx, query.Filter, opts)
 	if query.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) {
-		return nil, errNoIndex
+		return nil, errIndexMissing
 	}
 	return q.readAll(ctx, cursor, err)
 }
 
-func (q *Queue) aggregate(ctx context.Context, stages ...bson.D) ([]bson.Raw, error) {
+func (q *Queue) aggregateRuns(ctx context.Context, stages ...bson.D) ([]bson.Raw, error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	cursor, err := q.support.Executions().Aggregate(ctx, stages, options.Aggregate().SetBatchSize(rawbson.MaxBatchSize))
@@ -101,9 +101,9 @@ func (q *Queue) readAll(ctx context.Context, cursor *mongo.Cursor, err error) (d
 	return docs, nil
 }
 
-// count counts up to limit.
-func (q *Queue) count(ctx context.Context, filter bson.D, limit int) (int, error) {
-	docs, err := q.aggregate(ctx, rawbson.Op("$match", filter), rawbson.Op("$limit", limit), rawbson.Op("$count", "n"))
+// countRuns counts up to limit.
+func (q *Queue) countRuns(ctx context.Context, filter bson.D, limit int) (int, error) {
+	docs, err := q.aggregateRuns(ctx, rawbson.Op("$match", filter), rawbson.Op("$limit", limit), rawbson.Op("$count", "n"))
 	if len(docs) == 0 {
 		return 0, err
 	}
@@ -111,9 +111,9 @@ func (q *Queue) count(ctx context.Context, filter bson.D, limit int) (int, error
 	return int(n), nil
 }
 
-// definitions returns the sorted workflow names of all runs, including those of schedules. It reads one index key for each.
-func (q *Queue) definitions(ctx context.Context) (names []string, err error) {
-	docs, err := q.aggregate(ctx, rawbson.Op("$group", rawbson.Op("_id", "$definition_id"))) // after a $sort, shards would send every key
+// distinctDefinitionIDs returns the sorted workflow names of all runs, including those of schedules. It reads one index key for each.
+func (q *Queue) distinctDefinitionIDs(ctx context.Context) (names []string, err error) {
+	docs, err := q.aggregateRuns(ctx, rawbson.Op("$group", rawbson.Op("_id", "$definition_id"))) // after a $sort, shards would send every key
 	for _, doc := range docs {
 		if name := rawbson.String(doc.Lookup("_id")); name != "" {
 			names = append(names, name)
@@ -125,11 +125,11 @@ func (q *Queue) definitions(ctx context.Context) (names []string, err error) {
 
 // Workflows returns the sorted names of the workflows that have a stored run.
 func (q *Queue) Workflows(ctx context.Context) ([]string, error) {
-	names, err := q.definitions(ctx)
+	names, err := q.distinctDefinitionIDs(ctx)
 	if err != nil {
 		return nil, err
 	}
-	schedules, err := q.schedulesAmong(ctx, names)
+	schedules, err := q.findSchedules(ctx, names)
 	for _, s := range schedules {
 		names = slices.DeleteFunc(names, func(name string) bool { return name == s.ID })
 	}
@@ -138,19 +138,19 @@ func (q *Queue) Workflows(ctx context.Context) ([]string, error) {
 
 // Count counts the runs of a workflow that have one of the statuses, up to limit. It reads only index keys.
 func (q *Queue) Count(ctx context.Context, workflow string, statuses []string, limit int) (int, error) {
-	return q.count(ctx, bson.D{{Key: "definition_id", Value: workflow}, {Key: "status", Value: rawbson.Op("$in", statuses)}}, limit)
+	return q.countRuns(ctx, bson.D{{Key: "definition_id", Value: workflow}, {Key: "status", Value: rawbson.Op("$in", statuses)}}, limit)
 }
 
 // Statuses lists every status of a run. Do not modify the slice.
 var Statuses = []string{runformat.Running, runformat.Waiting, runformat.Retrying, runformat.Done, runformat.Failed, runformat.Cancelled}
 
-func readTime(v bson.RawValue) time.Time {
+func decodeTime(v bson.RawValue) time.Time {
 	if seconds, ok := document.ReadSeconds(v); ok {
 		return document.Time(seconds)
 	}
 	return time.Time{}
 }
 
-func invalid(field, reason string) error {
+func newValidationError(field, reason string) error {
 	return &mongostore.ValidationError{Field: field, Reason: reason}
 }

@@ -144,7 +144,7 @@ func (q *Queue) RestoreTickets(ctx context.Context, engine Control, id string, w
 	if err != nil {
 		return TicketRepair{}, err
 	}
-	docs, err := q.find(ctx, document.Query{Filter: document.ByID(id), Fields: rawbson.Op("tickets", 1)})
+	docs, err := q.findRuns(ctx, document.Query{Filter: document.ByID(id), Fields: rawbson.Op("tickets", 1)})
 	if len(docs) == 0 {
 		return TicketRepair{}, err
 	}

@@ -45,8 +45,8 @@ func (f *Failure) IsStuck(now time.Time) bool {
 	return f != nil && !f.StuckAt.IsZero() && !f.StuckAt.After(now)
 }
 
-// neverStuck stands for a zero StuckAt, which must sort last.
-const neverStuck = float64(1 << 40)
+// neverStuckSeconds stands for a zero StuckAt, which must sort last.
+const neverStuckSeconds = float64(1 << 40)
 
 // Encode returns the stored form.
 func (f Field) Encode() document.RunField {
@@ -54,7 +54,7 @@ func (f Field) Encode() document.RunField {
 	dst = bsoncore.AppendStringElement(dst, "kind", f.Kind)
 	dst = bsoncore.AppendDoubleElement(dst, "started_at", document.Seconds(f.StartedAt))
 	if x := f.Failure; x != nil {
-		stuckAt := neverStuck
+		stuckAt := neverStuckSeconds
 		if !x.StuckAt.IsZero() {
 			stuckAt = document.Seconds(x.StuckAt)
 		}
@@ -75,8 +75,8 @@ type Row struct {
 	Failure        *Failure  // nil unless the run is retrying
 	IsDeadLettered bool
 
-	startedAt float64 // as stored, for cursors
-	isMarked  bool    // the run has run.failing.stuck_at, and so is in the index of failing runs
+	startedAtSeconds float64 // as stored, for cursors
+	isInFailingIndex bool    // the run has run.failing.stuck_at, and so is in the index of failing runs
 }
 
 // IsFinished reports whether the run has ended.
@@ -85,35 +85,35 @@ func (r Row) IsFinished() bool { return slices.Contains(runformat.FinishedStatus
 // IsSchedule reports whether the run is that of a schedule.
 func (r Row) IsSchedule() bool { return runformat.IsSchedule(r.ID, r.DefinitionID) }
 
-var rowFields = append(slices.Clip(document.RowFields), bson.E{Key: "run", Value: 1}, bson.E{Key: "dead_at", Value: 1})
+var rowProjection = append(slices.Clip(document.RowFields), bson.E{Key: "run", Value: 1}, bson.E{Key: "dead_at", Value: 1})
 
 func (q *Queue) decodeRow(doc bson.Raw) Row {
 	field := doc.Lookup("run")
 	r := Row{
 		Summary: q.store.DecodeSummary(doc), Kind: rawbson.String(rawbson.Field(field, "kind")),
-		StartedAt: readTime(rawbson.Field(field, "started_at")), IsDeadLettered: !rawbson.IsMissing(doc.Lookup("dead_at")),
+		StartedAt: decodeTime(rawbson.Field(field, "started_at")), IsDeadLettered: !rawbson.IsMissing(doc.Lookup("dead_at")),
 	}
-	r.startedAt, _ = rawbson.Field(field, "started_at").AsFloat64OK()
-	mark := rawbson.Field(field, "failing")
-	r.isMarked = !rawbson.IsMissing(rawbson.Field(mark, "stuck_at"))
-	r.Failure = decodeFailure(mark, r.Summary)
+	r.startedAtSeconds, _ = rawbson.Field(field, "started_at").AsFloat64OK()
+	stored := rawbson.Field(field, "failing")
+	r.isInFailingIndex = !rawbson.IsMissing(rawbson.Field(stored, "stuck_at"))
+	r.Failure = decodeFailure(stored, r.Summary)
 	return r
 }
 
 // decodeFailure allows for the commits of earlier releases, which leave the mark unchanged. A run that one of those has suspended
 // is judged by its status, and has been failing at least since that commit.
-func decodeFailure(mark bson.RawValue, s mongostore.Summary) *Failure {
-	get := func(name string) bson.RawValue { return rawbson.Field(mark, name) }
-	version, isMarked := rawbson.WholeNumber(get("version"))
+func decodeFailure(stored bson.RawValue, s mongostore.Summary) *Failure {
+	get := func(name string) bson.RawValue { return rawbson.Field(stored, name) }
+	version, isStored := rawbson.WholeNumber(get("version"))
 	attempts, _ := rawbson.WholeNumber(get("attempts"))
-	f := &Failure{Attempts: int(attempts), Error: rawbson.String(get("error")), RetryAt: readTime(get("retry_at"))}
-	f.Call, f.Since, f.StuckAt = rawbson.String(get("call")), readTime(get("since")), readTime(get("stuck_at"))
+	f := &Failure{Attempts: int(attempts), Error: rawbson.String(get("error")), RetryAt: decodeTime(get("retry_at"))}
+	f.Call, f.Since, f.StuckAt = rawbson.String(get("call")), decodeTime(get("since")), decodeTime(get("stuck_at"))
 	switch {
-	case isMarked && (version == s.Version || s.Status == runformat.Running):
+	case isStored && (version == s.Version || s.Status == runformat.Running):
 		return f
 	case s.Status != runformat.Retrying:
 		return nil
-	case isMarked && f.IsBlocked() == (s.ActivePath == runformat.BlockedCall):
+	case isStored && f.IsBlocked() == (s.ActivePath == runformat.BlockedCall):
 		f.Error = s.Outcome
 		return f
 	}

@@ -24,8 +24,8 @@ const (
 	ScheduleActive       = "active"
 )
 
-// heldUpAfter separates a previous run that may never end from one that merely overlaps a frequent schedule.
-const heldUpAfter = time.Hour
+// maxHealthyOverlap separates a previous run that may never end from one that merely overlaps a frequent schedule.
+const maxHealthyOverlap = time.Hour
 
 // CheckedSchedule is a schedule with the state that every tool reports.
 type CheckedSchedule struct {
@@ -45,10 +45,10 @@ func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []Checke
 	}
 	var ids []string
 	for _, s := range schedules {
-		if s.awaitedRun != "" {
-			ids = append(ids, s.awaitedRun)
-		} else if s.chosenRun != "" {
-			ids = append(ids, s.chosenRun, s.lastRun())
+		if s.awaitedRunID != "" {
+			ids = append(ids, s.awaitedRunID)
+		} else if s.lastUnskippedRunID != "" {
+			ids = append(ids, s.lastUnskippedRunID, s.lastScheduledRunID())
 		}
 	}
 	slices.Sort(ids)
@@ -61,19 +61,19 @@ func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []Checke
 		runs[r.ID] = r
 	}
 	for _, s := range schedules {
-		c := CheckedSchedule{Schedule: s, WaitsFor: s.awaitedRun}
+		c := CheckedSchedule{Schedule: s, WaitsFor: s.awaitedRunID}
 		// The chosen time outlasts the removal of SkipOverlap, but the last time has a run then.
-		if _, hasLastRun := runs[s.lastRun()]; c.WaitsFor == "" && !hasLastRun {
-			c.WaitsFor = s.chosenRun
+		if _, hasLastRun := runs[s.lastScheduledRunID()]; c.WaitsFor == "" && !hasLastRun {
+			c.WaitsFor = s.lastUnskippedRunID
 		}
 		previous, exists := runs[c.WaitsFor]
-		c.State, c.IsProblem = c.classify(now, exists && previous.Err == nil && !previous.IsFinished(), previous.StartedAt)
+		c.State, c.IsProblem = c.determineState(now, exists && previous.Err == nil && !previous.IsFinished(), previous.StartedAt)
 		all = append(all, c)
 	}
 	return all, nil
 }
 
-func (s Schedule) lastRun() string { return runformat.ScheduledRunID(s.Name, s.Last) }
+func (s Schedule) lastScheduledRunID() string { return runformat.ScheduledRunID(s.Name, s.Last) }
 
 // DueAt returns when an engine should next execute the schedule, or zero if that is unknown.
 func (s Schedule) DueAt() time.Time {
@@ -86,7 +86,7 @@ func (s Schedule) DueAt() time.Time {
 	return s.Next
 }
 
-func (s CheckedSchedule) classify(now time.Time, overlaps bool, previousStart time.Time) (state string, isProblem bool) {
+func (s CheckedSchedule) determineState(now time.Time, overlaps bool, previousStart time.Time) (state string, isProblem bool) {
 	scheduled, _ := ScheduledTime(s.Name, s.WaitsFor)
 	switch {
 	case s.Err != nil:
@@ -103,7 +103,7 @@ func (s CheckedSchedule) classify(now time.Time, overlaps bool, previousStart ti
 		return ScheduleBlocked, false
 	case !s.DueAt().IsZero() && now.Sub(s.DueAt()) > admin.OverdueAfter:
 		return ScheduleOverdue, true
-	case overlaps && now.Sub(cmp.Or(previousStart, scheduled)) > heldUpAfter:
+	case overlaps && now.Sub(cmp.Or(previousStart, scheduled)) > maxHealthyOverlap:
 		return ScheduleHeldUp, true
 	case overlaps && s.Next.IsZero():
 		return ScheduleWaiting, false

@@ -22,8 +22,8 @@ type Schedule struct {
 	Last time.Time // the latest time that it has handled, or when it was started
 	Next time.Time // zero if it has not stored one, or is stopped
 
-	awaitedRun string // the previous run, if the schedule polls it
-	chosenRun  string // the latest run that SkipOverlap has recorded, if that is for a time before Last
+	awaitedRunID       string // the previous run, if the schedule polls it
+	lastUnskippedRunID string // the latest run that SkipOverlap has recorded, if that is for a time before Last
 }
 
 // IsStopped reports whether the schedule was cancelled or terminated.
@@ -31,25 +31,25 @@ func (s Schedule) IsStopped() bool { return s.Err == nil && s.IsFinished() }
 
 // Schedules returns all schedules of the queue, sorted by name. It reads one small document for each.
 func (q *Queue) Schedules(ctx context.Context) ([]Schedule, error) {
-	names, err := q.definitions(ctx)
+	names, err := q.distinctDefinitionIDs(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return q.schedulesAmong(ctx, names)
+	return q.findSchedules(ctx, names)
 }
 
-func (q *Queue) schedulesAmong(ctx context.Context, workflows []string) (all []Schedule, _ error) {
+func (q *Queue) findSchedules(ctx context.Context, workflows []string) (all []Schedule, _ error) {
 	ids := slices.DeleteFunc(slices.Clone(workflows), func(name string) bool { return !strings.HasPrefix(name, runformat.SchedulePrefix) })
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	fields := slices.DeleteFunc(slices.Clone(rowFields), func(e bson.E) bool { return e.Key == "data" })
+	fields := slices.DeleteFunc(slices.Clone(rowProjection), func(e bson.E) bool { return e.Key == "data" })
 	query := document.Query{Filter: document.AnyID(ids), Fields: append(fields, bson.E{Key: "data", Value: 1}), Sort: document.OnlyID}
-	docs, err := q.find(ctx, query)
+	docs, err := q.findRuns(ctx, query)
 	for _, doc := range docs {
 		s, ok := decodeSchedule(q.decodeRow(doc), doc)
 		if ok && s.Err != nil { // only a workflow has several runs
-			n, err := q.count(ctx, rawbson.Op("definition_id", s.ID), 2)
+			n, err := q.countRuns(ctx, rawbson.Op("definition_id", s.ID), 2)
 			if err != nil {
 				return nil, err
 			}
@@ -80,11 +80,11 @@ func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 		return s, true
 	}
 	if chosen := state.ChosenTime; !chosen.IsZero() && chosen.Before(s.Last) {
-		s.chosenRun = runformat.ScheduledRunID(s.Name, chosen)
+		s.lastUnskippedRunID = runformat.ScheduledRunID(s.Name, chosen)
 	}
 	for name, call := range state.Calls {
 		if previous, waits := strings.CutPrefix(name, runformat.PreviousRunPrefix); waits && call.Pending {
-			s.awaitedRun = previous
+			s.awaitedRunID = previous
 		} else if call.Pending && call.Until.After(s.Last) {
 			s.Next = call.Until
 		}
@@ -106,7 +106,7 @@ func (q *Queue) LatestRuns(ctx context.Context, schedule string, limit int) (lat
 	bound := bson.E{Key: "$lt", Value: prefix + ":"} // the character after the digits
 	for range limit + 1 {
 		filter := rawbson.Op("_id", bson.D{{Key: "$gte", Value: prefix + "0"}, bound})
-		docs, err := q.find(ctx, document.Query{Filter: filter, Fields: rowFields, Sort: rawbson.Op("_id", -1), Limit: 2 * limit})
+		docs, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: rowProjection, Sort: rawbson.Op("_id", -1), Limit: 2 * limit})
 		if err != nil {
 			return nil, err
 		}

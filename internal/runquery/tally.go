@@ -30,7 +30,7 @@ const (
 	// CoarseStep is the length of the periods of the last day.
 	CoarseStep = time.Hour
 
-	tallyDelay     = 30 * time.Second // for commits in flight and for the skew between clocks
+	minAgeToTally  = 30 * time.Second // for commits in flight and for the skew between clocks
 	tallyBatchSize = 10_000
 	maxTallyCounts = 10_000 // keeps the document below 16 MiB
 )
@@ -51,11 +51,11 @@ func (c *Count) Add(other Count) {
 	c.Runs, c.Timed, c.Seconds, c.Longest = c.Runs+other.Runs, c.Timed+other.Timed, c.Seconds+other.Seconds, max(c.Longest, other.Longest)
 }
 
-type tally struct {
+type finishedRunsTally struct {
 	Until  float64 `bson:"until"` // the runs with a finished_at up to this are counted
 	Counts []Count `bson:"counts"`
 
-	storedUntil any // for the compare-and-swap
+	expectedStoredUntil any // for the compare-and-swap
 }
 
 // DayStart returns the start of the oldest of the 24 periods of a day, whose last contains now.
@@ -65,7 +65,7 @@ func DayStart(now time.Time) time.Time { return now.Truncate(CoarseStep).Add(-23
 func HourStart(now time.Time) time.Time { return now.Truncate(FineStep).Add(-11 * FineStep) }
 
 // readTally starts over if the stored tally is missing, damaged, outdated or from the future.
-func (q *Queue) readTally(ctx context.Context, now time.Time) (t tally, _ error) {
+func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTally, _ error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	doc, err := q.support.Counters().FindOne(ctx, document.ByID(TallyID)).Raw()
@@ -74,10 +74,10 @@ func (q *Queue) readTally(ctx context.Context, now time.Time) (t tally, _ error)
 	}
 	oldest := document.Seconds(DayStart(now).Add(-time.Microsecond))
 	if err != nil || bson.Unmarshal(doc, &t) != nil || !(t.Until >= oldest && t.Until <= document.Seconds(now.Add(CoarseStep))) {
-		t = tally{Until: oldest}
+		t = finishedRunsTally{Until: oldest}
 	}
 	if until := doc.Lookup("until"); !rawbson.IsMissing(until) {
-		t.storedUntil = until
+		t.expectedStoredUntil = until
 	}
 	return t, nil
 }
@@ -86,9 +86,9 @@ func (q *Queue) readTally(ctx context.Context, now time.Time) (t tally, _ error)
 // none. If another process updates the tally at the same time, UpdateTally leaves the work to it.
 func (q *Queue) UpdateTally(ctx context.Context) error {
 	now := q.store.Now()
-	end := document.Seconds(now.Add(-tallyDelay))
+	end := document.Seconds(now.Add(-minAgeToTally))
 	t, err := q.readTally(ctx, now)
-	for isOwn := true; err == nil && isOwn && t.Until < end; {
+	for isReplaced := true; err == nil && isReplaced && t.Until < end; {
 		var until float64
 		var counts []Count
 		if until, err = q.nthFinishTime(ctx, t.Until, end, tallyBatchSize, 1); err == nil {
@@ -98,34 +98,34 @@ func (q *Queue) UpdateTally(ctx context.Context) error {
 		if err != nil || len(counts) == 0 {
 			break
 		}
-		t.Until, t.Counts = until, compact(append(t.Counts, counts...), now)
-		isOwn, err = q.replaceTally(ctx, &t)
+		t.Until, t.Counts = until, compactCounts(append(t.Counts, counts...), now)
+		isReplaced, err = q.replaceTally(ctx, &t)
 	}
 	return err
 }
 
-func (q *Queue) replaceTally(ctx context.Context, t *tally) (isReplaced bool, _ error) {
+func (q *Queue) replaceTally(ctx context.Context, t *finishedRunsTally) (isReplaced bool, _ error) {
 	ctx, cancel := q.support.WithOpTimeout(ctx)
 	defer cancel()
-	filter := append(document.ByID(TallyID), bson.E{Key: "until", Value: rawbson.Op("$eq", t.storedUntil)})
+	filter := append(document.ByID(TallyID), bson.E{Key: "until", Value: rawbson.Op("$eq", t.expectedStoredUntil)})
 	update := rawbson.MustMarshal(rawbson.Op("$set", t))
-	res, err := q.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(t.storedUntil == nil))
+	res, err := q.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(t.expectedStoredUntil == nil))
 	if mongo.IsDuplicateKeyError(err) {
 		return false, nil
 	}
-	t.storedUntil = t.Until
+	t.expectedStoredUntil = t.Until
 	return err == nil && res.MatchedCount+res.UpsertedCount > 0, err
 }
 
-func finishedBetween(after, until float64) bson.D {
+func finishedBetweenFilter(after, until float64) bson.D {
 	return rawbson.Op("finished_at", bson.D{{Key: "$gt", Value: after}, {Key: "$lte", Value: until}})
 }
 
 // nthFinishTime returns the n-th earliest finished_at in a period, or with an order of -1 the n-th latest. It returns 0 if the period
 // has fewer runs.
 func (q *Queue) nthFinishTime(ctx context.Context, after, until float64, n, order int) (float64, error) {
-	docs, err := q.find(ctx, document.Query{
-		Filter: finishedBetween(after, until), Fields: bson.D{{Key: "_id", Value: 0}, {Key: "finished_at", Value: 1}},
+	docs, err := q.findRuns(ctx, document.Query{
+		Filter: finishedBetweenFilter(after, until), Fields: bson.D{{Key: "_id", Value: 0}, {Key: "finished_at", Value: 1}},
 		Sort: rawbson.Op("finished_at", order), Hint: indexes.Ascending("finished_at", "_id"), Skip: n - 1, Limit: 1,
 	})
 	if len(docs) == 0 {
@@ -144,8 +144,8 @@ func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts
 		{Key: "start", Value: op("$multiply", rawbson.Op("$floor", op("$divide", "$finished_at", FineStep.Seconds())), FineStep.Seconds())},
 		{Key: "workflow", Value: "$definition_id"}, {Key: "status", Value: "$status"},
 	}
-	filter := append(finishedBetween(after, until), bson.E{Key: "$expr", Value: op("$ne", "$run.kind", KindSchedule)})
-	docs, err := q.aggregate(ctx, rawbson.Op("$match", filter), rawbson.Op("$group", bson.D{
+	filter := append(finishedBetweenFilter(after, until), bson.E{Key: "$expr", Value: op("$ne", "$run.kind", KindSchedule)})
+	docs, err := q.aggregateRuns(ctx, rawbson.Op("$match", filter), rawbson.Op("$group", bson.D{
 		{Key: "_id", Value: key}, {Key: "runs", Value: rawbson.Op("$sum", 1)},
 		{Key: "timed", Value: rawbson.Op("$sum", rawbson.Cond(isTimed, 1, 0))},
 		{Key: "seconds", Value: rawbson.Op("$sum", duration)}, {Key: "max_seconds", Value: rawbson.Op("$max", duration)},
@@ -159,8 +159,8 @@ func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts
 	return counts, err
 }
 
-// compact drops the periods before the last day, and merges those before the last hour into whole hours.
-func compact(counts []Count, now time.Time) []Count {
+// compactCounts drops the periods before the last day, and merges those before the last hour into whole hours.
+func compactCounts(counts []Count, now time.Time) []Count {
 	merged := map[Count]Count{}
 	for _, c := range counts {
 		if c.Start < DayStart(now).Unix() {
@@ -206,6 +206,6 @@ func (q *Queue) ReadFinished(ctx context.Context, now time.Time, maxRuns int) (f
 		f.GapFrom, f.GapUntil = document.Time(t.Until), document.Time(after)
 	}
 	latest, err := q.countFinished(ctx, cmp.Or(after, t.Until), end)
-	f.Counts = compact(append(t.Counts, latest...), now)
+	f.Counts = compactCounts(append(t.Counts, latest...), now)
 	return f, err
 }

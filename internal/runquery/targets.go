@@ -30,8 +30,8 @@ func (q *Queue) FindTargets(ctx context.Context, ids []string) (map[string]Targe
 	fields := append(bson.D{
 		{Key: "generation", Value: search("$regexFind", runformat.GenerationPattern)},
 		{Key: "cancel", Value: search("$regexMatch", runformat.CancelPattern)},
-	}, rowFields...)
-	docs, err := q.find(ctx, document.Query{Filter: document.AnyID(ids), Fields: fields})
+	}, rowProjection...)
+	docs, err := q.findRuns(ctx, document.Query{Filter: document.AnyID(ids), Fields: fields})
 	targets := make(map[string]Target, len(docs))
 	for _, doc := range docs {
 		t := Target{Row: q.decodeRow(doc), Generation: rawbson.String(doc.Lookup("generation", "captures", "0"))}
