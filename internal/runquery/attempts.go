@@ -11,14 +11,16 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// publishedAttempts is the field lease.steps. It names its event and its holder, because a lease can outlast either.
+// publishedAttempts is the field lease.steps of a run's document, which lists the step attempts in progress. Seq and Token identify the
+// event and the lease holder. Without them, a reader would still show the attempts of a crashed process after another took over.
 type publishedAttempts struct {
 	Seq      int64               `bson:"seq"`
 	Token    string              `bson:"token"`
 	Attempts []runformat.Attempt `bson:"attempts"`
 }
 
-// PublishAttempts stores the attempts that are in progress for a wake event, unless its lease is lost.
+// PublishAttempts stores the step attempts in progress, so that other processes can show them. wake is the event that the engine is
+// handling. If the engine has lost the lease of that event, nothing is stored.
 func (q *Queue) PublishAttempts(ctx context.Context, wake mongostore.OutboxEntry, attempts []runformat.Attempt) error {
 	ctx, cancel := q.support.WithOpTimeout(ctx)
 	defer cancel()
@@ -28,7 +30,7 @@ func (q *Queue) PublishAttempts(ctx context.Context, wake mongostore.OutboxEntry
 	return err
 }
 
-// ReadAttempts returns what the holder of a run's lease has last passed to PublishAttempts. It ignores a damaged value.
+// ReadAttempts returns the attempts that PublishAttempts last stored for a run, or nil if they are outdated or damaged.
 func (q *Queue) ReadAttempts(ctx context.Context, id string) ([]runformat.Attempt, error) {
 	fields := bson.D{{Key: "lease.token", Value: 1}, {Key: "lease.steps", Value: 1}, {Key: "outbox.seq", Value: 1}}
 	docs, err := q.findRuns(ctx, document.Query{Filter: document.ByID(id), Fields: fields})

@@ -16,18 +16,19 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// FailureCounts counts the runs that are retrying, as flow.Stats does.
+// FailureCounts holds the numbers of retrying runs that flow.Stats reports. Failing counts those of them that need an operator's attention
+// (see Failure.IsStuck), and Blocked counts the failing runs that a bug blocks.
 type FailureCounts struct {
 	Retrying, Failing, Blocked int
 	OldestFailure              time.Time
 	RetryingByWorkflow         map[string]int
 	FailingByWorkflow          map[string]int
-	IsPartial                  bool // there may be more
+	IsPartial                  bool // counting stopped at its limit, so the true numbers may be higher
 }
 
 const retryingRunsBatchSize = 1001
 
-// CountFailures reads every run that is retrying, or if maxRuns is positive, about twice that many at most.
+// CountFailures counts the retrying runs. If maxRuns is positive, it reads at most twice that many runs; otherwise it reads them all.
 func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts, err error) {
 	now := q.store.Now()
 	c.RetryingByWorkflow, c.FailingByWorkflow = map[string]int{}, map[string]int{}
@@ -49,14 +50,14 @@ func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts
 
 var retryingCursorDigest = cursor.Digest("failing runs")
 
-// Failing returns a page of the runs that CountFailures counts as failing when it gets maxRuns, longest stuck first. next is the
-// cursor of the next page, or empty. Returns ErrInvalid for a foreign cursor.
+// Failing returns a page of the runs for which Failure.IsStuck is true, longest stuck first. maxRuns bounds the reads as in CountFailures.
+// next is the cursor of the next page, or empty. Returns ErrInvalid if after is not a cursor of this listing.
 func (q *Queue) Failing(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
 	now := q.store.Now()
 	return q.listRetryingRuns(ctx, after, limit, maxRuns, func(r Row) bool { return r.Failure.IsStuck(now) })
 }
 
-// Retrying is like Failing, for all runs that CountFailures counts as retrying.
+// Retrying is like Failing, but also returns the retrying runs that do not need attention yet.
 func (q *Queue) Retrying(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
 	return q.listRetryingRuns(ctx, after, limit, maxRuns, func(Row) bool { return true })
 }
@@ -81,7 +82,7 @@ func (q *Queue) listRetryingRuns(
 	return rows, next, err
 }
 
-// AllFailing iterates over the runs that CountFailures counts as failing without a bound. An error ends the iteration.
+// AllFailing iterates over all runs for which Failure.IsStuck is true, however many there are. An error ends the iteration.
 func (q *Queue) AllFailing(ctx context.Context) iter.Seq2[Row, error] {
 	return func(yield func(Row, error) bool) {
 		now := q.store.Now()
@@ -92,8 +93,7 @@ func (q *Queue) AllFailing(ctx context.Context) iter.Seq2[Row, error] {
 	}
 }
 
-// AllRetrying iterates over the runs that CountFailures counts as retrying without a bound. They include those of AllFailing, in the
-// same order. An error ends the iteration.
+// AllRetrying is like AllFailing, but also yields the retrying runs that do not need attention yet.
 func (q *Queue) AllRetrying(ctx context.Context) iter.Seq2[Row, error] {
 	return func(yield func(Row, error) bool) {
 		if _, err := q.scanRetryingRuns(ctx, listPosition{}, 0, func(r Row, _ listPosition) bool { return yield(r, nil) }); err != nil {
@@ -102,9 +102,9 @@ func (q *Queue) AllRetrying(ctx context.Context) iter.Seq2[Row, error] {
 	}
 }
 
-// scanRetryingRuns passes each run that has a Failure to visit, until that returns false. It first reads the index of failing runs, and
-// then the RETRYING runs that earlier releases have left out of it. Without that index, it reads the RETRYING and then the
-// RUNNING runs. If maxRuns is positive, it bounds each of the two parts.
+// scanRetryingRuns calls visit for each run that has a Failure, until visit returns false. It first reads the index of failing runs.
+// Earlier releases do not add runs to that index, so it then searches the RETRYING runs for the rest. If the index is missing, it searches
+// the RETRYING and then the RUNNING runs. If maxRuns is positive, each of the two searches reads at most that many runs.
 func (q *Queue) scanRetryingRuns(
 	ctx context.Context, at listPosition, maxRuns int, visit func(Row, listPosition) bool,
 ) (isPartial bool, _ error) {
@@ -152,7 +152,7 @@ func retryingRunsQuery(after listPosition, limit int) document.Query {
 		}
 		return document.Query{Filter: filter, Fields: rowProjection, Sort: document.OnlyID, Limit: limit}
 	}
-	// An earlier release that finishes a run leaves it in the index.
+	// Earlier releases do not clear run.failing when they finish a run. Without this condition, such runs would use up the limit.
 	unfinished := bson.E{Key: "finished_at", Value: rawbson.Op("$exists", false)}
 	filter := bson.D{{Key: stuckAtPath, Value: rawbson.Op("$gte", math.Inf(-1))}, unfinished}
 	if after.runID != "" {

@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// WithParentIn returns those results of Children whose parent is in the named queue. Runs of different queues can have the same ID,
-// so ParentID alone does not identify a parent. A damaged run has no ParentID, and is left out.
+// WithParentIn filters the result of Children, and keeps the undamaged runs whose parent is in the named queue. If two queues each have a
+// run "order-1", Children returns the children of both, because it compares only the parent's ID.
 func (q *Queue) WithParentIn(ctx context.Context, queue string, children []Row) ([]Row, error) {
 	_, ownQueue := q.store.Origin()
 	children = slices.DeleteFunc(slices.Clone(children), func(r Row) bool {

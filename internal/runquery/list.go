@@ -17,9 +17,9 @@ type Filter struct {
 	Workflow, IDPrefix, ParentID string
 	Statuses                     []string
 	Labels                       map[string]string
-	// From and Before select the runs that started in that period, and so none whose start is unknown.
+	// From and Before select the runs that started in [From, Before). If either is set, runs without a start time are left out.
 	From, Before time.Time
-	// TopLevel leaves out the runs of KindChild.
+	// TopLevel leaves out the runs whose parent is in the same queue.
 	TopLevel bool
 }
 
@@ -42,26 +42,28 @@ func (f Filter) Matches(r Row) bool {
 
 func (f Filter) filtersByStartTime() bool { return !f.From.IsZero() || !f.Before.IsZero() }
 
-// cursorDigest leaves out the period, so that a cursor remains valid for a period such as "the last hour".
+// cursorDigest returns the hash that ties a cursor to this filter. It omits From and Before: for "the last hour" they change with every
+// request, so the cursor of the second page would be rejected.
 func (f Filter) cursorDigest() []byte {
 	return cursor.Digest("runs %q %q %q %q %q %t", f.Workflow, f.IDPrefix, f.ParentID, f.Statuses, f.Labels, f.TopLevel)
 }
 
-// Page is a part of a listing.
+// Page is one page of the runs that List returns.
 type Page struct {
 	Rows []Row
 	// Next is the cursor of the next page, or empty on the last page.
 	Next string
-	// IsCutShort means that the search ended before the page was full. Next continues it.
+	// IsCutShort means that List examined its maximum number of runs before the page was full. Next continues the search.
 	IsCutShort bool
-	// IsByID means that the listing is in ID order: it has an IDPrefix or a ParentID, or LacksIndex is set.
+	// IsByID means that the runs are sorted by ID instead of newest first. That happens if the filter has an IDPrefix or a ParentID, or if
+	// the index for sorting by start time is missing, which LacksIndex reports.
 	IsByID, LacksIndex bool
 }
 
 // List returns up to limit runs, newest first and then those whose start is unknown. It examines about maxExamined runs at most.
 // Returns ErrInvalid if f is invalid, or if the cursor after belongs to another filter.
 func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExamined int) (*Page, error) {
-	// Without statuses, List validates its options and sends no command.
+	// Let Store.List validate the filter. With an empty list of statuses, it sends no query.
 	none := mongostore.ListOptions{
 		DefinitionID: f.Workflow, IDPrefix: f.IDPrefix, ParentID: f.ParentID, Labels: f.Labels, Statuses: []string{},
 	}
@@ -91,7 +93,7 @@ func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExam
 	return page, nil
 }
 
-// candidateReader returns the n candidates that follow a position, or fewer at the end of the listing.
+// candidateReader returns the next n runs after a position, or fewer at the end. The caller must still check them with Filter.Matches.
 type candidateReader func(after listPosition, n int) ([]candidateRun, error)
 
 type candidateRun struct {
@@ -126,7 +128,8 @@ func fillPage(next candidateReader, f Filter, at listPosition, limit, maxExamine
 	}
 }
 
-// idOrderReader passes only those conditions to the server that one index serves, so that it examines no further runs.
+// idOrderReader returns a reader of runs in ID order. Its query has only those conditions of f that one index covers. With all conditions,
+// the server could scan a million runs to find n that match.
 func (q *Queue) idOrderReader(ctx context.Context, f Filter) candidateReader {
 	listing := document.Listing{IDPrefix: f.IDPrefix}
 	switch {
@@ -146,7 +149,8 @@ func (q *Queue) idOrderReader(ctx context.Context, f Filter) candidateReader {
 	}
 }
 
-// keepValidStatuses drops the statuses that no run can have. If that leaves none, it returns one that matches nothing.
+// keepValidStatuses drops the statuses that no run can have. If all are invalid, it returns a placeholder that matches no run, because an
+// empty list would match every run.
 func keepValidStatuses(statuses []string) []string {
 	known := slices.DeleteFunc(slices.Clone(Statuses), func(s string) bool { return !slices.Contains(statuses, s) })
 	if len(known) == 0 && len(statuses) > 0 {
@@ -164,7 +168,7 @@ func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
 	return q.decodeRows(docs), err
 }
 
-// Children returns up to limit runs of this queue that have one of the parents, ordered by parent and ID.
+// Children returns up to limit runs of this queue whose parent's ID is in parents, sorted by that ID and then by their own.
 func (q *Queue) Children(ctx context.Context, parents []string, limit int) ([]Row, error) {
 	if len(parents) == 0 {
 		return nil, nil

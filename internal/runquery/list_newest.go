@@ -14,13 +14,15 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// maxMergedIndexRanges is the number of index ranges that the server merges. With more, it would read all their runs and sort them.
+// maxMergedIndexRanges is the most index ranges that MongoDB merges in sorted order for one query. Each combination of $in values is a
+// range. With more of them, the server would read every matching run and sort in memory.
 const maxMergedIndexRanges = 200
 
 const startedAtPath = "run.started_at"
 
-// newestFirstReader reads the index of labels if f has a rare label or no other condition, and otherwise that of workflows and statuses.
-// Both have the same order, so the choice may differ between pages.
+// newestFirstReader returns a reader of runs in descending order of start time. It uses the index of labels if few runs have one of f's
+// labels, or if f has labels but no workflow or status. Otherwise it uses the index of workflows and statuses. Both indexes sort runs
+// alike, so a cursor stays valid if the next page uses the other one.
 func (q *Queue) newestFirstReader(ctx context.Context, f Filter, maxExamined int) (candidateReader, error) {
 	if len(f.Labels) > 0 {
 		label, isRare, err := q.findRareLabel(ctx, f.Labels, maxExamined)
@@ -48,7 +50,8 @@ func (q *Queue) newestFirstReader(ctx context.Context, f Filter, maxExamined int
 	return q.mergedRangesReader(ctx, f, indexes.RunsByStart, ranges, kinds), err
 }
 
-// findRareLabel returns the stored form of the label that the fewest runs have, among the first few. isRare means fewer than limit.
+// findRareLabel returns the stored form of a label that fewer than limit runs have. It checks only the first three labels. If none of those
+// is rare, it returns the first one and false.
 func (q *Queue) findRareLabel(ctx context.Context, labels map[string]string, limit int) (label string, isRare bool, _ error) {
 	const maxLabelsToCount = 3
 	all := document.EncodeLabels(labels)
@@ -67,7 +70,8 @@ func firstLabel(labels map[string]string) map[string]string {
 	return map[string]string{name: labels[name]}
 }
 
-// mergedRangesReader reads ranges of an index that ends with the start time and the ID. kinds is nil if the index lacks the kind.
+// mergedRangesReader returns a reader that queries index once for each filter in ranges, and merges the results newest first. The index
+// must end with the start time and the ID. kinds lists the wanted values of run.kind, or is nil if the index lacks that field.
 func (q *Queue) mergedRangesReader(ctx context.Context, f Filter, index indexes.Spec, ranges []bson.D, kinds []string) candidateReader {
 	return func(after listPosition, n int) (found []candidateRun, _ error) {
 		for _, section := range remainingSections(after, f, kinds) {
@@ -95,20 +99,20 @@ func (q *Queue) mergedRangesReader(ctx context.Context, f Filter, index indexes.
 	}
 }
 
-// sectionQuery is a section of a listing that one range per workflow and status holds.
+// sectionQuery holds the filter and sort order for one section of a listing, such as the runs that have no start time.
 type sectionQuery struct {
 	phase        listPhase
 	filter, sort bson.D
 }
 
-// remainingSections returns the rest of a listing: the runs that started at the same time as the last one, the older runs, and those
-// whose start is unknown. In one $or, the parts would exceed maxMergedIndexRanges.
+// remainingSections returns up to three queries for the runs after a position: those with the same start time, the older ones, and those
+// without a start time. A single query with $or would exceed maxMergedIndexRanges.
 func remainingSections(after listPosition, f Filter, kinds []string) (sections []sectionQuery) {
 	sort := bson.D{{Key: startedAtPath, Value: -1}, {Key: "_id", Value: -1}}
 	var known, unknown, earlierID bson.D
 	unknownSort := sort
 	if kinds != nil {
-		// A comparison with null would double the ranges to merge.
+		// Match a missing kind with $not. An equality with null would scan two index ranges, and could exceed maxMergedIndexRanges.
 		known, unknown = rawbson.Op("run.kind", rawbson.Op("$in", kinds)), rawbson.Op("run.kind", rawbson.Op("$not", rawbson.Op("$gte", "")))
 		unknownSort = slices.Concat(rawbson.Op("run.kind", -1), sort)
 	}

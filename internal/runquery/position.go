@@ -9,21 +9,21 @@ import (
 	"github.com/execstore/mongostore/internal/cursor"
 )
 
-// listPosition is the last run that a listing has examined. The zero value is the start.
+// listPosition identifies the last run that a listing has examined, so that the next page can continue. The zero value is the start.
 type listPosition struct {
 	phase    listPhase
-	sortTime float64 // by which the phase is ordered, if any
-	runID    string  // empty at the start of a phase
+	sortTime float64 // in phaseByTime, the run's started_at or stuck_at, in Unix seconds
+	runID    string  // empty if no run of this phase has been examined yet
 }
 
-// listPhase is a part of a listing that has one order.
+// listPhase says which query a listing has reached. A listing uses several in turn, because runs of earlier releases lack indexed times.
 type listPhase int
 
 const (
-	phaseByTime      listPhase = iota // by a time and then by ID
-	phaseMissingTime                  // the runs that lack that time, by ID
-	phaseByID                         // all runs, by ID
-	phaseRunningByID                  // after those, for failing runs: the RUNNING ones, by ID
+	phaseByTime      listPhase = iota // reads runs sorted by started_at (or stuck_at, for retrying runs), and then by ID
+	phaseMissingTime                  // follows phaseByTime, and reads the runs that have no time to sort by
+	phaseByID                         // reads runs sorted by ID, when no index by time can be used
+	phaseRunningByID                  // follows phaseByID in a search for retrying runs, and reads the RUNNING runs
 )
 
 func (p listPosition) encodeCursor(digest []byte) string {

@@ -1,5 +1,6 @@
-// Package runquery holds the queries with which package flow, the monitor and the command report on the runs of a queue. They share
-// it so that their counts agree. Unless stated, a query reads a bounded number of documents, outside any transaction in ctx.
+// Package runquery holds the queries on the runs of a queue, and the rules for retrying, resuming and repairing a run. Package flow, the
+// monitor and the command share it so that they agree. Unless stated otherwise, a query reads a bounded number of documents, outside any
+// transaction in ctx.
 package runquery
 
 import (
@@ -33,16 +34,17 @@ type Queue struct {
 	support flowSupport
 }
 
-// Open does no network I/O. store must be the result of flow.Engine.Store.
+// Open returns the Queue for a store, without network I/O. store must be the result of flow.Engine.Store.
 func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store), flowSupportOf(store)} }
 
-// CreateIndexes builds indexes.Runs, and returns the errors of mongostore.Store.Setup.
+// CreateIndexes builds the indexes that the queries on runs need. It returns the same errors as mongostore.Store.Setup.
 func (q *Queue) CreateIndexes(ctx context.Context) error {
 	runs := q.support.Executions()
 	return q.support.WrapSetupError(runs, indexes.Create(ctx, q.support.WithOpTimeout, runs.Collection, indexes.Runs))
 }
 
-// IsEmpty reports whether the queue is known to have no runs. Only then does an index build not wait for every voting member.
+// IsEmpty reports whether the queue has no runs, and false if the query fails. Indexes on an empty collection are built at once. On any
+// other, the build waits for every voting member of the replica set, and so hangs while one is down.
 func (q *Queue) IsEmpty(ctx context.Context) bool {
 	ctx, cancel := q.support.WithOpTimeout(ctx)
 	defer cancel()
@@ -66,7 +68,7 @@ func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
 
 var errIndexMissing = errors.New("the index does not exist")
 
-// findRuns returns errIndexMissing if the hinted index is missing, because the query could otherwise scan the collection.
+// findRuns queries the collection of runs. If the hinted index is missing, it returns errIndexMissing instead of scanning all runs.
 func (q *Queue) findRuns(ctx context.Context, query document.Query) ([]bson.Raw, error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
@@ -101,7 +103,7 @@ func (q *Queue) readAll(ctx context.Context, cursor *mongo.Cursor, err error) (d
 	return docs, nil
 }
 
-// countRuns counts up to limit.
+// countRuns returns the number of runs that match filter, but stops counting at limit.
 func (q *Queue) countRuns(ctx context.Context, filter bson.D, limit int) (int, error) {
 	docs, err := q.aggregateRuns(ctx, rawbson.Op("$match", filter), rawbson.Op("$limit", limit), rawbson.Op("$count", "n"))
 	if len(docs) == 0 {
@@ -111,9 +113,10 @@ func (q *Queue) countRuns(ctx context.Context, filter bson.D, limit int) (int, e
 	return int(n), nil
 }
 
-// distinctDefinitionIDs returns the sorted workflow names of all runs, including those of schedules. It reads one index key for each.
+// distinctDefinitionIDs returns the sorted workflow names of all runs, including schedules. It reads one index key for each name.
 func (q *Queue) distinctDefinitionIDs(ctx context.Context) (names []string, err error) {
-	docs, err := q.aggregateRuns(ctx, rawbson.Op("$group", rawbson.Op("_id", "$definition_id"))) // after a $sort, shards would send every key
+	// The names are sorted in Go. With a $sort stage, each shard would send one index key per run instead of one per name.
+	docs, err := q.aggregateRuns(ctx, rawbson.Op("$group", rawbson.Op("_id", "$definition_id")))
 	for _, doc := range docs {
 		if name := rawbson.String(doc.Lookup("_id")); name != "" {
 			names = append(names, name)

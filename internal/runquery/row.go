@@ -14,41 +14,42 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// The kinds of runs. A run that only earlier releases have committed has none.
+// These are the values of the stored field run.kind. The field is missing if only earlier releases have committed the run.
 const (
-	KindTop      = "top"   // it has no parent in its own queue
-	KindChild    = "child" // it has one
+	KindTop      = "top"   // the run has no parent, or its parent is in another queue
+	KindChild    = "child" // the run's parent is in the same queue
 	KindSchedule = "schedule"
 )
 
-// Field is the top-level field run, which copies parts of the snapshot for queries.
+// Field is the field "run" of a run's document. It repeats parts of the JSON snapshot in BSON, so that the server can index them.
 type Field struct {
 	Kind      string
 	StartedAt time.Time
 	Failure   *Failure // nil unless the run is retrying
-	Version   int64    // that the commit creates
+	Version   int64    // the version that the run has after the commit that stores this field
 }
 
-// Failure describes the bug that blocks a run, or else the step that has been failing longest.
+// Failure says why a run is retrying: a bug blocks it, or a step keeps failing. Of several steps, it names the one failing longest.
 type Failure struct {
 	runformat.Failing
-	Attempts int // 0 if an earlier release made them
+	Attempts int // the number of failed attempts, or 0 if an earlier release made them and the number is unknown
 	Error    string
-	RetryAt  time.Time // may be zero or past
+	RetryAt  time.Time // when the backoff ends; it may be in the past, and is zero if no time is stored
 }
 
-// IsBlocked reports whether the failure is a bug.
+// IsBlocked reports whether a bug in the workflow, such as a panic, blocks the run. It is false for a failing step and for nil.
 func (f *Failure) IsBlocked() bool { return f != nil && f.Call == runformat.BlockedCall }
 
-// IsStuck reports whether the failure needs attention, so that its run counts as failing.
+// IsStuck reports whether the failure has lasted long enough to need an operator's attention. flow.Stats counts such a run as failing.
 func (f *Failure) IsStuck(now time.Time) bool {
 	return f != nil && !f.StuckAt.IsZero() && !f.StuckAt.After(now)
 }
 
-// neverStuckSeconds stands for a zero StuckAt, which must sort last.
+// neverStuckSeconds is a time in the far future that is stored instead of a zero StuckAt. A stored zero would sort runs that never count as
+// stuck before those that are stuck.
 const neverStuckSeconds = float64(1 << 40)
 
-// Encode returns the stored form.
+// Encode returns f as the BSON document that a commit stores.
 func (f Field) Encode() document.RunField {
 	start, dst := bsoncore.AppendDocumentStart(make([]byte, 0, 48))
 	dst = bsoncore.AppendStringElement(dst, "kind", f.Kind)
@@ -75,14 +76,14 @@ type Row struct {
 	Failure        *Failure  // nil unless the run is retrying
 	IsDeadLettered bool
 
-	startedAtSeconds float64 // as stored, for cursors
+	startedAtSeconds float64 // StartedAt exactly as stored; a cursor with a rounded time could skip or repeat runs
 	isInFailingIndex bool    // the run has run.failing.stuck_at, and so is in the index of failing runs
 }
 
 // IsFinished reports whether the run has ended.
 func (r Row) IsFinished() bool { return slices.Contains(runformat.FinishedStatuses, r.Status) }
 
-// IsSchedule reports whether the run is that of a schedule.
+// IsSchedule reports whether this is the internal run that holds a schedule's state, as opposed to a run of a workflow.
 func (r Row) IsSchedule() bool { return runformat.IsSchedule(r.ID, r.DefinitionID) }
 
 var rowProjection = append(slices.Clip(document.RowFields), bson.E{Key: "run", Value: 1}, bson.E{Key: "dead_at", Value: 1})
@@ -100,8 +101,9 @@ func (q *Queue) decodeRow(doc bson.Raw) Row {
 	return r
 }
 
-// decodeFailure allows for the commits of earlier releases, which leave the mark unchanged. A run that one of those has suspended
-// is judged by its status, and has been failing at least since that commit.
+// decodeFailure decodes the field run.failing, and returns nil if the run is not retrying. Earlier releases commit without updating that
+// field, so it may name a step that has since succeeded. If the field is missing, or is outdated and the run is not RUNNING, the status
+// decides: only a RETRYING run has a failure, which began at its last commit at the latest.
 func decodeFailure(stored bson.RawValue, s mongostore.Summary) *Failure {
 	get := func(name string) bson.RawValue { return rawbson.Field(stored, name) }
 	version, isStored := rawbson.WholeNumber(get("version"))

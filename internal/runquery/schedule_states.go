@@ -18,26 +18,27 @@ const (
 	ScheduleBlocked      = "blocked"
 	SchedulePaused       = "paused"
 	ScheduleOverdue      = "overdue"
-	ScheduleHeldUp       = "held_up"  // it has been waiting or skipping for a run that started over an hour ago
-	ScheduleWaiting      = "waiting"  // its next run starts when the previous one has finished
-	ScheduleSkipping     = "skipping" // it skips its times until the previous run has finished
+	ScheduleHeldUp       = "held_up"  // the schedule starts no run, because its previous run is unfinished after over an hour
+	ScheduleWaiting      = "waiting"  // the schedule starts its next run as soon as the previous one has finished
+	ScheduleSkipping     = "skipping" // the schedule skips each scheduled time until its previous run has finished
 	ScheduleActive       = "active"
 )
 
-// maxHealthyOverlap separates a previous run that may never end from one that merely overlaps a frequent schedule.
+// maxHealthyOverlap is how long a run may last before the schedule that waits for it is reported as held up. Without this margin, a run of
+// two minutes would raise an alarm on a schedule that fires every minute.
 const maxHealthyOverlap = time.Hour
 
-// CheckedSchedule is a schedule with the state that every tool reports.
+// CheckedSchedule is a schedule with its diagnosed State, such as ScheduleOverdue, which the command and the monitor show.
 type CheckedSchedule struct {
 	Schedule
 	State     string
-	IsProblem bool // it starts no runs until an operator acts
-	// WaitsFor is the ID of the previous run, if SkipOverlap skipped or delays the latest time because of that run. The run may
-	// have finished since.
+	IsProblem bool // the schedule starts no runs, and needs an operator's attention
+	// WaitsFor is the ID of the previous run, if the option SkipOverlap has skipped or delayed the latest scheduled run because the
+	// previous one was unfinished. It may have finished since.
 	WaitsFor string
 }
 
-// CheckSchedules is like Schedules, and also reads up to two runs of each schedule.
+// CheckSchedules returns all schedules with their states, sorted by name. To detect overlaps, it reads up to two runs of each.
 func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []CheckedSchedule, _ error) {
 	schedules, err := q.Schedules(ctx)
 	if err != nil {
@@ -62,7 +63,8 @@ func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []Checke
 	}
 	for _, s := range schedules {
 		c := CheckedSchedule{Schedule: s, WaitsFor: s.awaitedRunID}
-		// The chosen time outlasts the removal of SkipOverlap, but the last time has a run then.
+		// If the latest scheduled time has a run, it was not skipped. lastUnskippedRunID alone would mislead, because it stays set after a
+		// deploy removes SkipOverlap.
 		if _, hasLastRun := runs[s.lastScheduledRunID()]; c.WaitsFor == "" && !hasLastRun {
 			c.WaitsFor = s.lastUnskippedRunID
 		}
@@ -80,7 +82,7 @@ func (s Schedule) DueAt() time.Time {
 	switch {
 	case s.Next.IsZero() && s.Status == runformat.Running: // no engine has computed the next time yet
 		return s.UpdatedAt
-	case !s.Next.IsZero() && s.Next.Before(s.StartedAt): // that time passed before a restart
+	case !s.Next.IsZero() && s.Next.Before(s.StartedAt): // the schedule was restarted after Next, so it has only been due since the restart
 		return s.StartedAt
 	}
 	return s.Next

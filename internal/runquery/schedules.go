@@ -15,15 +15,16 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// Schedule is the stored state of a schedule. Row is its own run, whose Err is also set if the snapshot cannot be decoded.
+// Schedule is the stored state of a schedule. Each schedule is stored as an internal run, which Row describes. Row.Err is also set if the
+// snapshot of that run cannot be decoded.
 type Schedule struct {
 	Row
 	Name string
-	Last time.Time // the latest time that it has handled, or when it was started
-	Next time.Time // zero if it has not stored one, or is stopped
+	Last time.Time // the latest scheduled time that was handled, or the schedule's start if there is none yet
+	Next time.Time // the next scheduled time, or zero if none is stored or the schedule is stopped
 
-	awaitedRunID       string // the previous run, if the schedule polls it
-	lastUnskippedRunID string // the latest run that SkipOverlap has recorded, if that is for a time before Last
+	awaitedRunID       string // the ID of the previous run, while the schedule waits for it to finish
+	lastUnskippedRunID string // the ID of the latest run that SkipOverlap allowed to start, if it was scheduled before Last
 }
 
 // IsStopped reports whether the schedule was cancelled or terminated.
@@ -48,7 +49,7 @@ func (q *Queue) findSchedules(ctx context.Context, workflows []string) (all []Sc
 	docs, err := q.findRuns(ctx, query)
 	for _, doc := range docs {
 		s, ok := decodeSchedule(q.decodeRow(doc), doc)
-		if ok && s.Err != nil { // only a workflow has several runs
+		if ok && s.Err != nil { // the damaged run may belong to a workflow that is named like a schedule; a second run proves that
 			n, err := q.countRuns(ctx, rawbson.Op("definition_id", s.ID), 2)
 			if err != nil {
 				return nil, err
@@ -62,7 +63,8 @@ func (q *Queue) findSchedules(ctx context.Context, workflows []string) (all []Sc
 	return all, err
 }
 
-// decodeSchedule reports false for the run of a workflow that is named like a schedule. It reads doc, because a damaged Row is empty.
+// decodeSchedule decodes the internal run of a schedule. ok is false for a run of an ordinary workflow whose name merely begins with
+// "schedule ". The workflow name and the status come from doc, because r lacks them if the run is damaged.
 func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 	if rawbson.String(doc.Lookup("definition_id")) != r.ID || rawbson.String(doc.Lookup("status")) == runformat.Done {
 		return s, false
@@ -92,7 +94,7 @@ func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 	return s, true
 }
 
-// ScheduledTime returns the time for which a schedule has started the run with this ID. ok is false for any other ID.
+// ScheduledTime parses the time in a run ID such as "daily@2026-01-02T00:00:00Z". ok is false if id is not a run ID of this schedule.
 func ScheduledTime(schedule, id string) (at time.Time, ok bool) {
 	text, hasPrefix := strings.CutPrefix(id, schedule+"@")
 	at, err := time.Parse(time.RFC3339Nano, text)
@@ -102,8 +104,9 @@ func ScheduledTime(schedule, id string) (at time.Time, ok bool) {
 // LatestRuns returns up to limit runs that a schedule has started, latest first.
 func (q *Queue) LatestRuns(ctx context.Context, schedule string, limit int) (latest []Row, _ error) {
 	prefix := schedule + "@"
-	// The IDs of a run's children follow its own. After a batch that ends among those, the next query skips the rest.
-	bound := bson.E{Key: "$lt", Value: prefix + ":"} // the character after the digits
+	// A child's ID begins with its parent's, so the range of IDs includes children. If a batch ends on a child, the next query jumps to its
+	// parent. Otherwise one run with thousands of children would fill every batch.
+	bound := bson.E{Key: "$lt", Value: prefix + ":"} // ":" sorts right after "9", so every timestamp is below this bound
 	for range limit + 1 {
 		filter := rawbson.Op("_id", bson.D{{Key: "$gte", Value: prefix + "0"}, bound})
 		docs, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: rowProjection, Sort: rawbson.Op("_id", -1), Limit: 2 * limit})

@@ -19,31 +19,34 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// The tally counts the runs that finished in the last day, so that a monitor need not read them. Engines compute it from the runs,
-// in the order of finished_at, and replace it by compare-and-swap. No crash or race can therefore count a run twice.
+// The tally is one document that counts the runs that finished in the last day, so that the monitor need not read them all. Engines add
+// runs in the order of finished_at, and store the counts and their progress in one compare-and-swap. A crash, or two engines that update
+// the tally at once, therefore cannot count a run twice.
 
 const (
-	// TallyID is the _id of the tally in a queue's counters collection.
+	// TallyID is the _id of the document that counts finished runs, in a queue's counters collection.
 	TallyID = "finished_runs"
-	// FineStep is the length of the periods of the last hour.
+	// FineStep is the length of the periods by which the runs that finished in the last hour are counted.
 	FineStep = 5 * time.Minute
-	// CoarseStep is the length of the periods of the last day.
+	// CoarseStep is the length of the periods by which the runs that finished in the last day are counted.
 	CoarseStep = time.Hour
 
-	minAgeToTally  = 30 * time.Second // for commits in flight and for the skew between clocks
+	// minAgeToTally is how long ago a run must have finished to be counted. Without this delay, a slow commit or a clock that is behind
+	// could store a finished_at that the tally has already passed, and the run would never be counted.
+	minAgeToTally  = 30 * time.Second
 	tallyBatchSize = 10_000
 	maxTallyCounts = 10_000 // keeps the document below 16 MiB
 )
 
 // Count describes the runs of one workflow that finished with one status in one period.
 type Count struct {
-	Start    int64   `bson:"start"`    // of the period, in Unix seconds
-	Workflow string  `bson:"workflow"` // empty for further workflows, if the tally is full
+	Start    int64   `bson:"start"`    // the start of the period, in Unix seconds
+	Workflow string  `bson:"workflow"` // empty in the Count that sums up the workflows that no longer fit into the tally
 	Status   string  `bson:"status"`
 	Runs     int64   `bson:"runs"`
-	Timed    int64   `bson:"timed"`       // the runs whose start is known
-	Seconds  float64 `bson:"seconds"`     // the sum of their durations
-	Longest  float64 `bson:"max_seconds"` // the maximum
+	Timed    int64   `bson:"timed"`       // the number of runs whose start time, and therefore duration, is known
+	Seconds  float64 `bson:"seconds"`     // the sum of the known durations
+	Longest  float64 `bson:"max_seconds"` // the longest known duration, in seconds
 }
 
 // Add adds the runs of other to c.
@@ -52,19 +55,20 @@ func (c *Count) Add(other Count) {
 }
 
 type finishedRunsTally struct {
-	Until  float64 `bson:"until"` // the runs with a finished_at up to this are counted
+	Until  float64 `bson:"until"` // Counts includes the runs that finished up to this time, in Unix seconds
 	Counts []Count `bson:"counts"`
 
-	expectedStoredUntil any // for the compare-and-swap
+	expectedStoredUntil any // the stored value of Until, or nil; replaceTally writes only if no other process has changed it
 }
 
-// DayStart returns the start of the oldest of the 24 periods of a day, whose last contains now.
+// DayStart returns the start of the last 24 periods of CoarseStep, including the current one. At 14:20, that is 15:00 yesterday.
 func DayStart(now time.Time) time.Time { return now.Truncate(CoarseStep).Add(-23 * CoarseStep) }
 
-// HourStart returns the start of the oldest of the 12 periods of an hour, whose last contains now.
+// HourStart returns the start of the last 12 periods of FineStep, including the current one. At 14:22, that is 13:25.
 func HourStart(now time.Time) time.Time { return now.Truncate(FineStep).Add(-11 * FineStep) }
 
-// readTally starts over if the stored tally is missing, damaged, outdated or from the future.
+// readTally returns the stored tally. If that is missing, damaged, older than DayStart or over an hour in the future, it returns an empty
+// tally that begins at DayStart, so that the runs are counted again.
 func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTally, _ error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
@@ -135,7 +139,7 @@ func (q *Queue) nthFinishTime(ctx context.Context, after, until float64, n, orde
 	return at, nil
 }
 
-// countFinished groups the runs that finished in a period by FineStep.
+// countFinished counts the runs with a finished_at in (after, until], grouped by workflow, status and period of FineStep.
 func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts []Count, _ error) {
 	op := func(name string, args ...any) bson.D { return rawbson.Op(name, bson.A(args)) }
 	isTimed := rawbson.Op("$isNumber", "$"+startedAtPath)
@@ -152,21 +156,22 @@ func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts
 	}))
 	for _, doc := range docs {
 		var c Count
-		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // otherwise the runs are damaged
+		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // a group of damaged runs does not decode
 			counts = append(counts, c)
 		}
 	}
 	return counts, err
 }
 
-// compactCounts drops the periods before the last day, and merges those before the last hour into whole hours.
+// compactCounts drops the counts from before DayStart, merges older five-minute counts into hourly ones, and sorts the result.
 func compactCounts(counts []Count, now time.Time) []Count {
 	merged := map[Count]Count{}
 	for _, c := range counts {
 		if c.Start < DayStart(now).Unix() {
 			continue
 		}
-		// A reader's clock may be behind. It must not take a whole hour for one of its short periods.
+		// Keep the five-minute counts for an extra hour. Otherwise a monitor whose clock is behind could show the runs of a whole hour as
+		// if they had finished in five minutes.
 		if c.Start < HourStart(now).Truncate(CoarseStep).Add(-CoarseStep).Unix() {
 			c.Start = time.Unix(c.Start, 0).Truncate(CoarseStep).Unix()
 		}
@@ -185,13 +190,14 @@ func compactCounts(counts []Count, now time.Time) []Count {
 
 // Finished describes the runs that have finished since DayStart.
 type Finished struct {
-	// Counts is sorted. Each period lasts FineStep, except that those before HourStart may last CoarseStep.
+	// Counts is sorted by period, workflow and status. A period lasts FineStep, but one before HourStart may last CoarseStep.
 	Counts []Count
-	// GapFrom and GapUntil are zero, or bound a time whose runs are missing from Counts, because no engine has tallied them yet.
+	// The runs that finished between GapFrom and GapUntil are missing from Counts, because no engine has counted them yet. Both times are
+	// zero if Counts is complete.
 	GapFrom, GapUntil time.Time
 }
 
-// ReadFinished returns the tally, and adds the latest runs that it lacks, up to maxRuns.
+// ReadFinished returns the stored counts of finished runs, plus the latest maxRuns runs that no engine has counted yet.
 func (q *Queue) ReadFinished(ctx context.Context, now time.Time, maxRuns int) (f Finished, _ error) {
 	t, err := q.readTally(ctx, now)
 	if err != nil {

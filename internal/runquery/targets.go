@@ -10,15 +10,15 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// Target is a run that an operator may cancel or resume.
+// Target is a run with the details that the monitor checks before it cancels or resumes many runs.
 type Target struct {
 	Row
-	Generation      string // in hexadecimal; empty if the snapshot is damaged
+	Generation      string // the run's generation ID in hexadecimal, or empty if the snapshot is damaged
 	IsAskedToCancel bool
 }
 
-// FindTargets returns the runs with these IDs that exist, by ID. The server searches each snapshot, which may be too large to
-// fetch.
+// FindTargets returns the runs with these IDs that exist, keyed by ID. The server extracts Generation and IsAskedToCancel from each
+// snapshot, because the snapshots of thousands of runs may be too large to fetch.
 func (q *Queue) FindTargets(ctx context.Context, ids []string) (map[string]Target, error) {
 	if len(ids) == 0 {
 		return nil, nil
