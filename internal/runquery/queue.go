@@ -1,5 +1,6 @@
-// Package runquery holds the queries with which package flow, the monitor and the command report on the runs of a queue. They share
-// it so that their counts agree. Unless stated, a query reads a bounded number of documents, outside any transaction in ctx.
+// Package runquery holds the queries on the runs of a queue, and the rules for retrying, resuming and repairing a run. Package flow, the
+// monitor and the command share it so that they agree. Unless stated otherwise, a query reads a bounded number of documents, outside any
+// transaction in ctx.
 package runquery
 
 import (
@@ -23,26 +24,27 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
+type flowSupport = hook.FlowSupport[mongostore.Store, mongostore.Config]
 
-var supportOf = hook.Lookup[mongostore.Store, mongostore.Relay, support]().OfStore
+var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, flowSupport]().OfStore
 
 // Queue reads the runs of one queue. It is safe for concurrent use.
 type Queue struct {
 	store   *admin.Executions
-	support support
+	support flowSupport
 }
 
-// Open does no network I/O. store must be the result of flow.Engine.Store.
-func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store), supportOf(store)} }
+// Open returns the Queue for a store, without network I/O. store must be the result of flow.Engine.Store.
+func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store), flowSupportOf(store)} }
 
-// CreateIndexes builds indexes.Runs, and returns the errors of mongostore.Store.Setup.
+// CreateIndexes builds the indexes that the queries on runs need. It returns the same errors as mongostore.Store.Setup.
 func (q *Queue) CreateIndexes(ctx context.Context) error {
 	runs := q.support.Executions()
 	return q.support.WrapSetupError(runs, indexes.Create(ctx, q.support.WithOpTimeout, runs.Collection, indexes.Runs))
 }
 
-// IsEmpty reports whether the queue is known to have no runs. Only then does an index build not wait for every voting member.
+// IsEmpty reports whether the queue has no runs, and false if the query fails. Indexes on an empty collection are built at once. On any
+// other, the build waits for every voting member of the replica set, and so hangs while one is down.
 func (q *Queue) IsEmpty(ctx context.Context) bool {
 	ctx, cancel := q.support.WithOpTimeout(ctx)
 	defer cancel()
@@ -54,8 +56,8 @@ func (q *Queue) IsEmpty(ctx context.Context) bool {
 func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
 	for _, index := range indexes.Runs {
 		filter := rawbson.Op(index.Keys[0].Key, "")
-		switch _, err := q.find(ctx, document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, Limit: 1}); {
-		case errors.Is(err, errNoIndex):
+		switch _, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, Limit: 1}); {
+		case errors.Is(err, errIndexMissing):
 			return true, nil
 		case err != nil:
 			return false, err
@@ -64,10 +66,10 @@ func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-var errNoIndex = errors.New("the index does not exist")
+var errIndexMissing = errors.New("the index does not exist")
 
-// find returns errNoIndex if the hinted index is missing, because the query could otherwise scan the collection.
-func (q *Queue) find(ctx context.Context, query document.Query) ([]bson.Raw, error) {
+// findRuns queries the collection of runs. If the hinted index is missing, it returns errIndexMissing instead of scanning all runs.
+func (q *Queue) findRuns(ctx context.Context, query document.Query) ([]bson.Raw, error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	opts := options.Find().SetProjection(query.Fields).SetSort(query.Sort).SetHint(query.Hint).SetBatchSize(rawbson.MaxBatchSize)
@@ -79,12 +81,12 @@ func (q *Queue) find(ctx context.Context, query document.Query) ([]bson.Raw, err
 	}
 	cursor, err := q.support.Executions().Find(ctx, query.Filter, opts)
 	if query.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) {
-		return nil, errNoIndex
+		return nil, errIndexMissing
 	}
 	return q.readAll(ctx, cursor, err)
 }
 
-func (q *Queue) aggregate(ctx context.Context, stages ...bson.D) ([]bson.Raw, error) {
+func (q *Queue) aggregateRuns(ctx context.Context, stages ...bson.D) ([]bson.Raw, error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	cursor, err := q.support.Executions().Aggregate(ctx, stages, options.Aggregate().SetBatchSize(rawbson.MaxBatchSize))
@@ -101,9 +103,9 @@ func (q *Queue) readAll(ctx context.Context, cursor *mongo.Cursor, err error) (d
 	return docs, nil
 }
 
-// count counts up to limit.
-func (q *Queue) count(ctx context.Context, filter bson.D, limit int) (int, error) {
-	docs, err := q.aggregate(ctx, rawbson.Op("$match", filter), rawbson.Op("$limit", limit), rawbson.Op("$count", "n"))
+// countRuns returns the number of runs that match filter, but stops counting at limit.
+func (q *Queue) countRuns(ctx context.Context, filter bson.D, limit int) (int, error) {
+	docs, err := q.aggregateRuns(ctx, rawbson.Op("$match", filter), rawbson.Op("$limit", limit), rawbson.Op("$count", "n"))
 	if len(docs) == 0 {
 		return 0, err
 	}
@@ -111,9 +113,10 @@ func (q *Queue) count(ctx context.Context, filter bson.D, limit int) (int, error
 	return int(n), nil
 }
 
-// definitions returns the sorted workflow names of all runs, including those of schedules. It reads one index key for each.
-func (q *Queue) definitions(ctx context.Context) (names []string, err error) {
-	docs, err := q.aggregate(ctx, rawbson.Op("$group", rawbson.Op("_id", "$definition_id"))) // after a $sort, shards would send every key
+// distinctDefinitionIDs returns the sorted workflow names of all runs, including schedules. It reads one index key for each name.
+func (q *Queue) distinctDefinitionIDs(ctx context.Context) (names []string, err error) {
+	// The names are sorted in Go. With a $sort stage, each shard would send one index key per run instead of one per name.
+	docs, err := q.aggregateRuns(ctx, rawbson.Op("$group", rawbson.Op("_id", "$definition_id")))
 	for _, doc := range docs {
 		if name := rawbson.String(doc.Lookup("_id")); name != "" {
 			names = append(names, name)
@@ -125,11 +128,11 @@ func (q *Queue) definitions(ctx context.Context) (names []string, err error) {
 
 // Workflows returns the sorted names of the workflows that have a stored run.
 func (q *Queue) Workflows(ctx context.Context) ([]string, error) {
-	names, err := q.definitions(ctx)
+	names, err := q.distinctDefinitionIDs(ctx)
 	if err != nil {
 		return nil, err
 	}
-	schedules, err := q.schedulesAmong(ctx, names)
+	schedules, err := q.findSchedules(ctx, names)
 	for _, s := range schedules {
 		names = slices.DeleteFunc(names, func(name string) bool { return name == s.ID })
 	}
@@ -138,19 +141,19 @@ func (q *Queue) Workflows(ctx context.Context) ([]string, error) {
 
 // Count counts the runs of a workflow that have one of the statuses, up to limit. It reads only index keys.
 func (q *Queue) Count(ctx context.Context, workflow string, statuses []string, limit int) (int, error) {
-	return q.count(ctx, bson.D{{Key: "definition_id", Value: workflow}, {Key: "status", Value: rawbson.Op("$in", statuses)}}, limit)
+	return q.countRuns(ctx, bson.D{{Key: "definition_id", Value: workflow}, {Key: "status", Value: rawbson.Op("$in", statuses)}}, limit)
 }
 
 // Statuses lists every status of a run. Do not modify the slice.
 var Statuses = []string{runformat.Running, runformat.Waiting, runformat.Retrying, runformat.Done, runformat.Failed, runformat.Cancelled}
 
-func readTime(v bson.RawValue) time.Time {
+func decodeTime(v bson.RawValue) time.Time {
 	if seconds, ok := document.ReadSeconds(v); ok {
 		return document.Time(seconds)
 	}
 	return time.Time{}
 }
 
-func invalid(field, reason string) error {
+func newValidationError(field, reason string) error {
 	return &mongostore.ValidationError{Field: field, Reason: reason}
 }

@@ -19,31 +19,34 @@ import (
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
-// The tally counts the runs that finished in the last day, so that a monitor need not read them. Engines compute it from the runs,
-// in the order of finished_at, and replace it by compare-and-swap. No crash or race can therefore count a run twice.
+// The tally is one document that counts the runs that finished in the last day, so that the monitor need not read them all. Engines add
+// runs in the order of finished_at, and store the counts and their progress in one compare-and-swap. A crash, or two engines that update
+// the tally at once, therefore cannot count a run twice.
 
 const (
-	// TallyID is the _id of the tally in a queue's counters collection.
+	// TallyID is the _id of the document that counts finished runs, in a queue's counters collection.
 	TallyID = "finished_runs"
-	// FineStep is the length of the periods of the last hour.
+	// FineStep is the length of the periods by which the runs that finished in the last hour are counted.
 	FineStep = 5 * time.Minute
-	// CoarseStep is the length of the periods of the last day.
+	// CoarseStep is the length of the periods by which the runs that finished in the last day are counted.
 	CoarseStep = time.Hour
 
-	tallyDelay     = 30 * time.Second // for commits in flight and for the skew between clocks
+	// minAgeToTally is how long ago a run must have finished to be counted. Without this delay, a slow commit or a clock that is behind
+	// could store a finished_at that the tally has already passed, and the run would never be counted.
+	minAgeToTally  = 30 * time.Second
 	tallyBatchSize = 10_000
 	maxTallyCounts = 10_000 // keeps the document below 16 MiB
 )
 
 // Count describes the runs of one workflow that finished with one status in one period.
 type Count struct {
-	Start    int64   `bson:"start"`    // of the period, in Unix seconds
-	Workflow string  `bson:"workflow"` // empty for further workflows, if the tally is full
+	Start    int64   `bson:"start"`    // the start of the period, in Unix seconds
+	Workflow string  `bson:"workflow"` // empty in the Count that sums up the workflows that no longer fit into the tally
 	Status   string  `bson:"status"`
 	Runs     int64   `bson:"runs"`
-	Timed    int64   `bson:"timed"`       // the runs whose start is known
-	Seconds  float64 `bson:"seconds"`     // the sum of their durations
-	Longest  float64 `bson:"max_seconds"` // the maximum
+	Timed    int64   `bson:"timed"`       // the number of runs whose start time, and therefore duration, is known
+	Seconds  float64 `bson:"seconds"`     // the sum of the known durations
+	Longest  float64 `bson:"max_seconds"` // the longest known duration, in seconds
 }
 
 // Add adds the runs of other to c.
@@ -51,21 +54,22 @@ func (c *Count) Add(other Count) {
 	c.Runs, c.Timed, c.Seconds, c.Longest = c.Runs+other.Runs, c.Timed+other.Timed, c.Seconds+other.Seconds, max(c.Longest, other.Longest)
 }
 
-type tally struct {
-	Until  float64 `bson:"until"` // the runs with a finished_at up to this are counted
+type finishedRunsTally struct {
+	Until  float64 `bson:"until"` // Counts includes the runs that finished up to this time, in Unix seconds
 	Counts []Count `bson:"counts"`
 
-	storedUntil any // for the compare-and-swap
+	expectedStoredUntil any // the stored value of Until, or nil; replaceTally writes only if no other process has changed it
 }
 
-// DayStart returns the start of the oldest of the 24 periods of a day, whose last contains now.
+// DayStart returns the start of the last 24 periods of CoarseStep, including the current one. At 14:20, that is 15:00 yesterday.
 func DayStart(now time.Time) time.Time { return now.Truncate(CoarseStep).Add(-23 * CoarseStep) }
 
-// HourStart returns the start of the oldest of the 12 periods of an hour, whose last contains now.
+// HourStart returns the start of the last 12 periods of FineStep, including the current one. At 14:22, that is 13:25.
 func HourStart(now time.Time) time.Time { return now.Truncate(FineStep).Add(-11 * FineStep) }
 
-// readTally starts over if the stored tally is missing, damaged, outdated or from the future.
-func (q *Queue) readTally(ctx context.Context, now time.Time) (t tally, _ error) {
+// readTally returns the stored tally. If that is missing, damaged, older than DayStart or over an hour in the future, it returns an empty
+// tally that begins at DayStart, so that the runs are counted again.
+func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTally, _ error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	doc, err := q.support.Counters().FindOne(ctx, document.ByID(TallyID)).Raw()
@@ -74,10 +78,10 @@ func (q *Queue) readTally(ctx context.Context, now time.Time) (t tally, _ error)
 	}
 	oldest := document.Seconds(DayStart(now).Add(-time.Microsecond))
 	if err != nil || bson.Unmarshal(doc, &t) != nil || !(t.Until >= oldest && t.Until <= document.Seconds(now.Add(CoarseStep))) {
-		t = tally{Until: oldest}
+		t = finishedRunsTally{Until: oldest}
 	}
 	if until := doc.Lookup("until"); !rawbson.IsMissing(until) {
-		t.storedUntil = until
+		t.expectedStoredUntil = until
 	}
 	return t, nil
 }
@@ -86,9 +90,9 @@ func (q *Queue) readTally(ctx context.Context, now time.Time) (t tally, _ error)
 // none. If another process updates the tally at the same time, UpdateTally leaves the work to it.
 func (q *Queue) UpdateTally(ctx context.Context) error {
 	now := q.store.Now()
-	end := document.Seconds(now.Add(-tallyDelay))
+	end := document.Seconds(now.Add(-minAgeToTally))
 	t, err := q.readTally(ctx, now)
-	for isOwn := true; err == nil && isOwn && t.Until < end; {
+	for isReplaced := true; err == nil && isReplaced && t.Until < end; {
 		var until float64
 		var counts []Count
 		if until, err = q.nthFinishTime(ctx, t.Until, end, tallyBatchSize, 1); err == nil {
@@ -98,34 +102,34 @@ func (q *Queue) UpdateTally(ctx context.Context) error {
 		if err != nil || len(counts) == 0 {
 			break
 		}
-		t.Until, t.Counts = until, compact(append(t.Counts, counts...), now)
-		isOwn, err = q.replaceTally(ctx, &t)
+		t.Until, t.Counts = until, compactCounts(append(t.Counts, counts...), now)
+		isReplaced, err = q.replaceTally(ctx, &t)
 	}
 	return err
 }
 
-func (q *Queue) replaceTally(ctx context.Context, t *tally) (isReplaced bool, _ error) {
+func (q *Queue) replaceTally(ctx context.Context, t *finishedRunsTally) (isReplaced bool, _ error) {
 	ctx, cancel := q.support.WithOpTimeout(ctx)
 	defer cancel()
-	filter := append(document.ByID(TallyID), bson.E{Key: "until", Value: rawbson.Op("$eq", t.storedUntil)})
+	filter := append(document.ByID(TallyID), bson.E{Key: "until", Value: rawbson.Op("$eq", t.expectedStoredUntil)})
 	update := rawbson.MustMarshal(rawbson.Op("$set", t))
-	res, err := q.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(t.storedUntil == nil))
+	res, err := q.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(t.expectedStoredUntil == nil))
 	if mongo.IsDuplicateKeyError(err) {
 		return false, nil
 	}
-	t.storedUntil = t.Until
+	t.expectedStoredUntil = t.Until
 	return err == nil && res.MatchedCount+res.UpsertedCount > 0, err
 }
 
-func finishedBetween(after, until float64) bson.D {
+func finishedBetweenFilter(after, until float64) bson.D {
 	return rawbson.Op("finished_at", bson.D{{Key: "$gt", Value: after}, {Key: "$lte", Value: until}})
 }
 
 // nthFinishTime returns the n-th earliest finished_at in a period, or with an order of -1 the n-th latest. It returns 0 if the period
 // has fewer runs.
 func (q *Queue) nthFinishTime(ctx context.Context, after, until float64, n, order int) (float64, error) {
-	docs, err := q.find(ctx, document.Query{
-		Filter: finishedBetween(after, until), Fields: bson.D{{Key: "_id", Value: 0}, {Key: "finished_at", Value: 1}},
+	docs, err := q.findRuns(ctx, document.Query{
+		Filter: finishedBetweenFilter(after, until), Fields: bson.D{{Key: "_id", Value: 0}, {Key: "finished_at", Value: 1}},
 		Sort: rawbson.Op("finished_at", order), Hint: indexes.Ascending("finished_at", "_id"), Skip: n - 1, Limit: 1,
 	})
 	if len(docs) == 0 {
@@ -135,7 +139,7 @@ func (q *Queue) nthFinishTime(ctx context.Context, after, until float64, n, orde
 	return at, nil
 }
 
-// countFinished groups the runs that finished in a period by FineStep.
+// countFinished counts the runs with a finished_at in (after, until], grouped by workflow, status and period of FineStep.
 func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts []Count, _ error) {
 	op := func(name string, args ...any) bson.D { return rawbson.Op(name, bson.A(args)) }
 	isTimed := rawbson.Op("$isNumber", "$"+startedAtPath)
@@ -144,29 +148,30 @@ func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts
 		{Key: "start", Value: op("$multiply", rawbson.Op("$floor", op("$divide", "$finished_at", FineStep.Seconds())), FineStep.Seconds())},
 		{Key: "workflow", Value: "$definition_id"}, {Key: "status", Value: "$status"},
 	}
-	filter := append(finishedBetween(after, until), bson.E{Key: "$expr", Value: op("$ne", "$run.kind", KindSchedule)})
-	docs, err := q.aggregate(ctx, rawbson.Op("$match", filter), rawbson.Op("$group", bson.D{
+	filter := append(finishedBetweenFilter(after, until), bson.E{Key: "$expr", Value: op("$ne", "$run.kind", KindSchedule)})
+	docs, err := q.aggregateRuns(ctx, rawbson.Op("$match", filter), rawbson.Op("$group", bson.D{
 		{Key: "_id", Value: key}, {Key: "runs", Value: rawbson.Op("$sum", 1)},
 		{Key: "timed", Value: rawbson.Op("$sum", rawbson.Cond(isTimed, 1, 0))},
 		{Key: "seconds", Value: rawbson.Op("$sum", duration)}, {Key: "max_seconds", Value: rawbson.Op("$max", duration)},
 	}))
 	for _, doc := range docs {
 		var c Count
-		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // otherwise the runs are damaged
+		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // a group of damaged runs does not decode
 			counts = append(counts, c)
 		}
 	}
 	return counts, err
 }
 
-// compact drops the periods before the last day, and merges those before the last hour into whole hours.
-func compact(counts []Count, now time.Time) []Count {
+// compactCounts drops the counts from before DayStart, merges older five-minute counts into hourly ones, and sorts the result.
+func compactCounts(counts []Count, now time.Time) []Count {
 	merged := map[Count]Count{}
 	for _, c := range counts {
 		if c.Start < DayStart(now).Unix() {
 			continue
 		}
-		// A reader's clock may be behind. It must not take a whole hour for one of its short periods.
+		// Keep the five-minute counts for an extra hour. Otherwise a monitor whose clock is behind could show the runs of a whole hour as
+		// if they had finished in five minutes.
 		if c.Start < HourStart(now).Truncate(CoarseStep).Add(-CoarseStep).Unix() {
 			c.Start = time.Unix(c.Start, 0).Truncate(CoarseStep).Unix()
 		}
@@ -185,13 +190,14 @@ func compact(counts []Count, now time.Time) []Count {
 
 // Finished describes the runs that have finished since DayStart.
 type Finished struct {
-	// Counts is sorted. Each period lasts FineStep, except that those before HourStart may last CoarseStep.
+	// Counts is sorted by period, workflow and status. A period lasts FineStep, but one before HourStart may last CoarseStep.
 	Counts []Count
-	// GapFrom and GapUntil are zero, or bound a time whose runs are missing from Counts, because no engine has tallied them yet.
+	// The runs that finished between GapFrom and GapUntil are missing from Counts, because no engine has counted them yet. Both times are
+	// zero if Counts is complete.
 	GapFrom, GapUntil time.Time
 }
 
-// ReadFinished returns the tally, and adds the latest runs that it lacks, up to maxRuns.
+// ReadFinished returns the stored counts of finished runs, plus the latest maxRuns runs that no engine has counted yet.
 func (q *Queue) ReadFinished(ctx context.Context, now time.Time, maxRuns int) (f Finished, _ error) {
 	t, err := q.readTally(ctx, now)
 	if err != nil {
@@ -206,6 +212,6 @@ func (q *Queue) ReadFinished(ctx context.Context, now time.Time, maxRuns int) (f
 		f.GapFrom, f.GapUntil = document.Time(t.Until), document.Time(after)
 	}
 	latest, err := q.countFinished(ctx, cmp.Or(after, t.Until), end)
-	f.Counts = compact(append(t.Counts, latest...), now)
+	f.Counts = compactCounts(append(t.Counts, latest...), now)
 	return f, err
 }

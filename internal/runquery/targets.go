@@ -10,26 +10,15 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// Target is a run that an operator may cancel or resume.
+// Target is a run with the details that the monitor checks before it cancels or resumes many runs.
 type Target struct {
 	Row
-	Generation      string // in hexadecimal; empty if the snapshot is damaged
+	Generation      string // the run's generation ID in hexadecimal, or empty if the snapshot is damaged
 	IsAskedToCancel bool
 }
 
-// CancelIf is flow.Engine.Cancel, but changes nothing if check returns an error. check sees the state that the commit replaces, and
-// may be called more than once. Package flow registers it with package hook.
-type CancelIf func(ctx context.Context, id string, check func(workflow, status string, state *runformat.State) error) error
-
-// RetryNow is flow.Engine.Resume, but it neither requeues dead letters nor reopens a run that has failed since the caller read it.
-// Package flow registers it with package hook.
-type RetryNow func(ctx context.Context, id string) error
-
-// CheckSnapshot returns ErrDamaged if an engine cannot decode a run's snapshot. Package flow registers it with package hook.
-type CheckSnapshot func(id string, snapshot []byte) error
-
-// FindTargets returns the runs with these IDs that exist, by ID. The server searches each snapshot, which may be too large to
-// fetch. The patterns cannot match inside a string, where quotes are escaped.
+// FindTargets returns the runs with these IDs that exist, keyed by ID. The server extracts Generation and IsAskedToCancel from each
+// snapshot, because the snapshots of thousands of runs may be too large to fetch.
 func (q *Queue) FindTargets(ctx context.Context, ids []string) (map[string]Target, error) {
 	if len(ids) == 0 {
 		return nil, nil
@@ -39,10 +28,10 @@ func (q *Queue) FindTargets(ctx context.Context, ids []string) (map[string]Targe
 		return rawbson.Op(operator, bson.D{{Key: "input", Value: snapshot}, {Key: "regex", Value: pattern}})
 	}
 	fields := append(bson.D{
-		{Key: "generation", Value: search("$regexFind", `,"generation":"([0-9a-f]{24})","input":`)},
-		{Key: "cancel", Value: search("$regexMatch", `,"cancel":true[,}]`)},
-	}, rowFields...)
-	docs, err := q.find(ctx, document.Query{Filter: document.AnyID(ids), Fields: fields})
+		{Key: "generation", Value: search("$regexFind", runformat.GenerationPattern)},
+		{Key: "cancel", Value: search("$regexMatch", runformat.CancelPattern)},
+	}, rowProjection...)
+	docs, err := q.findRuns(ctx, document.Query{Filter: document.AnyID(ids), Fields: fields})
 	targets := make(map[string]Target, len(docs))
 	for _, doc := range docs {
 		t := Target{Row: q.decodeRow(doc), Generation: rawbson.String(doc.Lookup("generation", "captures", "0"))}
