@@ -115,14 +115,15 @@ func JSONKey(f reflect.StructField) string {
 func inheritedMarshalMethod(st reflect.Type) string {
 	for _, m := range []struct {
 		name string
+		find methodFinder
 		impl reflect.Type
 	}{
-		{"MarshalJSON", reflect.TypeFor[json.Marshaler]()},
-		{"UnmarshalJSON", reflect.TypeFor[json.Unmarshaler]()},
-		{"MarshalText", reflect.TypeFor[encoding.TextMarshaler]()},
-		{"UnmarshalText", reflect.TypeFor[encoding.TextUnmarshaler]()},
+		{"MarshalJSON", findMarshalJSON, reflect.TypeFor[json.Marshaler]()},
+		{"UnmarshalJSON", findUnmarshalJSON, reflect.TypeFor[json.Unmarshaler]()},
+		{"MarshalText", findMarshalText, reflect.TypeFor[encoding.TextMarshaler]()},
+		{"UnmarshalText", findUnmarshalText, reflect.TypeFor[encoding.TextUnmarshaler]()},
 	} {
-		if reflect.PointerTo(st).Implements(m.impl) && !DeclaresMethod(st, m.name) {
+		if reflect.PointerTo(st).Implements(m.impl) && !declaresMethod(st, m.find) {
 			return m.name
 		}
 	}
