@@ -21,7 +21,8 @@ type quotaForm struct {
 }
 
 func newQuotaForm(report *limits.Report, key string) quotaForm {
-	q, isOverridden := quotaInEffect(report, key)
+	q := report.QuotaInEffect(key)
+	_, isOverridden := report.Overrides[key]
 	f := quotaForm{Limit: report.Name, Key: key, IsOverridden: isOverridden}
 	if q.Concurrency != 0 {
 		f.Concurrency = strconv.Itoa(q.Concurrency)
@@ -30,20 +31,6 @@ func newQuotaForm(report *limits.Report, key string) quotaForm {
 		f.Rate, f.Per = strconv.Itoa(q.Rate), formatPeriod(q.Per)
 	}
 	return f
-}
-
-func quotaInEffect(report *limits.Report, key string) (_ limits.Quota, isOverridden bool) {
-	if q, ok := report.Overrides[key]; ok {
-		return q, true
-	}
-	return declaredQuota(report, key), false
-}
-
-func declaredQuota(report *limits.Report, key string) limits.Quota {
-	if key == "" {
-		return report.Declared.Total
-	}
-	return report.Declared.PerKey
 }
 
 // formatQuota returns, for example, "20 at once, 600 per 1m".
@@ -154,13 +141,14 @@ func (m *monitor) describeQuotaChange(r *pageRequest, selected []string) (*confi
 		page.Fields = append(page.Fields, namedValue{name, r.form.Get(name)})
 	}
 	const change = "The quota changes from “%s” to “%s” for all engines. Runs and steps keep the slots that they have."
-	switch current, isOverridden := quotaInEffect(c.report, c.key); {
+	_, isOverridden := c.report.Overrides[c.key]
+	switch current := c.report.QuotaInEffect(c.key); {
 	case c.quota != nil:
 		page.Question, page.Button = "Override "+subject+"?", "Override"
 		page.Consequence = fmt.Sprintf(change, formatQuota(current), formatQuota(*c.quota)) + " The override outlasts deploys."
 	case isOverridden:
 		page.Question, page.Button = "Remove the override of "+subject+"?", "Remove the override"
-		page.Consequence = fmt.Sprintf(change, formatQuota(current), formatQuota(declaredQuota(c.report, c.key)))
+		page.Consequence = fmt.Sprintf(change, formatQuota(current), formatQuota(c.report.DeclaredQuota(c.key)))
 	default:
 		page.Question, page.Consequence = "Nothing to remove", "There is no override of "+subject+"."
 	}

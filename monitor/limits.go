@@ -31,9 +31,8 @@ func (m *monitor) checkForLimits(ctx context.Context) (bool, error) {
 // limitView is a limit in the list, or on its own page.
 type limitView struct {
 	*limits.Report
-	Total          useRow
-	PerKey         string // the declared quota
-	OverriddenKeys int
+	Total  useRow
+	PerKey string // the declared quota
 }
 
 // useRow is the state of the total quota, or of one key's.
@@ -138,10 +137,8 @@ func (m *monitor) explainLimitError(err error) error {
 }
 
 func (r *pageRequest) newLimitView(report *limits.Report) limitView {
-	v := limitView{Report: report, Total: r.newUseRow(report, report.Use), OverriddenKeys: len(report.Overrides)}
-	if _, v.Total.IsOverridden = report.Overrides[""]; v.Total.IsOverridden {
-		v.OverriddenKeys--
-	}
+	v := limitView{Report: report, Total: r.newUseRow(report, report.Use)}
+	_, v.Total.IsOverridden = report.Overrides[""]
 	if report.Declared != nil {
 		v.PerKey = formatQuota(report.Declared.PerKey)
 	}

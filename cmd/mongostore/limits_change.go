@@ -51,7 +51,7 @@ func setLimitCommand(flags *flag.FlagSet) commandFunc {
 		case f.reset:
 			return a.changeQuota(ctx, set, r, f.key, nil)
 		default:
-			q, err := edit.applyTo(quotaInEffect(r, f.key))
+			q, err := edit.applyTo(r.QuotaInEffect(f.key))
 			if err != nil {
 				return err
 			}
@@ -134,25 +134,10 @@ func (e quotaEdit) applyTo(q limits.Quota) (limits.Quota, error) {
 	return q, nil
 }
 
-// declaredQuota and quotaInEffect return the total quota if key is empty. The limit must be declared.
-func declaredQuota(r *limits.Report, key string) limits.Quota {
-	if key == "" {
-		return r.Declared.Total
-	}
-	return r.Declared.PerKey
-}
-
-func quotaInEffect(r *limits.Report, key string) limits.Quota {
-	if q, ok := r.Overrides[key]; ok {
-		return q
-	}
-	return declaredQuota(r, key)
-}
-
 // changeQuota stores an override, or removes it if override is nil.
 func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report, key string, override *limits.Quota) error {
 	_, wasOverridden := r.Overrides[key]
-	before, after := quotaInEffect(r, key), declaredQuota(r, key)
+	before, after := r.QuotaInEffect(key), r.DeclaredQuota(key)
 	c := plannedChange{commandName: "limits set", singularNoun: "quota", pluralNoun: "quotas", doneCount: new(atomic.Int64)}
 	c.effectDescription = "revert to the declared value"
 	if override != nil {
@@ -163,7 +148,7 @@ func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report
 		a.logf("%s has no override: %s", name, describeQuota(before))
 	case override != nil && wasOverridden && before == after:
 		a.logf("%s already has this override: %s", name, describeQuota(before))
-	case !wasOverridden && key != "" && countOverriddenKeys(r) >= limits.MaxOverrides:
+	case !wasOverridden && key != "" && r.OverriddenKeyCount() >= limits.MaxOverrides:
 		return usageErrorf("limit %s already has %d overrides of keys; remove one with -reset", shellQuoteID(r.Name), limits.MaxOverrides)
 	default:
 		a.logf("%s was: %s", name, describeQuota(before))
@@ -180,14 +165,6 @@ func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report
 		return 1, nil
 	}
 	return a.applyChange(ctx, c)
-}
-
-// countOverriddenKeys leaves out the total, which does not count towards limits.MaxOverrides.
-func countOverriddenKeys(r *limits.Report) int {
-	if _, ok := r.Overrides[""]; ok {
-		return len(r.Overrides) - 1
-	}
-	return len(r.Overrides)
 }
 
 // explainStop says what a stop leaves running, and how to get back the override that it replaces.

@@ -65,12 +65,12 @@ func (l *limit) quotaOf(key string) Quota {
 	return l.Declared.PerKey
 }
 
-// overriddenKeys does not count the override of Total, with which an operator must always be able to stop the limit.
-func (l *limit) overriddenKeys() int {
-	if _, ok := l.Overrides[""]; ok {
-		return len(l.Overrides) - 1
+// countOverriddenKeys does not count the override of Total, with which an operator must always be able to stop the limit.
+func countOverriddenKeys(overrides map[string]Quota) int {
+	if _, ok := overrides[""]; ok {
+		return len(overrides) - 1
 	}
-	return len(l.Overrides)
+	return len(overrides)
 }
 
 // quotas returns all quotas of a declared limit, also those that are overridden.

@@ -30,6 +30,26 @@ type Report struct {
 	PassedAt time.Time // lags the latest pass by up to 30 s; zero if there was none
 }
 
+// DeclaredQuota returns the quota that the program declares for each key, or the total quota if key is empty.
+// r.Declared must not be nil.
+func (r *Report) DeclaredQuota(key string) Quota {
+	if key == "" {
+		return r.Declared.Total
+	}
+	return r.Declared.PerKey
+}
+
+// QuotaInEffect is like DeclaredQuota, but returns the override if the quota has one.
+func (r *Report) QuotaInEffect(key string) Quota {
+	if q, ok := r.Overrides[key]; ok {
+		return q
+	}
+	return r.DeclaredQuota(key)
+}
+
+// OverriddenKeyCount returns how many keys have an override. Like MaxOverrides, it leaves out an override of the total quota.
+func (r *Report) OverriddenKeyCount() int { return countOverriddenKeys(r.Overrides) }
+
 // Use is the state of one quota.
 type Use struct {
 	Quota Quota // in effect

@@ -124,7 +124,7 @@ func (s *Set) SetQuota(ctx context.Context, name, key string, q *Quota, declared
 		if delete(l.Overrides, key); q == nil {
 			return nil
 		}
-		if key != "" && l.overriddenKeys() >= MaxOverrides {
+		if key != "" && countOverriddenKeys(l.Overrides) >= MaxOverrides {
 			return &mongostore.ValidationError{Field: "key", Reason: fmt.Sprintf("would give the limit more than %d overrides", MaxOverrides)}
 		}
 		l.Overrides = withKey(l.Overrides, key, *q)
