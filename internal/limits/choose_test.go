@@ -45,9 +45,9 @@ func TestHolderThatStillWaitsBringsNoYoungerTicketIntoItsRound(t *testing.T) {
 	}
 	chosen, nextInTurn, roundBegan, younger := issue("b"), issue("a"), NewTicketID(epoch), issue("b")
 	runs, w := newIndexedRuns(t), &world{
-		limit: &limit{
+		limit: &limitState{
 			Header: mongostore.Header{ID: "l"}, Declared: &Quotas{Total: Quota{Concurrency: 2}},
-			Holders: []holder{{Ticket: chosen.ID, Run: "r", Key: "b"}}, Rounds: map[int]round{0: {Key: "a", Newest: roundBegan}},
+			Holders: []holder{{Ticket: chosen.ID, Run: "r", Key: "b"}}, Rounds: map[int]roundRobinPosition{0: {Key: "a", Newest: roundBegan}},
 		},
 		runs: []*worldRun{{id: "r", tickets: []runformat.IssuedTicket{chosen, nextInTurn, younger}}},
 	}
@@ -55,12 +55,12 @@ func TestHolderThatStillWaitsBringsNoYoungerTicketIntoItsRound(t *testing.T) {
 	require.Equal(t, []holder{{Ticket: nextInTurn.ID, Run: "r", Key: "a", Version: 7}}, w.choose(t, runs))
 }
 
-func newIndexedRuns(t *testing.T) support {
-	open := func(client *mongo.Client, db string) support {
+func newIndexedRuns(t *testing.T) storeInternals {
+	open := func(client *mongo.Client, db string) storeInternals {
 		store, err := mongostore.New(client, mongostore.Config{Database: db, OpTimeout: mongotest.Timeout})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
-		return supportOf(store)
+		return internalsOf(store)
 	}
 	return open(mongotest.Standalone(t).IndexedDatabase(t, "tickets", func(client *mongo.Client, db string) {
 		runs := open(client, db)
@@ -71,12 +71,12 @@ func newIndexedRuns(t *testing.T) support {
 // world is the limit "l" and the runs of its queue, which change at random between passes.
 type world struct {
 	*rand.Rand
-	limit       *limit
+	limit       *limitState
 	keys        []string
 	priorities  []int
 	maxBranches int
 	runs        []*worldRun
-	naiveRounds map[int]round
+	naiveRounds map[int]roundRobinPosition
 }
 
 type worldRun struct {
@@ -88,15 +88,15 @@ type worldRun struct {
 func pick[T any](w *world, from ...T) T { return from[w.IntN(len(from))] }
 
 func newWorld(random *rand.Rand) *world {
-	w := &world{Rand: random, limit: &limit{Header: mongostore.Header{ID: "l"}}, naiveRounds: map[int]round{}}
+	w := &world{Rand: random, limit: &limitState{Header: mongostore.Header{ID: "l"}}, naiveRounds: map[int]roundRobinPosition{}}
 	w.keys = []string{"", "a", "$b", "a.b", "B", "é", "aa", "c", "d", "e", "f", "\U0001F600"}[:pick(w, 1, 2, 3, 5, 12)]
 	w.priorities, w.maxBranches = []int{0, 100, -100, 1}[:pick(w, 1, 1, 2, 4)], pick(w, 1, 3, 8)
 	w.limit.Declared = &Quotas{Total: w.quota(1, 2, 3, 7, 20, 150, 0), PerKey: w.quota(0, 0, 1, 2, 5)}
 	if w.limit.Declared.Total.Rate > 0 {
-		w.limit.Starts = starts{{epoch.UnixMilli(), 1}}
+		w.limit.Starts = startHistory{{epoch.UnixMilli(), 1}}
 	}
 	if w.limit.Declared.PerKey.Rate > 0 {
-		w.limit.KeyStarts = map[string]starts{pick(w, w.keys...): {{epoch.UnixMilli(), 2}}}
+		w.limit.KeyStarts = map[string]startHistory{pick(w, w.keys...): {{epoch.UnixMilli(), 2}}}
 	}
 	return w
 }
@@ -125,7 +125,7 @@ func (w *world) change() {
 		}
 	}
 	if key := pick(w, w.keys...); w.IntN(3) == 0 {
-		w.limit.Overrides = withKey(w.limit.Overrides, key, w.quota(-1, 0, 1, 4))
+		w.limit.Overrides = setInMap(w.limit.Overrides, key, w.quota(-1, 0, 1, 4))
 	} else {
 		delete(w.limit.Overrides, key)
 	}
@@ -162,7 +162,7 @@ func (w *world) addTickets(r *worldRun) {
 	}
 }
 
-func (w *world) store(t *testing.T, runs support) {
+func (w *world) store(t *testing.T, runs storeInternals) {
 	docs := []bson.M{{"_id": "without a ticket"}}
 	for _, r := range w.runs {
 		doc := bson.M{"_id": r.id, "version": 7, "status": runformat.Waiting, "tickets": bson.Raw(Field(r.tickets))}
@@ -179,16 +179,19 @@ func (w *world) store(t *testing.T, runs support) {
 }
 
 // choose makes the choice of a pass, and adds it to the holders.
-func (w *world) choose(t *testing.T, runs support) []holder {
-	others, err := runs.Find(t.Context(), selection{limit: "l"}.othersQuery(1))
+func (w *world) choose(t *testing.T, runs storeInternals) []holder {
+	others, err := runs.Find(t.Context(), waiterFilter{limitName: "l"}.otherTicketsQuery(1))
 	require.NoError(t, err)
-	c := &chooser{runs: runs, limit: w.limit, usage: newUsage(w.limit), now: epoch, hasOthers: len(others) > 0, isHolder: map[string]bool{}}
-	for _, h := range w.limit.Holders {
-		c.isHolder[h.Ticket] = true
+	c := &ticketChooser{
+		runStore: runs, limit: w.limit, usage: newLimitUsage(w.limit), now: epoch, needsOtherTicketsIndex: len(others) > 0,
+		ticketHasSlot: map[string]bool{},
 	}
-	require.NoError(t, c.choose(t.Context()))
-	w.limit.Holders = append(w.limit.Holders, c.chosen...)
-	return c.chosen
+	for _, h := range w.limit.Holders {
+		c.ticketHasSlot[h.Ticket] = true
+	}
+	require.NoError(t, c.chooseTickets(t.Context()))
+	w.limit.Holders = append(w.limit.Holders, c.newHolders...)
+	return c.newHolders
 }
 
 type candidate struct {
@@ -216,7 +219,7 @@ func (w *world) chooseNaively() (chosen []holder) {
 		if i < 0 {
 			i, current.Newest = 0, now
 		}
-		w.naiveRounds[priority] = round{Key: waiting[i].Key, Newest: current.Newest}
+		w.naiveRounds[priority] = roundRobinPosition{Key: waiting[i].Key, Newest: current.Newest}
 		chosen, waiting = append(chosen, waiting[i].holder), slices.Delete(waiting, i, i+1)
 	}
 	return chosen
@@ -227,7 +230,7 @@ func (w *world) sortedCandidates() []candidate {
 	for _, r := range w.runs {
 		for _, t := range r.tickets {
 			if t.Limit == "l" && t.IsWaiting() && r.idleBy == "" {
-				isRated := w.limit.total().Rate+w.limit.quotaOf(t.Key).Rate > 0
+				isRated := w.limit.totalQuota().Rate+w.limit.quotaOfKey(t.Key).Rate > 0
 				byTicket[t.ID] = candidate{holder{Ticket: t.ID, Run: r.id, Key: t.Key, Version: 7, IsRated: isRated}, t.Priority}
 			}
 		}
@@ -241,7 +244,7 @@ func (w *world) sortedCandidates() []candidate {
 }
 
 func (w *world) hasSlotFor(key string, holders []holder) bool {
-	admits := func(q Quota, s starts, holders []holder) bool {
+	admits := func(q Quota, s startHistory, holders []holder) bool {
 		started := s.count()
 		for _, h := range holders {
 			if h.IsRated {
@@ -251,5 +254,5 @@ func (w *world) hasSlotFor(key string, holders []holder) bool {
 		return (q.Concurrency == 0 || len(holders) < q.Concurrency) && (q.Rate == 0 || started < q.Rate)
 	}
 	ofKey := slices.DeleteFunc(slices.Clone(holders), func(h holder) bool { return h.Key != key })
-	return admits(w.limit.total(), w.limit.Starts, holders) && admits(w.limit.quotaOf(key), w.limit.KeyStarts[key], ofKey)
+	return admits(w.limit.totalQuota(), w.limit.Starts, holders) && admits(w.limit.quotaOfKey(key), w.limit.KeyStarts[key], ofKey)
 }

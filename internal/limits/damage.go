@@ -14,20 +14,20 @@ import (
 
 // This file keeps a damaged run from holding up its limit.
 
-// unlessUnusable returns the error of a run's update, unless no retry can help. The result wraps nothing, because a conflict
+// handleRunUpdateError returns the error of a run's update, unless no retry can help. The result wraps nothing, because a conflict
 // of the run says nothing about the limit. needsPass means that the run no longer waits, so another ticket can have its slot.
-func (t *turn) unlessUnusable(ctx context.Context, run string, err error) (needsPass bool, _ error) {
+func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err error) (needsPass bool, _ error) {
 	var damage *mongostore.DamagedError
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return true, nil
 	case errors.Is(err, mongostore.ErrTooLarge):
-		t.set.log.Warn("flow: a run is too large to be admitted", "run", run, "limit", t.name, "error", err)
+		loop.limits.log.Warn("flow: a run is too large to be admitted", "run", run, "limit", loop.limitName, "error", err)
 		return false, nil
 	case errors.As(err, &damage):
-		t.set.cfg.OnDamaged(damage)
-		t.set.log.Warn("flow: a limit skips a damaged run until it is repaired", "run", run, "limit", t.name, "error", err)
-		needsPass, err = true, t.set.removeWaitingTickets(ctx, run)
+		loop.limits.cfg.OnDamaged(damage)
+		loop.limits.log.Warn("flow: a limit skips a damaged run until it is repaired", "run", run, "limit", loop.limitName, "error", err)
+		needsPass, err = true, loop.limits.removeWaitingTickets(ctx, run)
 	}
 	if err != nil {
 		return false, fmt.Errorf("flow: update the tickets of run %q: %s", run, err.Error())
@@ -38,7 +38,7 @@ func (t *turn) unlessUnusable(ctx context.Context, run string, err error) (needs
 // removeWaitingTickets removes them from the top-level field of a damaged run, which keeps its slots. It first gives the run a
 // timer, whose handler fails until the run is repaired. That shows the run as stuck, and the handler's commit restores the field.
 func (s *Set) removeWaitingTickets(ctx context.Context, id string) error {
-	if err := s.runs.Nudge(ctx, id); err != nil {
+	if err := s.runStore.Nudge(ctx, id); err != nil {
 		return err
 	}
 	op := rawbson.Op
@@ -49,8 +49,8 @@ func (s *Set) removeWaitingTickets(ctx context.Context, id string) error {
 	rest := bson.D{
 		{Key: "states", Value: op("$arrayToObject", held)}, {Key: "held", Value: "$tickets.held"}, {Key: "own", Value: "$tickets.own"},
 	}
-	ctx, cancel := s.runs.WithOpTimeout(ctx)
+	ctx, cancel := s.runStore.WithOpTimeout(ctx)
 	defer cancel()
-	_, err := s.runs.Executions().UpdateOne(ctx, op("_id", id), bson.A{op("$set", op("tickets", op("$mergeObjects", bson.A{rest})))})
+	_, err := s.runStore.Executions().UpdateOne(ctx, op("_id", id), bson.A{op("$set", op("tickets", op("$mergeObjects", bson.A{rest})))})
 	return err
 }

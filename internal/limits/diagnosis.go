@@ -56,7 +56,7 @@ type Diagnosis struct {
 func (s *Set) Diagnose(ctx context.Context, now time.Time, maxLimits int) (d Diagnosis, err error) {
 	var stored map[string]string
 	if d.HasLimits, err = s.Exists(ctx); d.HasLimits {
-		stored, err = s.statuses(ctx)
+		stored, err = s.readLimitStatuses(ctx)
 	}
 	if err != nil {
 		return d, err
@@ -80,7 +80,7 @@ func (s *Set) Diagnose(ctx context.Context, now time.Time, maxLimits int) (d Dia
 			d.Capped = append(d.Capped, name)
 		}
 	}
-	unstored, err := s.findUnstored(ctx, stored, now)
+	unstored, err := s.findUnstoredLimits(ctx, stored, now)
 	d.Findings = append(d.Findings, unstored...)
 	return d, err
 }
@@ -91,7 +91,7 @@ func (r *Report) diagnose(idle []IdleHolder, now time.Time) (all []Finding) {
 		return []Finding{{Kind: Damaged, IsProblem: true, Report: r}}
 	case r.Declared == nil: // without waiters, the application may no longer use the limit
 		return []Finding{{Kind: Undeclared, IsProblem: r.Waiting > 0, Report: r}}
-	case r.hasWaitedOver(passOverdueAfter, now) && now.Sub(r.PassedAt) > passOverdueAfter:
+	case r.hasWaiterOlderThan(passOverdueAfter, now) && now.Sub(r.PassedAt) > passOverdueAfter:
 		all = append(all, Finding{Kind: Unserved, IsProblem: true, Report: r})
 	}
 	keys := slices.DeleteFunc(slices.Clone(r.Keys), func(k KeyUse) bool { return k.Waiting == 0 })
@@ -99,56 +99,56 @@ func (r *Report) diagnose(idle []IdleHolder, now time.Time) (all []Finding) {
 	if r.Quota.Concurrency < 0 && r.Waiting > 0 {
 		keys = []KeyUse{{Use: r.Use}} // it explains the waits of all keys
 	}
-	named := map[IdleHolder]bool{}
+	isReported := map[IdleHolder]bool{}
 	for _, k := range keys {
-		switch isLong := k.hasWaitedOver(LongWaitAfter, now); {
+		switch isLong := k.hasWaiterOlderThan(LongWaitAfter, now); {
 		case k.Quota.Concurrency < 0:
 			all = append(all, Finding{Kind: QuotaStopped, IsProblem: isLong, Report: r, KeyUse: k})
 		case isLong:
-			f := Finding{Kind: LongWait, IsProblem: true, Report: r, KeyUse: k, Idle: r.idleAheadOf(k, idle)}
+			f := Finding{Kind: LongWait, IsProblem: true, Report: r, KeyUse: k, Idle: r.idleHoldersBlockingKey(k, idle)}
 			for _, h := range f.Idle {
-				named[h] = true
+				isReported[h] = true
 			}
 			all = append(all, f)
 		}
 	}
-	return append(all, r.diagnoseIdle(idle, named)...)
+	return append(all, r.diagnoseIdleHolders(idle, isReported)...)
 }
 
-func (u Use) hasWaitedOver(d time.Duration, now time.Time) bool {
+func (u Use) hasWaiterOlderThan(d time.Duration, now time.Time) bool {
 	return u.Waiting > 0 && now.Sub(u.WaitingSince) > d
 }
 
-func (u Use) isFilledBy(holders int) bool {
+func (u Use) isFullWithWaiters(holders int) bool {
 	return u.Waiting > 0 && u.Quota.Concurrency > 0 && holders >= u.Quota.Concurrency
 }
 
-// idleAheadOf returns the idle holders whose slots the runs of a key could have.
-func (r *Report) idleAheadOf(k KeyUse, idle []IdleHolder) (ahead []IdleHolder) {
+// idleHoldersBlockingKey returns the idle holders whose slots the runs of a key could have.
+func (r *Report) idleHoldersBlockingKey(k KeyUse, idle []IdleHolder) (blocking []IdleHolder) {
 	switch {
-	case k.isFilledBy(k.Holders):
+	case k.isFullWithWaiters(k.Holders):
 		for _, h := range idle {
 			if h.Key == k.Key {
-				ahead = append(ahead, h)
+				blocking = append(blocking, h)
 			}
 		}
-	case r.isFilledBy(r.Holders):
+	case r.isFullWithWaiters(r.Holders):
 		return idle
 	}
-	return ahead
+	return blocking
 }
 
-// diagnoseIdle reports the holders that are not yet named. They are a problem only if idle runs have all slots of an awaited quota.
-func (r *Report) diagnoseIdle(idle []IdleHolder, named map[IdleHolder]bool) (all []Finding) {
+// diagnoseIdleHolders reports the holders that are not yet named. They are a problem only if idle runs have all slots of an awaited quota.
+func (r *Report) diagnoseIdleHolders(idle []IdleHolder, isReported map[IdleHolder]bool) (all []Finding) {
 	counts, isFilled := map[string]int{}, map[string]bool{}
 	for _, h := range idle {
 		counts[h.Key]++
 	}
 	for _, k := range r.Keys {
-		isFilled[k.Key] = r.isFilledBy(len(idle)) || k.isFilledBy(counts[k.Key])
+		isFilled[k.Key] = r.isFullWithWaiters(len(idle)) || k.isFullWithWaiters(counts[k.Key])
 	}
 	for _, isProblem := range []bool{true, false} {
-		holders := slices.DeleteFunc(slices.Clone(idle), func(h IdleHolder) bool { return named[h] || isFilled[h.Key] != isProblem })
+		holders := slices.DeleteFunc(slices.Clone(idle), func(h IdleHolder) bool { return isReported[h] || isFilled[h.Key] != isProblem })
 		if len(holders) > 0 {
 			all = append(all, Finding{Kind: IdleSlots, IsProblem: isProblem, Report: r, Idle: holders})
 		}

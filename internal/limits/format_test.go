@@ -15,7 +15,7 @@ import (
 // These tests pin docs/storage-format.md. A new member may be added; no other may change.
 
 func TestSnapshotBytesDoNotChange(t *testing.T) {
-	l := &limit{Header: mongostore.Header{ID: "l", Version: 1}}
+	l := &limitState{Header: mongostore.Header{ID: "l", Version: 1}}
 	l.setStatus()
 	require.Equal(t, `{"id":"l","definition_id":"limit","status":"UNDECLARED","version":1}`, encodeAsStored(t, l))
 	l.Declared = &Quotas{}
@@ -25,7 +25,8 @@ func TestSnapshotBytesDoNotChange(t *testing.T) {
 	l.Declared = &Quotas{Total: Quota{Concurrency: 2}, PerKey: Quota{Rate: 3, Per: time.Second}}
 	l.Overrides = map[string]Quota{"": {Concurrency: -1}, "a": {}}
 	l.Holders = []holder{{Ticket: "t1", Run: "r", Key: "a", Version: 4, IsRated: true}, {Ticket: "t2", Run: "s", Version: 5}}
-	l.Starts, l.KeyStarts, l.Rounds = starts{{6, 7}}, map[string]starts{"a": {{8, 9}}}, map[int]round{-1: {Key: "a", Newest: "t3"}}
+	l.Starts, l.KeyStarts = startHistory{{6, 7}}, map[string]startHistory{"a": {{8, 9}}}
+	l.Rounds = map[int]roundRobinPosition{-1: {Key: "a", Newest: "t3"}}
 	l.WakeAt, l.PassedAt = epoch.Add(time.Hour), epoch
 	l.setStatus()
 	const full = `{"id":"l","definition_id":"limit","status":"BUSY","version":1,

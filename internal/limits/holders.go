@@ -14,96 +14,97 @@ import (
 
 // This file reads the runs that hold slots.
 
-// holdingRun is what a pass needs to know about a run. The zero value stands for a run that does not exist.
-type holdingRun struct {
-	version          int64
-	updatedAt        time.Time
-	status           string
-	isBlocked        bool
-	stuckAt          time.Time // from when a blocked run needs an operator; a deploy may unblock it before
-	isPaused, isDead bool
-	isLeased         bool              // a step may be running
-	states           map[string]string // by ticket
-	ownTicket        string            // the ID of the ticket that belongs to no step
+// runState is what a pass needs to know about a run. The zero value stands for a run that does not exist.
+type runState struct {
+	version                  int64
+	updatedAt                time.Time
+	status                   string
+	isBlocked                bool
+	countsAsStuckAt          time.Time // from when a blocked run needs an operator; a deploy may unblock it before
+	isPaused, isDeadLettered bool
+	isLeased                 bool              // a step may be running
+	ticketStates             map[string]string // by ticket
+	runLevelTicketID         string            // the ID of the ticket that belongs to no step
 }
 
-func (r holdingRun) isFinished() bool { return slices.Contains(runformat.FinishedStatuses, r.status) }
+func (r runState) isFinished() bool { return slices.Contains(runformat.FinishedStatuses, r.status) }
 
-// isIdle reports whether no activation will use the slots of the run's steps soon.
-func (r holdingRun) isIdle() bool {
-	return r.isPaused || r.isDead || runformat.IsSuspended(r.status) && !r.isBlocked
+// cannotRunStepsSoon reports whether no activation will use the slots of the run's steps soon.
+func (r runState) cannotRunStepsSoon() bool {
+	return r.isPaused || r.isDeadLettered || runformat.IsSuspended(r.status) && !r.isBlocked
 }
 
-// mayPredate reports whether r may be from before the ticket was issued. A deleted run with the same ID can have any version.
-func (r holdingRun) mayPredate(h holder) bool {
-	return r.states[h.Ticket] == "" && (r.version < max(h.Version, 1) || r.updatedAt.Before(IssuedAt(h.Ticket)))
+// mayPredateTicket reports whether r may be from before the ticket was issued. A deleted run with the same ID can have any version.
+func (r runState) mayPredateTicket(h holder) bool {
+	return r.ticketStates[h.Ticket] == "" && (r.version < max(h.Version, 1) || r.updatedAt.Before(IssuedAt(h.Ticket)))
 }
 
-var holdingRunFields = append(
-	include("version", "updated_at", "status", "paused_at", "dead_at", "run.failing.stuck_at",
+var runStateProjection = append(
+	projectionOf("version", "updated_at", "status", "paused_at", "dead_at", "run.failing.stuck_at",
 		"tickets.states", "tickets.own", "lease.token", "lease.until", "lease.revoked_until"),
 	bson.E{Key: "blocked", Value: rawbson.Op("$eq", bson.A{"$active_path", runformat.BlockedCall})})
 
 // maxIDsPerRead keeps a command with the longest IDs far below 16 MiB.
 const maxIDsPerRead = 5000
 
-// readRuns reads runs by ID. It fails rather than miss a shard.
-func (s *Set) readRuns(ctx context.Context, ids []string, mustBeCurrent bool) (map[string]holdingRun, error) {
-	runs, now := make(map[string]holdingRun, len(ids)), s.now() // before the read, which may be slow and show an old lease
+// readRunStates reads runs by ID. It fails rather than miss a shard.
+func (s *Set) readRunStates(ctx context.Context, ids []string, mustBeCurrent bool) (map[string]runState, error) {
+	runs, now := make(map[string]runState, len(ids)), s.now() // before the read, which may be slow and show an old lease
 	for ids := range slices.Chunk(ids, maxIDsPerRead) {
-		q := document.Query{Filter: document.AnyID(ids), Fields: holdingRunFields, Hint: document.OnlyID}
-		docs, err := s.runs.FindAsLoad(ctx, q, mustBeCurrent)
+		q := document.Query{Filter: document.AnyID(ids), Fields: runStateProjection, Hint: document.OnlyID}
+		docs, err := s.runStore.FindAsLoad(ctx, q, mustBeCurrent)
 		if err != nil {
 			return nil, err
 		}
 		for _, doc := range docs {
-			runs[rawbson.String(doc.Lookup("_id"))] = parseHoldingRun(doc, now)
+			runs[rawbson.String(doc.Lookup("_id"))] = parseRunState(doc, now)
 		}
 	}
 	return runs, nil
 }
 
-func parseHoldingRun(doc bson.Raw, now time.Time) holdingRun {
-	r := holdingRun{status: textOf(doc.Lookup("status")), isDead: !rawbson.IsMissing(doc.Lookup("dead_at")), states: map[string]string{}}
+func parseRunState(doc bson.Raw, now time.Time) runState {
+	r := runState{status: stringOrEmpty(doc.Lookup("status")), ticketStates: map[string]string{}}
+	r.isDeadLettered = !rawbson.IsMissing(doc.Lookup("dead_at"))
 	r.version, _ = rawbson.WholeNumber(doc.Lookup("version"))
 	updatedAt, _ := document.ReadSeconds(doc.Lookup("updated_at"))
 	r.updatedAt = document.Time(updatedAt)
 	r.isBlocked, _ = doc.Lookup("blocked").BooleanOK()
 	stuckAt, _ := document.ReadSeconds(rawbson.Field(rawbson.LookupNested(doc, "run", "failing"), "stuck_at"))
-	r.stuckAt = document.Time(stuckAt)
+	r.countsAsStuckAt = document.Time(stuckAt)
 	_, r.isPaused = document.PausedSince(doc)
 	lease := document.LeaseOf(doc)
 	revokedUntil, _ := document.ReadSeconds(rawbson.LookupNested(doc, "lease", "revoked_until")) // an interrupted step may still run
 	r.isLeased = lease.Token != "" && lease.Until > document.Seconds(now) || revokedUntil > document.Seconds(now)
 	states, _ := rawbson.LookupNested(doc, "tickets", "states").DocumentOK()
 	for state := range rawbson.Elements(states) {
-		r.states[state.Key()] = textOf(state.Value())
+		r.ticketStates[state.Key()] = stringOrEmpty(state.Value())
 	}
-	r.ownTicket = textOf(rawbson.LookupNested(doc, "tickets", "own"))
+	r.runLevelTicketID = stringOrEmpty(rawbson.LookupNested(doc, "tickets", "own"))
 	return r
 }
 
-func textOf(v bson.RawValue) string {
+func stringOrEmpty(v bson.RawValue) string {
 	text, _ := v.StringValueOK()
 	return text
 }
 
-// readHolders reads the runs of holders. A former primary may not know a ticket yet, and its slot would then look free. So a
+// readRunsOfHolders reads the runs of holders. A former primary may not know a ticket yet, and its slot would then look free. So a
 // run that seems missing, or older than its ticket, is read again in a way that no former primary can answer.
-func (s *Set) readHolders(ctx context.Context, holders []holder) (map[string]holdingRun, error) {
-	runs, err := s.readRuns(ctx, runsOf(holders, func(holder) bool { return true }), false)
+func (s *Set) readRunsOfHolders(ctx context.Context, holders []holder) (map[string]runState, error) {
+	runs, err := s.readRunStates(ctx, distinctRunIDs(holders, func(holder) bool { return true }), false)
 	if err != nil {
 		return nil, err
 	}
-	doubtful := runsOf(holders, func(h holder) bool { return runs[h.Run].mayPredate(h) })
-	current, err := s.readRuns(ctx, doubtful, true)
-	for _, id := range doubtful {
+	possiblyStale := distinctRunIDs(holders, func(h holder) bool { return runs[h.Run].mayPredateTicket(h) })
+	current, err := s.readRunStates(ctx, possiblyStale, true)
+	for _, id := range possiblyStale {
 		runs[id] = current[id]
 	}
 	return runs, err
 }
 
-func runsOf(holders []holder, isWanted func(holder) bool) (ids []string) {
+func distinctRunIDs(holders []holder, isWanted func(holder) bool) (ids []string) {
 	for _, h := range holders {
 		if isWanted(h) {
 			ids = append(ids, h.Run)
@@ -115,6 +116,6 @@ func runsOf(holders []holder, isWanted func(holder) bool) (ids []string) {
 
 // IsLeased reports whether an activation of the run may still be executing a step.
 func (s *Set) IsLeased(ctx context.Context, id string) (bool, error) {
-	runs, err := s.readRuns(ctx, []string{id}, false)
+	runs, err := s.readRunStates(ctx, []string{id}, false)
 	return runs[id].isLeased, err
 }

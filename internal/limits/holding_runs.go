@@ -11,7 +11,7 @@ type HoldingRun struct{ Run, Key string }
 
 // HoldingRuns returns the runs that hold slots of a limit, by key and ID. It reads only the limit. Returns ErrNotFound or ErrDamaged.
 func (s *Set) HoldingRuns(ctx context.Context, name string) (runs []HoldingRun, _ error) {
-	l, err := s.load(ctx, name)
+	l, err := s.loadLimit(ctx, name)
 	if err != nil {
 		return nil, err
 	}

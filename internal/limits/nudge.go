@@ -12,98 +12,99 @@ import (
 
 const (
 	minNudgeInterval = 20 * time.Millisecond
-	// transactionDelay is the time after which a caller's transaction has usually committed.
-	transactionDelay = 100 * time.Millisecond
+	// nudgeDelayForTransaction is the time after which a caller's transaction has usually committed.
+	nudgeDelayForTransaction = 100 * time.Millisecond
 )
 
 // nudger asks for passes. A nudge is only a hint: a server's poll makes up for one that is lost. It is safe for concurrent use.
 type nudger struct {
-	send func(limit string) // makes the limit's timer due
+	sendNudge func(limit string) // makes the limit's timer due
 
-	mu        sync.Mutex
-	byLimit   map[string]*nudgeState
-	listeners map[chan struct{}]bool // signalled after each send
-	tasks     map[*task]bool
+	mu            sync.Mutex
+	stateByLimit  map[string]*nudgeState
+	sendListeners map[chan struct{}]bool // signalled after each send
+	runningTasks  map[*delayedTask]bool
 }
 
 type nudgeState struct {
-	latest      *task // the latest send, which may have ended
-	isPending   bool  // that send has not begun, so it covers a new nudge too
-	sentAt      time.Time
-	localPasses chan struct{} // not nil while this process performs the limit's passes
+	latestSend        *delayedTask // the latest send, which may have ended
+	isSendPending     bool         // that send has not begun, so it covers a new nudge too
+	lastSentAt        time.Time
+	interceptedNudges chan struct{} // not nil while this process performs the limit's passes
 }
 
-// task is a goroutine of a nudger.
-type task struct {
-	hurry context.CancelFunc // ends its pause
-	done  chan struct{}
+// delayedTask is a goroutine of a nudger.
+type delayedTask struct {
+	skipDelay context.CancelFunc // ends its pause
+	done      chan struct{}
 }
 
-func (n *nudger) stateLocked(limit string) *nudgeState {
-	if n.byLimit[limit] == nil {
-		n.byLimit = withKey(n.byLimit, limit, &nudgeState{})
+func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
+	if n.stateByLimit[limit] == nil {
+		n.stateByLimit = setInMap(n.stateByLimit, limit, &nudgeState{})
 	}
-	return n.byLimit[limit]
+	return n.stateByLimit[limit]
 }
 
 // Nudge asks for a pass of the limit. It never blocks.
-func (n *nudger) Nudge(limit string) { n.nudge(limit) }
+func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
 
-// nudge returns the send that covers the nudge, or nil if it needs none.
-func (n *nudger) nudge(limit string) *task {
+// scheduleNudge returns the send that covers the nudge, or nil if it needs none.
+func (n *nudger) scheduleNudge(limit string) *delayedTask {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s := n.stateLocked(limit)
-	if s.localPasses != nil {
-		trySignal(s.localPasses)
+	s := n.stateOfLimitLocked(limit)
+	if s.interceptedNudges != nil {
+		trySignal(s.interceptedNudges)
 		return nil
 	}
-	if previous := s.latest; !s.isPending {
-		s.isPending, s.latest = true, n.goLocked(func(unhurried context.Context) { n.sendAfter(unhurried, previous, limit, s) })
+	if previous := s.latestSend; !s.isSendPending {
+		s.isSendPending = true
+		s.latestSend = n.startTaskLocked(func(delayCtx context.Context) { n.sendAfterPrevious(delayCtx, previous, limit, s) })
 	}
-	return s.latest
+	return s.latestSend
 }
 
 // NudgeAfterTransaction is like Nudge, for a change that a pass cannot see until the caller's transaction commits.
 func (n *nudger) NudgeAfterTransaction(limit string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.goLocked(func(unhurried context.Context) {
-		wait.For(unhurried, transactionDelay)
-		if send := n.nudge(limit); send != nil {
-			defer context.AfterFunc(unhurried, send.hurry)()
+	n.startTaskLocked(func(delayCtx context.Context) {
+		wait.For(delayCtx, nudgeDelayForTransaction)
+		if send := n.scheduleNudge(limit); send != nil {
+			defer context.AfterFunc(delayCtx, send.skipDelay)()
 			<-send.done
 		}
 	})
 }
 
-func (n *nudger) sendAfter(unhurried context.Context, previous *task, limit string, s *nudgeState) {
+func (n *nudger) sendAfterPrevious(delayCtx context.Context, previous *delayedTask, limit string, s *nudgeState) {
 	if previous != nil {
 		<-previous.done
-		wait.For(unhurried, time.Until(s.sentAt.Add(minNudgeInterval)))
+		wait.For(delayCtx, time.Until(s.lastSentAt.Add(minNudgeInterval)))
 	}
 	n.mu.Lock()
-	s.isPending, s.sentAt = false, time.Now()
+	s.isSendPending, s.lastSentAt = false, time.Now()
 	n.mu.Unlock()
-	n.send(limit)
+	n.sendNudge(limit)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for sent := range n.listeners {
+	for sent := range n.sendListeners {
 		trySignal(sent)
 	}
 }
 
-func (n *nudger) goLocked(f func(unhurried context.Context)) *task {
-	unhurried, hurry := context.WithCancel(context.Background())
-	t := &task{hurry: hurry, done: make(chan struct{})}
-	n.tasks = withKey(n.tasks, t, true)
+func (n *nudger) startTaskLocked(f func(delayCtx context.Context)) *delayedTask {
+	delayCtx, skipDelay := context.WithCancel(context.Background())
+	t := &delayedTask{skipDelay: skipDelay, done: make(chan struct{})}
+	n.runningTasks = setInMap(n.runningTasks, t, true)
 	go func() {
 		defer close(t.done)
-		defer hurry()
-		f(unhurried)
+		defer skipDelay()
+		f(delayCtx)
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		delete(n.tasks, t)
+		delete(n.runningTasks, t)
 	}()
 	return t
 }
@@ -111,10 +112,10 @@ func (n *nudger) goLocked(f func(unhurried context.Context)) *task {
 // Flush sends the nudges that are pending now at once, and waits for them until ctx ends.
 func (n *nudger) Flush(ctx context.Context) error {
 	n.mu.Lock()
-	tasks := slices.Collect(maps.Keys(n.tasks))
+	tasks := slices.Collect(maps.Keys(n.runningTasks))
 	n.mu.Unlock()
 	for _, t := range tasks {
-		t.hurry()
+		t.skipDelay()
 	}
 	for _, t := range tasks {
 		select {
@@ -126,18 +127,18 @@ func (n *nudger) Flush(ctx context.Context) error {
 	return nil
 }
 
-// intercept delivers this process's nudges of a limit to the caller instead of the server, until stop is called. stop sends
+// interceptNudges delivers this process's nudges of a limit to the caller instead of the server, until stop is called. stop sends
 // a nudge that the caller has not received.
-func (n *nudger) intercept(limit string) (nudged <-chan struct{}, stop func()) {
+func (n *nudger) interceptNudges(limit string) (nudged <-chan struct{}, stop func()) {
 	own := make(chan struct{}, maxAdmissionsPerPass)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s := n.stateLocked(limit)
-	s.localPasses = own
+	s := n.stateOfLimitLocked(limit)
+	s.interceptedNudges = own
 	return own, func() {
 		n.mu.Lock()
-		if s.localPasses == own {
-			s.localPasses = nil
+		if s.interceptedNudges == own {
+			s.interceptedNudges = nil
 		}
 		n.mu.Unlock()
 		if len(own) > 0 {
@@ -146,15 +147,15 @@ func (n *nudger) intercept(limit string) (nudged <-chan struct{}, stop func()) {
 	}
 }
 
-// listen signals sent after each nudge that is sent to the server, until stop is called.
-func (n *nudger) listen(sent chan struct{}) (stop func()) {
+// listenForSends signals sent after each nudge that is sent to the server, until stop is called.
+func (n *nudger) listenForSends(sent chan struct{}) (stop func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.listeners = withKey(n.listeners, sent, true)
+	n.sendListeners = setInMap(n.sendListeners, sent, true)
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		delete(n.listeners, sent)
+		delete(n.sendListeners, sent)
 	}
 }
 

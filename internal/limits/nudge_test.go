@@ -21,7 +21,7 @@ type recordingNudger struct {
 func withNudger(t *testing.T, sendTakes time.Duration, test func(t *testing.T, n *recordingNudger)) {
 	synctest.Test(t, func(t *testing.T) {
 		n, began := new(recordingNudger), time.Now()
-		n.send = func(limit string) {
+		n.sendNudge = func(limit string) {
 			n.sentMu.Lock()
 			n.sent = append(n.sent, fmt.Sprint(limit, " at ", time.Since(began)))
 			n.sentMu.Unlock()
@@ -111,7 +111,7 @@ func TestFlushDoesNotWaitForLaterNudges(t *testing.T) {
 
 func TestInterceptedNudgesAreSentOnlyIfNobodyReceivedThem(t *testing.T) {
 	withNudger(t, 0, func(t *testing.T, n *recordingNudger) {
-		nudged, stop := n.intercept("a")
+		nudged, stop := n.interceptNudges("a")
 		n.Nudge("a")
 		n.Nudge("a")
 		n.Nudge("b")
@@ -121,7 +121,7 @@ func TestInterceptedNudgesAreSentOnlyIfNobodyReceivedThem(t *testing.T) {
 		stop()
 		require.Equal(t, []string{"b at 0s"}, n.takeAfter(time.Second))
 
-		_, stop = n.intercept("a")
+		_, stop = n.interceptNudges("a")
 		n.Nudge("a")
 		require.Empty(t, n.takeAfter(time.Second))
 		stop()
@@ -131,9 +131,9 @@ func TestInterceptedNudgesAreSentOnlyIfNobodyReceivedThem(t *testing.T) {
 
 func TestLaterInterceptTakesOverTheNudges(t *testing.T) {
 	withNudger(t, 0, func(t *testing.T, n *recordingNudger) {
-		_, stopFirst := n.intercept("a")
+		_, stopFirst := n.interceptNudges("a")
 		n.Nudge("a")
-		nudged, stopSecond := n.intercept("a")
+		nudged, stopSecond := n.interceptNudges("a")
 		stopFirst()
 		require.Len(t, nudged, 1)
 		require.Empty(t, n.takeAfter(time.Second))
@@ -145,7 +145,7 @@ func TestLaterInterceptTakesOverTheNudges(t *testing.T) {
 func TestListenerIsSignalledAfterASend(t *testing.T) {
 	withNudger(t, time.Second, func(t *testing.T, n *recordingNudger) {
 		sent := make(chan struct{}, 1)
-		stop, began := n.listen(sent), time.Now()
+		stop, began := n.listenForSends(sent), time.Now()
 		n.Nudge("a")
 		<-sent
 		require.Equal(t, time.Second, time.Since(began))

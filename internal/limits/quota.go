@@ -39,17 +39,17 @@ func (q Quota) Problem(isOverride bool) (field, reason string) {
 	return "", ""
 }
 
-// use is what counts against a quota.
-type use struct{ held, started int }
+// quotaUsage is what counts against a quota.
+type quotaUsage struct{ slotsHeld, recentStarts int }
 
-// free returns how many more tickets q admits. The result is negative after a quota was lowered.
-func (q Quota) free(u use) int {
+// freeSlots returns how many more tickets q admits. The result is negative after a quota was lowered.
+func (q Quota) freeSlots(u quotaUsage) int {
 	n := math.MaxInt
 	if q.Concurrency != 0 {
-		n = max(q.Concurrency, 0) - u.held
+		n = max(q.Concurrency, 0) - u.slotsHeld
 	}
 	if q.Rate > 0 {
-		n = min(n, q.Rate-u.started)
+		n = min(n, q.Rate-u.recentStarts)
 	}
 	return n
 }

@@ -28,27 +28,27 @@ type Repaired struct {
 // Repair makes a damaged limit usable, and adds the holders that it lacks. It scans all runs, limited only by ctx. It is safe
 // while engines run. Returns ErrNotFound if the limit is not stored.
 func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error) {
-	if done.Fields, err = s.store.Repair(ctx, name); err != nil && !errors.Is(err, mongostore.ErrDamaged) {
+	if done.Fields, err = s.limitStore.Repair(ctx, name); err != nil && !errors.Is(err, mongostore.ErrDamaged) {
 		return done, err
 	}
-	held, err := s.findHeldTickets(ctx, name)
+	held, err := s.scanRunsForHolders(ctx, name)
 	if err != nil {
 		return done, err
 	}
-	if _, err = s.load(ctx, name); errors.Is(err, mongostore.ErrDamaged) {
-		l, err := s.salvage(ctx, name)
+	if _, err = s.loadLimit(ctx, name); errors.Is(err, mongostore.ErrDamaged) {
+		l, err := s.salvageDamagedLimit(ctx, name)
 		if err != nil {
 			return done, err
 		}
 		l.Holders = held
 		l.setStatus()
-		if _, err := s.store.Commit(ctx, l, mongostore.Changes{ReplaceSnapshot: true}); err != nil {
+		if _, err := s.limitStore.Commit(ctx, l, mongostore.Changes{ReplaceSnapshot: true}); err != nil {
 			return done, err
 		}
 		s.Nudge(name)
 		return Repaired{Fields: append(done.Fields, "data"), AddedHolders: len(held), LostQuotas: l.Declared == nil}, nil
 	}
-	err = s.update(ctx, name, false, func(l *limit) error {
+	err = s.updateLimit(ctx, name, false, func(l *limitState) error {
 		if done.AddedHolders = l.addMissingHolders(held); done.AddedHolders == 0 {
 			return errUnchanged
 		}
@@ -57,8 +57,8 @@ func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error
 	return done, err
 }
 
-func (l *limit) addMissingHolders(held []holder) (added int) {
-	if !l.countsHolders() {
+func (l *limitState) addMissingHolders(held []holder) (added int) {
+	if !l.mayLimitConcurrency() {
 		return 0
 	}
 	isKnown := map[string]bool{}
@@ -70,20 +70,20 @@ func (l *limit) addMissingHolders(held []holder) (added int) {
 	return len(missing)
 }
 
-// salvage returns the quotas and starts that a damaged limit still has, at its stored version.
-func (s *Set) salvage(ctx context.Context, name string) (*limit, error) {
-	stored, err := s.store.Inspect(ctx, name)
+// salvageDamagedLimit returns the quotas and starts that a damaged limit still has, at its stored version.
+func (s *Set) salvageDamagedLimit(ctx context.Context, name string) (*limitState, error) {
+	stored, err := s.limitStore.Inspect(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	var members map[string]json.RawMessage
 	_ = json.Unmarshal(stored.Data, &members)
-	l := &limit{Header: mongostore.Header{ID: name, Version: stored.Summary.Version}}
+	l := &limitState{Header: mongostore.Header{ID: name, Version: stored.Summary.Version}}
 	l.Declared = decodeOrZero[*Quotas](members["declared"])
 	l.Overrides = decodeOrZero[map[string]Quota](members["overrides"])
-	l.Starts, l.KeyStarts = decodeOrZero[starts](members["starts"]), decodeOrZero[map[string]starts](members["key_starts"])
+	l.Starts, l.KeyStarts = decodeOrZero[startHistory](members["starts"]), decodeOrZero[map[string]startHistory](members["key_starts"])
 	maps.DeleteFunc(l.Overrides, func(_ string, q Quota) bool { _, reason := q.Problem(true); return reason != "" })
-	if l.Declared != nil && l.damage() != nil {
+	if l.Declared != nil && l.checkForDamage() != nil {
 		l.Declared = nil
 	}
 	return l, nil
@@ -96,18 +96,18 @@ func decodeOrZero[T any](text json.RawMessage) (v T) {
 	return v
 }
 
-// findHeldTickets returns the tickets of the limit that have a slot according to their runs.
-func (s *Set) findHeldTickets(ctx context.Context, name string) (held []holder, _ error) {
+// scanRunsForHolders returns the tickets of the limit that have a slot according to their runs.
+func (s *Set) scanRunsForHolders(ctx context.Context, name string) (held []holder, _ error) {
 	mayExecute := bson.A{rawbson.Op("finished_at", rawbson.Op("$exists", false)), rawbson.Op("lease.token", rawbson.Op("$exists", true))}
 	filter := bson.D{{Key: "tickets.held", Value: name}, {Key: "$or", Value: mayExecute}}
-	cursor, err := s.runs.Executions().Find(ctx, filter, options.Find().SetProjection(include("data", "version")))
+	cursor, err := s.runStore.Executions().Find(ctx, filter, options.Find().SetProjection(projectionOf("data", "version")))
 	if err != nil {
 		return nil, fmt.Errorf("flow: find the holders of limit %q: %w", name, err)
 	}
 	defer func() { _ = cursor.Close(ctx) }()
 	for cursor.Next(ctx) {
 		var snapshot struct{ Tickets []runformat.IssuedTicket }
-		_ = json.Unmarshal([]byte(textOf(cursor.Current.Lookup("data"))), &snapshot) // a damaged run executes nothing
+		_ = json.Unmarshal([]byte(stringOrEmpty(cursor.Current.Lookup("data"))), &snapshot) // a damaged run executes nothing
 		id := rawbson.String(cursor.Current.Lookup("_id"))
 		version, _ := rawbson.WholeNumber(cursor.Current.Lookup("version"))
 		for _, t := range snapshot.Tickets {

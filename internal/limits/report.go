@@ -68,7 +68,7 @@ type KeyUse struct {
 
 // Reports describes all stored limits, by name.
 func (s *Set) Reports(ctx context.Context) (reports []*Report, _ error) {
-	stored, err := s.statuses(ctx)
+	stored, err := s.readLimitStatuses(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -86,33 +86,33 @@ func (s *Set) Reports(ctx context.Context) (reports []*Report, _ error) {
 // Report describes one limit. Returns ErrNotFound if it is not stored.
 func (s *Set) Report(ctx context.Context, name string) (*Report, error) {
 	r := &Report{Name: name}
-	l, err := s.load(ctx, name)
+	l, err := s.loadLimit(ctx, name)
 	if errors.Is(err, mongostore.ErrDamaged) {
-		r.Err, l = err, new(limit)
+		r.Err, l = err, new(limitState)
 	} else if err != nil {
 		return nil, err
 	}
 	r.Declared, r.Overrides, r.PassedAt = l.Declared, l.Overrides, l.PassedAt
 	l.Declared = cmp.Or(l.Declared, &Quotas{})
-	(&pass{limit: l, now: s.now()}).expireStarts()
-	u, byKey := newUsage(l), map[string]Use{}
-	r.Use = Use{Quota: l.total(), Holders: u.total.held, Starts: u.total.started}
+	(&admissionPass{limit: l, now: s.now()}).expireStarts()
+	u, byKey := newLimitUsage(l), map[string]Use{}
+	r.Use = Use{Quota: l.totalQuota(), Holders: u.total.slotsHeld, Starts: u.total.recentStarts}
 	if r.Quota.Rate == 0 {
 		r.Starts = 0
 	}
 	for key, k := range u.byKey {
-		byKey[key] = Use{Holders: k.held, Starts: k.started}
+		byKey[key] = Use{Holders: k.slotsHeld, Starts: k.recentStarts}
 	}
 	for key := range l.Overrides {
 		if _, isInUse := byKey[key]; !isInUse && key != "" {
 			byKey[key] = Use{}
 		}
 	}
-	if err := s.countWaiting(ctx, r, byKey); err != nil {
+	if err := s.countWaitingTickets(ctx, r, byKey); err != nil {
 		return nil, fmt.Errorf("flow: count the runs that wait for limit %q: %w", name, err)
 	}
 	for key, k := range byKey {
-		k.Quota = l.quotaOf(key)
+		k.Quota = l.quotaOfKey(key)
 		r.Keys = append(r.Keys, KeyUse{key, k})
 	}
 	slices.SortFunc(r.Keys, func(a, b KeyUse) int {
@@ -121,26 +121,26 @@ func (s *Set) Report(ctx context.Context, name string) (*Report, error) {
 	return r, nil
 }
 
-func (s *Set) countWaiting(ctx context.Context, r *Report, byKey map[string]Use) error {
-	all := selection{limit: r.Name}
-	for _, isOthers := range []bool{false, true} {
-		docs, err := s.runs.Find(ctx, all.query(MaxCountedRuns+1, isOthers))
+func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[string]Use) error {
+	all := waiterFilter{limitName: r.Name}
+	for _, isOtherIndex := range []bool{false, true} {
+		docs, err := s.runStore.Find(ctx, all.query(MaxCountedRuns+1, isOtherIndex))
 		if err != nil {
 			return err
 		}
 		r.IsCapped = r.IsCapped || len(docs) > MaxCountedRuns
 		for _, doc := range docs[:min(len(docs), MaxCountedRuns)] {
-			waiters, _ := all.waitersIn(doc, isOthers) // a pass reports a malformed entry
+			waiters, _ := all.parseMatchingWaiters(doc, isOtherIndex) // a pass reports a malformed entry
 			for _, w := range waiters {
-				r.Use, byKey[w.key] = r.withWaiter(w), byKey[w.key].withWaiter(w)
+				r.Use, byKey[w.key] = r.withWaiterCounted(w), byKey[w.key].withWaiterCounted(w)
 			}
 		}
 	}
 	return nil
 }
 
-func (u Use) withWaiter(w waiter) Use {
-	u.Waiting, u.WaitingSince = u.Waiting+max(w.count, len(w.tickets)), earlier(u.WaitingSince, IssuedAt(w.tickets[0]))
+func (u Use) withWaiterCounted(w waiter) Use {
+	u.Waiting, u.WaitingSince = u.Waiting+max(w.ticketCount, len(w.ticketIDs)), earliestNonZero(u.WaitingSince, IssuedAt(w.ticketIDs[0]))
 	return u
 }
 
@@ -153,19 +153,19 @@ type IdleHolder struct {
 // IdleHolders returns the paused, blocked and dead-lettered runs that hold slots of a limit, by ID.
 // Returns ErrNotFound or ErrDamaged.
 func (s *Set) IdleHolders(ctx context.Context, name string) (idle []IdleHolder, _ error) {
-	l, err := s.load(ctx, name)
+	l, err := s.loadLimit(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	runs, err := s.readRuns(ctx, runsOf(l.Holders, func(holder) bool { return true }), false)
+	runs, err := s.readRunStates(ctx, distinctRunIDs(l.Holders, func(holder) bool { return true }), false)
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the holders of limit %q: %w", name, err)
 	}
 	for _, h := range l.Holders {
 		r := runs[h.Run]
-		isBlocked := r.isBlocked && !r.stuckAt.After(s.now())
-		if r.states[h.Ticket] != "" && !r.isFinished() && (r.isPaused || isBlocked || r.isDead) {
-			idle = append(idle, IdleHolder{Run: h.Run, Key: h.Key, IsPaused: r.isPaused, IsBlocked: isBlocked, IsDead: r.isDead})
+		isBlocked := r.isBlocked && !r.countsAsStuckAt.After(s.now())
+		if r.ticketStates[h.Ticket] != "" && !r.isFinished() && (r.isPaused || isBlocked || r.isDeadLettered) {
+			idle = append(idle, IdleHolder{Run: h.Run, Key: h.Key, IsPaused: r.isPaused, IsBlocked: isBlocked, IsDead: r.isDeadLettered})
 		}
 	}
 	slices.SortFunc(idle, func(a, b IdleHolder) int { return cmp.Or(cmp.Compare(a.Run, b.Run), cmp.Compare(a.Key, b.Key)) })

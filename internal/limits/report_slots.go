@@ -12,7 +12,7 @@ type Slot struct{ Run, Key string }
 // Slots returns the slots that Use.Holders counts, by key and run. A run with several steps can have several.
 // Returns ErrNotFound or ErrDamaged.
 func (s *Set) Slots(ctx context.Context, name string) (slots []Slot, _ error) {
-	l, err := s.load(ctx, name)
+	l, err := s.loadLimit(ctx, name)
 	if err != nil {
 		return nil, err
 	}

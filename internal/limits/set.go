@@ -20,55 +20,55 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
+type storeInternals = hook.FlowSupport[mongostore.Store, mongostore.Config]
 
-var supportOf = hook.Lookup[mongostore.Store, mongostore.Relay, support]().OfStore
+var internalsOf = hook.Lookup[mongostore.Store, mongostore.Relay, storeInternals]().OfStore
 
 // Set is the limits of one queue. It is safe for concurrent use.
 type Set struct {
 	nudger
-	runs  support
-	store *mongostore.Store
-	cfg   mongostore.Config
-	log   *slog.Logger // rate-limited
+	runStore   storeInternals
+	limitStore *mongostore.Store
+	cfg        mongostore.Config
+	log        *slog.Logger // rate-limited
 }
 
 // Open returns the limits of the queue whose runs are in the given store. It does no network I/O, and returns the same Set
 // for the same store. Returns ErrInvalid if the names of the collections would be too long.
 func Open(runs *mongostore.Store) (*Set, error) {
-	queue := supportOf(runs)
+	queue := internalsOf(runs)
 	store, err := queue.Limits()
 	if err != nil {
 		return nil, err
 	}
-	s := &Set{runs: queue, store: store, cfg: queue.Config(), log: texts.RateLimited(queue.Config().Logger)}
-	s.send = func(limit string) {
-		if err := supportOf(store).Nudge(context.Background(), limit); err != nil {
+	s := &Set{runStore: queue, limitStore: store, cfg: queue.Config(), log: texts.RateLimited(queue.Config().Logger)}
+	s.sendNudge = func(limit string) {
+		if err := internalsOf(store).Nudge(context.Background(), limit); err != nil {
 			s.log.Warn("flow: failed to nudge a limit; its tickets wait for the next poll", "limit", limit, "error", err)
 		}
 	}
-	return supportOf(store).InstallFlusher(s).(*Set), nil
+	return internalsOf(store).InstallFlusher(s).(*Set), nil
 }
 
 // Store returns the store in which each limit is an execution.
-func (s *Set) Store() *mongostore.Store { return s.store }
+func (s *Set) Store() *mongostore.Store { return s.limitStore }
 
 func (s *Set) now() time.Time { return s.cfg.Clock.Now().UTC() }
 
 // Setup creates the collections of the limits and the indexes of the tickets. Its errors are those of mongostore.Store.Setup.
 func (s *Set) Setup(ctx context.Context) error {
-	if err := s.store.Setup(ctx); err != nil {
+	if err := s.limitStore.Setup(ctx); err != nil {
 		return err
 	}
-	runs := s.runs.Executions()
-	return s.runs.WrapSetupError(runs, indexes.Create(ctx, s.runs.WithOpTimeout, runs.Collection, indexes.Tickets))
+	runs := s.runStore.Executions()
+	return s.runStore.WrapSetupError(runs, indexes.Create(ctx, s.runStore.WithOpTimeout, runs.Collection, indexes.Tickets))
 }
 
 // Exists reports whether an engine has ever declared a limit for the queue. It needs no privilege on the limits' collections.
 func (s *Set) Exists(ctx context.Context) (bool, error) {
-	ctx, cancel := s.runs.WithOpTimeout(ctx)
+	ctx, cancel := s.runStore.WithOpTimeout(ctx)
 	defer cancel()
-	switch err := s.runs.Counters().FindOne(ctx, document.ByID(runformat.LimitsMarkerID)).Err(); {
+	switch err := s.runStore.Counters().FindOne(ctx, document.ByID(runformat.LimitsMarkerID)).Err(); {
 	case errors.Is(err, mongo.ErrNoDocuments):
 		return false, nil
 	case err != nil:
@@ -77,25 +77,25 @@ func (s *Set) Exists(ctx context.Context) (bool, error) {
 	return true, nil
 }
 
-func (s *Set) markAsExisting(ctx context.Context) error {
-	ctx, cancel := s.runs.WithOpTimeout(ctx)
+func (s *Set) markQueueAsLimited(ctx context.Context) error {
+	ctx, cancel := s.runStore.WithOpTimeout(ctx)
 	defer cancel()
 	update, upsert := rawbson.Op("$setOnInsert", rawbson.Op("since", s.now())), options.UpdateOne().SetUpsert(true)
-	if _, err := s.runs.Counters().UpdateOne(ctx, document.ByID(runformat.LimitsMarkerID), update, upsert); err != nil {
+	if _, err := s.runStore.Counters().UpdateOne(ctx, document.ByID(runformat.LimitsMarkerID), update, upsert); err != nil {
 		return fmt.Errorf("flow: record that the queue has limits: %w", err)
 	}
 	return nil
 }
 
-// declare stores the quotas of a limit, and keeps its overrides. If the limit's document was lost, it restores the holders.
-func (s *Set) declare(ctx context.Context, name string, quotas Quotas, wasLost bool) (err error) {
+// declareLimit stores the quotas of a limit, and keeps its overrides. If the limit's document was lost, it restores the holders.
+func (s *Set) declareLimit(ctx context.Context, name string, quotas Quotas, wasLost bool) (err error) {
 	var held []holder
 	if wasLost {
-		if held, err = s.findHeldTickets(ctx, name); err != nil {
+		if held, err = s.scanRunsForHolders(ctx, name); err != nil {
 			return err
 		}
 	}
-	return s.update(ctx, name, true, func(l *limit) error {
+	return s.updateLimit(ctx, name, true, func(l *limitState) error {
 		isDeclared := l.Declared != nil && *l.Declared == quotas
 		if l.Declared = &quotas; l.addMissingHolders(held) == 0 && isDeclared {
 			return errUnchanged
@@ -117,7 +117,7 @@ func (s *Set) SetQuota(ctx context.Context, name, key string, q *Quota, declared
 			return &mongostore.ValidationError{Field: "Quota." + field, Reason: reason}
 		}
 	}
-	return s.update(ctx, name, declared != nil, func(l *limit) error {
+	return s.updateLimit(ctx, name, declared != nil, func(l *limitState) error {
 		if l.Declared == nil {
 			l.Declared = declared
 		}
@@ -127,7 +127,7 @@ func (s *Set) SetQuota(ctx context.Context, name, key string, q *Quota, declared
 		if key != "" && countOverriddenKeys(l.Overrides) >= MaxOverrides {
 			return &mongostore.ValidationError{Field: "key", Reason: fmt.Sprintf("would give the limit more than %d overrides", MaxOverrides)}
 		}
-		l.Overrides = withKey(l.Overrides, key, *q)
+		l.Overrides = setInMap(l.Overrides, key, *q)
 		return nil
 	})
 }
@@ -145,11 +145,11 @@ func NameProblem(text string) (reason string) {
 // errUnchanged ends an update without a commit.
 var errUnchanged = errors.New("the limit needs no change")
 
-// update changes a limit outside a pass, and asks for a pass.
-func (s *Set) update(ctx context.Context, name string, mayCreate bool, change func(*limit) error) error {
-	var l limit
-	_, err := s.store.Update(ctx, name, &l, mongostore.UpdateOptions{Create: mayCreate}, func(*mongostore.Changes) error {
-		if err := l.damage(); err != nil {
+// updateLimit changes a limit outside a pass, and asks for a pass.
+func (s *Set) updateLimit(ctx context.Context, name string, mayCreate bool, change func(*limitState) error) error {
+	var l limitState
+	_, err := s.limitStore.Update(ctx, name, &l, mongostore.UpdateOptions{Create: mayCreate}, func(*mongostore.Changes) error {
+		if err := l.checkForDamage(); err != nil {
 			return err
 		}
 		if err := change(&l); err != nil {
@@ -167,29 +167,30 @@ func (s *Set) update(ctx context.Context, name string, mayCreate bool, change fu
 	return err
 }
 
-func (s *Set) load(ctx context.Context, name string) (*limit, error) {
-	l := new(limit)
-	if err := s.store.Load(ctx, name, l); err != nil {
+func (s *Set) loadLimit(ctx context.Context, name string) (*limitState, error) {
+	l := new(limitState)
+	if err := s.limitStore.Load(ctx, name, l); err != nil {
 		return nil, err
 	}
-	return l, l.damage()
+	return l, l.checkForDamage()
 }
 
-// statuses returns the status of each stored limit, by name.
-func (s *Set) statuses(ctx context.Context) (map[string]string, error) {
-	docs, err := supportOf(s.store).Find(ctx, document.Query{Filter: rawbson.Op("_id", rawbson.Op("$gt", "")), Fields: include("status")})
+// readLimitStatuses returns the status of each stored limit, by name.
+func (s *Set) readLimitStatuses(ctx context.Context) (map[string]string, error) {
+	query := document.Query{Filter: rawbson.Op("_id", rawbson.Op("$gt", "")), Fields: projectionOf("status")}
+	docs, err := internalsOf(s.limitStore).Find(ctx, query)
 	if err != nil {
 		return nil, fmt.Errorf("flow: list the limits: %w", err)
 	}
 	byName := make(map[string]string, len(docs))
 	for _, doc := range docs {
-		byName[rawbson.String(doc.Lookup("_id"))] = textOf(doc.Lookup("status"))
+		byName[rawbson.String(doc.Lookup("_id"))] = stringOrEmpty(doc.Lookup("status"))
 	}
 	return byName, nil
 }
 
 func (s *Set) hasWaiters(ctx context.Context, name string) (bool, error) {
-	docs, err := s.runs.Find(ctx, anyWaiterQuery(name))
+	docs, err := s.runStore.Find(ctx, anyWaiterQuery(name))
 	if err != nil {
 		return false, fmt.Errorf("flow: look for runs that wait for limit %q: %w", name, err)
 	}

@@ -2,20 +2,20 @@ package limits
 
 import "time"
 
-// starts lists when the recent work under a rate began, oldest first. Each entry has a time in Unix milliseconds, and a count.
-type starts [][2]int64
+// startHistory lists when the recent work under a rate began, oldest first. Each entry has a time in Unix milliseconds, and a count.
+type startHistory [][2]int64
 
-// entriesPerPeriod bounds the length of starts. Rounding the times up costs at most that fraction of the rate.
-const entriesPerPeriod = 32
+// startBucketsPerPeriod bounds the length of starts. Rounding the times up costs at most that fraction of the rate.
+const startBucketsPerPeriod = 32
 
-func roundUpStart(now time.Time, per time.Duration) int64 {
-	unit, millis := max((per/entriesPerPeriod).Milliseconds(), 1), now.Add(time.Millisecond-1).UnixMilli()
+func roundUpStartTime(now time.Time, per time.Duration) int64 {
+	unit, millis := max((per/startBucketsPerPeriod).Milliseconds(), 1), now.Add(time.Millisecond-1).UnixMilli()
 	return millis + (unit-millis%unit)%unit
 }
 
 // add returns s with one more start, which was at or before now.
-func (s starts) add(now time.Time, per time.Duration) starts {
-	at := roundUpStart(now, per)
+func (s startHistory) add(now time.Time, per time.Duration) startHistory {
+	at := roundUpStartTime(now, per)
 	if last := len(s) - 1; last >= 0 && s[last][0] >= at {
 		s[last][1]++
 		return s
@@ -23,12 +23,12 @@ func (s starts) add(now time.Time, per time.Duration) starts {
 	return append(s, [2]int64{at, 1})
 }
 
-// current returns the starts that count against q. It lowers the times that a longer period has rounded up too far.
-func (s starts) current(now time.Time, q Quota) (kept starts) {
+// withoutExpired returns the starts that count against q. It lowers the times that a longer period has rounded up too far.
+func (s startHistory) withoutExpired(now time.Time, q Quota) (kept startHistory) {
 	if q.Rate == 0 {
 		return nil
 	}
-	latest := roundUpStart(now, q.Per)
+	latest := roundUpStartTime(now, q.Per)
 	for _, entry := range s {
 		if entry[0] > latest+maxClockSkew.Milliseconds() {
 			entry[0] = latest
@@ -43,7 +43,7 @@ func (s starts) current(now time.Time, q Quota) (kept starts) {
 // maxClockSkew is how far ahead the clock of the process that recorded a start may have been.
 const maxClockSkew = 10 * time.Second
 
-func (s starts) count() (n int) {
+func (s startHistory) count() (n int) {
 	for _, entry := range s {
 		n += int(entry[1])
 	}
@@ -51,7 +51,7 @@ func (s starts) count() (n int) {
 }
 
 // firstExpiry returns when the first start stops counting, rounded up to a time that a timer stores exactly.
-func (s starts) firstExpiry(per time.Duration) time.Time {
+func (s startHistory) firstExpiry(per time.Duration) time.Time {
 	first := s[0][0]
 	for _, entry := range s {
 		first = min(first, entry[0])

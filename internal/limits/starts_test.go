@@ -19,37 +19,37 @@ func TestStartsAreRoundedUp(t *testing.T) {
 		{time.Hour, time.Minute, 112500 * time.Millisecond},
 		{time.Nanosecond, time.Microsecond, time.Millisecond},
 	} {
-		require.Equal(t, starts{{epoch.Add(c.want).UnixMilli(), 1}}, starts(nil).add(epoch.Add(c.at), c.per), "%+v", c)
+		require.Equal(t, startHistory{{epoch.Add(c.want).UnixMilli(), 1}}, startHistory(nil).add(epoch.Add(c.at), c.per), "%+v", c)
 	}
 }
 
 func TestStartsShareAnEntryAlsoIfTheClockGoesBack(t *testing.T) {
-	var s starts
+	var s startHistory
 	for _, millis := range []time.Duration{1, 1000, -3000, 1001} {
 		s = s.add(epoch.Add(millis*time.Millisecond), 32*time.Second)
 	}
-	require.Equal(t, starts{{epoch.UnixMilli() + 1000, 3}, {epoch.UnixMilli() + 2000, 1}}, s)
+	require.Equal(t, startHistory{{epoch.UnixMilli() + 1000, 3}, {epoch.UnixMilli() + 2000, 1}}, s)
 	require.Equal(t, 4, s.count())
 }
 
 func TestStartCountsUntilItsFirstExpiry(t *testing.T) {
 	for _, per := range []time.Duration{time.Microsecond, 1500 * time.Microsecond, time.Second, time.Hour} {
-		q, s := Quota{Rate: 1, Per: per}, starts(nil).add(epoch.Add(time.Microsecond), per)
+		q, s := Quota{Rate: 1, Per: per}, startHistory(nil).add(epoch.Add(time.Microsecond), per)
 		expiry := s.firstExpiry(per)
-		require.Equal(t, s, s.current(expiry.Add(-time.Millisecond), q), per)
-		require.Empty(t, s.current(expiry, q), per)
-		require.Empty(t, s.current(epoch, Quota{}), "the rate was removed")
+		require.Equal(t, s, s.withoutExpired(expiry.Add(-time.Millisecond), q), per)
+		require.Empty(t, s.withoutExpired(expiry, q), per)
+		require.Empty(t, s.withoutExpired(epoch, Quota{}), "the rate was removed")
 	}
 }
 
 func TestShortenedPeriodLowersStartsThatWereRoundedUpTooFar(t *testing.T) {
 	now, q := epoch.Add(time.Second), Quota{Rate: 1, Per: 32 * time.Second}
-	lowered := starts(nil).add(now, 32*time.Hour).current(now, q)
-	require.Equal(t, starts{{now.UnixMilli(), 1}}, lowered)
+	lowered := startHistory(nil).add(now, 32*time.Hour).withoutExpired(now, q)
+	require.Equal(t, startHistory{{now.UnixMilli(), 1}}, lowered)
 	require.Equal(t, now.Add(q.Per), lowered.firstExpiry(q.Per))
 
-	byFasterClock := starts(nil).add(now.Add(maxClockSkew), q.Per)
-	require.Equal(t, byFasterClock, byFasterClock.current(now, q))
+	byFasterClock := startHistory(nil).add(now.Add(maxClockSkew), q.Per)
+	require.Equal(t, byFasterClock, byFasterClock.withoutExpired(now, q))
 }
 
 func TestNoPeriodHasMoreStartsThanTheRate(t *testing.T) {
@@ -57,15 +57,15 @@ func TestNoPeriodHasMoreStartsThanTheRate(t *testing.T) {
 	for _, per := range []time.Duration{10 * time.Millisecond, 95 * time.Millisecond, time.Second, 10 * time.Second, 24 * time.Hour} {
 		for _, rate := range []int{1, 7, 200} {
 			const periods = 20
-			var s starts
+			var s startHistory
 			var begun []time.Time
 			q, step := Quota{Rate: rate, Per: per}, int64(per)/100
 			for now := epoch; now.Before(epoch.Add(periods * per)); now = now.Add(time.Duration(random.Int64N(step))) {
-				s = s.current(now, q)
-				for range min(q.free(use{started: s.count()}), 1+random.IntN(3)) {
+				s = s.withoutExpired(now, q)
+				for range min(q.freeSlots(quotaUsage{recentStarts: s.count()}), 1+random.IntN(3)) {
 					s, begun = s.add(now, per), append(begun, now)
 				}
-				if per >= time.Second && len(s) > entriesPerPeriod+2 {
+				if per >= time.Second && len(s) > startBucketsPerPeriod+2 {
 					require.FailNow(t, "too many entries", "%d for %+v", len(s), q)
 				}
 			}

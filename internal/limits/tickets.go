@@ -18,19 +18,19 @@ import (
 
 // This file issues the IDs of tickets, and builds the top-level copy of a run's tickets.
 
-// issuedTickets orders the tickets of one millisecond.
-var issuedTickets atomic.Uint64
+// ticketIDCounter orders the tickets of one millisecond.
+var ticketIDCounter atomic.Uint64
 
-const timeDigits = 12
+const ticketIDTimeDigits = 12
 
 // NewTicketID returns an ID that sorts after those that this process has issued up to the same time.
 func NewTicketID(now time.Time) string {
-	return fmt.Sprintf("%0*x%010x%08x", timeDigits, max(now.UnixMilli(), 0), issuedTickets.Add(1)%(1<<40), rand.Uint32())
+	return fmt.Sprintf("%0*x%010x%08x", ticketIDTimeDigits, max(now.UnixMilli(), 0), ticketIDCounter.Add(1)%(1<<40), rand.Uint32())
 }
 
 // IssuedAt returns the time of a ticket's ID, or zero if the ID is malformed.
 func IssuedAt(id string) time.Time {
-	millis, err := strconv.ParseInt(id[:min(len(id), timeDigits)], 16, 64)
+	millis, err := strconv.ParseInt(id[:min(len(id), ticketIDTimeDigits)], 16, 64)
 	if err != nil {
 		return time.Time{}
 	}
@@ -41,7 +41,7 @@ func IssuedAt(id string) time.Time {
 func Field(tickets []runformat.IssuedTicket) document.Tickets {
 	states, held, waiting := bson.D{}, []string{}, map[runformat.Ticket][]string{}
 	var oldestFirst []runformat.Ticket
-	for _, t := range slices.SortedFunc(slices.Values(tickets), compareAge) {
+	for _, t := range slices.SortedFunc(slices.Values(tickets), compareOldestFirst) {
 		states = append(states, bson.E{Key: strings.ReplaceAll(t.ID, "\x00", ""), Value: t.State}) // a damaged ID must still encode
 		if !t.IsWaiting() {
 			held = append(held, t.Limit)
@@ -59,9 +59,9 @@ func Field(tickets []runformat.IssuedTicket) document.Tickets {
 	var others bson.A
 	for i, t := range oldestFirst {
 		if i == 0 {
-			field = append(field, indexEntry(t, t.Key, waiting[t])...)
+			field = append(field, buildIndexEntry(t, t.Key, waiting[t])...)
 		} else {
-			others = append(others, indexEntry(t, bson.A{t.Key}, waiting[t])) // selection.conditions needs the array
+			others = append(others, buildIndexEntry(t, bson.A{t.Key}, waiting[t])) // selection.conditions needs the array
 		}
 	}
 	if others != nil {
@@ -70,10 +70,10 @@ func Field(tickets []runformat.IssuedTicket) document.Tickets {
 	return document.Tickets(rawbson.MustMarshal(field))
 }
 
-func compareAge(a, b runformat.IssuedTicket) int { return strings.Compare(a.ID, b.ID) }
+func compareOldestFirst(a, b runformat.IssuedTicket) int { return strings.Compare(a.ID, b.ID) }
 
-// indexEntry describes the tickets with which a run waits for one limit, key and priority. It lists as many as one pass can admit.
-func indexEntry(t runformat.Ticket, key any, ids []string) bson.D {
+// buildIndexEntry describes the tickets with which a run waits for one limit, key and priority. It lists as many as one pass can admit.
+func buildIndexEntry(t runformat.Ticket, key any, ids []string) bson.D {
 	return bson.D{
 		{Key: "limit", Value: t.Limit}, {Key: "priority", Value: t.Priority}, {Key: "key", Value: key}, {Key: "first", Value: ids[0]},
 		{Key: "waiting", Value: ids[:min(len(ids), maxAdmissionsPerPass)]}, {Key: "count", Value: len(ids)},

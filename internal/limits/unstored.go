@@ -15,23 +15,23 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// findUnstored finds runs that were started for a limit which no running engine has declared. Such a run has no due entry, so
+// findUnstoredLimits finds runs that were started for a limit which no running engine has declared. Such a run has no due entry, so
 // no other check notices it.
-func (s *Set) findUnstored(ctx context.Context, stored map[string]string, now time.Time) (all []Finding, _ error) {
+func (s *Set) findUnstoredLimits(ctx context.Context, stored map[string]string, now time.Time) (all []Finding, _ error) {
 	runs, err := s.readOneWaiterPerLimit(ctx)
 	if mongox.HasCode(err, mongox.CodeBadValue) { // the tickets have no index if no engine has had limits in Setup
 		const sampleSize = 100
-		runs, err = s.readTickets(ctx, rawbson.Op("status", runformat.Waiting), indexes.Ascending("status", "_id"), sampleSize)
+		runs, err = s.readOldestTicketOfRuns(ctx, rawbson.Op("status", runformat.Waiting), indexes.Ascending("status", "_id"), sampleSize)
 	}
 	if err != nil && !mongox.HasCode(err, mongox.CodeBadValue) {
 		return nil, fmt.Errorf("flow: check for runs that wait for an unknown limit: %w", err)
 	}
 	for _, run := range runs {
-		name, first := textOf(rawbson.LookupNested(run, "tickets", "limit")), textOf(rawbson.LookupNested(run, "tickets", "first"))
+		name, first := stringOrEmpty(rawbson.LookupNested(run, "tickets", "limit")), stringOrEmpty(rawbson.LookupNested(run, "tickets", "first"))
 		_, isStored := stored[name]
 		isYoung := now.Sub(IssuedAt(first)) <= passOverdueAfter // an engine may be about to store the limit
 		if name != "" && !isStored && !isYoung && !slices.ContainsFunc(all, func(f Finding) bool { return f.Report.Name == name }) {
-			all = append(all, Finding{Kind: Unstored, IsProblem: true, Report: &Report{Name: name}, Run: textOf(run.Lookup("_id"))})
+			all = append(all, Finding{Kind: Unstored, IsProblem: true, Report: &Report{Name: name}, Run: stringOrEmpty(run.Lookup("_id"))})
 		}
 	}
 	return all, nil
@@ -41,22 +41,22 @@ func (s *Set) findUnstored(ctx context.Context, stored map[string]string, now ti
 func (s *Set) readOneWaiterPerLimit(ctx context.Context) (runs []bson.Raw, _ error) {
 	index := indexes.OldestTickets
 	for name := ""; ; {
-		docs, err := s.readTickets(ctx, rawbson.Op(index.PartialField, rawbson.Op("$gt", name)), index.Keys, 1)
+		docs, err := s.readOldestTicketOfRuns(ctx, rawbson.Op(index.PartialField, rawbson.Op("$gt", name)), index.Keys, 1)
 		if len(docs) == 0 {
 			return runs, err
 		}
-		if runs, name = append(runs, docs[0]), textOf(rawbson.LookupNested(docs[0], "tickets", "limit")); name == "" {
+		if runs, name = append(runs, docs[0]), stringOrEmpty(rawbson.LookupNested(docs[0], "tickets", "limit")); name == "" {
 			return runs, nil
 		}
 	}
 }
 
-// readTickets fails with CodeBadValue if the index is missing.
-func (s *Set) readTickets(ctx context.Context, filter, index bson.D, limit int64) ([]bson.Raw, error) {
-	ctx, cancel := s.runs.WithOpTimeout(ctx)
+// readOldestTicketOfRuns fails with CodeBadValue if the index is missing.
+func (s *Set) readOldestTicketOfRuns(ctx context.Context, filter, index bson.D, limit int64) ([]bson.Raw, error) {
+	ctx, cancel := s.runStore.WithOpTimeout(ctx)
 	defer cancel()
-	opts := options.Find().SetHint(index).SetSort(index).SetLimit(limit).SetProjection(include("tickets.limit", "tickets.first"))
-	cursor, err := s.runs.Executions().Find(ctx, filter, opts)
+	opts := options.Find().SetHint(index).SetSort(index).SetLimit(limit).SetProjection(projectionOf("tickets.limit", "tickets.first"))
+	cursor, err := s.runStore.Executions().Find(ctx, filter, opts)
 	if err != nil {
 		return nil, err
 	}

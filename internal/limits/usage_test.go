@@ -23,68 +23,68 @@ func encodeAsStored(t *testing.T, v any) string {
 
 func TestJSONBytesIsAnUpperBound(t *testing.T) {
 	for r := rune(1); r < 0x2100; r++ {
-		require.GreaterOrEqual(t, jsonBytes(string(r)), len(encodeAsStored(t, string(r)))-len(`""`), "%U", r)
+		require.GreaterOrEqual(t, maxJSONBytes(string(r)), len(encodeAsStored(t, string(r)))-len(`""`), "%U", r)
 	}
 }
 
 // fill adds the holders that newHolder returns until the document is full.
-func fill(l *limit, newHolder func(i int) holder) {
-	for u := newUsage(l); !u.isDocumentFull(); {
+func fill(l *limitState, newHolder func(i int) holder) {
+	for u := newLimitUsage(l); !u.isDocumentFull(); {
 		h := newHolder(len(l.Holders))
 		h.Ticket, h.Version = NewTicketID(epoch), math.MaxInt64
-		u.add(h)
+		u.addHolder(h)
 		l.Holders = append(l.Holders, h)
 	}
 }
 
 func TestLimitHasAtMostMaxHolders(t *testing.T) {
-	l := &limit{Declared: &Quotas{}}
+	l := &limitState{Declared: &Quotas{}}
 	fill(l, func(i int) holder { return holder{Run: fmt.Sprint(i), Key: fmt.Sprint(i)} })
 	require.Len(t, l.Holders, MaxHolders)
-	require.Zero(t, (&chooser{usage: newUsage(l)}).room())
+	require.Zero(t, (&ticketChooser{usage: newLimitUsage(l)}).remainingAdmissions())
 	l.Holders = l.Holders[1:]
-	require.Positive(t, (&chooser{usage: newUsage(l)}).room())
+	require.Positive(t, (&ticketChooser{usage: newLimitUsage(l)}).remainingAdmissions())
 }
 
 func TestLimitWithTooManyRatedKeysReopensWhenAStartExpires(t *testing.T) {
-	l := &limit{Declared: &Quotas{PerKey: Quota{Rate: 5, Per: time.Hour}}, KeyStarts: map[string]starts{}}
-	for i := range maxRatedKeys - 2 {
-		l.KeyStarts[fmt.Sprint(i)] = starts{{epoch.UnixMilli() + int64(i), 1}}
+	l := &limitState{Declared: &Quotas{PerKey: Quota{Rate: 5, Per: time.Hour}}, KeyStarts: map[string]startHistory{}}
+	for i := range maxKeysWithStarts - 2 {
+		l.KeyStarts[fmt.Sprint(i)] = startHistory{{epoch.UnixMilli() + int64(i), 1}}
 	}
-	require.Zero(t, newUsage(l).reopensAt(), "no rate is used up")
+	require.Zero(t, newLimitUsage(l).nextRateRefillTime(), "no rate is used up")
 
 	keys := []string{"0", "new", "new", "last"} // only a further key counts
 	fill(l, func(i int) holder { return holder{Key: keys[i], IsRated: true} })
 	require.Len(t, l.Holders, len(keys))
-	require.Equal(t, epoch.Add(time.Hour), newUsage(l).reopensAt())
+	require.Equal(t, epoch.Add(time.Hour), newLimitUsage(l).nextRateRefillTime())
 }
 
 func TestFullKeysAndReopening(t *testing.T) {
-	at := func(d time.Duration) starts { return starts{{epoch.Add(d).UnixMilli(), 1}} }
-	l := &limit{
+	at := func(d time.Duration) startHistory { return startHistory{{epoch.Add(d).UnixMilli(), 1}} }
+	l := &limitState{
 		Declared:  &Quotas{PerKey: Quota{Concurrency: 1}},
 		Holders:   []holder{{Key: ""}, {Key: "closed"}, {Key: "wide"}, {Key: "chosen", IsRated: true}},
-		KeyStarts: map[string]starts{"used up": at(time.Second), "half used": at(0)},
+		KeyStarts: map[string]startHistory{"used up": at(time.Second), "half used": at(0)},
 		Overrides: map[string]Quota{
 			"": {Concurrency: -1}, "closed": {Concurrency: -1}, "unused": {Concurrency: -1}, "wide": {Concurrency: 2},
 			"chosen": {Rate: 1, Per: time.Second}, "used up": {Rate: 1, Per: time.Hour}, "half used": {Rate: 2, Per: time.Minute},
 		},
 	}
-	u := newUsage(l)
-	require.Equal(t, []string{"", "chosen", "closed", "unused", "used up"}, u.fullKeys())
-	require.Equal(t, epoch.Add(time.Hour+time.Second), u.reopensAt())
+	u := newLimitUsage(l)
+	require.Equal(t, []string{"", "chosen", "closed", "unused", "used up"}, u.keysWithoutFreeSlots())
+	require.Equal(t, epoch.Add(time.Hour+time.Second), u.nextRateRefillTime())
 }
 
 // newLimitWithLongestSettings returns a limit in which everything that usage does not count is as large as it can be.
-func newLimitWithLongestSettings() *limit {
+func newLimitWithLongestSettings() *limitState {
 	q := Quota{Concurrency: MaxHolders, Rate: math.MaxInt, Per: math.MaxInt64}
-	l := &limit{Declared: &Quotas{q, q}, Starts: longestStarts(), WakeAt: epoch, PassedAt: epoch}
+	l := &limitState{Declared: &Quotas{q, q}, Starts: longestStarts(), WakeAt: epoch, PassedAt: epoch}
 	l.ID = paddedText(0, "\x01", maxNameBytes)
 	for i := range MaxOverrides {
-		l.Overrides = withKey(l.Overrides, paddedText(i, "\x02", maxNameBytes), q)
+		l.Overrides = setInMap(l.Overrides, paddedText(i, "\x02", maxNameBytes), q)
 	}
 	for priority := -100; priority <= 100; priority++ {
-		l.Rounds = withKey(l.Rounds, priority, round{Key: l.ID, Newest: NewTicketID(epoch)})
+		l.Rounds = setInMap(l.Rounds, priority, roundRobinPosition{Key: l.ID, Newest: NewTicketID(epoch)})
 	}
 	return l
 }
@@ -94,8 +94,8 @@ func paddedText(i int, padding string, size int) string {
 	return number + strings.Repeat(padding, max(size-len(number), 0)/len(padding))
 }
 
-func longestStarts() (s starts) {
-	for range entriesPerPeriod + 2 {
+func longestStarts() (s startHistory) {
+	for range startBucketsPerPeriod + 2 {
 		s = append(s, [2]int64{epoch.UnixMilli(), 999_999_999})
 	}
 	return s
@@ -120,7 +120,7 @@ func TestFullLimitFitsInADocument(t *testing.T) {
 			})
 			for _, h := range l.Holders {
 				if h.IsRated {
-					l.KeyStarts = withKey(l.KeyStarts, h.Key, s)
+					l.KeyStarts = setInMap(l.KeyStarts, h.Key, s)
 				}
 			}
 			size := len(encodeAsStored(t, l))
