@@ -2,17 +2,19 @@ package limits
 
 import "time"
 
-// admissionTimes holds the times of a turn's latest admissions, oldest first.
+// admissionTimes holds the times at which a passLoop admitted its latest tickets, oldest first.
 type admissionTimes []time.Time
 
-// quickSlotReuseWindow is the time within which a slot must be used again for the cost of the passes to limit the throughput.
+// quickSlotReuseWindow is the time within which a slot must be reused to count as reused quickly. With work that short, the passes are the
+// bottleneck, so it pays to batch them.
 const quickSlotReuseWindow = 60 * time.Millisecond
 
 func (a *admissionTimes) recordAdmission() {
 	*a = append(*a, time.Now())[max(len(*a)+1-2*maxAdmissionsPerPass, 0):]
 }
 
-// areSlotsReusedQuickly reports whether more tickets than the limit has holders were admitted within fastTurnover.
+// areSlotsReusedQuickly reports whether more tickets were admitted in the last quickSlotReuseWindow than the limit now has holders. If so,
+// some work has begun and ended within that window.
 func (a admissionTimes) areSlotsReusedQuickly(holders int) bool {
 	return len(a) > holders && time.Since(a[len(a)-1-holders]) < quickSlotReuseWindow
 }

@@ -13,20 +13,20 @@ import (
 
 const maxAdmissionsPerPass = 100
 
-// ticketChooser gives the free slots of a limit to waiting tickets: by priority, then round robin over keys, then oldest first.
-// It changes only the limit in memory.
+// ticketChooser assigns the free slots of a limit to waiting tickets: by priority, then round robin over keys, then oldest first. It writes
+// nothing to the database; the pass commits the result.
 type ticketChooser struct {
 	runStore               storeInternals
 	limit                  *limitState
 	usage                  *limitUsage
 	now                    time.Time
-	needsOtherTicketsIndex bool            // indexes.OtherTickets has an entry for the limit
-	ticketHasSlot          map[string]bool // by ticket
-	admissionsInFlight     int             // admissions of earlier passes, whose tickets may still be in the indexes
+	needsOtherTicketsIndex bool            // some tickets of this limit are in indexes.OtherTickets
+	ticketHasSlot          map[string]bool // by ticket ID, for both existing and new holders
+	admissionsInFlight     int             // tickets that earlier passes are still admitting; the indexes may still list them
 
 	newHolders []holder
-	// The runs whose index entries must be rewritten before the choice can go on. An earlier release leaves the entry of a
-	// run that it finishes.
+	// The chooser stops when it finds such runs, and the pass rewrites their index entries. A finished run is still in the index if an
+	// earlier release of the library, which had no limits, finished it.
 	finishedRunsInIndex, runsWithMalformedEntry []string
 }
 
@@ -58,11 +58,12 @@ func (c *ticketChooser) chooseTickets(ctx context.Context) error {
 	return nil
 }
 
-// chooseWithinPriority ends the current round of a priority, and serves new rounds while there is room. head is the first page of level.
+// chooseWithinPriority chooses among the tickets of one priority, which level selects; head is their first page. It completes the round
+// that an earlier pass began, and then starts new rounds while slots remain. In a round, each key gets at most one slot.
 func (c *ticketChooser) chooseWithinPriority(ctx context.Context, level waiterFilter, head waiterPage) error {
 	current, hasRound := c.limit.Rounds[*level.priority]
 	if last := head.waiters[len(head.waiters)-1].key; hasRound && !head.hasAllWaiters && last == current.Key {
-		// The backlog of the key that was served last fills the page. One read usually shows that no key follows it.
+		// The page ends in the key that got the latest slot. Usually no key follows it, and checking that once saves later queries.
 		after := level
 		after.afterKey = &last
 		next, err := c.readWaiters(ctx, after, 1)
@@ -80,7 +81,8 @@ func (c *ticketChooser) chooseWithinPriority(ctx context.Context, level waiterFi
 			return err
 		}
 	}
-	// A round serves only the tickets that are older than its beginning. Otherwise ever higher keys could keep it from ending.
+	// When a later pass continues this round, it skips tickets issued after now. Otherwise a steady supply of new keys, such as order-101,
+	// order-102 and so on, would keep the round from ending, and the first keys would never get another slot.
 	newest := NewTicketID(c.now)
 	served, err := c.chooseOnePerKey(ctx, level, head, newest)
 	for err == nil && len(served) > 0 && c.remainingAdmissions() > 0 {
@@ -89,7 +91,8 @@ func (c *ticketChooser) chooseWithinPriority(ctx context.Context, level waiterFi
 	return err
 }
 
-// chooseOnePerKey gives one slot to each key of s while there is room. known is a first page of s, and may be empty.
+// chooseOnePerKey assigns one slot to each key that matches f, while slots remain, and returns the queues that got one. known holds the
+// first waiters that match f if the caller has already read them, and is empty otherwise.
 func (c *ticketChooser) chooseOnePerKey(
 	ctx context.Context, f waiterFilter, known waiterPage, newest string,
 ) (served []*keyQueue, err error) {
@@ -102,15 +105,17 @@ func (c *ticketChooser) chooseOnePerKey(
 		if len(queues) > 0 {
 			f.afterKey = &queues[len(queues)-1].key
 		}
-		// A key with a backlog fills a page, of which only one entry is needed. So pages grow only while they have many keys.
+		// Size the next page by the number of keys in this one. Only one entry per key is needed, so a large page would be wasted on a key
+		// with thousands of waiting runs.
 		if p, err = c.readWaiters(ctx, f, min(2*max(len(queues), 1), c.remainingAdmissions()+1)); err != nil {
 			return served, err
 		}
 	}
 }
 
-// chooseOnePerQueue gives one slot to each lane that can take one, and returns those lanes. A round that an earlier pass began skips
-// tickets after newest. The query alone cannot, because an entry's oldest ticket may be a holder that still waits.
+// chooseOnePerQueue assigns one slot to each queue whose quota allows it, and returns those queues. If isEarlierRound is set, it skips
+// tickets with IDs above newest. The query cannot exclude them all, because it checks only the oldest ticket of each index entry: if that
+// ticket already has a slot, the entry's next ticket may be too new for the round.
 func (c *ticketChooser) chooseOnePerQueue(
 	ctx context.Context, queues []*keyQueue, newest string, isEarlierRound bool,
 ) (served []*keyQueue, err error) {
@@ -133,12 +138,12 @@ func (c *ticketChooser) chooseOnePerQueue(
 	return served, nil
 }
 
-// keyQueue holds the oldest waiting tickets of one key and priority.
+// keyQueue holds the waiting tickets of one key and priority that have been read so far.
 type keyQueue struct {
 	priority         int
 	key              string
 	tickets          []holder // oldest first
-	indexEntriesRead int      // how many index entries the tickets are from
+	indexEntriesRead int      // one entry can list several tickets
 	isFullyRead      bool
 }
 
@@ -155,15 +160,16 @@ func groupIntoKeyQueues(p waiterPage) (queues []*keyQueue) {
 	}
 	for i, q := range queues {
 		slices.SortFunc(q.tickets, func(a, b holder) int { return strings.Compare(a.Ticket, b.Ticket) })
-		if i == len(queues)-1 && !p.hasAllWaiters { // an unread entry may have a ticket that is older than the later ones
+		if i == len(queues)-1 && !p.hasAllWaiters {
+			// The page may end in the middle of this key. After n entries, only the n oldest tickets are sure to precede all unread ones.
 			q.tickets, q.isFullyRead = q.tickets[:q.indexEntriesRead], false
 		}
 	}
 	return queues
 }
 
-// oldestTicketWithoutSlot returns the oldest ticket of l that has no slot, and reads more of l if necessary. rivals is the number of lanes
-// that share the room.
+// oldestTicketWithoutSlot returns the next ticket of q to admit, and reads more tickets into q if necessary. queueCount is the number of
+// queues that compete for the remaining slots, and determines how many entries are worth reading.
 func (c *ticketChooser) oldestTicketWithoutSlot(ctx context.Context, q *keyQueue, queueCount int) (_ holder, ok bool, _ error) {
 	for {
 		if i := slices.IndexFunc(q.tickets, func(h holder) bool { return !c.ticketHasSlot[h.Ticket] }); i >= 0 {
@@ -181,7 +187,8 @@ func (c *ticketChooser) oldestTicketWithoutSlot(ctx context.Context, q *keyQueue
 	}
 }
 
-// readWaiters returns at least the first n waiters of s whose keys are not full, or all of them.
+// readWaiters returns at least the first n waiters that match f, or all if there are fewer. It merges both ticket indexes. Unless f selects
+// a single key, it skips the keys that have no free slot.
 func (c *ticketChooser) readWaiters(ctx context.Context, f waiterFilter, n int) (waiterPage, error) {
 	if f.key == nil {
 		f.exceptKeys = c.usage.keysWithoutFreeSlots()
@@ -205,7 +212,7 @@ func (c *ticketChooser) readWaitersFromIndex(ctx context.Context, f waiterFilter
 	if err != nil {
 		return waiterPage{}, err
 	}
-	var all, firsts []waiter // the scan has returned each run at its first entry
+	var all, firsts []waiter // firsts has each run's first waiter, which is where the index scan found the run
 	for _, doc := range docs {
 		found, ok := f.parseMatchingWaiters(doc, isOtherIndex)
 		switch id := rawbson.String(doc.Lookup("_id")); {
@@ -227,7 +234,7 @@ func (c *ticketChooser) readWaitersFromIndex(ctx context.Context, f waiterFilter
 	return p, nil
 }
 
-// setInMap sets a key of m, which may be nil.
+// setInMap sets m[key] to value and returns m. It allocates the map if m is nil.
 func setInMap[K comparable, V any](m map[K]V, key K, value V) map[K]V {
 	if m == nil {
 		m = map[K]V{}

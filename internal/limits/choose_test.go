@@ -141,7 +141,7 @@ func (w *world) advanceHolders() {
 		case fate < 3:
 			r.tickets = slices.Delete(r.tickets, i, i+1)
 			continue
-		case fate == 3 || len(r.tickets) > maxAdmissionsPerPass: // the index lists no more, so the others must wait for this grant
+		case fate == 3 || len(r.tickets) > maxAdmissionsPerPass: // the index lists further tickets only after this admission
 			r.tickets[i].State = runformat.TicketAdmitted
 		}
 		kept = append(kept, h)

@@ -12,10 +12,11 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file keeps a damaged run from holding up its limit.
+// This file keeps one damaged run from blocking the other runs that wait for the same limit.
 
-// handleRunUpdateError returns the error of a run's update, unless no retry can help. The result wraps nothing, because a conflict
-// of the run says nothing about the limit. needsPass means that the run no longer waits, so another ticket can have its slot.
+// handleRunUpdateError handles the result of changing a run's tickets. It returns no error for a deleted, oversized or damaged run, because
+// a retry would fail again. It returns other errors as plain text, or the caller would mistake the run's ErrConflict for the limit's.
+// needsPass reports that the run no longer waits, so that another ticket can have its slot.
 func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err error) (needsPass bool, _ error) {
 	var damage *mongostore.DamagedError
 	switch {
@@ -35,8 +36,9 @@ func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err 
 	return needsPass, nil
 }
 
-// removeWaitingTickets removes them from the top-level field of a damaged run, which keeps its slots. It first gives the run a
-// timer, whose handler fails until the run is repaired. That shows the run as stuck, and the handler's commit restores the field.
+// removeWaitingTickets removes a damaged run's waiting tickets from its indexed "tickets" field, so that passes stop choosing them. The run
+// keeps the slots that it has. It first gets a due timer, or it would wait forever without anyone noticing. The timer's handler fails until
+// the run is repaired, which shows the run as stuck, and then restores the field with its commit.
 func (s *Set) removeWaitingTickets(ctx context.Context, id string) error {
 	if err := s.runStore.Nudge(ctx, id); err != nil {
 		return err

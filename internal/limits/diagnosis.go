@@ -10,12 +10,13 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// This file decides which limits need an operator. The monitor and the command only word the findings, so that they agree.
+// This file decides which limits need an operator's attention. The monitor and the command both display its findings.
 
 const (
-	// LongWaitAfter separates a key that is stuck behind its quota from an ordinary backlog.
+	// LongWaitAfter is how long a ticket may wait before Diagnose reports its key as a problem.
 	LongWaitAfter = 15 * time.Minute
-	// passOverdueAfter is how long tickets may wait without a pass. The stored time of the latest pass lags by up to 30 s.
+	// passOverdueAfter is how long tickets may wait without a pass before Diagnose reports that no engine serves their limit. It must
+	// exceed heartbeatInterval, because a healthy limit's PassedAt can be that old.
 	passOverdueAfter = 2 * time.Minute
 )
 
@@ -24,30 +25,30 @@ type FindingKind int
 
 // The kinds of findings.
 const (
-	Damaged      FindingKind = iota
-	Undeclared               // a repair has lost the quotas
-	Unstored                 // runs wait for a limit that no engine has stored
-	Unserved                 // runs wait, and no engine has made a pass lately
-	QuotaStopped             // runs wait for a quota that admits nothing
-	LongWait                 // the runs of a key have waited for over LongWaitAfter
-	IdleSlots                // idle runs hold slots, and no LongWait names them
+	Damaged      FindingKind = iota // the stored limit is invalid, and needs Repair
+	Undeclared                      // the limit has no quotas, because Repair could not recover them
+	Unstored                        // runs wait for a limit that no engine has stored
+	Unserved                        // runs wait, and no engine has made a pass lately
+	QuotaStopped                    // runs wait for a quota that admits nothing
+	LongWait                        // the runs of a key have waited for over LongWaitAfter
+	IdleSlots                       // paused, blocked or dead-lettered runs hold slots, and no LongWait finding lists them
 )
 
-// Finding is a problem of a limit, or a note.
+// Finding is one observation about a limit. It needs an operator if IsProblem is set, and is only informational otherwise.
 type Finding struct {
 	Kind      FindingKind
 	IsProblem bool
-	Report    *Report      // for Unstored, it has only Name
-	KeyUse                 // for LongWait and QuotaStopped; the latter has the empty key for the total quota
-	Idle      []IdleHolder // for IdleSlots, and for a LongWait that they cause
-	Run       string       // for Unstored, one of the waiting runs
+	Report    *Report      // the limit concerned; if Kind is Unstored, only its Name is set
+	KeyUse                 // the key concerned, if Kind is LongWait or QuotaStopped; a stopped total quota has the empty key
+	Idle      []IdleHolder // the runs that hold slots without using them, if Kind is IdleSlots or LongWait
+	Run       string       // the ID of one waiting run, if Kind is Unstored
 }
 
 // Diagnosis is the result of Diagnose.
 type Diagnosis struct {
-	HasLimits bool      // as Exists reports
-	Findings  []Finding // by limit; the longest waits of a limit come first
-	Capped    []string  // the limits whose Report.IsCapped
+	HasLimits bool      // an engine has declared a limit for the queue at some time
+	Findings  []Finding // grouped by limit; within a limit, the longest waits come first
+	Capped    []string  // the names of the limits that have too many waiting runs to count them all
 	IsPartial bool      // there are more limits than were checked
 }
 
@@ -71,7 +72,7 @@ func (s *Set) Diagnose(ctx context.Context, now time.Time, maxLimits int) (d Dia
 		if err == nil && r.Holders > 0 {
 			idle, err = s.IdleHolders(ctx, name)
 		}
-		if errors.Is(err, mongostore.ErrNotFound) { // deleted since the listing
+		if errors.Is(err, mongostore.ErrNotFound) { // the limit was deleted after it was listed
 			continue
 		} else if err != nil {
 			return d, err
@@ -89,7 +90,7 @@ func (r *Report) diagnose(idle []IdleHolder, now time.Time) (all []Finding) {
 	switch {
 	case r.Err != nil:
 		return []Finding{{Kind: Damaged, IsProblem: true, Report: r}}
-	case r.Declared == nil: // without waiters, the application may no longer use the limit
+	case r.Declared == nil: // this is harmless if no run waits, because the application may no longer use the limit
 		return []Finding{{Kind: Undeclared, IsProblem: r.Waiting > 0, Report: r}}
 	case r.hasWaiterOlderThan(passOverdueAfter, now) && now.Sub(r.PassedAt) > passOverdueAfter:
 		all = append(all, Finding{Kind: Unserved, IsProblem: true, Report: r})
@@ -97,7 +98,7 @@ func (r *Report) diagnose(idle []IdleHolder, now time.Time) (all []Finding) {
 	keys := slices.DeleteFunc(slices.Clone(r.Keys), func(k KeyUse) bool { return k.Waiting == 0 })
 	slices.SortStableFunc(keys, func(a, b KeyUse) int { return a.WaitingSince.Compare(b.WaitingSince) })
 	if r.Quota.Concurrency < 0 && r.Waiting > 0 {
-		keys = []KeyUse{{Use: r.Use}} // it explains the waits of all keys
+		keys = []KeyUse{{Use: r.Use}} // the total quota admits nothing, so report it once instead of every key
 	}
 	isReported := map[IdleHolder]bool{}
 	for _, k := range keys {
@@ -119,11 +120,13 @@ func (u Use) hasWaiterOlderThan(d time.Duration, now time.Time) bool {
 	return u.Waiting > 0 && now.Sub(u.WaitingSince) > d
 }
 
+// isFullWithWaiters reports whether tickets wait for this quota, and the given number of holders uses up its Concurrency.
 func (u Use) isFullWithWaiters(holders int) bool {
 	return u.Waiting > 0 && u.Quota.Concurrency > 0 && holders >= u.Quota.Concurrency
 }
 
-// idleHoldersBlockingKey returns the idle holders whose slots the runs of a key could have.
+// idleHoldersBlockingKey returns the idle holders that keep the runs of k waiting: those of the same key if the key's quota is full, or
+// else all of them if the total quota is full.
 func (r *Report) idleHoldersBlockingKey(k KeyUse, idle []IdleHolder) (blocking []IdleHolder) {
 	switch {
 	case k.isFullWithWaiters(k.Holders):
@@ -138,7 +141,8 @@ func (r *Report) idleHoldersBlockingKey(k KeyUse, idle []IdleHolder) (blocking [
 	return blocking
 }
 
-// diagnoseIdleHolders reports the holders that are not yet named. They are a problem only if idle runs have all slots of an awaited quota.
+// diagnoseIdleHolders returns findings for the idle holders that no other finding has reported. They are a problem only if they take all
+// slots of a quota for which tickets wait, as two paused runs do under a Concurrency of 2.
 func (r *Report) diagnoseIdleHolders(idle []IdleHolder, isReported map[IdleHolder]bool) (all []Finding) {
 	counts, isFilled := map[string]int{}, map[string]bool{}
 	for _, h := range idle {

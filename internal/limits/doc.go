@@ -1,6 +1,19 @@
-// Package limits decides which runs and steps of package flow get a slot. docs/design.md#limits explains the design.
+// Package limits enforces the concurrency and rate limits of package flow across processes. docs/design.md#limits explains the design.
 //
-// A ticket is stored in its run. A limit is an execution that lists the tickets which have a slot, called holders. A pass
-// drops the holders whose tickets are gone, chooses waiting tickets, commits the limit, and only then marks those tickets
-// as admitted. A nudge asks for a pass. Safety rests on the limit's commit alone: leases and nudges only save work.
+// The package uses these terms:
+//
+//   - A limit has a total quota, and a quota for each key, such as a tenant. The program declares the quotas, and an operator can
+//     override them. Each limit is stored as one execution of a mongostore.Store.
+//   - A slot is the permission for one run or step to execute under a limit.
+//   - A ticket is a request for a slot. It is stored in its run, and is removed when the work ends.
+//   - A waiter is an index entry for the waiting tickets of one run that have the same limit, key and priority. A run's oldest
+//     waiter is in the index OldestTickets, and any further ones are in OtherTickets.
+//   - A holder is the limit's record of a ticket that has a slot.
+//   - To admit a ticket is to record in its run that it has a slot. The work can then begin, which a rate counts as a start.
+//   - A pass drops the holders whose tickets are gone, chooses waiting tickets for the free slots, commits the limit, and only then
+//     admits those tickets. Begin reading at admissionPass.run.
+//   - A nudge is a request for a pass.
+//
+// Two passes cannot assign the same slot, because only one of their commits of the limit succeeds. The quotas therefore hold even if
+// a nudge or the lease on a limit is lost.
 package limits

@@ -14,27 +14,29 @@ import (
 
 // This file reads the runs that hold slots.
 
-// runState is what a pass needs to know about a run. The zero value stands for a run that does not exist.
+// runState is the part of a run that decides whether it keeps its slots. The zero value stands for a run that does not exist.
 type runState struct {
 	version                  int64
 	updatedAt                time.Time
 	status                   string
 	isBlocked                bool
-	countsAsStuckAt          time.Time // from when a blocked run needs an operator; a deploy may unblock it before
+	countsAsStuckAt          time.Time // when a blocked run starts to need an operator; until then, a deploy may still fix it
 	isPaused, isDeadLettered bool
-	isLeased                 bool              // a step may be running
-	ticketStates             map[string]string // by ticket
-	runLevelTicketID         string            // the ID of the ticket that belongs to no step
+	isLeased                 bool              // a worker may be executing a step of the run
+	ticketStates             map[string]string // "waiting", "admitted" or "begun", by ticket ID
+	runLevelTicketID         string            // the ticket of the run as a whole, as opposed to the tickets of its steps
 }
 
 func (r runState) isFinished() bool { return slices.Contains(runformat.FinishedStatuses, r.status) }
 
-// cannotRunStepsSoon reports whether no activation will use the slots of the run's steps soon.
+// cannotRunStepsSoon reports whether the run is paused, dead-lettered or suspended, so that slots for its steps would go unused. A blocked
+// run does not count as suspended.
 func (r runState) cannotRunStepsSoon() bool {
 	return r.isPaused || r.isDeadLettered || runformat.IsSuspended(r.status) && !r.isBlocked
 }
 
-// mayPredateTicket reports whether r may be from before the ticket was issued. A deleted run with the same ID can have any version.
+// mayPredateTicket reports whether r may lack the ticket of h only because r is a stale read from before the ticket was issued. It compares
+// times as well as versions, because a stale read can show a deleted run with the same ID and a higher version.
 func (r runState) mayPredateTicket(h holder) bool {
 	return r.ticketStates[h.Ticket] == "" && (r.version < max(h.Version, 1) || r.updatedAt.Before(IssuedAt(h.Ticket)))
 }
@@ -44,12 +46,14 @@ var runStateProjection = append(
 		"tickets.states", "tickets.own", "lease.token", "lease.until", "lease.revoked_until"),
 	bson.E{Key: "blocked", Value: rawbson.Op("$eq", bson.A{"$active_path", runformat.BlockedCall})})
 
-// maxIDsPerRead keeps a command with the longest IDs far below 16 MiB.
+// maxIDsPerRead is the number of run IDs in one query. Even with the longest IDs, the query stays far below MongoDB's 16 MiB.
 const maxIDsPerRead = 5000
 
-// readRunStates reads runs by ID. It fails rather than miss a shard.
+// readRunStates reads runs by ID. It fails if a shard is unavailable, or that shard's runs would seem deleted and lose their slots. If
+// mustBeCurrent is set, it asks for a read that a former primary cannot answer.
 func (s *Set) readRunStates(ctx context.Context, ids []string, mustBeCurrent bool) (map[string]runState, error) {
-	runs, now := make(map[string]runState, len(ids)), s.now() // before the read, which may be slow and show an old lease
+	// Take the time first. After a slow read, a lease that was renewed in the meantime would seem to have expired.
+	runs, now := make(map[string]runState, len(ids)), s.now()
 	for ids := range slices.Chunk(ids, maxIDsPerRead) {
 		q := document.Query{Filter: document.AnyID(ids), Fields: runStateProjection, Hint: document.OnlyID}
 		docs, err := s.runStore.FindAsLoad(ctx, q, mustBeCurrent)
@@ -89,8 +93,9 @@ func stringOrEmpty(v bson.RawValue) string {
 	return text
 }
 
-// readRunsOfHolders reads the runs of holders. A former primary may not know a ticket yet, and its slot would then look free. So a
-// run that seems missing, or older than its ticket, is read again in a way that no former primary can answer.
+// readRunsOfHolders returns the state of each holder's run, by run ID. During a failover, the former primary may return a run without its
+// newest ticket, and the pass would then assign that ticket's slot a second time. A run that seems missing or older than its ticket is
+// therefore read again, in a way that a former primary cannot answer.
 func (s *Set) readRunsOfHolders(ctx context.Context, holders []holder) (map[string]runState, error) {
 	runs, err := s.readRunStates(ctx, distinctRunIDs(holders, func(holder) bool { return true }), false)
 	if err != nil {
@@ -114,7 +119,7 @@ func distinctRunIDs(holders []holder, isWanted func(holder) bool) (ids []string)
 	return slices.Compact(ids)
 }
 
-// IsLeased reports whether an activation of the run may still be executing a step.
+// IsLeased reports whether a worker may still be executing a step of the run.
 func (s *Set) IsLeased(ctx context.Context, id string) (bool, error) {
 	runs, err := s.readRunStates(ctx, []string{id}, false)
 	return runs[id].isLeased, err

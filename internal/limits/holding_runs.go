@@ -6,10 +6,11 @@ import (
 	"slices"
 )
 
-// HoldingRun is a run that has at least one slot of a key.
+// HoldingRun names a run, and a key under which the run holds at least one slot.
 type HoldingRun struct{ Run, Key string }
 
-// HoldingRuns returns the runs that hold slots of a limit, by key and ID. It reads only the limit. Returns ErrNotFound or ErrDamaged.
+// HoldingRuns returns the runs that hold slots of a limit, sorted by key and run ID. It reads the limit's document, not the runs. Returns
+// ErrNotFound if the limit is not stored, and ErrDamaged if it is damaged.
 func (s *Set) HoldingRuns(ctx context.Context, name string) (runs []HoldingRun, _ error) {
 	l, err := s.loadLimit(ctx, name)
 	if err != nil {

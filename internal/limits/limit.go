@@ -8,31 +8,31 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// Bounds that keep the document of a limit below 16 MiB.
+// These bounds keep the document of a limit below MongoDB's maximum of 16 MiB.
 const (
 	MaxHolders             = 10_000
 	MaxOverrides           = 1000
 	maxKeysWithStarts      = 10_000
-	maxHolderAndStartBytes = 12 << 20 // of the holders and the starts
+	maxHolderAndStartBytes = 12 << 20 // for the JSON of all holders and start histories together
 )
 
-// The statuses of a limit's execution, from which a server knows what to check without loading the limit.
+// A limit is stored with one of these statuses, so that a Server can tell whether it needs a pass without loading it.
 const (
-	statusIdle       = "IDLE"
-	statusBusy       = "BUSY"       // it has holders
-	statusUndeclared = "UNDECLARED" // a repair has lost its quotas
+	statusIdle       = "IDLE"       // no ticket has a slot
+	statusBusy       = "BUSY"       // at least one ticket has a slot
+	statusUndeclared = "UNDECLARED" // the limit has no quotas, because Repair could not recover them
 )
 
-// limitState is the snapshot of a limit. docs/storage-format.md#the-limit describes the fields.
+// limitState is the stored state of one limit. docs/storage-format.md#the-limit describes the fields.
 type limitState struct {
 	mongostore.Header
-	Declared  *Quotas                    `json:"declared,omitempty"`  // nil admits nothing
-	Overrides map[string]Quota           `json:"overrides,omitempty"` // by key; the empty key overrides Total
+	Declared  *Quotas                    `json:"declared,omitempty"`  // while it is nil, no ticket is admitted
+	Overrides map[string]Quota           `json:"overrides,omitempty"` // by key; the entry for "" replaces Declared.Total
 	Holders   []holder                   `json:"holders,omitempty"`
 	Starts    startHistory               `json:"starts,omitempty"`
 	KeyStarts map[string]startHistory    `json:"key_starts,omitempty"`
-	Rounds    map[int]roundRobinPosition `json:"rounds,omitempty"` // by priority
-	WakeAt    time.Time                  `json:"wake_at,omitzero"` // the time of the timer
+	Rounds    map[int]roundRobinPosition `json:"rounds,omitempty"` // each priority has its own round robin
+	WakeAt    time.Time                  `json:"wake_at,omitzero"` // when the timer starts the next pass; zero if it is not set
 	PassedAt  time.Time                  `json:"passed_at,omitzero"`
 }
 
@@ -41,14 +41,14 @@ type holder struct {
 	Ticket  string `json:"ticket"`
 	Run     string `json:"run"`
 	Key     string `json:"key,omitempty"`
-	Version int64  `json:"version"`         // a version of the run that has the ticket
-	IsRated bool   `json:"rated,omitempty"` // it counts against a rate, and is not yet among the starts
+	Version int64  `json:"version"`         // the version of the run in which the ticket was found
+	IsRated bool   `json:"rated,omitempty"` // the ticket counts against a rate, but its start is not recorded yet
 }
 
-// roundRobinPosition is how far the round robin of one priority has come.
+// roundRobinPosition records where the round robin over keys has stopped, so that the next pass continues with the next key.
 type roundRobinPosition struct {
-	Key    string `json:"key"`    // the last key that was served
-	Newest string `json:"newest"` // younger tickets wait for the next round
+	Key    string `json:"key"`    // the key that got the latest slot
+	Newest string `json:"newest"` // a ticket ID from the start of the round; tickets with greater IDs wait for the next round
 }
 
 func (l *limitState) totalQuota() Quota {
@@ -65,7 +65,8 @@ func (l *limitState) quotaOfKey(key string) Quota {
 	return l.Declared.PerKey
 }
 
-// countOverriddenKeys does not count the override of Total, with which an operator must always be able to stop the limit.
+// countOverriddenKeys counts the overrides to which MaxOverrides applies. It leaves out the override of the total quota, or an operator
+// could not stop a limit that already has MaxOverrides overridden keys.
 func countOverriddenKeys(overrides map[string]Quota) int {
 	if _, ok := overrides[""]; ok {
 		return len(overrides) - 1
@@ -73,17 +74,18 @@ func countOverriddenKeys(overrides map[string]Quota) int {
 	return len(overrides)
 }
 
-// allQuotas returns all quotas of a declared limit, also those that are overridden.
+// allQuotas returns both declared quotas and all overrides. l.Declared must not be nil.
 func (l *limitState) allQuotas() []Quota {
 	return slices.AppendSeq([]Quota{l.Declared.Total, l.Declared.PerKey}, maps.Values(l.Overrides))
 }
 
-// mayLimitConcurrency reports whether a quota has a Concurrency. An overridden one counts too, because it can apply again.
+// mayLimitConcurrency reports whether any quota sets Concurrency, or the quotas are unknown. The limit must then remember its holders. An
+// overridden quota counts too: when the override is removed, work that is still running must count against that quota.
 func (l *limitState) mayLimitConcurrency() bool {
 	return l.Declared == nil || slices.ContainsFunc(l.allQuotas(), func(q Quota) bool { return q.Concurrency != 0 })
 }
 
-// checkForDamage returns an error if the snapshot decodes, but holds what no release stores.
+// checkForDamage returns a *mongostore.DamagedError if the stored limit has an invalid quota, or lacks quotas that it should have.
 func (l *limitState) checkForDamage() error {
 	if l.Declared == nil && l.Status != statusUndeclared && l.Version > 0 {
 		return &mongostore.DamagedError{ExecutionID: l.ID, Field: "data", Reason: "has no quotas"}

@@ -12,30 +12,31 @@ import (
 
 const (
 	minNudgeInterval = 20 * time.Millisecond
-	// nudgeDelayForTransaction is the time after which a caller's transaction has usually committed.
+	// nudgeDelayForTransaction is how long NudgeAfterTransaction waits. The caller's transaction has usually committed by then.
 	nudgeDelayForTransaction = 100 * time.Millisecond
 )
 
-// nudger asks for passes. A nudge is only a hint: a server's poll makes up for one that is lost. It is safe for concurrent use.
+// nudger sends nudges, which are requests for a pass, in the background, and combines those for the same limit. A lost nudge only delays
+// tickets until a Server next polls. A nudger is safe for concurrent use.
 type nudger struct {
-	sendNudge func(limit string) // makes the limit's timer due
+	sendNudge func(limit string) // makes the limit's timer due in the database, so that a Server starts a pass
 
 	mu            sync.Mutex
 	stateByLimit  map[string]*nudgeState
-	sendListeners map[chan struct{}]bool // signalled after each send
+	sendListeners map[chan struct{}]bool // each channel is signalled after each call of sendNudge
 	runningTasks  map[*delayedTask]bool
 }
 
 type nudgeState struct {
-	latestSend        *delayedTask // the latest send, which may have ended
-	isSendPending     bool         // that send has not begun, so it covers a new nudge too
+	latestSend        *delayedTask // the task that was started last to send a nudge; it may have ended
+	isSendPending     bool         // latestSend has not sent its nudge yet, so a new nudge needs no task of its own
 	lastSentAt        time.Time
-	interceptedNudges chan struct{} // not nil while this process performs the limit's passes
+	interceptedNudges chan struct{} // receives the nudges while this process performs the limit's passes; otherwise nil
 }
 
-// delayedTask is a goroutine of a nudger.
+// delayedTask is a goroutine that sends a nudge after a delay.
 type delayedTask struct {
-	skipDelay context.CancelFunc // ends its pause
+	skipDelay context.CancelFunc // makes the task send its nudge without waiting for the delay to end
 	done      chan struct{}
 }
 
@@ -49,7 +50,7 @@ func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
 // Nudge asks for a pass of the limit. It never blocks.
 func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
 
-// scheduleNudge returns the send that covers the nudge, or nil if it needs none.
+// scheduleNudge returns the task that will send the nudge to the database, or nil if a passLoop of this process has intercepted it.
 func (n *nudger) scheduleNudge(limit string) *delayedTask {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -109,7 +110,7 @@ func (n *nudger) startTaskLocked(f func(delayCtx context.Context)) *delayedTask 
 	return t
 }
 
-// Flush sends the nudges that are pending now at once, and waits for them until ctx ends.
+// Flush sends all pending nudges without their usual delay, and waits until they are sent or ctx ends. It ignores later nudges.
 func (n *nudger) Flush(ctx context.Context) error {
 	n.mu.Lock()
 	tasks := slices.Collect(maps.Keys(n.runningTasks))
@@ -127,8 +128,8 @@ func (n *nudger) Flush(ctx context.Context) error {
 	return nil
 }
 
-// interceptNudges delivers this process's nudges of a limit to the caller instead of the server, until stop is called. stop sends
-// a nudge that the caller has not received.
+// interceptNudges delivers this process's nudges for a limit to the returned channel instead of the database, until stop is called. If a
+// nudge is still in the channel, stop sends it to the database, or its ticket would have to wait for the next poll.
 func (n *nudger) interceptNudges(limit string) (nudged <-chan struct{}, stop func()) {
 	own := make(chan struct{}, maxAdmissionsPerPass)
 	n.mu.Lock()
@@ -147,7 +148,7 @@ func (n *nudger) interceptNudges(limit string) (nudged <-chan struct{}, stop fun
 	}
 }
 
-// listenForSends signals sent after each nudge that is sent to the server, until stop is called.
+// listenForSends signals the channel sent after each nudge that is sent to the database, until stop is called.
 func (n *nudger) listenForSends(sent chan struct{}) (stop func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

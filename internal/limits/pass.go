@@ -15,31 +15,31 @@ import (
 )
 
 const (
-	// leaseRecheckInterval is how soon a pass looks again at a finished run whose steps may still be running.
+	// leaseRecheckInterval is the time between passes while a finished run keeps a slot because its step may still be running.
 	leaseRecheckInterval = 250 * time.Millisecond
-	// heartbeatInterval is how old limit.PassedAt may get before a pass that changes nothing else commits it.
+	// heartbeatInterval is how often passes store PassedAt if nothing else changes, so that Diagnose sees that the limit is served.
 	heartbeatInterval = 30 * time.Second
 	wakeTimerPath     = "wake"
 )
 
-// admissionPass is one update of a declared limit, and of the runs that it concerns.
+// admissionPass holds the state of one pass, which frees the unused slots of a limit and assigns them to waiting tickets.
 type admissionPass struct {
 	*passLoop
 	limit                  *limitState
-	ticketsInFlightAtStart map[string]bool // the tickets whose admissions were in flight when the pass began
+	ticketsInFlightAtStart map[string]bool // the IDs of the tickets that earlier passes were still admitting when this one began
 	now                    time.Time
 
-	hasLimitChanged      bool                       // the limit differs from the stored one
-	isLimitCommitted     bool                       // and has been committed
-	needsImmediateRepeat bool                       // another pass could admit more at once
-	reachedMaxAdmissions bool                       // another pass could admit more once fewer admissions are in flight
-	runsToReindex        []string                   // runs whose index entries must be rewritten
+	hasLimitChanged      bool                       // the limit in memory has changes that must be stored
+	isLimitCommitted     bool                       // this pass has stored the limit
+	needsImmediateRepeat bool                       // a bad index entry stopped the choice, so slots may still be free
+	reachedMaxAdmissions bool                       // maxAdmissionsPerPass stopped the choice, so slots may still be free
+	runsToReindex        []string                   // the IDs of the runs whose index entries are outdated or malformed
 	needsLeaseRecheck    bool                       // a finished run keeps a slot until its lease ends
-	ticketsToAdmitByRun  map[string]map[string]bool // by run and ticket: whether a rate counts the ticket
-	runsWithIdleSlots    []string                   // they have slots for steps that no activation will execute soon
+	ticketsToAdmitByRun  map[string]map[string]bool // run ID -> ticket ID -> whether the ticket counts against a rate
+	runsWithIdleSlots    []string                   // the IDs of the runs that hold slots for steps which cannot execute soon
 }
 
-// run performs the pass. After an error, the limit in memory is unusable.
+// run performs the pass. After an error, p.limit may have changes that were not stored, and must not be used again.
 func (p *admissionPass) run(ctx context.Context) error {
 	anyOthers := wait.StartAsync(func() ([]bson.Raw, error) {
 		return p.limits.runStore.Find(ctx, waiterFilter{limitName: p.limit.ID}.otherTicketsQuery(1))
@@ -49,7 +49,8 @@ func (p *admissionPass) run(ctx context.Context) error {
 	if err = errors.Join(readErr, err); err != nil {
 		return err
 	}
-	p.now = p.limits.now() // after the read, so that the work of a begun ticket began before now
+	// Take the time after the read. Otherwise a start could be recorded with too early a time, and stop counting against its rate too soon.
+	p.now = p.limits.now()
 	p.expireStarts()
 	p.reconcileHoldersWithRuns(runs)
 	c := &ticketChooser{runStore: p.limits.runStore, limit: p.limit, usage: newLimitUsage(p.limit), now: p.now}
@@ -63,8 +64,8 @@ func (p *admissionPass) run(ctx context.Context) error {
 	return p.revokeIdleSlotsAndReindex(ctx)
 }
 
-// commitAndAdmit commits the limit while the chosen runs are loaded, and only then lets them be committed. A conflict
-// discards the choice.
+// commitAndAdmit commits the limit, and admits the chosen tickets only if that succeeds. If two passes choose different tickets for the
+// last slot, one commit conflicts, so only one ticket is admitted. To save time, the runs are loaded during the commit.
 func (p *admissionPass) commitAndAdmit(ctx context.Context, u *limitUsage) (err error) {
 	decided := make(chan struct{})
 	defer close(decided)
@@ -74,7 +75,8 @@ func (p *admissionPass) commitAndAdmit(ctx context.Context, u *limitUsage) (err 
 	return p.commitLimit(ctx, u)
 }
 
-// expireStarts forgets the starts that no longer count. That alone needs no commit, but a lowered time does.
+// expireStarts drops the starts that no longer count against a rate. That needs no commit, because the next pass can repeat it. But if
+// withoutExpired corrects a time in the future, the result must be stored, or each pass would make that start seem new again.
 func (p *admissionPass) expireStarts() {
 	current := func(s startHistory, q Quota) startHistory {
 		kept := s.withoutExpired(p.now, q)
@@ -90,7 +92,9 @@ func (p *admissionPass) expireStarts() {
 	}
 }
 
-// reconcileHoldersWithRuns drops the holders that no longer count. There is no release message: a slot is free once its ticket is gone.
+// reconcileHoldersWithRuns frees the slots whose tickets are gone, records the starts of work, and notes which runs need an update. Runs do
+// not release slots themselves, because a crash just before the release would leak the slot. A terminated run keeps its slots while it is
+// leased, or another step could start while the run's step is still executing.
 func (p *admissionPass) reconcileHoldersWithRuns(runs map[string]runState) {
 	l, limitsConcurrency := p.limit, p.limit.mayLimitConcurrency()
 	var kept []holder
@@ -108,7 +112,7 @@ func (p *admissionPass) reconcileHoldersWithRuns(runs map[string]runState) {
 			p.hasLimitChanged = true
 			continue
 		case isWaiting:
-			if !p.ticketsInFlightAtStart[h.Ticket] { // the pass that chose it has failed, or is slow
+			if !p.ticketsInFlightAtStart[h.Ticket] { // an earlier pass chose the ticket, but has failed or is slow to admit it
 				p.planAdmission(h)
 			}
 		case r.isFinished():
@@ -180,13 +184,14 @@ func (p *admissionPass) commitLimit(ctx context.Context, u *limitUsage) error {
 	return err
 }
 
-// nextWakeTime returns when a pass is needed although no nudge will ask for it, or zero.
+// nextWakeTime returns when the limit's timer must start the next pass, or zero if no timer is needed. Two events free a slot without a
+// nudge: a start stops counting against a rate, or the lease of a finished run ends.
 func (p *admissionPass) nextWakeTime(ctx context.Context, u *limitUsage) (time.Time, error) {
 	at, stored := u.nextRateRefillTime(), p.limit.WakeAt
 	if !at.IsZero() && !at.Equal(stored) {
 		if hasWaiters, err := p.limits.hasWaiters(ctx, p.limit.ID); err != nil {
 			return at, err
-		} else if !hasWaiters { // a new ticket brings a nudge
+		} else if !hasWaiters { // no timer is needed, because the next new ticket nudges the limit
 			at = time.Time{}
 		}
 	}
@@ -199,7 +204,7 @@ func (p *admissionPass) nextWakeTime(ctx context.Context, u *limitUsage) (time.T
 	return at, nil
 }
 
-// revokeIdleSlotsAndReindex takes back idle slots, and rewrites bad index entries.
+// revokeIdleSlotsAndReindex takes back the slots of steps that cannot execute soon, and rewrites the index entries of p.runsToReindex.
 func (p *admissionPass) revokeIdleSlotsAndReindex(ctx context.Context) error {
 	idle := slices.Compact(slices.Sorted(slices.Values(p.runsWithIdleSlots)))
 	errs := make([]error, len(idle)+len(p.runsToReindex))

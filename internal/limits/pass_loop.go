@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// passLoop is the series of passes that a server performs under one lease on a limit.
+// passLoop performs one pass after another on a limit, while a Server holds the lease on that limit.
 type passLoop struct {
 	*Server
 	limitName   string
@@ -22,21 +22,24 @@ type passLoop struct {
 	allAdmissionsDone   chan struct{} // signalled when the last admission in flight has ended
 
 	mu                sync.Mutex
-	ticketsInFlight   map[string]bool // the tickets of those admissions
+	ticketsInFlight   map[string]bool // the IDs of the tickets that background goroutines are admitting
 	firstAdmissionErr error
 }
 
 const (
-	// maxWaitForNextNudge is how long Run keeps a limit's lease for the nudges of its own process, which then need no command.
+	// maxWaitForNextNudge is how long a passLoop of Server.Run keeps its lease after a pass. During that time, a nudge from the same
+	// process starts the next pass without a write to the database.
 	maxWaitForNextNudge = 20 * time.Millisecond
-	// maxWaitForAdmissions is how long the next pass waits for an admission, whose run a transaction may have locked.
+	// maxWaitForAdmissions is how long the next pass waits for earlier admissions to end. Without this bound, one run that a transaction
+	// has locked would delay all other tickets of the limit.
 	maxWaitForAdmissions = 100 * time.Millisecond
-	// maxWaitToBatchNudges is how long a pass waits for the other holders to finish too, if they are all brief.
+	// maxWaitToBatchNudges is how long the next pass waits for more holders to finish, so that it can refill many slots with one commit. It
+	// applies only while slots are reused quickly.
 	maxWaitToBatchNudges = 15 * time.Millisecond
 )
 
-// handleTimer performs passes while they have work or this process nudges. The relay acks the timer, unless another process
-// has nudged since.
+// handleTimer runs a passLoop for the limit whose timer is due. If another process nudges the limit in the meantime, the timer stays due,
+// and the relay calls handleTimer again.
 func (s *Server) handleTimer(ctx context.Context, timer mongostore.Timer) error {
 	nudged, stop := s.limits.interceptNudges(timer.ExecutionID)
 	defer stop()
@@ -64,19 +67,19 @@ func (loop *passLoop) run(ctx context.Context) error {
 		}
 		select {
 		case <-loop.stopping:
-			loop.limits.Nudge(loop.limitName) // for another process
+			loop.limits.Nudge(loop.limitName) // this Server is stopping, so ask another one to do the remaining work
 			return nil
 		default:
 		}
-		if l = nil; p.isLimitCommitted { // only a commit shows that the limit in memory is current
+		if l = nil; p.isLimitCommitted { // without a commit, reload the limit: another process may have changed it unnoticed
 			l = p.limit
 		}
 	}
 }
 
-// runPass performs one pass of l, which it loads if it is nil.
+// runPass performs one pass of the limit l. If l is nil, it first loads the limit.
 func (loop *passLoop) runPass(ctx context.Context, l *limitState) (p *admissionPass, err error) {
-	for len(loop.localNudges) > 0 { // this pass serves them
+	for len(loop.localNudges) > 0 { // the nudges received so far need no pass other than this one
 		<-loop.localNudges
 	}
 	loop.mu.Lock()
@@ -91,8 +94,8 @@ func (loop *passLoop) runPass(ctx context.Context, l *limitState) (p *admissionP
 	return p, p.run(ctx)
 }
 
-// waitForMoreWork reports whether the turn needs another pass. It lets the admissions end first, because few large passes
-// cost much less than many small ones.
+// waitForMoreWork waits briefly for a reason to perform another pass, and reports whether there is one. It first waits for the admissions
+// in flight, because a few large passes cost much less than many small ones.
 func (loop *passLoop) waitForMoreWork(last *admissionPass) bool {
 	for timeout := time.After(maxWaitForAdmissions); loop.hasAdmissionsInFlight(); {
 		select {
@@ -131,7 +134,7 @@ func (loop *passLoop) hasAdmissionsInFlight() bool {
 	return len(loop.ticketsInFlight) > 0
 }
 
-// admitInBackground gives slots to tickets of a run, in the background. After an error the turn ends, and a later pass tries again.
+// admitInBackground calls Runs.Admit in a new goroutine. If the call fails, the loop ends, and a later pass admits the tickets.
 func (loop *passLoop) admitInBackground(ctx context.Context, run string, isRated map[string]bool, mayCommit func() bool) {
 	loop.mu.Lock()
 	defer loop.mu.Unlock()

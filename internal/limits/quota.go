@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Quota has the fields of flow.Quota.
+// Quota allows Concurrency holders at once, and Rate starts in any period of length Per. Zero means unlimited. It mirrors flow.Quota.
 type Quota struct {
 	Concurrency int           `json:"concurrency,omitempty"`
 	Rate        int           `json:"rate,omitempty"`
@@ -19,7 +19,8 @@ type Quotas struct {
 	PerKey Quota `json:"per_key,omitzero"`
 }
 
-// Problem returns the invalid field of q and the reason, or two empty strings. Only an override may admit nothing.
+// Problem returns the name of an invalid field of q and the reason, or two empty strings if q is valid. A negative Concurrency, which stops
+// all admissions, is valid only in an override.
 func (q Quota) Problem(isOverride bool) (field, reason string) {
 	const negative = "must not be negative"
 	switch {
@@ -39,10 +40,10 @@ func (q Quota) Problem(isOverride bool) (field, reason string) {
 	return "", ""
 }
 
-// quotaUsage is what counts against a quota.
+// quotaUsage is how much of one quota is in use: slotsHeld counts against its Concurrency, and recentStarts against its Rate.
 type quotaUsage struct{ slotsHeld, recentStarts int }
 
-// freeSlots returns how many more tickets q admits. The result is negative after a quota was lowered.
+// freeSlots returns how many more tickets q admits. The result is negative if the quota was lowered below its current usage.
 func (q Quota) freeSlots(u quotaUsage) int {
 	n := math.MaxInt
 	if q.Concurrency != 0 {

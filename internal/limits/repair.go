@@ -18,15 +18,15 @@ import (
 
 // Repaired says what Repair has changed.
 type Repaired struct {
-	Fields       []string // as from mongostore.Store.Repair, with "data" if the snapshot was replaced
+	Fields       []string // the fields that mongostore.Store.Repair has fixed, and "data" if the limit's state was rebuilt
 	AddedHolders int
 	// LostQuotas means that the limit admits nothing until an engine has stored its declared quotas again, which a running
 	// engine does within about 30 s. Overrides and recent starts are lost if they were unreadable.
 	LostQuotas bool
 }
 
-// Repair makes a damaged limit usable, and adds the holders that it lacks. It scans all runs, limited only by ctx. It is safe
-// while engines run. Returns ErrNotFound if the limit is not stored.
+// Repair makes a damaged limit usable, and adds a holder for each admitted ticket that the limit does not list. It scans all runs, with no
+// timeout other than that of ctx. It is safe while engines run. Returns ErrNotFound if the limit is not stored.
 func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error) {
 	if done.Fields, err = s.limitStore.Repair(ctx, name); err != nil && !errors.Is(err, mongostore.ErrDamaged) {
 		return done, err
@@ -70,7 +70,8 @@ func (l *limitState) addMissingHolders(held []holder) (added int) {
 	return len(missing)
 }
 
-// salvageDamagedLimit returns the quotas and starts that a damaged limit still has, at its stored version.
+// salvageDamagedLimit builds a new state from the quotas and starts that are still readable in a damaged limit. The result has no holders.
+// It has the stored version, so that committing it replaces the damaged state.
 func (s *Set) salvageDamagedLimit(ctx context.Context, name string) (*limitState, error) {
 	stored, err := s.limitStore.Inspect(ctx, name)
 	if err != nil {
@@ -96,7 +97,7 @@ func decodeOrZero[T any](text json.RawMessage) (v T) {
 	return v
 }
 
-// scanRunsForHolders returns the tickets of the limit that have a slot according to their runs.
+// scanRunsForHolders rebuilds the holders of a limit from the runs, by finding the tickets that are marked as having a slot.
 func (s *Set) scanRunsForHolders(ctx context.Context, name string) (held []holder, _ error) {
 	mayExecute := bson.A{rawbson.Op("finished_at", rawbson.Op("$exists", false)), rawbson.Op("lease.token", rawbson.Op("$exists", true))}
 	filter := bson.D{{Key: "tickets.held", Value: name}, {Key: "$or", Value: mayExecute}}
@@ -107,7 +108,7 @@ func (s *Set) scanRunsForHolders(ctx context.Context, name string) (held []holde
 	defer func() { _ = cursor.Close(ctx) }()
 	for cursor.Next(ctx) {
 		var snapshot struct{ Tickets []runformat.IssuedTicket }
-		_ = json.Unmarshal([]byte(stringOrEmpty(cursor.Current.Lookup("data"))), &snapshot) // a damaged run executes nothing
+		_ = json.Unmarshal([]byte(stringOrEmpty(cursor.Current.Lookup("data"))), &snapshot) // a damaged run needs no slot
 		id := rawbson.String(cursor.Current.Lookup("_id"))
 		version, _ := rawbson.WholeNumber(cursor.Current.Lookup("version"))
 		for _, t := range snapshot.Tickets {

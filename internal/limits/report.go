@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// MaxCountedRuns bounds the cost of a Report: it counts the tickets of that many waiting runs per index.
+// MaxCountedRuns is the maximum number of waiting runs that a Report reads from each of the two ticket indexes.
 const MaxCountedRuns = 10_000
 
 // Report describes a limit to an operator.
@@ -20,14 +20,15 @@ type Report struct {
 	Name string
 	// Err is a *mongostore.DamagedError if the limit admits nothing until it is repaired. Only the waiting tickets are then reported.
 	Err error
-	// Declared is nil if a repair has lost the quotas, and no engine has stored them again.
+	// Declared has the quotas that the program declares. It is nil if Err is set, or from a Repair that could not recover the quotas until
+	// an engine stores them again.
 	Declared  *Quotas
-	Overrides map[string]Quota // by key; the empty key overrides Total
-	Use                        // of the whole limit
-	// IsCapped means that more tickets wait than are counted, possibly for longer and with other keys.
+	Overrides map[string]Quota // by key; the entry for "" replaces Declared.Total
+	Use                        // the use of the total quota
+	// IsCapped means that counting stopped at MaxCountedRuns. The uncounted tickets may be older, and may have keys that Keys lacks.
 	IsCapped bool
-	Keys     []KeyUse  // those in use or with an override, the fullest first
-	PassedAt time.Time // lags the latest pass by up to 30 s; zero if there was none
+	Keys     []KeyUse  // the keys that are in use or overridden; those with the most holders and waiting tickets come first
+	PassedAt time.Time // the time of the latest pass, or of one up to 30 s before it; zero if there was none
 }
 
 // DeclaredQuota returns the quota that the program declares for each key, or the total quota if key is empty.
@@ -50,23 +51,23 @@ func (r *Report) QuotaInEffect(key string) Quota {
 // OverriddenKeyCount returns how many keys have an override. Like MaxOverrides, it leaves out an override of the total quota.
 func (r *Report) OverriddenKeyCount() int { return countOverriddenKeys(r.Overrides) }
 
-// Use is the state of one quota.
+// Use says how much of one quota is in use, and how many tickets wait for it.
 type Use struct {
-	Quota Quota // in effect
-	// Holders counts the slots in use. Without any Concurrency, a limit forgets a holder once its work has begun.
+	Quota Quota // the override if there is one, and otherwise the declared quota
+	// Holders counts the slots in use. If none of the limit's quotas sets Concurrency, work that has begun is not counted.
 	Holders      int
-	Starts       int // those that count against the rate
-	Waiting      int // tickets, apart from those of paused and dead-lettered runs
+	Starts       int // the number of recent starts that count against Quota.Rate
+	Waiting      int // the number of waiting tickets, without those of paused and dead-lettered runs
 	WaitingSince time.Time
 }
 
-// KeyUse is the state of one key's quota.
+// KeyUse is the Use of one key's quota.
 type KeyUse struct {
 	Key string
 	Use
 }
 
-// Reports describes all stored limits, by name.
+// Reports returns a Report for each stored limit, sorted by name.
 func (s *Set) Reports(ctx context.Context) (reports []*Report, _ error) {
 	stored, err := s.readLimitStatuses(ctx)
 	if err != nil {
@@ -130,7 +131,7 @@ func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[stri
 		}
 		r.IsCapped = r.IsCapped || len(docs) > MaxCountedRuns
 		for _, doc := range docs[:min(len(docs), MaxCountedRuns)] {
-			waiters, _ := all.parseMatchingWaiters(doc, isOtherIndex) // a pass reports a malformed entry
+			waiters, _ := all.parseMatchingWaiters(doc, isOtherIndex) // skip malformed entries; passes report them
 			for _, w := range waiters {
 				r.Use, byKey[w.key] = r.withWaiterCounted(w), byKey[w.key].withWaiterCounted(w)
 			}
@@ -150,8 +151,8 @@ type IdleHolder struct {
 	IsPaused, IsBlocked, IsDead bool
 }
 
-// IdleHolders returns the paused, blocked and dead-lettered runs that hold slots of a limit, by ID.
-// Returns ErrNotFound or ErrDamaged.
+// IdleHolders returns the paused, blocked and dead-lettered runs that hold slots of a limit, sorted by run ID. Returns ErrNotFound if the
+// limit is not stored, and ErrDamaged if it is damaged.
 func (s *Set) IdleHolders(ctx context.Context, name string) (idle []IdleHolder, _ error) {
 	l, err := s.loadLimit(ctx, name)
 	if err != nil {

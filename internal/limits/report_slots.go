@@ -6,11 +6,11 @@ import (
 	"slices"
 )
 
-// Slot is a slot in use.
+// Slot describes one slot in use: the ID of the run that holds it, and the key of its ticket.
 type Slot struct{ Run, Key string }
 
-// Slots returns the slots that Use.Holders counts, by key and run. A run with several steps can have several.
-// Returns ErrNotFound or ErrDamaged.
+// Slots returns the slots in use of a limit, sorted by key and run ID. A run appears once for each slot that it or its steps hold. Returns
+// ErrNotFound if the limit is not stored, and ErrDamaged if it is damaged.
 func (s *Set) Slots(ctx context.Context, name string) (slots []Slot, _ error) {
 	l, err := s.loadLimit(ctx, name)
 	if err != nil {

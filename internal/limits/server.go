@@ -14,10 +14,11 @@ import (
 
 // Runs changes the tickets of a queue's runs on behalf of a pass. Package flow implements it.
 type Runs interface {
-	// Admit gives a slot to those of the tickets that still wait, and wakes the run. isRated has an entry for each ticket.
-	// It loads the run at once, and commits it if mayCommit reports true. Even without a ticket, that rewrites its index entries.
+	// Admit marks waiting tickets of a run as admitted, and wakes the run. isRated maps the ID of each ticket to whether it counts against
+	// a rate. Admit loads the run, calls mayCommit, which may block, and commits the run only if the result is true. With no tickets, the
+	// commit just rewrites the run's index entries.
 	Admit(ctx context.Context, run string, isRated map[string]bool, mayCommit func() bool) error
-	// Revoke takes back the slots of a run's steps, unless the run is leased.
+	// Revoke takes back the slots of a run's steps. It does nothing if the run is leased, because a step may then be using its slot.
 	Revoke(ctx context.Context, run string) error
 }
 
@@ -30,21 +31,22 @@ type Server struct {
 	relay          *mongostore.Relay
 
 	hasMarkedQueueAsLimited bool
-	hasStoredQuotasOf       map[string]bool   // the declared limits whose quotas this server has stored
+	hasStoredQuotasOf       map[string]bool   // the names of the limits whose declared quotas this Server has stored
 	statusByLimit           map[string]string // the status of each stored limit
 	limitsListedAt          time.Time
-	nudgeTimeout            time.Duration   // constant during Run or Drain
-	stopping                <-chan struct{} // constant during Run or Drain
+	nudgeTimeout            time.Duration   // how long a passLoop waits for another nudge; Run and Drain set it before any pass
+	stopping                <-chan struct{} // closed when the context of the current Run or Drain ends
 }
 
 const (
-	maxLimitLeaseDuration = 5 * time.Second // a crash during a pass stops the limit for that long
+	maxLimitLeaseDuration = 5 * time.Second // if a process crashes during a pass, the limit admits nothing for up to this long
 	defaultPollEvery      = 5 * time.Second
-	// listLimitsInterval is how often Run looks for limits that other engines have declared, and for holders whose nudges were lost.
+	// listLimitsInterval is how often Run lists the stored limits, to find those that other engines have declared. Run then also nudges
+	// each limit that has holders, in case a run has finished and its nudge was lost.
 	listLimitsInterval = 30 * time.Second
 )
 
-// NewServer returns a server that stores the declared quotas. pollEvery and leaseFor are those of the engine.
+// NewServer returns a Server whose Run and Drain store the declared quotas. pollEvery and leaseFor are the engine's options.
 func (s *Set) NewServer(runs Runs, declared map[string]Quotas, pollEvery, leaseFor time.Duration) (*Server, error) {
 	srv := &Server{
 		limits: s, runUpdater: runs, declaredQuotas: declared, pollEvery: cmp.Or(pollEvery, defaultPollEvery),
@@ -63,7 +65,7 @@ func (s *Set) NewServer(runs Runs, declared map[string]Quotas, pollEvery, leaseF
 	return srv, nil
 }
 
-// Run performs passes until ctx is done. Server errors do not stop it.
+// Run performs passes until ctx is done. It logs database errors and tries again.
 func (s *Server) Run(ctx context.Context) {
 	s.nudgeTimeout, s.stopping, s.limitsListedAt = maxWaitForNextNudge, ctx.Done(), time.Time{}
 	var background sync.WaitGroup
@@ -94,7 +96,8 @@ func (s *Server) warnOfMissingIndexes(ctx context.Context) {
 	}
 }
 
-// Drain alternates passes with drainRuns until that has nothing to do, and returns the sum of its results.
+// Drain performs the due passes and then calls drainRuns, which executes runs and returns how much work it did. It repeats both until
+// drainRuns returns 0, and returns the sum of the counts.
 func (s *Server) Drain(ctx context.Context, drainRuns func(context.Context) (int, error)) (total int, err error) {
 	s.nudgeTimeout, s.stopping = 0, ctx.Done()
 	for {
@@ -113,7 +116,8 @@ func (s *Server) Drain(ctx context.Context, drainRuns func(context.Context) (int
 	}
 }
 
-// drainOnNudges performs the passes that this process asks for, so that a slot is used again while other runs still execute.
+// drainOnNudges performs the due passes whenever this process sends a nudge, until stop is called. Without it, a slot that one run frees
+// during Drain would stay unused until the slowest of the other runs has returned.
 func (s *Server) drainOnNudges(ctx context.Context) (stop func()) {
 	sent, quit := make(chan struct{}, 1), make(chan struct{})
 	stopListening := s.limits.listenForSends(sent)
@@ -122,7 +126,7 @@ func (s *Server) drainOnNudges(ctx context.Context) (stop func()) {
 		for {
 			select {
 			case <-sent:
-				_, _ = s.relay.Drain(ctx) // Drain repeats this, and returns the error
+				_, _ = s.relay.Drain(ctx) // Server.Drain makes the same call later, and returns an error that persists
 			case <-quit:
 				return
 			}
@@ -149,14 +153,14 @@ func (s *Server) pollLimits(ctx context.Context, mustList bool) (failures error)
 			failures = cmp.Or(failures, err)
 		}
 		if needsPass {
-			failures = cmp.Or(failures, internalsOf(s.limits.limitStore).Nudge(ctx, name)) // not in the background: Drain must report an error
+			failures = cmp.Or(failures, internalsOf(s.limits.limitStore).Nudge(ctx, name)) // unlike Set.Nudge, this returns errors
 		}
 	}
 	return failures
 }
 
-// storeDeclaredQuotas stores the quotas of each limit once, so that they do not alternate during a deploy. It does so again if they
-// were lost. A damaged limit is left to an operator.
+// storeDeclaredQuotas stores this engine's quotas for each limit once, and again only if the limit has lost them. If every poll stored
+// them, old and new engines would keep overwriting each other's quotas during a deploy. A damaged limit is reported and skipped.
 func (s *Server) storeDeclaredQuotas(ctx context.Context) (failures error) {
 	if !s.hasMarkedQueueAsLimited && len(s.declaredQuotas) > 0 {
 		if err := s.limits.markQueueAsLimited(ctx); err != nil {
@@ -170,7 +174,7 @@ func (s *Server) storeDeclaredQuotas(ctx context.Context) (failures error) {
 			continue
 		}
 		if err := s.limits.declareLimit(ctx, name, quotas, s.hasStoredQuotasOf[name] && !exists); err == nil {
-			s.hasStoredQuotasOf[name], s.statusByLimit[name] = true, statusBusy // it may have holders
+			s.hasStoredQuotasOf[name], s.statusByLimit[name] = true, statusBusy // assume that the limit has holders, so that it gets a pass
 		} else if !s.reportIfDamaged(err) {
 			failures = cmp.Or(failures, err)
 		}

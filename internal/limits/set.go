@@ -24,13 +24,13 @@ type storeInternals = hook.FlowSupport[mongostore.Store, mongostore.Config]
 
 var internalsOf = hook.Lookup[mongostore.Store, mongostore.Relay, storeInternals]().OfStore
 
-// Set is the limits of one queue. It is safe for concurrent use.
+// Set reads and changes the limits of one queue of runs. It is safe for concurrent use.
 type Set struct {
 	nudger
 	runStore   storeInternals
 	limitStore *mongostore.Store
 	cfg        mongostore.Config
-	log        *slog.Logger // rate-limited
+	log        *slog.Logger // rate-limited, because every pass can repeat the same warning
 }
 
 // Open returns the limits of the queue whose runs are in the given store. It does no network I/O, and returns the same Set
@@ -50,7 +50,7 @@ func Open(runs *mongostore.Store) (*Set, error) {
 	return internalsOf(store).InstallFlusher(s).(*Set), nil
 }
 
-// Store returns the store in which each limit is an execution.
+// Store returns the store that holds the limits. Each limit is one execution, whose ID is the limit's name.
 func (s *Set) Store() *mongostore.Store { return s.limitStore }
 
 func (s *Set) now() time.Time { return s.cfg.Clock.Now().UTC() }
@@ -87,7 +87,8 @@ func (s *Set) markQueueAsLimited(ctx context.Context) error {
 	return nil
 }
 
-// declareLimit stores the quotas of a limit, and keeps its overrides. If the limit's document was lost, it restores the holders.
+// declareLimit stores the declared quotas of a limit, and keeps its overrides. wasLost means that the limit's document was deleted. The
+// holders are then rebuilt from the runs, or the slots of running work would be assigned a second time.
 func (s *Set) declareLimit(ctx context.Context, name string, quotas Quotas, wasLost bool) (err error) {
 	var held []holder
 	if wasLost {
@@ -104,7 +105,7 @@ func (s *Set) declareLimit(ctx context.Context, name string, quotas Quotas, wasL
 	})
 }
 
-// SetQuota overrides PerKey for one key, or Total if key is empty. nil removes the override. A limit that is not stored yet is
+// SetQuota overrides the quota of one key, or the total quota if key is empty. A nil q removes the override. A limit that is not stored is
 // created with the declared quotas, unless those are nil.
 //
 // Returns ErrInvalid, ErrDamaged, ErrNotFound or an error of mongostore.Store.Update.
@@ -134,7 +135,7 @@ func (s *Set) SetQuota(ctx context.Context, name, key string, q *Quota, declared
 
 const maxNameBytes = 256
 
-// NameProblem returns why text cannot be the name of a limit or a key, or "". It accepts an empty text.
+// NameProblem returns the reason why text is invalid as a limit's name or as a key, or "" if it is valid. An empty text is valid.
 func NameProblem(text string) (reason string) {
 	if len(text) > maxNameBytes {
 		return fmt.Sprintf("must have at most %d bytes, got %d", maxNameBytes, len(text))
@@ -142,10 +143,10 @@ func NameProblem(text string) (reason string) {
 	return mongox.TextProblem(text)
 }
 
-// errUnchanged ends an update without a commit.
+// errUnchanged is returned by the callback of updateLimit to skip the commit. updateLimit then returns nil.
 var errUnchanged = errors.New("the limit needs no change")
 
-// updateLimit changes a limit outside a pass, and asks for a pass.
+// updateLimit loads a limit, applies change and commits the result. It then asks for a pass, because the change may have freed slots.
 func (s *Set) updateLimit(ctx context.Context, name string, mayCreate bool, change func(*limitState) error) error {
 	var l limitState
 	_, err := s.limitStore.Update(ctx, name, &l, mongostore.UpdateOptions{Create: mayCreate}, func(*mongostore.Changes) error {

@@ -2,10 +2,12 @@ package limits
 
 import "time"
 
-// startHistory lists when the recent work under a rate began, oldest first. Each entry has a time in Unix milliseconds, and a count.
+// startHistory records when work recently began, to enforce a rate. Each entry is a time in Unix milliseconds and the number of starts at
+// that time. The oldest entry comes first.
 type startHistory [][2]int64
 
-// startBucketsPerPeriod bounds the length of starts. Rounding the times up costs at most that fraction of the rate.
+// startBucketsPerPeriod keeps a startHistory short at any rate. Start times are rounded up to a multiple of Quota.Per divided by this
+// number, and equal times share an entry. In return, a ticket can be admitted late by that much: about 2 s if Per is a minute.
 const startBucketsPerPeriod = 32
 
 func roundUpStartTime(now time.Time, per time.Duration) int64 {
@@ -13,7 +15,7 @@ func roundUpStartTime(now time.Time, per time.Duration) int64 {
 	return millis + (unit-millis%unit)%unit
 }
 
-// add returns s with one more start, which was at or before now.
+// add returns s with one more start, recorded at now rounded up. per is the period of the rate.
 func (s startHistory) add(now time.Time, per time.Duration) startHistory {
 	at := roundUpStartTime(now, per)
 	if last := len(s) - 1; last >= 0 && s[last][0] >= at {
@@ -23,7 +25,8 @@ func (s startHistory) add(now time.Time, per time.Duration) startHistory {
 	return append(s, [2]int64{at, 1})
 }
 
-// withoutExpired returns the starts that count against q. It lowers the times that a longer period has rounded up too far.
+// withoutExpired returns the starts that still count against the rate of q. It also moves times that are far in the future back to the
+// present. After Per is changed from a day to a second, a start that was rounded up by 45 minutes would otherwise count for that long.
 func (s startHistory) withoutExpired(now time.Time, q Quota) (kept startHistory) {
 	if q.Rate == 0 {
 		return nil
@@ -50,7 +53,8 @@ func (s startHistory) count() (n int) {
 	return n
 }
 
-// firstExpiry returns when the first start stops counting, rounded up to a time that a timer stores exactly.
+// firstExpiry returns when the oldest start stops counting against a rate with the period per. s must not be empty. The result is rounded
+// up to a whole millisecond, which a timer can store exactly.
 func (s startHistory) firstExpiry(per time.Duration) time.Time {
 	first := s[0][0]
 	for _, entry := range s {

@@ -16,19 +16,19 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file issues the IDs of tickets, and builds the top-level copy of a run's tickets.
+// This file creates ticket IDs, and builds the "tickets" field of a run's document, through which queries find waiting runs.
 
-// ticketIDCounter orders the tickets of one millisecond.
+// ticketIDCounter is part of each ticket ID, so that the IDs which a process creates in one millisecond sort in order of creation.
 var ticketIDCounter atomic.Uint64
 
 const ticketIDTimeDigits = 12
 
-// NewTicketID returns an ID that sorts after those that this process has issued up to the same time.
+// NewTicketID returns a unique ticket ID. IDs sort by the millisecond of now, and then, within one process, in order of creation.
 func NewTicketID(now time.Time) string {
 	return fmt.Sprintf("%0*x%010x%08x", ticketIDTimeDigits, max(now.UnixMilli(), 0), ticketIDCounter.Add(1)%(1<<40), rand.Uint32())
 }
 
-// IssuedAt returns the time of a ticket's ID, or zero if the ID is malformed.
+// IssuedAt returns the time at which a ticket ID was created, or zero if the ID is malformed.
 func IssuedAt(id string) time.Time {
 	millis, err := strconv.ParseInt(id[:min(len(id), ticketIDTimeDigits)], 16, 64)
 	if err != nil {
@@ -37,12 +37,13 @@ func IssuedAt(id string) time.Time {
 	return time.UnixMilli(millis).UTC()
 }
 
-// Field returns the top-level field that holds a copy of a run's tickets; see docs/storage-format.md#the-run.
+// Field builds the "tickets" field of a run's document. It is a copy of the tickets in the run's snapshot, which is JSON text that MongoDB
+// cannot index. See docs/storage-format.md#the-run.
 func Field(tickets []runformat.IssuedTicket) document.Tickets {
 	states, held, waiting := bson.D{}, []string{}, map[runformat.Ticket][]string{}
 	var oldestFirst []runformat.Ticket
 	for _, t := range slices.SortedFunc(slices.Values(tickets), compareOldestFirst) {
-		states = append(states, bson.E{Key: strings.ReplaceAll(t.ID, "\x00", ""), Value: t.State}) // a damaged ID must still encode
+		states = append(states, bson.E{Key: strings.ReplaceAll(t.ID, "\x00", ""), Value: t.State}) // BSON forbids NUL in a key
 		if !t.IsWaiting() {
 			held = append(held, t.Limit)
 		} else if waiting[t.Ticket] = append(waiting[t.Ticket], t.ID); len(waiting[t.Ticket]) == 1 {
@@ -61,7 +62,7 @@ func Field(tickets []runformat.IssuedTicket) document.Tickets {
 		if i == 0 {
 			field = append(field, buildIndexEntry(t, t.Key, waiting[t])...)
 		} else {
-			others = append(others, buildIndexEntry(t, bson.A{t.Key}, waiting[t])) // selection.conditions needs the array
+			others = append(others, buildIndexEntry(t, bson.A{t.Key}, waiting[t])) // waiterFilter.toBSON says why the key is in an array
 		}
 	}
 	if others != nil {
@@ -72,7 +73,8 @@ func Field(tickets []runformat.IssuedTicket) document.Tickets {
 
 func compareOldestFirst(a, b runformat.IssuedTicket) int { return strings.Compare(a.ID, b.ID) }
 
-// buildIndexEntry describes the tickets with which a run waits for one limit, key and priority. It lists as many as one pass can admit.
+// buildIndexEntry builds the indexed fields for the tickets of a run that wait with the same limit, key and priority. It counts all of ids,
+// but lists only as many as one pass can admit.
 func buildIndexEntry(t runformat.Ticket, key any, ids []string) bson.D {
 	return bson.D{
 		{Key: "limit", Value: t.Limit}, {Key: "priority", Value: t.Priority}, {Key: "key", Value: key}, {Key: "first", Value: ids[0]},

@@ -15,11 +15,11 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// findUnstoredLimits finds runs that were started for a limit which no running engine has declared. Such a run has no due entry, so
-// no other check notices it.
+// findUnstoredLimits returns a finding for each limit that runs wait for, but that no engine has stored. That happens if only the program
+// that starts the runs declares the limit. Such runs have no due event or timer, so no other check notices them.
 func (s *Set) findUnstoredLimits(ctx context.Context, stored map[string]string, now time.Time) (all []Finding, _ error) {
 	runs, err := s.readOneWaiterPerLimit(ctx)
-	if mongox.HasCode(err, mongox.CodeBadValue) { // the tickets have no index if no engine has had limits in Setup
+	if mongox.HasCode(err, mongox.CodeBadValue) { // the index is missing, because no engine with limits has called Setup
 		const sampleSize = 100
 		runs, err = s.readOldestTicketOfRuns(ctx, rawbson.Op("status", runformat.Waiting), indexes.Ascending("status", "_id"), sampleSize)
 	}
@@ -37,7 +37,7 @@ func (s *Set) findUnstoredLimits(ctx context.Context, stored map[string]string, 
 	return all, nil
 }
 
-// readOneWaiterPerLimit reads one index entry per limit.
+// readOneWaiterPerLimit returns one waiting run for each limit name in the index OldestTickets, with one query per name.
 func (s *Set) readOneWaiterPerLimit(ctx context.Context) (runs []bson.Raw, _ error) {
 	index := indexes.OldestTickets
 	for name := ""; ; {
@@ -51,7 +51,8 @@ func (s *Set) readOneWaiterPerLimit(ctx context.Context) (runs []bson.Raw, _ err
 	}
 }
 
-// readOldestTicketOfRuns fails with CodeBadValue if the index is missing.
+// readOldestTicketOfRuns returns the matching runs, each with only the limit name and the ID of its oldest waiting ticket. It fails with
+// CodeBadValue if the index is missing.
 func (s *Set) readOldestTicketOfRuns(ctx context.Context, filter, index bson.D, limit int64) ([]bson.Raw, error) {
 	ctx, cancel := s.runStore.WithOpTimeout(ctx)
 	defer cancel()

@@ -5,16 +5,16 @@ import (
 	"time"
 )
 
-// limitUsage is what counts against the quotas of a declared limit, and against the bounds of its document.
+// limitUsage counts a limit's holders and recent starts, in total and by key, and estimates the space that they take in its document.
 type limitUsage struct {
 	limit          *limitState
 	total          quotaUsage
 	byKey          map[string]quotaUsage
-	keysWithStarts int // the keys that have starts, or will have
+	keysWithStarts int // the number of keys that have a start history, or will have one once their holders begin
 	estimatedBytes int
 }
 
-// Upper bounds on the JSON of a holder and of a key's starts, apart from the texts.
+// These are upper bounds on the JSON size of one holder and of one key's start history, without the run ID and the key.
 const holderOverheadBytes, maxStartHistoryBytes = 128, (startBucketsPerPeriod + 2) * 28
 
 func newLimitUsage(l *limitState) *limitUsage {
@@ -62,7 +62,8 @@ func maxJSONBytes(text string) int {
 	return n
 }
 
-// isDocumentFull reports whether tickets must wait although the quotas may admit them.
+// isDocumentFull reports whether the limit's document has no space for more holders. Tickets must then wait even if the quotas allow them,
+// or the document could grow too large to commit.
 func (u *limitUsage) isDocumentFull() bool {
 	return u.total.slotsHeld >= MaxHolders || u.keysWithStarts >= maxKeysWithStarts || u.estimatedBytes >= maxHolderAndStartBytes
 }
@@ -89,7 +90,8 @@ func (u *limitUsage) keysWithoutFreeSlots() (keys []string) {
 	return slices.Compact(keys)
 }
 
-// nextRateRefillTime returns when a rate that is used up next admits a ticket, or zero. No nudge announces that.
+// nextRateRefillTime returns the earliest time at which a start expires under a rate that is used up, or zero if there is none. If the
+// document is full, the starts of all keys count, because their expiry frees space.
 func (u *limitUsage) nextRateRefillTime() (at time.Time) {
 	consider := func(s startHistory, q Quota, isUsedUp bool) {
 		if isUsedUp && len(s) > 0 {
@@ -105,7 +107,7 @@ func (u *limitUsage) nextRateRefillTime() (at time.Time) {
 	return at
 }
 
-// earliestNonZero returns the earlier of two times, of which zero means never.
+// earliestNonZero returns the earlier of two times. If one of them is zero, it returns the other.
 func earliestNonZero(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b

@@ -75,7 +75,7 @@ func TestFullKeysAndReopening(t *testing.T) {
 	require.Equal(t, epoch.Add(time.Hour+time.Second), u.nextRateRefillTime())
 }
 
-// newLimitWithLongestSettings returns a limit in which everything that usage does not count is as large as it can be.
+// newLimitWithLongestSettings returns a limit in which everything that limitUsage does not count is as large as it can be.
 func newLimitWithLongestSettings() *limitState {
 	q := Quota{Concurrency: MaxHolders, Rate: math.MaxInt, Per: math.MaxInt64}
 	l := &limitState{Declared: &Quotas{q, q}, Starts: longestStarts(), WakeAt: epoch, PassedAt: epoch}

@@ -13,28 +13,28 @@ import (
 
 // This file queries the indexes of waiting tickets.
 
-// waiter is an index entry: the tickets with which one run waits for one limit, key and priority.
+// waiter is one entry of a ticket index. It lists the tickets of one run that wait with the same limit, key and priority.
 type waiter struct {
 	runID       string
 	runVersion  int64
 	priority    int
 	key         string
 	ticketIDs   []string // oldest first; never empty
-	ticketCount int      // includes the tickets that the entry does not list
+	ticketCount int      // can exceed len(ticketIDs), because an entry lists at most maxAdmissionsPerPass IDs
 }
 
-// compareWaiters is the order of the indexes.
+// compareWaiters orders waiters as the indexes do: highest priority first, then by key, then oldest ticket first.
 func compareWaiters(a, b waiter) int {
 	return cmp.Or(cmp.Compare(b.priority, a.priority), cmp.Compare(a.key, b.key), cmp.Compare(a.ticketIDs[0], b.ticketIDs[0]))
 }
 
-// waiterFilter selects waiters of a limit. A nil or empty field selects all.
+// waiterFilter selects waiters of one limit. Apart from limitName, a field that is nil or empty imposes no condition.
 type waiterFilter struct {
 	limitName               string
 	priority, belowPriority *int
 	key, afterKey           *string
-	exceptKeys              []string // sorted
-	maxTicketID             string   // a bound on the ID of the oldest ticket
+	exceptKeys              []string // must be sorted, for a binary search
+	maxTicketID             string   // excludes a waiter whose oldest ticket has a greater ID
 }
 
 func (f waiterFilter) matches(w waiter) bool {
@@ -44,8 +44,9 @@ func (f waiterFilter) matches(w waiter) bool {
 		(f.key == nil || w.key == *f.key) && (f.afterKey == nil || w.key > *f.afterKey)
 }
 
-// toBSON returns the filter for contains. The index bounds cover it all, so a full key's backlog costs nothing.
-// In tickets.others, a key is an array of one. MongoDB 8 derives no bounds from $nin on a plain field inside $elemMatch.
+// toBSON returns f as a MongoDB filter. Every condition narrows the index scan, so excluding a key with a million waiting runs does not
+// read their entries. For that reason, tickets.others stores each key as an array of one element: inside $elemMatch, MongoDB 8 does not
+// narrow the scan for $nin on a field that is not an array.
 func (f waiterFilter) toBSON(isOtherIndex bool) bson.D {
 	prefix := "tickets."
 	if isOtherIndex {
@@ -98,20 +99,21 @@ func (f waiterFilter) query(n int, isOtherIndex bool) document.Query {
 	return f.oldestTicketsQuery(n)
 }
 
-// oldestTicketsQuery returns the query for the first n runs whose oldest waiting ticket is in s.
+// oldestTicketsQuery returns the query for the first n runs whose oldest waiting ticket matches f.
 func (f waiterFilter) oldestTicketsQuery(n int) document.Query {
 	keys := indexes.OldestTickets.Keys
 	filter := append(f.toBSON(false), notPausedOrDeadLettered...)
 	return document.Query{Filter: filter, Fields: waiterProjection, Sort: keys, Hint: keys, Limit: n}
 }
 
-// otherTicketsQuery is like oldestQuery, for the other waiting tickets. A multikey index cannot sort, so it relies on the order
-// of the scan. A router does not merge those orders, so across shards these tickets may overtake each other.
+// otherTicketsQuery is like oldestTicketsQuery, but searches the runs' further waiters, in the array tickets.others. MongoDB cannot use an
+// index on an array for this sort, so the query has none and relies on the order of the index scan. On a sharded cluster, the results of
+// the shards are not merged in order, so a newer ticket may be admitted before an older one.
 func (f waiterFilter) otherTicketsQuery(n int) document.Query {
 	filter := bson.D{
 		{Key: "tickets.others", Value: rawbson.Op("$elemMatch", f.toBSON(true))},
-		// The planner does not infer the partial filter from $elemMatch. This condition implies it, and cannot use a multikey
-		// index. With $exists, a second plan would scan the whole index, and could be cached.
+		// MongoDB uses a partial index only if the query implies the index's filter, and does not infer that from $elemMatch. Do not
+		// replace $ne with $exists: the planner could then choose, and cache, a plan that scans the whole index.
 		{Key: indexes.OtherTickets.PartialField, Value: rawbson.Op("$ne", nil)},
 	}
 	filter = append(filter, notPausedOrDeadLettered...)
@@ -124,7 +126,8 @@ func anyWaiterQuery(limit string) document.Query {
 	return document.Query{Filter: append(rawbson.Op("$or", either), notPausedOrDeadLettered...), Fields: document.OnlyID, Limit: 1}
 }
 
-// parseMatchingWaiters returns the waiters of s in a result of oldestQuery or othersQuery. ok is false if an entry is malformed.
+// parseMatchingWaiters returns the waiters that match f in a run that f.query has found. ok is false if an entry is malformed, or if none
+// matches although the query found the run.
 func (f waiterFilter) parseMatchingWaiters(doc bson.Raw, isOtherIndex bool) (found []waiter, ok bool) {
 	entries := []bson.RawValue{doc.Lookup("tickets")}
 	if isOtherIndex {
@@ -176,11 +179,11 @@ func arrayValues(v bson.RawValue) (values []bson.RawValue) {
 	return values
 }
 
-// waiterPage is a prefix of the waiters of a selection, in the order of the indexes.
+// waiterPage holds the first waiters that match a filter, in the order of compareWaiters.
 type waiterPage struct {
 	waiters        []waiter
 	hasAllWaiters  bool
-	hasNoLaterKeys bool // all further waiters have the key of the last one
+	hasNoLaterKeys bool // all waiters beyond this page have the same key as the page's last waiter
 }
 
 func newCompletePage(waiters []waiter) waiterPage {
@@ -194,7 +197,7 @@ func (p waiterPage) truncatedAfter(last waiter) waiterPage {
 	return waiterPage{waiters: slices.DeleteFunc(p.waiters, func(w waiter) bool { return compareWaiters(w, last) > 0 })}
 }
 
-// filteredBy returns the waiters of p that are in s.
+// filteredBy returns a copy of p with only the waiters that match f.
 func (p waiterPage) filteredBy(f waiterFilter) waiterPage {
 	p.waiters = slices.DeleteFunc(slices.Clone(p.waiters), func(w waiter) bool { return !f.matches(w) })
 	return p
