@@ -8,32 +8,32 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// Bounds that keep the document of a limit below 16 MiB.
+// These bounds keep the document of a limit below MongoDB's maximum of 16 MiB.
 const (
-	MaxHolders     = 10_000
-	MaxOverrides   = 1000
-	maxRatedKeys   = 10_000
-	maxHolderBytes = 12 << 20 // of the holders and the starts
+	MaxHolders             = 10_000
+	MaxOverrides           = 1000
+	maxKeysWithStarts      = 10_000
+	maxHolderAndStartBytes = 12 << 20 // for the JSON of all holders and start histories together
 )
 
-// The statuses of a limit's execution, from which a server knows what to check without loading the limit.
+// A limit is stored with one of these statuses, so that a Server can tell whether it needs a pass without loading it.
 const (
-	statusIdle       = "IDLE"
-	statusBusy       = "BUSY"       // it has holders
-	statusUndeclared = "UNDECLARED" // a repair has lost its quotas
+	statusIdle       = "IDLE"       // no ticket has a slot
+	statusBusy       = "BUSY"       // at least one ticket has a slot
+	statusUndeclared = "UNDECLARED" // the limit has no quotas, because Repair could not recover them
 )
 
-// limit is the snapshot of a limit. docs/storage-format.md#the-limit describes the fields.
-type limit struct {
+// limitState is the stored state of one limit. docs/storage-format.md#the-limit describes the fields.
+type limitState struct {
 	mongostore.Header
-	Declared  *Quotas           `json:"declared,omitempty"`  // nil admits nothing
-	Overrides map[string]Quota  `json:"overrides,omitempty"` // by key; the empty key overrides Total
-	Holders   []holder          `json:"holders,omitempty"`
-	Starts    starts            `json:"starts,omitempty"`
-	KeyStarts map[string]starts `json:"key_starts,omitempty"`
-	Rounds    map[int]round     `json:"rounds,omitempty"` // by priority
-	WakeAt    time.Time         `json:"wake_at,omitzero"` // the time of the timer
-	PassedAt  time.Time         `json:"passed_at,omitzero"`
+	Declared  *Quotas                    `json:"declared,omitempty"`  // while it is nil, no ticket is admitted
+	Overrides map[string]Quota           `json:"overrides,omitempty"` // by key; the entry for "" replaces Declared.Total
+	Holders   []holder                   `json:"holders,omitempty"`
+	Starts    startHistory               `json:"starts,omitempty"`
+	KeyStarts map[string]startHistory    `json:"key_starts,omitempty"`
+	Rounds    map[int]roundRobinPosition `json:"rounds,omitempty"` // each priority has its own round robin
+	WakeAt    time.Time                  `json:"wake_at,omitzero"` // when the timer starts the next pass; zero if it is not set
+	PassedAt  time.Time                  `json:"passed_at,omitzero"`
 }
 
 // holder is a ticket that has a slot, or that a pass has chosen for one.
@@ -41,57 +41,59 @@ type holder struct {
 	Ticket  string `json:"ticket"`
 	Run     string `json:"run"`
 	Key     string `json:"key,omitempty"`
-	Version int64  `json:"version"`         // a version of the run that has the ticket
-	IsRated bool   `json:"rated,omitempty"` // it counts against a rate, and is not yet among the starts
+	Version int64  `json:"version"`         // the version of the run in which the ticket was found
+	IsRated bool   `json:"rated,omitempty"` // the ticket counts against a rate, but its start is not recorded yet
 }
 
-// round is how far the round robin of one priority has come.
-type round struct {
-	Key    string `json:"key"`    // the last key that was served
-	Newest string `json:"newest"` // younger tickets wait for the next round
+// roundRobinPosition records where the round robin over keys has stopped, so that the next pass continues with the next key.
+type roundRobinPosition struct {
+	Key    string `json:"key"`    // the key that got the latest slot
+	Newest string `json:"newest"` // a ticket ID from the start of the round; tickets with greater IDs wait for the next round
 }
 
-func (l *limit) total() Quota {
+func (l *limitState) totalQuota() Quota {
 	if q, ok := l.Overrides[""]; ok {
 		return q
 	}
 	return l.Declared.Total
 }
 
-func (l *limit) quotaOf(key string) Quota {
+func (l *limitState) quotaOfKey(key string) Quota {
 	if q, ok := l.Overrides[key]; ok && key != "" {
 		return q
 	}
 	return l.Declared.PerKey
 }
 
-// overriddenKeys does not count the override of Total, with which an operator must always be able to stop the limit.
-func (l *limit) overriddenKeys() int {
-	if _, ok := l.Overrides[""]; ok {
-		return len(l.Overrides) - 1
+// countOverriddenKeys counts the overrides to which MaxOverrides applies. It leaves out the override of the total quota, or an operator
+// could not stop a limit that already has MaxOverrides overridden keys.
+func countOverriddenKeys(overrides map[string]Quota) int {
+	if _, ok := overrides[""]; ok {
+		return len(overrides) - 1
 	}
-	return len(l.Overrides)
+	return len(overrides)
 }
 
-// quotas returns all quotas of a declared limit, also those that are overridden.
-func (l *limit) quotas() []Quota {
+// allQuotas returns both declared quotas and all overrides. l.Declared must not be nil.
+func (l *limitState) allQuotas() []Quota {
 	return slices.AppendSeq([]Quota{l.Declared.Total, l.Declared.PerKey}, maps.Values(l.Overrides))
 }
 
-// countsHolders reports whether a quota has a Concurrency. An overridden one counts too, because it can apply again.
-func (l *limit) countsHolders() bool {
-	return l.Declared == nil || slices.ContainsFunc(l.quotas(), func(q Quota) bool { return q.Concurrency != 0 })
+// mayLimitConcurrency reports whether any quota sets Concurrency, or the quotas are unknown. The limit must then remember its holders. An
+// overridden quota counts too: when the override is removed, work that is still running must count against that quota.
+func (l *limitState) mayLimitConcurrency() bool {
+	return l.Declared == nil || slices.ContainsFunc(l.allQuotas(), func(q Quota) bool { return q.Concurrency != 0 })
 }
 
-// damage returns an error if the snapshot decodes, but holds what no release stores.
-func (l *limit) damage() error {
+// checkForDamage returns a *mongostore.DamagedError if the stored limit has an invalid quota, or lacks quotas that it should have.
+func (l *limitState) checkForDamage() error {
 	if l.Declared == nil && l.Status != statusUndeclared && l.Version > 0 {
 		return &mongostore.DamagedError{ExecutionID: l.ID, Field: "data", Reason: "has no quotas"}
 	}
 	if l.Declared == nil {
 		return nil
 	}
-	for _, q := range l.quotas() {
+	for _, q := range l.allQuotas() {
 		if field, reason := q.Problem(true); reason != "" {
 			return &mongostore.DamagedError{ExecutionID: l.ID, Field: "data", Reason: "has a quota whose " + field + " " + reason}
 		}
@@ -99,7 +101,7 @@ func (l *limit) damage() error {
 	return nil
 }
 
-func (l *limit) setStatus() {
+func (l *limitState) setStatus() {
 	l.DefinitionID, l.Status = "limit", statusIdle
 	if l.Declared == nil {
 		l.Status = statusUndeclared

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// MaxCountedRuns bounds the cost of a Report: it counts the tickets of that many waiting runs per index.
+// MaxCountedRuns is the maximum number of waiting runs that a Report reads from each of the two ticket indexes.
 const MaxCountedRuns = 10_000
 
 // Report describes a limit to an operator.
@@ -20,35 +20,56 @@ type Report struct {
 	Name string
 	// Err is a *mongostore.DamagedError if the limit admits nothing until it is repaired. Only the waiting tickets are then reported.
 	Err error
-	// Declared is nil if a repair has lost the quotas, and no engine has stored them again.
+	// Declared has the quotas that the program declares. It is nil if Err is set, or from a Repair that could not recover the quotas until
+	// an engine stores them again.
 	Declared  *Quotas
-	Overrides map[string]Quota // by key; the empty key overrides Total
-	Use                        // of the whole limit
-	// IsCapped means that more tickets wait than are counted, possibly for longer and with other keys.
+	Overrides map[string]Quota // by key; the entry for "" replaces Declared.Total
+	Use                        // the use of the total quota
+	// IsCapped means that counting stopped at MaxCountedRuns. The uncounted tickets may be older, and may have keys that Keys lacks.
 	IsCapped bool
-	Keys     []KeyUse  // those in use or with an override, the fullest first
-	PassedAt time.Time // lags the latest pass by up to 30 s; zero if there was none
+	Keys     []KeyUse  // the keys that are in use or overridden; those with the most holders and waiting tickets come first
+	PassedAt time.Time // the time of the latest pass, or of one up to 30 s before it; zero if there was none
 }
 
-// Use is the state of one quota.
+// DeclaredQuota returns the quota that the program declares for each key, or the total quota if key is empty.
+// r.Declared must not be nil.
+func (r *Report) DeclaredQuota(key string) Quota {
+	if key == "" {
+		return r.Declared.Total
+	}
+	return r.Declared.PerKey
+}
+
+// QuotaInEffect is like DeclaredQuota, but returns the override if the quota has one.
+func (r *Report) QuotaInEffect(key string) Quota {
+	if q, ok := r.Overrides[key]; ok {
+		return q
+	}
+	return r.DeclaredQuota(key)
+}
+
+// OverriddenKeyCount returns how many keys have an override. Like MaxOverrides, it leaves out an override of the total quota.
+func (r *Report) OverriddenKeyCount() int { return countOverriddenKeys(r.Overrides) }
+
+// Use says how much of one quota is in use, and how many tickets wait for it.
 type Use struct {
-	Quota Quota // in effect
-	// Holders counts the slots in use. Without any Concurrency, a limit forgets a holder once its work has begun.
+	Quota Quota // the override if there is one, and otherwise the declared quota
+	// Holders counts the slots in use. If none of the limit's quotas sets Concurrency, work that has begun is not counted.
 	Holders      int
-	Starts       int // those that count against the rate
-	Waiting      int // tickets, apart from those of paused and dead-lettered runs
+	Starts       int // the number of recent starts that count against Quota.Rate
+	Waiting      int // the number of waiting tickets, without those of paused and dead-lettered runs
 	WaitingSince time.Time
 }
 
-// KeyUse is the state of one key's quota.
+// KeyUse is the Use of one key's quota.
 type KeyUse struct {
 	Key string
 	Use
 }
 
-// Reports describes all stored limits, by name.
+// Reports returns a Report for each stored limit, sorted by name.
 func (s *Set) Reports(ctx context.Context) (reports []*Report, _ error) {
-	stored, err := s.statuses(ctx)
+	stored, err := s.readLimitStatuses(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -66,33 +87,33 @@ func (s *Set) Reports(ctx context.Context) (reports []*Report, _ error) {
 // Report describes one limit. Returns ErrNotFound if it is not stored.
 func (s *Set) Report(ctx context.Context, name string) (*Report, error) {
 	r := &Report{Name: name}
-	l, err := s.load(ctx, name)
+	l, err := s.loadLimit(ctx, name)
 	if errors.Is(err, mongostore.ErrDamaged) {
-		r.Err, l = err, new(limit)
+		r.Err, l = err, new(limitState)
 	} else if err != nil {
 		return nil, err
 	}
 	r.Declared, r.Overrides, r.PassedAt = l.Declared, l.Overrides, l.PassedAt
 	l.Declared = cmp.Or(l.Declared, &Quotas{})
-	(&pass{limit: l, now: s.now()}).expireStarts()
-	u, byKey := newUsage(l), map[string]Use{}
-	r.Use = Use{Quota: l.total(), Holders: u.total.held, Starts: u.total.started}
+	(&admissionPass{limit: l, now: s.now()}).expireStarts()
+	u, byKey := newLimitUsage(l), map[string]Use{}
+	r.Use = Use{Quota: l.totalQuota(), Holders: u.total.slotsHeld, Starts: u.total.recentStarts}
 	if r.Quota.Rate == 0 {
 		r.Starts = 0
 	}
 	for key, k := range u.byKey {
-		byKey[key] = Use{Holders: k.held, Starts: k.started}
+		byKey[key] = Use{Holders: k.slotsHeld, Starts: k.recentStarts}
 	}
 	for key := range l.Overrides {
 		if _, isInUse := byKey[key]; !isInUse && key != "" {
 			byKey[key] = Use{}
 		}
 	}
-	if err := s.countWaiting(ctx, r, byKey); err != nil {
+	if err := s.countWaitingTickets(ctx, r, byKey); err != nil {
 		return nil, fmt.Errorf("flow: count the runs that wait for limit %q: %w", name, err)
 	}
 	for key, k := range byKey {
-		k.Quota = l.quotaOf(key)
+		k.Quota = l.quotaOfKey(key)
 		r.Keys = append(r.Keys, KeyUse{key, k})
 	}
 	slices.SortFunc(r.Keys, func(a, b KeyUse) int {
@@ -101,26 +122,26 @@ func (s *Set) Report(ctx context.Context, name string) (*Report, error) {
 	return r, nil
 }
 
-func (s *Set) countWaiting(ctx context.Context, r *Report, byKey map[string]Use) error {
-	all := selection{limit: r.Name}
-	for _, isOthers := range []bool{false, true} {
-		docs, err := s.runs.Find(ctx, all.query(MaxCountedRuns+1, isOthers))
+func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[string]Use) error {
+	all := waiterFilter{limitName: r.Name}
+	for _, isOtherIndex := range []bool{false, true} {
+		docs, err := s.runStore.Find(ctx, all.query(MaxCountedRuns+1, isOtherIndex))
 		if err != nil {
 			return err
 		}
 		r.IsCapped = r.IsCapped || len(docs) > MaxCountedRuns
 		for _, doc := range docs[:min(len(docs), MaxCountedRuns)] {
-			waiters, _ := all.waitersIn(doc, isOthers) // a pass reports a malformed entry
+			waiters, _ := all.parseMatchingWaiters(doc, isOtherIndex) // skip malformed entries; passes report them
 			for _, w := range waiters {
-				r.Use, byKey[w.key] = r.withWaiter(w), byKey[w.key].withWaiter(w)
+				r.Use, byKey[w.key] = r.withWaiterCounted(w), byKey[w.key].withWaiterCounted(w)
 			}
 		}
 	}
 	return nil
 }
 
-func (u Use) withWaiter(w waiter) Use {
-	u.Waiting, u.WaitingSince = u.Waiting+max(w.count, len(w.tickets)), earlier(u.WaitingSince, IssuedAt(w.tickets[0]))
+func (u Use) withWaiterCounted(w waiter) Use {
+	u.Waiting, u.WaitingSince = u.Waiting+max(w.ticketCount, len(w.ticketIDs)), earliestNonZero(u.WaitingSince, IssuedAt(w.ticketIDs[0]))
 	return u
 }
 
@@ -130,22 +151,22 @@ type IdleHolder struct {
 	IsPaused, IsBlocked, IsDead bool
 }
 
-// IdleHolders returns the paused, blocked and dead-lettered runs that hold slots of a limit, by ID.
-// Returns ErrNotFound or ErrDamaged.
+// IdleHolders returns the paused, blocked and dead-lettered runs that hold slots of a limit, sorted by run ID. Returns ErrNotFound if the
+// limit is not stored, and ErrDamaged if it is damaged.
 func (s *Set) IdleHolders(ctx context.Context, name string) (idle []IdleHolder, _ error) {
-	l, err := s.load(ctx, name)
+	l, err := s.loadLimit(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	runs, err := s.readRuns(ctx, runsOf(l.Holders, func(holder) bool { return true }), false)
+	runs, err := s.readRunStates(ctx, distinctRunIDs(l.Holders, func(holder) bool { return true }), false)
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the holders of limit %q: %w", name, err)
 	}
 	for _, h := range l.Holders {
 		r := runs[h.Run]
-		isBlocked := r.isBlocked && !r.stuckAt.After(s.now())
-		if r.states[h.Ticket] != "" && !r.isFinished() && (r.isPaused || isBlocked || r.isDead) {
-			idle = append(idle, IdleHolder{Run: h.Run, Key: h.Key, IsPaused: r.isPaused, IsBlocked: isBlocked, IsDead: r.isDead})
+		isBlocked := r.isBlocked && !r.countsAsStuckAt.After(s.now())
+		if r.ticketStates[h.Ticket] != "" && !r.isFinished() && (r.isPaused || isBlocked || r.isDeadLettered) {
+			idle = append(idle, IdleHolder{Run: h.Run, Key: h.Key, IsPaused: r.isPaused, IsBlocked: isBlocked, IsDead: r.isDeadLettered})
 		}
 	}
 	slices.SortFunc(idle, func(a, b IdleHolder) int { return cmp.Or(cmp.Compare(a.Run, b.Run), cmp.Compare(a.Key, b.Key)) })
