@@ -139,10 +139,7 @@ func (q *queue) dropEvent(ctx context.Context, r *run, event mongostore.OutboxEn
 	return err
 }
 
-func (a *activation) hasWorkflow() bool {
-	def := a.definitions[a.initial.DefinitionID]
-	return def != nil && def.execute != nil
-}
+func (a *activation) hasWorkflow() bool { return a.definitions[a.initial.DefinitionID] != nil }
 
 // execute calls the run's function in a new goroutine, and waits until it has returned or stopped.
 func (a *activation) execute() (o outcome) {
@@ -156,7 +153,7 @@ func (a *activation) execute() (o outcome) {
 	wg.Go(func() {
 		growStack()
 		returned = root.runBranch(func() {
-			result, err := a.definitions[a.initial.DefinitionID].execute(root, a.initial.Input)
+			result, err := a.definitions[a.initial.DefinitionID](root, a.initial.Input)
 			root.checkFirstCall()
 			o = root.newOutcome(result, err)
 		})

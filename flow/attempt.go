@@ -16,6 +16,7 @@ type attempt struct {
 	*step
 	branch *Context
 	number int
+	slot   ticket // the admitted ticket under which the attempt runs; zero without StepOptions.Ticket
 
 	wasCalled       bool
 	unreturnedCalls int   // calls of the interceptor and the function that have not returned; positive after a panic
@@ -32,9 +33,10 @@ type attempt struct {
 }
 
 // attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
-func (c *Context) attempt(s *step) *checkpoint {
+func (c *Context) attempt(s *step, slot ticket) *checkpoint {
 	a := c.activation
-	try := &attempt{step: s, branch: c, number: s.state.Attempts + 1, yieldsToCancel: c.yieldsToCancel(s)}
+	defer a.tickets.release(slot) // each attempt needs a new ticket
+	try := &attempt{step: s, branch: c, slot: slot, number: s.state.Attempts + 1, yieldsToCancel: c.yieldsToCancel(s)}
 	defer a.branches.countAttempt()()
 	a.clean.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops

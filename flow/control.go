@@ -26,16 +26,7 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Cancel(ctx context.Context, id string) error {
-	ctx, err := checkIDAndContext(ctx, id)
-	if err != nil {
-		return err
-	}
-	return e.cancel(ctx, e.queue, id, func(r *run) error {
-		if runformat.IsFinished(r.Status) {
-			return r.finishedError()
-		}
-		return nil
-	})
+	return engineControl{e}.CancelIf(ctx, id, func(string, string, *runformat.State) error { return nil })
 }
 
 // cancel cancels a run of any queue, unless prepare returns an error.

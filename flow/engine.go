@@ -76,9 +76,9 @@ type Engine struct {
 	limitServer  *limits.Server
 
 	mu          sync.Mutex
-	isActive    bool                   // Run or Drain is in progress
-	definitions map[string]*definition // constant while isActive
-	schedules   []*schedule            // constant while isActive
+	isActive    bool                    // Run or Drain is in progress
+	definitions map[string]workflowFunc // constant while isActive
+	schedules   []*schedule             // constant while isActive
 
 	timeSlice        time.Duration
 	pipelineDelay    time.Duration
@@ -129,7 +129,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]*definition{}, timeSlice: defaultTimeSlice}
+	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]workflowFunc{}, timeSlice: defaultTimeSlice}
 	e.histories.MaxBytes, e.pipelineDelay = defaultHistoryCacheBytes, defaultPipelineDelay
 	e.scanner = runlog.OrphanScanner{Cleaner: q.orphans, TrimsLogs: opts.Retention > 0}
 	e.streams = &runlog.Streams{Store: q.checkpoints, Logger: e.log, Now: e.now, Retention: opts.Retention, MaxWritePause: opts.LeaseFor / 4}

@@ -70,10 +70,6 @@ func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	return encodeAs[In](e, id, "in", in, maxRunValueBytes)
 }
 
-func (e *Engine) encodeSignal(id string, v any) (payload, error) {
-	return e.encodeUntyped(id, "payload", v, maxUnreadSignalBytes)
-}
-
 // encodeUntyped encodes a value whose receiver's type is unknown. It checks for rounded integers by decoding into the type
 // of v, if that is possible.
 func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, error) {

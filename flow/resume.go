@@ -135,7 +135,7 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 		if call.Child == "" {
 			continue
 		}
-		child, err := e.loadChild(ctx, r, call)
+		child, err := e.resumeChild(ctx, r, call, 0) // with no resumes, this only loads the child
 		switch {
 		case err != nil:
 			return err
@@ -207,9 +207,4 @@ func (e *Engine) resumeChild(ctx context.Context, parentRun *run, call failedCal
 	}
 	e.resumeChildren(ctx, child, calls)
 	return child, nil
-}
-
-// loadChild returns nil if the child no longer exists.
-func (e *Engine) loadChild(ctx context.Context, parent *run, call failedCall) (*run, error) {
-	return e.resumeChild(ctx, parent, call, 0)
 }

@@ -41,7 +41,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		case c.isRetrying && a.branches.areAllOnlyRetrying(): // retries must not hold a worker throughout an outage
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
 		case c.mayBeginEffect(changed):
-			if cp := c.attemptInSlot(s, t); cp != nil {
+			if cp := c.attempt(s, t); cp != nil {
 				return cp
 			}
 			c.setRetrying(a.isPastTimeSlice())

@@ -70,7 +70,7 @@ func (w *Workflow[In, Out]) ScheduleWith(name string, next func(time.Time) time.
 	s.input = func(runID string, at time.Time) (payload, error) { return encodeInput[In](e, runID, in(at)) }
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.define("Schedule", s.id, &definition{execute: s.execute})
+	e.define("Schedule", s.id, s.execute)
 	e.schedules = append(e.schedules, s)
 }
 

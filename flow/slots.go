@@ -206,10 +206,3 @@ func (c *Context) awaitSlot(s *step, changed <-chan struct{}) {
 		c.stop()
 	}
 }
-
-// attemptInSlot is attempt for a step that holds t, or the zero ticket. Each attempt needs a new ticket.
-func (c *Context) attemptInSlot(s *step, t ticket) *checkpoint {
-	s.slot = t
-	defer c.activation.tickets.release(t)
-	return c.attempt(s)
-}

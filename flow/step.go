@@ -149,8 +149,7 @@ type step struct {
 	fn                   func(context.Context) (payload, error)
 	isTransaction        bool
 	state                callState
-	slot                 ticket // of the current attempt; zero without a Ticket
-	hasUnusableResult    bool   // fn succeeded, but its result cannot be stored
+	hasUnusableResult    bool // fn succeeded, but its result cannot be stored
 }
 
 func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {

@@ -11,20 +11,17 @@ type Workflow[In, Out any] struct {
 	name   string
 }
 
-// definition is a workflow without its types.
-type definition struct {
-	// execute calls the function and encodes its result. It is nil where runs are only started.
-	execute func(c *Context, input payload) (payload, error)
-}
+// workflowFunc decodes a run's input, calls the user's function and encodes its result. It is nil where runs are only started.
+type workflowFunc func(c *Context, input payload) (payload, error)
 
 // Register adds a workflow to e under a name, which each run stores. fn may be nil in a process that only starts
 // runs. If an engine lacks a run's workflow, the run is retried at intervals of up to 10 s until another engine takes it.
 //
 // Register panics if name is invalid or taken, or if Run or Drain is in progress.
 func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, error)) *Workflow[In, Out] {
-	def := &definition{}
+	var def workflowFunc
 	if fn != nil {
-		def.execute = func(c *Context, input payload) (payload, error) {
+		def = func(c *Context, input payload) (payload, error) {
 			out, err := fn(c, mustDecode[In](c, "the input", input))
 			if next := asContinueAsNew(err); next != nil {
 				input, err := encodeInput[In](e, c.RunID(), next.in)
@@ -44,11 +41,12 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 }
 
 // define adds a definition on behalf of the exported function caller. e.mu must be held.
-func (e *Engine) define(caller, name string, def *definition) {
+func (e *Engine) define(caller, name string, def workflowFunc) {
+	_, isTaken := e.definitions[name]
 	switch err := validateName("name", name); {
 	case err != nil:
 		panic(fmt.Sprintf("flow: %s: %v", caller, err))
-	case e.definitions[name] != nil:
+	case isTaken:
 		panic(fmt.Sprintf("flow: %s: the name %q is taken", caller, name))
 	case e.isActive:
 		panic(fmt.Sprintf("flow: %s: cannot add %q while the engine runs", caller, name))

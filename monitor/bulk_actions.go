@@ -201,7 +201,7 @@ func (m *monitor) cancelTarget(ctx context.Context, t bulkTarget) (outcome runOu
 			outcome = runIsSchedule
 		case t.depth > 0 && run.Parent.Cancelled:
 			outcome = runCancelledByParent
-		case slices.Contains(runformat.FinishedStatuses, status):
+		case runformat.IsFinished(status):
 			outcome = runAlreadyFinished
 		case run.Cancel:
 			outcome = runAlreadyCancelled

@@ -13,6 +13,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // runPage is the page of an execution that is a run.
@@ -115,7 +116,8 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.Started, p.Duration = r.newTimeView(d.StartedAt), formatRunDuration(d.StartedAt, p.Summary.FinishedAt, r.now)
 	// An action, such as the end of a pause, can release work that became due long ago.
 	p.IsIdle = p.Updated.IsOverdue() && !p.Paused.IsSet() && !r.query.Has("done")
-	p.CanResume, p.HasChildrenToCancel = admin.HasFailedWork(p.Inspection), admin.HasChildrenToCancel(p.Inspection)
+	p.CanResume = runquery.ResumeVerdict(runquery.ConditionOf(p.Inspection)).ChangesRun()
+	p.HasChildrenToCancel = admin.HasChildrenToCancel(p.Inspection)
 	if own, parents := p.Stored.Deadline, p.Stored.Parent.Deadline; p.Stored.TimedOut {
 		p.TimedOut = r.newTimeView(slices.MinFunc([]time.Time{cmp.Or(own, parents), cmp.Or(parents, own)}, time.Time.Compare))
 	}

@@ -7,7 +7,8 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // streamView is the end of a run's stream.
@@ -56,14 +57,14 @@ func textOfItem(value []byte) (text, field string, ok bool) {
 }
 
 // describedItems never decodes with a custom codec, which may decrypt.
-func (m *monitor) describedItems(described []flow.Item) (items []runquery.Item) {
+func (m *monitor) describedItems(described []flow.Item) (items []runlog.Item) {
 	for _, item := range described {
 		var value json.RawMessage
 		if !m.runs.hasCustomCodec {
 			_ = item.Decode(&value) // fails if there is no value
 		}
-		items = append(items, runquery.Item{
-			Position: item.Position, Attempt: item.Attempt, Step: item.Step, Discard: item.Discard, JSON: value,
+		items = append(items, runlog.Item{
+			Position: item.Position, Attempt: item.Attempt, Step: item.Step, Discard: item.Discard, Data: runformat.Payload{JSON: string(value)},
 		})
 	}
 	return items
@@ -71,7 +72,7 @@ func (m *monitor) describedItems(described []flow.Item) (items []runquery.Item) 
 
 // newStreamView passes each item to Options.Payload, and joined text once more, because a secret may span several items.
 // If that changes the text, it stays joined regardless of joinsText.
-func (m *monitor) newStreamView(run *executionPage, items []runquery.Item, joinsText bool) streamView {
+func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsText bool) streamView {
 	format := func(data []byte) string {
 		return m.formatPayload(Payload{Step, run.ID, run.Summary.DefinitionID, data})
 	}
@@ -84,9 +85,9 @@ func (m *monitor) newStreamView(run *executionPage, items []runquery.Item, joins
 		}
 		row := &itemRow{Step: item.Step, First: item.Position, Last: item.Position, attempt: item.Attempt, isPiece: true}
 		var formatted string
-		if !view.HidesValues && len(item.JSON) > 0 {
-			_, _, row.isPiece = textOfItem(item.JSON)
-			formatted = format(item.JSON)
+		if value := []byte(item.Data.JSON); !view.HidesValues && len(value) > 0 {
+			_, _, row.isPiece = textOfItem(value)
+			formatted = format(value)
 		}
 		single := *row
 		single.setValue(formatted, false)

@@ -118,8 +118,8 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 	switch verdict := runquery.RetryVerdict(condition, runquery.RetryOptions{SkipPaused: true}); {
 	case verdict == runquery.SkipPaused:
 		return nil, cannotChange(a.nameItem(id)+" is paused", "use "+a.suggest("resume", id))
-	case in.LeasedUntil.After(now) && verdict.ChangesRun(): // another step may be in a backoff
-		return x.planVerdict(verdict, id), nil
+	case in.LeasedUntil.After(now) && condition.IsRetrying: // another step may be in a backoff
+		return x.planVerdict(runquery.EndBackoff, id), nil
 	case in.LeasedUntil.After(now):
 		return nil, a.alreadyInProgress(id)
 	case hasDueEntry: // only the store can tell whether the entry is in a backoff

@@ -14,11 +14,6 @@ import (
 
 var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
 
-// HasFailedWork reports whether flow.Engine.Resume has anything to retry.
-func HasFailedWork(run *mongostore.Inspection) bool {
-	return len(run.Dead) > 0 || run.Summary.Status == runformat.Retrying || EndedWithFailedCall(run.Data)
-}
-
 // IsRetrying reports whether a run is blocked or has a step to retry. Unlike its status, that holds during a retry too.
 func IsRetrying(run *mongostore.Inspection) bool {
 	return run.Summary.Status == runformat.Retrying || run.Summary.FinishedAt.IsZero() && retriedCall(run).Attempts > 0
@@ -34,7 +29,8 @@ func retriedCall(run *mongostore.Inspection) runformat.CallState {
 // retry. Resume also checks the run's relatives.
 func EndedWithFailedCall(snapshot []byte) bool {
 	s := runformat.Parse(snapshot)
-	return len(runformat.FailedCalls(s.Status, s.Outcome, s.FailedSteps, s.Failure)) > 0
+	status := cmp.Or(s.Status, runformat.Failed) // a damaged status must not hide the failed calls
+	return len(runformat.FailedCalls(status, s.Outcome, s.FailedSteps, s.Failure)) > 0
 }
 
 // RunThatNeedsEntriesOf returns the ID of the workflow run that would wait forever if the entries of run were

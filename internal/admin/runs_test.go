@@ -26,7 +26,7 @@ func TestBlockageHasEveryConditionThatHolds(t *testing.T) {
 	}
 }
 
-func TestHasFailedWork(t *testing.T) {
+func TestEndedWithFailedCall(t *testing.T) {
 	for snapshot, want := range map[string]bool{
 		`{"status":"FAILED","failed_steps":["ship"]}`:                                            true,
 		`{"generation":1,"failed_steps":["ship"]}`:                                               true,
@@ -36,8 +36,6 @@ func TestHasFailedWork(t *testing.T) {
 		`{"status":"FAILED"}`: false,
 		`not JSON`:            false,
 	} {
-		require.Equal(t, want, admin.HasFailedWork(&mongostore.Inspection{Data: []byte(snapshot)}), snapshot)
+		require.Equal(t, want, admin.EndedWithFailedCall([]byte(snapshot)), snapshot)
 	}
-	require.True(t, admin.HasFailedWork(&mongostore.Inspection{Dead: []mongostore.DeadLetter{{}}}))
-	require.True(t, admin.HasFailedWork(&mongostore.Inspection{Summary: mongostore.Summary{Status: "RETRYING"}}))
 }

@@ -27,7 +27,7 @@ type runState struct {
 	runLevelTicketID         string            // the ticket of the run as a whole, as opposed to the tickets of its steps
 }
 
-func (r runState) isFinished() bool { return slices.Contains(runformat.FinishedStatuses, r.status) }
+func (r runState) isFinished() bool { return runformat.IsFinished(r.status) }
 
 // cannotRunStepsSoon reports whether the run is paused, dead-lettered or suspended, so that slots for its steps would go unused. A blocked
 // run does not count as suspended.

@@ -156,19 +156,7 @@ type documentSet interface {
 
 func (g GenerationID) owner() GenerationID { return g }
 
-// delete removes generations and logs that no run has any more.
-func (s *Store) delete(ctx context.Context, sets ...documentSet) error {
-	filters := make([]bson.D, len(sets))
-	for i, set := range sets {
-		filters[i] = set.filter()
-	}
-	return s.deleteMatching(ctx, filters...)
-}
-
 func (s *Store) deleteMatching(ctx context.Context, filters ...bson.D) error {
-	if len(filters) == 0 {
-		return nil
-	}
 	deletes := make([]mongo.WriteModel, len(filters))
 	for i, filter := range filters {
 		deletes[i] = mongo.NewDeleteManyModel().SetFilter(filter).SetHint(document.OnlyID)

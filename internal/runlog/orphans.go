@@ -135,7 +135,11 @@ const maxGenerationsPerDelete = 100
 // Delete removes generations and logs that no run has any more. If that fails, the next scan covers them.
 func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) error {
 	for sets := range slices.Chunk(orphans, maxGenerationsPerDelete) {
-		if err := c.checkpoints.delete(ctx, sets...); err != nil {
+		filters := make([]bson.D, len(sets))
+		for i, set := range sets {
+			filters[i] = set.filter()
+		}
+		if err := c.checkpoints.deleteMatching(ctx, filters...); err != nil {
 			c.noteFailure(orphans)
 			return err
 		}

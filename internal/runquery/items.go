@@ -15,14 +15,6 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// Item is an item of a run's stream, as in flow.Item.
-type Item struct {
-	Position, Attempt int64
-	Step              string
-	Discard           bool
-	JSON              []byte // empty if Discard is set, or if a custom codec has encoded the value
-}
-
 const (
 	chunksPerQuery = 50
 	maxReadChunks  = 1000
@@ -31,7 +23,7 @@ const (
 
 // LatestItems returns up to limit items from the end of a run's stream, oldest first. It returns fewer once it has read about 1 MiB
 // or 1,000 chunks, or at a damaged chunk. Unlike flow.Engine.Describe, it reads no checkpoints.
-func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []Item, _ error) {
+func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []runlog.Item, _ error) {
 	last := stream.MaxPosition(status)
 	for chunks, size, more := 0, 0, stream.Exists(); more && len(items) < limit && chunks < maxReadChunks && size < maxItemsBytes; {
 		docs, err := q.findChunks(ctx, id, stream.Origin, last)
@@ -46,9 +38,8 @@ func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runfo
 				break
 			}
 			last, chunks, size = found[0].Position-1, chunks+1, size+len(doc)
-			for _, i := range slices.Backward(found) {
-				items = append(items, Item{Position: i.Position, Attempt: i.Attempt, Step: i.Step, Discard: i.Discard, JSON: []byte(i.Data.JSON)})
-			}
+			slices.Reverse(found)
+			items = append(items, found...)
 		}
 	}
 	items = items[:min(len(items), limit)]

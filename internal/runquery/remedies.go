@@ -76,7 +76,7 @@ func ResumeVerdict(run Condition) Verdict {
 		return Requeue
 	case run.MayReopen:
 		return Reopen
-	case slices.Contains(runformat.FinishedStatuses, run.Status):
+	case runformat.IsFinished(run.Status):
 		return SkipFinished
 	case !run.IsRetrying:
 		return SkipHealthy

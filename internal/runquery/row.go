@@ -81,7 +81,7 @@ type Row struct {
 }
 
 // IsFinished reports whether the run has ended.
-func (r Row) IsFinished() bool { return slices.Contains(runformat.FinishedStatuses, r.Status) }
+func (r Row) IsFinished() bool { return runformat.IsFinished(r.Status) }
 
 // IsSchedule reports whether this is the internal run that holds a schedule's state, as opposed to a run of a workflow.
 func (r Row) IsSchedule() bool { return runformat.IsSchedule(r.ID, r.DefinitionID) }
