@@ -23,14 +23,14 @@ type activation struct {
 	ctx     context.Context // ends with the lease, or StopTimeout after a shutdown began
 	event   mongostore.OutboxEntry
 	initial *run // the run as the activation first loaded it; never changed
-	began   time.Time
+	beganAt time.Time
 
 	// These parts have locks of their own.
 	history          *runlog.History
 	view             runView
-	pipeline         pipeline
+	pipeline         checkpointPipeline
 	stream           *runlog.Writer
-	keeper           keeper
+	syncer           runSyncer
 	transactionSlots transactionSlots
 
 	// The other parts share stateMu, so that a commit stores their states as of one instant.
@@ -39,7 +39,7 @@ type activation struct {
 	labels        map[string]string
 	branches      branchSet
 	calls         callTable
-	position      position
+	position      replayPosition
 	clean         cleanState
 	signals       signalState
 	tickets       ticketChanges
@@ -47,15 +47,15 @@ type activation struct {
 	maps          mapStates
 	attempts      attemptLog
 	interruptions interruptions
-	dry           dryRunner
+	dryRuns       dryRunner
 }
 
 func (e *Engine) newActivation(ctx context.Context) *activation {
-	a := &activation{Engine: e, ctx: ctx, began: time.Now()}
+	a := &activation{Engine: e, ctx: ctx, beganAt: time.Now()}
 	a.branches = newBranchSet(ctx, &a.stateMu)
 	a.calls.mu, a.clean.mu, a.interruptions.mu = &a.stateMu, &a.stateMu, &a.stateMu
-	a.view.activation, a.pipeline.activation, a.keeper.activation, a.position.activation = a, a, a, a
-	a.signals.activation, a.tickets.activation, a.children.activation, a.dry.activation = a, a, a, a
+	a.view.activation, a.pipeline.activation, a.syncer.activation, a.position.activation = a, a, a, a
+	a.signals.activation, a.tickets.activation, a.children.activation, a.dryRuns.activation = a, a, a, a
 	return a
 }
 
@@ -64,34 +64,34 @@ func (a *activation) generationID() generationID { return a.initial.generationID
 // activate handles a wake event. An error makes the relay deliver the event again.
 func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) error {
 	a := e.newActivation(ctx)
-	e.executing.Store(event.ExecutionID, a)
-	defer e.executing.CompareAndDelete(event.ExecutionID, a)
+	e.activationsByRunID.Store(event.ExecutionID, a)
+	defer e.activationsByRunID.CompareAndDelete(event.ExecutionID, a)
 	if err := a.loadRun(event); err != nil {
 		return err
 	}
 	if a.initial.Status != runformat.Running {
-		return e.dropEvent(ctx, a.initial, event)
+		return e.ackObsoleteEvent(ctx, a.initial, event)
 	}
 	if a.initial.HasOldTickets {
-		return a.startAgain()
+		return a.resetToUnstarted()
 	}
 	if a.initial.lacksSlot() {
-		return a.requeue()
+		return a.requeueForSlot()
 	}
 	a.view.run = a.initial
-	a.clean.beganClean = a.initial.isClean() && a.followsAttempt(0)
+	a.clean.beganClean = a.initial.isClean() && a.hasExactlyNPriorDeliveries(0)
 	if err := a.loadState(); err != nil {
-		return unlessRunEnded(err)
+		return ignoreErrRunEnded(err)
 	}
-	if a.isPremature() {
-		return a.startAgain()
+	if a.wasWokenBeforeStartTime() {
+		return a.resetToUnstarted()
 	}
-	if err := a.cancelIfStray(); err != nil {
-		return unlessRunEnded(err)
+	if err := a.cancelIfParentEnded(); err != nil {
+		return ignoreErrRunEnded(err)
 	}
-	a.dry.prepare()
+	a.dryRuns.prepare()
 	err := a.executeAndCommit()
-	if a.children.cancelStrays(err); err == nil {
+	if a.children.cancelMissedChildren(err); err == nil {
 		return nil
 	}
 	if ctx.Err() != nil {
@@ -100,30 +100,30 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	return runner.Counted(err) // so that the next activation does not begin clean
 }
 
-// followsAttempt reports whether the wake event is known to have had exactly n attempts before this one. That is never known of
+// hasExactlyNPriorDeliveries reports whether the wake event is known to have had exactly n attempts before this one. That is never known of
 // a former dead letter, because a requeue restarts the count.
-func (a *activation) followsAttempt(n int) bool {
+func (a *activation) hasExactlyNPriorDeliveries(n int) bool {
 	return a.event.Attempt == n+1 && !a.leases.WasBuried(a.event)
 }
 
 func (a *activation) executeAndCommit() error {
 	if len(a.initial.Tickets) > 0 {
 		if err := a.tickets.beginActivation(); err != nil {
-			return unlessRunEnded(err)
+			return ignoreErrRunEnded(err)
 		}
 	}
-	if _, err := a.enforceStop(a.view.latest()); err != nil {
-		a.keeper.stop()
-		return unlessRunEnded(err)
+	if _, err := a.enforceDeadlineAndCancel(a.view.latest()); err != nil {
+		a.syncer.stop()
+		return ignoreErrRunEnded(err)
 	}
-	stopWatching := a.watch()
+	stopWatching := a.startWatcher()
 	o := a.execute()
 	stopWatching()
-	a.keeper.stop()
+	a.syncer.stop()
 	if err := a.pipeline.close(); err != nil {
 		return err
 	}
-	if err := a.children.cancelIfReturned(o); err != nil {
+	if err := a.children.cancelAllIfParentReturned(o); err != nil {
 		return err
 	}
 	if err := a.closeStream(o); err != nil {
@@ -132,18 +132,18 @@ func (a *activation) executeAndCommit() error {
 	return a.commit(o)
 }
 
-// dropEvent acks an event that r no longer needs. It acks by committing r, so that it fails if r was a stale read.
-func (q *queue) dropEvent(ctx context.Context, r *run, event mongostore.OutboxEntry) error {
+// ackObsoleteEvent acks an event that r no longer needs. It acks by committing r, so that it fails if r was a stale read.
+func (q *queue) ackObsoleteEvent(ctx context.Context, r *run, event mongostore.OutboxEntry) error {
 	r.setCleanVersion(r.isClean())
 	_, err := q.runs.Commit(ctx, r, mongostore.Changes{Acks: []mongostore.Entry{event}})
 	return err
 }
 
-func (a *activation) hasWorkflow() bool { return a.definitions[a.initial.DefinitionID] != nil }
+func (a *activation) isWorkflowRegistered() bool { return a.definitions[a.initial.DefinitionID] != nil }
 
 // execute calls the run's function in a new goroutine, and waits until it has returned or stopped.
 func (a *activation) execute() (o outcome) {
-	if !a.hasWorkflow() {
+	if !a.isWorkflowRegistered() {
 		a.fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true})
 		return o
 	}
@@ -154,7 +154,7 @@ func (a *activation) execute() (o outcome) {
 		growStack()
 		returned = root.runBranch(func() {
 			result, err := a.definitions[a.initial.DefinitionID](root, a.initial.Input)
-			root.checkFirstCall()
+			root.checkVersionOnFirstCall()
 			o = root.newOutcome(result, err)
 		})
 	})
@@ -204,8 +204,8 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// recordStored records that a call, which had no checkpoint when the replay reached it, now has a durable or queued one.
-func (a *activation) recordStored(cp *checkpoint) {
+// recordNewCheckpoint records that a call, which had no checkpoint when the replay reached it, now has a durable or queued one.
+func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	if wasAwaited := a.children.endWaitLocked(cp.Name); a.history.Add(cp) || wasAwaited { // several calls may wait for one child

@@ -17,14 +17,14 @@ func (a *activation) loadRun(event mongostore.OutboxEntry) error {
 		v.readAt, v.readAtSystemTime = a.now(), time.Now()
 		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // Update could use a cached snapshot of unknown age
 	}
-	if a.initial.isFirstDue() { // the run became due with this lease, so it has no checkpoints
+	if a.initial.isAtFirstWakeEvent() { // the run became due with this lease, so it has no checkpoints
 		a.history = &runlog.History{ID: a.initial.generationID()}
 	}
 	return nil
 }
 
-// isFirstDue reports whether r is as the commit that emitted its first event has left it: Start's, or the admission after that.
-func (r *run) isFirstDue() bool {
+// isAtFirstWakeEvent reports whether r is as the commit that emitted its first event has left it: Start's, or the admission after that.
+func (r *run) isAtFirstWakeEvent() bool {
 	return r.Version == 1 || r.Version == 2 && r.Ticket.Limit != "" && r.Wakeups == 1
 }
 
@@ -36,17 +36,17 @@ func (a *activation) loadState() (err error) {
 			return err
 		}
 	}
-	if isNew := a.initial.isFirstDue() && a.clean.beganClean && a.history.Count() == 0; !isNew {
-		a.view.predatesHistory = true
+	if isNew := a.initial.isAtFirstWakeEvent() && a.clean.beganClean && a.history.Count() == 0; !isNew {
+		a.view.wasReadBeforeCheckpoints = true
 	}
-	a.restoreParts()
+	a.restoreStateFromRun()
 	return nil
 }
 
-func (a *activation) restoreParts() {
+func (a *activation) restoreStateFromRun() {
 	a.labels = maps.Clone(a.initial.Labels)
 	a.calls.restore(a.initial.Calls, a.history)
 	a.position.restore(a.calls.byName)
 	a.attempts = attemptLog{activation: a, failed: a.initial.FailedAttempts}
-	a.stream = a.streams.NewWriter(streamHost{a}, a.generationID(), a.initial.Stream, a.began, a.clean.beganClean)
+	a.stream = a.streams.NewWriter(streamHost{a}, a.generationID(), a.initial.Stream, a.beganAt, a.clean.beganClean)
 }

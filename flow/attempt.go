@@ -18,30 +18,30 @@ type attempt struct {
 	number int
 	slot   ticket // the admitted ticket under which the attempt runs; zero without StepOptions.Ticket
 
-	wasCalled       bool
-	unreturnedCalls int   // calls of the interceptor and the function that have not returned; positive after a panic
-	err             error // of the function, or of its transaction
-	result          *checkpoint
-	isCommitted     bool  // the transaction has stored result
-	isObsolete      bool  // the transaction was aborted because the step has a checkpoint, or the run has moved on
-	failure         error // a bug or a database error, which ends the activation and does not count as an attempt
+	wasCalled            bool
+	userCallsInProgress  int   // calls of the interceptor and the function that have not returned; positive after a panic
+	err                  error // of the function, or of its transaction
+	result               *checkpoint
+	isCommitted          bool  // the transaction has stored result
+	wasAbortedAsObsolete bool  // the transaction was aborted because the step has a checkpoint, or the run has moved on
+	activationErr        error // a bug or a database error, which ends the activation and does not count as an attempt
 
 	returnedBeforeShutdown bool
-	yieldsToCancel         bool // a cancellation interrupts the attempt
+	isCancellable          bool // a cancellation interrupts the attempt
 	wasInterrupted         bool
-	streamAttempt          int64 // the Item.Attempt of the function's items; 0 if it has emitted none
+	streamAttemptID        int64 // the Item.Attempt of the function's items; 0 if it has emitted none
 }
 
 // attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
 func (c *Context) attempt(s *step, slot ticket) *checkpoint {
 	a := c.activation
 	defer a.tickets.release(slot) // each attempt needs a new ticket
-	try := &attempt{step: s, branch: c, slot: slot, number: s.state.Attempts + 1, yieldsToCancel: c.yieldsToCancel(s)}
+	try := &attempt{step: s, branch: c, slot: slot, number: s.state.Attempts + 1, isCancellable: c.mayCancelInterrupt(s)}
 	defer a.branches.countAttempt()()
 	a.clean.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // stored only if the branch stops
 	end := a.attempts.noteRunning(try)
-	err := runner.CallHandler(a.log, a.initial.ID+": "+s.checkpointName, try.intercept)
+	err := runner.CallHandler(a.log, a.initial.ID+": "+s.checkpointName, try.callThroughInterceptor)
 	end()
 	cp := c.recordOutcome(try, err)
 	a.clean.addUnresolvedAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
@@ -54,15 +54,15 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	case c.stopped.Load(): // the step misused the flow Context, so its result is incomplete
 		c.stop()
 	case try.isCommitted:
-		a.recordStored(try.result)
+		a.recordNewCheckpoint(try.result)
 		c.cancelGuard.gotNewCheckpoint()
 		return try.result
-	case try.isObsolete: // the next activation, if there is one, replays the checkpoint
+	case try.wasAbortedAsObsolete: // the next activation, if there is one, replays the checkpoint
 		c.restartActivation()
 	case try.result != nil:
 		return c.storeOutcome(try.step, try.result)
-	case try.failure != nil:
-		c.stopIf(try.failure)
+	case try.activationErr != nil:
+		c.stopIf(try.activationErr)
 	case try.hasUnusableResult:
 	case a.ctx.Err() != nil && !a.isPastStopTimeout(): // the lease is lost: store no error, as the new holder may succeed
 		c.stopIf(context.Cause(a.ctx))
@@ -87,17 +87,19 @@ func mayStemFromShutdown(err error) bool {
 // recordFailedAttempt stores the step's error if it is final. Otherwise it sets the backoff and returns nil.
 func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a, s := c.activation, try.step
-	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, storable(err.Error()), false
+	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, toStorableText(err.Error()), false
 	s.state.MustFinish = s.IgnoreCancel
 	a.attempts.noteFailure(s)
 	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
-	if panicked := try.unreturnedCalls > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
-		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: s.state.Error, Attempts: try.number, StreamAttempt: try.streamAttempt}
-		return c.storeOutcome(s, c.stamp(cp, s.state.Since))
+	if panicked := try.userCallsInProgress > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
+		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: s.state.Error, Attempts: try.number}
+		cp.StreamAttempt = try.streamAttemptID
+		return c.storeOutcome(s, c.stampCheckpoint(cp, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
-	a.log.Info("flow: step failed and will be retried", "run", a.initial.ID, "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
-	s.state.Until = roundUp(a.now().Add(delay))
+	a.log.Info("flow: step failed and will be retried",
+		"run", c.RunID(), "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
+	s.state.Until = roundUpForTimer(a.now().Add(delay))
 	c.cancelGuard.attemptFailed()
 	a.calls.setPending(s.checkpointName, s.state)
 	return nil
@@ -105,8 +107,8 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 
 var errNoResult = errors.New("the step did not return: it panicked, or Options.Interceptor did not call next")
 
-// intercept calls the step through Options.Interceptor. Its error matters only if the attempt has no result.
-func (t *attempt) intercept() error {
+// callThroughInterceptor calls the step through Options.Interceptor. Its error matters only if the attempt has no result.
+func (t *attempt) callThroughInterceptor() error {
 	growStack()
 	a := t.branch.activation
 	ctx := t.withStepID(a.ctx)
@@ -114,20 +116,21 @@ func (t *attempt) intercept() error {
 		var end func()
 		ctx, end = a.interruptions.begin(ctx, t)
 		defer end()
-		a.keeper.wake()
+		a.syncer.wake()
 	}
 	if a.opts.Interceptor == nil {
 		return t.call(ctx)
 	}
-	info := StepInfo{RunID: a.initial.ID, Workflow: a.initial.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(a.initial.Carried)}
-	t.unreturnedCalls++
+	r := a.initial
+	info := StepInfo{RunID: r.ID, Workflow: r.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(r.Carried)}
+	t.userCallsInProgress++
 	err := a.opts.Interceptor(ctx, info, t.call)
-	t.unreturnedCalls--
+	t.userCallsInProgress--
 	return cmp.Or(err, t.err, errNoResult)
 }
 
 func (t *attempt) withStepID(ctx context.Context) context.Context {
-	return context.WithValue(ctx, stepKey{}, stepID{t.branch.activation.generationID(), t.name})
+	return context.WithValue(ctx, stepContextKey{}, stepID{t.branch.activation.generationID(), t.name})
 }
 
 func (t *attempt) call(ctx context.Context) error {
@@ -135,7 +138,7 @@ func (t *attempt) call(ctx context.Context) error {
 		return invalid("Options.Interceptor", "must call next only once")
 	}
 	t.wasCalled = true
-	t.unreturnedCalls++
+	t.userCallsInProgress++
 	ctx = t.withStepID(ctx) // the interceptor may have replaced ctx
 	a := t.branch.activation
 	var releaseSlot func()
@@ -154,16 +157,16 @@ func (t *attempt) call(ctx context.Context) error {
 	} else {
 		t.result, t.err = t.callFunction(ctx)
 	}
-	t.unreturnedCalls--
+	t.userCallsInProgress--
 	t.returnedBeforeShutdown = !a.branches.isStopping()
 	return t.err
 }
 
 func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
-	data, err := t.callEmitting(ctx)
+	data, err := t.callWithEmitter(ctx)
 	if err != nil {
 		return nil, err
 	}
-	cp := &checkpoint{Name: t.checkpointName, Kind: runlog.KindResult, Data: data, Attempts: t.number, StreamAttempt: t.streamAttempt}
-	return t.branch.stamp(cp, t.state.Since), nil
+	cp := &checkpoint{Name: t.checkpointName, Kind: runlog.KindResult, Data: data, Attempts: t.number, StreamAttempt: t.streamAttemptID}
+	return t.branch.stampCheckpoint(cp, t.state.Since), nil
 }

@@ -30,7 +30,7 @@ func (l *attemptLog) noteFailingStep(s *step) {
 	l.activation.locked(func() { l.failingSteps = withKey(l.failingSteps, s.checkpointName, true) })
 }
 
-// noteFailure records the failure that s.state describes.
+// noteResumableFailure records the failure that s.state describes.
 func (l *attemptLog) noteFailure(s *step) {
 	failed := runformat.Attempt{
 		Name: s.checkpointName, Number: s.state.Attempts, At: l.activation.now(), Error: shorten(s.state.Error, maxAttemptErrorBytes),
@@ -56,7 +56,7 @@ func (l *attemptLog) noteRunning(try *attempt) (end func()) {
 func (l *attemptLog) slowAttempts(now time.Time) (slow []runformat.Attempt) {
 	l.activation.locked(func() {
 		for try, began := range l.running {
-			if now.Sub(began) >= minPublishedAge {
+			if now.Sub(began) >= minPublishedAttemptAge {
 				slow = append(slow, runformat.Attempt{Name: try.checkpointName, Number: try.number, At: began})
 			}
 		}
@@ -99,8 +99,8 @@ func (l *attemptLog) longestFailingLocked(r *run, mayReachMore bool) (f runforma
 	return f
 }
 
-// failingSince describes the bug. It is stuck at once, unless a deploy in progress explains it.
-func (e *bugError) failingSince(since time.Time) runformat.Failing {
+// toFailing describes the bug. It is stuck at once, unless a deploy in progress explains it.
+func (e *bugError) toFailing(since time.Time) runformat.Failing {
 	f := runformat.Failing{Call: runformat.BlockedCall, Since: since, StuckAt: since}
 	if e.needsNewerCode {
 		f.StuckAt = since.Add(unknownWorkflowGrace)

@@ -13,9 +13,9 @@ import (
 // would rewrite the snapshot, and conflict with signals and cancellations.
 
 const (
-	minPublishedAge      = time.Second
-	publishInterval      = 2 * time.Second
-	maxPublishedAttempts = 20
+	minPublishedAttemptAge = time.Second
+	publishInterval        = 2 * time.Second
+	maxPublishedAttempts   = 20
 )
 
 // publishAttempts writes only if Describe would otherwise miss an attempt, or show one that has failed. Describe itself leaves out

@@ -9,7 +9,7 @@ import (
 // mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a
 // stored checkpoint is not cancelled: the function must first reach that checkpoint, to learn which effect to undo.
 func (c *Context) mustCancel(r *run, name string) bool {
-	return r.Cancel && !c.sawCancel && !c.activation.dry.precedesCheckpoint(c, name)
+	return r.Cancel && !c.sawCancel && !c.activation.dryRuns.precedesCheckpoint(c, name)
 }
 
 // cancelStep commits the decision to cancel a step, and then stores its checkpoint. Only the commit checks the lease.
@@ -19,7 +19,7 @@ func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	state.Cancelled = true
 	a.calls.setPending(name, state)
 	c.saveOrYield(func(r *run) bool { return r.Calls[name].Cancelled })
-	return c.store(c.stamp(&checkpoint{Name: name, Kind: runlog.KindCancelled, Attempts: state.Attempts}, state.Since))
+	return c.store(c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindCancelled, Attempts: state.Attempts}, state.Since))
 }
 
 // withoutRepeatedCancel removes the lines of a joined error that only repeat ErrCancelled. Each cancelled branch adds one.

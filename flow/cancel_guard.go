@@ -36,9 +36,9 @@ func (g *cancelGuard) gotNewCheckpoint() { g.mayCancelStep = true }
 // lostInsertRace records that another process has stored the call's checkpoint first, and so may be executing the next step.
 func (g *cancelGuard) lostInsertRace() { g.mayCancelStep = false }
 
-// storedMarker follows the new checkpoint of Version or Map, given the guard from before that. A deploy may have added the call,
+// storedVersionOrMapLimit follows the new checkpoint of Version or Map, given the guard from before that. A deploy may have added the call,
 // so a crashed process with older code may have begun the next step without this checkpoint.
-func (g *cancelGuard) storedMarker(before cancelGuard) {
+func (g *cancelGuard) storedVersionOrMapLimit(before cancelGuard) {
 	g.mayCancelStep = g.mayCancelStep && before.mayCancelStep
 }
 
@@ -58,8 +58,8 @@ func (g *cancelGuard) reachedRepeatableStep() {
 	g.mayCancelStep = g.mayCancelStep && !g.mayBeBehind
 }
 
-// passedBarrier records that the branch has passed a point at which every process first stores its queued checkpoints.
-func (g *cancelGuard) passedBarrier() { g.mayBeBehind = false }
+// flushedPipeline records that the branch has passed a point at which every process first stores its queued checkpoints.
+func (g *cancelGuard) flushedPipeline() { g.mayBeBehind = false }
 
 // branchesEnded begins the join after Parallel or Map. A call of joinedBranch follows for each branch.
 func (g *cancelGuard) branchesEnded() { g.mayCancelStep = false }

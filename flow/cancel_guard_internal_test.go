@@ -16,7 +16,7 @@ func TestCancelGuard(t *testing.T) {
 	type event = func(*cancelGuard)
 	var (
 		replayed, stored, lost = (*cancelGuard).replayedCheckpoint, (*cancelGuard).gotNewCheckpoint, (*cancelGuard).lostInsertRace
-		repeatable, barrier    = (*cancelGuard).reachedRepeatableStep, (*cancelGuard).passedBarrier
+		repeatable, barrier    = (*cancelGuard).reachedRepeatableStep, (*cancelGuard).flushedPipeline
 	)
 	all := func(events ...event) event {
 		return func(g *cancelGuard) {
@@ -29,7 +29,7 @@ func TestCancelGuard(t *testing.T) {
 		return func(g *cancelGuard) {
 			before := *g
 			insert(g)
-			g.storedMarker(before)
+			g.storedVersionOrMapLimit(before)
 		}
 	}
 	parallel := func(branches ...event) event {
@@ -93,7 +93,7 @@ func TestCancelGuardNeverSkipsAStepThatACrashedProcessHasBegun(t *testing.T) {
 				if isRepeatable(i) {
 					g.reachedRepeatableStep()
 				} else {
-					g.passedBarrier()
+					g.flushedPipeline()
 				}
 				require.Equal(t, i > lastBegun, g.allowsCancel(), "step %d of %08b with %d checkpoints", i, kinds, stored)
 				g.gotNewCheckpoint()

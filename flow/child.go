@@ -19,28 +19,28 @@ import (
 func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (Out, error) {
 	c.beginCall()
 	defer c.endCall()
-	ch, cp, err := launchChild(c, "RunChild", w, id, in, nil)
+	ch, cp, err := startOrReplayChild(c, "RunChild", w, id, in, nil)
 	if err != nil {
 		return *new(Out), err
 	}
 	if cp == nil {
 		cp = c.awaitChild(ch)
 	}
-	return valueOf[Out](c, cp, c.noteFailure(c.errorOf(cp, id), ch.call))
+	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorOf(cp, id), ch.ref))
 }
 
 // child is a run that a call has started.
 type child struct {
-	parent     generationID
-	call       failedCall
-	resultName string
-	since      time.Time
-	isAttached bool
+	parent         generationID
+	ref            failedCall
+	resultCallName string
+	startedAt      time.Time
+	isAttached     bool
 }
 
-// launchChild starts a child, unless its start has a checkpoint. It also returns the checkpoint of the child's result, if there
+// startOrReplayChild starts a child, unless its start has a checkpoint. It also returns the checkpoint of the child's result, if there
 // is one. o is nil for RunChild.
-func launchChild[In, Out any](
+func startOrReplayChild[In, Out any](
 	c *Context, caller string, w *Workflow[In, Out], id string, in In, o *StartOptions,
 ) (ch child, result *checkpoint, _ error) {
 	a := c.activation
@@ -48,23 +48,24 @@ func launchChild[In, Out any](
 	if w == nil || w.engine.cfg.Database != a.cfg.Database || w.engine.cfg.Prefix != a.cfg.Prefix {
 		c.blockIfInvalid(caller, invalid("w", "must be a workflow whose engine uses the same store"))
 	}
-	c.awaitQueued()
+	c.flushPipeline()
 	started := c.replay(runformat.ChildStartKind.Call(id))
 	if started != nil && started.Kind != runlog.KindResult && started.Kind != kindSkipped {
 		return ch, nil, c.errorOf(started, id)
 	}
-	ch = child{parent: a.generationID(), call: failedCall{Child: id, Queue: w.engine.name}}
+	ch = child{parent: a.generationID(), ref: failedCall{Child: id, Queue: w.engine.name}}
 	if resumes := a.initial.ResumedChildren[id]; o == nil {
-		ch.resultName, result = c.replayLatest(runformat.ChildCall, id, resumes)
+		ch.resultCallName, result = c.replayLatestResume(runformat.ChildCall, id, resumes)
 	} else {
-		ch.resultName, result = c.reachChildResults(id, resumes)
+		ch.resultCallName, result = c.markChildResultsReached(id, resumes)
 	}
 	switch {
 	case started != nil:
 	case result != nil: // the child notified before its start had a checkpoint, and may have been deleted since
-		started = &checkpoint{Name: runformat.ChildStartKind.Call(id), Kind: runlog.KindResult, Attempts: 1, At: result.At.Add(-result.Duration), Seq: result.Seq - 1}
+		started = &checkpoint{Name: runformat.ChildStartKind.Call(id), Kind: runlog.KindResult, Attempts: 1}
+		started.At, started.Seq = result.At.Add(-result.Duration), result.Seq-1
 		if o != nil {
-			started.Data.JSON = attachedMark
+			started.Data.JSON = attachedChildMarker
 		}
 		started = c.store(started)
 	default:
@@ -77,7 +78,7 @@ func launchChild[In, Out any](
 		}
 		started = c.startChild(w.engine.queue, r, o != nil)
 	}
-	ch.since, ch.isAttached = started.At, started.Data.JSON == attachedMark
+	ch.startedAt, ch.isAttached = started.At, started.Data.JSON == attachedChildMarker
 	return ch, result, c.errorOf(started, id)
 }
 
@@ -86,11 +87,11 @@ func launchChild[In, Out any](
 func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	a := c.activation
 	cp := &checkpoint{Name: runformat.ChildStartKind.Call(child.ID), Kind: runlog.KindResult, Attempts: 1}
-	c.confirmItem()
-	c.confirmHistory()
+	c.checkLeaseOncePerMapItem()
+	c.confirmHistoryIsComplete()
 	for mayBegin := false; !mayBegin; {
 		changed := a.branches.nextChange()
-		r := c.snapshot(time.Time{})
+		r := c.recentRun(time.Time{})
 		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
 			return c.cancelStep(cp.Name, state)
 		}
@@ -102,7 +103,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		Queue: a.name, Generation: a.initial.Generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
 	}
 	if attaches {
-		c.attach(q, child)
+		c.attachChild(q, child)
 	}
 	a.clean.addUnresolvedAttempts(1)
 	existing, err := q.create(a.ctx, child)
@@ -111,12 +112,12 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	}
 	c.stopIf(err)
 	if stored := cmp.Or(existing, child); cp.Kind == runlog.KindResult && stored.Parent.Attached {
-		cp.Data.JSON = attachedMark
-		q.nudgeAfterStart(stored.Ticket, false)
-		c.stopIf(a.children.cancelLateChild(failedCall{Child: child.ID, Queue: q.name}))
+		cp.Data.JSON = attachedChildMarker
+		q.nudgeLimitAfterStart(stored.Ticket, false)
+		c.stopIf(a.children.cancelIfParentCancelled(failedCall{Child: child.ID, Queue: q.name}))
 	}
 	cp.At, cp.Seq = since, seq-1 // sort the start before the child's result, even if that is already stored
-	cp = c.store(c.item.stamp(cp))
+	cp = c.store(c.mapItem.addBegunCount(cp))
 	a.clean.addUnresolvedAttempts(-1)
 	return cp
 }

@@ -26,7 +26,7 @@ func StartChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In,
 	defer c.endCall()
 	o, err := atMostOne(opts)
 	c.blockIfInvalid("StartChild", err)
-	ch, _, err := launchChild(c, "StartChild", w, id, in, &o)
+	ch, _, err := startOrReplayChild(c, "StartChild", w, id, in, &o)
 	if err != nil {
 		return nil, err
 	}
@@ -43,8 +43,8 @@ func (ch *Child[Out]) Wait(c *Context) (Out, error) {
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Wait", ch.source().validate(c, "the child"))
-	cp, call := c.resultOf(ch.child), ch.child.call
-	return valueOf[Out](c, cp, c.noteFailure(c.errorOf(cp, call.Child), call))
+	cp, call := c.replayOrAwaitChild(ch.child), ch.child.ref
+	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorOf(cp, call.Child), call))
 }
 
 func (ch *Child[Out]) source() source {
@@ -54,33 +54,33 @@ func (ch *Child[Out]) source() source {
 	return source{child: &ch.child}
 }
 
-// attachedMark is the data of the checkpoint of an attached child's start.
-const attachedMark = `"attached"`
+// attachedChildMarker is the data of the checkpoint of an attached child's start.
+const attachedChildMarker = `"attached"`
 
 func (s *childSet) validateOptions(e *Engine, o StartOptions) error {
 	if o.Rerun {
 		return invalid("StartOptions.Rerun", "must not be set for a child")
 	}
-	if slices.Contains(s.activation.initial.heldLimits(s.activation.name), qualifiedLimit(e.name, o.Ticket.Limit)) { // parents could hold all slots
+	if slices.Contains(s.activation.initial.heldLimits(s.activation.name), limitNameWithQueue(e.name, o.Ticket.Limit)) { // parents could hold all slots
 		return invalid("StartOptions.Ticket.Limit", fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", o.Ticket.Limit))
 	}
 	return e.validateStartOptions("StartOptions", o)
 }
 
-// reachChildResults counts a child's results as reached with its start. They can be stored at any time, so unlike other checkpoints
+// markChildResultsReached counts a child's results as reached with its start. They can be stored at any time, so unlike other checkpoints
 // they do not show how far the function has come. It returns the latest result, or nil.
-func (c *Context) reachChildResults(id string, resumes int) (name string, cp *checkpoint) {
+func (c *Context) markChildResultsReached(id string, resumes int) (name string, cp *checkpoint) {
 	for n := range resumes + 1 {
 		name = runformat.ChildCall(id, n)
 		cp = c.activation.history.Get(name)
-		c.reach(name, cp)
+		c.markCallReached(name, cp)
 	}
 	return name, cp
 }
 
-// attach links a child that is about to be created in q. It first stores that the run has children there, so that they are found
+// attachChild links a child that is about to be created in q. It first stores that the run has children there, so that they are found
 // even after a crash before the checkpoint of the start.
-func (c *Context) attach(q *queue, child *run) {
+func (c *Context) attachChild(q *queue, child *run) {
 	a := c.activation
 	c.stopIf(a.view.commitIf(func(r *run) (mustCommit bool) {
 		mustCommit = !slices.Contains(r.ChildQueues, q.name)
@@ -88,29 +88,29 @@ func (c *Context) attach(q *queue, child *run) {
 		return mustCommit
 	}))
 	a.children.hasAttachedAny.Store(true)
-	r, link := c.snapshot(time.Time{}), &child.Parent
+	r, link := c.recentRun(time.Time{}), &child.Parent
 	link.Attached, link.Compensates = true, c.sawCancel || r.Cancel && !c.mustCancel(r, runformat.ChildStartKind.Call(child.ID))
 	if !link.Compensates {
 		link.Deadline = r.pendingDeadline()
 	}
 }
 
-// resultOf returns the checkpoint of a child's result, and waits for it if necessary.
-func (c *Context) resultOf(ch child) *checkpoint {
+// replayOrAwaitChild returns the checkpoint of a child's result, and waits for it if necessary.
+func (c *Context) replayOrAwaitChild(ch child) *checkpoint {
 	a := c.activation
 	a.locked(func() {
-		a.children.waitCounts = withKey(a.children.waitCounts, ch.call.Child, a.children.waitCounts[ch.call.Child]+1)
+		a.children.waitCounts = withKey(a.children.waitCounts, ch.ref.Child, a.children.waitCounts[ch.ref.Child]+1)
 	})
-	c.awaitQueued()
-	cp := a.history.Get(ch.resultName)
+	c.flushPipeline()
+	cp := a.history.Get(ch.resultCallName)
 	if cp == nil {
-		cp = c.leaveHistory(ch.resultName)
+		cp = c.handleMissingCheckpoint(ch.resultCallName)
 	}
 	if cp == nil {
 		cp = c.awaitChild(ch)
 	}
 	if cp.Kind == runlog.KindCancelled && ch.isAttached && !c.sawCancel {
-		return a.dry.checkCancelledChild(c, ch, cp)
+		return a.dryRuns.checkCancelledChild(c, ch, cp)
 	}
 	return cp
 }
@@ -124,7 +124,7 @@ func (s *childSet) isAwaitedTwice(childID string) bool {
 // hasIncompleteChild reports whether an attached child is not known to have ended DONE.
 func (r *run) hasIncompleteChild(checkpoints map[string]*checkpoint) bool {
 	for _, cp := range checkpoints {
-		if id, ok := cp.StartedChild(); ok && cp.Data.JSON == attachedMark {
+		if id, ok := cp.StartedChild(); ok && cp.Data.JSON == attachedChildMarker {
 			if result := checkpoints[runformat.ChildCall(id, r.ResumedChildren[id])]; result == nil || result.Kind != runlog.KindResult {
 				return true
 			}

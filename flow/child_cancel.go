@@ -13,25 +13,25 @@ import (
 
 // This file cancels the attached children of a run.
 
-// family identifies the attached children of one generation of a run.
-type family struct {
+// childCancellation identifies the attached children of one generation of a run.
+type childCancellation struct {
 	runformat.Family
 	beforeCancel func() error // if not nil, it precedes each cancellation, and may prevent it
 }
 
-func (r *run) family() family {
-	return family{Family: runformat.Family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}}
+func (r *run) childCancellation() childCancellation {
+	return childCancellation{Family: runformat.Family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}}
 }
 
 // emitEvent makes an engine cancel the children once the run has no activation, which could still start more of them.
-func (f family) emitEvent(ch *mongostore.Changes) {
+func (f childCancellation) emitEvent(ch *mongostore.Changes) {
 	if len(f.Queues) > 0 {
 		event, _ := json.Marshal(f.Family) // none of its fields can fail
 		ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(event)})
 	}
 }
 
-func isFamilyEvent(entry mongostore.Entry) bool {
+func isCancelChildrenEvent(entry mongostore.Entry) bool {
 	event, _ := entry.(mongostore.OutboxEntry)
 	_, ok := runformat.ParseFamilyEvent(event.Event)
 	return ok
@@ -41,14 +41,14 @@ func isFamilyEvent(entry mongostore.Entry) bool {
 type cancelReason int
 
 const (
-	afterCancel cancelReason = iota
-	afterEnd                 // it has finished or continued as new, or is about to
+	parentCancelled cancelReason = iota
+	parentEnded                  // it has finished or continued as new, or is about to
 )
 
 var unfinishedStatuses = []string{runformat.Running, runformat.Waiting, runformat.Retrying}
 
 // cancelChildren cancels the unfinished children, and tries to cancel their descendants.
-func (e *Engine) cancelChildren(ctx context.Context, f family, reason cancelReason) error {
+func (e *Engine) cancelChildren(ctx context.Context, f childCancellation, reason cancelReason) error {
 	var errs []error
 	for _, name := range f.Queues {
 		q, err := e.queueNamed(name)
@@ -72,7 +72,7 @@ func (e *Engine) cancelChildren(ctx context.Context, f family, reason cancelReas
 
 // tryCancelChildren is for the caller that has stopped the parent. The parent's activation or event also cancels the children, and
 // retries that. But it needs a worker, and the children may hold them all.
-func (e *Engine) tryCancelChildren(ctx context.Context, f family, reason cancelReason) {
+func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, reason cancelReason) {
 	if len(f.Queues) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, e.cfg.OpTimeout)
 		defer cancel()
@@ -81,14 +81,14 @@ func (e *Engine) tryCancelChildren(ctx context.Context, f family, reason cancelR
 }
 
 // cancelChild does nothing unless the run with the given ID is one of f. The ID, or that of the parent, may have been reused.
-func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f family, reason cancelReason) error {
+func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCancellation, reason cancelReason) error {
 	err := e.cancel(ctx, q, id, func(r *run) error {
 		link := &r.Parent
 		isAffected := r.ParentID == f.ParentID && link.Generation == f.Generation && link.Attached && !runformat.IsFinished(r.Status)
-		if !isAffected || reason == afterEnd && r.Cancel || reason == afterCancel && (link.Compensates || link.Cancelled) {
+		if !isAffected || reason == parentEnded && r.Cancel || reason == parentCancelled && (link.Compensates || link.Cancelled) {
 			return errUnchanged
 		}
-		if link.Cancelled = reason == afterCancel; f.beforeCancel != nil {
+		if link.Cancelled = reason == parentCancelled; f.beforeCancel != nil {
 			return f.beforeCancel()
 		}
 		return nil
@@ -96,7 +96,7 @@ func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f family,
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) { // such a child cannot run either
 		return nil
 	}
-	return unlessUnchanged(err)
+	return ignoreErrUnchanged(err)
 }
 
 // passOnCancellation cancels the children if r is cancelled, unless an activation has done that.
@@ -109,28 +109,28 @@ func (s *childSet) passOnCancellation(r *run) error {
 	if s.hasCancelledAll.Load() {
 		return nil
 	}
-	err := s.activation.cancelChildren(s.activation.ctx, r.family(), afterCancel)
+	err := s.activation.cancelChildren(s.activation.ctx, r.childCancellation(), parentCancelled)
 	s.hasCancelledAll.Store(err == nil)
 	return err
 }
 
-// cancelLateChild cancels a new or reopened child that passOnCancellation may have missed.
-func (s *childSet) cancelLateChild(call failedCall) error {
+// cancelIfParentCancelled cancels a new or reopened child that passOnCancellation may have missed.
+func (s *childSet) cancelIfParentCancelled(call failedCall) error {
 	a := s.activation
 	r := a.view.latest()
 	q, err := a.queueNamed(call.Queue)
 	if err != nil || !r.Cancel {
 		return err
 	}
-	return a.cancelChild(a.ctx, q, call.Child, r.family(), afterCancel)
+	return a.cancelChild(a.ctx, q, call.Child, r.childCancellation(), parentCancelled)
 }
 
-// cancelIfReturned must precede the commit of o. After the commit, a crash would leave the children running.
-func (s *childSet) cancelIfReturned(o outcome) error {
+// cancelAllIfParentReturned must precede the commit of o. After the commit, a crash would leave the children running.
+func (s *childSet) cancelAllIfParentReturned(o outcome) error {
 	a := s.activation
 	var isBlocked bool
 	a.locked(func() { _, isBlocked = a.failure.(*bugError) })
-	f := a.view.latest().family()
+	f := a.view.latest().childCancellation()
 	if !o.returned || isBlocked || len(f.Queues) == 0 {
 		return nil
 	}
@@ -139,7 +139,7 @@ func (s *childSet) cancelIfReturned(o outcome) error {
 	if len(o.failedCalls) > 0 {
 		f.beforeCancel = s.forbidResume
 	}
-	return unlessRunEnded(a.cancelChildren(ctx, f, afterEnd))
+	return ignoreErrRunEnded(a.cancelChildren(ctx, f, parentEnded))
 }
 
 // forbidResume keeps a failed run from continuing after a child has undone its work. The commit also checks the lease, so that a

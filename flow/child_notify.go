@@ -23,19 +23,19 @@ func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry)
 		return err
 	}
 	if !runformat.IsFinished(child.Status) { // Resume has reopened it
-		return e.dropEvent(ctx, &child, event)
+		return e.ackObsoleteEvent(ctx, &child, event)
 	}
 	q, err := e.queueNamed(child.Parent.Queue)
 	if err != nil {
 		return err
 	}
 	if err = q.runs.Load(ctx, child.ParentID, &parent); err == nil && parent.mayNeedResultOf(&child) {
-		err = q.deliverResult(ctx, &child, e.now())
+		err = q.deliverChildResult(ctx, &child, e.now())
 	}
 	if errors.Is(err, mongostore.ErrNotFound) {
 		return nil
 	}
-	return unlessUnchanged(err)
+	return ignoreErrUnchanged(err)
 }
 
 // mayNeedResultOf reports whether r started child in its current generation, and is unfinished or can be reopened by Resume.
@@ -43,16 +43,16 @@ func (r *run) mayNeedResultOf(child *run) bool {
 	return r.Generation == child.Parent.Generation && (!runformat.IsFinished(r.Status) || len(r.failedCalls()) > 0)
 }
 
-func (q *queue) deliverResult(ctx context.Context, child *run, now time.Time) error {
+func (q *queue) deliverChildResult(ctx context.Context, child *run, now time.Time) error {
 	cp := child.resultForParent(runformat.ChildCall(child.ID, child.Parent.Resumes), now)
 	if _, err := q.checkpoints.Insert(ctx, child.parentGeneration(), cp); err != nil {
 		return err
 	}
 	return q.update(ctx, child.ParentID, "", func(parent *run, ch *mongostore.Changes) error {
-		if !parent.isAt(child.Parent.Generation) {
+		if !parent.isUnfinishedIn(child.Parent.Generation) {
 			return errUnchanged
 		}
-		parent.interrupt(ch)
+		parent.forceWake(ch)
 		return nil
 	})
 }

@@ -10,8 +10,8 @@ import (
 // A former lease holder may create an attached child after another engine has cancelled the others. That engine never learns of
 // the child. So the former holder looks for such strays, and in case it crashes, each attached child checks its parent.
 
-// cancelStrays is for an activation that has ended with err.
-func (s *childSet) cancelStrays(err error) {
+// cancelMissedChildren is for an activation that has ended with err.
+func (s *childSet) cancelMissedChildren(err error) {
 	a := s.activation
 	var hasRunEnded bool
 	if a.locked(func() { hasRunEnded = a.interruptions.hasRunEndedLocked() }); !s.hasAttachedAny.Load() || err == nil && !hasRunEnded {
@@ -19,20 +19,20 @@ func (s *childSet) cancelStrays(err error) {
 	}
 	ctx, cancel := a.writeContext()
 	defer cancel()
-	r, f := new(run), a.view.latest().family()
+	r, f := new(run), a.view.latest().childCancellation()
 	switch err = a.runs.Load(ctx, a.initial.ID, r); {
-	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isAt(a.initial.Generation):
-		err = a.cancelChildren(ctx, f, afterEnd)
+	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isUnfinishedIn(a.initial.Generation):
+		err = a.cancelChildren(ctx, f, parentEnded)
 	case err == nil && r.Cancel:
-		err = a.cancelChildren(ctx, f, afterCancel)
+		err = a.cancelChildren(ctx, f, parentCancelled)
 	}
 	if err != nil {
 		a.log.Warn("flow: failed to check the children of a run after its activation failed", "run", a.initial.ID, "error", err)
 	}
 }
 
-// cancelIfStray cancels an attached child that has made no call yet, if its parent has finished or started over.
-func (a *activation) cancelIfStray() error {
+// cancelIfParentEnded cancels an attached child that has made no call yet, if its parent has finished or started over.
+func (a *activation) cancelIfParentEnded() error {
 	r := a.initial
 	if !r.Parent.Attached || r.Cancel || r.Restarts > 0 || a.history.Count()+len(r.Calls) > 0 {
 		return nil
@@ -46,8 +46,8 @@ func (a *activation) cancelIfStray() error {
 			return err
 		}
 	}
-	f := family{Family: runformat.Family{ParentID: r.ParentID, Generation: r.Parent.Generation}}
-	if err := a.cancelChild(a.ctx, a.queue, r.ID, f, afterEnd); err != nil {
+	f := childCancellation{Family: runformat.Family{ParentID: r.ParentID, Generation: r.Parent.Generation}}
+	if err := a.cancelChild(a.ctx, a.queue, r.ID, f, parentEnded); err != nil {
 		return err
 	}
 	_, err = a.view.refresh()

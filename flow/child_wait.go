@@ -35,8 +35,8 @@ func (s *childSet) endWaitLocked(name string) (wasAwaited bool) {
 
 // awaitedChild is a child whose result the activation has found missing.
 type awaitedChild struct {
-	checkedAt int64 // the value of run.Wakeups when the result was last found missing
-	waiters   int   // the calls that wait for it; a Select may have ended
+	wakeupsAtLastCheck int64 // the value of run.Wakeups when the result was last found missing
+	waiters            int   // the calls that wait for it; a Select may have ended
 }
 
 // addWaiters adds n to the number of calls that wait for a child's result, unless that has been read.
@@ -49,7 +49,7 @@ func (s *childSet) addWaiters(name string, n int) {
 	}
 	awaited, ok := s.awaited[name]
 	if awaited.waiters += n; !ok {
-		awaited.checkedAt = a.initial.Wakeups
+		awaited.wakeupsAtLastCheck = a.initial.Wakeups
 	}
 	s.awaited = withKey(s.awaited, name, awaited)
 }
@@ -59,7 +59,7 @@ func (s *childSet) mayHaveNewResult(name string, r *run) bool {
 	s.activation.stateMu.Lock()
 	defer s.activation.stateMu.Unlock()
 	awaited, ok := s.awaited[name]
-	return ok && awaited.checkedAt < r.Wakeups
+	return ok && awaited.wakeupsAtLastCheck < r.Wakeups
 }
 
 // pendingLocked returns the waits for children. stateMu must be held.
@@ -75,26 +75,26 @@ func (s *childSet) pendingLocked() (children []Pending) {
 // awaitChild returns the checkpoint that the child's notification inserts. A cancellation ends the wait, unless the child is
 // attached, and so ends by itself.
 func (c *Context) awaitChild(ch child) *checkpoint {
-	a, name := c.activation, ch.resultName
+	a, name := c.activation, ch.resultCallName
 	if a.initial.WasResumed() {
-		if cp := c.checkChildAfterResume(name, ch.call, ch.since); cp != nil {
+		if cp := c.checkChildAfterResume(name, ch.ref, ch.startedAt); cp != nil {
 			return c.store(cp)
 		}
 	}
 	a.children.addWaiters(name, 1)
 	for {
 		changed := a.branches.nextChange()
-		r := c.snapshot(time.Time{})
+		r := c.recentRun(time.Time{})
 		if ch.isAttached && a.children.mayHaveNewResult(name, r) { // it may have finished while the branch made other calls
 			c.stopIf(a.children.readResults(r.Wakeups))
 		}
 		if cp := a.history.Get(name); cp != nil {
-			a.recordStored(cp)
+			a.recordNewCheckpoint(cp)
 			c.cancelGuard.gotNewCheckpoint()
 			return cp
 		}
 		if !ch.isAttached && c.mustCancel(r, name) {
-			cp := c.store(c.stamp(&checkpoint{Name: name, Kind: runlog.KindCancelled}, ch.since))
+			cp := c.store(c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindCancelled}, ch.startedAt))
 			a.branches.wakeParked() // other branches may wait for this child
 			return cp
 		}
@@ -108,17 +108,17 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 // or is gone. No notification may come then, because earlier releases drop results that arrive while the parent is FAILED.
 func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
 	a := c.activation
-	c.confirmHistory()
+	c.confirmHistoryIsComplete()
 	child, err := a.resumeChild(a.ctx, a.view.latest(), call, a.initial.ResumedChildren[call.Child])
 	c.stopIf(err)
 	switch {
 	case child == nil:
 		const message = "the child was deleted before its result was stored"
-		return c.stamp(&checkpoint{Name: name, Kind: runlog.KindError, Message: message, Attempts: 1}, since)
+		return c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindError, Message: message, Attempts: 1}, since)
 	case runformat.IsFinished(child.Status):
 		return child.resultForParent(name, a.now())
 	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled
-		c.stopIf(a.children.cancelLateChild(call))
+		c.stopIf(a.children.cancelIfParentCancelled(call))
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func (s *childSet) readResults(wakeups int64) error {
 	var names []string
 	a.locked(func() {
 		for name, awaited := range s.awaited {
-			if awaited.checkedAt < wakeups {
+			if awaited.wakeupsAtLastCheck < wakeups {
 				names = append(names, name)
 			}
 		}
@@ -140,9 +140,9 @@ func (s *childSet) readResults(wakeups int64) error {
 	foundAny, err := a.checkpoints.ReadNamed(a.ctx, a.history, names)
 	for _, name := range names {
 		if cp := a.history.Get(name); cp != nil {
-			a.recordStored(cp)
+			a.recordNewCheckpoint(cp)
 		} else if err == nil {
-			s.noteMissing(name, wakeups)
+			s.noteResultMissing(name, wakeups)
 		}
 	}
 	if foundAny {
@@ -151,11 +151,11 @@ func (s *childSet) readResults(wakeups int64) error {
 	return err
 }
 
-func (s *childSet) noteMissing(name string, wakeups int64) {
+func (s *childSet) noteResultMissing(name string, wakeups int64) {
 	s.activation.stateMu.Lock()
 	defer s.activation.stateMu.Unlock()
 	if awaited, ok := s.awaited[name]; ok {
-		awaited.checkedAt = wakeups
+		awaited.wakeupsAtLastCheck = wakeups
 		s.awaited[name] = awaited
 	}
 }

@@ -18,23 +18,23 @@ import (
 type Context struct {
 	activation *activation
 	branchState
-	path          branchPath
-	parallelCalls int
-	hasMadeCall   bool
-	item          *poolItem // the innermost item of a Map to which the branch belongs, or nil
-	isRetrying    bool      // the branch counts in branchCounts.retrying
-	ignoresCancel bool      // the current call is a step with IgnoreCancel
-	inCall        atomic.Bool
-	stopped       atomic.Bool
+	path                 branchPath
+	parallelCallCount    int
+	hasMadeCall          bool
+	mapItem              *mapItem // the innermost item of a Map to which the branch belongs, or nil
+	retriesPastTimeSlice bool     // the branch counts in branchCounts.retrying
+	ignoresCancel        bool     // the current call is a step with IgnoreCancel
+	inCall               atomic.Bool
+	stopped              atomic.Bool
 }
 
 // branchState is what a new branch inherits from the branch that calls Parallel, and hands back when it returns.
 type branchState struct {
-	sawCancel       bool // a call has returned ErrCancelled
-	cancelGuard     cancelGuard
-	repeatableSteps int                       // the number of steps with MayRepeatAfterCrash so far, including replayed ones
-	signalWaits     map[string]int            // the number of waits so far, by signal name
-	lastFailures    map[*StepError]failedCall // failed calls after which the branch has made no other call
+	sawCancel           bool // a call has returned ErrCancelled
+	cancelGuard         cancelGuard
+	repeatableStepCount int                       // the number of steps with MayRepeatAfterCrash so far, including replayed ones
+	signalWaitCounts    map[string]int            // the number of waits so far, by signal name
+	lastFailures        map[*StepError]failedCall // failed calls after which the branch has made no other call
 }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
@@ -53,8 +53,8 @@ func (c *Context) ChildID(name string) string {
 // SetLabel sets a label by which mongostore.Store.List finds the run. The label is stored when the run next
 // suspends or finishes, or after about 10 s. A label beyond the limits of mongostore.Labeled blocks the run.
 func (c *Context) SetLabel(key, value string) {
-	c.acquire()
-	defer c.release()
+	c.beginExclusiveUse()
+	defer c.endExclusiveUse()
 	c.blockIfInvalid("SetLabel", c.activation.setLabel(key, value))
 }
 
@@ -64,7 +64,7 @@ func (a *activation) setLabel(key, value string) error {
 	labels := map[string]string{}
 	maps.Copy(labels, a.labels)
 	labels[key] = value
-	if err := a.root.ValidateLabels("labels", labels); err != nil {
+	if err := a.userStore.ValidateLabels("labels", labels); err != nil {
 		return err
 	}
 	a.labels = labels
@@ -80,7 +80,7 @@ func (c *Context) runBranch(fn func()) (returned bool) {
 		case wasStopped: // whatever the function returns or panics with afterwards is ignored
 			returned = false
 		case p != nil:
-			if !c.activation.dry.isActive() {
+			if !c.activation.dryRuns.isActive() {
 				c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
 			}
 			c.activation.fail(bugf("panic: %v", p))
@@ -116,19 +116,19 @@ func (c *Context) blockIfInvalid(call string, err error) {
 	}
 }
 
-// snapshot is activation.snapshot, but stops the branch if the activation has failed or the run has ended.
-func (c *Context) snapshot(notBefore time.Time) *run {
+// recentRun is activation.snapshot, but stops the branch if the activation has failed or the run has ended.
+func (c *Context) recentRun(notBefore time.Time) *run {
 	if c.activation.hasFailed() {
 		c.stop()
 	}
 	r, err := c.activation.view.snapshot(notBefore)
 	c.stopIf(err)
-	r, err = c.activation.enforceStop(r)
+	r, err = c.activation.enforceDeadlineAndCancel(r)
 	c.stopIf(err)
 	return r
 }
 
-func (c *Context) acquire() {
+func (c *Context) beginExclusiveUse() {
 	if c.stopped.Load() { // for example a deferred call during a suspension
 		runtime.Goexit()
 	}
@@ -137,27 +137,27 @@ func (c *Context) acquire() {
 	}
 }
 
-func (c *Context) release() { c.inCall.Store(false) }
+func (c *Context) endExclusiveUse() { c.inCall.Store(false) }
 
 // beginCall must be followed by a deferred endCall.
 func (c *Context) beginCall() {
-	c.acquire()
-	c.checkFirstCall()
-	c.enterCall()
+	c.beginExclusiveUse()
+	c.checkVersionOnFirstCall()
+	c.prepareCall()
 }
 
-func (c *Context) enterCall() {
+func (c *Context) prepareCall() {
 	c.lastFailures = nil
 	c.ignoresCancel = false
 	if cause := unwindingCause(); cause != "" { // else a deferred undo is stored, although the fixed code will continue
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
-	c.activation.branches.countCalls(1)
+	c.activation.branches.addActiveCalls(1)
 }
 
 func (c *Context) endCall() {
-	c.activation.branches.countCalls(-1)
-	c.release()
+	c.activation.branches.addActiveCalls(-1)
+	c.endExclusiveUse()
 }
 
 // replay reserves a checkpoint's name for the current call, and returns the checkpoint if the call has one.
@@ -165,7 +165,7 @@ func (c *Context) replay(name string) *checkpoint {
 	a := c.activation
 	cp := a.history.Get(name)
 	if c.reserveName(name, cp); cp == nil {
-		return c.leaveHistory(name)
+		return c.handleMissingCheckpoint(name)
 	}
 	c.cancelGuard.replayedCheckpoint()
 	return cp
@@ -174,66 +174,66 @@ func (c *Context) replay(name string) *checkpoint {
 // reserveName is reach, but blocks the run if another call has the name.
 func (c *Context) reserveName(name string, cp *checkpoint) {
 	const hint = "in a loop, put the item into the name, and wait for a signal in only one branch at a time"
-	if isDuplicate := c.reach(name, cp); isDuplicate {
+	if isDuplicate := c.markCallReached(name, cp); isDuplicate {
 		c.stopIf(bugf("the name %q is used twice; %s", name, hint))
 	}
 }
 
-// leaveHistory notes that the current call has no checkpoint. It returns nil, except in a dry run.
-func (c *Context) leaveHistory(name string) *checkpoint {
-	c.item.endReplay()
-	if c.activation.dry.isActive() {
-		return c.activation.dry.skip(c, name)
+// handleMissingCheckpoint notes that the current call has no checkpoint. It returns nil, except in a dry run.
+func (c *Context) handleMissingCheckpoint(name string) *checkpoint {
+	c.mapItem.endReplay()
+	if c.activation.dryRuns.isActive() {
+		return c.activation.dryRuns.skip(c, name)
 	}
 	return nil
 }
 
-// fixNumber returns the number in the named checkpoint. If there is none, it first stores the result of choose. Unlike other calls,
+// replayOrStoreNumber returns the number in the named checkpoint. If there is none, it first stores the result of choose. Unlike other calls,
 // it neither ends a dry run nor shows that the next step has not begun, because a deploy may have added it.
-func (c *Context) fixNumber(name string, choose func() int) int {
+func (c *Context) replayOrStoreNumber(name string, choose func() int) int {
 	a := c.activation
 	cp := a.history.Get(name)
 	if c.reserveName(name, cp); cp == nil {
-		c.item.endReplay()
+		c.mapItem.endReplay()
 		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: payload{JSON: strconv.Itoa(choose())}}
-		if before := c.cancelGuard; !a.dry.isActive() {
-			cp = c.store(c.stamp(cp, a.now()))
-			c.cancelGuard.storedMarker(before)
+		if before := c.cancelGuard; !a.dryRuns.isActive() {
+			cp = c.store(c.stampCheckpoint(cp, a.now()))
+			c.cancelGuard.storedVersionOrMapLimit(before)
 		}
 	}
-	return mustDecode[int](c, "the checkpoint "+name, cp.Data)
+	return decodeOrBlockRun[int](c, "the checkpoint "+name, cp.Data)
 }
 
-// replayLatest is like replay, for a step or child that Resume has retried resumes times. Each retry has its own
+// replayLatestResume is like replay, for a step or child that Resume has retried resumes times. Each retry has its own
 // checkpoint name. It marks the earlier names as reached, and replays the latest.
-func (c *Context) replayLatest(checkpointName func(string, int) string, call string, resumes int) (name string, cp *checkpoint) {
+func (c *Context) replayLatestResume(checkpointName func(string, int) string, call string, resumes int) (name string, cp *checkpoint) {
 	for earlier := range resumes {
 		name = checkpointName(call, earlier)
-		c.reach(name, c.activation.history.Get(name))
+		c.markCallReached(name, c.activation.history.Get(name))
 	}
 	name = checkpointName(call, resumes)
 	return name, c.replay(name)
 }
 
-// stamp sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
-func (c *Context) stamp(cp *checkpoint, since time.Time) *checkpoint {
+// stampCheckpoint sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
+func (c *Context) stampCheckpoint(cp *checkpoint, since time.Time) *checkpoint {
 	cp.At, cp.Seq = c.activation.now(), c.activation.calls.reserveSeqs(1)
 	cp.Duration = max(cp.At.Sub(since), 0)
-	return c.item.stamp(cp)
+	return c.mapItem.addBegunCount(cp)
 }
 
 // store inserts the checkpoint of the current call and returns it. If another process was first, it returns that checkpoint.
 func (c *Context) store(cp *checkpoint) *checkpoint {
-	c.awaitQueued()
-	return c.storeAheadOfQueue(cp)
+	c.flushPipeline()
+	return c.storeBypassingPipeline(cp)
 }
 
-func (c *Context) storeAheadOfQueue(cp *checkpoint) *checkpoint {
+func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 	ctx, cancel := c.activation.writeContext()
 	defer cancel()
 	stored, err := c.activation.checkpoints.Insert(ctx, c.activation.generationID(), cp)
 	c.stopIf(err)
-	c.activation.recordStored(stored)
+	c.activation.recordNewCheckpoint(stored)
 	if stored == cp {
 		c.cancelGuard.gotNewCheckpoint()
 	} else {
@@ -257,31 +257,31 @@ func (c *Context) errorOf(cp *checkpoint, step string) error {
 	return nil
 }
 
-// noteFailure returns err. If err is a *StepError, it records that Resume may retry call. The branch's next call clears that.
-func (c *Context) noteFailure(err error, call failedCall) error {
+// noteResumableFailure returns err. If err is a *StepError, it records that Resume may retry call. The branch's next call clears that.
+func (c *Context) noteResumableFailure(err error, call failedCall) error {
 	if failure, ok := err.(*StepError); ok {
 		c.lastFailures = map[*StepError]failedCall{failure: call}
 	}
 	return err
 }
 
-// valueOf decodes a call's value from its checkpoint. It does so even if the checkpoint is new, so that the first
+// decodeCallResult decodes a call's value from its checkpoint. It does so even if the checkpoint is new, so that the first
 // execution gets the same value as a replay.
-func valueOf[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
+func decodeCallResult[T any](c *Context, cp *checkpoint, err error) (v T, _ error) {
 	if err != nil {
 		return v, err
 	}
 	if cp.Kind == kindSkipped {
 		var guessed T
-		c.activation.dry.guess(c, cp.Name, &guessed)
+		c.activation.dryRuns.guess(c, cp.Name, &guessed)
 		return guessed, nil
 	}
-	return mustDecode[T](c, "the checkpoint "+cp.Name, cp.Data), nil
+	return decodeOrBlockRun[T](c, "the checkpoint "+cp.Name, cp.Data), nil
 }
 
-// mustDecode decodes p, and blocks the run if that fails. Returning an error could make the function compensate, and
+// decodeOrBlockRun decodes p, and blocks the run if that fails. Returning an error could make the function compensate, and
 // running the step again could repeat its effect.
-func mustDecode[T any](c *Context, subject string, p payload) T {
+func decodeOrBlockRun[T any](c *Context, subject string, p payload) T {
 	v, err := decodeAs[T](c.activation.Engine, p)
 	if err != nil {
 		c.stopIf(bugf("%s %v", subject, err))

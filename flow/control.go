@@ -36,9 +36,9 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*
 		if err := prepare(r); err != nil {
 			return err
 		}
-		r.waiveSignals()
-		if r.Cancel = true; !r.finishUnbegun(ch) {
-			r.interrupt(ch)
+		r.clearSignalStartFlags()
+		if r.Cancel = true; !r.finishIfCancelledBeforeStart(ch) {
+			r.forceWake(ch)
 		}
 		return nil
 	})
@@ -48,13 +48,13 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*
 	if runformat.IsFinished(r.Status) {
 		e.warnOfUnreadSignals(r, r.Signals)
 	}
-	e.announceStop(q, r)
-	e.tryCancelChildren(ctx, r.family(), afterCancel)
+	e.announceCancelOrTerminate(q, r)
+	e.tryCancelChildren(ctx, r.childCancellation(), parentCancelled)
 	return nil
 }
 
-// finishUnbegun finishes a cancelled run whose function has never been called, and reports whether it did.
-func (r *run) finishUnbegun(ch *mongostore.Changes) bool {
+// finishIfCancelledBeforeStart finishes a cancelled run whose function has never been called, and reports whether it did.
+func (r *run) finishIfCancelledBeforeStart(ch *mongostore.Changes) bool {
 	isUnbegun := r.Cancel && (r.isDelayed() || r.WasNeverAdmitted(r.Status, r.ActivePath))
 	if isUnbegun {
 		r.finish(ch, runformat.Cancelled, ErrCancelled.Error())
@@ -62,21 +62,21 @@ func (r *run) finishUnbegun(ch *mongostore.Changes) bool {
 	return isUnbegun
 }
 
-// announceStop passes a run that was just cancelled or terminated to its activation and its waiters in this engine.
-func (e *Engine) announceStop(q *queue, r *run) {
+// announceCancelOrTerminate passes a run that was just cancelled or terminated to its activation and its waiters in this engine.
+func (e *Engine) announceCancelOrTerminate(q *queue, r *run) {
 	if q == e.queue {
-		e.keepers.noteVersion(r.ID, r.Version)
+		e.syncers.noteVersion(r.ID, r.Version)
 	}
 	if runformat.IsFinished(r.Status) {
-		e.announceEnd(q, r)
+		e.announceFinishedRun(q, r)
 	}
 }
 
-func checkIDAndContext(ctx context.Context, id string) (context.Context, error) {
+func validateIDAndContext(ctx context.Context, id string) (context.Context, error) {
 	if err := validateName("id", id); err != nil {
 		return nil, err
 	}
-	return withoutTransaction(ctx)
+	return rejectOpenTransaction(ctx)
 }
 
 // Terminate makes a run FAILED at once, with reason as its error. The function gets no chance to compensate. A
@@ -86,7 +86,7 @@ func checkIDAndContext(ctx context.Context, id string) (context.Context, error) 
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
-	ctx, err := checkIDAndContext(ctx, id)
+	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -95,17 +95,17 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 		if terminated = r; runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
-		r.finish(ch, runformat.Failed, storable(cmp.Or(reason, "terminated")))
-		r.waiveSignals()
-		r.family().emitEvent(ch)
+		r.finish(ch, runformat.Failed, toStorableText(cmp.Or(reason, "terminated")))
+		r.clearSignalStartFlags()
+		r.childCancellation().emitEvent(ch)
 		return e.ackAllEntries(ctx, id, ch) // they would prevent the purge
 	})
 	if err != nil {
 		return err
 	}
-	e.nudgeChanged(terminated.Tickets, nil, nil)
-	e.announceStop(e.queue, terminated)
-	e.tryCancelChildren(ctx, terminated.family(), afterEnd)
+	e.nudgeLimitsIfChanged(terminated.Tickets, nil, nil)
+	e.announceCancelOrTerminate(e.queue, terminated)
+	e.tryCancelChildren(ctx, terminated.childCancellation(), parentEnded)
 	unread, _ := e.unreadSignals(ctx, terminated) // after an error, the count may include signals that were read
 	e.warnOfUnreadSignals(terminated, unread)
 	return nil
@@ -115,7 +115,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 func (q *queue) ackAllEntries(ctx context.Context, id string, ch *mongostore.Changes) error {
 	stored, err := q.runs.Inspect(ctx, id)
 	if err == nil {
-		ch.Acks = slices.DeleteFunc(pendingAndDeadEntries(stored), isFamilyEvent)
+		ch.Acks = slices.DeleteFunc(pendingAndDeadEntries(stored), isCancelChildrenEvent)
 	}
 	return err
 }
@@ -140,7 +140,7 @@ func deadEntries(stored *mongostore.Inspection) (entries []mongostore.Entry) {
 // Returns ErrNotFound, or ErrConflict if the run is unfinished, or has yet to notify its parent, cancel its children or free a slot.
 // Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Delete(ctx context.Context, id string) error {
-	ctx, err := checkIDAndContext(ctx, id)
+	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -152,10 +152,10 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 		return fmt.Errorf("%w: run %q is %s; cancel or terminate it first", mongostore.ErrConflict, id, r.Status)
 	case slices.ContainsFunc(pendingAndDeadEntries(stored), isNotifyEvent):
 		return fmt.Errorf("%w: run %q has yet to notify its parent", mongostore.ErrConflict, id)
-	case slices.ContainsFunc(pendingAndDeadEntries(stored), isFamilyEvent):
+	case slices.ContainsFunc(pendingAndDeadEntries(stored), isCancelChildrenEvent):
 		return fmt.Errorf("%w: run %q has yet to cancel its children", mongostore.ErrConflict, id)
 	}
-	if keepsSlots, err := e.keepsSlots(ctx, r); err != nil {
+	if keepsSlots, err := e.stillHoldsSlots(ctx, r); err != nil {
 		return err
 	} else if keepsSlots {
 		return fmt.Errorf("%w: run %q keeps a slot of a limit until its steps have returned or its lease has expired", mongostore.ErrConflict, id)

@@ -11,7 +11,7 @@ import (
 // startDeadline counts the run's timeout from the given time, unless it has a deadline already.
 func (r *run) startDeadline(from time.Time) {
 	if r.Timeout > 0 && r.Deadline.IsZero() {
-		r.Deadline = roundUp(from.Add(r.Timeout))
+		r.Deadline = roundUpForTimer(from.Add(r.Timeout))
 	}
 }
 
@@ -27,10 +27,10 @@ func (r *run) pendingDeadline() time.Time {
 	if r.Cancel {
 		return time.Time{}
 	}
-	return earlier(r.Deadline, r.Parent.Deadline)
+	return earlierNonZero(r.Deadline, r.Parent.Deadline)
 }
 
-func (r *run) isOverdue(now time.Time) bool {
+func (r *run) isPastDeadline(now time.Time) bool {
 	deadline := r.pendingDeadline()
 	return !deadline.IsZero() && !now.Before(deadline)
 }
@@ -43,8 +43,8 @@ func (r *run) endCancellation() {
 	r.Cancel, r.TimedOut, r.Parent.Cancelled = false, false, false
 }
 
-// pendingTimes returns the pending calls that stand for the run's delay and its deadline.
-func (r *run) pendingTimes() (pending []Pending) {
+// pendingDelayAndDeadline returns the pending calls that stand for the run's delay and its deadline.
+func (r *run) pendingDelayAndDeadline() (pending []Pending) {
 	since := r.Generation.Timestamp()
 	if r.isDelayed() {
 		pending = append(pending, Pending{Name: runformat.StartCall, Since: since, Until: r.StartAt})
@@ -55,10 +55,10 @@ func (r *run) pendingTimes() (pending []Pending) {
 	return pending
 }
 
-// enforceStop cancels the run if its deadline has passed, and the children of a cancelled run. It returns r or a newer run.
+// enforceDeadlineAndCancel cancels the run if its deadline has passed, and the children of a cancelled run. It returns r or a newer run.
 // The cancellation is committed before any call sees it, so that an engine with a slower clock replays the same outcomes.
-func (a *activation) enforceStop(r *run) (*run, error) {
-	if !r.pendingDeadline().IsZero() && r.isOverdue(a.now()) {
+func (a *activation) enforceDeadlineAndCancel(r *run) (*run, error) {
+	if !r.pendingDeadline().IsZero() && r.isPastDeadline(a.now()) {
 		if err := a.commitTimeout(); err != nil {
 			return nil, err
 		}
@@ -70,7 +70,7 @@ func (a *activation) enforceStop(r *run) (*run, error) {
 func (a *activation) commitTimeout() error {
 	now := a.now()
 	err := a.view.commitIf(func(r *run) bool {
-		if !r.isOverdue(now) {
+		if !r.isPastDeadline(now) {
 			return false
 		}
 		r.Cancel, r.TimedOut = true, true

@@ -10,8 +10,8 @@ import (
 
 // This file delays a run until StartOptions.At.
 
-// start makes a run that has not begun due, queued or delayed.
-func (r *run) start(ch *mongostore.Changes, now time.Time) {
+// beginOrDelay makes a run that has not begun due, queued or delayed.
+func (r *run) beginOrDelay(ch *mongostore.Changes, now time.Time) {
 	if !r.StartAt.After(now) {
 		r.endDelay(ch, now)
 		return
@@ -20,40 +20,40 @@ func (r *run) start(ch *mongostore.Changes, now time.Time) {
 		r.startDeadline(r.StartAt)
 	}
 	r.Status, r.Outcome, r.ActivePath = runformat.Waiting, "", runformat.StartCall
-	ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: timerPath, FireAt: r.StartAt})
+	ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: wakeTimerPath, FireAt: r.StartAt})
 }
 
 func (r *run) endDelay(ch *mongostore.Changes, now time.Time) {
 	r.StartAt = time.Time{}
-	r.begin(ch, now)
+	r.activateOrEnqueue(ch, now)
 }
 
 func (r *run) isDelayed() bool { return runformat.IsDelayed(r.Status, r.ActivePath) }
 
-// isPremature reports whether an earlier release has woken a delayed run, as its Cancel does, but has not executed it.
-func (a *activation) isPremature() bool {
+// wasWokenBeforeStartTime reports whether an earlier release has woken a delayed run, as its Cancel does, but has not executed it.
+func (a *activation) wasWokenBeforeStartTime() bool {
 	r := a.initial
-	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.followsAttempt(0) && a.history.Count()+len(r.Calls) == 0
+	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.hasExactlyNPriorDeliveries(0) && a.history.Count()+len(r.Calls) == 0
 }
 
-// startAgain ends an activation of a run that must not begin yet. It frees the run's slots, which no step can be using,
+// resetToUnstarted ends an activation of a run that must not begin yet. It frees the run's slots, which no step can be using,
 // because this activation has the lease.
-func (a *activation) startAgain() error {
+func (a *activation) resetToUnstarted() error {
 	r, ch := a.initial, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 	before := r.Tickets
-	_ = r.change(func() error {
+	_ = r.applyExternalChange(func() error {
 		r.dropTickets(func(ticket) bool { return true })
 		r.HasOldTickets, r.Deadline = false, time.Time{}
-		if slices.ContainsFunc(r.Signals, func(s signal) bool { return startsRun(s) && s.AfterCancel }) { // as in mustRunAgain
+		if slices.ContainsFunc(r.Signals, func(s signal) bool { return isDecodableStartSignal(s) && s.AfterCancel }) { // as in needsRestartForSignals
 			r.endCancellation()
 		}
-		r.start(&ch, a.now())
-		r.finishUnbegun(&ch)
+		r.beginOrDelay(&ch, a.now())
+		r.finishIfCancelledBeforeStart(&ch)
 		return nil
 	})
 	_, err := a.runs.Commit(a.ctx, r, ch)
-	if a.nudgeChanged(before, r.Tickets, err); err == nil && runformat.IsFinished(r.Status) {
-		a.announceEnd(a.queue, r)
+	if a.nudgeLimitsIfChanged(before, r.Tickets, err); err == nil && runformat.IsFinished(r.Status) {
+		a.announceFinishedRun(a.queue, r)
 	}
 	return err
 }

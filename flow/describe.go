@@ -139,14 +139,15 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	consumed := map[int64]bool{}
 	for _, cp := range checkpoints {
 		d.Checkpoints = append(d.Checkpoints, Checkpoint{
-			Name: cp.Name, Kind: cp.Kind, Error: cp.Message, Attempts: cp.Attempts, At: cp.At, Duration: cp.Duration, engine: e, runID: id, data: cp.Data,
+			Name: cp.Name, Kind: cp.Kind, Error: cp.Message, Attempts: cp.Attempts, At: cp.At, Duration: cp.Duration,
+			engine: e, runID: id, data: cp.Data,
 		})
 		consumed[cp.Signal] = true
 		delete(r.Calls, cp.Name)
 	}
 	if !runformat.IsFinished(r.Status) {
 		maps.DeleteFunc(r.Calls, func(_ string, call callState) bool { return call.Select != "" && !r.Calls[call.Select].Pending })
-		d.Pending = sortedByName(append(r.pendingCalls(r.unfinishedChildren(checkpoints)), r.pendingTimes()...))
+		d.Pending = sortedByName(append(r.pendingCalls(r.unfinishedChildren(checkpoints)), r.pendingDelayAndDeadline()...))
 	}
 	d.describeSignals(r, consumed)
 	if len(stored.Dead) > 0 {

@@ -31,7 +31,7 @@ type dryRunOptions struct {
 	skipsLeft   int
 	guessesTrue bool // for a bool; any other guess is the zero value
 	// cancels, if not nil, selects the calls that return ErrCancelled. It is called with the dry run's stateMu held.
-	cancels func(c *Context, name string) bool
+	shouldCancel func(c *Context, name string) bool
 	// skipsCancelledChildren treats a child that was cancelled with the run as unfinished.
 	skipsCancelledChildren bool
 	// abandon, if not nil, is closed when the dry run must end although the function has not returned.
@@ -41,26 +41,26 @@ type dryRunOptions struct {
 // dryRun is the state of an activation that is a dry run. It is guarded by the activation's stateMu.
 type dryRun struct {
 	dryRunOptions
-	reached        callPaths       // the calls that have a checkpoint, and the begun steps that must finish
-	skipped        callPaths       // the calls without a checkpoint
-	guessed        callPaths       // the skipped calls whose real result might have led the function elsewhere
-	compensation   callPaths       // the skipped calls that follow ErrCancelled
-	guessedBefore  map[string]bool // by skipped call: whether a guess came before it
-	ignoresCancel  map[string]bool // by reached call
-	lastGuessed    string
-	stoppedAt      []string        // the calls without a checkpoint at which branches have stopped
-	sources        map[string]bool // the pending calls that the calls of Select would store
-	cancelledChild string          // the first child whose Wait has returned ErrCancelled
+	reached            branchPathsByCall // the calls that have a checkpoint, and the begun steps that must finish
+	skipped            branchPathsByCall // the calls without a checkpoint
+	guessed            branchPathsByCall // the skipped calls whose real result might have led the function elsewhere
+	skippedAfterCancel branchPathsByCall // the skipped calls that follow ErrCancelled
+	followsGuess       map[string]bool   // by skipped call: whether a guess came before it
+	ignoresCancel      map[string]bool   // by reached call
+	lastGuessed        string
+	stoppedAt          []string        // the calls without a checkpoint at which branches have stopped
+	selectSourceCalls  map[string]bool // the pending calls that the calls of Select would store
+	cancelledChild     string          // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
 	failure        error
 	hasFailed      bool
 	unreachedCount int
 }
 
-// callPaths holds the branch of each call, by checkpoint name.
-type callPaths map[string]branchPath
+// branchPathsByCall holds the branch of each call, by checkpoint name.
+type branchPathsByCall map[string]branchPath
 
-func (p callPaths) has(name string) bool {
+func (p branchPathsByCall) has(name string) bool {
 	_, ok := p[name]
 	return ok
 }
@@ -76,7 +76,7 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	d := a.newActivation(a.ctx)
 	d.initial, d.history, d.labels = a.initial, a.history.Clone(), maps.Clone(a.initial.Labels)
 	d.position.restore(a.calls.byName)
-	d.dry.current = &dryRun{dryRunOptions: opts}
+	d.dryRuns.current = &dryRun{dryRunOptions: opts}
 	ended := make(chan outcome, 1)
 	go func() { ended <- d.execute() }()
 	var limit <-chan time.Time
@@ -93,8 +93,8 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	}
 	d.stateMu.Lock()
 	defer d.stateMu.Unlock()
-	result := *d.dry.current
-	*d.dry.current = dryRun{} // the function may still be running
+	result := *d.dryRuns.current
+	*d.dryRuns.current = dryRun{} // the function may still be running
 	result.failure = d.failure
 	result.hasFailed, result.unreachedCount = d.failure != nil || o.returned && o.status == runformat.Failed, d.position.unreachedCountLocked()
 	return result
@@ -104,16 +104,16 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 func (dr *dryRunner) skip(c *Context, name string) (cp *checkpoint) {
 	a, d := dr.activation, dr.current
 	a.locked(func() {
-		if d.skipsLeft == 0 || a.failure != nil || d.cancels == nil && a.position.unreachedCountLocked() == 0 {
+		if d.skipsLeft == 0 || a.failure != nil || d.shouldCancel == nil && a.position.unreachedCountLocked() == 0 {
 			d.stoppedAt = append(d.stoppedAt, name)
 			return
 		}
 		d.skipsLeft--
 		cp, d.skipped = &checkpoint{Name: name, Kind: kindSkipped}, withKey(d.skipped, name, c.path)
-		d.guessedBefore = withKey(d.guessedBefore, name, len(d.guessed) > 0)
+		d.followsGuess = withKey(d.followsGuess, name, len(d.guessed) > 0)
 		if c.sawCancel {
-			d.compensation = withKey(d.compensation, name, c.path)
-		} else if d.cancels != nil && !c.ignoresCancel && d.cancels(c, name) {
+			d.skippedAfterCancel = withKey(d.skippedAfterCancel, name, c.path)
+		} else if d.shouldCancel != nil && !c.ignoresCancel && d.shouldCancel(c, name) {
 			cp.Kind = runlog.KindCancelled
 		}
 	})
@@ -148,7 +148,7 @@ func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) 
 func (dr *dryRunner) noteSources(w waitCall) {
 	if d := dr.current; d != nil {
 		for _, s := range w.sources {
-			dr.activation.locked(func() { d.sources = withKey(d.sources, w.sourceCall(s), true) })
+			dr.activation.locked(func() { d.selectSourceCalls = withKey(d.selectSourceCalls, w.sourceCallName(s), true) })
 		}
 	}
 }
@@ -157,15 +157,15 @@ func (dr *dryRunner) noteSources(w waitCall) {
 func (dr *dryRunner) checkCancelledChild(c *Context, ch child, cp *checkpoint) *checkpoint {
 	a, d := dr.activation, dr.current
 	if d == nil {
-		if r := c.snapshot(time.Time{}); r.Cancel && !a.initial.Cancel && a.position.unreachedCount() > 0 {
+		if r := c.recentRun(time.Time{}); r.Cancel && !a.initial.Cancel && a.position.unreachedCount() > 0 {
 			c.restartActivation()
 		}
 		return cp
 	}
 	var skips bool
-	a.locked(func() { d.cancelledChild, skips = cmp.Or(d.cancelledChild, ch.call.Child), d.skipsCancelledChildren })
+	a.locked(func() { d.cancelledChild, skips = cmp.Or(d.cancelledChild, ch.ref.Child), d.skipsCancelledChildren })
 	if skips {
-		return c.leaveHistory(ch.resultName)
+		return c.handleMissingCheckpoint(ch.resultCallName)
 	}
 	return cp
 }

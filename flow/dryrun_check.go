@@ -28,18 +28,18 @@ func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	}
 	ctx = mongox.WithoutSession(ctx)
 	// A read is no snapshot: it can miss a checkpoint that is older than one that it finds. A second read cannot.
-	first, err := e.replayStored(ctx, id)
-	if err != nil || first.conflict() == nil {
+	first, err := e.dryRunStoredRun(ctx, id)
+	if err != nil || first.conflictError() == nil {
 		return err
 	}
-	second, err := e.replayStored(ctx, id)
+	second, err := e.dryRunStoredRun(ctx, id)
 	if err != nil {
 		return err
 	}
-	if second.failure == nil && second.id == first.id && !slices.ContainsFunc(second.unreached, first.misses) {
+	if second.failure == nil && second.id == first.id && !slices.ContainsFunc(second.unreached, first.isUnreached) {
 		return nil
 	}
-	return second.conflict()
+	return second.conflictError()
 }
 
 // replayReport is the result of a dry run that guesses nothing.
@@ -49,14 +49,14 @@ type replayReport struct {
 	unreached, stoppedAt []string
 }
 
-func (r replayReport) misses(name string) bool { return slices.Contains(r.unreached, name) }
+func (r replayReport) isUnreached(name string) bool { return slices.Contains(r.unreached, name) }
 
-func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, error) {
+func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, error) {
 	a := e.newActivation(ctx)
-	if err := a.readForCheck(id); err != nil {
+	if err := a.loadForReplayCheck(id); err != nil {
 		return replayReport{}, err
 	}
-	d := a.dry.runDry(dryRunOptions{abandon: ctx.Done()})
+	d := a.dryRuns.runDry(dryRunOptions{abandon: ctx.Done()})
 	if err := ctx.Err(); err != nil {
 		return replayReport{}, err
 	}
@@ -66,7 +66,7 @@ func (e *Engine) replayStored(ctx context.Context, id string) (replayReport, err
 		if child := runformat.ParseCall(name); child.Kind == runformat.ChildKind && child.Resumes == 0 {
 			call = runformat.ChildStartKind.Call(child.Name) // a child may finish before its start is stored
 		}
-		if !d.reached.has(name) && !d.sources[name] && !slices.Contains(d.stoppedAt, name) && !slices.Contains(d.stoppedAt, call) {
+		if !d.reached.has(name) && !d.selectSourceCalls[name] && !slices.Contains(d.stoppedAt, name) && !slices.Contains(d.stoppedAt, call) {
 			report.unreached = append(report.unreached, name)
 		}
 	}
@@ -84,16 +84,16 @@ func (a *activation) callsToReach() []string {
 	return names
 }
 
-// readForCheck is loadRun and loadState without their writes. It reads the run again afterwards, because the checkpoints may
+// loadForReplayCheck is loadRun and loadState without their writes. It reads the run again afterwards, because the checkpoints may
 // have been deleted meanwhile, or may depend on a newer run.
-func (a *activation) readForCheck(id string) error {
+func (a *activation) loadForReplayCheck(id string) error {
 	for {
 		a.initial = new(run)
 		if err := a.runs.Load(a.ctx, id, a.initial); err != nil {
 			return err
 		}
 		if a.history != nil && a.history.ID == a.generationID() {
-			a.restoreParts()
+			a.restoreStateFromRun()
 			return nil
 		}
 		checkpoints, err := a.checkpoints.Read(a.ctx, a.generationID())
@@ -107,7 +107,7 @@ func (a *activation) readForCheck(id string) error {
 	}
 }
 
-func (r replayReport) conflict() error {
+func (r replayReport) conflictError() error {
 	switch {
 	case r.failure != nil:
 		return fmt.Errorf("%w: a bug would block run %q: %w", mongostore.ErrConflict, r.id.Run, r.failure)

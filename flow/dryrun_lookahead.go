@@ -10,29 +10,29 @@ import (
 // lookahead says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. It is
 // the result of an activation's dry runs, and is guarded by the activation's stateMu. See docs/design.md#cancellation.
 type lookahead struct {
-	ahead   callPaths // the calls that the function must reach before it is cancelled
-	guessed callPaths // as in dryRun
-	extraCalls
+	callsToReach branchPathsByCall // the calls that the function must reach before it is cancelled
+	guessed      branchPathsByCall // as in dryRun
+	extraCallAllowance
 }
 
-// extraCalls says which further calls are made in spite of the cancellation. A wrong guess may have kept the dry run from
+// extraCallAllowance says which further calls are made in spite of the cancellation. A wrong guess may have kept the dry run from
 // reaching a checkpoint, and only the real results can show that.
-type extraCalls struct {
-	stopsAhead       callPaths // the position.stops reached after a guess; a deploy added the calls before them
-	missesStop       bool
-	allowsSteps      bool
-	allowsOtherCalls bool   // children, sleeps, and lastGuessed if it waits for a signal
-	lastGuessed      string // the most likely cause of the dry run's failure
-	retriesForever   bool
+type extraCallAllowance struct {
+	earlierStopsToReach branchPathsByCall // the position.stops reached after a guess; a deploy added the calls before them
+	missedEarlierStop   bool
+	allowsSteps         bool
+	allowsOtherCalls    bool   // children, sleeps, and lastGuessed if it waits for a signal
+	lastGuessed         string // the most likely cause of the dry run's failure
+	retriesForever      bool
 }
 
-// maxExtraStepAttempts limits the attempts of a step that extraCalls allows: about five minutes with the default backoff.
+// maxExtraStepAttempts limits the attempts of a step that extraCallAllowance allows: about five minutes with the default backoff.
 // Attempts from before the cancellation count too.
 const maxExtraStepAttempts = 20
 
 // If a dry run misses checkpoints after a guess, extra calls are made until this many checkpoints are newer than the
 // missed ones. The limit depends on whether the dry run failed, missed one of position.stops, or did both.
-const maxCallsAfterFailure, maxStepsAfterMissedStop, maxStepsAfterBoth = 5, 20, 1000
+const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
 
 // prepare makes the dry runs that precedesCheckpoint needs, if the run is cancelled. It must precede the real call of the function.
 func (dr *dryRunner) prepare() {
@@ -45,7 +45,7 @@ func (dr *dryRunner) lookAhead() *lookahead {
 	// Unless the code has changed, the first pass reaches every checkpoint without a guess.
 	d := dr.runDry(dryRunOptions{})
 	if d.unreachedCount == 0 {
-		return &lookahead{ahead: d.reached}
+		return &lookahead{callsToReach: d.reached}
 	}
 	if d = dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls}); d.unreachedCount > 0 && len(d.guessed) > 0 {
 		other := dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: true})
@@ -54,9 +54,9 @@ func (dr *dryRunner) lookAhead() *lookahead {
 		}
 	}
 	dr.blockIfChildHidesCheckpoints(d)
-	l := &lookahead{ahead: dr.withoutMovedSteps(d), guessed: d.guessed}
+	l := &lookahead{callsToReach: dr.reachedCallsExceptMovedSteps(d), guessed: d.guessed}
 	if newer, hasUnreached := countNewerThanUnreached(dr.activation.history.All(), d.reached); hasUnreached && len(d.guessed) > 0 {
-		l.extraCalls = dr.extraCallsAfter(d, newer)
+		l.extraCallAllowance = dr.chooseExtraCalls(d, newer)
 	}
 	l.allowsSteps = l.allowsSteps || d.hasFailed && dr.missesMustFinishStep(d)
 	return l
@@ -64,7 +64,7 @@ func (dr *dryRunner) lookAhead() *lookahead {
 
 // countNewerThanUnreached finds the newest checkpoint that is not in reached, and counts the checkpoints after it.
 // hasUnreached is false if every checkpoint is in reached.
-func countNewerThanUnreached(checkpoints map[string]*checkpoint, reached callPaths) (newer int, hasUnreached bool) {
+func countNewerThanUnreached(checkpoints map[string]*checkpoint, reached branchPathsByCall) (newer int, hasUnreached bool) {
 	lastUnreached := -1
 	for name, cp := range checkpoints {
 		if !reached.has(name) {
@@ -88,7 +88,8 @@ func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 		}
 		opts := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: guessesTrue, skipsCancelledChildren: true}
 		if other := dr.runDry(opts); other.unreachedCount < d.unreachedCount {
-			dr.activation.fail(bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child", d.cancelledChild))
+			dr.activation.fail(bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child",
+				d.cancelledChild))
 		}
 	}
 }
@@ -97,42 +98,42 @@ func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 // Deploys often remove a step that is stuck, so this justifies only a few extra steps, and no other calls.
 func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 	a := dr.activation
-	return !allKeys(a.position.unreachedSteps, func(name string) bool {
-		return !delaysCancel(a.initial.Calls[name]) || d.skipped.has(name) || d.reached.has(name) ||
-			a.position.countSinceReached(name) >= maxCallsAfterFailure
+	return !allKeysMatch(a.position.unreachedSteps, func(name string) bool {
+		return !mustFinishBeforeCancel(a.initial.Calls[name]) || d.skipped.has(name) || d.reached.has(name) ||
+			a.position.checkpointsSinceReached(name) >= maxCallsAfterFailedDryRun
 	})
 }
 
-// extraCallsAfter chooses the extra calls after a dry run that has missed checkpoints, either because of its guesses or
+// chooseExtraCalls chooses the extra calls after a dry run that has missed checkpoints, either because of its guesses or
 // because their calls were removed. newer is the number of checkpoints after the missed ones.
-func (dr *dryRunner) extraCallsAfter(d dryRun, newer int) (l extraCalls) {
-	for name := range dr.activation.position.stops {
+func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance) {
+	for name := range dr.activation.position.earlierStops {
 		if path, isReached := d.skipped[name]; !isReached {
-			l.missesStop, newer = true, min(newer, dr.activation.position.countSinceReached(name))
-		} else if d.guessedBefore[name] {
-			l.stopsAhead = withKey(l.stopsAhead, name, path)
+			l.missedEarlierStop, newer = true, min(newer, dr.activation.position.checkpointsSinceReached(name))
+		} else if d.followsGuess[name] {
+			l.earlierStopsToReach = withKey(l.earlierStopsToReach, name, path)
 		}
 	}
 	switch {
-	case d.hasFailed && l.missesStop:
-		l.allowsSteps, l.allowsOtherCalls = newer < maxStepsAfterBoth, newer < maxCallsAfterFailure
+	case d.hasFailed && l.missedEarlierStop:
+		l.allowsSteps, l.allowsOtherCalls = newer < maxStepsAfterFailureAndMissedStop, newer < maxCallsAfterFailedDryRun
 		l.lastGuessed, l.retriesForever = d.lastGuessed, true
 	case d.hasFailed:
-		l.allowsSteps = newer < maxCallsAfterFailure
-	case l.missesStop:
+		l.allowsSteps = newer < maxCallsAfterFailedDryRun
+	case l.missedEarlierStop:
 		l.allowsSteps = newer+len(d.guessed) <= maxStepsAfterMissedStop
-		l.allowsOtherCalls = l.allowsSteps && newer < maxCallsAfterFailure
+		l.allowsOtherCalls = l.allowsSteps && newer < maxCallsAfterFailedDryRun
 	}
 	return l
 }
 
-// withoutMovedSteps returns the calls that d has reached. If the run had stopped only at waits, it omits the steps that a
+// reachedCallsExceptMovedSteps returns the calls that d has reached. If the run had stopped only at waits, it omits the steps that a
 // deploy has moved after those waits, so that a wait can be cancelled at once. It omits nothing if such a step has
 // IgnoreCancel, or if reaching those steps makes the function compensate with more calls.
-func (dr *dryRunner) withoutMovedSteps(d dryRun) callPaths {
+func (dr *dryRunner) reachedCallsExceptMovedSteps(d dryRun) branchPathsByCall {
 	a := dr.activation
 	passesWait := false
-	for name := range a.position.stops {
+	for name := range a.position.earlierStops {
 		if isStepName(name) {
 			return d.reached
 		}
@@ -142,12 +143,12 @@ func (dr *dryRunner) withoutMovedSteps(d dryRun) callPaths {
 		return d.reached
 	}
 	opts, ahead := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: d.guessesTrue}, maps.Clone(d.reached)
-	opts.cancels = func(_ *Context, name string) bool { return a.position.stops[name] }
+	opts.shouldCancel = func(_ *Context, name string) bool { return a.position.earlierStops[name] }
 	early := dr.runDry(opts)
-	opts.cancels = func(c *Context, _ string) bool { return !c.precedesAny(ahead) }
+	opts.shouldCancel = func(c *Context, _ string) bool { return !c.hasYetToReachAny(ahead) }
 	late := dr.runDry(opts)
-	if allKeys(a.position.stops, early.skipped.has) && allKeys(late.compensation, early.compensation.has) &&
-		allKeys(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) && !d.ignoresCancel[name] }) {
+	if allKeysMatch(a.position.earlierStops, early.skipped.has) && allKeysMatch(late.skippedAfterCancel, early.skippedAfterCancel.has) &&
+		allKeysMatch(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) && !d.ignoresCancel[name] }) {
 		return early.reached
 	}
 	return d.reached
@@ -155,7 +156,7 @@ func (dr *dryRunner) withoutMovedSteps(d dryRun) callPaths {
 
 func isStepName(name string) bool { return runformat.ParseCall(name).Kind == runformat.StepKind }
 
-func allKeys[V any](m map[string]V, isTrue func(string) bool) bool {
+func allKeysMatch[V any](m map[string]V, isTrue func(string) bool) bool {
 	for key := range m {
 		if !isTrue(key) {
 			return false
@@ -174,7 +175,7 @@ func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool)
 	var isKnown bool
 	a.locked(func() {
 		if l := dr.lookahead; l != nil && !l.isOutdated(a.history) {
-			isKnown, precedes = true, c.precedesAny(l.ahead) || l.mayHaveCheckpointAhead(c, name)
+			isKnown, precedes = true, c.hasYetToReachAny(l.callsToReach) || l.mayHaveCheckpointAhead(c, name)
 		}
 	})
 	if !isKnown {
@@ -188,12 +189,12 @@ func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool)
 
 // isOutdated reports whether a call whose result the dry run guessed now has a real result.
 func (l *lookahead) isOutdated(h *runlog.History) bool {
-	return !allKeys(l.guessed, func(name string) bool { return h.Get(name) == nil })
+	return !allKeysMatch(l.guessed, func(name string) bool { return h.Get(name) == nil })
 }
 
-// precedesAny reports whether the branch has yet to reach one of calls, and deletes reached ones from calls. It ignores
+// hasYetToReachAny reports whether the branch has yet to reach one of calls, and deletes reached ones from calls. It ignores
 // the order in which the dry run made them, because a loop over a map changes that order. stateMu must be held.
-func (c *Context) precedesAny(calls callPaths) bool {
+func (c *Context) hasYetToReachAny(calls branchPathsByCall) bool {
 	for name, path := range calls {
 		if c.activation.position.usedNames[name] {
 			delete(calls, name)
@@ -204,27 +205,27 @@ func (c *Context) precedesAny(calls callPaths) bool {
 	return false
 }
 
-// mayHaveCheckpointAhead reports whether to make the named call as one of the extraCalls, because it leads to the real
+// mayHaveCheckpointAhead reports whether to make the named call as one of the extraCallAllowance, because it leads to the real
 // result of a call that the dry run guessed. stateMu must be held.
 func (l *lookahead) mayHaveCheckpointAhead(c *Context, name string) bool {
 	a := c.activation
 	switch {
 	case a.calls.byName[name].Attempts >= maxExtraStepAttempts && !l.retriesForever:
 		return false
-	case c.precedesAny(l.stopsAhead):
+	case c.hasYetToReachAny(l.earlierStopsToReach):
 		return true
-	case !l.allows(name), a.position.stops[name] && !l.missesStop:
+	case !l.allowsExtraCall(name), a.position.earlierStops[name] && !l.missedEarlierStop:
 		return false
 	}
 	for call, path := range l.guessed {
-		if l.allows(call) && !path.isConcurrentWith(c.path) {
+		if l.allowsExtraCall(call) && !path.isConcurrentWith(c.path) {
 			return true
 		}
 	}
 	return false
 }
 
-func (l *lookahead) allows(name string) bool {
+func (l *lookahead) allowsExtraCall(name string) bool {
 	kind := runformat.ParseCall(name).Kind
 	if kind == runformat.StepKind || kind == runformat.MapKind {
 		return l.allowsSteps

@@ -58,45 +58,45 @@ type Options struct {
 // can share a queue. An Engine is safe for concurrent use.
 type Engine struct {
 	*queue
-	opts         Options
-	root         support // the user's store
-	cfg          mongostore.Config
-	log          *slog.Logger // rate-limited
-	relay        *mongostore.Relay
-	transactions *outbox.Store // only runs transactions; it stores nothing
-	waiters      resultWaiters
-	streams      *runlog.Streams
-	histories    runlog.HistoryCache
-	keepers      keepers
-	executing    sync.Map // the activations in progress, by run ID
-	otherQueues  sync.Map // by name; the queues of parents
+	opts               Options
+	userStore          storeInternals // the user's store
+	cfg                mongostore.Config
+	log                *slog.Logger // rate-limited
+	relay              *mongostore.Relay
+	transactions       *outbox.Store // only runs transactions; it stores nothing
+	resultWaiters      resultWaiters
+	streams            *runlog.Streams
+	histories          runlog.HistoryCache
+	syncers            syncerRegistry
+	activationsByRunID sync.Map // the activations in progress, by run ID
+	otherQueues        sync.Map // by name; the queues of parents
 
-	declared     map[string]limits.Quotas // from Options.Limits
-	servesLimits chan struct{}            // closed once limitServer is set
-	limitServer  *limits.Server
+	declaredQuotas   map[string]limits.Quotas // from Options.Limits
+	limitServerReady chan struct{}            // closed once limitServer is set
+	limitServer      *limits.Server
 
 	mu          sync.Mutex
 	isActive    bool                    // Run or Drain is in progress
 	definitions map[string]workflowFunc // constant while isActive
 	schedules   []*schedule             // constant while isActive
 
-	timeSlice        time.Duration
-	pipelineDelay    time.Duration
-	extraWriteTime   time.Duration // added to writeTimeoutWhenStopping in tests
-	isSetUp          atomic.Bool
-	lacksRunIndexes  atomic.Bool // see setUpOnce
-	hasFinishedRuns  atomic.Bool // since the last tally
-	startedSchedules int         // the number of schedules that maintain has started
-	nextHourlyWork   time.Time
-	drainTalliedAt   time.Time // by the system's clock
-	scanner          runlog.OrphanScanner
+	timeSlice           time.Duration
+	pipelineDelay       time.Duration
+	extraWriteTime      time.Duration // added to writeTimeoutWhenStopping in tests
+	isSetUp             atomic.Bool
+	lacksRunIndexes     atomic.Bool // see setUpOnce
+	hasUntalliedRuns    atomic.Bool // since the last tally
+	startedSchedules    int         // the number of schedules that maintain has started
+	nextHourlyWork      time.Time
+	lastTallyAfterDrain time.Time // by the system's clock
+	orphanScanner       runlog.OrphanScanner
 
 	hasIndexWaitExpired bool // see maxIndexWaitAfterDrain
 }
 
-type support = hook.FlowSupport[mongostore.Store, mongostore.Config]
+type storeInternals = hook.FlowSupport[mongostore.Store, mongostore.Config]
 
-var supportOf = hook.Lookup[mongostore.Store, mongostore.Relay, support]().OfStore
+var internalsOfStore = hook.Lookup[mongostore.Store, mongostore.Relay, storeInternals]().OfStore
 
 const (
 	defaultHistoryCacheBytes = 64 << 20
@@ -117,7 +117,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	if store == nil {
 		return nil, invalid("store", "must not be nil")
 	}
-	root := supportOf(store)
+	root := internalsOfStore(store)
 	if origin, _ := root.Origin(); origin != nil {
 		return nil, invalid("store", "must not be the result of Engine.Store")
 	}
@@ -129,9 +129,9 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := &Engine{queue: q, opts: opts, root: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger), definitions: map[string]workflowFunc{}, timeSlice: defaultTimeSlice}
-	e.histories.MaxBytes, e.pipelineDelay = defaultHistoryCacheBytes, defaultPipelineDelay
-	e.scanner = runlog.OrphanScanner{Cleaner: q.orphans, TrimsLogs: opts.Retention > 0}
+	e := &Engine{queue: q, opts: opts, userStore: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger)}
+	e.histories.MaxBytes, e.pipelineDelay, e.timeSlice = defaultHistoryCacheBytes, defaultPipelineDelay, defaultTimeSlice
+	e.orphanScanner = runlog.OrphanScanner{Cleaner: q.orphans, TrimsLogs: opts.Retention > 0}
 	e.streams = &runlog.Streams{Store: q.checkpoints, Logger: e.log, Now: e.now, Retention: opts.Retention, MaxWritePause: opts.LeaseFor / 4}
 	if root.HasCustomClock() {
 		e.pipelineDelay, e.streams.WriteDelay = customClockPipelineDelay, customClockPipelineDelay
@@ -176,7 +176,7 @@ func (e *Engine) now() time.Time { return e.cfg.Clock.Now().UTC() }
 //
 // Returns ErrInvalid if Run or Drain is in progress, ctx has an open transaction, or Setup returns it.
 func (e *Engine) Run(ctx context.Context) error {
-	ctx, end, err := e.begin(ctx)
+	ctx, end, err := e.beginRunOrDrain(ctx)
 	if err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ func (e *Engine) Run(ctx context.Context) error {
 	background.Go(func() { e.maintainUntilDone(maintenanceCtx) })
 	background.Go(func() { e.startOverdueRunsUntilDone(maintenanceCtx) })
 	background.Go(func() { e.serveLimitsUntilDone(maintenanceCtx) })
-	background.Go(func() { e.serveMonitorsUntilDone(maintenanceCtx) })
+	background.Go(func() { e.updateMonitorDataUntilDone(maintenanceCtx) })
 	return e.relay.Run(ctx)
 }
 
@@ -200,7 +200,7 @@ func (e *Engine) Run(ctx context.Context) error {
 //
 // Returns the errors of Run and of mongostore.Relay.Drain, and any error of the setup or the cleanup.
 func (e *Engine) Drain(ctx context.Context) (int, error) {
-	ctx, end, err := e.begin(ctx)
+	ctx, end, err := e.beginRunOrDrain(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -208,19 +208,19 @@ func (e *Engine) Drain(ctx context.Context) (int, error) {
 	if err := e.maintain(ctx); err != nil {
 		return 0, err
 	}
-	defer e.serveMonitorsAfterDrain(ctx)
-	if isClosed(e.servesLimits) {
+	defer e.updateMonitorDataAfterDrain(ctx)
+	if isClosed(e.limitServerReady) {
 		return e.limitServer.Drain(ctx, e.relay.Drain)
 	}
 	return e.relay.Drain(ctx)
 }
 
-// stoppingKey is the context key of the Done channel of Run's ctx. A handler's own ctx outlasts it by StopTimeout.
-type stoppingKey struct{}
+// shutdownContextKey is the context key of the Done channel of Run's ctx. A handler's own ctx outlasts it by StopTimeout.
+type shutdownContextKey struct{}
 
-// begin marks the engine as active until end is called, and returns the ctx for its relay.
-func (e *Engine) begin(ctx context.Context) (_ context.Context, end func(), err error) {
-	if ctx, err = withoutTransaction(ctx); err != nil {
+// beginRunOrDrain marks the engine as active until end is called, and returns the ctx for its relay.
+func (e *Engine) beginRunOrDrain(ctx context.Context) (_ context.Context, end func(), err error) {
+	if ctx, err = rejectOpenTransaction(ctx); err != nil {
 		return nil, nil, err
 	}
 	e.mu.Lock()
@@ -229,15 +229,15 @@ func (e *Engine) begin(ctx context.Context) (_ context.Context, end func(), err 
 		return nil, nil, invalid("Engine", "is already running")
 	}
 	e.isActive = true
-	e.beginSchedules()
-	return context.WithValue(ctx, stoppingKey{}, ctx.Done()), func() {
+	e.markSchedulesActive()
+	return context.WithValue(ctx, shutdownContextKey{}, ctx.Done()), func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		e.isActive = false
 	}, nil
 }
 
-func withoutTransaction(ctx context.Context) (context.Context, error) {
+func rejectOpenTransaction(ctx context.Context) (context.Context, error) {
 	ctx, reason := mongox.RejectTransaction(ctx)
 	if reason != "" {
 		return nil, invalid("ctx", reason)
@@ -250,7 +250,7 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 		return e.notifyParent(ctx, event)
 	}
 	if f, ok := runformat.ParseFamilyEvent(event.Event); ok {
-		return e.cancelChildren(ctx, family{Family: f}, afterEnd)
+		return e.cancelChildren(ctx, childCancellation{Family: f}, parentEnded)
 	}
 	return e.activate(ctx, event)
 }

@@ -75,7 +75,7 @@ func newFullRun() *run {
 	r.LastSignal, r.Cancel, r.Wakeups, r.RetryRequests = 8, true, 9, 10
 	r.Labels, r.Carried = map[string]string{"shop": "eu"}, map[string]string{"trace": "t"}
 	r.Parent.Queue, r.Parent.Generation, r.Parent.Seq, r.Parent.StartedAt, r.Parent.Resumes = "q", bson.ObjectID{2}, 11, day(4), 12
-	r.CleanVersion, r.BusyPeriods = 13, []period{{From: day(5), Until: day(6), PausedAt: day(7)}}
+	r.CleanVersion, r.BusyPeriods = 13, []busyPeriod{{From: day(5), Until: day(6), PausedAt: day(7)}}
 	return r
 }
 
@@ -94,7 +94,7 @@ func TestSnapshotBytesDoNotChange(t *testing.T) {
 	minimal := run{Header: mongostore.Header{ID: "r"}}
 	sparse := minimal
 	sparse.Calls, sparse.Failure.Calls, sparse.Result.Binary = map[string]callState{"c": {}}, []failedCall{{}}, []byte{}
-	sparse.Signals, sparse.Parent.Seq, sparse.BusyPeriods = []signal{{}}, 1, []period{{}}
+	sparse.Signals, sparse.Parent.Seq, sparse.BusyPeriods = []signal{{}}, 1, []busyPeriod{{}}
 	ticketed := minimal
 	ticketed.Ticket, ticketed.AncestorLimits = runformat.Ticket{Limit: "l", Key: "k", Priority: -1}, []string{"q/m"}
 	ticketed.TicketsRespected = runformat.Delivery{Version: 2, Attempt: 1}

@@ -34,7 +34,7 @@ func (engineControl) CheckSnapshot(id string, snapshot []byte) error {
 // CancelIf checks and cancels the same version of a run. If the caller checked first and then called Cancel, a rerun could replace
 // the run in between, and be cancelled by mistake.
 func (e engineControl) CancelIf(ctx context.Context, id string, check func(string, string, *runformat.State) error) error {
-	ctx, err := checkIDAndContext(ctx, id)
+	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {
 		return err
 	}

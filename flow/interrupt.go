@@ -19,9 +19,9 @@ type interruptions struct {
 
 func (s *step) isInterruptible() bool { return s.Interruptible && !s.IgnoreCancel }
 
-// yieldsToCancel reports whether a cancellation interrupts the step's next attempt. If the run is cancelled already, a crashed
+// isCancellable reports whether a cancellation interrupts the step's next attempt. If the run is cancelled already, a crashed
 // process may have begun the step. It is then called with a ctx that has ended, so that it can still report a result.
-func (c *Context) yieldsToCancel(s *step) bool {
+func (c *Context) mayCancelInterrupt(s *step) bool {
 	if !s.isInterruptible() || c.sawCancel {
 		return false
 	}
@@ -57,7 +57,7 @@ func (i *interruptions) interrupt(cause error) {
 		i.stopCause = cause
 	}
 	for t, cancel := range i.interruptible {
-		if i.hasRunEndedLocked() || i.stopCause != nil && t.yieldsToCancel {
+		if i.hasRunEndedLocked() || i.stopCause != nil && t.isCancellable {
 			cancel(ErrCancelled)
 		}
 	}

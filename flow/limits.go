@@ -47,8 +47,8 @@ type Ticket struct {
 
 const maxPriority = 100
 
-// declareLimits validates Options.Limits, and returns a copy.
-func declareLimits(byName map[string]Limit) (declared map[string]limits.Quotas, _ error) {
+// validateAndCopyLimits validates Options.Limits, and returns a copy.
+func validateAndCopyLimits(byName map[string]Limit) (declared map[string]limits.Quotas, _ error) {
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		if name == "" {
 			return nil, invalid("Options.Limits", "must not have an empty name")
@@ -88,7 +88,7 @@ func (e *Engine) validateLimitName(field, name string) error {
 	if reason := limits.NameProblem(name); reason != "" {
 		return invalid(field, reason)
 	}
-	if _, ok := e.declared[name]; !ok {
+	if _, ok := e.declaredQuotas[name]; !ok {
 		return invalid(field, fmt.Sprintf("must be a name in Options.Limits, got %q", name))
 	}
 	return nil
@@ -104,7 +104,7 @@ func (e *Engine) SetQuota(ctx context.Context, limit, key string, q *Quota) erro
 	if err := e.validateLimitName("limit", limit); err != nil {
 		return err
 	}
-	ctx, err := withoutTransaction(ctx)
+	ctx, err := rejectOpenTransaction(ctx)
 	if err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (e *Engine) SetQuota(ctx context.Context, limit, key string, q *Quota) erro
 	if err != nil {
 		return err
 	}
-	declared := e.declared[limit]
+	declared := e.declaredQuotas[limit]
 	return set.SetQuota(ctx, limit, key, (*limits.Quota)(q), &declared)
 }
 
@@ -137,7 +137,7 @@ type LimitStats struct {
 //
 // Returns ErrDamaged, along with the other limits, if a limit is damaged. Returns ErrInvalid if ctx has an open transaction.
 func (e *Engine) LimitStats(ctx context.Context) ([]LimitStats, error) {
-	ctx, err := withoutTransaction(ctx)
+	ctx, err := rejectOpenTransaction(ctx)
 	if err != nil {
 		return nil, err
 	}

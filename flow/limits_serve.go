@@ -10,14 +10,14 @@ import (
 )
 
 // An engine serves all stored limits of its queue, also those that a deploy has removed from its Options. Their backlogs
-// would otherwise wait forever. An engine without Options.Limits learns of them from readSharedState, or from a run's tickets.
+// would otherwise wait forever. An engine without Options.Limits learns of them from loadScanProgressAndLimitsMarker, or from a run's tickets.
 
 func (e *Engine) initLimits() (err error) {
-	e.servesLimits = make(chan struct{})
-	if e.declared, err = declareLimits(e.opts.Limits); err != nil {
+	e.limitServerReady = make(chan struct{})
+	if e.declaredQuotas, err = validateAndCopyLimits(e.opts.Limits); err != nil {
 		return err
 	}
-	if err := e.validateTicket("Options.Step.Ticket", e.opts.Step.Ticket); err != nil || len(e.declared) == 0 {
+	if err := e.validateTicket("Options.Step.Ticket", e.opts.Step.Ticket); err != nil || len(e.declaredQuotas) == 0 {
 		return err
 	}
 	return e.startServingLimits()
@@ -32,8 +32,8 @@ func (e *Engine) startServingLimits() error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.limitServer == nil {
-		if e.limitServer, err = set.NewServer(admitter{e}, e.declared, e.opts.PollEvery, e.opts.LeaseFor); err == nil {
-			close(e.servesLimits)
+		if e.limitServer, err = set.NewServer(ticketAdmitter{e}, e.declaredQuotas, e.opts.PollEvery, e.opts.LeaseFor); err == nil {
+			close(e.limitServerReady)
 		}
 	}
 	return err
@@ -41,14 +41,14 @@ func (e *Engine) startServingLimits() error {
 
 func (e *Engine) serveLimitsUntilDone(ctx context.Context) {
 	select {
-	case <-e.servesLimits:
+	case <-e.limitServerReady:
 		e.limitServer.Run(ctx)
 	case <-ctx.Done():
 	}
 }
 
 func (e *Engine) setUpLimits(ctx context.Context) error {
-	if len(e.declared) == 0 {
+	if len(e.declaredQuotas) == 0 {
 		return nil
 	}
 	set, err := e.limits()
@@ -58,27 +58,27 @@ func (e *Engine) setUpLimits(ctx context.Context) error {
 	return set.Setup(ctx)
 }
 
-// admitter implements limits.Runs.
-type admitter struct{ *Engine }
+// ticketAdmitter implements limits.Runs.
+type ticketAdmitter struct{ *Engine }
 
 // maxAdmitTries bounds the conflicts with the activation of a run whose branches keep dropping tickets. A later pass tries again.
 const maxAdmitTries = 20
 
 // Admit retries at once after a conflict, unlike update, because all other tickets of the limit wait for it.
-func (e admitter) Admit(ctx context.Context, id string, isRated map[string]bool, mayCommit func() bool) (err error) {
+func (e ticketAdmitter) Admit(ctx context.Context, id string, isRated map[string]bool, mayCommit func() bool) (err error) {
 	for range maxAdmitTries {
 		var r run
 		var ch mongostore.Changes
 		if err := e.runs.Load(ctx, id, &r); err != nil {
 			return err
 		}
-		_ = r.change(func() error { r.admit(&ch, isRated, e.now()); return nil })
+		_ = r.applyExternalChange(func() error { r.admit(&ch, isRated, e.now()); return nil })
 		if !mayCommit() {
 			return nil
 		}
 		if _, err = e.runs.Commit(ctx, &r, ch); err == nil {
-			e.keepers.noteVersion(id, r.Version)
-			e.root.WakeDrain(e.relay)
+			e.syncers.noteVersion(id, r.Version)
+			e.userStore.WakeDrain(e.relay)
 		}
 		if !errors.Is(err, mongostore.ErrConflict) {
 			break
@@ -88,25 +88,25 @@ func (e admitter) Admit(ctx context.Context, id string, isRated map[string]bool,
 }
 
 // Revoke does nothing after a conflict, because the run is then probably no longer idle.
-func (e admitter) Revoke(ctx context.Context, id string) error {
+func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 	var r run
 	if err := e.runs.Load(ctx, id, &r); err != nil {
 		return err
 	}
 	before := r.Tickets
-	_ = r.change(func() error { r.revokeStepSlots(e.now()); return nil })
+	_ = r.applyExternalChange(func() error { r.revokeStepSlots(e.now()); return nil })
 	if slices.Equal(before, r.Tickets) {
 		return nil
 	}
-	err := supportOf(e.runs).CommitUnlessLeased(ctx, &r)
-	if e.nudgeChanged(before, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
+	err := internalsOfStore(e.runs).CommitUnlessLeased(ctx, &r)
+	if e.nudgeLimitsIfChanged(before, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
 		return nil
 	}
 	return err
 }
 
-// nudgeChanged asks for a pass of each limit whose tickets differ, unless commitErr shows that the commit has failed.
-func (q *queue) nudgeChanged(before, after []ticket, commitErr error) {
+// nudgeLimitsIfChanged asks for a pass of each limit whose tickets differ, unless commitErr shows that the commit has failed.
+func (q *queue) nudgeLimitsIfChanged(before, after []ticket, commitErr error) {
 	if slices.Equal(before, after) || commitErr != nil && !errors.Is(commitErr, mongostore.ErrUnknownOutcome) {
 		return
 	}
@@ -127,8 +127,8 @@ func (q *queue) nudgeChanged(before, after []ticket, commitErr error) {
 	}
 }
 
-// nudgeAfterStart asks for a pass of the limit for which a run that Start has stored or found may be waiting.
-func (q *queue) nudgeAfterStart(t runformat.Ticket, isInTransaction bool) {
+// nudgeLimitAfterStart asks for a pass of the limit for which a run that Start has stored or found may be waiting.
+func (q *queue) nudgeLimitAfterStart(t runformat.Ticket, isInTransaction bool) {
 	if t.Limit == "" {
 		return
 	}
@@ -141,8 +141,8 @@ func (q *queue) nudgeAfterStart(t runformat.Ticket, isInTransaction bool) {
 	}
 }
 
-// keepsSlots reports whether a finished run still counts against a limit, because Terminate has not stopped its steps.
-func (q *queue) keepsSlots(ctx context.Context, r *run) (bool, error) {
+// stillHoldsSlots reports whether a finished run still counts against a limit, because Terminate has not stopped its steps.
+func (q *queue) stillHoldsSlots(ctx context.Context, r *run) (bool, error) {
 	if len(r.Tickets) == 0 {
 		return false, nil
 	}

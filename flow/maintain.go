@@ -24,8 +24,8 @@ func (e *Engine) maintain(ctx context.Context) error {
 	if now.Before(e.nextHourlyWork) {
 		return nil
 	}
-	if e.scanner.NeedsFullScan(now) { // at first, and then weekly; another engine may have done that scan
-		if err := e.readSharedState(ctx, now); err != nil {
+	if e.orphanScanner.NeedsFullScan(now) { // at first, and then weekly; another engine may have done that scan
+		if err := e.loadScanProgressAndLimitsMarker(ctx, now); err != nil {
 			return err
 		}
 	}
@@ -37,12 +37,13 @@ func (e *Engine) maintain(ctx context.Context) error {
 	return errors.Join(e.wakeSchedules(ctx, e.schedules...), e.purge(ctx, now))
 }
 
-// readSharedState reads what the engines of a queue record for each other: how far the checkpoints are scanned, and whether
+// loadScanProgressAndLimitsMarker reads what the engines of a queue record for each other: how far the checkpoints are scanned, and whether
 // the queue has limits.
-func (e *Engine) readSharedState(ctx context.Context, now time.Time) error {
-	ctx, cancel := e.root.WithOpTimeout(ctx)
+func (e *Engine) loadScanProgressAndLimitsMarker(ctx context.Context, now time.Time) error {
+	ctx, cancel := e.userStore.WithOpTimeout(ctx)
 	defer cancel()
-	cursor, err := supportOf(e.runs).Counters().Find(ctx, document.AnyID([]string{runformat.CheckpointScanID, runformat.LimitsMarkerID}))
+	filter := document.AnyID([]string{runformat.CheckpointScanID, runformat.LimitsMarkerID})
+	cursor, err := internalsOfStore(e.runs).Counters().Find(ctx, filter)
 	var docs []bson.Raw
 	if err == nil {
 		docs, err = rawbson.ReadAll(ctx, cursor)
@@ -50,10 +51,10 @@ func (e *Engine) readSharedState(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return fmt.Errorf("flow: read the state that the engines share: %w", err)
 	}
-	e.scanner.LoadProgress(nil, now)
+	e.orphanScanner.LoadProgress(nil, now)
 	for _, doc := range docs {
 		if rawbson.String(doc.Lookup("_id")) == runformat.CheckpointScanID {
-			e.scanner.LoadProgress(doc, now)
+			e.orphanScanner.LoadProgress(doc, now)
 		} else if err := e.startServingLimits(); err != nil {
 			return err
 		}

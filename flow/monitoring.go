@@ -10,25 +10,25 @@ import (
 // tallyInterval keeps the finished runs that a monitor must read itself few.
 const tallyInterval = time.Minute
 
-// serveMonitorsUntilDone builds the deferred indexes, and keeps the tally of finished runs current. After its first tally, it sends
+// updateMonitorDataUntilDone builds the deferred indexes, and keeps the tally of finished runs current. After its first tally, it sends
 // no command while no run finishes.
-func (e *Engine) serveMonitorsUntilDone(ctx context.Context) {
+func (e *Engine) updateMonitorDataUntilDone(ctx context.Context) {
 	for hadFinishedRuns := true; ; {
 		if e.buildDeferredIndexes(ctx); !wait.For(ctx, tallyInterval) {
 			return
 		}
-		hasFinishedRuns := e.hasFinishedRuns.Swap(false)
+		hasFinishedRuns := e.hasUntalliedRuns.Swap(false)
 		if hasFinishedRuns || hadFinishedRuns { // the last tally has left out the newest runs
-			e.tally(ctx)
+			e.tallyFinishedRuns(ctx)
 		}
 		hadFinishedRuns = hasFinishedRuns
 	}
 }
 
-// tally only logs an error, because no run depends on the tally.
-func (e *Engine) tally(ctx context.Context) {
+// tallyFinishedRuns only logs an error, because no run depends on the tally.
+func (e *Engine) tallyFinishedRuns(ctx context.Context) {
 	if err := e.queries.UpdateTally(ctx); err != nil && ctx.Err() == nil {
-		e.hasFinishedRuns.Store(true)
+		e.hasUntalliedRuns.Store(true)
 		e.log.Warn("flow: failed to count the finished runs for the monitor; will retry", "queue", e.name, "error", err)
 	}
 }
@@ -36,8 +36,8 @@ func (e *Engine) tally(ctx context.Context) {
 // maxIndexWaitAfterDrain bounds the wait for a build, which the server then continues alone. Later calls of Drain do not wait.
 const maxIndexWaitAfterDrain = 5 * time.Second
 
-// serveMonitorsAfterDrain is for the programs that never call Run. A custom clock indicates a test, which needs no tally.
-func (e *Engine) serveMonitorsAfterDrain(ctx context.Context) {
+// updateMonitorDataAfterDrain is for the programs that never call Run. A custom clock indicates a test, which needs no tally.
+func (e *Engine) updateMonitorDataAfterDrain(ctx context.Context) {
 	if e.lacksRunIndexes.Load() && !e.hasIndexWaitExpired && ctx.Err() == nil {
 		buildCtx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // the server would abort the build at a deadline
 		defer cancel()
@@ -46,8 +46,8 @@ func (e *Engine) serveMonitorsAfterDrain(ctx context.Context) {
 		e.buildDeferredIndexes(buildCtx)
 		e.hasIndexWaitExpired = buildCtx.Err() != nil && ctx.Err() == nil
 	}
-	if !e.root.HasCustomClock() && time.Since(e.drainTalliedAt) >= tallyInterval && e.hasFinishedRuns.Swap(false) {
-		e.drainTalliedAt = time.Now()
-		e.tally(ctx)
+	if !e.userStore.HasCustomClock() && time.Since(e.lastTallyAfterDrain) >= tallyInterval && e.hasUntalliedRuns.Swap(false) {
+		e.lastTallyAfterDrain = time.Now()
+		e.tallyFinishedRuns(ctx)
 	}
 }

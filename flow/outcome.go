@@ -29,9 +29,9 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 	case err == nil:
 		o.status = runformat.Done
 	case errors.Is(err, ErrCancelled):
-		o.status, o.message = runformat.Cancelled, storable(withoutRepeatedCancel(err.Error()))
+		o.status, o.message = runformat.Cancelled, toStorableText(withoutRepeatedCancel(err.Error()))
 	default:
-		o.status, o.message = runformat.Failed, storable(err.Error())
+		o.status, o.message = runformat.Failed, toStorableText(err.Error())
 		o.failedCalls = c.resumableCalls(err)
 	}
 	return o
@@ -81,7 +81,7 @@ func (a *activation) commit(o outcome) error {
 	case isBug:
 		a.log.Error("flow: a bug blocks the run", "run", a.initial.ID, "workflow", a.initial.DefinitionID, "error", bug)
 	case errors.Is(failure, runlog.ErrRunEnded), failure != nil && !o.returned && !a.isPastStopTimeout():
-		return unlessRunEnded(failure)
+		return ignoreErrRunEnded(failure)
 	}
 	ctx, cancel := a.writeContext()
 	defer cancel()
@@ -90,14 +90,14 @@ func (a *activation) commit(o outcome) error {
 	for droppedCalls := false; ; {
 		r, ch := *a.view.run, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 		a.applyOutcome(&r, &ch, o, bug)
-		err := a.commitShrinking(ctx, &r, ch)
-		a.nudgeChanged(a.view.run.Tickets, r.Tickets, err)
+		err := a.commitShrinkingIfTooLarge(ctx, &r, ch)
+		a.nudgeLimitsIfChanged(a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
 			a.afterCommit(&r)
 			return nil
 		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done:
-			o = outcome{returned: true, status: runformat.Failed, message: storable(err.Error())}
+			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error())}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{message: "the state of the pending calls does not fit the run: " + err.Error()}
@@ -109,7 +109,7 @@ func (a *activation) commit(o outcome) error {
 			return err
 		}
 		if err = a.view.reloadLocked(ctx); err != nil {
-			return unlessRunEnded(err)
+			return ignoreErrRunEnded(err)
 		}
 	}
 }
@@ -121,7 +121,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	a.applyProgressLocked(r)
 	a.stream.ApplyTo(&r.Stream)
 	a.tickets.dropUnusedLocked(r, bug != nil || o.returned)
-	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isStepSlot)
+	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isAdmittedStepTicket)
 	isClean := a.clean.endsCleanLocked(a.failure != nil)
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
@@ -129,7 +129,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		r.Labels = maps.Clone(a.labels)
 	}
 	if r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil)); bug != nil {
-		r.Failing = bug.failingSince(r.Blocked.Since)
+		r.Failing = bug.toFailing(r.Blocked.Since)
 	}
 	switch {
 	case bug == nil && o.returned && o.status == "":
@@ -140,20 +140,20 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		if a.continueAsNew(r, ch, o.value); !a.history.HasConsumedAny() {
 			r.SignalsBefore = signalsBefore
 		}
-	case bug == nil && o.returned && o.status != runformat.Failed && a.mustRunAgain(r):
+	case bug == nil && o.returned && o.status != runformat.Failed && a.needsRestartForSignals(r):
 		r.restartDeadline(a.now())
 		r.endCancellation()
 		a.continueAsNew(r, ch, r.Input)
-		r.noteSignalsBefore()
+		r.recordLastSignalAtRestart()
 	case bug == nil && o.returned:
-		a.applyEnd(r, ch, o)
+		a.applyFinalStatus(r, ch, o)
 	case wasInterrupted, bug == nil && (a.branches.hasYielded || a.failure != nil || a.signals.hasUncheckedLocked(r)):
 		r.activate(ch)
 	default:
 		r.suspend(ch, a.children.pendingLocked(), a.now())
 	}
 	r.setCleanVersion(isClean)
-	r.markTicketsRespected(0)
+	r.recordNoWaitingStepBegan(0)
 }
 
 func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload) {
@@ -163,19 +163,19 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload
 	r.activate(ch)
 }
 
-// applyEnd finishes r with the outcome of a function that has returned.
-func (a *activation) applyEnd(r *run, ch *mongostore.Changes, o outcome) {
+// applyFinalStatus finishes r with the outcome of a function that has returned.
+func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome) {
 	hasChildren := len(r.ChildQueues) > 0 && r.hasIncompleteChild(a.history.All())
-	if hasChildren && r.isOverdue(a.now()) && o.status != runformat.Done { // they may have noticed the deadline first
+	if hasChildren && r.isPastDeadline(a.now()) && o.status != runformat.Done { // they may have noticed the deadline first
 		r.Cancel, r.TimedOut = true, true
 	}
 	if r.TimedOut && o.status == runformat.Cancelled {
-		o.message = storable("timed out: " + o.message)
+		o.message = toStorableText("timed out: " + o.message)
 	} else if r.TimedOut && !o.sawCancel && !hasChildren { // nothing was undone, so Resume may count the timeout again
 		r.Cancel, r.TimedOut, r.Parent.Cancelled, r.ChildrenCancelled = false, false, false, false
 	}
 	if o.status != runformat.Failed && !r.TimedOut {
-		r.waiveSignals()
+		r.clearSignalStartFlags()
 	}
 	if r.ChildrenAbandoned {
 		o.failedCalls = nil
@@ -190,7 +190,8 @@ func (a *activation) applyEnd(r *run, ch *mongostore.Changes, o outcome) {
 func (a *activation) blockedState(bug *bugError) callState {
 	now, before := a.now(), a.initial.Blocked
 	backoff := min(time.Second<<min(before.Attempts, 10), bug.maxBackoff())
-	return callState{Since: cmp.Or(before.Since, now), Until: roundUp(now.Add(backoff)), Attempts: before.Attempts + 1, Error: storable(bug.message), Pending: true}
+	since, until := cmp.Or(before.Since, now), roundUpForTimer(now.Add(backoff))
+	return callState{Since: since, Until: until, Attempts: before.Attempts + 1, Error: toStorableText(bug.message), Pending: true}
 }
 
 func (a *activation) afterCommit(r *run) {
@@ -201,7 +202,7 @@ func (a *activation) afterCommit(r *run) {
 			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
 				"run", r.ID, "unreached", unreached)
 		}
-		a.announceEnd(a.queue, r)
+		a.announceFinishedRun(a.queue, r)
 	case r.Generation == a.initial.Generation:
 		a.histories.Put(a.history)
 	default:

@@ -15,8 +15,8 @@ import (
 // text in base64, which adds only a third. Earlier releases would pass a packed payload to Config.Codec, so a run is
 // packed only when it is too large otherwise.
 
-// packingSaves reports whether p is smaller in a snapshot when packed.
-func packingSaves(p payload) bool {
+// isSmallerWhenPacked reports whether p is smaller in a snapshot when packed.
+func isSmallerWhenPacked(p payload) bool {
 	escaped := len(p.JSON)
 	for _, char := range []string{`"`, `\`, "\t", "\r", "\n"} {
 		escaped += strings.Count(p.JSON, char)
@@ -32,21 +32,21 @@ func unpack(p payload) payload {
 	return p
 }
 
-// pack packs the input and the result, where that saves space.
-func (r *run) pack() (changed bool) {
+// packPayloads packs the input and the result, where that saves space.
+func (r *run) packPayloads() (changed bool) {
 	for _, p := range []*payload{&r.Input, &r.Result} {
-		if packingSaves(*p) {
+		if isSmallerWhenPacked(*p) {
 			*p, changed = payload{Binary: []byte(p.JSON), IsJSON: true}, true
 		}
 	}
 	return changed
 }
 
-// commitShrinking commits r. If r is too large, it packs r, and then drops the unread signals of a DONE run, which
+// commitShrinkingIfTooLarge commits r. If r is too large, it packs r, and then drops the unread signals of a DONE run, which
 // nothing can read any more. The largest input and result always fit after that.
-func (a *activation) commitShrinking(ctx context.Context, r *run, ch mongostore.Changes) error {
+func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch mongostore.Changes) error {
 	_, err := a.runs.Commit(ctx, r, ch)
-	if errors.Is(err, mongostore.ErrTooLarge) && r.pack() {
+	if errors.Is(err, mongostore.ErrTooLarge) && r.packPayloads() {
 		_, err = a.runs.Commit(ctx, r, ch)
 	}
 	if unread := len(r.Signals); errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && unread > 0 {
@@ -62,20 +62,20 @@ const (
 	// maxUnpackedSnapshotBytes leaves space in the document for the signal keys, the labels and a lease.
 	maxUnpackedSnapshotBytes = 14 << 20
 	// Runs with a smaller input are not measured, because measuring encodes the whole run.
-	minPackedInputBytes = 1 << 20
+	minInputBytesForPacking = 1 << 20
 )
 
 // packIfNearlyFull packs r in advance if it is close to the size limit. It is for commits that cannot be repeated after
 // ErrTooLarge, because that error aborts a caller's transaction.
 func (r *run) packIfNearlyFull() {
-	if len(r.Input.JSON) < minPackedInputBytes || !packingSaves(r.Input) {
+	if len(r.Input.JSON) < minInputBytesForPacking || !isSmallerWhenPacked(r.Input) {
 		return
 	}
 	var size byteCounter
 	encoder := json.NewEncoder(&size)
 	encoder.SetEscapeHTML(false)
 	if encoder.Encode(r) == nil && size > maxUnpackedSnapshotBytes {
-		r.pack()
+		r.packPayloads()
 	}
 }
 

@@ -57,8 +57,8 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	var wg sync.WaitGroup
 	var ended atomic.Int64
 	c.activation.branches.addWorking(n - 1) // the caller's own count covers the last branch to end
-	c.activation.branches.countCalls(-1)
-	defer c.activation.branches.countCalls(1)
+	c.activation.branches.addActiveCalls(-1)
+	defer c.activation.branches.addActiveCalls(1)
 	for i := range branches {
 		branches[i] = c.newBranch(i)
 		wg.Go(func() {
@@ -78,14 +78,14 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 // newBranch returns the Context of the current call's branch with the given index.
 func (c *Context) newBranch(index int) *Context {
 	inherited := c.branchState
-	inherited.signalWaits, inherited.lastFailures = maps.Clone(c.signalWaits), nil
-	path := slices.Concat(c.path, branchPath{{c.parallelCalls, index}})
-	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, item: c.item}
+	inherited.signalWaitCounts, inherited.lastFailures = maps.Clone(c.signalWaitCounts), nil
+	path := slices.Concat(c.path, branchPath{{c.parallelCallCount, index}})
+	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
 }
 
 // joinBranches continues after the current call's branches have ended, or stops if any of them has stopped.
 func (c *Context) joinBranches(branches []*Context, allReturned bool) {
-	c.parallelCalls++
+	c.parallelCallCount++
 	c.cancelGuard.branchesEnded()
 	if !allReturned || c.stopped.Load() {
 		c.stop()
@@ -99,10 +99,10 @@ func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 // would have used the same checkpoint name. The higher count of waits is therefore the right one.
 func (s *branchState) join(branch branchState) {
 	s.cancelGuard.joinedBranch(branch.cancelGuard)
-	s.repeatableSteps = max(s.repeatableSteps, branch.repeatableSteps)
+	s.repeatableStepCount = max(s.repeatableStepCount, branch.repeatableStepCount)
 	s.sawCancel = s.sawCancel || branch.sawCancel
-	for name, waits := range branch.signalWaits {
-		s.signalWaits = withKey(s.signalWaits, name, max(s.signalWaits[name], waits))
+	for name, waits := range branch.signalWaitCounts {
+		s.signalWaitCounts = withKey(s.signalWaitCounts, name, max(s.signalWaitCounts[name], waits))
 	}
 	for failure, call := range branch.lastFailures {
 		s.lastFailures = withKey(s.lastFailures, failure, call)

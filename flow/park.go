@@ -26,13 +26,13 @@ type branchSet struct {
 
 // branchCounts is the part of a branchSet that the watcher copies.
 type branchCounts struct {
-	working   int // branches that have not ended, and are neither parked nor waiting for branches
-	retrying  int // working branches that are only retrying a failing step, past the time slice
-	parked    int
-	inCalls   int // working branches that are inside a call
-	callCount int // grows with each call, and so shows whether the function makes progress
-	// evictedUntil is the earliest deadline of the branches that were evicted, or zero.
-	evictedUntil time.Time
+	working     int // branches that have not ended, and are neither parked nor waiting for branches
+	retrying    int // working branches that are only retrying a failing step, past the time slice
+	parked      int
+	insideCalls int // working branches that are inside a call
+	callCount   int // grows with each call, and so shows whether the function makes progress
+	// earliestEvictedDeadline is the earliest deadline of the branches that were evicted, or zero.
+	earliestEvictedDeadline time.Time
 	// attemptsBeforeEviction counts the running attempts that began before any branch was evicted.
 	attemptsBeforeEviction  int
 	hasAttemptSinceEviction bool // an attempt has begun or ended since the eviction
@@ -48,7 +48,7 @@ const (
 func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
 	windingDown := make(chan struct{})
 	b := branchSet{mu: stateMu, windingDown: windingDown, windDown: sync.OnceFunc(func() { close(windingDown) })}
-	b.stopping, _ = ctx.Value(stoppingKey{}).(<-chan struct{})
+	b.stopping, _ = ctx.Value(shutdownContextKey{}).(<-chan struct{})
 	b.working = 1
 	return b
 }
@@ -80,11 +80,11 @@ func (b *branchSet) addWorking(n int) {
 	}
 }
 
-// countCalls notes that a working branch has entered or left a call.
-func (b *branchSet) countCalls(n int) {
+// addActiveCalls notes that a working branch has entered or left a call.
+func (b *branchSet) addActiveCalls(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.inCalls += n
+	b.insideCalls += n
 	b.callCount++
 }
 
@@ -93,7 +93,7 @@ func (b *branchSet) countCalls(n int) {
 func (b *branchSet) nextChange() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return channelAt(&b.changed)
+	return getOrMakeChannel(&b.changed)
 }
 
 func (b *branchSet) wakeParked() {
@@ -109,12 +109,12 @@ func (b *branchSet) wakeParked() {
 func (b *branchSet) evictParked(reason parkReason) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !isClosed(channelAt(&b.evicted[reason])) {
+	if !isClosed(getOrMakeChannel(&b.evicted[reason])) {
 		close(b.evicted[reason])
 	}
 }
 
-func channelAt(c *chan struct{}) chan struct{} {
+func getOrMakeChannel(c *chan struct{}) chan struct{} {
 	if *c == nil {
 		*c = make(chan struct{})
 	}
@@ -131,7 +131,7 @@ func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time
 	var evicted <-chan struct{}
 	a.locked(func() {
 		c.countAsParked(1)
-		if evicted = channelAt(&a.branches.evicted[reason]); a.branches.working == 0 {
+		if evicted = getOrMakeChannel(&a.branches.evicted[reason]); a.branches.working == 0 {
 			a.branches.windDown()
 		}
 	})
@@ -139,7 +139,7 @@ func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time
 		c.countAsParked(-1)
 		continues = continues && !isClosed(a.branches.windingDown)
 		if !continues {
-			a.branches.evictedUntil = earlier(a.branches.evictedUntil, until)
+			a.branches.earliestEvictedDeadline = earlierNonZero(a.branches.earliestEvictedDeadline, until)
 		}
 	})
 	return c.awaitChange(changed, evicted, until)
@@ -176,21 +176,21 @@ func (b *branchSet) areAllOnlyRetrying() bool {
 
 func (c *Context) countAsParked(n int) {
 	b := &c.activation.branches
-	b.parked, b.working, b.inCalls = b.parked+n, b.working-n, b.inCalls-n
-	if c.isRetrying {
+	b.parked, b.working, b.insideCalls = b.parked+n, b.working-n, b.insideCalls-n
+	if c.retriesPastTimeSlice {
 		b.retrying -= n
 	}
 }
 
-func (c *Context) setRetrying(isRetrying bool) {
+func (c *Context) setRetriesPastTimeSlice(isRetrying bool) {
 	b := &c.activation.branches
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case isRetrying && !c.isRetrying:
+	case isRetrying && !c.retriesPastTimeSlice:
 		b.retrying++
-	case !isRetrying && c.isRetrying:
+	case !isRetrying && c.retriesPastTimeSlice:
 		b.retrying--
 	}
-	c.isRetrying = isRetrying
+	c.retriesPastTimeSlice = isRetrying
 }

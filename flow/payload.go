@@ -28,7 +28,7 @@ func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err e
 	if raw, ok := v.(json.RawMessage); ok && raw == nil { // as in encoding/json
 		v = json.RawMessage("null")
 	}
-	data, isJSON, err := e.root.Encode(id, field, v)
+	data, isJSON, err := e.userStore.Encode(id, field, v)
 	switch {
 	case err != nil:
 		return payload{}, err
@@ -59,7 +59,7 @@ func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payloa
 		return payload{}, invalid(field, err.Error())
 	}
 	if codec.HoldsInterface(reflect.TypeFor[T]()) {
-		if err := checkIntegers(field, v, p, func() any { return decoded }); err != nil {
+		if err := rejectRoundedIntegers(field, v, p, func() any { return decoded }); err != nil {
 			return payload{}, err
 		}
 	}
@@ -77,7 +77,7 @@ func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, 
 	if err != nil || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {
 		return p, err
 	}
-	return p, checkIntegers(field, v, p, func() any {
+	return p, rejectRoundedIntegers(field, v, p, func() any {
 		defer func() { _ = recover() }() // a type that is only sent need not be decodable
 		decoded := reflect.New(reflect.TypeOf(v)).Interface()
 		if e.decode(p, decoded) != nil {
@@ -87,9 +87,9 @@ func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, 
 	})
 }
 
-// checkIntegers rejects v if decoding p rounds an integer. The error omits the integer, because errors are stored
+// rejectRoundedIntegers rejects v if decoding p rounds an integer. The error omits the integer, because errors are stored
 // without Config.Codec, which may encrypt.
-func checkIntegers(field string, v any, p payload, decode func() any) error {
+func rejectRoundedIntegers(field string, v any, p payload, decode func() any) error {
 	var text []byte
 	if p.JSON != "" {
 		text = []byte(p.JSON)
@@ -103,9 +103,9 @@ func checkIntegers(field string, v any, p payload, decode func() any) error {
 func (e *Engine) decode(p payload, v any) error {
 	switch {
 	case p.JSON != "":
-		return e.root.Decode([]byte(p.JSON), true, v)
+		return e.userStore.Decode([]byte(p.JSON), true, v)
 	case p.Binary != nil:
-		return e.root.Decode(append([]byte{}, p.Binary...), p.IsJSON, v) // a Codec may keep or modify the bytes
+		return e.userStore.Decode(append([]byte{}, p.Binary...), p.IsJSON, v) // a Codec may keep or modify the bytes
 	}
 	return errors.New("no value is stored")
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// pipeline is an activation's queue of checkpoints whose steps have already returned; see StepOptions.MayRepeatAfterCrash.
+// checkpointPipeline is an activation's queue of checkpoints whose steps have already returned; see StepOptions.MayRepeatAfterCrash.
 // It has at most one insert in flight, and sends nothing after a failure, so the stored checkpoints are a prefix of the queued ones.
-type pipeline struct {
+type checkpointPipeline struct {
 	activation *activation
-	sending    sync.Mutex // held during an insert
+	insertMu   sync.Mutex // held during an insert
 
 	mu          sync.Mutex
 	queued      []*checkpoint // oldest first; includes those in flight
@@ -34,7 +34,7 @@ const (
 // Of a branch's steps with MayRepeatAfterCrash, every tenth waits for the queue. A crashed process has stopped at the same
 // step, so the next process knows how far that one can have come. Releases that run together must agree on the number.
 // The rule also assumes that both processes make the same calls.
-const stepsPerBarrier = 10
+const stepsPerPipelineFlush = 10
 
 // A queue is sent this long after its first checkpoint, unless a call waits for it earlier. Fast steps thus share one insert.
 // With a custom clock, the longer delay makes the writes of a test repeatable, and its crashes lose as much as real ones can.
@@ -43,11 +43,11 @@ const (
 	customClockPipelineDelay = time.Second
 )
 
-// prepareStep makes an ordinary step wait for the queue. For a step that may repeat, it decides whether Cancel may skip it.
-func (c *Context) prepareStep(s *step) {
+// preparePipelineForStep makes an ordinary step wait for the queue. For a step that may repeat, it decides whether Cancel may skip it.
+func (c *Context) preparePipelineForStep(s *step) {
 	if !s.MayRepeatAfterCrash {
-		c.awaitQueued()
-		c.confirmItem()
+		c.flushPipeline()
+		c.checkLeaseOncePerMapItem()
 		return
 	}
 	c.cancelGuard.reachedRepeatableStep()
@@ -58,34 +58,34 @@ func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 	a := c.activation
 	switch {
 	case !s.MayRepeatAfterCrash: // what other branches have queued since the step began must not keep it from being stored
-		return c.storeAheadOfQueue(cp)
+		return c.storeBypassingPipeline(cp)
 	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
-		c.stopIf(a.pipeline.storeQueued()) // not awaitQueued: another process may have had a result that it could queue
-		cp = c.storeAheadOfQueue(cp)
+		c.stopIf(a.pipeline.flush()) // not flushPipeline: another process may have had a result that it could queue
+		cp = c.storeBypassingPipeline(cp)
 	default:
 		c.stopIf(a.pipeline.enqueue(cp))
-		a.recordStored(cp)
+		a.recordNewCheckpoint(cp)
 		c.cancelGuard.gotNewCheckpoint() // cancelStep stores the queue first, and fails if another process was ahead
 	}
-	if c.repeatableSteps%stepsPerBarrier == 0 {
-		c.awaitQueued()
+	if c.repeatableStepCount%stepsPerPipelineFlush == 0 {
+		c.flushPipeline()
 	}
 	return cp
 }
 
 // enqueue adds cp to the queue, and first waits if the queue is full.
-func (p *pipeline) enqueue(cp *checkpoint) error {
+func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
 	for {
 		if isFull, err := p.tryEnqueue(cp); !isFull {
 			return err
 		}
-		if err := p.storeQueued(); err != nil {
+		if err := p.flush(); err != nil {
 			return err
 		}
 	}
 }
 
-func (p *pipeline) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
+func (p *checkpointPipeline) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -98,21 +98,21 @@ func (p *pipeline) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 	}
 	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.Data.Size()
 	if p.timer == nil {
-		p.timer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.storeQueued() }) // an error fails the activation
+		p.timer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.flush() }) // an error fails the activation
 	}
 	return false, nil
 }
 
-// awaitQueued is storeQueued, but stops the branch after an error. It is for the points at which every process waits for
+// flushPipeline is flush, but stops the branch after an error. It is for the points at which every process waits for
 // its queue, because no other process can then have passed this one with checkpoints of its own.
-func (c *Context) awaitQueued() {
-	c.stopIf(c.activation.pipeline.storeQueued())
-	c.cancelGuard.passedBarrier()
+func (c *Context) flushPipeline() {
+	c.stopIf(c.activation.pipeline.flush())
+	c.cancelGuard.flushedPipeline()
 }
 
-// storeQueued returns once the checkpoints that were queued before the call are durable. After an error the activation
+// flush returns once the checkpoints that were queued before the call are durable. After an error the activation
 // has failed, and must store nothing more: its state may depend on results that are lost.
-func (p *pipeline) storeQueued() error {
+func (p *checkpointPipeline) flush() error {
 	a := p.activation
 	p.mu.Lock()
 	isEmpty, wantedCount, err := len(p.queued) == 0, p.storedCount+len(p.queued), p.err
@@ -120,8 +120,8 @@ func (p *pipeline) storeQueued() error {
 	if isEmpty {
 		return err
 	}
-	p.sending.Lock()
-	defer p.sending.Unlock()
+	p.insertMu.Lock()
+	defer p.insertMu.Unlock()
 	series, err := p.beginInsert(wantedCount)
 	if len(series) == 0 {
 		return err
@@ -138,7 +138,7 @@ func (p *pipeline) storeQueued() error {
 }
 
 // beginInsert returns the checkpoints to insert, or none if wantedCount are stored or the queue has failed.
-func (p *pipeline) beginInsert(wantedCount int) ([]*checkpoint, error) {
+func (p *checkpointPipeline) beginInsert(wantedCount int) ([]*checkpoint, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.err != nil || p.storedCount >= wantedCount {
@@ -149,7 +149,7 @@ func (p *pipeline) beginInsert(wantedCount int) ([]*checkpoint, error) {
 	return p.queued, nil
 }
 
-func (p *pipeline) endInsert(series []*checkpoint, err error) {
+func (p *checkpointPipeline) endInsert(series []*checkpoint, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err != nil {
@@ -162,10 +162,10 @@ func (p *pipeline) endInsert(series []*checkpoint, err error) {
 	p.queued, p.storedCount = slices.Delete(p.queued, 0, len(series)), p.storedCount+len(series)
 }
 
-// close is the last storeQueued of an activation. A goroutine that the function has leaked can queue nothing after it.
-func (p *pipeline) close() error {
+// close is the last flush of an activation. A goroutine that the function has leaked can queue nothing after it.
+func (p *checkpointPipeline) close() error {
 	p.mu.Lock()
 	p.isClosed = true
 	p.mu.Unlock()
-	return p.storeQueued()
+	return p.flush()
 }

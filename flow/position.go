@@ -1,31 +1,31 @@
 package flow
 
-// position is how far a replay has come, compared with earlier activations. A replay has "caught up" once it is as far as
+// replayPosition is how far a replay has come, compared with earlier activations. A replay has "caught up" once it is as far as
 // they were. After a deploy, it may make new calls before that. It is guarded by activation.stateMu.
-type position struct {
+type replayPosition struct {
 	activation     *activation
 	usedNames      map[string]bool
 	reachedCount   int             // the number of checkpoints whose calls the function has reached
 	unreachedSteps map[string]bool // the steps without a checkpoint that have begun, and so may have had an effect
-	stops          map[string]bool // the calls at which the last replay that caught up had stopped; never changed
+	earlierStops   map[string]bool // the calls at which the last replay that caught up had stopped; never changed
 	hasBranches    bool
 }
 
 // restore sets the position at the start of a replay. calls holds the stored calls that have no checkpoint.
-func (p *position) restore(calls map[string]callState) {
+func (p *replayPosition) restore(calls map[string]callState) {
 	p.usedNames = make(map[string]bool, p.activation.history.Count())
 	for name, call := range calls {
 		if call.Attempts > 0 || call.Interrupted {
 			p.unreachedSteps = withKey(p.unreachedSteps, name, true)
 		}
 		if !call.Added {
-			p.stops = withKey(p.stops, name, true)
+			p.earlierStops = withKey(p.earlierStops, name, true)
 		}
 	}
 }
 
-// reach notes that the branch has reached a call. cp is its checkpoint or nil.
-func (c *Context) reach(name string, cp *checkpoint) (isDuplicate bool) {
+// markCallReached notes that the branch has reached a call. cp is its checkpoint or nil.
+func (c *Context) markCallReached(name string, cp *checkpoint) (isDuplicate bool) {
 	a, p := c.activation, &c.activation.position
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -34,51 +34,52 @@ func (c *Context) reach(name string, cp *checkpoint) (isDuplicate bool) {
 	if cp != nil && !isDuplicate {
 		p.reachedCount++
 	}
-	a.dry.noteReachedLocked(c, name, cp)
+	a.dryRuns.noteReachedLocked(c, name, cp)
 	delete(p.unreachedSteps, name)
 	return isDuplicate
 }
 
-func (p *position) countNewCheckpointLocked() { p.reachedCount++ }
+func (p *replayPosition) countNewCheckpointLocked() { p.reachedCount++ }
 
 // unreachedCount counts the checkpoints and the begun steps that the function has not reached.
-func (p *position) unreachedCount() int {
+func (p *replayPosition) unreachedCount() int {
 	p.activation.stateMu.Lock()
 	defer p.activation.stateMu.Unlock()
 	return p.unreachedCountLocked()
 }
 
-func (p *position) unreachedCountLocked() int {
+func (p *replayPosition) unreachedCountLocked() int {
 	return p.activation.history.Count() - p.reachedCount + len(p.unreachedSteps)
 }
 
-// delaysCancel reports whether the call is a step that has begun, and that a cancellation must let finish.
-func delaysCancel(s callState) bool { return s.Interrupted || s.MustFinish }
+// mustFinishBeforeCancel reports whether the call is a step that has begun, and that a cancellation must let finish.
+func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }
 
 // markReachedCallsLocked sets ReachedAt to the number of checkpoints plus one, in the calls that the replay has reached. After a
 // deploy, this separates the checkpoints of added calls from those that sibling branches stored earlier. stateMu must be held.
-func (p *position) markReachedCallsLocked(calls map[string]callState) {
+func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
 	for name, call := range calls {
 		isFinal := p.activation.initial.Cancel && call.ReachedAt > 0 // frozen once cancelled, or the limits on extra calls would never be reached
-		if p.usedNames[name] && (p.hasBranches || delaysCancel(call)) && !isFinal {
+		if p.usedNames[name] && (p.hasBranches || mustFinishBeforeCancel(call)) && !isFinal {
 			call.ReachedAt = p.activation.history.Count() + 1
 			calls[name] = call
 		}
 	}
 }
 
-// countSinceReached counts the checkpoints since a replay last reached the call. If that is unknown, it counts all.
-func (p *position) countSinceReached(name string) int {
+// checkpointsSinceReached counts the checkpoints since a replay last reached the call. If that is unknown, it counts all.
+func (p *replayPosition) checkpointsSinceReached(name string) int {
 	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
 }
 
 // markAddedCallsLocked sets Added in the calls that are not among p.stops, unless the replay has caught up. stateMu must be held.
-func (p *position) markAddedCallsLocked(calls map[string]callState) {
-	if p.unreachedCountLocked() == 0 || len(p.stops) > 0 && allKeys(p.stops, func(name string) bool { return p.usedNames[name] }) {
+func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
+	hasReachedAllStops := len(p.earlierStops) > 0 && allKeysMatch(p.earlierStops, func(name string) bool { return p.usedNames[name] })
+	if p.unreachedCountLocked() == 0 || hasReachedAllStops {
 		return
 	}
 	for name, call := range calls {
-		call.Added = !p.stops[name]
+		call.Added = !p.earlierStops[name]
 		calls[name] = call
 	}
 }

@@ -24,12 +24,12 @@ type queue struct {
 	limits      func() (*limits.Set, error) // fails only if the names of the limits' collections would be too long
 }
 
-func openQueue(root support, name string) (*queue, error) {
+func openQueue(root storeInternals, name string) (*queue, error) {
 	runs, err := root.Queue(name)
 	if err != nil {
 		return nil, err
 	}
-	q := &queue{name: name, runs: runs, leases: supportOf(runs), checkpoints: runlog.NewStore(runs, supportOf(runs))}
+	q := &queue{name: name, runs: runs, leases: internalsOfStore(runs), checkpoints: runlog.NewStore(runs, internalsOfStore(runs))}
 	q.orphans, q.clock, q.queries = runlog.InstallOrphanCleaner(q.checkpoints), root.Config().Clock, runquery.Open(runs)
 	q.limits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil
@@ -42,7 +42,7 @@ func (e *Engine) queueNamed(name string) (*queue, error) {
 	if q, ok := e.otherQueues.Load(name); ok {
 		return q.(*queue), nil
 	}
-	q, err := openQueue(e.root, name)
+	q, err := openQueue(e.userStore, name)
 	if err == nil {
 		e.otherQueues.Store(name, q)
 	}
@@ -61,21 +61,21 @@ func (q *queue) updateInto(
 	var before []ticket
 	res, err := q.runs.Update(ctx, id, r, opts, func(ch *mongostore.Changes) error {
 		before = r.Tickets
-		return r.change(func() error { return change(r, ch) })
+		return r.applyExternalChange(func() error { return change(r, ch) })
 	})
 	if !res.Deduplicated {
-		q.nudgeChanged(before, r.Tickets, err)
+		q.nudgeLimitsIfChanged(before, r.Tickets, err)
 	}
 	return err
 }
 
-// change calls fn, which changes r outside an activation, and prepares r for the commit.
-func (r *run) change(fn func() error) error {
+// applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit.
+func (r *run) applyExternalChange(fn func() error) error {
 	wasClean := r.isClean()
 	err := fn()
 	r.setCleanVersion(wasClean)
 	if r.TicketsRespected.Version == r.Version {
-		r.markTicketsRespected(r.TicketsRespected.Attempt)
+		r.recordNoWaitingStepBegan(r.TicketsRespected.Attempt)
 	}
 	r.packIfNearlyFull()
 	return err
@@ -84,7 +84,7 @@ func (r *run) change(fn func() error) error {
 // errUnchanged ends an update without a commit.
 var errUnchanged = errors.New("the run needs no change")
 
-func unlessUnchanged(err error) error {
+func ignoreErrUnchanged(err error) error {
 	if errors.Is(err, errUnchanged) {
 		return nil
 	}

@@ -58,7 +58,7 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 			if replaced = r.generationID(); r.Status == runformat.Failed {
 				failure = r.Outcome
 			}
-			err = e.replace(ctx, r, ch, fresh)
+			err = e.replaceRun(ctx, r, ch, fresh)
 		case s == nil:
 			return errUnchanged
 		}
@@ -67,11 +67,11 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 			dropped, err = e.addSignal(ctx, r, ch, *s)
 		}
 		if starts {
-			r.noteSignalsBefore()
+			r.recordLastSignalAtRestart()
 		}
 		return err
 	})
-	switch err = unlessUnchanged(err); {
+	switch err = ignoreErrUnchanged(err); {
 	case errors.Is(err, ErrTooManySignals) && !replaced.Generation.IsZero(): // only a new run can read those signals
 		_, rerunErr := w.rerun(ctx, fresh, nil, "")
 		return nil, errors.Join(err, rerunErr)
@@ -83,14 +83,14 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 	if e.warnOfDroppedSignals(r.ID, dropped); failure != "" {
 		e.cfg.Logger.Warn("flow: a new run has replaced a failed one", "run", r.ID, "error", failure)
 	}
-	e.afterRerun(ctx, r, replaced)
+	e.cleanUpAfterRerun(ctx, r, replaced)
 	h := w.Handle(r.ID)
 	h.minVersion = r.Version
 	return h, nil
 }
 
-// replace turns r, which is finished or not stored yet, into fresh.
-func (q *queue) replace(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
+// replaceRun turns r, which is finished or not stored yet, into fresh.
+func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
 	old := *r
 	stream, err := q.checkpoints.ContinueLog(ctx, old.ID, old.Stream)
 	if err != nil {
@@ -102,28 +102,28 @@ func (q *queue) replace(ctx context.Context, r *run, ch *mongostore.Changes, fre
 	if old.Version > 0 {
 		r.Restarts = old.Restarts + 1
 	}
-	if slices.ContainsFunc(old.Signals, startsRun) {
+	if slices.ContainsFunc(old.Signals, isDecodableStartSignal) {
 		unread, err := q.unreadSignals(ctx, &old)
 		if err != nil {
 			return err
 		}
-		r.Signals = slices.DeleteFunc(unread, func(s signal) bool { return !startsRun(s) })
+		r.Signals = slices.DeleteFunc(unread, func(s signal) bool { return !isDecodableStartSignal(s) })
 	}
 	// The steps of a terminated run may still use its slots. The activation follows them, and frees the slots.
 	if r.HasOldTickets = len(old.Tickets) > 0; r.HasOldTickets {
 		r.activate(ch)
 	} else {
-		r.start(ch, q.clock.Now())
+		r.beginOrDelay(ch, q.clock.Now())
 	}
 	return nil
 }
 
-// afterRerun deletes the checkpoints of the replaced generation, which may be zero. In a transaction, which may yet be aborted, it
+// cleanUpAfterRerun deletes the checkpoints of the replaced generation, which may be zero. In a transaction, which may yet be aborted, it
 // leaves them to the hourly cleanup.
-func (e *Engine) afterRerun(ctx context.Context, r *run, replaced generationID) {
+func (e *Engine) cleanUpAfterRerun(ctx context.Context, r *run, replaced generationID) {
 	isInTransaction := mongo.SessionFromContext(ctx) != nil
 	if r.isQueued() {
-		e.nudgeAfterStart(r.Ticket, isInTransaction)
+		e.nudgeLimitAfterStart(r.Ticket, isInTransaction)
 	}
 	if replaced.Generation.IsZero() || replaced == r.generationID() || isInTransaction {
 		return
@@ -133,33 +133,33 @@ func (e *Engine) afterRerun(ctx context.Context, r *run, replaced generationID) 
 	}
 }
 
-// startsRun reports whether an unread signal keeps its run from finishing.
-func startsRun(s signal) bool { return s.Starts && s.Error == "" }
+// isDecodableStartSignal reports whether an unread signal keeps its run from finishing.
+func isDecodableStartSignal(s signal) bool { return s.Starts && s.Error == "" }
 
-// mustRead is startsRun, but also considers the Cancel of an earlier release, which does not call waiveSignals.
-func (r *run) mustRead(s signal) bool {
-	return startsRun(s) && (!r.Cancel || r.TimedOut || s.AfterCancel)
+// needsRestartFor is isDecodableStartSignal, but also considers the Cancel of an earlier release, which does not call clearSignalStartFlags.
+func (r *run) needsRestartFor(s signal) bool {
+	return isDecodableStartSignal(s) && (!r.Cancel || r.TimedOut || s.AfterCancel)
 }
 
-// waiveSignals lets the run finish without reading the signals that it has now.
-func (r *run) waiveSignals() {
+// clearSignalStartFlags lets the run finish without reading the signals that it has now.
+func (r *run) clearSignalStartFlags() {
 	r.Signals = slices.Clone(r.Signals)
 	for i := range r.Signals {
 		r.Signals[i].Starts, r.Signals[i].AfterCancel = false, false
 	}
 }
 
-// noteSignalsBefore is for a generation that begins in order to read the signals.
-func (r *run) noteSignalsBefore() {
-	if slices.ContainsFunc(r.Signals, startsRun) {
+// recordLastSignalAtRestart is for a generation that begins in order to read the signals.
+func (r *run) recordLastSignalAtRestart() {
+	if slices.ContainsFunc(r.Signals, isDecodableStartSignal) {
 		r.SignalsBefore = r.LastSignal
 	}
 }
 
-// mustRunAgain reports whether the function has returned before it could read a signal from SignalWithStart. A function that has
+// needsRestartForSignals reports whether the function has returned before it could read a signal from SignalWithStart. A function that has
 // had the signal from its start, and has read none, would only do the same again.
-func (a *activation) mustRunAgain(r *run) bool {
+func (a *activation) needsRestartForSignals(r *run) bool {
 	return slices.ContainsFunc(r.Signals, func(s signal) bool {
-		return r.mustRead(s) && (s.Number > r.SignalsBefore || a.history.HasConsumedAny())
+		return r.needsRestartFor(s) && (s.Number > r.SignalsBefore || a.history.HasConsumedAny())
 	})
 }

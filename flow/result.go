@@ -51,22 +51,22 @@ func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
 }
 
 const (
-	minResultPoll = 20 * time.Millisecond
-	maxResultPoll = time.Second
+	minResultPollInterval = 20 * time.Millisecond
+	maxResultPollInterval = time.Second
 )
 
 func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	e, workflow, id, createdAt := h.engine, h.workflow, h.id, h.createdAt
-	if ctx.Value(stepKey{}) != nil {
+	if ctx.Value(stepContextKey{}) != nil {
 		return nil, invalid("ctx", "belongs to a step, which must not wait for a run; use RunChild")
 	}
-	ctx, err := checkIDAndContext(ctx, id)
+	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	finished, unregister := e.waiters.register(id)
+	finished, unregister := e.resultWaiters.register(id)
 	defer unregister()
-	began, poll := time.Now(), time.NewTimer(minResultPoll-time.Since(createdAt))
+	began, poll := time.Now(), time.NewTimer(minResultPollInterval-time.Since(createdAt))
 	defer poll.Stop()
 	var backoff mongox.Backoff
 	for lastProblem := ""; ; {
@@ -79,9 +79,9 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 				continue
 			}
 		case <-poll.C:
-			interval := min(max(time.Since(began)/10, minResultPoll), maxResultPoll)
+			interval := min(max(time.Since(began)/10, minResultPollInterval), maxResultPollInterval)
 			poll.Reset(interval)
-			if _, isHere := e.executing.Load(id); isHere && time.Since(createdAt) < maxResultPoll {
+			if _, isHere := e.activationsByRunID.Load(id); isHere && time.Since(createdAt) < maxResultPollInterval {
 				continue // a short run ends with a notification; a long one may be terminated elsewhere
 			}
 			err = e.runs.Load(ctx, id, r)

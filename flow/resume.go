@@ -41,7 +41,7 @@ func (r *run) failedCalls() []failedCall {
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {
-	ctx, err := checkIDAndContext(ctx, id)
+	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (e *Engine) retryNow(ctx context.Context, id string) error {
 		}
 		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
 		if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() { // an earlier release may have dropped a child's result
-			r.interrupt(ch)
+			r.forceWake(ch)
 		}
 		return nil
 	})
@@ -97,7 +97,7 @@ func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
 	if err == nil && !reopened.lacksSlot() { // the children of a queued run wait for its slot
 		e.resumeChildren(ctx, reopened, calls)
 	}
-	return unlessUnchanged(err)
+	return ignoreErrUnchanged(err)
 }
 
 func (e *Engine) resumeParentOf(ctx context.Context, child *run) error {
@@ -113,7 +113,7 @@ func (e *Engine) resumeParentOf(ctx context.Context, child *run) error {
 	switch {
 	case len(child.failedCalls()) == 0:
 		return child.notResumableError()
-	case parent.isAt(child.Parent.Generation) && parent.ResumedChildren[child.ID] > child.Parent.Resumes:
+	case parent.isUnfinishedIn(child.Parent.Generation) && parent.ResumedChildren[child.ID] > child.Parent.Resumes:
 		return nil // the parent was resumed, and will reopen the child
 	case parent.Generation == child.Parent.Generation && slices.ContainsFunc(parent.failedCalls(), isChild):
 		return e.resumeFinished(ctx, q, parent)
@@ -161,7 +161,7 @@ func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 		}
 	}
 	r.FailedSteps, r.Deadline, r.Parent.Deadline = nil, time.Time{}, time.Time{}
-	r.begin(ch, now)
+	r.activateOrEnqueue(ch, now)
 }
 
 // resumeChildren reopens the failed children of a reopened run, so that Result waits for them at once. It ignores errors,
@@ -199,7 +199,7 @@ func (e *Engine) resumeChild(ctx context.Context, parentRun *run, call failedCal
 		r.reopen(ch, e.now())
 		return q.ackAllEntries(ctx, r.ID, ch) // the notification of the failure may still be pending
 	})
-	switch err = unlessUnchanged(err); {
+	switch err = ignoreErrUnchanged(err); {
 	case errors.Is(err, mongostore.ErrNotFound), err == nil && child.parentGeneration() != parent:
 		return nil, nil
 	case err != nil:

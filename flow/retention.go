@@ -22,5 +22,5 @@ func (e *Engine) purge(ctx context.Context, now time.Time) error {
 			return err
 		}
 	}
-	return e.scanner.Scan(ctx, now, cutoff)
+	return e.orphanScanner.Scan(ctx, now, cutoff)
 }

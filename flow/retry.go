@@ -6,23 +6,23 @@ import "time"
 func (c *Context) retryUntilStored(s *step) *checkpoint {
 	a := c.activation
 	c.prepareTicket(s)
-	c.confirmHistory()
-	c.prepareStep(s)
+	c.confirmHistoryIsComplete()
+	c.preparePipelineForStep(s)
 	if s.state, _ = a.calls.stateOrNew(s.checkpointName, a.now); s.state.Attempts > 0 {
 		a.attempts.noteFailingStep(s)
 	}
-	defer c.setRetrying(false)
-	defer c.noteIfStopped(s)
+	defer c.setRetriesPastTimeSlice(false)
+	defer c.recordStepIfBranchStopped(s)
 	for seenRetryRequests := a.initial.RetryRequests; ; {
 		changed := a.branches.nextChange()
-		r := c.snapshot(time.Time{})
+		r := c.recentRun(time.Time{})
 		if r.RetryRequests != seenRetryRequests { // Resume ends the backoff
 			s.state.Until, seenRetryRequests = time.Time{}, r.RetryRequests
 			a.locked(func() { a.calls.noteRetryRequestLocked(s.checkpointName, r.RetryRequests) })
 		}
 		isBackingOff := a.now().Before(s.state.Until)
 		t := a.tickets.ticketOf(r, s)
-		if isBackingOff || a.tickets.isUnbegun(t, s) {
+		if isBackingOff || a.tickets.provesStepHasNotBegun(t, s) {
 			c.cancelGuard.foundStepWaiting()
 		} else if s.state.Interrupted {
 			c.cancelGuard.foundInterruptedAttempt()
@@ -34,26 +34,26 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		case isBackingOff:
 			a.tickets.release(t)
 			c.awaitBackoff(s, changed, s.state.Until)
-		case !fits(t, s):
+		case !ticketMatchesStep(t, s):
 			c.replaceTicket(s, t)
 		case t.IsWaiting():
 			c.awaitSlot(s, changed)
-		case c.isRetrying && a.branches.areAllOnlyRetrying(): // retries must not hold a worker throughout an outage
+		case c.retriesPastTimeSlice && a.branches.areAllOnlyRetrying(): // retries must not hold a worker throughout an outage
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
 		case c.mayBeginEffect(changed):
 			if cp := c.attempt(s, t); cp != nil {
 				return cp
 			}
-			c.setRetrying(a.isPastTimeSlice())
-			if a.root.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.snapshot(time.Time{}), s.checkpointName)) {
+			c.setRetriesPastTimeSlice(a.isPastTimeSlice())
+			if a.userStore.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.recentRun(time.Time{}), s.checkpointName)) {
 				c.awaitBackoff(s, a.branches.nextChange(), time.Time{}) // park even for a backoff of zero, or the loop would spin
 			}
 		}
 	}
 }
 
-// noteIfStopped records the step's state if the branch has stopped at it. After a deploy, a dry run must reach that step.
-func (c *Context) noteIfStopped(s *step) {
+// recordStepIfBranchStopped records the step's state if the branch has stopped at it. After a deploy, a dry run must reach that step.
+func (c *Context) recordStepIfBranchStopped(s *step) {
 	if !c.stopped.Load() {
 		return
 	}
@@ -77,7 +77,7 @@ const maxBackoffInMemory = time.Second
 func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time) {
 	a := c.activation
 	a.calls.setPending(s.checkpointName, s.state)
-	isShort := !c.isRetrying && !a.root.HasCustomClock() && until.Sub(a.now()) <= maxBackoffInMemory
+	isShort := !c.retriesPastTimeSlice && !a.userStore.HasCustomClock() && until.Sub(a.now()) <= maxBackoffInMemory
 	if isShort && c.awaitChange(changed, nil, until) || !isShort && c.parkFor(parkedInBackoff, changed, until) {
 		return
 	}

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	wakeEvent   = `"wake"`
-	notifyEvent = `"notify"`
-	timerPath   = "wake"
+	wakeEvent     = `"wake"`
+	notifyEvent   = `"notify"`
+	wakeTimerPath = "wake"
 )
 
 // run is the snapshot of a run. Each wake-up transfers it with the input and the unread signals, because earlier releases
@@ -34,7 +34,7 @@ type (
 	signal       = runformat.Signal
 	callState    = runformat.CallState
 	failedCall   = runformat.FailedCall
-	period       = runformat.Period
+	busyPeriod   = runformat.Period
 )
 
 // ExecutionLabels implements mongostore.Labeled.
@@ -48,8 +48,8 @@ func (r *run) isSuspended() bool { return runformat.IsSuspended(r.Status) }
 
 func (r *run) generationID() generationID { return generationID{Generation: r.Generation, Run: r.ID} }
 
-// isAt reports whether the run is unfinished and in the given generation.
-func (r *run) isAt(generation bson.ObjectID) bool {
+// isUnfinishedIn reports whether the run is unfinished and in the given generation.
+func (r *run) isUnfinishedIn(generation bson.ObjectID) bool {
 	return r.Generation == generation && !runformat.IsFinished(r.Status)
 }
 
@@ -85,15 +85,15 @@ func (r *run) wake(ch *mongostore.Changes) {
 	}
 }
 
-// interrupt is like wake, but also stops an activation in progress from suspending the run.
-func (r *run) interrupt(ch *mongostore.Changes) {
+// forceWake is like wake, but also stops an activation in progress from suspending the run.
+func (r *run) forceWake(ch *mongostore.Changes) {
 	r.Wakeups++
 	r.wake(ch)
 }
 
 func (r *run) cancelTimer(ch *mongostore.Changes) {
 	if r.isSuspended() {
-		ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: timerPath, Cancel: true})
+		ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: wakeTimerPath, Cancel: true})
 	}
 }
 
@@ -105,17 +105,17 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	}
 	r.Status, r.Outcome = runformat.Waiting, ""
 	var names []string
-	earliest := earlier(r.nextDecodeAt(now), r.pendingDeadline())
+	earliest := earlierNonZero(r.nextSignalDecodeRetry(now), r.pendingDeadline())
 	for _, call := range pending {
 		names = append(names, call.Name)
 		if call.Attempts > 0 {
 			r.Status, r.Outcome = runformat.Retrying, call.Error
 		}
-		earliest = earlier(earliest, call.Until)
+		earliest = earlierNonZero(earliest, call.Until)
 	}
 	r.ActivePath = texts.Truncate(strings.Join(names, ", "))
 	if !earliest.IsZero() {
-		ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: timerPath, FireAt: earliest})
+		ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: wakeTimerPath, FireAt: earliest})
 	}
 }
 
@@ -144,7 +144,7 @@ func sortedByName(pending []Pending) []Pending {
 func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	r.cancelTimer(ch)
 	r.Status, r.Outcome, r.ActivePath = status, message, ""
-	r.Calls, r.Blocked, r.FailedSteps, r.Failure = r.callsAfterEnd(), callState{}, nil, runformat.Failure{}
+	r.Calls, r.Blocked, r.FailedSteps, r.Failure = r.callsKeptWhenFinished(), callState{}, nil, runformat.Failure{}
 	r.Failing = runformat.Failing{}
 	r.dropTickets(ticket.IsWaiting)
 	if r.ParentID != "" {
@@ -152,8 +152,8 @@ func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	}
 }
 
-// storable returns the text of an error as a run or a checkpoint can hold it.
-func storable(message string) string {
+// toStorableText returns the text of an error as a run or a checkpoint can hold it.
+func toStorableText(message string) string {
 	return strings.ReplaceAll(texts.Truncate(message), "\x00", "\uFFFD")
 }
 
@@ -165,9 +165,9 @@ func shorten(text string, maxBytes int) string {
 	return strings.ToValidUTF8(text[:maxBytes], "") + "..."
 }
 
-// roundUp rounds a deadline up to a time that a timer stores exactly. Otherwise the timer would fire too early,
+// roundUpForTimer rounds a deadline up to a time that a timer stores exactly. Otherwise the timer would fire too early,
 // again and again.
-func roundUp(t time.Time) time.Time {
+func roundUpForTimer(t time.Time) time.Time {
 	unit := time.Microsecond
 	if t.Year() > 2240 { // see mongostore.TimerOp.FireAt
 		unit = time.Second
@@ -175,8 +175,8 @@ func roundUp(t time.Time) time.Time {
 	return t.Add(unit - 1).Truncate(unit).UTC()
 }
 
-// earlier returns the earlier of two deadlines. The zero time means that there is none.
-func earlier(a, b time.Time) time.Time {
+// earlierNonZero returns the earlier of two deadlines. The zero time means that there is none.
+func earlierNonZero(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
 	}

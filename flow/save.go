@@ -21,9 +21,9 @@ func (a *activation) applyProgressLocked(r *run) {
 	a.attempts.applyLocked(r, !a.calls.hasNewCheckpoint)
 }
 
-// saveUnless commits the progress without ending the activation. It skips the commit if isStored reports that the run
+// saveProgressUnless commits the progress without ending the activation. It skips the commit if isStored reports that the run
 // already has what the caller needs, so concurrent callers share one commit. The commit fails if the lease was lost.
-func (a *activation) saveUnless(isStored func(*run) bool) error {
+func (a *activation) saveProgressUnless(isStored func(*run) bool) error {
 	return a.view.commitUnderLease(func(r *run) (mustCommit, resetsCrashCount bool, _ error) {
 		if isStored(r) {
 			return false, false, nil
@@ -32,30 +32,30 @@ func (a *activation) saveUnless(isStored func(*run) bool) error {
 			a.applyProgressLocked(r)
 			r.Labels, resetsCrashCount = maps.Clone(a.labels), a.calls.hasNewCheckpoint && a.event.Attempt > 1
 		})
-		return true, resetsCrashCount, a.pipeline.storeQueued() // only now, because other branches may have added to r until it was copied
+		return true, resetsCrashCount, a.pipeline.flush() // only now, because other branches may have added to r until it was copied
 	})
 }
 
-// saveOrYield is saveUnless for a decision that must be stored before the branch continues.
+// saveOrYield is saveProgressUnless for a decision that must be stored before the branch continues.
 func (c *Context) saveOrYield(isStored func(*run) bool) {
-	err := c.activation.saveUnless(isStored)
+	err := c.activation.saveProgressUnless(isStored)
 	if errors.Is(err, mongostore.ErrTooLarge) { // the activation's final commit can shrink the run
 		c.restartActivation()
 	}
 	c.stopIf(err)
 }
 
-// hasProgressOf reports whether a save would leave r as it is.
-func (a *activation) hasProgressOf(r *run) bool {
+// isProgressStoredIn reports whether a save would leave r as it is.
+func (a *activation) isProgressStoredIn(r *run) bool {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	saved := *r
 	a.applyProgressLocked(&saved)
-	return maps.Equal(r.Labels, a.labels) && maps.Equal(r.Calls, saved.Calls) && haveSameState(r.Signals, saved.Signals) &&
+	return maps.Equal(r.Labels, a.labels) && maps.Equal(r.Calls, saved.Calls) && haveSameNumbersAndErrors(r.Signals, saved.Signals) &&
 		r.Failing == saved.Failing
 }
 
-// haveSameState reports whether b, which derives from a, has the same signals with the same errors.
-func haveSameState(a, b []signal) bool {
+// haveSameNumbersAndErrors reports whether b, which derives from a, has the same signals with the same errors.
+func haveSameNumbersAndErrors(a, b []signal) bool {
 	return slices.EqualFunc(a, b, func(a, b signal) bool { return a.Number == b.Number && a.Error == b.Error })
 }

@@ -70,7 +70,7 @@ func (w *Workflow[In, Out]) ScheduleWith(name string, next func(time.Time) time.
 	s.input = func(runID string, at time.Time) (payload, error) { return encodeInput[In](e, runID, in(at)) }
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.define("Schedule", s.id, s.execute)
+	e.addWorkflowLocked("Schedule", s.id, s.execute)
 	e.schedules = append(e.schedules, s)
 }
 
@@ -97,14 +97,14 @@ type schedule struct {
 	// When the first and the current call of Run or Drain began. They are constant during a call.
 	firstActiveAt, activeSince time.Time
 
-	mu            sync.Mutex
-	checkAt       time.Time // the next time that could become overdue; zero if none is known
-	seenPausedAt  time.Time // when the schedule's run was last found paused; Store.Resume leaves no trace
-	seenChangedAt time.Time // see appliesSince
+	mu               sync.Mutex
+	nextOverdueCheck time.Time // the next time that could become overdue; zero if none is known
+	seenPausedAt     time.Time // when the schedule's run was last found paused; Store.Resume leaves no trace
+	knownDeployTime  time.Time // see deployTime
 }
 
-// beginSchedules notes that a call of Run or Drain begins.
-func (e *Engine) beginSchedules() {
+// markSchedulesActive notes that a call of Run or Drain begins.
+func (e *Engine) markSchedulesActive() {
 	for _, s := range e.schedules {
 		if s.activeSince = e.now(); s.firstActiveAt.IsZero() {
 			s.firstActiveAt = s.activeSince
@@ -114,7 +114,7 @@ func (e *Engine) beginSchedules() {
 
 // execute is the function of the schedule's run. Its input is the last scheduled time.
 func (s *schedule) execute(c *Context, input payload) (payload, error) {
-	a, last := c.activation, mustDecode[time.Time](c, "the input", input)
+	a, last := c.activation, decodeOrBlockRun[time.Time](c, "the input", input)
 	first := s.next(last).UTC()
 	if !first.After(last) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
@@ -123,21 +123,21 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) { // else each poll would add a sleep
 		first = planned
 	}
-	first, kind := s.reconcile(last, first, planned)
+	first, kind := s.reconcileWithPlannedTime(last, first, planned)
 	switch chosen := a.initial.ChosenTime; {
-	case s.opts.SkipOverlap && chosen.After(last) && !a.dry.isActive(): // an earlier activation may have started that run
+	case s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive(): // an earlier activation may have started that run
 		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
-	case kind == timeBeforeChange: // a sleep would store first as the plan, and hide the change from the next activation
+	case kind == timeBeforeScheduleChange: // a sleep would store first as the plan, and hide the change from the next activation
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
 	}
-	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dry.isActive() {
+	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dryRuns.isActive() {
 		return payload{}, err
 	}
 	if s.opts.SkipOverlap {
 		return s.startUnlessOverlapping(c, last, first, kind)
 	}
 	// All effects are in this call. Starting a run is idempotent, so it needs no checkpoint.
-	c.confirmHistory()
+	c.confirmHistoryIsComplete()
 	reached, err := s.startDueRuns(a.ctx, a.initial, first, kind)
 	c.stopIf(err)
 	return continueSchedule(a, reached)
@@ -145,13 +145,13 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 
 // continueSchedule continues as new. The same commit stores the plan, so that a deploy right after it is detected.
 func continueSchedule(a *activation, p schedulePosition) (payload, error) {
-	a.locked(func() { a.calls.setNextGenerationLocked(p.calls(a.now())) })
-	return scheduleInput(p.last), &continueAsNewError{}
+	a.locked(func() { a.calls.setNextGenerationLocked(p.pendingSleepCalls(a.now())) })
+	return encodeLastScheduledTime(p.last), &continueAsNewError{}
 }
 
 // startDueRuns starts the runs for first, which has passed, and for the later times that have passed too. It returns a
 // *bugError only if it has started none, so that the retries of a blocked schedule do not start the same runs again.
-func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, kind timeKind) (schedulePosition, error) {
+func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, kind scheduledTimeKind) (schedulePosition, error) {
 	now := s.engine.now()
 	due, reached := s.dueTimes(r, first, kind, now)
 	for i, at := range due {
@@ -168,7 +168,7 @@ func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, ki
 			reached = schedulePosition{last: due[i-1], next: at}
 		}
 	}
-	s.setCheckAt(reached.next)
+	s.setNextOverdueCheck(reached.next)
 	return reached, nil
 }
 
@@ -192,7 +192,7 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 		r := e.newRun(s.workflow, id, input)
 		r.applyOptions(s.opts.Start)
 		if _, err = e.create(ctx, r); err == nil {
-			e.nudgeAfterStart(r.Ticket, false)
+			e.nudgeLimitAfterStart(r.Ticket, false)
 		}
 		if !errors.Is(err, mongostore.ErrExists) {
 			return err
@@ -206,13 +206,13 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 	for ; e.startedSchedules < len(e.schedules); e.startedSchedules++ {
 		s := e.schedules[e.startedSchedules]
 		p := s.positionAt(e.now().Truncate(time.Second))
-		r := e.newRun(s.id, s.id, scheduleInput(p.last))
-		r.Calls = p.calls(e.now())
+		r := e.newRun(s.id, s.id, encodeLastScheduledTime(p.last))
+		r.Calls = p.pendingSleepCalls(e.now())
 		existing, err := e.create(ctx, r)
 		if existing != nil {
 			p, _ = s.storedPosition(existing)
 		}
-		s.setCheckAt(p.next)
+		s.setNextOverdueCheck(p.next)
 		isTaken := errors.Is(err, mongostore.ErrExists)
 		if isTaken || existing != nil && runformat.IsFinished(existing.Status) {
 			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; "+
@@ -231,15 +231,15 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 // wakeSchedules makes schedules recompute their next time, because an engine with older code may have stored it.
 func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (failures error) {
 	for _, s := range schedules {
-		failures = errors.Join(failures, s.storeChangeIfInactive(ctx))
+		failures = errors.Join(failures, s.replanIfStoppedOrPaused(ctx))
 		err := e.update(ctx, s.id, "", func(r *run, ch *mongostore.Changes) error {
 			if runformat.IsFinished(r.Status) || r.DefinitionID != s.id {
 				return errUnchanged
 			}
-			r.interrupt(ch)
+			r.forceWake(ch)
 			return nil
 		})
-		if unlessUnchanged(err) != nil && !errors.Is(err, mongostore.ErrNotFound) {
+		if ignoreErrUnchanged(err) != nil && !errors.Is(err, mongostore.ErrNotFound) {
 			failures = errors.Join(failures, err)
 		}
 	}

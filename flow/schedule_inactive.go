@@ -12,8 +12,8 @@ import (
 
 // This file keeps the plan of a stopped or paused schedule current, because no activation does.
 
-// callsAfterEnd returns the calls that a finished run keeps. A schedule keeps its plan, so that a restart detects a changed next.
-func (r *run) callsAfterEnd() (kept map[string]callState) {
+// callsKeptWhenFinished returns the calls that a finished run keeps. A schedule keeps its plan, so that a restart detects a changed next.
+func (r *run) callsKeptWhenFinished() (kept map[string]callState) {
 	if !runformat.IsSchedule(r.ID, r.DefinitionID) {
 		return nil
 	}
@@ -25,9 +25,9 @@ func (r *run) callsAfterEnd() (kept map[string]callState) {
 	return kept
 }
 
-// readPlan returns the result of plannedTime, and when that plan was stored. It ignores damaged checkpoints, because a restart
+// readPlannedTime returns the result of plannedTime, and when that plan was stored. It ignores damaged checkpoints, because a restart
 // is the remedy for those.
-func (e *Engine) readPlan(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
+func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
 	stored, err := e.checkpoints.Read(ctx, r.generationID())
 	if err != nil && !errors.Is(err, mongostore.ErrDamaged) {
 		return planned, since, err
@@ -44,46 +44,46 @@ func (e *Engine) readPlan(ctx context.Context, r *run, last time.Time) (planned,
 	return planned, cmp.Or(r.Calls[name].Since, since), nil
 }
 
-// storeChangeIfInactive applies a changed next to a stopped or paused schedule. Otherwise the engine that continues the schedule
+// replanIfStoppedOrPaused applies a changed next to a stopped or paused schedule. Otherwise the engine that continues the schedule
 // would take its own start for the deploy, and skip the times in between.
-func (s *schedule) storeChangeIfInactive(ctx context.Context) error {
+func (s *schedule) replanIfStoppedOrPaused(ctx context.Context) error {
 	read, stored, err := s.engine.inspect(ctx, s.id)
 	if err == nil && read.DefinitionID == s.id && (runformat.IsFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
 		err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
 			if r.Generation != read.Generation { // it has continued meanwhile
 				return errUnchanged
 			}
-			return s.applyChange(ctx, r)
+			return s.replanIfChanged(ctx, r)
 		})
 	}
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) {
 		return nil
 	}
-	return unlessUnchanged(err)
+	return ignoreErrUnchanged(err)
 }
 
-func (s *schedule) applyChange(ctx context.Context, r *run) error {
+func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 	p, _ := s.storedPosition(r)
-	planned, _, err := s.engine.readPlan(ctx, r, p.last)
+	planned, _, err := s.engine.readPlannedTime(ctx, r, p.last)
 	if err != nil {
 		return err
 	}
 	if planned.IsZero() || p.next.IsZero() || planned.Equal(p.next) && r.ChangedAt.IsZero() || s.hasJitter(p.last, p.next) {
 		return errUnchanged
 	}
-	first, kind := s.reconcile(p.last, p.next, planned)
-	if kind == timeMissedByOld { // the plan stays, because it still needs its run
-		if !s.noteChange(r, planned) {
+	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
+	if kind == timeMissedByOldSchedule { // the plan stays, because it still needs its run
+		if !s.recordDeployTime(r, planned) {
 			return errUnchanged
 		}
 		return nil
 	}
-	if kind == timeBeforeChange {
+	if kind == timeBeforeScheduleChange {
 		p = s.skipTimesBeforeChange(first)
 	}
 	r.ChangedAt, r.ChangedNext = time.Time{}, time.Time{}
-	if r.Input, r.Calls = scheduleInput(p.last), p.calls(s.engine.now()); runformat.IsFinished(r.Status) {
-		r.Calls = r.callsAfterEnd()
+	if r.Input, r.Calls = encodeLastScheduledTime(p.last), p.pendingSleepCalls(s.engine.now()); runformat.IsFinished(r.Status) {
+		r.Calls = r.callsKeptWhenFinished()
 	}
 	return nil
 }

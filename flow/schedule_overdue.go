@@ -32,16 +32,16 @@ func (e *Engine) startOverdueRunsUntilDone(ctx context.Context) {
 	}
 }
 
-func (s *schedule) setCheckAt(at time.Time) {
+func (s *schedule) setNextOverdueCheck(at time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.checkAt = at
+	s.nextOverdueCheck = at
 }
 
 // startOverdueRuns starts the due runs in place of the schedule's own run, if that still waits for a time up to overdueAt.
 func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) error {
 	s.mu.Lock()
-	expected := schedulePosition{next: s.checkAt}
+	expected := schedulePosition{next: s.nextOverdueCheck}
 	s.mu.Unlock()
 	if s.opts.SkipOverlap || !expected.isDue(overdueAt) {
 		return nil
@@ -54,12 +54,12 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 		p, agrees := s.storedPosition(r)
 		kind := timeOnSchedule
 		if !agrees {
-			p.next, kind, agrees = s.replaceOlderPlan(r, p)
+			p.next, kind, agrees = s.firstTimeAfterDeploy(r, p)
 		}
 		switch planned := plannedTime(p.last, r.Calls, nil); {
 		case agrees && p.isDue(overdueAt):
 			var bug *bugError
-			if err := s.advance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's run reports a bug
+			if err := s.startDueRunsAndAdvance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's run reports a bug
 				return err
 			}
 		case agrees:
@@ -74,7 +74,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	for expected.isDue(overdueAt) {
 		expected = s.positionAt(expected.next)
 	}
-	s.setCheckAt(expected.next)
+	s.setNextOverdueCheck(expected.next)
 	return nil
 }
 
@@ -83,22 +83,22 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	now := s.engine.now()
 	s.mu.Lock()
-	own := period{From: s.activeSince, Until: now.Add(busyPeriodLead), PausedAt: s.seenPausedAt}
+	own := busyPeriod{From: s.activeSince, Until: now.Add(busyPeriodExtension), PausedAt: s.seenPausedAt}
 	s.mu.Unlock()
 	err := s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
-		r.BusyPeriods = append(slices.DeleteFunc(r.BusyPeriods, func(b period) bool {
+		r.BusyPeriods = append(slices.DeleteFunc(r.BusyPeriods, func(b busyPeriod) bool {
 			return b.Until.Before(last) || !b.From.Before(own.From) && !b.Until.After(own.Until) && !b.PausedAt.Before(own.PausedAt)
 		}), own)
 		return nil
 	})
 	if err == nil {
-		s.setCheckAt(now.Add(busyPeriodInterval))
+		s.setNextOverdueCheck(now.Add(busyPeriodRenewalInterval))
 	}
 	return err
 }
 
 // A busy period is renewed like a lease. It extends past its next renewal, because the engine may stop at any time before that.
-const busyPeriodInterval, busyPeriodLead = 10 * time.Second, 15 * time.Second
+const busyPeriodRenewalInterval, busyPeriodExtension = 10 * time.Second, 15 * time.Second
 
 // loadIfActive returns the schedule's own run, or nil if that would start no runs even with a free worker, as when it is paused.
 func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
@@ -134,38 +134,38 @@ func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
 	return p, planned.Equal(p.next)
 }
 
-// replaceOlderPlan returns the first time to handle after next has changed. ok is false if the plan was stored after this engine
+// firstTimeAfterDeploy returns the first time to handle after next has changed. ok is false if the plan was stored after this engine
 // started, because it may come from newer code. It is also false if next has jitter, because a worker would start a duplicate run.
-func (s *schedule) replaceOlderPlan(r *run, own schedulePosition) (first time.Time, kind timeKind, ok bool) {
+func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first time.Time, kind scheduledTimeKind, ok bool) {
 	planned := plannedTime(own.last, r.Calls, nil)
 	plan := r.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
 	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
 		return first, kind, false
 	}
-	if first, kind = s.reconcile(own.last, own.next, planned); kind == timeBeforeChange {
+	if first, kind = s.reconcileWithPlannedTime(own.last, own.next, planned); kind == timeBeforeScheduleChange {
 		return s.skipTimesBeforeChange(first).next, timeOnSchedule, true
 	}
 	return first, kind, true
 }
 
-// advance starts the runs from first on. It stores the new position, so that no engine starts those runs again once they
+// startDueRunsAndAdvance starts the runs from first on. It stores the new position, so that no engine starts those runs again once they
 // are deleted. It leaves the generation, the event and the timer alone, because an activation may be in progress. The
 // schedule's own run is due anyway, and its next activation sleeps until the new plan.
-func (s *schedule) advance(ctx context.Context, read *run, first time.Time, kind timeKind) error {
+func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, first time.Time, kind scheduledTimeKind) error {
 	reached, err := s.startDueRuns(ctx, read, first, kind)
 	if err != nil {
 		return err
 	}
 	err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
-		if !r.isAt(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
+		if !r.isUnfinishedIn(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
 			return errUnchanged
 		}
-		r.Input, r.Calls = scheduleInput(reached.last), reached.calls(s.engine.now())
+		r.Input, r.Calls = encodeLastScheduledTime(reached.last), reached.pendingSleepCalls(s.engine.now())
 		return nil
 	})
-	if unlessUnchanged(err) == nil || errors.Is(err, mongostore.ErrNotFound) {
+	if ignoreErrUnchanged(err) == nil || errors.Is(err, mongostore.ErrNotFound) {
 		return nil
 	}
-	s.setCheckAt(first)
+	s.setNextOverdueCheck(first)
 	return err
 }

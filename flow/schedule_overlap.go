@@ -11,9 +11,9 @@ import (
 // This file implements ScheduleOptions.SkipOverlap.
 
 // startUnlessOverlapping ends an activation whose first time has passed. It starts at most one run.
-func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind timeKind) (payload, error) {
+func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind scheduledTimeKind) (payload, error) {
 	a := c.activation
-	c.confirmHistory()
+	c.confirmHistoryIsComplete()
 	if a.view.latest().Cancel { // the sleep is over, and cannot report that
 		return payload{}, ErrCancelled
 	}
@@ -21,7 +21,7 @@ func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kin
 	if previous, ok := s.findOverlap(c, last, chosen); ok {
 		storeChosenTime(c, previous)
 		if s.opts.CatchUp > 0 {
-			s.storeChange(c, first, kind)
+			s.storeDeployTime(c, first, kind)
 			suspendUntilNextPoll(c, s.runID(previous))
 		}
 		passed.add(chosen)
@@ -68,17 +68,17 @@ func storeChosenTime(c *Context, at time.Time) {
 	}))
 }
 
-// storeChange records since when a changed next applies, because another engine may end the wait for the previous run.
-func (s *schedule) storeChange(c *Context, first time.Time, kind timeKind) {
+// storeDeployTime records since when a changed next applies, because another engine may end the wait for the previous run.
+func (s *schedule) storeDeployTime(c *Context, first time.Time, kind scheduledTimeKind) {
 	c.stopIf(c.activation.view.commitIf(func(r *run) bool {
-		return kind == timeMissedByOld && s.noteChange(r, first)
+		return kind == timeMissedByOldSchedule && s.recordDeployTime(r, first)
 	}))
 }
 
 // startChosenRun starts the run for the stored time, and returns the position after it. As in startDueRuns, a run that cannot
 // be started blocks the schedule until its next time.
-func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind timeKind) schedulePosition {
-	c.confirmHistory()
+func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind scheduledTimeKind) schedulePosition {
+	c.confirmHistoryIsComplete()
 	reached := s.positionAfter(c.activation.initial, chosen, kind)
 	var bug *bugError
 	if err := s.startRun(c.activation.ctx, chosen); errors.As(err, &bug) && reached.isDue(s.engine.now()) {
@@ -95,7 +95,7 @@ func suspendUntilNextPoll(c *Context, runID string) {
 	a, name := c.activation, runformat.PreviousRunKind.Call(runID)
 	call, _ := a.calls.stateOrNew(name, a.now)
 	now := a.now()
-	call.Until = roundUp(now.Add(min(max(now.Sub(call.Since)/10, time.Second), time.Minute)))
+	call.Until = roundUpForTimer(now.Add(min(max(now.Sub(call.Since)/10, time.Second), time.Minute)))
 	a.calls.setPending(name, call)
 	c.stop()
 }

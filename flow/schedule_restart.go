@@ -19,7 +19,7 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 	if err := validateName("name", name); err != nil {
 		return err
 	}
-	ctx, err := withoutTransaction(ctx)
+	ctx, err := rejectOpenTransaction(ctx)
 	if err != nil {
 		return err
 	}
@@ -34,17 +34,17 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 			return errUnchanged
 		}
 		replaced = r.generationID()
-		planned, since, err := e.readPlan(ctx, r, last)
+		planned, since, err := e.readPlannedTime(ctx, r, last)
 		if err != nil {
 			return err
 		}
 		fresh := e.newRun(id, id, r.Input)
-		fresh.Calls = schedulePosition{next: planned}.calls(since)
+		fresh.Calls = schedulePosition{next: planned}.pendingSleepCalls(since)
 		fresh.ChosenTime, fresh.ChangedAt, fresh.ChangedNext = r.ChosenTime, r.ChangedAt, r.ChangedNext
-		return e.replace(ctx, r, ch, fresh)
+		return e.replaceRun(ctx, r, ch, fresh)
 	})
 	if err == nil {
-		e.afterRerun(ctx, restarted, replaced)
+		e.cleanUpAfterRerun(ctx, restarted, replaced)
 	}
-	return unlessUnchanged(err)
+	return ignoreErrUnchanged(err)
 }

@@ -20,17 +20,17 @@ type schedulePosition struct {
 
 func (p schedulePosition) isDue(now time.Time) bool { return !p.next.IsZero() && !p.next.After(now) }
 
-// calls returns the calls of a run that sleeps until p.next.
-func (p schedulePosition) calls(now time.Time) map[string]callState {
-	until := roundUp(p.next)
+// pendingSleepCalls returns the calls of a run that sleeps until p.next.
+func (p schedulePosition) pendingSleepCalls(now time.Time) map[string]callState {
+	until := roundUpForTimer(p.next)
 	if p.next.IsZero() || !document.FitsTime(until) {
 		return nil
 	}
 	return map[string]callState{runformat.SleepKind.Call(p.next.Format(time.RFC3339Nano)): {Since: now, Until: until, Pending: true}}
 }
 
-// scheduleInput encodes last as JSON. It does not use Config.Codec, which need not support times.
-func scheduleInput(last time.Time) payload {
+// encodeLastScheduledTime encodes last as JSON. It does not use Config.Codec, which need not support times.
+func encodeLastScheduledTime(last time.Time) payload {
 	text, _ := json.Marshal(last) // fails only after the year 9999, and the schedule then blocks
 	return payload{JSON: string(text)}
 }
@@ -70,17 +70,17 @@ func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
 	return p
 }
 
-// timeKind says how a schedule's first time relates to a change of next.
-type timeKind int
+// scheduledTimeKind says how a schedule's first time relates to a change of next.
+type scheduledTimeKind int
 
 const (
-	timeOnSchedule   timeKind = iota
-	timeBeforeChange          // a time of the new next function, from before that function applied
-	timeMissedByOld           // the old function's planned time, which had passed when the new one applied
+	timeOnSchedule           scheduledTimeKind = iota
+	timeBeforeScheduleChange                   // a time of the new next function, from before that function applied
+	timeMissedByOldSchedule                    // the old function's planned time, which had passed when the new one applied
 )
 
-// reconcile returns the first time to handle after last. own comes from this engine's next, and planned is the stored plan.
-func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind) {
+// reconcileWithPlannedTime returns the first time to handle after last. own comes from this engine's next, and planned is the stored plan.
+func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.Time, scheduledTimeKind) {
 	isEarly, wasDue := own.Before(s.firstActiveAt), !planned.After(s.firstActiveAt)
 	switch {
 	case planned.IsZero(), planned.Equal(own):
@@ -88,9 +88,9 @@ func (s *schedule) reconcile(last, own, planned time.Time) (time.Time, timeKind)
 	case isEarly && s.hasJitter(last, own) && (wasDue || planned.Before(s.positionAt(own).next)): // jitter can explain the difference
 		return planned, timeOnSchedule
 	case wasDue:
-		return planned, timeMissedByOld
+		return planned, timeMissedByOldSchedule
 	case isEarly:
-		return own, timeBeforeChange
+		return own, timeBeforeScheduleChange
 	}
 	return own, timeOnSchedule
 }
@@ -112,11 +112,11 @@ func (s *schedule) skipTimesBefore(first, changedAt time.Time) schedulePosition 
 	return p
 }
 
-// maxScheduledStarts makes a schedule with a long backlog store its progress.
-const maxScheduledStarts = 100
+// maxScheduledRunsPerCommit makes a schedule with a long backlog store its progress.
+const maxScheduledRunsPerCommit = 100
 
 // dueTimes returns the times from first until now that get a run, and the position after them.
-func (s *schedule) dueTimes(r *run, first time.Time, kind timeKind, now time.Time) (due []time.Time, p schedulePosition) {
+func (s *schedule) dueTimes(r *run, first time.Time, kind scheduledTimeKind, now time.Time) (due []time.Time, p schedulePosition) {
 	s.mu.Lock()
 	seenPausedAt := s.seenPausedAt
 	s.mu.Unlock()
@@ -124,75 +124,75 @@ func (s *schedule) dueTimes(r *run, first time.Time, kind timeKind, now time.Tim
 		p = s.positionAt(at)
 		// A time had an engine if one started before the next time. Of the times before that start, only the last qualifies.
 		hadEngine := p.next.After(s.activeSince) ||
-			slices.ContainsFunc(r.BusyPeriods, func(b period) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
+			slices.ContainsFunc(r.BusyPeriods, func(b busyPeriod) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
 		wasActive := at.After(seenPausedAt) && p.next.After(r.StartedAt.Truncate(time.Second)) // RestartSchedule sets StartedAt
-		if isLatest := !p.isDue(now); isLatest || s.catchesUpOn(at, now) || wasActive && hadEngine {
+		if isLatest := !p.isDue(now); isLatest || s.isWithinCatchUp(at, now) || wasActive && hadEngine {
 			due = append(due, at)
 		}
 	}
-	if kind == timeMissedByOld {
+	if kind == timeMissedByOldSchedule {
 		due, p = append(due, first), s.positionAfter(r, first, kind)
 	} else {
 		advance(first)
 	}
-	for p.isDue(now) && len(due) < maxScheduledStarts {
+	for p.isDue(now) && len(due) < maxScheduledRunsPerCommit {
 		advance(p.next)
 	}
 	return due, p
 }
 
-func (s *schedule) catchesUpOn(at, now time.Time) bool {
+func (s *schedule) isWithinCatchUp(at, now time.Time) bool {
 	return s.opts.CatchUp > 0 && now.Sub(at) <= s.opts.CatchUp
 }
 
 // chooseTime returns the one time from first until now that may get a run under SkipOverlap: the oldest within CatchUp, or
 // else the latest. It also returns the times before that one.
-func (s *schedule) chooseTime(first time.Time, kind timeKind, now time.Time) (chosen time.Time, passed timeRange) {
-	if kind == timeMissedByOld {
+func (s *schedule) chooseTime(first time.Time, kind scheduledTimeKind, now time.Time) (chosen time.Time, passed timeRange) {
+	if kind == timeMissedByOldSchedule {
 		return first, passed
 	}
 	p := s.positionAt(first)
-	for ; p.isDue(now) && !s.catchesUpOn(p.last, now); p = s.positionAt(p.next) {
+	for ; p.isDue(now) && !s.isWithinCatchUp(p.last, now); p = s.positionAt(p.next) {
 		passed.add(p.last)
 	}
 	return p.last, passed
 }
 
 // positionAfter returns the position after the time at. kind is that of the activation's first time.
-func (s *schedule) positionAfter(r *run, at time.Time, kind timeKind) schedulePosition {
+func (s *schedule) positionAfter(r *run, at time.Time, kind scheduledTimeKind) schedulePosition {
 	if kind == timeOnSchedule {
 		return s.positionAt(at)
 	}
-	return s.skipTimesBefore(at, s.appliesSince(r, at))
+	return s.skipTimesBefore(at, s.deployTime(r, at))
 }
 
-// noteChange records in r since when this engine's next applies, because another engine may start the run for the old plan.
-func (s *schedule) noteChange(r *run, planned time.Time) (isNew bool) {
-	since := s.appliesSince(r, planned)
-	if since.Equal(r.ChangedAt) && s.hasNotedChange(r, planned) {
+// recordDeployTime records in r since when this engine's next applies, because another engine may start the run for the old plan.
+func (s *schedule) recordDeployTime(r *run, planned time.Time) (isNew bool) {
+	since := s.deployTime(r, planned)
+	if since.Equal(r.ChangedAt) && s.hasRecordedDeployTime(r, planned) {
 		return false
 	}
 	r.ChangedAt, r.ChangedNext = since, s.skipTimesBefore(planned, since).next
 	return true
 }
 
-// appliesSince returns when the first engine with this engine's next started, after the old plan had passed. It remembers what r
+// deployTime returns when the first engine with this engine's next started, after the old plan had passed. It remembers what r
 // records, because a deploy that is withdrawn again replaces that record.
-func (s *schedule) appliesSince(r *run, planned time.Time) time.Time {
-	isNoted := s.hasNotedChange(r, planned)
+func (s *schedule) deployTime(r *run, planned time.Time) time.Time {
+	isNoted := s.hasRecordedDeployTime(r, planned)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.seenChangedAt.Before(planned) { // it belongs to an earlier plan
-		s.seenChangedAt = s.firstActiveAt
+	if s.knownDeployTime.Before(planned) { // it belongs to an earlier plan
+		s.knownDeployTime = s.firstActiveAt
 	}
-	if isNoted && r.ChangedAt.Before(s.seenChangedAt) {
-		s.seenChangedAt = r.ChangedAt
+	if isNoted && r.ChangedAt.Before(s.knownDeployTime) {
+		s.knownDeployTime = r.ChangedAt
 	}
-	return s.seenChangedAt
+	return s.knownDeployTime
 }
 
-// hasNotedChange reports whether ChangedAt belongs to this plan and this engine's next, rather than to an earlier change.
-func (s *schedule) hasNotedChange(r *run, planned time.Time) bool {
+// hasRecordedDeployTime reports whether ChangedAt belongs to this plan and this engine's next, rather than to an earlier change.
+func (s *schedule) hasRecordedDeployTime(r *run, planned time.Time) bool {
 	if r.ChangedAt.Before(planned) {
 		return false
 	}

@@ -18,7 +18,9 @@ type Source interface{ source() source }
 
 // OnSignal returns a Source that is ready when the run has an unread signal with the given name that decodes into T. Use the
 // same T for the WaitForSignal that reads it.
-func OnSignal[T any](name string) Source { return source{signal: name, checkPayload: checkPayload[T]} }
+func OnSignal[T any](name string) Source {
+	return source{signal: name, checkPayloadDecodes: checkPayloadDecodes[T]}
+}
 
 // Select suspends the run until one of the sources is ready, and returns its index. It consumes nothing: call WaitForSignal or
 // Child.Wait next, which then has its outcome. Of several ready sources, the first wins. A child is ready once it has finished,
@@ -34,15 +36,15 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	defer c.endCall()
 	c.blockIfInvalid("Select", validateName("name", name))
 	w := c.newTimedWait(runformat.SelectKind.Call(name), timeout)
-	w.sources = c.checkedSources(sources)
-	c.activation.dry.noteSources(w)
+	w.sources = c.validateSources(sources)
+	c.activation.dryRuns.noteSources(w)
 	cp := c.await(w)
 	if err := c.errorOf(cp, name); err != nil {
 		return -1, err
 	}
 	if cp.Kind == kindSkipped {
 		var choosesLast bool
-		if c.activation.dry.guess(c, cp.Name, &choosesLast); choosesLast {
+		if c.activation.dryRuns.guess(c, cp.Name, &choosesLast); choosesLast {
 			return len(sources) - 1, nil
 		}
 		return 0, nil
@@ -58,23 +60,23 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 
 // source is a signal or a child. It is zero for a nil *Child.
 type source struct {
-	signal       string
-	checkPayload func(*Engine, payload) error
-	child        *child
+	signal              string
+	checkPayloadDecodes func(*Engine, payload) error
+	child               *child
 }
 
 func (s source) source() source { return s }
 
 func (s source) name() string {
 	if s.child != nil {
-		return runformat.ChildCall(s.child.call.Child, 0)
+		return runformat.ChildCall(s.child.ref.Child, 0)
 	}
 	return runformat.SignalKind.Call(s.signal)
 }
 
 func (s source) validate(c *Context, field string) error {
 	switch {
-	case s.checkPayload != nil:
+	case s.checkPayloadDecodes != nil:
 		return validateName(field+".name", s.signal)
 	case s.child == nil:
 		return invalid(field, "must not be nil")
@@ -84,7 +86,7 @@ func (s source) validate(c *Context, field string) error {
 	return nil
 }
 
-func (c *Context) checkedSources(sources []Source) []source {
+func (c *Context) validateSources(sources []Source) []source {
 	if len(sources) == 0 {
 		c.blockIfInvalid("Select", invalid("sources", "must not be empty"))
 	}
@@ -95,7 +97,7 @@ func (c *Context) checkedSources(sources []Source) []source {
 		}
 		key := [2]string{checked[i].signal}
 		if checked[i].child != nil {
-			key[1] = checked[i].child.call.Child
+			key[1] = checked[i].child.ref.Child
 		}
 		if checked[i].validate(c, "") != nil || isUsed[key] { // the checkpoint could not tell two equal sources apart
 			field := fmt.Sprintf("sources[%d]", i)
@@ -106,27 +108,29 @@ func (c *Context) checkedSources(sources []Source) []source {
 	return checked
 }
 
-// sourceCall returns the name of a signal's pending call.
-func (w waitCall) sourceCall(s source) string { return runformat.SelectSourceCall(w.name, s.signal) }
+// sourceCallName returns the name of a signal's pending call.
+func (w waitCall) sourceCallName(s source) string {
+	return runformat.SelectSourceCall(w.name, s.signal)
+}
 
-// addSources makes a signal or a child's result wake the run. Each signal gets a pending call of its own, which is what the Signal
+// addSelectSources makes a signal or a child's result wake the run. Each signal gets a pending call of its own, which is what the Signal
 // of every release looks for.
-func (a *activation) addSources(w waitCall, since time.Time) {
+func (a *activation) addSelectSources(w waitCall, since time.Time) {
 	for _, s := range w.sources {
 		if s.child != nil {
-			a.children.addWaiters(s.child.resultName, 1)
+			a.children.addWaiters(s.child.resultCallName, 1)
 		} else {
-			a.calls.setPending(w.sourceCall(s), callState{Since: since, Signal: s.signal, Select: w.name})
+			a.calls.setPending(w.sourceCallName(s), callState{Since: since, Signal: s.signal, Select: w.name})
 		}
 	}
 }
 
-func (a *activation) removeSources(w waitCall) {
+func (a *activation) removeSelectSources(w waitCall) {
 	for _, s := range w.sources {
 		if s.child != nil {
-			a.children.addWaiters(s.child.resultName, -1)
+			a.children.addWaiters(s.child.resultCallName, -1)
 		} else {
-			a.locked(func() { a.calls.removeLocked(w.sourceCall(s)) })
+			a.locked(func() { a.calls.removeLocked(w.sourceCallName(s)) })
 		}
 	}
 }
@@ -151,18 +155,18 @@ func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *
 // isChildReady reads the child itself after the deadline, because busy workers may have delayed its notification.
 func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Time) bool) bool {
 	a := c.activation
-	if a.children.mayHaveNewResult(ch.resultName, r) {
+	if a.children.mayHaveNewResult(ch.resultCallName, r) {
 		c.stopIf(a.children.readResults(r.Wakeups))
 	}
-	if cp := a.history.Get(ch.resultName); cp != nil && !isLate(cp.At) {
+	if cp := a.history.Get(ch.resultCallName); cp != nil && !isLate(cp.At) {
 		return cp.Kind != runlog.KindCancelled || !c.mustCancel(r, w.name)
 	}
 	if !isLate(a.now()) || c.mustCancel(r, w.name) {
 		return false
 	}
-	q, err := a.queueNamed(ch.call.Queue)
+	q, err := a.queueNamed(ch.ref.Queue)
 	c.stopIf(err)
-	stored, inspection, err := q.inspect(a.ctx, ch.call.Child)
+	stored, inspection, err := q.inspect(a.ctx, ch.ref.Child)
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) {
 		return false
 	}

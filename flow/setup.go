@@ -14,7 +14,7 @@ import (
 // that case, or if you start runs in transactions before any engine has run. Call it again when Options.Limits gets its first limit.
 // Run and Drain do not delay any run for the indexes that only Stats and the monitor need.
 func (e *Engine) Setup(ctx context.Context) error {
-	ctx, err := withoutTransaction(ctx)
+	ctx, err := rejectOpenTransaction(ctx)
 	if err != nil {
 		return err
 	}
@@ -33,7 +33,7 @@ func (e *Engine) setUpForExecution(ctx context.Context) error {
 		return err
 	}
 	if err := e.setUpCheckpoints(ctx); err != nil {
-		return supportOf(e.runs).WrapSetupError(e.checkpoints.Coll, err)
+		return internalsOfStore(e.runs).WrapSetupError(e.checkpoints.Coll, err)
 	}
 	return e.setUpLimits(ctx)
 }
@@ -50,7 +50,7 @@ func (e *Engine) setUpOnce(ctx context.Context) error {
 	} else if err == nil {
 		err = e.queries.CreateIndexes(ctx)
 	}
-	err = e.unlessUnauthorized(err)
+	err = e.ignoreUnauthorized(err)
 	if err == nil {
 		e.isSetUp.Store(true)
 	}
@@ -62,13 +62,13 @@ func (e *Engine) buildDeferredIndexes(ctx context.Context) {
 	if !e.lacksRunIndexes.Load() {
 		return
 	}
-	err := e.unlessUnauthorized(e.queries.CreateIndexes(ctx))
+	err := e.ignoreUnauthorized(e.queries.CreateIndexes(ctx))
 	if e.lacksRunIndexes.Store(err != nil); err != nil && ctx.Err() == nil {
 		e.log.Warn("flow: failed to build the indexes for listing runs; will retry", "queue", e.name, "error", err)
 	}
 }
 
-func (e *Engine) unlessUnauthorized(err error) error {
+func (e *Engine) ignoreUnauthorized(err error) error {
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		e.cfg.Logger.Info("flow: this user may not create collections and indexes; call Engine.Setup as another user", "queue", e.name)
 		return nil
@@ -77,7 +77,7 @@ func (e *Engine) unlessUnauthorized(err error) error {
 }
 
 func (e *Engine) setUpCheckpoints(ctx context.Context) error {
-	ctx, cancel := e.root.WithOpTimeout(ctx)
+	ctx, cancel := e.userStore.WithOpTimeout(ctx)
 	defer cancel()
 	coll := e.checkpoints.Coll
 	if err := indexes.CreateCollection(ctx, coll.Collection); err != nil {
@@ -92,7 +92,7 @@ func (e *Engine) setUpCheckpoints(ctx context.Context) error {
 // Shard does what Setup does, and shards the runs and the checkpoints of the engine's queue by a hash of the run
 // ID. Otherwise it works like mongostore.Store.Shard, and returns the same errors.
 func (e *Engine) Shard(ctx context.Context) error {
-	ctx, err := withoutTransaction(ctx)
+	ctx, err := rejectOpenTransaction(ctx)
 	if err != nil {
 		return err
 	}
@@ -109,5 +109,5 @@ func (e *Engine) Shard(ctx context.Context) error {
 		return e.queries.CreateIndexes(ctx)
 	}
 	request := shardkey.Request{Collection: e.checkpoints.Coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
-	return supportOf(e.runs).WrapSetupError(e.checkpoints.Coll, shardkey.Shard(ctx, e.root.WithOpTimeout, shardRuns, request))
+	return internalsOfStore(e.runs).WrapSetupError(e.checkpoints.Coll, shardkey.Shard(ctx, e.userStore.WithOpTimeout, shardRuns, request))
 }

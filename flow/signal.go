@@ -71,7 +71,7 @@ const maxDroppedSignals = 20
 // enforceSignalLimits makes r.Signals fit the limits. It first removes the signals that an activation in progress has
 // consumed. If necessary, it then drops signals that do not decode, and returns those.
 func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.Changes) (dropped []signal, err error) {
-	if fitSignalLimits(r.Signals) {
+	if areWithinSignalLimits(r.Signals) {
 		return nil, nil
 	}
 	unread, err := q.unreadSignals(ctx, r)
@@ -79,9 +79,9 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 		return nil, err
 	}
 	if len(unread) < len(r.Signals) {
-		r.interrupt(ch) // the activation may not know of a checkpoint that a former lease holder has stored
+		r.forceWake(ch) // the activation may not know of a checkpoint that a former lease holder has stored
 	}
-	for r.Signals = unread; !fitSignalLimits(r.Signals); {
+	for r.Signals = unread; !areWithinSignalLimits(r.Signals); {
 		i := slices.IndexFunc(r.Signals, func(s signal) bool { return s.Error != "" })
 		if i < 0 {
 			return nil, fmt.Errorf("%w: run %q", ErrTooManySignals, r.ID)
@@ -95,7 +95,7 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 	return dropped, nil
 }
 
-func fitSignalLimits(signals []signal) bool {
+func areWithinSignalLimits(signals []signal) bool {
 	size := 0
 	for _, s := range signals {
 		size += s.Payload.Size()
@@ -113,29 +113,29 @@ func (q *queue) unreadSignals(ctx context.Context, r *run) ([]signal, error) {
 }
 
 const (
-	maxDecodeInterval = time.Hour
-	maxDecodePeriod   = 7 * 24 * time.Hour
+	maxDecodeRetryInterval = time.Hour
+	maxDecodeRetryPeriod   = 7 * 24 * time.Hour
 )
 
-// nextDecodeAt returns when a wait should try again to decode a signal, because a deploy may have fixed its type. The
+// nextSignalDecodeRetry returns when a wait should try again to decode a signal, because a deploy may have fixed its type. The
 // interval doubles. The result is zero if there is no such signal, or the run is blocked and has its own retries.
-func (r *run) nextDecodeAt(now time.Time) time.Time {
+func (r *run) nextSignalDecodeRetry(now time.Time) time.Time {
 	sentAt := map[string]time.Time{} // of the latest such signal, by name
 	for _, s := range r.Signals {
 		if s.Error != "" {
 			sentAt[s.Name] = s.At
 		}
 	}
-	age := maxDecodePeriod
+	age := maxDecodeRetryPeriod
 	for _, call := range r.Calls {
 		if at, isRejected := sentAt[call.Signal]; isRejected && call.Pending {
 			age = min(age, now.Sub(at), now.Sub(call.Since))
 		}
 	}
-	if age == maxDecodePeriod || r.Blocked.Pending {
+	if age == maxDecodeRetryPeriod || r.Blocked.Pending {
 		return time.Time{}
 	}
-	return roundUp(now.Add(min(max(age, 10*time.Second), maxDecodeInterval)))
+	return roundUpForTimer(now.Add(min(max(age, 10*time.Second), maxDecodeRetryInterval)))
 }
 
 // warnOfUnreadSignals is not rate-limited, because each warning names a run that has missed data.

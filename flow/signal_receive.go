@@ -8,9 +8,9 @@ import (
 
 // signalState is what an activation has learned about unread signals. It is guarded by activation.stateMu.
 type signalState struct {
-	activation    *activation
-	decodeErrors  map[int64]string // by signal number
-	lastPassedFor map[string]int64 // by signal name: the highest signal number that the pending wait has checked
+	activation        *activation
+	decodeErrors      map[int64]string // by signal number
+	lastCheckedByName map[string]int64 // by signal name: the highest signal number that the pending wait has checked
 }
 
 // maxDecodeErrorBytes keeps the errors of 1,000 signals from filling the run.
@@ -23,25 +23,25 @@ func (c *Context) nextSignal(r *run, w source, isLate func(time.Time) bool) (sig
 		if s.Name != w.signal || a.history.HasConsumed(s.Number) {
 			continue
 		}
-		if r.Cancel && !c.sawCancel && r.mustRead(s) { // the cancelled function would drop it, so it is left for the restart
+		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) { // the cancelled function would drop it, so it is left for the restart
 			continue
 		}
 		if isLate(s.At) {
 			break
 		}
-		err := w.checkPayload(a.Engine, s.Payload)
+		err := w.checkPayloadDecodes(a.Engine, s.Payload)
 		if err == nil {
 			return s, true
 		}
 		a.signals.reject(s, err)
 	}
-	a.locked(func() { a.signals.lastPassedFor = withKey(a.signals.lastPassedFor, w.signal, r.LastSignal) })
+	a.locked(func() { a.signals.lastCheckedByName = withKey(a.signals.lastCheckedByName, w.signal, r.LastSignal) })
 	return signal{}, false
 }
 
 func (st *signalState) reject(s signal, cause error) {
 	a := st.activation
-	reason, isNew := shorten(storable(cause.Error()), maxDecodeErrorBytes), false
+	reason, isNew := shorten(toStorableText(cause.Error()), maxDecodeErrorBytes), false
 	a.locked(func() {
 		isNew = s.Error == "" && st.decodeErrors[s.Number] == ""
 		st.decodeErrors = withKey(st.decodeErrors, s.Number, reason)
@@ -61,5 +61,5 @@ func (st *signalState) applyLocked(r *run) {
 
 // hasUncheckedLocked reports whether a signal has arrived after its wait last checked. Nothing would wake the run if it suspended.
 func (st *signalState) hasUncheckedLocked(r *run) bool {
-	return slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Number > st.lastPassedFor[s.Name] && r.waitsForSignal(s.Name) })
+	return slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Number > st.lastCheckedByName[s.Name] && r.waitsForSignal(s.Name) })
 }

@@ -42,21 +42,21 @@ func (e *Engine) validateStartOptions(field string, o StartOptions) error {
 		begin = o.At
 	}
 	switch {
-	case o.At.After(e.now()) && !document.FitsTime(roundUp(o.At)):
+	case o.At.After(e.now()) && !document.FitsTime(roundUpForTimer(o.At)):
 		return invalid(field+".At", "must be before the year 10000")
 	case o.Timeout < 0:
 		return invalid(field+".Timeout", fmt.Sprintf("must not be negative, got %v", o.Timeout))
-	case o.Timeout > 0 && !document.FitsTime(roundUp(begin.Add(o.Timeout))):
+	case o.Timeout > 0 && !document.FitsTime(roundUpForTimer(begin.Add(o.Timeout))):
 		return invalid(field+".Timeout", "must end before the year 10000")
 	}
-	return cmp.Or(e.root.ValidateLabels(field+".Labels", o.Labels), e.validateTicket(field+".Ticket", o.Ticket))
+	return cmp.Or(e.userStore.ValidateLabels(field+".Labels", o.Labels), e.validateTicket(field+".Ticket", o.Ticket))
 }
 
 // applyOptions is for a run that is not stored yet.
 func (r *run) applyOptions(o StartOptions) {
 	r.Labels, r.Ticket, r.Timeout = maps.Clone(o.Labels), runformat.Ticket(o.Ticket), o.Timeout
 	if !o.At.IsZero() {
-		r.StartAt = roundUp(o.At)
+		r.StartAt = roundUpForTimer(o.At)
 	}
 }
 
@@ -79,7 +79,7 @@ func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ..
 	if err != nil {
 		return nil, err
 	}
-	w.engine.nudgeAfterStart(r.Ticket, mongo.SessionFromContext(ctx) != nil)
+	w.engine.nudgeLimitAfterStart(r.Ticket, mongo.SessionFromContext(ctx) != nil)
 	h := w.Handle(id)
 	if existing == nil {
 		h.createdAt = time.Now()
@@ -99,7 +99,7 @@ func (w *Workflow[In, Out]) prepareRun(ctx context.Context, id string, in In, op
 	}
 	r := w.engine.newRun(w.name, id, input)
 	r.applyOptions(o)
-	r.Carried = w.engine.root.Carry(ctx, id)
+	r.Carried = w.engine.userStore.Carry(ctx, id)
 	return r, o, nil
 }
 
@@ -111,7 +111,7 @@ func (e *Engine) newRun(workflow, id string, input payload) *run {
 // create stores r as a new run. If a run of the same workflow has the ID, create returns that run instead.
 func (q *queue) create(ctx context.Context, r *run) (existing *run, err error) {
 	var ch mongostore.Changes
-	r.start(&ch, q.clock.Now())
+	r.beginOrDelay(&ch, q.clock.Now())
 	r.setCleanVersion(true)
 	for {
 		_, conflict := q.runs.Commit(ctx, r, ch)

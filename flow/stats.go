@@ -95,15 +95,15 @@ type FinishedRun struct {
 	Duration time.Duration
 }
 
-// announceEnd follows the commit with which this engine has finished a run of q.
-func (e *Engine) announceEnd(q *queue, r *run) {
+// announceFinishedRun follows the commit with which this engine has finished a run of q.
+func (e *Engine) announceFinishedRun(q *queue, r *run) {
 	if e.opts.OnFinish != nil && !runformat.IsSchedule(r.ID, r.DefinitionID) {
 		ended := FinishedRun{Queue: q.name, RunID: r.ID, Workflow: r.DefinitionID, Status: r.Status, Duration: max(e.now().Sub(r.startedAt()), 0)}
 		_ = runner.CallHandler(e.log, r.ID+": Options.OnFinish", func() error { e.opts.OnFinish(ended); return nil })
 	}
 	if q == e.queue {
-		e.hasFinishedRuns.Store(true)
-		e.waiters.notify(r)
+		e.hasUntalliedRuns.Store(true)
+		e.resultWaiters.notify(r)
 		e.streams.NotifyFinished(r.ID)
 	}
 }

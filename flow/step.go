@@ -120,14 +120,14 @@ func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, err
 		}
 	}
 	cp, err := c.callStep(s, opts)
-	return valueOf[T](c, cp, err)
+	return decodeCallResult[T](c, cp, err)
 }
 
 // IdempotencyKey returns 32 hexadecimal digits that identify the step to which ctx belongs, or "" outside a step. The
 // key is the same for all attempts, also after Resume. It differs between steps and runs, after the run starts over, and
 // when the ID of a deleted run is used again.
 func IdempotencyKey(ctx context.Context) string {
-	id, ok := ctx.Value(stepKey{}).(stepID)
+	id, ok := ctx.Value(stepContextKey{}).(stepID)
 	if !ok {
 		return ""
 	}
@@ -135,7 +135,7 @@ func IdempotencyKey(ctx context.Context) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-type stepKey struct{}
+type stepContextKey struct{}
 
 type stepID struct {
 	generationID
@@ -161,12 +161,12 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	c.blockIfInvalid("step", cmp.Or(validateName("name", s.name), err))
 	s.StepOptions = own.withDefaults(a.opts.Step)
 	if s.MayRepeatAfterCrash = s.MayRepeatAfterCrash && !s.isTransaction && s.Ticket == (Ticket{}); s.MayRepeatAfterCrash {
-		c.repeatableSteps++
+		c.repeatableStepCount++
 	}
 	c.ignoresCancel = s.IgnoreCancel
 	var cp *checkpoint
-	if s.checkpointName, cp = c.replayLatest(runformat.StepCall, s.name, a.initial.Resumes[s.name]); cp == nil {
+	if s.checkpointName, cp = c.replayLatestResume(runformat.StepCall, s.name, a.initial.Resumes[s.name]); cp == nil {
 		cp = c.retryUntilStored(s)
 	}
-	return cp, c.noteFailure(c.errorOf(cp, s.name), failedCall{Step: s.name})
+	return cp, c.noteResumableFailure(c.errorOf(cp, s.name), failedCall{Step: s.name})
 }

@@ -60,11 +60,11 @@ func (e *Engine) newItem(runID string, i runlog.Item) Item {
 // It is ErrInvalid if id is invalid, or ctx has an open transaction or belongs to a step.
 func (e *Engine) Stream(ctx context.Context, id string, after int64) iter.Seq2[Item, error] {
 	return func(yield func(Item, error) bool) {
-		if ctx.Value(stepKey{}) != nil {
+		if ctx.Value(stepContextKey{}) != nil {
 			yield(Item{}, invalid("ctx", "belongs to a step, which must not wait for a run"))
 			return
 		}
-		ctx, err := checkIDAndContext(ctx, id)
+		ctx, err := validateIDAndContext(ctx, id)
 		if err == nil {
 			err = e.streams.Follow(ctx, id, after, func(item runlog.Item) bool { return yield(e.newItem(id, item), nil) })
 		}

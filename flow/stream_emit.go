@@ -24,7 +24,7 @@ const maxItemBytes = 1 << 20
 // Returns ErrInvalid outside a step, after the step has returned, or if v cannot be encoded in 1 MiB. Any other error means that an
 // earlier write has failed, for example because the lease is lost, so the step should return.
 func Emit(ctx context.Context, v any) error {
-	em, ok := ctx.Value(emitterKey{}).(stepEmitter)
+	em, ok := ctx.Value(emitterContextKey{}).(stepEmitter)
 	if !ok {
 		return invalid("ctx", "must belong to a step")
 	}
@@ -37,20 +37,20 @@ func Emit(ctx context.Context, v any) error {
 	case errors.Is(err, runlog.ErrStepReturned):
 		return invalid("ctx", "belongs to a step that has returned")
 	case err != nil:
-		return errItemsLost(err)
+		return newItemsLostError(err)
 	}
 	return nil
 }
 
-type emitterKey struct{}
+type emitterContextKey struct{}
 
 type stepEmitter struct {
 	activation *activation
 	emitter    *runlog.Emitter
 }
 
-// callEmitting calls the step's function, and then waits until its items are stored.
-func (t *attempt) callEmitting(ctx context.Context) (_ payload, err error) {
+// callWithEmitter calls the step's function, and then waits until its items are stored.
+func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	a := t.branch.activation
 	var failed int64
 	for resumes := a.initial.Resumes[t.name]; resumes > 0 && failed == 0; resumes-- { // an Interceptor may have rejected an attempt
@@ -61,18 +61,18 @@ func (t *attempt) callEmitting(ctx context.Context) (_ payload, err error) {
 	em := a.stream.BeginAttempt(t.name, t.isTransaction, failed)
 	defer func() { // also after a panic
 		var writeErr error
-		if t.streamAttempt, writeErr = em.End(); errors.Is(writeErr, runlog.ErrLogBlocked) {
+		if t.streamAttemptID, writeErr = em.End(); errors.Is(writeErr, runlog.ErrLogBlocked) {
 			// A transaction that has signalled its own run blocks the commit that creates the log. The label restarts it.
 			err = mongo.CommandError{Message: writeErr.Error(), Labels: []string{"TransientTransactionError"}}
 		} else if writeErr != nil {
-			t.failure, err = writeErr, errItemsLost(writeErr)
+			t.activationErr, err = writeErr, newItemsLostError(writeErr)
 		}
 	}()
-	return t.fn(context.WithValue(ctx, emitterKey{}, stepEmitter{a, em}))
+	return t.fn(context.WithValue(ctx, emitterContextKey{}, stepEmitter{a, em}))
 }
 
-// errItemsLost hides the cause from errors.Is, so that nothing mistakes it for an error of the step's own commands.
-func errItemsLost(cause error) error {
+// newItemsLostError hides the cause from errors.Is, so that nothing mistakes it for an error of the step's own commands.
+func newItemsLostError(cause error) error {
 	if errors.Is(cause, runlog.ErrRunEnded) {
 		return fmt.Errorf("%w: its items cannot be stored", ErrFinished)
 	}
@@ -111,13 +111,13 @@ func (a streamHost) CommitOrigin(ctx context.Context) error {
 		return true
 	})
 	if errors.Is(err, runlog.ErrRunEnded) || err != nil && a.isPastStopTimeout() {
-		return a.commitOriginLate(ctx)
+		return a.commitOriginAfterStop(ctx)
 	}
 	return err
 }
 
-// commitOriginLate is for a step that outlasts Terminate or StopTimeout.
-func (a streamHost) commitOriginLate(ctx context.Context) error {
+// commitOriginAfterStop is for a step that outlasts Terminate or StopTimeout.
+func (a streamHost) commitOriginAfterStop(ctx context.Context) error {
 	for {
 		var r run
 		err := a.runs.Load(ctx, a.initial.ID, &r)

@@ -20,14 +20,14 @@ func newTicket(t runformat.Ticket, call string, now time.Time) ticket {
 
 func isStepTicket(t ticket) bool { return t.Call != "" }
 
-func isStepSlot(t ticket) bool { return isStepTicket(t) && !t.IsWaiting() }
+func isAdmittedStepTicket(t ticket) bool { return isStepTicket(t) && !t.IsWaiting() }
 
-func isWaitingStep(t ticket) bool { return isStepTicket(t) && t.IsWaiting() }
+func isWaitingStepTicket(t ticket) bool { return isStepTicket(t) && t.IsWaiting() }
 
-// markTicketsRespected makes r's next commit record that no step has begun while its ticket was waiting, up to the given
+// recordNoWaitingStepBegan makes r's next commit record that no step has begun while its ticket was waiting, up to the given
 // attempt of the wake event. Earlier releases ignore tickets. Their commits and their attempts outdate the record.
-func (r *run) markTicketsRespected(attempt int) {
-	if slices.ContainsFunc(r.Tickets, isWaitingStep) {
+func (r *run) recordNoWaitingStepBegan(attempt int) {
+	if slices.ContainsFunc(r.Tickets, isWaitingStepTicket) {
 		r.TicketsRespected = runformat.Delivery{Version: r.Version + 1, Attempt: attempt}
 	}
 }
@@ -53,8 +53,8 @@ func (r *run) lacksSlot() bool {
 
 func (r *run) isQueued() bool { return r.IsQueued(r.Status, r.ActivePath) }
 
-// begin makes a new or reopened run due, or queues it if it needs a slot.
-func (r *run) begin(ch *mongostore.Changes, now time.Time) {
+// activateOrEnqueue makes a new or reopened run due, or queues it if it needs a slot.
+func (r *run) activateOrEnqueue(ch *mongostore.Changes, now time.Time) {
 	if r.Ticket.Limit == "" {
 		r.dropTickets(isStepTicket)
 		r.startDeadline(now)
@@ -82,7 +82,7 @@ func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Ti
 	}
 	if admitsAny {
 		r.startDeadline(now)
-		r.interrupt(ch)
+		r.forceWake(ch)
 	}
 }
 
@@ -90,12 +90,12 @@ func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Ti
 // release suspends it with such slots. That release has ignored them, so they are dropped.
 func (r *run) revokeStepSlots(now time.Time) {
 	if r.isSuspended() && !r.Blocked.Pending {
-		r.dropTickets(isStepSlot)
+		r.dropTickets(isAdmittedStepTicket)
 		return
 	}
 	r.Tickets = slices.Clone(r.Tickets)
 	for i, t := range r.Tickets {
-		if isStepSlot(t) && !runformat.IsFinished(r.Status) {
+		if isAdmittedStepTicket(t) && !runformat.IsFinished(r.Status) {
 			r.Tickets[i] = newTicket(t.Ticket, t.Call, now)
 			r.Tickets[i].MayHaveBegun = true
 		}
@@ -124,7 +124,7 @@ func (r *run) heldLimits(queue string) []string {
 	if r.Ticket.Limit == "" {
 		return r.AncestorLimits
 	}
-	return append(slices.Clip(r.AncestorLimits), qualifiedLimit(queue, r.Ticket.Limit))
+	return append(slices.Clip(r.AncestorLimits), limitNameWithQueue(queue, r.Ticket.Limit))
 }
 
-func qualifiedLimit(queue, limit string) string { return queue + "/" + limit }
+func limitNameWithQueue(queue, limit string) string { return queue + "/" + limit }

@@ -19,9 +19,9 @@ import (
 // returned no error. A failover causes one such abort, and a function that ignores an error causes them forever.
 const maxUnexplainedAborts = 5
 
-// maxSlotTimeInFunction is how long a step's function keeps its transaction slot. A slower function is probably not
+// maxTransactionSlotHoldTime is how long a step's function keeps its transaction slot. A slower function is probably not
 // using a connection, and may be waiting for another branch.
-const maxSlotTimeInFunction = time.Second
+const maxTransactionSlotHoldTime = time.Second
 
 // transactionSlots limits the concurrent transactions of an activation. Those of many branches could otherwise take every
 // connection, and delay the renewal of their own lease.
@@ -57,7 +57,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 			}
 		}
 		insertErr = nil
-		slow := time.AfterFunc(maxSlotTimeInFunction, releaseSlot)
+		slow := time.AfterFunc(maxTransactionSlotHoldTime, releaseSlot)
 		cp, fnErr = t.callFunction(ctx)
 		if slow.Stop(); fnErr != nil {
 			return fnErr
@@ -73,15 +73,16 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	case err == nil:
 		t.result, t.isCommitted = cp, true
 	case mongo.IsDuplicateKeyError(insertErr), errors.Is(insertErr, runlog.ErrRunEnded):
-		t.isObsolete = true
+		t.wasAbortedAsObsolete = true
 		return nil
 	case timedOut, fnErr != nil && !isTransient(fnErr): // a failed attempt
 	case errors.Is(err, outbox.ErrNoTransactions):
-		t.failure = bugf("step %q: Transaction needs a replica set or a sharded cluster", t.name)
+		t.activationErr = bugf("step %q: Transaction needs a replica set or a sharded cluster", t.name)
 	case aborts > 0 && a.ctx.Err() == nil:
-		t.failure = bugf("step %q: the transaction was aborted, by a server error that the step did not return or by the server's time limit", t.name)
+		t.activationErr = bugf("step %q: the transaction was aborted, by a server error that the step did not return or by the server's time limit",
+			t.name)
 	default:
-		t.failure = fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
+		t.activationErr = fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
 	}
 	return err
 }
@@ -95,7 +96,8 @@ func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *ch
 	state, err := a.leases.CheckRun(ctx, known)
 	if err == nil && state.HasChanged {
 		var r run
-		if err = a.runs.Load(ctx, a.initial.ID, &r); errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isAt(a.initial.Generation) {
+		err = a.runs.Load(ctx, a.initial.ID, &r)
+		if errors.Is(err, mongostore.ErrNotFound) || err == nil && !r.isUnfinishedIn(a.initial.Generation) {
 			return runlog.ErrRunEnded
 		}
 	}

@@ -15,10 +15,10 @@ import (
 // code is too old. The run is then retried at intervals of up to 10 s, until another engine takes it. A function without the call
 // counts as version 0, so keep the call once you have added it.
 func Version(c *Context, current int) int {
-	c.acquire()
+	c.beginExclusiveUse()
 	isFirst := !c.hasMadeCall
 	c.hasMadeCall = true
-	c.enterCall()
+	c.prepareCall()
 	defer c.endCall()
 	if !isFirst {
 		c.stopIf(bugf("Version must be the function's first call"))
@@ -26,7 +26,7 @@ func Version(c *Context, current int) int {
 	if current < 0 {
 		c.blockIfInvalid("Version", invalid("current", fmt.Sprintf("must not be negative, got %d", current)))
 	}
-	return c.checkVersion(c.fixNumber(runformat.VersionCall, func() int {
+	return c.checkVersion(c.replayOrStoreNumber(runformat.VersionCall, func() int {
 		if a := c.activation; a.history.Count()+len(a.initial.Calls) > 0 {
 			return 0
 		}
@@ -42,13 +42,13 @@ func (c *Context) checkVersion(version, current int) int {
 	return version
 }
 
-// checkFirstCall keeps a function that does not begin with Version from continuing a run that has a version.
-func (c *Context) checkFirstCall() {
+// checkVersionOnFirstCall keeps a function that does not begin with Version from continuing a run that has a version.
+func (c *Context) checkVersionOnFirstCall() {
 	if c.hasMadeCall {
 		return
 	}
 	c.hasMadeCall = true
 	if c.activation.history.Get(runformat.VersionCall) != nil {
-		c.checkVersion(c.fixNumber(runformat.VersionCall, nil), 0)
+		c.checkVersion(c.replayOrStoreNumber(runformat.VersionCall, nil), 0)
 	}
 }

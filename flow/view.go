@@ -17,13 +17,13 @@ type runView struct {
 	activation *activation
 	isPaused   atomic.Bool
 
-	mu                     sync.Mutex // held during a read or a save, which the branches share
-	run                    *run       // replaced, never changed
-	readAt                 time.Time  // when the read began, by Config.Clock
-	readAtSystemTime       time.Time
-	predatesHistory        bool // the read began before that of the checkpoints ended
-	hasResetCrashCount     bool
-	mayHaveResetCrashCount bool // also set if the commit's reply was lost
+	mu                       sync.Mutex // held during a read or a save, which the branches share
+	run                      *run       // replaced, never changed
+	readAt                   time.Time  // when the read began, by Config.Clock
+	readAtSystemTime         time.Time
+	wasReadBeforeCheckpoints bool // the read began before that of the checkpoints ended
+	hasResetCrashCount       bool
+	mayHaveResetCrashCount   bool // also set if the commit's reply was lost
 }
 
 // maxSnapshotAge limits how long an activation can overlook Cancel, Terminate, Pause or a signal between its calls.
@@ -68,7 +68,7 @@ func (v *runView) refreshLocked() (*run, error) {
 	if err != nil {
 		return nil, err
 	}
-	v.readAt, v.readAtSystemTime, v.predatesHistory = now, began, false
+	v.readAt, v.readAtSystemTime, v.wasReadBeforeCheckpoints = now, began, false
 	if state.LeaseToken != a.event.Token || v.run.isSuspended() { // another activation has taken over
 		a.branches.windDown()
 	}
@@ -89,7 +89,7 @@ func (v *runView) reloadLocked(ctx context.Context) error {
 		return err
 	case r.Version < v.run.Version: // ErrRunEnded would ack the event, which a stale read must not cause
 		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.initial.ID)
-	case !r.isAt(a.initial.Generation):
+	case !r.isUnfinishedIn(a.initial.Generation):
 		a.interruptions.interrupt(runlog.ErrRunEnded)
 		return runlog.ErrRunEnded
 	}
@@ -125,11 +125,11 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 			return err
 		}
 		v.mayHaveResetCrashCount = v.mayHaveResetCrashCount || resetsCrashCount
-		if r.markTicketsRespected(a.event.Attempt); v.mayHaveResetCrashCount {
-			r.markTicketsRespected(1)
+		if r.recordNoWaitingStepBegan(a.event.Attempt); v.mayHaveResetCrashCount {
+			r.recordNoWaitingStepBegan(1)
 		}
 		err = a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount)
-		if a.nudgeChanged(v.run.Tickets, r.Tickets, err); err == nil {
+		if a.nudgeLimitsIfChanged(v.run.Tickets, r.Tickets, err); err == nil {
 			v.run, v.hasResetCrashCount = &r, v.hasResetCrashCount || resetsCrashCount
 			return nil
 		}
@@ -142,21 +142,21 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 	}
 }
 
-// unlessRunEnded returns nil if the run has ended. An activation need not commit then: Terminate has removed its event.
-func unlessRunEnded(err error) error {
+// ignoreErrRunEnded returns nil if the run has ended. An activation need not commit then: Terminate has removed its event.
+func ignoreErrRunEnded(err error) error {
 	if errors.Is(err, runlog.ErrRunEnded) {
 		return nil
 	}
 	return err
 }
 
-// confirmHistory must precede every effect. A run is deleted before its checkpoints, so if the run still exists, loadState has
+// confirmHistoryIsComplete must precede every effect. A run is deleted before its checkpoints, so if the run still exists, loadState has
 // missed no checkpoint. An activation that only passes waits saves this read.
-func (c *Context) confirmHistory() {
+func (c *Context) confirmHistoryIsComplete() {
 	v := &c.activation.view
 	var err error
 	v.mu.Lock()
-	if v.predatesHistory {
+	if v.wasReadBeforeCheckpoints {
 		_, err = v.refreshLocked()
 	}
 	v.mu.Unlock()

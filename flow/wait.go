@@ -22,14 +22,14 @@ func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, er
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("WaitForSignal", validateName("name", name))
-	c.signalWaits = withKey(c.signalWaits, name, c.signalWaits[name]+1)
-	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaits[name]), timeout)
-	w.signal = source{signal: name, checkPayload: checkPayload[T]}
+	c.signalWaitCounts = withKey(c.signalWaitCounts, name, c.signalWaitCounts[name]+1)
+	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaitCounts[name]), timeout)
+	w.signal = source{signal: name, checkPayloadDecodes: checkPayloadDecodes[T]}
 	cp := c.await(w)
-	return valueOf[T](c, cp, c.errorOf(cp, name))
+	return decodeCallResult[T](c, cp, c.errorOf(cp, name))
 }
 
-func checkPayload[T any](e *Engine, p payload) error {
+func checkPayloadDecodes[T any](e *Engine, p payload) error {
 	_, err := decodeAs[T](e, p)
 	return err
 }
@@ -57,7 +57,7 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	if epoch := time.Unix(0, 0); t.Before(epoch) { // a zero deadline would mean none
 		t = epoch
 	}
-	if !document.FitsTime(roundUp(t)) {
+	if !document.FitsTime(roundUpForTimer(t)) {
 		c.blockIfInvalid("SleepUntil", invalid("t", "must be before the year 10000"))
 	}
 	return c.errorOf(c.await(waitCall{name: runformat.SleepKind.Call(name), deadline: t, kindAtDeadline: runlog.KindResult}), name)
@@ -79,22 +79,22 @@ func (c *Context) await(w waitCall) *checkpoint {
 	if cp := c.replay(w.name); cp != nil {
 		return cp
 	}
-	c.awaitQueued()
+	c.flushPipeline()
 	a := c.activation
 	state, isNew := a.calls.stateOrNew(w.name, a.now)
 	if state.Signal = w.signal.signal; isNew && !w.deadline.IsZero() {
 		if state.Until = w.deadline.UTC(); w.deadline.After(state.Since) {
-			state.Until = roundUp(w.deadline)
+			state.Until = roundUpForTimer(w.deadline)
 		}
 	}
 	a.calls.setPending(w.name, state)
-	a.addSources(w, state.Since)
+	a.addSelectSources(w, state.Since)
 	for ; ; isNew = false {
 		changed := a.branches.nextChange()
 		if cp := c.checkWait(w, state, isNew); cp != nil {
 			c.yieldIfDue()
-			cp = c.store(c.stamp(cp, state.Since))
-			a.removeSources(w)
+			cp = c.store(c.stampCheckpoint(cp, state.Since))
+			a.removeSelectSources(w)
 			return cp
 		}
 		if !c.park(changed, state.Until) {
@@ -114,7 +114,7 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 			notBefore = a.now().Add(1) // forces a read, even on a clock that stands still
 		}
 	}
-	r := c.snapshot(notBefore)
+	r := c.recentRun(notBefore)
 	isLate := func(at time.Time) bool {
 		return !isNew && !state.Until.IsZero() && !at.Before(state.Until) && at.After(state.Since)
 	}

@@ -22,7 +22,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 	var def workflowFunc
 	if fn != nil {
 		def = func(c *Context, input payload) (payload, error) {
-			out, err := fn(c, mustDecode[In](c, "the input", input))
+			out, err := fn(c, decodeOrBlockRun[In](c, "the input", input))
 			if next := asContinueAsNew(err); next != nil {
 				input, err := encodeInput[In](e, c.RunID(), next.in)
 				c.blockIfInvalid("ContinueAsNew", err)
@@ -36,12 +36,12 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.define("Register", name, def)
+	e.addWorkflowLocked("Register", name, def)
 	return &Workflow[In, Out]{e, name}
 }
 
-// define adds a definition on behalf of the exported function caller. e.mu must be held.
-func (e *Engine) define(caller, name string, def workflowFunc) {
+// addWorkflowLocked adds a definition on behalf of the exported function caller. e.mu must be held.
+func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
 	_, isTaken := e.definitions[name]
 	switch err := validateName("name", name); {
 	case err != nil:
@@ -51,7 +51,7 @@ func (e *Engine) define(caller, name string, def workflowFunc) {
 	case e.isActive:
 		panic(fmt.Sprintf("flow: %s: cannot add %q while the engine runs", caller, name))
 	}
-	e.definitions[name] = def
+	e.definitions = withKey(e.definitions, name, def)
 }
 
 // ContinueAsNew returns an error that makes a run start over with a new input and without checkpoints, when its

@@ -9,7 +9,7 @@ import (
 // reported as stuck, and other runs get its worker.
 const defaultTimeSlice = time.Minute
 
-func (a *activation) isPastTimeSlice() bool { return time.Since(a.began) > a.timeSlice }
+func (a *activation) isPastTimeSlice() bool { return time.Since(a.beganAt) > a.timeSlice }
 
 // yieldIfDue ends the activation before the branch's next call if a shutdown, the time slice or the crash count requires
 // it. Except in a shutdown, it does not while a sibling works, because this branch would have to wait for the sibling.
@@ -28,7 +28,7 @@ func (c *Context) yieldIfDue() {
 		c.yield()
 	}
 	if mustSave {
-		c.stopIf(a.saveUnless(func(*run) bool { return a.view.hasResetCrashCount }))
+		c.stopIf(a.saveProgressUnless(func(*run) bool { return a.view.hasResetCrashCount }))
 	}
 }
 

@@ -46,7 +46,7 @@ type State struct {
 	DroppedSignals   []Signal          `json:"dropped_signals,omitempty"` // the latest undecodable ones, dropped for space
 	LastSignal       int64             `json:"last_signal,omitempty"`
 	Cancel           bool              `json:"cancel,omitempty"`
-	Wakeups          int64             `json:"wakeups,omitempty"`        // counts the calls of interrupt
+	Wakeups          int64             `json:"wakeups,omitempty"`        // counts the calls of forceWake
 	RetryRequests    int64             `json:"retry_requests,omitempty"` // counts Resume calls, for an activation in progress
 	Stream           Stream            `json:"stream,omitzero"`
 	Labels           map[string]string `json:"labels,omitempty"`
@@ -57,7 +57,7 @@ type State struct {
 	ChosenTime       time.Time         `json:"chosen_time,omitzero"`       // of a schedule; see storeChosenTime
 	Ticket           Ticket            `json:"ticket,omitzero"`            // from StartOptions
 	Tickets          []IssuedTicket    `json:"tickets,omitzero"`           // not nil once the run has had a ticket
-	TicketsRespected Delivery          `json:"tickets_respected,omitzero"` // see markTicketsRespected
+	TicketsRespected Delivery          `json:"tickets_respected,omitzero"` // see recordNoWaitingStepBegan
 	AncestorLimits   []string          `json:"ancestor_limits,omitempty"`  // see heldLimits
 	Restarts         int64             `json:"restarts,omitempty"`         // the number of earlier generations
 	StartAt          time.Time         `json:"start_at,omitzero"`          // the end of the run's delay
@@ -82,9 +82,9 @@ type GenerationState struct {
 	ChildrenCancelled bool                 `json:"children_cancelled,omitempty"` // the run's cancellation has reached those children
 	ChildrenAbandoned bool                 `json:"children_abandoned,omitempty"` // its failure has cancelled some, so it cannot be resumed
 	Maps              map[string]MapState  `json:"maps,omitempty"`               // by the name of the call
-	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see noteChange
+	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see recordDeployTime
 	ChangedNext       time.Time            `json:"changed_next,omitzero"`        // its first time from ChangedAt on
-	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see noteSignalsBefore
+	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see recordLastSignalAtRestart
 	Failing           Failing              `json:"failing,omitzero"`
 	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
 }

@@ -127,5 +127,6 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 	case KindResult, KindError, KindSignal, KindTimeout, KindCancelled:
 		return cp, nil
 	}
-	return nil, &mongostore.DamagedError{ExecutionID: g.Run, Field: "checkpoint " + cp.Name, Reason: fmt.Sprintf("has the unknown kind %q", cp.Kind)}
+	reason := fmt.Sprintf("has the unknown kind %q", cp.Kind)
+	return nil, &mongostore.DamagedError{ExecutionID: g.Run, Field: "checkpoint " + cp.Name, Reason: reason}
 }

@@ -111,7 +111,8 @@ func (s *Store) generationsBetween(ctx context.Context, after, before Generation
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	filter := rawbson.Op("_id", bson.D{{Key: "$gt", Value: after.key(bson.MaxKey{})}, {Key: "$lt", Value: before.key("")}})
-	opts := options.Find().SetProjection(document.OnlyID).SetSort(document.OnlyID).SetLimit(generationScanPageSize).SetBatchSize(rawbson.MaxBatchSize)
+	opts := options.Find().SetProjection(document.OnlyID).SetSort(document.OnlyID).SetLimit(generationScanPageSize).
+		SetBatchSize(rawbson.MaxBatchSize)
 	cursor, err := s.Coll.Find(ctx, filter, opts)
 	var docs []bson.Raw
 	if err == nil {

@@ -4,7 +4,7 @@ package mutation
 var flowEdits = []Edit{
 	{
 		Rule: "flow: a checkpoint that does not decode is returned as an error", File: "flow/context.go",
-		Old: `return mustDecode[T](c, "the checkpoint "+cp.Name, cp.Data), nil`,
+		Old: `return decodeOrBlockRun[T](c, "the checkpoint "+cp.Name, cp.Data), nil`,
 		New: "return decodeAs[T](c.activation.Engine, cp.Data)",
 	},
 	{
@@ -59,8 +59,8 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a step begins before the queued checkpoints are stored", File: "flow/pipeline.go",
-		Old: "c.awaitQueued()\n\t\tc.confirmItem()\n",
-		New: "c.confirmItem()\n",
+		Old: "c.flushPipeline()\n\t\tc.checkLeaseOncePerMapItem()\n",
+		New: "c.checkLeaseOncePerMapItem()\n",
 	},
 	{
 		Rule: "flow: a pipelined step that a crashed process may have begun is cancelled", File: "flow/cancel_guard.go",
@@ -106,7 +106,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a call that a deploy has added is cancelled before a stored result", File: "flow/cancel.go",
-		Old: " && !c.activation.dry.precedesCheckpoint(c, name)",
+		Old: " && !c.activation.dryRuns.precedesCheckpoint(c, name)",
 		New: "",
 	},
 	{
@@ -131,7 +131,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a signal that does not decode blocks its run", File: "flow/signal_receive.go",
-		Old: "err := w.checkPayload(a.Engine, s.Payload)",
+		Old: "err := w.checkPayloadDecodes(a.Engine, s.Payload)",
 		New: "var err error",
 	},
 	{

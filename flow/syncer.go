@@ -20,7 +20,7 @@ import (
 // While one branch works, its siblings take and free slots. The activation's keeper commits their tickets and reads their
 // admissions in the background. It also reads a cancellation while an interruptible step runs.
 
-type keeper struct {
+type runSyncer struct {
 	activation    *activation
 	storedVersion atomic.Int64 // a version that the run is known to have reached
 	isDeleted     atomic.Bool  // a poll has not found the run
@@ -33,9 +33,9 @@ type keeper struct {
 }
 
 const (
-	// keeperDelay lets branches share a commit, and saves it if the activation is about to end.
-	keeperDelay      = 2 * time.Millisecond
-	keeperRetryDelay = 100 * time.Millisecond
+	// syncBatchDelay lets branches share a commit, and saves it if the activation is about to end.
+	syncBatchDelay = 2 * time.Millisecond
+	syncRetryDelay = 100 * time.Millisecond
 	// slotPollInterval is how soon a parked branch notices that another process has admitted its ticket.
 	slotPollInterval = 50 * time.Millisecond
 	// interruptPollInterval is how soon an interruptible step notices that another engine has cancelled its run.
@@ -43,7 +43,7 @@ const (
 )
 
 // wake starts the keeper's goroutine, or makes it check the run again.
-func (k *keeper) wake() {
+func (k *runSyncer) wake() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.wakeups == nil && !k.isStopped {
@@ -55,7 +55,7 @@ func (k *keeper) wake() {
 }
 
 // stop ends the goroutine, and waits for a commit that it has begun.
-func (k *keeper) stop() {
+func (k *runSyncer) stop() {
 	k.mu.Lock()
 	k.isStopped = true
 	if k.quit != nil {
@@ -65,16 +65,16 @@ func (k *keeper) stop() {
 	k.goroutine.Wait()
 }
 
-func (k *keeper) run(ctx context.Context) {
+func (k *runSyncer) run(ctx context.Context) {
 	a := k.activation
-	defer a.keepers.add(k)()
+	defer a.syncers.add(k)()
 	var backoff mongox.Backoff
 	for {
 		select {
 		case <-k.wakeups:
 		case <-ctx.Done():
 		}
-		if !wait.For(ctx, keeperDelay) || ctx.Err() != nil {
+		if !wait.For(ctx, syncBatchDelay) || ctx.Err() != nil {
 			return
 		}
 		err := a.tickets.save()
@@ -89,20 +89,20 @@ func (k *keeper) run(ctx context.Context) {
 			a.branches.windDown()
 			return
 		case err != nil:
-			backoff.Wait(ctx, err, keeperRetryDelay)
+			backoff.Wait(ctx, err, syncRetryDelay)
 			k.wake()
 		}
 	}
 }
 
-// keepers holds the keepers of an engine, and notifies them when their runs have changed. One command polls for all of them.
-type keepers struct {
+// syncerRegistry holds the keepers of an engine, and notifies them when their runs have changed. One command polls for all of them.
+type syncerRegistry struct {
 	mu          sync.Mutex
-	byRun       map[string]*keeper
+	byRun       map[string]*runSyncer
 	stopPolling context.CancelFunc // nil while byRun is empty
 }
 
-func (w *keepers) add(k *keeper) (remove func()) {
+func (w *syncerRegistry) add(k *runSyncer) (remove func()) {
 	a := k.activation
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -124,7 +124,7 @@ func (w *keepers) add(k *keeper) (remove func()) {
 	}
 }
 
-func (w *keepers) poll(ctx context.Context, q *queue) {
+func (w *syncerRegistry) poll(ctx context.Context, q *queue) {
 	var backoff mongox.Backoff
 	for interruptsPolledAt := time.Now(); wait.For(ctx, slotPollInterval); {
 		pollsInterrupts := time.Since(interruptsPolledAt) >= interruptPollInterval
@@ -148,7 +148,7 @@ func (w *keepers) poll(ctx context.Context, q *queue) {
 // readVersions returns the version of each of the runs that exists.
 func (q *queue) readVersions(ctx context.Context, ids []string) (map[string]int64, error) {
 	query := document.Query{Filter: document.AnyID(ids), Fields: rawbson.Op("version", 1), Hint: document.OnlyID}
-	docs, err := supportOf(q.runs).Find(ctx, query)
+	docs, err := internalsOfStore(q.runs).Find(ctx, query)
 	versions := make(map[string]int64, len(docs))
 	for _, doc := range docs {
 		versions[rawbson.String(doc.Lookup("_id"))], _ = rawbson.WholeNumber(doc.Lookup("version"))
@@ -157,7 +157,7 @@ func (q *queue) readVersions(ctx context.Context, ids []string) (map[string]int6
 }
 
 // runsToPoll returns the runs that wait for a slot, and optionally those that have an interruptible attempt.
-func (w *keepers) runsToPoll(pollsInterrupts bool) (ids []string) {
+func (w *syncerRegistry) runsToPoll(pollsInterrupts bool) (ids []string) {
 	w.mu.Lock()
 	all := slices.Collect(maps.Values(w.byRun))
 	w.mu.Unlock()
@@ -173,7 +173,7 @@ func (w *keepers) runsToPoll(pollsInterrupts bool) (ids []string) {
 }
 
 // noteVersion wakes the run's keeper, if it has one, unless that knows of the version.
-func (w *keepers) noteVersion(id string, version int64) {
+func (w *syncerRegistry) noteVersion(id string, version int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if k := w.byRun[id]; k != nil && version > k.storedVersion.Load() {
@@ -182,7 +182,7 @@ func (w *keepers) noteVersion(id string, version int64) {
 	}
 }
 
-func (w *keepers) noteDeleted(id string) {
+func (w *syncerRegistry) noteDeleted(id string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if k := w.byRun[id]; k != nil {

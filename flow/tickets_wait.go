@@ -36,9 +36,9 @@ func (tc *ticketChanges) applyLocked(r *run) {
 	})
 	missing := maps.Clone(tc.requested)
 	maps.DeleteFunc(missing, func(call string, _ ticket) bool { return tc.activation.history.Get(call) != nil })
-	doubtsWaits := !tc.trustsWaits()
+	doubtsWaits := !tc.haveAllProcessesObeyedTickets()
 	for i, t := range r.Tickets {
-		if doubtsWaits && isWaitingStep(t) && t.ID != tc.requested[t.Call].ID {
+		if doubtsWaits && isWaitingStepTicket(t) && t.ID != tc.requested[t.Call].ID {
 			r.Tickets[i].MayHaveBegun = true
 		}
 		if delete(missing, t.Call); tc.begun[t.ID] {
@@ -75,14 +75,14 @@ func (tc *ticketChanges) save() error {
 	})
 }
 
-// requeue ends an activation of a run that lacks its slot. An earlier release has woken the run, and may have executed it.
-func (a *activation) requeue() error {
+// requeueForSlot ends an activation of a run that lacks its slot. An earlier release has woken the run, and may have executed it.
+func (a *activation) requeueForSlot() error {
 	r, own := a.initial, newTicket(a.initial.Ticket, "", a.now())
 	before := r.Tickets
 	own.MayHaveBegun = true
 	r.enqueue(own)
 	_, err := a.runs.Commit(a.ctx, r, mongostore.Changes{Acks: []mongostore.Entry{a.event}})
-	a.nudgeChanged(before, r.Tickets, err)
+	a.nudgeLimitsIfChanged(before, r.Tickets, err)
 	return err
 }
 
@@ -91,15 +91,15 @@ func (a *activation) requeue() error {
 func (tc *ticketChanges) markBegun(t ticket) {
 	if t.IsRated && t.State != runformat.TicketBegun {
 		tc.activation.locked(func() { tc.begun = withKey(tc.begun, t.ID, true) })
-		tc.activation.keeper.wake()
+		tc.activation.syncer.wake()
 	}
 }
 
 // beginActivation precedes the call of the function of a run that has tickets.
 func (tc *ticketChanges) beginActivation() error {
 	a := tc.activation
-	_ = a.startServingLimits()                                 // it fails only for a queue whose name is too long to have limits
-	if slices.ContainsFunc(a.initial.Tickets, isWaitingStep) { // record this attempt, so that the waits can be cancelled after a crash
+	_ = a.startServingLimits()                                       // it fails only for a queue whose name is too long to have limits
+	if slices.ContainsFunc(a.initial.Tickets, isWaitingStepTicket) { // record this attempt, so that the waits can be cancelled after a crash
 		err := a.view.commitIf(func(r *run) bool {
 			a.locked(func() { tc.applyLocked(r) })
 			return true
@@ -108,11 +108,11 @@ func (tc *ticketChanges) beginActivation() error {
 			return err
 		}
 	}
-	if own, _ := a.initial.OwnTicket(); a.hasWorkflow() {
+	if own, _ := a.initial.OwnTicket(); a.isWorkflowRegistered() {
 		tc.markBegun(own)
 	}
 	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // a crashed process may have left that of a step with a checkpoint
-		a.keeper.wake()
+		a.syncer.wake()
 	}
 	return nil
 }
@@ -124,7 +124,7 @@ func (c *Context) prepareTicket(s *step) {
 	}
 	a := c.activation
 	c.blockIfInvalid("step "+s.name, a.validateTicket("StepOptions.Ticket", s.Ticket))
-	if slices.Contains(a.initial.heldLimits(a.name), qualifiedLimit(a.name, s.Ticket.Limit)) { // runs could hold all slots, and wait forever
+	if slices.Contains(a.initial.heldLimits(a.name), limitNameWithQueue(a.name, s.Ticket.Limit)) { // runs could hold all slots, and wait forever
 		reason := fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", s.Ticket.Limit)
 		c.blockIfInvalid("step "+s.name, invalid("StepOptions.Ticket.Limit", reason))
 	}
@@ -150,20 +150,22 @@ func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
 	return tc.requested[s.checkpointName]
 }
 
-// trustsWaits reports whether every process that may have executed the run before this activation has respected its tickets.
-func (tc *ticketChanges) trustsWaits() bool {
+// haveAllProcessesObeyedTickets reports whether every process that may have executed the run before this activation has respected its tickets.
+func (tc *ticketChanges) haveAllProcessesObeyedTickets() bool {
 	a := tc.activation
 	respected := a.initial.TicketsRespected
-	return a.clean.beganClean || respected.Version == a.initial.Version && a.followsAttempt(respected.Attempt)
+	return a.clean.beganClean || respected.Version == a.initial.Version && a.hasExactlyNPriorDeliveries(respected.Attempt)
 }
 
-// isUnbegun reports whether a step's ticket shows that no process has an attempt of the step without an outcome.
-func (tc *ticketChanges) isUnbegun(t ticket, s *step) bool {
-	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.trustsWaits()
+// provesStepHasNotBegun reports whether a step's ticket shows that no process has an attempt of the step without an outcome.
+func (tc *ticketChanges) provesStepHasNotBegun(t ticket, s *step) bool {
+	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.haveAllProcessesObeyedTickets()
 }
 
-// fits reports whether a step asks for t, or for no ticket if t is zero. A ticket keeps its place if only the priority has changed.
-func fits(t ticket, s *step) bool { return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key }
+// ticketMatchesStep reports whether a step asks for t, or for no ticket if t is zero. A ticket keeps its place if only the priority has changed.
+func ticketMatchesStep(t ticket, s *step) bool {
+	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key
+}
 
 // release gives up a step's ticket, if it has one. The keeper commits that at once, whatever the other branches do.
 func (tc *ticketChanges) release(t ticket) {
@@ -177,7 +179,7 @@ func (tc *ticketChanges) release(t ticket) {
 		}
 		tc.released = withKey(tc.released, t.ID, true)
 	})
-	tc.activation.keeper.wake()
+	tc.activation.syncer.wake()
 }
 
 // replaceTicket gives a step the ticket that it asks for, or none, instead of old. A deploy may have changed its Ticket.
@@ -201,7 +203,7 @@ func (c *Context) awaitSlot(s *step, changed <-chan struct{}) {
 		a.tickets.awaitingSlots++
 	})
 	defer a.locked(func() { a.tickets.awaitingSlots-- })
-	a.keeper.wake()
+	a.syncer.wake()
 	if !c.parkFor(parkedInBackoff, changed, time.Time{}) {
 		c.stop()
 	}
