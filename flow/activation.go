@@ -20,7 +20,7 @@ import (
 // Each feature keeps its state in a part with a type of its own. CONTRIBUTING.md lists the locks and their order.
 type activation struct {
 	*Engine
-	ctx     context.Context // ends with the lease, or StopTimeout after a shutdown began
+	ctx     context.Context // cancelled when the lease is lost, or StopTimeout after a shutdown began
 	event   mongostore.OutboxEntry
 	initial *run // the run as the activation first loaded it; never changed
 	beganAt time.Time
@@ -95,13 +95,13 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 		return nil
 	}
 	if ctx.Err() != nil {
-		err = mongostore.RetryAfter(0, err) // another engine may continue at once
+		err = mongostore.RetryAfter(0, err) // the lease or this engine has ended, so let another engine continue without a backoff
 	}
-	return runner.Counted(err) // so that the next activation does not begin clean
+	return runner.Counted(err) // a counted attempt warns the next activation that a step may have begun without storing its outcome
 }
 
-// hasExactlyNPriorDeliveries reports whether the wake event is known to have had exactly n attempts before this one. That is never known of
-// a former dead letter, because a requeue restarts the count.
+// hasExactlyNPriorDeliveries reports whether the relay has delivered the wake event exactly n times before. It reports false for an event
+// that was once dead-lettered, because a requeue resets the count.
 func (a *activation) hasExactlyNPriorDeliveries(n int) bool {
 	return a.event.Attempt == n+1 && !a.leases.WasBuried(a.event)
 }
@@ -132,7 +132,8 @@ func (a *activation) executeAndCommit() error {
 	return a.commit(o)
 }
 
-// ackObsoleteEvent acks an event that r no longer needs. It acks by committing r, so that it fails if r was a stale read.
+// ackObsoleteEvent acks an event that r no longer needs. It also commits r, so that the ack fails if r was a stale read. Otherwise a stale
+// read could remove the only event of a run that is still RUNNING.
 func (q *queue) ackObsoleteEvent(ctx context.Context, r *run, event mongostore.OutboxEntry) error {
 	r.setCleanVersion(r.isClean())
 	_, err := q.runs.Commit(ctx, r, mongostore.Changes{Acks: []mongostore.Entry{event}})

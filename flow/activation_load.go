@@ -15,21 +15,21 @@ func (a *activation) loadRun(event mongostore.OutboxEntry) error {
 	var isHandedOver bool
 	if v.readAt, v.readAtSystemTime, isHandedOver = a.leases.LoadHandedOver(a.ctx, event.ExecutionID, a.initial); !isHandedOver {
 		v.readAt, v.readAtSystemTime = a.now(), time.Now()
-		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // Update could use a cached snapshot of unknown age
+		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // not Store.Update, whose cached copy of the run may predate a Cancel
 	}
-	if a.initial.isAtFirstWakeEvent() { // the run became due with this lease, so it has no checkpoints
+	if a.initial.isAtFirstWakeEvent() { // the commit that made the run due also took this lease, so no checkpoint can exist yet
 		a.history = &runlog.History{ID: a.initial.generationID()}
 	}
 	return nil
 }
 
-// isAtFirstWakeEvent reports whether r is as the commit that emitted its first event has left it: Start's, or the admission after that.
+// isAtFirstWakeEvent reports whether r's latest commit emitted its first wake event. That commit is Start or the admission of its ticket.
 func (r *run) isAtFirstWakeEvent() bool {
 	return r.Version == 1 || r.Version == 2 && r.Ticket.Limit != "" && r.Wakeups == 1
 }
 
-// loadState reads the checkpoints and restores the state of the calls. It reads them even on the event's first attempt,
-// because earlier releases reset the attempt count during a shutdown.
+// loadState reads the checkpoints and restores the state of the calls. Even an event's first attempt must read them: earlier releases reset
+// the attempt count during a shutdown, so steps may already have results, and would be repeated.
 func (a *activation) loadState() (err error) {
 	if a.history == nil {
 		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.generationID(), a.histories.Take(a.generationID())); err != nil {

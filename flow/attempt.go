@@ -20,14 +20,14 @@ type attempt struct {
 
 	wasCalled            bool
 	userCallsInProgress  int   // calls of the interceptor and the function that have not returned; positive after a panic
-	err                  error // of the function, or of its transaction
+	err                  error // the error of the step's function, or of its transaction
 	result               *checkpoint
-	isCommitted          bool  // the transaction has stored result
-	wasAbortedAsObsolete bool  // the transaction was aborted because the step has a checkpoint, or the run has moved on
+	isCommitted          bool  // the step's transaction has committed, so the checkpoint in result is already stored
+	wasAbortedAsObsolete bool  // the transaction was aborted, because the step already has a checkpoint or the run has ended
 	activationErr        error // a bug or a database error, which ends the activation and does not count as an attempt
 
 	returnedBeforeShutdown bool
-	isCancellable          bool // a cancellation interrupts the attempt
+	isCancellable          bool // Engine.Cancel ends the ctx of this attempt
 	wasInterrupted         bool
 	streamAttemptID        int64 // the Item.Attempt of the function's items; 0 if it has emitted none
 }
@@ -39,7 +39,7 @@ func (c *Context) attempt(s *step, slot ticket) *checkpoint {
 	try := &attempt{step: s, branch: c, slot: slot, number: s.state.Attempts + 1, isCancellable: c.mayCancelInterrupt(s)}
 	defer a.branches.countAttempt()()
 	a.clean.addUnresolvedAttempts(1)
-	s.state.Interrupted = true // stored only if the branch stops
+	s.state.Interrupted = true // if the branch stops before it records an outcome, the commit stores that the step may have had an effect
 	end := a.attempts.noteRunning(try)
 	err := runner.CallHandler(a.log, a.initial.ID+": "+s.checkpointName, try.callThroughInterceptor)
 	end()
@@ -57,7 +57,7 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 		a.recordNewCheckpoint(try.result)
 		c.cancelGuard.gotNewCheckpoint()
 		return try.result
-	case try.wasAbortedAsObsolete: // the next activation, if there is one, replays the checkpoint
+	case try.wasAbortedAsObsolete: // another process may have stored the step's checkpoint, which a new activation will replay
 		c.restartActivation()
 	case try.result != nil:
 		return c.storeOutcome(try.step, try.result)
@@ -139,7 +139,7 @@ func (t *attempt) call(ctx context.Context) error {
 	}
 	t.wasCalled = true
 	t.userCallsInProgress++
-	ctx = t.withStepID(ctx) // the interceptor may have replaced ctx
+	ctx = t.withStepID(ctx) // set the step's ID again, because the interceptor may have passed an unrelated ctx
 	a := t.branch.activation
 	var releaseSlot func()
 	if t.isTransaction {

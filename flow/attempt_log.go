@@ -11,14 +11,13 @@ import (
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
-// This file records that a run is failing. The status cannot show that, because a run is RUNNING during each retry.
-
-// attemptLog is what an activation records of its attempts for operators. It is guarded by activation.stateMu.
+// attemptLog records running and failed attempts, for Describe, Stats and the monitor. The status alone cannot show that a step keeps
+// failing, because a run is RUNNING during each retry. activation.stateMu guards the fields.
 type attemptLog struct {
 	activation   *activation
-	failingSteps map[string]bool        // by checkpoint name: those that the replay has reached
-	failed       []runformat.Attempt    // replaced, never changed
-	running      map[*attempt]time.Time // when each began; nil until the first attempt
+	failingSteps map[string]bool        // the checkpoint names of the steps with failed attempts that this replay has reached
+	failed       []runformat.Attempt    // the latest failures; copies of the run share the slice, so never change it in place
+	running      map[*attempt]time.Time // the start time of each attempt in progress; nil until the first attempt
 }
 
 const (
@@ -30,7 +29,7 @@ func (l *attemptLog) noteFailingStep(s *step) {
 	l.activation.locked(func() { l.failingSteps = withKey(l.failingSteps, s.checkpointName, true) })
 }
 
-// noteResumableFailure records the failure that s.state describes.
+// noteFailure adds the step's latest attempt to the list of failures. It takes the number and the error from s.state.
 func (l *attemptLog) noteFailure(s *step) {
 	failed := runformat.Attempt{
 		Name: s.checkpointName, Number: s.state.Attempts, At: l.activation.now(), Error: shorten(s.state.Error, maxAttemptErrorBytes),
@@ -45,7 +44,7 @@ func (l *attemptLog) noteFailure(s *step) {
 	})
 }
 
-// noteRunning notes that try runs until end is called.
+// noteRunning lists try as in progress, until end is called.
 func (l *attemptLog) noteRunning(try *attempt) (end func()) {
 	now := l.activation.now()
 	l.activation.locked(func() { l.running = withKey(l.running, try, now) })
@@ -72,14 +71,14 @@ func (l *attemptLog) applyLocked(r *run, mayReachMore bool) {
 	r.FailedAttempts, r.Failing = l.failed, l.longestFailingLocked(r, mayReachMore)
 }
 
-// longestFailingLocked returns the next value of r.Failing. A step counts only if the replay has reached it, because a deploy may have
-// removed it. While the replay may yet reach the stored failure, that counts too. stateMu must be held.
+// longestFailingLocked returns the call that has been failing longest. A step counts only if this replay has reached it, or else a step
+// that a deploy has removed would raise alarms forever. If mayReachMore is set, the previously stored call counts too.
 func (l *attemptLog) longestFailingLocked(r *run, mayReachMore bool) (f runformat.Failing) {
 	if stored := l.activation.initial.Failing; mayReachMore && r.RetriedCall(stored.Call).Attempts > 0 {
 		f = stored
 	}
 	if f.Call == runformat.BlockedCall {
-		// An attempt shows that this engine has the newer code. Any other bug may be inside the attempt.
+		// A run that was blocked for lack of newer code has recovered once a step is attempted. Any other bug may still recur.
 		if neededNewerCode := f.StuckAt.After(f.Since); !neededNewerCode || l.running == nil {
 			return f
 		}
@@ -99,7 +98,7 @@ func (l *attemptLog) longestFailingLocked(r *run, mayReachMore bool) (f runforma
 	return f
 }
 
-// toFailing describes the bug. It is stuck at once, unless a deploy in progress explains it.
+// toFailing returns the Failing of a run that e blocks. The run counts as stuck at once, unless it only waits for a deploy.
 func (e *bugError) toFailing(since time.Time) runformat.Failing {
 	f := runformat.Failing{Call: runformat.BlockedCall, Since: since, StuckAt: since}
 	if e.needsNewerCode {

@@ -9,8 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file publishes the slow attempts of an activation, for Describe. They are stored in the lease, and so vanish with it. A commit
-// would rewrite the snapshot, and conflict with signals and cancellations.
+// This file stores which attempts are in progress, so that Describe can show slow steps. They are written into the lease, and vanish when
+// it ends. A commit instead would rewrite the whole snapshot, and conflict with concurrent signals and cancellations.
 
 const (
 	minPublishedAttemptAge = time.Second
@@ -18,8 +18,8 @@ const (
 	maxPublishedAttempts   = 20
 )
 
-// publishAttempts writes only if Describe would otherwise miss an attempt, or show one that has failed. Describe itself leaves out
-// the steps that have a checkpoint.
+// publishAttempts writes the list of slow attempts into the lease, if that list has changed. A step that has since stored its checkpoint
+// needs no write, because Describe leaves it out anyway.
 func (w *watcher) publishAttempts() error {
 	now := w.now()
 	if now.Sub(w.publishedAt) < publishInterval {

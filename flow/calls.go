@@ -11,7 +11,7 @@ import (
 // callTable holds the state of the calls that have no checkpoint yet, such as a deadline or the number of failed attempts. Each
 // commit stores it in run.Calls. All its maps are keyed by the name of the call.
 type callTable struct {
-	mu                *sync.Mutex // activation.stateMu
+	mu                *sync.Mutex // points to activation.stateMu, which guards the other fields
 	byName            map[string]callState
 	seenRetryRequests map[string]int64     // the value of run.RetryRequests that last ended the step's backoff
 	ofNextGeneration  map[string]callState // the calls with which ContinueAsNew begins; only a schedule has any
@@ -23,7 +23,7 @@ type callTable struct {
 func (t *callTable) restore(stored map[string]callState, history *runlog.History) {
 	t.byName, t.lastSeq = map[string]callState{}, history.LastSeq
 	for name, call := range stored {
-		if call.Pending = false; history.Get(name) == nil && call.Select == "" { // a Select adds the calls for its signals again
+		if call.Pending = false; history.Get(name) == nil && call.Select == "" { // a Select adds its own signals again
 			t.byName[name] = call
 		}
 	}

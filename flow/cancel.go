@@ -12,8 +12,8 @@ func (c *Context) mustCancel(r *run, name string) bool {
 	return r.Cancel && !c.sawCancel && !c.activation.dryRuns.precedesCheckpoint(c, name)
 }
 
-// cancelStep commits the decision to cancel a step, and then stores its checkpoint. Only the commit checks the lease.
-// Without it, a former lease holder could cancel a step that the new holder has begun.
+// cancelStep commits the decision to cancel a step, and then stores its checkpoint. The commit checks the lease, which an insert cannot do.
+// Otherwise a process that has lost the lease could cancel a step that the new holder has begun.
 func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	a := c.activation
 	state.Cancelled = true

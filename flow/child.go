@@ -29,7 +29,7 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorOf(cp, id), ch.ref))
 }
 
-// child is a run that a call has started.
+// child is a parent's reference to a run that RunChild or StartChild has started.
 type child struct {
 	parent         generationID
 	ref            failedCall
@@ -61,7 +61,7 @@ func startOrReplayChild[In, Out any](
 	}
 	switch {
 	case started != nil:
-	case result != nil: // the child notified before its start had a checkpoint, and may have been deleted since
+	case result != nil: // a crash lost the checkpoint of the start; do not create the finished child again, as it may have been deleted
 		started = &checkpoint{Name: runformat.ChildStartKind.Call(id), Kind: runlog.KindResult, Attempts: 1}
 		started.At, started.Seq = result.At.Add(-result.Duration), result.Seq-1
 		if o != nil {

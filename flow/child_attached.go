@@ -54,21 +54,22 @@ func (ch *Child[Out]) source() source {
 	return source{child: &ch.child}
 }
 
-// attachedChildMarker is the data of the checkpoint of an attached child's start.
+// attachedChildMarker is the value in a child's start checkpoint that says that StartChild, and not RunChild, has started it.
 const attachedChildMarker = `"attached"`
 
 func (s *childSet) validateOptions(e *Engine, o StartOptions) error {
 	if o.Rerun {
 		return invalid("StartOptions.Rerun", "must not be set for a child")
 	}
-	if slices.Contains(s.activation.initial.heldLimits(s.activation.name), limitNameWithQueue(e.name, o.Ticket.Limit)) { // parents could hold all slots
+	// If the parents held all slots of this limit, they would wait forever for children that cannot get one.
+	if slices.Contains(s.activation.initial.heldLimits(s.activation.name), limitNameWithQueue(e.name, o.Ticket.Limit)) {
 		return invalid("StartOptions.Ticket.Limit", fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", o.Ticket.Limit))
 	}
 	return e.validateStartOptions("StartOptions", o)
 }
 
-// markChildResultsReached counts a child's results as reached with its start. They can be stored at any time, so unlike other checkpoints
-// they do not show how far the function has come. It returns the latest result, or nil.
+// markChildResultsReached marks a child's results as reached when StartChild is replayed, and returns the latest one or nil. A result can
+// arrive long before the function calls Child.Wait. If it counted as unreached until then, it would delay a cancellation.
 func (c *Context) markChildResultsReached(id string, resumes int) (name string, cp *checkpoint) {
 	for n := range resumes + 1 {
 		name = runformat.ChildCall(id, n)
@@ -78,8 +79,8 @@ func (c *Context) markChildResultsReached(id string, resumes int) (name string, 
 	return name, cp
 }
 
-// attachChild links a child that is about to be created in q. It first stores that the run has children there, so that they are found
-// even after a crash before the checkpoint of the start.
+// attachChild marks a child that is about to be created in q as attached. It first commits q's name to the parent's ChildQueues. Otherwise
+// a crash right after the creation would leave a child that a cancellation of the parent cannot find.
 func (c *Context) attachChild(q *queue, child *run) {
 	a := c.activation
 	c.stopIf(a.view.commitIf(func(r *run) (mustCommit bool) {

@@ -11,22 +11,20 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// This file cancels the attached children of a run.
-
-// childCancellation identifies the attached children of one generation of a run.
+// childCancellation is a request to cancel the attached children of one generation of a run.
 type childCancellation struct {
 	runformat.Family
-	beforeCancel func() error // if not nil, it precedes each cancellation, and may prevent it
+	beforeCancel func() error // optional; called before each child is cancelled, and an error leaves that child unchanged
 }
 
 func (r *run) childCancellation() childCancellation {
 	return childCancellation{Family: runformat.Family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}}
 }
 
-// emitEvent makes an engine cancel the children once the run has no activation, which could still start more of them.
+// emitEvent adds an event that cancels the children. It is handled only after a current activation, which may start more.
 func (f childCancellation) emitEvent(ch *mongostore.Changes) {
 	if len(f.Queues) > 0 {
-		event, _ := json.Marshal(f.Family) // none of its fields can fail
+		event, _ := json.Marshal(f.Family) // strings and an ObjectID always encode
 		ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(event)})
 	}
 }
@@ -37,12 +35,12 @@ func isCancelChildrenEvent(entry mongostore.Entry) bool {
 	return ok
 }
 
-// cancelReason says what has happened to the parent.
+// cancelReason says why the children of a run are cancelled.
 type cancelReason int
 
 const (
 	parentCancelled cancelReason = iota
-	parentEnded                  // it has finished or continued as new, or is about to
+	parentEnded                  // the parent has finished or continued as new, or is about to
 )
 
 var unfinishedStatuses = []string{runformat.Running, runformat.Waiting, runformat.Retrying}
@@ -70,8 +68,8 @@ func (e *Engine) cancelChildren(ctx context.Context, f childCancellation, reason
 	return cmp.Or(errs...)
 }
 
-// tryCancelChildren is for the caller that has stopped the parent. The parent's activation or event also cancels the children, and
-// retries that. But it needs a worker, and the children may hold them all.
+// tryCancelChildren cancels the children directly from Cancel or Terminate, and ignores errors. The parent's own activation or event does
+// the same with retries. But that needs a free worker, and the children may be occupying all of them.
 func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, reason cancelReason) {
 	if len(f.Queues) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, e.cfg.OpTimeout)
@@ -80,7 +78,7 @@ func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, rea
 	}
 }
 
-// cancelChild does nothing unless the run with the given ID is one of f. The ID, or that of the parent, may have been reused.
+// cancelChild cancels the run with the given ID, if it is still an attached child of f's parent. Another run may have reused the ID.
 func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCancellation, reason cancelReason) error {
 	err := e.cancel(ctx, q, id, func(r *run) error {
 		link := &r.Parent
@@ -93,13 +91,13 @@ func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCa
 		}
 		return nil
 	})
-	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) { // such a child cannot run either
+	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) { // such a child cannot execute anyway
 		return nil
 	}
 	return ignoreErrUnchanged(err)
 }
 
-// passOnCancellation cancels the children if r is cancelled, unless an activation has done that.
+// passOnCancellation cancels the children if r is cancelled, unless this or an earlier activation has already done so.
 func (s *childSet) passOnCancellation(r *run) error {
 	if !r.Cancel || len(r.ChildQueues) == 0 || r.ChildrenCancelled {
 		return nil
@@ -125,7 +123,8 @@ func (s *childSet) cancelIfParentCancelled(call failedCall) error {
 	return a.cancelChild(a.ctx, q, call.Child, r.childCancellation(), parentCancelled)
 }
 
-// cancelAllIfParentReturned must precede the commit of o. After the commit, a crash would leave the children running.
+// cancelAllIfParentReturned cancels the attached children if the workflow function has returned. Call it before the final commit: in the
+// other order, a crash between the two would leave the children running.
 func (s *childSet) cancelAllIfParentReturned(o outcome) error {
 	a := s.activation
 	var isBlocked bool
@@ -142,8 +141,8 @@ func (s *childSet) cancelAllIfParentReturned(o outcome) error {
 	return ignoreErrRunEnded(a.cancelChildren(ctx, f, parentEnded))
 }
 
-// forbidResume keeps a failed run from continuing after a child has undone its work. The commit also checks the lease, so that a
-// former holder cannot cancel a child that Resume has reopened.
+// forbidResume records that the failing run is about to cancel children. They will undo their work, so Resume must not continue the run.
+// The commit also checks the lease, so that a former holder cannot cancel a child that Resume has reopened.
 func (s *childSet) forbidResume() error {
 	return s.activation.view.commitIf(func(r *run) (mustCommit bool) {
 		mustCommit, r.ChildrenAbandoned = !r.ChildrenAbandoned, true

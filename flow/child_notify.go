@@ -14,15 +14,15 @@ func (r *run) parentGeneration() generationID {
 	return generationID{Generation: r.Parent.Generation, Run: r.ParentID}
 }
 
-// notifyParent handles the notify event of a finished child. It inserts the parent's checkpoint, and then commits
-// the parent, which wakes it or tells its current activation. It commits even if the parent is running, which could
-// otherwise suspend without the result.
+// notifyParent handles the notify event of a finished child. It stores the child's result as a checkpoint of the parent, and then commits
+// the parent to wake it. A parent that is executing is committed too. Otherwise it could suspend without having seen the result, and
+// nothing would wake it again.
 func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry) error {
 	var child, parent run
 	if err := e.runs.Load(ctx, event.ExecutionID, &child); err != nil {
 		return err
 	}
-	if !runformat.IsFinished(child.Status) { // Resume has reopened it
+	if !runformat.IsFinished(child.Status) { // Resume has reopened the child, which will notify its parent when it finishes again
 		return e.ackObsoleteEvent(ctx, &child, event)
 	}
 	q, err := e.queueNamed(child.Parent.Queue)

@@ -7,10 +7,10 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// A former lease holder may create an attached child after another engine has cancelled the others. That engine never learns of
-// the child. So the former holder looks for such strays, and in case it crashes, each attached child checks its parent.
+// A process that has lost a run's lease may create an attached child just after the new holder has cancelled all children. Two checks keep
+// that child from running on: the former holder cancels it, and in case of a crash, each new child checks its parent.
 
-// cancelMissedChildren is for an activation that has ended with err.
+// cancelMissedChildren follows an activation that failed with err, or whose run has ended. It cancels the children of a stopped run.
 func (s *childSet) cancelMissedChildren(err error) {
 	a := s.activation
 	var hasRunEnded bool
@@ -41,7 +41,7 @@ func (a *activation) cancelIfParentEnded() error {
 	if err != nil {
 		return err
 	}
-	for _, mustBeCurrent := range []bool{false, true} { // a stale read must not cancel the child
+	for _, mustBeCurrent := range []bool{false, true} { // confirm with a current read, so that a stale one cannot cancel the child
 		if hasEnded, err := q.checkpoints.HasEnded(a.ctx, r.parentGeneration(), mustBeCurrent); err != nil || !hasEnded {
 			return err
 		}

@@ -18,7 +18,7 @@ type childSet struct {
 	hasAttachedAny  atomic.Bool // this activation may have created an attached child
 
 	// activation.stateMu guards these fields.
-	awaited    map[string]awaitedChild // by the checkpoint name of the result
+	awaited    map[string]awaitedChild // the missing results of children, by checkpoint name
 	waitCounts map[string]int          // the number of calls of Child.Wait, by the child's run ID
 }
 
@@ -36,10 +36,10 @@ func (s *childSet) endWaitLocked(name string) (wasAwaited bool) {
 // awaitedChild is a child whose result the activation has found missing.
 type awaitedChild struct {
 	wakeupsAtLastCheck int64 // the value of run.Wakeups when the result was last found missing
-	waiters            int   // the calls that wait for it; a Select may have ended
+	waiters            int   // the number of calls that wait for the result; 0 after a Select has chosen another source
 }
 
-// addWaiters adds n to the number of calls that wait for a child's result, unless that has been read.
+// addWaiters adds n to the number of calls that wait for a child's result. It does nothing if the result is already known.
 func (s *childSet) addWaiters(name string, n int) {
 	a := s.activation
 	a.stateMu.Lock()
@@ -62,7 +62,7 @@ func (s *childSet) mayHaveNewResult(name string, r *run) bool {
 	return ok && awaited.wakeupsAtLastCheck < r.Wakeups
 }
 
-// pendingLocked returns the waits for children. stateMu must be held.
+// pendingLocked returns a pending call for each child that a branch still waits for.
 func (s *childSet) pendingLocked() (children []Pending) {
 	for name, awaited := range s.awaited {
 		if awaited.waiters > 0 {
@@ -72,8 +72,8 @@ func (s *childSet) pendingLocked() (children []Pending) {
 	return children
 }
 
-// awaitChild returns the checkpoint that the child's notification inserts. A cancellation ends the wait, unless the child is
-// attached, and so ends by itself.
+// awaitChild waits for the checkpoint with a child's result. A cancellation ends the wait for a child of RunChild. An attached child is
+// cancelled along with its parent, so the wait continues until that child has finished.
 func (c *Context) awaitChild(ch child) *checkpoint {
 	a, name := c.activation, ch.resultCallName
 	if a.initial.WasResumed() {
@@ -85,7 +85,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 	for {
 		changed := a.branches.nextChange()
 		r := c.recentRun(time.Time{})
-		if ch.isAttached && a.children.mayHaveNewResult(name, r) { // it may have finished while the branch made other calls
+		if ch.isAttached && a.children.mayHaveNewResult(name, r) { // the child may have finished while the branch made other calls
 			c.stopIf(a.children.readResults(r.Wakeups))
 		}
 		if cp := a.history.Get(name); cp != nil {
@@ -104,8 +104,8 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 	}
 }
 
-// checkChildAfterResume reopens the child if Resume has asked for that. It returns a checkpoint if the child has finished
-// or is gone. No notification may come then, because earlier releases drop results that arrive while the parent is FAILED.
+// checkChildAfterResume reopens the child if Resume has asked for that, and returns a checkpoint if the child has finished or is gone. The
+// parent could otherwise wait forever, because earlier releases drop a result that arrives while the parent is FAILED.
 func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
 	a := c.activation
 	c.confirmHistoryIsComplete()
@@ -117,14 +117,14 @@ func (c *Context) checkChildAfterResume(name string, call failedCall, since time
 		return c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindError, Message: message, Attempts: 1}, since)
 	case runformat.IsFinished(child.Status):
 		return child.resultForParent(name, a.now())
-	case child.Parent.Attached: // it may still have been FAILED when the run was cancelled
+	case child.Parent.Attached: // a cancellation of the parent has skipped this child if it was still FAILED at that time
 		c.stopIf(a.children.cancelIfParentCancelled(call))
 	}
 	return nil
 }
 
-// readResults reads the child results that branches wait for. wakeups is the current run.Wakeups, which each
-// result increments, so a child that was already checked at that value is skipped.
+// readResults reads the missing results of children. Each delivered result increments run.Wakeups, whose current value is wakeups. A result
+// that was already found missing at that value cannot have arrived since, and is not read again.
 func (s *childSet) readResults(wakeups int64) error {
 	a := s.activation
 	s.readMu.Lock()

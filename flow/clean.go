@@ -6,12 +6,12 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// cleanState tracks whether the run is clean, which means that every attempt that has begun has a stored outcome. An activation that
-// begins clean may cancel its first step without a checkpoint. Any other must attempt that step again; see cancelGuard.
+// cleanState tracks whether the run is clean, which means that every attempt that has begun has a stored outcome. If the run was clean when
+// the activation began, a cancellation may skip the next step. Otherwise that step must be attempted; see cancelGuard.
 type cleanState struct {
-	beganClean bool // constant once the run is loaded
+	beganClean bool // the run was clean when the activation began; constant once the run is loaded
 
-	mu                    *sync.Mutex // activation.stateMu
+	mu                    *sync.Mutex // points to activation.stateMu, which guards the fields below
 	unresolvedAttempts    int         // attempts of this activation that have begun and have no recorded outcome
 	mayHaveForeignAttempt bool        // a branch stopped before a step that another process may have begun
 }
@@ -30,8 +30,8 @@ func (s *cleanState) endsCleanLocked(hasFailed bool) bool {
 	return s.unresolvedAttempts == 0 && !s.mayHaveForeignAttempt && (s.beganClean || !hasFailed)
 }
 
-// isClean reports whether, as of the run's last commit, every attempt that has begun has a stored outcome. CleanVersion is a
-// version rather than a flag, so that it expires when an earlier release, which leaves the field unchanged, commits the run.
+// isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion holds a version, because
+// earlier releases would leave a flag set although they execute steps. Their commits change the version instead.
 func (r *run) isClean() bool {
 	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending && !r.hasInterruptedRetry() &&
 		!r.IsQueuedInDoubt()
@@ -48,8 +48,8 @@ func (r *run) hasInterruptedRetry() bool {
 	return false
 }
 
-// setCleanVersion makes the run's next commit count as clean or not, unless the status implies that. An outdated value is
-// not cleared, because removing a field makes the commit decode the snapshot again.
+// setCleanVersion records in r whether the run is clean after its next commit. Only a RUNNING or blocked run needs that record. An outdated
+// value stays, because removing a field would make the commit decode the whole snapshot again.
 func (r *run) setCleanVersion(isClean bool) {
 	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == runformat.Running || r.Blocked.Pending) {
 		r.CleanVersion = r.Version + 1

@@ -22,7 +22,7 @@ type Context struct {
 	parallelCallCount    int
 	hasMadeCall          bool
 	mapItem              *mapItem // the innermost item of a Map to which the branch belongs, or nil
-	retriesPastTimeSlice bool     // the branch counts in branchCounts.retrying
+	retriesPastTimeSlice bool     // the branch is still retrying a failing step although the activation's time slice is over
 	ignoresCancel        bool     // the current call is a step with IgnoreCancel
 	inCall               atomic.Bool
 	stopped              atomic.Bool
@@ -71,13 +71,13 @@ func (a *activation) setLabel(key, value string) error {
 	return nil
 }
 
-// runBranch calls fn as the body of the branch, and reports whether fn returned without the branch being stopped.
-// The calling goroutine may exit instead.
+// runBranch calls fn as the body of the branch, and reports whether fn returned normally. A panic blocks the run. If the branch stops, for
+// example to suspend, runtime.Goexit ends the goroutine, and runBranch does not return.
 func (c *Context) runBranch(fn func()) (returned bool) {
 	defer func() {
 		p := recover()
 		switch wasStopped := c.stopped.Swap(true); {
-		case wasStopped: // whatever the function returns or panics with afterwards is ignored
+		case wasStopped: // the branch has been stopped, so ignore any later result or panic of the user's code
 			returned = false
 		case p != nil:
 			if !c.activation.dryRuns.isActive() {
@@ -116,7 +116,7 @@ func (c *Context) blockIfInvalid(call string, err error) {
 	}
 }
 
-// recentRun is activation.snapshot, but stops the branch if the activation has failed or the run has ended.
+// recentRun returns the run as runView.snapshot does, and enforces its deadline. It stops the branch after any error.
 func (c *Context) recentRun(notBefore time.Time) *run {
 	if c.activation.hasFailed() {
 		c.stop()
@@ -129,7 +129,7 @@ func (c *Context) recentRun(notBefore time.Time) *run {
 }
 
 func (c *Context) beginExclusiveUse() {
-	if c.stopped.Load() { // for example a deferred call during a suspension
+	if c.stopped.Load() { // the user's deferred functions run when a branch stops, and their calls must do nothing
 		runtime.Goexit()
 	}
 	if !c.inCall.CompareAndSwap(false, true) {
@@ -139,7 +139,7 @@ func (c *Context) beginExclusiveUse() {
 
 func (c *Context) endExclusiveUse() { c.inCall.Store(false) }
 
-// beginCall must be followed by a deferred endCall.
+// beginCall starts every call of the workflow function, and blocks the run if the Context is misused. Defer endCall after it.
 func (c *Context) beginCall() {
 	c.beginExclusiveUse()
 	c.checkVersionOnFirstCall()
@@ -149,7 +149,8 @@ func (c *Context) beginCall() {
 func (c *Context) prepareCall() {
 	c.lastFailures = nil
 	c.ignoresCancel = false
-	if cause := unwindingCause(); cause != "" { // else a deferred undo is stored, although the fixed code will continue
+	// A deferred refund must not execute during a panic, because the run will continue normally once a deploy has fixed the bug.
+	if cause := unwindingCause(); cause != "" {
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
 	c.activation.branches.addActiveCalls(1)
@@ -171,7 +172,7 @@ func (c *Context) replay(name string) *checkpoint {
 	return cp
 }
 
-// reserveName is reach, but blocks the run if another call has the name.
+// reserveName marks the named call as reached, and blocks the run if another call has already used the name.
 func (c *Context) reserveName(name string, cp *checkpoint) {
 	const hint = "in a loop, put the item into the name, and wait for a signal in only one branch at a time"
 	if isDuplicate := c.markCallReached(name, cp); isDuplicate {
@@ -188,8 +189,8 @@ func (c *Context) handleMissingCheckpoint(name string) *checkpoint {
 	return nil
 }
 
-// replayOrStoreNumber returns the number in the named checkpoint. If there is none, it first stores the result of choose. Unlike other calls,
-// it neither ends a dry run nor shows that the next step has not begun, because a deploy may have added it.
+// replayOrStoreNumber returns the number in the named checkpoint, for Version and Map. If there is no such checkpoint, it stores the result
+// of choose. A dry run uses that result without storing it.
 func (c *Context) replayOrStoreNumber(name string, choose func() int) int {
 	a := c.activation
 	cp := a.history.Get(name)
@@ -238,12 +239,12 @@ func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 		c.cancelGuard.gotNewCheckpoint()
 	} else {
 		c.cancelGuard.lostInsertRace()
-		c.activation.branches.windDown() // the other process may hold the lease and have undone the next step
+		c.activation.branches.windDown() // begin no further step: the other process may hold the lease, and have executed and undone that step
 	}
 	return stored
 }
 
-// errorOf returns the error of a call, given its checkpoint. step is for StepError.Step.
+// errorOf returns the error that a call reports for its checkpoint, or nil. step becomes StepError.Step.
 func (c *Context) errorOf(cp *checkpoint, step string) error {
 	switch cp.Kind {
 	case runlog.KindError:
@@ -257,7 +258,7 @@ func (c *Context) errorOf(cp *checkpoint, step string) error {
 	return nil
 }
 
-// noteResumableFailure returns err. If err is a *StepError, it records that Resume may retry call. The branch's next call clears that.
+// noteResumableFailure returns err. For a *StepError, it notes that Resume may retry the call, unless the branch makes another one.
 func (c *Context) noteResumableFailure(err error, call failedCall) error {
 	if failure, ok := err.(*StepError); ok {
 		c.lastFailures = map[*StepError]failedCall{failure: call}

@@ -29,7 +29,7 @@ func (e *Engine) Cancel(ctx context.Context, id string) error {
 	return engineControl{e}.CancelIf(ctx, id, func(string, string, *runformat.State) error { return nil })
 }
 
-// cancel cancels a run of any queue, unless prepare returns an error.
+// cancel cancels a run of q. It first calls prepare with the run, and changes nothing if that returns an error.
 func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*run) error) error {
 	r := new(run)
 	err := q.updateInto(ctx, id, r, mongostore.UpdateOptions{}, func(r *run, ch *mongostore.Changes) error {
@@ -62,7 +62,7 @@ func (r *run) finishIfCancelledBeforeStart(ch *mongostore.Changes) bool {
 	return isUnbegun
 }
 
-// announceCancelOrTerminate passes a run that was just cancelled or terminated to its activation and its waiters in this engine.
+// announceCancelOrTerminate notifies this engine's activation of r and its calls of Result, so that they need not wait for a poll.
 func (e *Engine) announceCancelOrTerminate(q *queue, r *run) {
 	if q == e.queue {
 		e.syncers.noteVersion(r.ID, r.Version)
@@ -98,7 +98,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 		r.finish(ch, runformat.Failed, toStorableText(cmp.Or(reason, "terminated")))
 		r.clearSignalStartFlags()
 		r.childCancellation().emitEvent(ch)
-		return e.ackAllEntries(ctx, id, ch) // they would prevent the purge
+		return e.ackAllEntries(ctx, id, ch) // a run with pending events or dead letters would never be purged
 	})
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	e.nudgeLimitsIfChanged(terminated.Tickets, nil, nil)
 	e.announceCancelOrTerminate(e.queue, terminated)
 	e.tryCancelChildren(ctx, terminated.childCancellation(), parentEnded)
-	unread, _ := e.unreadSignals(ctx, terminated) // after an error, the count may include signals that were read
+	unread, _ := e.unreadSignals(ctx, terminated) // only for a warning, so accept that a failed read may count too many signals
 	e.warnOfUnreadSignals(terminated, unread)
 	return nil
 }

@@ -8,21 +8,21 @@ import (
 
 // This file turns StartOptions.Timeout into a cancellation.
 
-// startDeadline counts the run's timeout from the given time, unless it has a deadline already.
+// startDeadline sets the run's deadline to from plus its timeout, unless it has a deadline already.
 func (r *run) startDeadline(from time.Time) {
 	if r.Timeout > 0 && r.Deadline.IsZero() {
 		r.Deadline = roundUpForTimer(from.Add(r.Timeout))
 	}
 }
 
-// restartDeadline counts the timeout again.
+// restartDeadline gives the run its whole timeout again, counted from now.
 func (r *run) restartDeadline(now time.Time) {
 	r.Deadline, r.TimedOut = time.Time{}, false
 	r.startDeadline(now)
 }
 
-// pendingDeadline returns when the run times out, or zero if it has no deadline or is cancelled already. An attached child
-// watches its parent's deadline itself, because the children may hold all the workers.
+// pendingDeadline returns when the run times out, or zero if it has no deadline or is cancelled already. An attached child also times out
+// at its parent's deadline, because the parent cannot cancel it while the children occupy all workers.
 func (r *run) pendingDeadline() time.Time {
 	if r.Cancel {
 		return time.Time{}
@@ -35,7 +35,7 @@ func (r *run) isPastDeadline(now time.Time) bool {
 	return !deadline.IsZero() && !now.Before(deadline)
 }
 
-// endCancellation is for a run that continues although it was cancelled. A deadline that has applied does not apply again.
+// endCancellation clears the cancellation of a run that starts over. It removes an expired deadline, which would cancel the run again.
 func (r *run) endCancellation() {
 	if r.TimedOut {
 		r.Timeout, r.Deadline, r.Parent.Deadline = 0, time.Time{}, time.Time{}
@@ -55,8 +55,9 @@ func (r *run) pendingDelayAndDeadline() (pending []Pending) {
 	return pending
 }
 
-// enforceDeadlineAndCancel cancels the run if its deadline has passed, and the children of a cancelled run. It returns r or a newer run.
-// The cancellation is committed before any call sees it, so that an engine with a slower clock replays the same outcomes.
+// enforceDeadlineAndCancel cancels the run if its deadline has passed, and passes any cancellation on to its children. It returns r or a
+// newer version. The timeout is committed before any call sees it, or else an engine with a slower clock could replay the run as if it had
+// not timed out.
 func (a *activation) enforceDeadlineAndCancel(r *run) (*run, error) {
 	if !r.pendingDeadline().IsZero() && r.isPastDeadline(a.now()) {
 		if err := a.commitTimeout(); err != nil {
@@ -75,7 +76,7 @@ func (a *activation) commitTimeout() error {
 		}
 		r.Cancel, r.TimedOut = true, true
 		r.Parent.Cancelled = !r.Parent.Deadline.IsZero() && !now.Before(r.Parent.Deadline)
-		r.Wakeups++ // a branch may have stopped already
+		r.Wakeups++ // forces another activation, because a branch that has already stopped at a wait must also see the cancellation
 		return true
 	})
 	if err == nil && a.view.latest().Cancel {

@@ -10,7 +10,7 @@ import (
 
 // This file delays a run until StartOptions.At.
 
-// beginOrDelay makes a run that has not begun due, queued or delayed.
+// beginOrDelay suspends a new run until its StartAt. If that time has come, it makes the run due, or queues it for a slot.
 func (r *run) beginOrDelay(ch *mongostore.Changes, now time.Time) {
 	if !r.StartAt.After(now) {
 		r.endDelay(ch, now)
@@ -30,21 +30,22 @@ func (r *run) endDelay(ch *mongostore.Changes, now time.Time) {
 
 func (r *run) isDelayed() bool { return runformat.IsDelayed(r.Status, r.ActivePath) }
 
-// wasWokenBeforeStartTime reports whether an earlier release has woken a delayed run, as its Cancel does, but has not executed it.
+// wasWokenBeforeStartTime reports whether a delayed run is due too early and has made no call. An earlier release's Cancel causes that.
 func (a *activation) wasWokenBeforeStartTime() bool {
 	r := a.initial
 	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.hasExactlyNPriorDeliveries(0) && a.history.Count()+len(r.Calls) == 0
 }
 
-// resetToUnstarted ends an activation of a run that must not begin yet. It frees the run's slots, which no step can be using,
-// because this activation has the lease.
+// resetToUnstarted ends the activation without calling the function, and makes the run wait for its start time or slot. It frees the run's
+// old slots. No step can still be using those, because this activation holds the lease.
 func (a *activation) resetToUnstarted() error {
 	r, ch := a.initial, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 	before := r.Tickets
 	_ = r.applyExternalChange(func() error {
 		r.dropTickets(func(ticket) bool { return true })
 		r.HasOldTickets, r.Deadline = false, time.Time{}
-		if slices.ContainsFunc(r.Signals, func(s signal) bool { return isDecodableStartSignal(s) && s.AfterCancel }) { // as in needsRestartForSignals
+		// A SignalWithStart that was sent after Cancel must still get its run, so it overrides the cancellation.
+		if slices.ContainsFunc(r.Signals, func(s signal) bool { return isDecodableStartSignal(s) && s.AfterCancel }) {
 			r.endCancellation()
 		}
 		r.beginOrDelay(&ch, a.now())

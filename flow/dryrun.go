@@ -27,10 +27,10 @@ func (dr *dryRunner) isActive() bool { return dr.current != nil }
 
 // dryRunOptions says what the calls without a checkpoint return.
 type dryRunOptions struct {
-	// skipsLeft is how many more such calls may be skipped with a guessed result. Once it is 0, such a call stops its branch.
+	// skipsLeft is how many more calls without a checkpoint may return a guessed result. Once it is 0, such a call stops its branch.
 	skipsLeft   int
-	guessesTrue bool // for a bool; any other guess is the zero value
-	// cancels, if not nil, selects the calls that return ErrCancelled. It is called with the dry run's stateMu held.
+	guessesTrue bool // a skipped call with a bool result returns true; all other results are zero values
+	// shouldCancel, if not nil, selects the skipped calls that return ErrCancelled. It is called with the dry run's stateMu held.
 	shouldCancel func(c *Context, name string) bool
 	// skipsCancelledChildren treats a child that was cancelled with the run as unfinished.
 	skipsCancelledChildren bool
@@ -45,11 +45,11 @@ type dryRun struct {
 	skipped            branchPathsByCall // the calls without a checkpoint
 	guessed            branchPathsByCall // the skipped calls whose real result might have led the function elsewhere
 	skippedAfterCancel branchPathsByCall // the skipped calls that follow ErrCancelled
-	followsGuess       map[string]bool   // by skipped call: whether a guess came before it
-	ignoresCancel      map[string]bool   // by reached call
+	followsGuess       map[string]bool   // for each skipped call, whether the result of an earlier call was guessed
+	ignoresCancel      map[string]bool   // for each reached call, whether it is a step with IgnoreCancel
 	lastGuessed        string
 	stoppedAt          []string        // the calls without a checkpoint at which branches have stopped
-	selectSourceCalls  map[string]bool // the pending calls that the calls of Select would store
+	selectSourceCalls  map[string]bool // the names of the pending calls for the signals of each Select
 	cancelledChild     string          // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
 	failure        error
@@ -70,7 +70,7 @@ const kindSkipped = "skipped"
 
 const maxSkippedCalls = 10_000
 
-// runDry makes one dry run. It must not overlap the real call of the function, which may hold a lock of the user's.
+// runDry makes one dry run. Call it only before the real call of the function, which could block it by holding a user's lock.
 func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	a := dr.activation
 	d := a.newActivation(a.ctx)
@@ -94,7 +94,7 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	d.stateMu.Lock()
 	defer d.stateMu.Unlock()
 	result := *d.dryRuns.current
-	*d.dryRuns.current = dryRun{} // the function may still be running
+	*d.dryRuns.current = dryRun{} // an abandoned function may still be running, and must not change the maps in result
 	result.failure = d.failure
 	result.hasFailed, result.unreachedCount = d.failure != nil || o.returned && o.status == runformat.Failed, d.position.unreachedCountLocked()
 	return result
@@ -153,7 +153,8 @@ func (dr *dryRunner) noteSources(w waitCall) {
 	}
 }
 
-// checkCancelledChild makes sure that blockIfChildHidesCheckpoints has been able to check a result before the function sees it.
+// checkCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. A dry run notes that child. A real
+// activation that began before the cancellation restarts if checkpoints are unreached, so that dry runs can check them.
 func (dr *dryRunner) checkCancelledChild(c *Context, ch child, cp *checkpoint) *checkpoint {
 	a, d := dr.activation, dr.current
 	if d == nil {

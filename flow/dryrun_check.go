@@ -27,7 +27,7 @@ func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 		return err
 	}
 	ctx = mongox.WithoutSession(ctx)
-	// A read is no snapshot: it can miss a checkpoint that is older than one that it finds. A second read cannot.
+	// While the run executes, a read can miss one checkpoint and yet find a later one. So confirm a conflict with a second read.
 	first, err := e.dryRunStoredRun(ctx, id)
 	if err != nil || first.conflictError() == nil {
 		return err
@@ -73,7 +73,8 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 	return report, nil
 }
 
-// callsToReach includes the waits for signals, because no other signal wakes the run.
+// callsToReach returns the calls that new code must still make: those with checkpoints, begun steps, and pending waits for signals. If the
+// code waited for another signal instead, that signal would not wake the suspended run.
 func (a *activation) callsToReach() []string {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.position.unreachedSteps))
 	for name, call := range a.initial.Calls {
@@ -84,8 +85,8 @@ func (a *activation) callsToReach() []string {
 	return names
 }
 
-// loadForReplayCheck is loadRun and loadState without their writes. It reads the run again afterwards, because the checkpoints may
-// have been deleted meanwhile, or may depend on a newer run.
+// loadForReplayCheck reads a run and its checkpoints, and writes nothing. It then reads the run again, and starts over if that has
+// continued as new, because some of the checkpoints may have been deleted during the read.
 func (a *activation) loadForReplayCheck(id string) error {
 	for {
 		a.initial = new(run)

@@ -7,22 +7,23 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// lookahead says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. It is
-// the result of an activation's dry runs, and is guarded by the activation's stateMu. See docs/design.md#cancellation.
+// lookahead says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. Suppose that a run has
+// charged a card, and a deploy adds a fraud check before that step. If the check were cancelled, the function would return without a
+// refund. A dry run finds the charge after the check, so the check executes. activation.stateMu guards the fields.
 type lookahead struct {
 	callsToReach branchPathsByCall // the calls that the function must reach before it is cancelled
-	guessed      branchPathsByCall // as in dryRun
+	guessed      branchPathsByCall // the calls whose results the dry run had to guess
 	extraCallAllowance
 }
 
 // extraCallAllowance says which further calls are made in spite of the cancellation. A wrong guess may have kept the dry run from
 // reaching a checkpoint, and only the real results can show that.
 type extraCallAllowance struct {
-	earlierStopsToReach branchPathsByCall // the position.stops reached after a guess; a deploy added the calls before them
+	earlierStopsToReach branchPathsByCall // calls at which the run had stopped, and which the dry run reached only after a guess
 	missedEarlierStop   bool
 	allowsSteps         bool
-	allowsOtherCalls    bool   // children, sleeps, and lastGuessed if it waits for a signal
-	lastGuessed         string // the most likely cause of the dry run's failure
+	allowsOtherCalls    bool   // children and sleeps are allowed, and so is lastGuessed if it is a wait for a signal
+	lastGuessed         string // the last call with a guessed result, which has most likely made the dry run fail
 	retriesForever      bool
 }
 
@@ -30,8 +31,8 @@ type extraCallAllowance struct {
 // Attempts from before the cancellation count too.
 const maxExtraStepAttempts = 20
 
-// If a dry run misses checkpoints after a guess, extra calls are made until this many checkpoints are newer than the
-// missed ones. The limit depends on whether the dry run failed, missed one of position.stops, or did both.
+// These limit the extra calls after a dry run has missed checkpoints, so that a removed step cannot delay a cancellation forever. The limit
+// depends on whether the dry run failed, missed a call at which the run had stopped, or did both.
 const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
 
 // prepare makes the dry runs that precedesCheckpoint needs, if the run is cancelled. It must precede the real call of the function.
@@ -42,7 +43,7 @@ func (dr *dryRunner) prepare() {
 }
 
 func (dr *dryRunner) lookAhead() *lookahead {
-	// Unless the code has changed, the first pass reaches every checkpoint without a guess.
+	// Unless the code has changed, the first dry run reaches every checkpoint without a guess.
 	d := dr.runDry(dryRunOptions{})
 	if d.unreachedCount == 0 {
 		return &lookahead{callsToReach: d.reached}
@@ -79,8 +80,8 @@ func countNewerThanUnreached(checkpoints map[string]*checkpoint, reached branchP
 	return newer, lastUnreached >= 0
 }
 
-// blockIfChildHidesCheckpoints blocks the run if d has missed checkpoints only because Child.Wait returned ErrCancelled. A deploy
-// has then added that child before them. Unlike other added calls, it cannot be made in spite of the cancellation.
+// blockIfChildHidesCheckpoints blocks the run if d has missed checkpoints only because Child.Wait returned ErrCancelled. A deploy has then
+// added that child before completed steps. The function would return early, and never undo those steps.
 func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 	for _, guessesTrue := range []bool{false, true} {
 		if d.unreachedCount == 0 || d.cancelledChild == "" {
@@ -94,8 +95,8 @@ func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 	}
 }
 
-// missesMustFinishStep reports whether d did not reach a step that must finish, and that a recent replay still reached.
-// Deploys often remove a step that is stuck, so this justifies only a few extra steps, and no other calls.
+// missesMustFinishStep reports whether d has missed a step that was interrupted or is retrying with IgnoreCancel. It ignores a step that no
+// replay has reached for several checkpoints, because a deploy has probably removed that step.
 func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 	a := dr.activation
 	return !allKeysMatch(a.position.unreachedSteps, func(name string) bool {
@@ -127,9 +128,9 @@ func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance
 	return l
 }
 
-// reachedCallsExceptMovedSteps returns the calls that d has reached. If the run had stopped only at waits, it omits the steps that a
-// deploy has moved after those waits, so that a wait can be cancelled at once. It omits nothing if such a step has
-// IgnoreCancel, or if reaching those steps makes the function compensate with more calls.
+// reachedCallsExceptMovedSteps returns the calls that the function must reach before it is cancelled. Suppose that a run waits for a
+// signal, and a deploy moves a completed step behind that wait. The step is then left out, so that Cancel need not wait for the signal. It
+// stays in if it has IgnoreCancel, or if the function makes further calls to undo it.
 func (dr *dryRunner) reachedCallsExceptMovedSteps(d dryRun) branchPathsByCall {
 	a := dr.activation
 	passesWait := false
@@ -165,8 +166,8 @@ func allKeysMatch[V any](m map[string]V, isTrue func(string) bool) bool {
 	return true
 }
 
-// precedesCheckpoint reports whether the function reaches a stored checkpoint, or a step that has begun, only after
-// the named call. If the answer needs a new dry run, it ends the activation.
+// precedesCheckpoint reports whether the named call comes before a stored checkpoint or a begun step, and so must not be cancelled. If the
+// answer needs a new dry run, it ends this activation, and the next one makes that dry run.
 func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool) {
 	a := dr.activation
 	if a.position.unreachedCount() == 0 {
@@ -192,8 +193,8 @@ func (l *lookahead) isOutdated(h *runlog.History) bool {
 	return !allKeysMatch(l.guessed, func(name string) bool { return h.Get(name) == nil })
 }
 
-// hasYetToReachAny reports whether the branch has yet to reach one of calls, and deletes reached ones from calls. It ignores
-// the order in which the dry run made them, because a loop over a map changes that order. stateMu must be held.
+// hasYetToReachAny reports whether one of calls is still ahead of this branch, and deletes the reached ones from calls. It ignores their
+// order in the dry run, because a workflow that ranges over a Go map has another order each time. stateMu must be held.
 func (c *Context) hasYetToReachAny(calls branchPathsByCall) bool {
 	for name, path := range calls {
 		if c.activation.position.usedNames[name] {
@@ -205,8 +206,8 @@ func (c *Context) hasYetToReachAny(calls branchPathsByCall) bool {
 	return false
 }
 
-// mayHaveCheckpointAhead reports whether to make the named call as one of the extraCallAllowance, because it leads to the real
-// result of a call that the dry run guessed. stateMu must be held.
+// mayHaveCheckpointAhead reports whether the named call is made in spite of the cancellation, to learn a result that the dry run had to
+// guess. The real result may lead the function to a checkpoint that the guess has hidden. stateMu must be held.
 func (l *lookahead) mayHaveCheckpointAhead(c *Context, name string) bool {
 	a := c.activation
 	switch {

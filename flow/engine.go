@@ -59,39 +59,39 @@ type Options struct {
 type Engine struct {
 	*queue
 	opts               Options
-	userStore          storeInternals // the user's store
+	userStore          storeInternals // the store that was passed to New
 	cfg                mongostore.Config
-	log                *slog.Logger // rate-limited
+	log                *slog.Logger // Config.Logger, with repeated messages rate-limited
 	relay              *mongostore.Relay
-	transactions       *outbox.Store // only runs transactions; it stores nothing
+	transactions       *outbox.Store // used only for its Transaction method; it has no collections
 	resultWaiters      resultWaiters
 	streams            *runlog.Streams
 	histories          runlog.HistoryCache
 	syncers            syncerRegistry
 	activationsByRunID sync.Map // the activations in progress, by run ID
-	otherQueues        sync.Map // by name; the queues of parents
+	otherQueues        sync.Map // the queues of parents and children in other engines, by name
 
-	declaredQuotas   map[string]limits.Quotas // from Options.Limits
+	declaredQuotas   map[string]limits.Quotas // the quotas in Options.Limits, by the name of the limit
 	limitServerReady chan struct{}            // closed once limitServer is set
 	limitServer      *limits.Server
 
 	mu          sync.Mutex
 	isActive    bool                    // Run or Drain is in progress
-	definitions map[string]workflowFunc // constant while isActive
-	schedules   []*schedule             // constant while isActive
+	definitions map[string]workflowFunc // by workflow name; it cannot change while isActive, so activations read it without mu
+	schedules   []*schedule             // cannot change while isActive either
 
 	timeSlice           time.Duration
 	pipelineDelay       time.Duration
 	extraWriteTime      time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp             atomic.Bool
-	lacksRunIndexes     atomic.Bool // see setUpOnce
-	hasUntalliedRuns    atomic.Bool // since the last tally
+	lacksRunIndexes     atomic.Bool // the setup has left the indexes for monitors to buildDeferredIndexes
+	hasUntalliedRuns    atomic.Bool // a run has finished since the monitor's counts were last updated
 	startedSchedules    int         // the number of schedules that maintain has started
 	nextHourlyWork      time.Time
-	lastTallyAfterDrain time.Time // by the system's clock
+	lastTallyAfterDrain time.Time // when Drain last updated the monitor's counts, by the system's clock
 	orphanScanner       runlog.OrphanScanner
 
-	hasIndexWaitExpired bool // see maxIndexWaitAfterDrain
+	hasIndexWaitExpired bool // a Drain has waited for maxIndexWaitAfterDrain in vain, so later ones do not wait
 }
 
 type storeInternals = hook.FlowSupport[mongostore.Store, mongostore.Config]
@@ -215,7 +215,7 @@ func (e *Engine) Drain(ctx context.Context) (int, error) {
 	return e.relay.Drain(ctx)
 }
 
-// shutdownContextKey is the context key of the Done channel of Run's ctx. A handler's own ctx outlasts it by StopTimeout.
+// shutdownContextKey holds a channel that is closed when a shutdown begins. An activation's own ctx ends only StopTimeout later.
 type shutdownContextKey struct{}
 
 // beginRunOrDrain marks the engine as active until end is called, and returns the ctx for its relay.
@@ -255,8 +255,8 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 	return e.activate(ctx, event)
 }
 
-// handleTimer wakes the run. It never arms a new timer, which the relay could mistake for the one that it has just
-// delivered. It commits even if the run does not seem suspended, so that a stale read cannot drop the timer.
+// handleTimer wakes the run. It sets no new timer, because the relay could remove that along with the one it has just delivered. It always
+// commits, so that the ack fails after a stale read. Otherwise a suspended run could lose its only timer.
 func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error {
 	return e.update(ctx, timer.ExecutionID, "", func(r *run, ch *mongostore.Changes) error {
 		ch.Acks = []mongostore.Entry{timer}

@@ -80,7 +80,7 @@ func atMostOne[T any](opts []T) (one T, err error) {
 // bugError blocks a run until a deploy fixes the cause.
 type bugError struct {
 	message        string
-	needsNewerCode bool // during a deploy, another engine already has that code
+	needsNewerCode bool // this engine lacks the workflow or its version, which is normal during a deploy
 }
 
 func (e *bugError) Error() string { return e.message }

@@ -19,7 +19,7 @@ type engineControl struct{ *Engine }
 func (e engineControl) RetryNow(ctx context.Context, id string) error { return e.retryNow(ctx, id) }
 
 func (e engineControl) Recommit(ctx context.Context, id string) (bool, error) {
-	err := e.retryNow(ctx, id) // a WAITING run has no backoff that this could end
+	err := e.retryNow(ctx, id) // for a WAITING run, which has no backoff to end, this is only a commit
 	if errors.Is(err, ErrFinished) {
 		return false, nil
 	}

@@ -8,19 +8,17 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// This file ends the ctx of attempts with StepOptions.Interruptible. The keeper reads the run for them.
-
-// interruptions holds the running attempts that Cancel or Terminate can interrupt.
+// interruptions ends the ctx of attempts with StepOptions.Interruptible, when the runSyncer finds the run cancelled or ended.
 type interruptions struct {
-	mu            *sync.Mutex                          // activation.stateMu
-	interruptible map[*attempt]context.CancelCauseFunc // the attempts in progress
-	stopCause     error                                // nil, ErrCancelled or ErrRunEnded
+	mu            *sync.Mutex                          // points to activation.stateMu, which guards the other fields
+	interruptible map[*attempt]context.CancelCauseFunc // the function that ends the ctx of each attempt in progress
+	stopCause     error                                // why attempts are interrupted: ErrCancelled, ErrRunEnded, or nil if they are not
 }
 
 func (s *step) isInterruptible() bool { return s.Interruptible && !s.IgnoreCancel }
 
-// isCancellable reports whether a cancellation interrupts the step's next attempt. If the run is cancelled already, a crashed
-// process may have begun the step. It is then called with a ctx that has ended, so that it can still report a result.
+// mayCancelInterrupt reports whether a cancellation ends the ctx of the step's next attempt. A cancelled run still attempts a step that a
+// crashed process may have begun. Its ctx has then ended from the start, but the step can still return an existing result.
 func (c *Context) mayCancelInterrupt(s *step) bool {
 	if !s.isInterruptible() || c.sawCancel {
 		return false
@@ -49,7 +47,7 @@ func (i *interruptions) begin(ctx context.Context, t *attempt) (_ context.Contex
 	}
 }
 
-// interrupt ends the ctx of the attempts that cause, or an earlier cause, applies to.
+// interrupt records cause unless it is nil. It then ends all attempts if the run has ended, or the cancellable ones after Cancel.
 func (i *interruptions) interrupt(cause error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -155,7 +155,7 @@ func (e *Engine) LimitStats(ctx context.Context) ([]LimitStats, error) {
 		stats := LimitStats{Name: r.Name, Holders: r.Holders, Starts: r.Starts, Waiting: r.Waiting, WaitingSince: r.WaitingSince}
 		if stats.Limit.Total = Quota(r.Quota); r.Declared != nil {
 			stats.Limit.PerKey = Quota(r.Declared.PerKey)
-		} else { // a repair has lost the quotas
+		} else { // the repair of a damaged limit has lost its quotas, so it admits nothing until an engine stores them again
 			stats.Limit.Total = Quota{Concurrency: -1}
 		}
 		all = append(all, stats)

@@ -9,8 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// An engine serves all stored limits of its queue, also those that a deploy has removed from its Options. Their backlogs
-// would otherwise wait forever. An engine without Options.Limits learns of them from loadScanProgressAndLimitsMarker, or from a run's tickets.
+// An engine admits tickets for all stored limits of its queue, also those that a deploy has removed from Options.Limits. The runs that wait
+// for such a limit would otherwise wait forever.
 
 func (e *Engine) initLimits() (err error) {
 	e.limitServerReady = make(chan struct{})
@@ -61,7 +61,7 @@ func (e *Engine) setUpLimits(ctx context.Context) error {
 // ticketAdmitter implements limits.Runs.
 type ticketAdmitter struct{ *Engine }
 
-// maxAdmitTries bounds the conflicts with the activation of a run whose branches keep dropping tickets. A later pass tries again.
+// maxAdmitTries bounds the retries of an admission that keeps conflicting with the run's own commits. The limit tries again later.
 const maxAdmitTries = 20
 
 // Admit retries at once after a conflict, unlike update, because all other tickets of the limit wait for it.
@@ -105,7 +105,7 @@ func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 	return err
 }
 
-// nudgeLimitsIfChanged asks for a pass of each limit whose tickets differ, unless commitErr shows that the commit has failed.
+// nudgeLimitsIfChanged asks each limit whose tickets a commit has changed to assign its slots now, unless that commit has failed.
 func (q *queue) nudgeLimitsIfChanged(before, after []ticket, commitErr error) {
 	if slices.Equal(before, after) || commitErr != nil && !errors.Is(commitErr, mongostore.ErrUnknownOutcome) {
 		return
@@ -127,7 +127,7 @@ func (q *queue) nudgeLimitsIfChanged(before, after []ticket, commitErr error) {
 	}
 }
 
-// nudgeLimitAfterStart asks for a pass of the limit for which a run that Start has stored or found may be waiting.
+// nudgeLimitAfterStart asks the limit of a new run's ticket to assign its slots now, so that the run need not wait for a poll.
 func (q *queue) nudgeLimitAfterStart(t runformat.Ticket, isInTransaction bool) {
 	if t.Limit == "" {
 		return
@@ -141,7 +141,7 @@ func (q *queue) nudgeLimitAfterStart(t runformat.Ticket, isInTransaction bool) {
 	}
 }
 
-// stillHoldsSlots reports whether a finished run still counts against a limit, because Terminate has not stopped its steps.
+// stillHoldsSlots reports whether a finished run still counts against a limit. A terminated run does until its steps have returned.
 func (q *queue) stillHoldsSlots(ctx context.Context, r *run) (bool, error) {
 	if len(r.Tickets) == 0 {
 		return false, nil

@@ -24,7 +24,7 @@ func (e *Engine) maintain(ctx context.Context) error {
 	if now.Before(e.nextHourlyWork) {
 		return nil
 	}
-	if e.orphanScanner.NeedsFullScan(now) { // at first, and then weekly; another engine may have done that scan
+	if e.orphanScanner.NeedsFullScan(now) { // first check whether another engine has already done the weekly scan
 		if err := e.loadScanProgressAndLimitsMarker(ctx, now); err != nil {
 			return err
 		}
@@ -37,8 +37,8 @@ func (e *Engine) maintain(ctx context.Context) error {
 	return errors.Join(e.wakeSchedules(ctx, e.schedules...), e.purge(ctx, now))
 }
 
-// loadScanProgressAndLimitsMarker reads what the engines of a queue record for each other: how far the checkpoints are scanned, and whether
-// the queue has limits.
+// loadScanProgressAndLimitsMarker reads two documents that the engines of a queue share. One says how far the checkpoints have been scanned
+// for orphans. The other exists if the queue has limits, which this engine must then serve.
 func (e *Engine) loadScanProgressAndLimitsMarker(ctx context.Context, now time.Time) error {
 	ctx, cancel := e.userStore.WithOpTimeout(ctx)
 	defer cancel()

@@ -10,30 +10,30 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// mapCall is a call of Map. Only the caller's goroutine changes it.
+// mapCall is the state of one call of Map. Only the goroutine that has called Map changes it.
 type mapCall struct {
 	caller     *Context
 	name       string
 	totalItems int
 	body       func(branch *Context, i int) error
-	events     chan mapItemEvent // has space for both events of each running item
+	events     chan mapItemEvent // buffered for two events per running item, so that no item blocks on a send
 
-	runformat.MapState      // Begun includes the items of earlier activations
-	isBegunCountExact  bool // no process has begun an item beyond Begun
-	begunEarlier       int  // the first value of Begun
+	runformat.MapState      // the stored state; its Begun also counts the items that earlier activations began
+	isBegunCountExact  bool // no crashed process can have begun more items than Begun says
+	begunEarlier       int  // the value of Begun when this activation reached the call
 
-	mustStoreBegunCount bool // the successes may not imply Begun, so it stays stored even if all items have begun
-	limit               int  // in this activation
-	begunInCheckpoints  int  // the highest number of begun items in the checkpoints, if this activation must consider it
-	replayedSuccesses   int  // the items that have succeeded from their checkpoints alone
+	mustStoreBegunCount bool // keep Begun in the run even after all items have begun, because a replay could not derive it
+	limit               int  // the maximum number of items in progress in this activation
+	begunInCheckpoints  int  // after a crash, the highest count of begun items that the items' checkpoints record; otherwise 0
+	replayedSuccesses   int  // the number of items that have succeeded by replaying checkpoints, without any new call
 
-	items           []*mapItem   // those that this activation has begun
-	begunHere       atomic.Int64 // len(items), for the items' goroutines
+	items           []*mapItem   // the items that this activation has begun, in order
+	begunHere       atomic.Int64 // a copy of len(items) that the items' goroutines may read
 	running         int
-	replaying       int  // running items that may have begun earlier, and have not reached a call without a checkpoint
+	replaying       int  // the number of running items that may have begun earlier, and have so far only replayed checkpoints
 	freeSlots       int  // the limit minus the items that have not returned
-	maxItemsToBegin int  // the limit plus the successes that count
-	mustStop        bool // an item has failed, or the run is cancelled
+	maxItemsToBegin int  // how many items may have begun by now: the limit, plus one for each success that frees a place
+	mustStop        bool // an item has failed or the run is cancelled, and stopBeginningItems has yet to handle that
 	hasFailure      bool // an item has returned an error that does not stem from the cancellation
 }
 
@@ -42,14 +42,14 @@ type mapItem struct {
 	branch          *Context
 	isReplaying     bool
 	endReplayOnce   sync.Once
-	hasMadeNewCall  bool        // it has reached a call without a checkpoint
-	hasCheckedLease atomic.Bool // see checkLeaseOncePerMapItem
+	hasMadeNewCall  bool        // the item has reached a call without a checkpoint
+	hasCheckedLease atomic.Bool // checkLeaseOncePerMapItem has succeeded for this item
 	hasReturned     bool
 	err             error
 }
 
-// mapItemEvent says that an item has ended, or has left its history. It passes one count of a working branch to the pool, so that
-// the run is not suspended before the pool has begun the next item.
+// mapItemEvent reports that an item has ended, or has reached its first call without a checkpoint. An event that is not yet handled counts
+// as a working branch. Otherwise the run could be suspended before Map has begun the next item.
 type mapItemEvent struct {
 	item     *mapItem
 	hasEnded bool
@@ -65,7 +65,7 @@ func (p *mapCall) run() error {
 	defer p.awaitRunning()
 	p.runItems()
 	if p.Stopped && !p.Cancelled && !slices.ContainsFunc(p.items, (*mapItem).hasNotSucceeded) {
-		p.Stopped = false // Resume or a deploy has removed the error
+		p.Stopped = false // the item whose error had stopped the Map has now succeeded, after Resume or a deploy
 		p.raiseBegunCount(p.begunInCheckpoints)
 		isFirstHere := p.isBegunCountExact || slices.ContainsFunc(p.items, func(i *mapItem) bool { return i.hasMadeNewCall })
 		if p.mustStop = isFirstHere && p.isCancelled(); p.mustStop {
@@ -81,15 +81,15 @@ func (p *mapCall) run() error {
 
 func (i *mapItem) hasNotSucceeded() bool { return !i.hasReturned || i.err != nil }
 
-// runItems returns once no item is running, and none may begin.
+// runItems begins items and handles their events, until no item is running and no further one may begin.
 func (p *mapCall) runItems() {
 	for {
 		switch {
 		case p.mayBeginItem():
 			p.beginItem()
 		case p.replaying == 0 && !p.Stopped && p.limit+p.replayedSuccesses < p.begunInCheckpoints:
-			// A deploy has added calls to items that had ended, or the crash has lost queued checkpoints. Each item that was
-			// running at the last checkpoint may have ended since.
+			// The checkpoints record more begun items than this replay explains, because a deploy has added calls or a crash has lost checkpoints.
+			// Assume that the crashed process began up to limit further items, so that none is left half done.
 			p.raiseBegunCount(p.begunInCheckpoints + p.limit)
 			p.begunInCheckpoints, p.mustStoreBegunCount = 0, true
 			p.recordState()
@@ -109,7 +109,8 @@ func (p *mapCall) mayBeginItem() bool {
 		return false
 	case next < p.Begun:
 		return true
-	case p.Stopped, p.isBegunCountExact && (p.mustStop || p.replaying > 0): // a replaying item may be about to fail
+	// Wait until earlier items have replayed, because one of them may return a stored error, after which no item may begin.
+	case p.Stopped, p.isBegunCountExact && (p.mustStop || p.replaying > 0):
 		return false
 	default:
 		return next < p.maxItemsToBegin
@@ -132,7 +133,7 @@ func (p *mapCall) beginItem() {
 	}()
 }
 
-// endReplay notes that the item, and so each item around it, has reached a call without a checkpoint. i may be nil.
+// endReplay notes that the item has reached a call without a checkpoint, as have the items of any enclosing Map. i may be nil.
 func (i *mapItem) endReplay() {
 	if i == nil {
 		return
@@ -153,7 +154,7 @@ func (p *mapCall) nextEvent() mapItemEvent {
 	return event
 }
 
-// awaitRunning is for a caller that stops. The activation is then winding down.
+// awaitRunning waits for the goroutines of all items, so that none outlives a caller whose branch has stopped.
 func (p *mapCall) awaitRunning() {
 	for p.running > 0 {
 		p.nextEvent()
@@ -162,7 +163,7 @@ func (p *mapCall) awaitRunning() {
 
 func (p *mapCall) handle(event mapItemEvent) {
 	c, item := p.caller, event.item
-	if event.hasEnded && !item.hasReturned { // it keeps its place; if it was still replaying, no stop can be decided
+	if event.hasEnded && !item.hasReturned { // the item's branch has stopped, for example at a wait, so it is still in progress
 		return
 	}
 	if item.isReplaying {
@@ -190,7 +191,8 @@ func (p *mapCall) isCancelled() bool {
 	return !c.sawCancel && !c.activation.dryRuns.isActive() && c.recentRun(time.Time{}).Cancel
 }
 
-// stopBeginningItems makes the number of begun items final, unless a deploy has put the other items ahead of stored results.
+// stopBeginningItems commits that no further item may begin, so that every replay agrees. A cancelled Map continues instead if a deploy has
+// put its remaining items before a completed step, which the function must reach in order to undo it.
 func (p *mapCall) stopBeginningItems() {
 	c := p.caller
 	if p.mustStop = false; p.Begun == p.totalItems {
@@ -206,7 +208,7 @@ func (p *mapCall) stopBeginningItems() {
 	}
 }
 
-// nextItemPrecedesCheckpoint ignores the checkpoints of the other items, which may still be replaying in some branch.
+// nextItemPrecedesCheckpoint reports whether a stored checkpoint lies in the next item or after the Map. It ignores the other items.
 func (p *mapCall) nextItemPrecedesCheckpoint() bool {
 	c, own := p.caller, p.caller.path
 	defer func() { c.path = own }()

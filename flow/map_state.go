@@ -7,18 +7,21 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file stores and restores how many items of a Map have begun.
+// This file stores and restores how many items of a Map have begun. Even a cancelled run must replay all of those, or it could not undo
+// their effects.
 //
-// Every replay must finish the items that have begun, so each commit stores their number. After a crash that number may be too
-// low. But items begin in order, and only after a success. So no process has begun more items than the limit plus those that now
-// succeed from their checkpoints alone. A deploy can invalidate that count, so the items' checkpoints store a lower bound.
+// Each commit stores the number, but after a crash it may be too low. Items begin in order, and each success lets one more begin. So with a
+// limit of 3 and 5 items that succeed from their checkpoints, the crashed process has begun at most 8. A deploy that adds a step to the
+// items would hide those successes, so each checkpoint of an item also records how many had begun.
 
-// newMapCall checkpoints the limit, because a deploy may lower it after a crash. checkLeaseOncePerMapItem stores a higher one.
+// newMapCall restores the state of a Map. It stores the limit as a checkpoint. Otherwise a deploy that lowers the limit after a crash would
+// make the replay miss items that have begun.
 func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 	a := c.activation
 	p := &mapCall{caller: c, name: name, totalItems: count}
 	p.isBegunCountExact = a.clean.beganClean && a.history.Get(name) != nil
-	a.clean.addUnresolvedAttempts(1) // after a clean commit, a checkpoint without a state would mean that all items have begun
+	// If the branch stops here, the run must not count as clean, or the next replay would assume that all items have begun.
+	a.clean.addUnresolvedAttempts(1)
 	firstLimit := c.replayOrStoreNumber(name, func() int { return limit })
 	a.clean.addUnresolvedAttempts(-1)
 	if stored, ok := a.initial.Maps[name]; ok {
@@ -38,7 +41,7 @@ func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 	return p
 }
 
-// raiseBegunCount leaves a stopped Map as it is, because a former lease holder may have stored a checkpoint after the decision.
+// raiseBegunCount raises Begun to n. The count of a stopped Map is final, even if a former lease holder has since begun more items.
 func (p *mapCall) raiseBegunCount(n int) {
 	if !p.Stopped {
 		p.Begun = max(p.Begun, n)
@@ -46,7 +49,7 @@ func (p *mapCall) raiseBegunCount(n int) {
 	p.Begun = min(p.Begun, p.totalItems)
 }
 
-// recordState passes the state to the next commit. A Map that has begun all its items usually needs none.
+// recordState hands the Map's state to the next commit. Once all items have begun, it usually removes the state, to save space.
 func (p *mapCall) recordState() {
 	a, state := p.caller.activation, p.MapState
 	if state.Begun == p.totalItems && state.Limit == 0 && !p.mustStoreBegunCount {
@@ -58,7 +61,7 @@ func (p *mapCall) recordState() {
 // mapStates holds the state of each call of Map, by name. A state is zero once all items have begun. activation.stateMu guards it.
 type mapStates map[string]runformat.MapState
 
-// applyLocked writes the states of the activation's pools into r. stateMu must be held.
+// applyLocked writes the states into r.Maps, and removes those that are zero.
 func (m mapStates) applyLocked(r *run) {
 	if len(m) > 0 {
 		all := map[string]runformat.MapState{}
@@ -77,8 +80,8 @@ func (i *mapItem) addBegunCount(cp *checkpoint) *checkpoint {
 	return cp
 }
 
-// checkLeaseOncePerMapItem checks the lease before an item's first child or step without MayRepeatAfterCrash. The queued checkpoints must be stored.
-// The next holder is then sure to find the success that let the item begin.
+// checkLeaseOncePerMapItem checks the lease before an item's first effect, and stores a limit that a deploy has raised. Otherwise a former
+// holder could begin an item that the new holder does not count, and so never undoes. Flush the pipeline first.
 func (c *Context) checkLeaseOncePerMapItem() {
 	i := c.mapItem
 	if i == nil || i.hasCheckedLease.Load() {

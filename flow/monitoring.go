@@ -7,7 +7,7 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// tallyInterval keeps the finished runs that a monitor must read itself few.
+// tallyInterval is how often finished runs are added to the stored counts. A monitor must read the newer runs one by one.
 const tallyInterval = time.Minute
 
 // updateMonitorDataUntilDone builds the deferred indexes, and keeps the tally of finished runs current. After its first tally, it sends
@@ -18,14 +18,14 @@ func (e *Engine) updateMonitorDataUntilDone(ctx context.Context) {
 			return
 		}
 		hasFinishedRuns := e.hasUntalliedRuns.Swap(false)
-		if hasFinishedRuns || hadFinishedRuns { // the last tally has left out the newest runs
+		if hasFinishedRuns || hadFinishedRuns { // tally once more after the last run, because each tally leaves out the newest runs
 			e.tallyFinishedRuns(ctx)
 		}
 		hadFinishedRuns = hasFinishedRuns
 	}
 }
 
-// tallyFinishedRuns only logs an error, because no run depends on the tally.
+// tallyFinishedRuns updates the monitor's counts of finished runs. It only logs an error, because no run depends on them.
 func (e *Engine) tallyFinishedRuns(ctx context.Context) {
 	if err := e.queries.UpdateTally(ctx); err != nil && ctx.Err() == nil {
 		e.hasUntalliedRuns.Store(true)
@@ -33,13 +33,14 @@ func (e *Engine) tallyFinishedRuns(ctx context.Context) {
 	}
 }
 
-// maxIndexWaitAfterDrain bounds the wait for a build, which the server then continues alone. Later calls of Drain do not wait.
+// maxIndexWaitAfterDrain is how long Drain waits for an index build. The server then continues the build on its own.
 const maxIndexWaitAfterDrain = 5 * time.Second
 
-// updateMonitorDataAfterDrain is for the programs that never call Run. A custom clock indicates a test, which needs no tally.
+// updateMonitorDataAfterDrain builds the deferred indexes and counts the finished runs, for programs that never call Run. It skips the
+// counting if the clock is custom, which indicates a test.
 func (e *Engine) updateMonitorDataAfterDrain(ctx context.Context) {
 	if e.lacksRunIndexes.Load() && !e.hasIndexWaitExpired && ctx.Err() == nil {
-		buildCtx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // the server would abort the build at a deadline
+		buildCtx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // a deadline would make the server abort the build
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()
 		defer time.AfterFunc(maxIndexWaitAfterDrain, cancel).Stop()

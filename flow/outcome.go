@@ -15,13 +15,13 @@ import (
 // outcome is how a run's function ended in one activation.
 type outcome struct {
 	returned        bool    // false if the function was stopped; the other fields are then meaningless
-	status, message string  // status is empty for ContinueAsNew
+	status, message string  // the run's final status and error text; status is empty for ContinueAsNew
 	value           payload // the result, or the input of the next generation
 	failedCalls     []failedCall
 	sawCancel       bool
 }
 
-// newOutcome calls the methods of the user's error, so it must run where a panic is recovered.
+// newOutcome classifies what the function has returned. Call it inside runBranch, because a method of the user's error may panic.
 func (c *Context) newOutcome(value payload, err error) outcome {
 	o := outcome{value: value, sawCancel: c.sawCancel}
 	switch _, continues := err.(*continueAsNewError); {
@@ -37,8 +37,8 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 	return o
 }
 
-// resumableCalls returns the calls that Resume may retry after the function returned err: none, unless each
-// *StepError in err is a failure that no call has followed.
+// resumableCalls returns the failed steps and children in err, for Resume to retry. It returns none if the function has made another call
+// after one of them. That call may have undone earlier work, on which a retry would then rely.
 func (c *Context) resumableCalls(err error) (calls []failedCall) {
 	for _, cause := range rootCauses(err) {
 		failure, ok := cause.(*StepError)
@@ -46,7 +46,8 @@ func (c *Context) resumableCalls(err error) (calls []failedCall) {
 			continue
 		}
 		call, isLast := c.lastFailures[failure]
-		if !isLast || c.activation.children.isAwaitedTwice(call.Child) { // a retry would also change what the other call has returned
+		// A child with two calls of Wait cannot be retried, because the function has already acted on the error from the first.
+		if !isLast || c.activation.children.isAwaitedTwice(call.Child) {
 			return nil
 		}
 		calls = append(calls, call)
@@ -72,10 +73,10 @@ func rootCauses(err error) (all []error) {
 	return all
 }
 
-// commit ends the activation. After a conflict it applies the same outcome to the newer run.
+// commit stores the activation's outcome and acks its event. After a conflict, it applies the same outcome to the newer run.
 func (a *activation) commit(o outcome) error {
 	var failure error
-	a.locked(func() { failure = a.failure }) // a goroutine that the function has leaked may still use its Context
+	a.locked(func() { failure = a.failure }) // lock even now, because the user's function may have leaked a goroutine
 	bug, isBug := failure.(*bugError)
 	switch {
 	case isBug:
@@ -125,7 +126,8 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	isClean := a.clean.endsCleanLocked(a.failure != nil)
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
-	} else if r.Blocked = (callState{}); a.failure == nil || a.calls.hasNewCheckpoint || o.returned { // a partial replay would restore older labels
+	} else if r.Blocked = (callState{}); a.failure == nil || a.calls.hasNewCheckpoint || o.returned {
+		// A replay that ended early keeps the stored labels, because it may have repeated one SetLabel but not a later one.
 		r.Labels = maps.Clone(a.labels)
 	}
 	if r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil)); bug != nil {
@@ -136,7 +138,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		if o.sawCancel {
 			r.endCancellation()
 		}
-		signalsBefore := r.SignalsBefore // the later signals must still restart the run
+		signalsBefore := r.SignalsBefore // if no signal was read, keep the boundary, so that newer signals still restart the run
 		if a.continueAsNew(r, ch, o.value); !a.history.HasConsumedAny() {
 			r.SignalsBefore = signalsBefore
 		}
@@ -166,12 +168,13 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload
 // applyFinalStatus finishes r with the outcome of a function that has returned.
 func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome) {
 	hasChildren := len(r.ChildQueues) > 0 && r.hasIncompleteChild(a.history.All())
-	if hasChildren && r.isPastDeadline(a.now()) && o.status != runformat.Done { // they may have noticed the deadline first
+	// A child may have timed out at this run's deadline before the run itself noticed; the run has then timed out too.
+	if hasChildren && r.isPastDeadline(a.now()) && o.status != runformat.Done {
 		r.Cancel, r.TimedOut = true, true
 	}
 	if r.TimedOut && o.status == runformat.Cancelled {
 		o.message = toStorableText("timed out: " + o.message)
-	} else if r.TimedOut && !o.sawCancel && !hasChildren { // nothing was undone, so Resume may count the timeout again
+	} else if r.TimedOut && !o.sawCancel && !hasChildren { // the timeout has cancelled nothing, so let Resume continue the run
 		r.Cancel, r.TimedOut, r.Parent.Cancelled, r.ChildrenCancelled = false, false, false, false
 	}
 	if o.status != runformat.Failed && !r.TimedOut {

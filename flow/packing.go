@@ -61,7 +61,7 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 const (
 	// maxUnpackedSnapshotBytes leaves space in the document for the signal keys, the labels and a lease.
 	maxUnpackedSnapshotBytes = 14 << 20
-	// Runs with a smaller input are not measured, because measuring encodes the whole run.
+	// minInputBytesForPacking is the input size below which packIfNearlyFull does not measure a run, which means encoding it.
 	minInputBytesForPacking = 1 << 20
 )
 

@@ -56,7 +56,7 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	branches, errs, returned := make([]*Context, n), make([]error, n), make([]bool, n)
 	var wg sync.WaitGroup
 	var ended atomic.Int64
-	c.activation.branches.addWorking(n - 1) // the caller's own count covers the last branch to end
+	c.activation.branches.addWorking(n - 1) // n-1, because the caller stops working while its n branches do
 	c.activation.branches.addActiveCalls(-1)
 	defer c.activation.branches.addActiveCalls(1)
 	for i := range branches {
@@ -95,8 +95,8 @@ func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 	}
 }
 
-// join merges the state of a returned branch into s. Only one branch can have waited for a given signal, because two
-// would have used the same checkpoint name. The higher count of waits is therefore the right one.
+// join merges the state of a returned branch into s. For each signal, it takes the higher count of waits. At most one branch can have
+// raised that count, because waits in two branches would get the same checkpoint name, which blocks the run.
 func (s *branchState) join(branch branchState) {
 	s.cancelGuard.joinedBranch(branch.cancelGuard)
 	s.repeatableStepCount = max(s.repeatableStepCount, branch.repeatableStepCount)

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// A branch that must wait is parked: it stays in memory while another branch works. Once none works, the activation winds
-// down, the parked branches stop, and the run is suspended. If the working branches make no progress, the watcher evicts
-// the parked ones: it stops them early, in case they hold a lock.
+// A branch that must wait is parked: its goroutine stays while another branch works. Once none works, the parked branches stop, and the run
+// is suspended. A parked branch may hold a user's mutex that a working branch needs. So if the working branches make no progress, the
+// watcher evicts the parked ones: it stops them early, which runs their deferred unlocks.
 
 // branchSet tracks which branches of an activation work and which are parked, and tells them when to continue or stop.
 type branchSet struct {
@@ -17,17 +17,17 @@ type branchSet struct {
 	windingDown chan struct{}
 	windDown    func()
 
-	mu *sync.Mutex // activation.stateMu
+	mu *sync.Mutex // points to activation.stateMu, which guards the fields below
 	branchCounts
 	changed    chan struct{}    // closed by wakeParked; nil until a branch asks for it
-	evicted    [2]chan struct{} // by parkReason; closed by evictParked; nil until a branch parks
+	evicted    [2]chan struct{} // one channel for each parkReason, which evictParked closes; nil until a branch parks
 	hasYielded bool             // a branch stopped although it could have continued
 }
 
 // branchCounts is the part of a branchSet that the watcher copies.
 type branchCounts struct {
-	working     int // branches that have not ended, and are neither parked nor waiting for branches
-	retrying    int // working branches that are only retrying a failing step, past the time slice
+	working     int // branches that have not ended, and are neither parked nor waiting in Parallel or Map
+	retrying    int // working branches that are still retrying a failing step although the time slice is over
 	parked      int
 	insideCalls int // working branches that are inside a call
 	callCount   int // grows with each call, and so shows whether the function makes progress
@@ -42,7 +42,7 @@ type parkReason int
 
 const (
 	parkedInWait    parkReason = iota
-	parkedInBackoff            // or for a slot
+	parkedInBackoff            // the branch waits to retry a step, or waits for a slot of a limit
 )
 
 func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
@@ -55,7 +55,7 @@ func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
 
 func (b *branchSet) isStopping() bool { return isClosed(b.stopping) }
 
-// countAttempt notes that an attempt runs until end is called.
+// countAttempt tracks an attempt until end is called. The watcher uses the counts to decide when evicted branches may restart.
 func (b *branchSet) countAttempt() (end func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -105,7 +105,7 @@ func (b *branchSet) wakeParked() {
 	}
 }
 
-// evictParked stops the branches that are parked for the given reason, now or later. That runs their deferred functions.
+// evictParked stops all branches that are parked for the given reason, or park for it later. That runs their deferred functions.
 func (b *branchSet) evictParked(reason parkReason) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -145,7 +145,7 @@ func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time
 	return c.awaitChange(changed, evicted, until)
 }
 
-// awaitChange reports false if the branch must stop. evicted may be nil.
+// awaitChange waits until changed is closed or until has come. It reports false if the branch must stop instead. evicted may be nil.
 func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
 	var due <-chan time.Time
@@ -167,7 +167,7 @@ func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time)
 	return false
 }
 
-// areAllOnlyRetrying reports whether the run holds its worker only to retry failing steps.
+// areAllOnlyRetrying reports whether every working branch is retrying a failing step after the end of the time slice.
 func (b *branchSet) areAllOnlyRetrying() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/codec"
 )
 
-// Limits on encoded values. A run's document holds its input, its result and its unread signals.
+// These limit encoded values, so that a checkpoint, or a run with its input, result and unread signals, fits a document of 16 MiB.
 const (
 	maxRunValueBytes     = 4 << 20
 	maxStepResultBytes   = 15 << 20
@@ -18,14 +18,14 @@ const (
 	maxUnreadSignals     = 1000
 )
 
-// encode encodes a value of run id with Config.Codec. Its errors match ErrInvalid and name field.
+// encode encodes v with Config.Codec, for the run with the given ID. An error matches ErrInvalid, and has field as its Field.
 func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err error) {
 	defer func() {
-		if p := recover(); p != nil { // a panic would be retried, and repeat a successful step forever
+		if p := recover(); p != nil { // a step that panics is retried, so a panic in the codec would repeat a successful step forever
 			err = invalid(field, fmt.Sprintf("cannot be encoded: panic: %v", p))
 		}
 	}()
-	if raw, ok := v.(json.RawMessage); ok && raw == nil { // as in encoding/json
+	if raw, ok := v.(json.RawMessage); ok && raw == nil { // encoding/json also treats a nil RawMessage as null
 		v = json.RawMessage("null")
 	}
 	data, isJSON, err := e.userStore.Encode(id, field, v)
@@ -43,14 +43,14 @@ func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err e
 	return payload{Binary: data}, nil
 }
 
-// encodeAs is like encode, but also rejects a value that would not come back as a T.
+// encodeAs is like encode, but also rejects a value that cannot be decoded into a T again.
 func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payload, err error) {
 	p, err := e.encode(id, field, v, maxBytes)
 	if err != nil {
 		return payload{}, err
 	}
 	defer func() {
-		if cause := recover(); cause != nil { // see encode
+		if cause := recover(); cause != nil { // a panic in the codec would otherwise repeat a successful step forever
 			err = invalid(field, fmt.Sprintf("cannot be decoded: panic: %v", cause))
 		}
 	}()
@@ -70,15 +70,15 @@ func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	return encodeAs[In](e, id, "in", in, maxRunValueBytes)
 }
 
-// encodeUntyped encodes a value whose receiver's type is unknown. It checks for rounded integers by decoding into the type
-// of v, if that is possible.
+// encodeUntyped encodes a signal or an item, whose reader's type is unknown. It decodes the result into v's own type, if it can, to reject
+// a large integer that would be rounded to a float64.
 func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, error) {
 	p, err := e.encode(id, field, v, maxBytes)
 	if err != nil || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {
 		return p, err
 	}
 	return p, rejectRoundedIntegers(field, v, p, func() any {
-		defer func() { _ = recover() }() // a type that is only sent need not be decodable
+		defer func() { _ = recover() }() // ignore a panic in the decoder, because a type that is only sent need not be decodable
 		decoded := reflect.New(reflect.TypeOf(v)).Interface()
 		if e.decode(p, decoded) != nil {
 			return nil

@@ -17,33 +17,33 @@ type checkpointPipeline struct {
 	insertMu   sync.Mutex // held during an insert
 
 	mu          sync.Mutex
-	queued      []*checkpoint // oldest first; includes those in flight
+	queued      []*checkpoint // the checkpoints that are not stored yet, oldest first, including those in flight
 	queuedBytes int
 	storedCount int
-	timer       *time.Timer // sends the checkpoints that are not in flight; nil if there are none
+	timer       *time.Timer // flushes the queue after a delay; nil if every queued checkpoint is already in flight
 	isClosed    bool
-	err         error // why the queued checkpoints were dropped
+	err         error // the error of a failed insert, after which the queue is dropped
 }
 
-// A step waits for a queue that has reached one of these limits.
+// If the queue has reached one of these limits, the next step waits until the queue is stored.
 const (
 	maxQueuedCheckpoints = 100
 	maxQueuedBytes       = 1 << 20
 )
 
-// Of a branch's steps with MayRepeatAfterCrash, every tenth waits for the queue. A crashed process has stopped at the same
-// step, so the next process knows how far that one can have come. Releases that run together must agree on the number.
-// The rule also assumes that both processes make the same calls.
+// stepsPerPipelineFlush makes a branch store its queue after every tenth step with MayRepeatAfterCrash. If step 10 has no checkpoint, a
+// crashed process with the same code thus cannot have begun step 11, and a cancellation may skip that. Do not change the number, because
+// old and new releases run together during a deploy.
 const stepsPerPipelineFlush = 10
 
-// A queue is sent this long after its first checkpoint, unless a call waits for it earlier. Fast steps thus share one insert.
-// With a custom clock, the longer delay makes the writes of a test repeatable, and its crashes lose as much as real ones can.
+// The queue is stored this long after its first checkpoint, so that fast steps share one insert. Tests, which have a custom clock, get a
+// longer delay. Their writes are then repeatable, and a simulated crash loses the whole queue.
 const (
 	defaultPipelineDelay     = time.Millisecond
 	customClockPipelineDelay = time.Second
 )
 
-// preparePipelineForStep makes an ordinary step wait for the queue. For a step that may repeat, it decides whether Cancel may skip it.
+// preparePipelineForStep stores the queue before a step without MayRepeatAfterCrash, which must not act on results that can be lost.
 func (c *Context) preparePipelineForStep(s *step) {
 	if !s.MayRepeatAfterCrash {
 		c.flushPipeline()
@@ -57,15 +57,16 @@ func (c *Context) preparePipelineForStep(s *step) {
 func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 	a := c.activation
 	switch {
-	case !s.MayRepeatAfterCrash: // what other branches have queued since the step began must not keep it from being stored
+	case !s.MayRepeatAfterCrash: // bypass the queue, so that a failed insert of another branch cannot make this step repeat
 		return c.storeBypassingPipeline(cp)
 	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
-		c.stopIf(a.pipeline.flush()) // not flushPipeline: another process may have had a result that it could queue
+		// This flush does not inform the cancelGuard, because another process may have queued a small result here and gone on.
+		c.stopIf(a.pipeline.flush())
 		cp = c.storeBypassingPipeline(cp)
 	default:
 		c.stopIf(a.pipeline.enqueue(cp))
 		a.recordNewCheckpoint(cp)
-		c.cancelGuard.gotNewCheckpoint() // cancelStep stores the queue first, and fails if another process was ahead
+		c.cancelGuard.gotNewCheckpoint() // safe although cp is only queued, because cancelStep stores the queue before it cancels
 	}
 	if c.repeatableStepCount%stepsPerPipelineFlush == 0 {
 		c.flushPipeline()
@@ -98,13 +99,13 @@ func (p *checkpointPipeline) tryEnqueue(cp *checkpoint) (isFull bool, err error)
 	}
 	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.Data.Size()
 	if p.timer == nil {
-		p.timer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.flush() }) // an error fails the activation
+		p.timer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.flush() }) // flush reports its error to the activation
 	}
 	return false, nil
 }
 
-// flushPipeline is flush, but stops the branch after an error. It is for the points at which every process waits for
-// its queue, because no other process can then have passed this one with checkpoints of its own.
+// flushPipeline stores the queued checkpoints, and stops the branch if that fails. Use it only where every process flushes, whatever the
+// steps have returned. The cancelGuard concludes that no process has passed this point with unstored checkpoints.
 func (c *Context) flushPipeline() {
 	c.stopIf(c.activation.pipeline.flush())
 	c.cancelGuard.flushedPipeline()
@@ -137,7 +138,7 @@ func (p *checkpointPipeline) flush() error {
 	return err
 }
 
-// beginInsert returns the checkpoints to insert, or none if wantedCount are stored or the queue has failed.
+// beginInsert returns the checkpoints to insert. It returns none after a failure, or if another flush has stored wantedCount.
 func (p *checkpointPipeline) beginInsert(wantedCount int) ([]*checkpoint, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -162,7 +163,7 @@ func (p *checkpointPipeline) endInsert(series []*checkpoint, err error) {
 	p.queued, p.storedCount = slices.Delete(p.queued, 0, len(series)), p.storedCount+len(series)
 }
 
-// close is the last flush of an activation. A goroutine that the function has leaked can queue nothing after it.
+// close flushes the queue for the last time. It rejects later checkpoints, which only a goroutine leaked by the workflow can add.
 func (p *checkpointPipeline) close() error {
 	p.mu.Lock()
 	p.isClosed = true

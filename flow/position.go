@@ -1,13 +1,13 @@
 package flow
 
-// replayPosition is how far a replay has come, compared with earlier activations. A replay has "caught up" once it is as far as
-// they were. After a deploy, it may make new calls before that. It is guarded by activation.stateMu.
+// replayPosition tracks which of the stored calls a replay has reached. A replay has caught up once it has come as far as earlier
+// activations. Before that, it only makes new calls if a deploy has added them. activation.stateMu guards the fields.
 type replayPosition struct {
 	activation     *activation
 	usedNames      map[string]bool
 	reachedCount   int             // the number of checkpoints whose calls the function has reached
-	unreachedSteps map[string]bool // the steps without a checkpoint that have begun, and so may have had an effect
-	earlierStops   map[string]bool // the calls at which the last replay that caught up had stopped; never changed
+	unreachedSteps map[string]bool // the steps that earlier activations began but did not complete, and that this replay has yet to reach
+	earlierStops   map[string]bool // the calls at which the run had stopped, without those that a deploy has inserted before them
 	hasBranches    bool
 }
 
@@ -55,11 +55,12 @@ func (p *replayPosition) unreachedCountLocked() int {
 // mustFinishBeforeCancel reports whether the call is a step that has begun, and that a cancellation must let finish.
 func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }
 
-// markReachedCallsLocked sets ReachedAt to the number of checkpoints plus one, in the calls that the replay has reached. After a
-// deploy, this separates the checkpoints of added calls from those that sibling branches stored earlier. stateMu must be held.
+// markReachedCallsLocked records in each reached call how many checkpoints exist now, plus one. If a deploy later hides that call, the
+// checkpoints beyond that number show how many extra calls a cancelled run has already made to find it.
 func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
 	for name, call := range calls {
-		isFinal := p.activation.initial.Cancel && call.ReachedAt > 0 // frozen once cancelled, or the limits on extra calls would never be reached
+		// Keep the value once the run is cancelled. If it advanced with each replay, extra calls could delay the cancellation forever.
+		isFinal := p.activation.initial.Cancel && call.ReachedAt > 0
 		if p.usedNames[name] && (p.hasBranches || mustFinishBeforeCancel(call)) && !isFinal {
 			call.ReachedAt = p.activation.history.Count() + 1
 			calls[name] = call
@@ -67,12 +68,12 @@ func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
 	}
 }
 
-// checkpointsSinceReached counts the checkpoints since a replay last reached the call. If that is unknown, it counts all.
+// checkpointsSinceReached counts the checkpoints that were stored after a replay last reached the call, or all if that is unknown.
 func (p *replayPosition) checkpointsSinceReached(name string) int {
 	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
 }
 
-// markAddedCallsLocked sets Added in the calls that are not among p.stops, unless the replay has caught up. stateMu must be held.
+// markAddedCallsLocked sets Added in the new calls of a replay that has not caught up. A deploy must have inserted those.
 func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
 	hasReachedAllStops := len(p.earlierStops) > 0 && allKeysMatch(p.earlierStops, func(name string) bool { return p.usedNames[name] })
 	if p.unreachedCountLocked() == 0 || hasReachedAllStops {

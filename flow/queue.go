@@ -21,7 +21,7 @@ type queue struct {
 	checkpoints *runlog.Store
 	orphans     *runlog.OrphanCleaner
 	clock       mongostore.Clock
-	limits      func() (*limits.Set, error) // fails only if the names of the limits' collections would be too long
+	limits      func() (*limits.Set, error) // opens the queue's limits once; fails only if their collection names would be too long
 }
 
 func openQueue(root storeInternals, name string) (*queue, error) {

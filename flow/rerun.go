@@ -39,7 +39,7 @@ func (w *Workflow[In, Out]) SignalWithStart(
 	return w.rerun(ctx, fresh, &s, key)
 }
 
-// rerun stores fresh unless its ID has an unfinished run. The same commit adds s, if that is not nil.
+// rerun stores the run fresh, unless an unfinished run has its ID. If s is not nil, the same commit adds that signal in either case.
 func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
 	e, r := w.engine, new(run)
 	var replaced generationID
@@ -72,7 +72,8 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 		return err
 	})
 	switch err = ignoreErrUnchanged(err); {
-	case errors.Is(err, ErrTooManySignals) && !replaced.Generation.IsZero(): // only a new run can read those signals
+	// The finished run's unread signals leave no space. Start the new run without s, so that it reads them and a retry can succeed.
+	case errors.Is(err, ErrTooManySignals) && !replaced.Generation.IsZero():
 		_, rerunErr := w.rerun(ctx, fresh, nil, "")
 		return nil, errors.Join(err, rerunErr)
 	case err != nil:
@@ -89,7 +90,7 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 	return h, nil
 }
 
-// replaceRun turns r, which is finished or not stored yet, into fresh.
+// replaceRun overwrites r, which is finished or not stored yet, with the new run fresh. It keeps the stream and unread start signals.
 func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
 	old := *r
 	stream, err := q.checkpoints.ContinueLog(ctx, old.ID, old.Stream)
@@ -109,7 +110,7 @@ func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, 
 		}
 		r.Signals = slices.DeleteFunc(unread, func(s signal) bool { return !isDecodableStartSignal(s) })
 	}
-	// The steps of a terminated run may still use its slots. The activation follows them, and frees the slots.
+	// Steps of a terminated run may still be using its slots. An activation frees those, as it can begin only after such steps.
 	if r.HasOldTickets = len(old.Tickets) > 0; r.HasOldTickets {
 		r.activate(ch)
 	} else {
@@ -118,8 +119,8 @@ func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, 
 	return nil
 }
 
-// cleanUpAfterRerun deletes the checkpoints of the replaced generation, which may be zero. In a transaction, which may yet be aborted, it
-// leaves them to the hourly cleanup.
+// cleanUpAfterRerun nudges the new run's limit, and deletes the checkpoints of the replaced generation, if there is one. In a transaction
+// it leaves those to the hourly cleanup, because the old run still needs them after an abort.
 func (e *Engine) cleanUpAfterRerun(ctx context.Context, r *run, replaced generationID) {
 	isInTransaction := mongo.SessionFromContext(ctx) != nil
 	if r.isQueued() {
@@ -133,10 +134,11 @@ func (e *Engine) cleanUpAfterRerun(ctx context.Context, r *run, replaced generat
 	}
 }
 
-// isDecodableStartSignal reports whether an unread signal keeps its run from finishing.
+// isDecodableStartSignal reports whether SignalWithStart has sent s, and no wait has failed to decode it.
 func isDecodableStartSignal(s signal) bool { return s.Starts && s.Error == "" }
 
-// needsRestartFor is isDecodableStartSignal, but also considers the Cancel of an earlier release, which does not call clearSignalStartFlags.
+// needsRestartFor reports whether the run must start over instead of finishing with s unread. A signal from before Cancel does not count.
+// It can still have Starts set, because earlier releases do not clear that when they cancel.
 func (r *run) needsRestartFor(s signal) bool {
 	return isDecodableStartSignal(s) && (!r.Cancel || r.TimedOut || s.AfterCancel)
 }
@@ -149,15 +151,15 @@ func (r *run) clearSignalStartFlags() {
 	}
 }
 
-// recordLastSignalAtRestart is for a generation that begins in order to read the signals.
+// recordLastSignalAtRestart notes which signals a new generation has from its start, for needsRestartForSignals.
 func (r *run) recordLastSignalAtRestart() {
 	if slices.ContainsFunc(r.Signals, isDecodableStartSignal) {
 		r.SignalsBefore = r.LastSignal
 	}
 }
 
-// needsRestartForSignals reports whether the function has returned before it could read a signal from SignalWithStart. A function that has
-// had the signal from its start, and has read none, would only do the same again.
+// needsRestartForSignals reports whether the function has returned with a signal from SignalWithStart unread. If the function had that
+// signal from its start and has read no signal at all, it reports false, because the run would otherwise restart forever.
 func (a *activation) needsRestartForSignals(r *run) bool {
 	return slices.ContainsFunc(r.Signals, func(s signal) bool {
 		return r.needsRestartFor(s) && (s.Number > r.SignalsBefore || a.history.HasConsumedAny())

@@ -19,7 +19,7 @@ type Handle[Out any] struct {
 	engine       *Engine
 	workflow, id string
 	createdAt    time.Time // zero unless Start has just created the run
-	minVersion   int64     // of the run that the handle refers to; lower ones belong to a run that it has replaced
+	minVersion   int64     // Result ignores a finished run with a lower version, which is the one that a rerun has replaced
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at
@@ -82,7 +82,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 			interval := min(max(time.Since(began)/10, minResultPollInterval), maxResultPollInterval)
 			poll.Reset(interval)
 			if _, isHere := e.activationsByRunID.Load(id); isHere && time.Since(createdAt) < maxResultPollInterval {
-				continue // a short run ends with a notification; a long one may be terminated elsewhere
+				continue // this engine will report the result; poll only after a second, in case another process terminates the run
 			}
 			err = e.runs.Load(ctx, id, r)
 			poll.Reset(backoff.Delay(err, interval))

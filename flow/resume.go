@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// setFailedCalls records what Resume would retry, after run.finish.
+// setFailedCalls records which calls Resume would retry. Call it after run.finish, which clears them.
 func (r *run) setFailedCalls(calls []failedCall) {
 	if len(calls) > 0 && (r.ParentID != "" || slices.ContainsFunc(calls, func(call failedCall) bool { return call.Child != "" })) {
 		r.Failure = runformat.Failure{Calls: calls, Outcome: r.Outcome}
@@ -59,7 +59,7 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 	return e.retryNow(ctx, id)
 }
 
-// retryNow implements runquery.RetryNow.
+// retryNow ends all backoffs of an unfinished run, and wakes the run if it has anything to retry.
 func (e *Engine) retryNow(ctx context.Context, id string) error {
 	return e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
 		if runformat.IsFinished(r.Status) {
@@ -70,7 +70,8 @@ func (e *Engine) retryNow(ctx context.Context, id string) error {
 			r.RetryRequests++
 		}
 		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
-		if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() { // an earlier release may have dropped a child's result
+		// A resumed parent is woken too, to fetch a child's result that an earlier release may have dropped.
+		if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() {
 			r.forceWake(ch)
 		}
 		return nil
@@ -85,7 +86,7 @@ func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
 	var reopened *run
 	var calls []failedCall
 	err := q.update(ctx, r.ID, "", func(r *run, ch *mongostore.Changes) error {
-		if reopened, calls = r, r.failedCalls(); !runformat.IsFinished(r.Status) { // a concurrent call was faster
+		if reopened, calls = r, r.failedCalls(); !runformat.IsFinished(r.Status) { // a concurrent Resume has reopened the run
 			return errUnchanged
 		}
 		if err := e.checkResumable(ctx, r); err != nil {
@@ -94,7 +95,7 @@ func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
 		r.reopen(ch, e.now())
 		return nil
 	})
-	if err == nil && !reopened.lacksSlot() { // the children of a queued run wait for its slot
+	if err == nil && !reopened.lacksSlot() { // a run that must first wait for a slot reopens its children once it executes
 		e.resumeChildren(ctx, reopened, calls)
 	}
 	return ignoreErrUnchanged(err)
@@ -135,7 +136,7 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 		if call.Child == "" {
 			continue
 		}
-		child, err := e.resumeChild(ctx, r, call, 0) // with no resumes, this only loads the child
+		child, err := e.resumeChild(ctx, r, call, 0) // a count of 0 resumes loads the child without reopening it
 		switch {
 		case err != nil:
 			return err
@@ -150,8 +151,8 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 	return nil
 }
 
-// reopen makes a FAILED run due again. Each failed call gets a new checkpoint name, so one commit suffices and nothing is
-// deleted. r.Failure stays, because it applies again if an earlier release replays the old names.
+// reopen makes a FAILED run due again. Each failed call gets a new checkpoint name, so it is retried although its error stays stored.
+// r.Failure is kept: an earlier release may replay the old names and fail the run again, and Resume must then still work.
 func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 	for _, call := range r.failedCalls() {
 		if call.Child != "" {
@@ -164,8 +165,8 @@ func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 	r.activateOrEnqueue(ch, now)
 }
 
-// resumeChildren reopens the failed children of a reopened run, so that Result waits for them at once. It ignores errors,
-// because the parent's next activation reopens the children too.
+// resumeChildren reopens the failed children of a reopened run at once, so that their Result does not return the old error. It ignores
+// errors, because the parent's next activation reopens the children too.
 func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []failedCall) {
 	for _, call := range calls {
 		if call.Child == "" {
@@ -193,11 +194,12 @@ func (e *Engine) resumeChild(ctx context.Context, parentRun *run, call failedCal
 		if r.Parent.Resumes, calls = resumes, r.failedCalls(); len(calls) == 0 {
 			return nil
 		}
-		if link := &r.Parent; parentRun.Cancel && link.Attached && !link.Compensates { // the cancellation has skipped the finished child
+		// The parent's cancellation skipped this child while it was FAILED, so apply the cancellation now.
+		if link := &r.Parent; parentRun.Cancel && link.Attached && !link.Compensates {
 			r.Cancel, link.Cancelled = true, true
 		}
 		r.reopen(ch, e.now())
-		return q.ackAllEntries(ctx, r.ID, ch) // the notification of the failure may still be pending
+		return q.ackAllEntries(ctx, r.ID, ch) // remove the event that reports the old failure to the parent, if it is still pending
 	})
 	switch err = ignoreErrUnchanged(err); {
 	case errors.Is(err, mongostore.ErrNotFound), err == nil && child.parentGeneration() != parent:

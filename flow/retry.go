@@ -16,7 +16,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	for seenRetryRequests := a.initial.RetryRequests; ; {
 		changed := a.branches.nextChange()
 		r := c.recentRun(time.Time{})
-		if r.RetryRequests != seenRetryRequests { // Resume ends the backoff
+		if r.RetryRequests != seenRetryRequests { // Resume was called since the last check, so retry at once
 			s.state.Until, seenRetryRequests = time.Time{}, r.RetryRequests
 			a.locked(func() { a.calls.noteRetryRequestLocked(s.checkpointName, r.RetryRequests) })
 		}
@@ -38,7 +38,8 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			c.replaceTicket(s, t)
 		case t.IsWaiting():
 			c.awaitSlot(s, changed)
-		case c.retriesPastTimeSlice && a.branches.areAllOnlyRetrying(): // retries must not hold a worker throughout an outage
+		// Suspend the run, or else a step that fails throughout an outage would occupy a worker for all that time.
+		case c.retriesPastTimeSlice && a.branches.areAllOnlyRetrying():
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
 		case c.mayBeginEffect(changed):
 			if cp := c.attempt(s, t); cp != nil {
@@ -46,13 +47,13 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			}
 			c.setRetriesPastTimeSlice(a.isPastTimeSlice())
 			if a.userStore.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.recentRun(time.Time{}), s.checkpointName)) {
-				c.awaitBackoff(s, a.branches.nextChange(), time.Time{}) // park even for a backoff of zero, or the loop would spin
+				c.awaitBackoff(s, a.branches.nextChange(), time.Time{}) // on a test's clock, a backoff of zero would otherwise loop forever
 			}
 		}
 	}
 }
 
-// recordStepIfBranchStopped records the step's state if the branch has stopped at it. After a deploy, a dry run must reach that step.
+// recordStepIfBranchStopped records that the branch has stopped at the step, and whether an attempt was left without an outcome.
 func (c *Context) recordStepIfBranchStopped(s *step) {
 	if !c.stopped.Load() {
 		return
@@ -62,7 +63,7 @@ func (c *Context) recordStepIfBranchStopped(s *step) {
 	defer a.stateMu.Unlock()
 	call := a.calls.byName[s.checkpointName]
 	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
-	if c.cancelGuard.mayBeBehindOtherProcess() && call.Pending { // the step may have succeeded in a crashed process; see hasInterruptedRetry
+	if c.cancelGuard.mayBeBehindOtherProcess() && call.Pending { // a crashed process may have completed the step without storing it
 		call.Interrupted = true
 		a.clean.suspectForeignAttemptLocked()
 	}
@@ -81,7 +82,7 @@ func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time
 	if isShort && c.awaitChange(changed, nil, until) || !isShort && c.parkFor(parkedInBackoff, changed, until) {
 		return
 	}
-	if s.state.Until.IsZero() { // no timer would wake the run
+	if s.state.Until.IsZero() { // without a backoff no timer would wake the run, so ask for another activation
 		c.yield()
 	}
 	c.stop()

@@ -20,8 +20,8 @@ const (
 	wakeTimerPath = "wake"
 )
 
-// run is the snapshot of a run. Each wake-up transfers it with the input and the unread signals, because earlier releases
-// read them there.
+// run is the snapshot of a run. It includes the input and the unread signals, although they can be large and each activation loads them,
+// because earlier releases expect them there.
 type run struct {
 	mongostore.Header
 	runformat.State
@@ -78,14 +78,14 @@ func (r *run) activate(ch *mongostore.Changes) {
 	ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(wakeEvent)})
 }
 
-// wake activates the run if it is suspended, unless it is queued or delayed.
+// wake makes a suspended run due, unless the run still waits for its own slot or its start time.
 func (r *run) wake(ch *mongostore.Changes) {
 	if r.isSuspended() && !r.isQueued() && !r.isDelayed() {
 		r.activate(ch)
 	}
 }
 
-// forceWake is like wake, but also stops an activation in progress from suspending the run.
+// forceWake is like wake. If an activation is in progress, it also makes another one follow, so that the change is not missed.
 func (r *run) forceWake(ch *mongostore.Changes) {
 	r.Wakeups++
 	r.wake(ch)
@@ -119,8 +119,8 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	}
 }
 
-// pendingCalls returns the pending calls sorted by name, so "blocked" comes first. The caller supplies the waits for
-// children. Those are not stored, because each child's notification would then rewrite the waits for all the others.
+// pendingCalls returns the pending calls sorted by name. The caller supplies the waits for children, which the run does not store: with
+// 1,000 children, each of their 1,000 notifications would otherwise rewrite all the waits.
 func (r *run) pendingCalls(children []Pending) []Pending {
 	pending := slices.Concat(children, r.pendingTickets())
 	add := func(name string, call callState) {
@@ -152,12 +152,12 @@ func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	}
 }
 
-// toStorableText returns the text of an error as a run or a checkpoint can hold it.
+// toStorableText truncates an error's text and replaces its NUL characters, so that a run or a checkpoint can store it.
 func toStorableText(message string) string {
 	return strings.ReplaceAll(texts.Truncate(message), "\x00", "\uFFFD")
 }
 
-// shorten cuts a text after about MaxBytes.
+// shorten cuts a text after about maxBytes.
 func shorten(text string, maxBytes int) string {
 	if len(text) <= maxBytes {
 		return text
@@ -169,7 +169,7 @@ func shorten(text string, maxBytes int) string {
 // again and again.
 func roundUpForTimer(t time.Time) time.Time {
 	unit := time.Microsecond
-	if t.Year() > 2240 { // see mongostore.TimerOp.FireAt
+	if t.Year() > 2240 { // timers are stored as float64 seconds, which cannot hold microseconds that far ahead
 		unit = time.Second
 	}
 	return t.Add(unit - 1).Truncate(unit).UTC()
@@ -183,7 +183,7 @@ func earlierNonZero(a, b time.Time) time.Time {
 	return a
 }
 
-// withKey sets a key of m, which may be nil.
+// withKey sets a key of m and returns m. If m is nil, it first creates the map.
 func withKey[K comparable, V any](m map[K]V, key K, value V) map[K]V {
 	if m == nil {
 		m = map[K]V{}

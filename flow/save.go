@@ -32,14 +32,14 @@ func (a *activation) saveProgressUnless(isStored func(*run) bool) error {
 			a.applyProgressLocked(r)
 			r.Labels, resetsCrashCount = maps.Clone(a.labels), a.calls.hasNewCheckpoint && a.event.Attempt > 1
 		})
-		return true, resetsCrashCount, a.pipeline.flush() // only now, because other branches may have added to r until it was copied
+		return true, resetsCrashCount, a.pipeline.flush() // flush after filling r, so that r depends on no checkpoint that is only queued
 	})
 }
 
-// saveOrYield is saveProgressUnless for a decision that must be stored before the branch continues.
+// saveOrYield commits the progress, unless isStored finds it in the run. If the commit fails, the branch stops.
 func (c *Context) saveOrYield(isStored func(*run) bool) {
 	err := c.activation.saveProgressUnless(isStored)
-	if errors.Is(err, mongostore.ErrTooLarge) { // the activation's final commit can shrink the run
+	if errors.Is(err, mongostore.ErrTooLarge) { // end the activation, because only its final commit can shrink the run
 		c.restartActivation()
 	}
 	c.stopIf(err)
@@ -55,7 +55,7 @@ func (a *activation) isProgressStoredIn(r *run) bool {
 		r.Failing == saved.Failing
 }
 
-// haveSameNumbersAndErrors reports whether b, which derives from a, has the same signals with the same errors.
+// haveSameNumbersAndErrors compares two lists of signals. It ignores the payloads, which never change.
 func haveSameNumbersAndErrors(a, b []signal) bool {
 	return slices.EqualFunc(a, b, func(a, b signal) bool { return a.Number == b.Number && a.Error == b.Error })
 }

@@ -86,7 +86,7 @@ func (e *Engine) validateScheduleOptions(o ScheduleOptions) error {
 	return e.validateStartOptions("ScheduleOptions.Start", o.Start)
 }
 
-// schedule is one engine's definition of a schedule. Other engines may have another next.
+// schedule is one engine's definition of a schedule. During a deploy, other engines may have a different next function.
 type schedule struct {
 	engine             *Engine
 	id, name, workflow string // id is both the run ID and the workflow name of the schedule's own run
@@ -94,13 +94,13 @@ type schedule struct {
 	input              func(runID string, at time.Time) (payload, error)
 	opts               ScheduleOptions
 
-	// When the first and the current call of Run or Drain began. They are constant during a call.
+	// These are when the engine's first and its current call of Run or Drain began. They do not change during such a call.
 	firstActiveAt, activeSince time.Time
 
 	mu               sync.Mutex
-	nextOverdueCheck time.Time // the next time that could become overdue; zero if none is known
-	seenPausedAt     time.Time // when the schedule's run was last found paused; Store.Resume leaves no trace
-	knownDeployTime  time.Time // see deployTime
+	nextOverdueCheck time.Time // the scheduled time after which startOverdueRuns reads the run again; zero if none is known
+	seenPausedAt     time.Time // when this engine last saw the schedule paused; the run itself does not record past pauses
+	knownDeployTime  time.Time // the earliest known start of an engine with the same next function; cached by deployTime
 }
 
 // markSchedulesActive notes that a call of Run or Drain begins.
@@ -112,7 +112,8 @@ func (e *Engine) markSchedulesActive() {
 	}
 }
 
-// execute is the function of the schedule's run. Its input is the last scheduled time.
+// execute is the workflow function of the schedule's own run. It sleeps until the next time, starts the due runs and continues as new. Its
+// input is the last scheduled time.
 func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	a, last := c.activation, decodeOrBlockRun[time.Time](c, "the input", input)
 	first := s.next(last).UTC()
@@ -120,14 +121,17 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
 	planned := plannedTime(last, a.initial.Calls, a.history.All())
-	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) { // else each poll would add a sleep
+	// With jitter, each poll of the previous run would otherwise choose a new time, and store another sleep.
+	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) {
 		first = planned
 	}
 	first, kind := s.reconcileWithPlannedTime(last, first, planned)
 	switch chosen := a.initial.ChosenTime; {
-	case s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive(): // an earlier activation may have started that run
+	// A crashed activation has chosen a time, and may have started its run. Keep that choice, or two runs could overlap.
+	case s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive():
 		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
-	case kind == timeBeforeScheduleChange: // a sleep would store first as the plan, and hide the change from the next activation
+	// Do not sleep: after a crash, the stored sleep would make this time look missed, and it would get a run.
+	case kind == timeBeforeScheduleChange:
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
 	}
 	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dryRuns.isActive() {
@@ -136,14 +140,14 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	if s.opts.SkipOverlap {
 		return s.startUnlessOverlapping(c, last, first, kind)
 	}
-	// All effects are in this call. Starting a run is idempotent, so it needs no checkpoint.
+	// Starting a run is idempotent, because its ID contains the time. So the starts need no step and no checkpoint.
 	c.confirmHistoryIsComplete()
 	reached, err := s.startDueRuns(a.ctx, a.initial, first, kind)
 	c.stopIf(err)
 	return continueSchedule(a, reached)
 }
 
-// continueSchedule continues as new. The same commit stores the plan, so that a deploy right after it is detected.
+// continueSchedule continues as new. That commit also stores the next time, by which a later deploy detects a changed schedule.
 func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 	a.locked(func() { a.calls.setNextGenerationLocked(p.pendingSleepCalls(a.now())) })
 	return encodeLastScheduledTime(p.last), &continueAsNewError{}
@@ -178,7 +182,7 @@ func (s *schedule) logFailedStart(at time.Time, err error) {
 
 func (s *schedule) runID(at time.Time) string { return runformat.ScheduledRunID(s.name, at) }
 
-// startRun returns a *bugError if trying again would not help.
+// startRun starts the run for a scheduled time. It returns a *bugError if trying again would not help.
 func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 	e, id := s.engine, s.runID(at)
 	defer func() {

@@ -10,9 +10,9 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file keeps the plan of a stopped or paused schedule current, because no activation does.
+// A stopped or paused schedule has no activations. This file updates its planned time when a deploy changes its next function.
 
-// callsKeptWhenFinished returns the calls that a finished run keeps. A schedule keeps its plan, so that a restart detects a changed next.
+// callsKeptWhenFinished returns the sleep of a schedule, from which a restart learns the planned time. Other runs keep no calls.
 func (r *run) callsKeptWhenFinished() (kept map[string]callState) {
 	if !runformat.IsSchedule(r.ID, r.DefinitionID) {
 		return nil
@@ -25,8 +25,8 @@ func (r *run) callsKeptWhenFinished() (kept map[string]callState) {
 	return kept
 }
 
-// readPlannedTime returns the result of plannedTime, and when that plan was stored. It ignores damaged checkpoints, because a restart
-// is the remedy for those.
+// readPlannedTime returns the time for which a schedule was waiting, and when that was stored. It ignores damaged checkpoints, because they
+// must not prevent RestartSchedule, which replaces them.
 func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
 	stored, err := e.checkpoints.Read(ctx, r.generationID())
 	if err != nil && !errors.Is(err, mongostore.ErrDamaged) {
@@ -44,13 +44,13 @@ func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (p
 	return planned, cmp.Or(r.Calls[name].Since, since), nil
 }
 
-// replanIfStoppedOrPaused applies a changed next to a stopped or paused schedule. Otherwise the engine that continues the schedule
-// would take its own start for the deploy, and skip the times in between.
+// replanIfStoppedOrPaused applies a changed next function to a stopped or paused schedule. Otherwise an engine that continues the schedule
+// days later would assume that the change came with its own start, and skip the times since the real deploy.
 func (s *schedule) replanIfStoppedOrPaused(ctx context.Context) error {
 	read, stored, err := s.engine.inspect(ctx, s.id)
 	if err == nil && read.DefinitionID == s.id && (runformat.IsFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
 		err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
-			if r.Generation != read.Generation { // it has continued meanwhile
+			if r.Generation != read.Generation { // the schedule has become active since it was read
 				return errUnchanged
 			}
 			return s.replanIfChanged(ctx, r)
@@ -72,7 +72,7 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 		return errUnchanged
 	}
 	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
-	if kind == timeMissedByOldSchedule { // the plan stays, because it still needs its run
+	if kind == timeMissedByOldSchedule { // keep the old planned time, because it had passed before the deploy and still needs its run
 		if !s.recordDeployTime(r, planned) {
 			return errUnchanged
 		}

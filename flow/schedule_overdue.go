@@ -20,7 +20,7 @@ import (
 func (e *Engine) startOverdueRunsUntilDone(ctx context.Context) {
 	interval := min(cmp.Or(e.opts.PollEvery, time.Second), time.Second)
 	for len(e.schedules) > 0 {
-		overdueAt := e.now() // a free worker gets one interval to go first
+		overdueAt := e.now() // taken before the wait, so that the schedule's own run has one interval to start the runs itself
 		if !wait.For(ctx, interval) {
 			return
 		}
@@ -38,7 +38,7 @@ func (s *schedule) setNextOverdueCheck(at time.Time) {
 	s.nextOverdueCheck = at
 }
 
-// startOverdueRuns starts the due runs in place of the schedule's own run, if that still waits for a time up to overdueAt.
+// startOverdueRuns starts a schedule's due runs without a worker, if its own run has not yet handled a time up to overdueAt.
 func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) error {
 	s.mu.Lock()
 	expected := schedulePosition{next: s.nextOverdueCheck}
@@ -59,7 +59,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 		switch planned := plannedTime(p.last, r.Calls, nil); {
 		case agrees && p.isDue(overdueAt):
 			var bug *bugError
-			if err := s.startDueRunsAndAdvance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's run reports a bug
+			if err := s.startDueRunsAndAdvance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's own run reports bugs
 				return err
 			}
 		case agrees:
@@ -78,8 +78,8 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	return nil
 }
 
-// storeBusyPeriod records that this engine is running, so that a later engine starts the overdue runs. It is used if next does
-// not reproduce the plan, as with jitter. Starting the runs here could duplicate one that a worker is starting under another ID.
+// storeBusyPeriod records that an engine is running now, so that the overdue times get their runs later instead of counting as missed. It
+// is for schedules with jitter. Starting such a run here could duplicate it, because a worker would compute another time and ID.
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	now := s.engine.now()
 	s.mu.Lock()
@@ -97,7 +97,7 @@ func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	return err
 }
 
-// A busy period is renewed like a lease. It extends past its next renewal, because the engine may stop at any time before that.
+// A busy period is renewed like a lease. It reaches past its next renewal, so that it covers the time until a crash of the engine.
 const busyPeriodRenewalInterval, busyPeriodExtension = 10 * time.Second, 15 * time.Second
 
 // loadIfActive returns the schedule's own run, or nil if that would start no runs even with a free worker, as when it is paused.
@@ -120,7 +120,7 @@ func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
 	return r, nil
 }
 
-// storedPosition applies this engine's next to the last time in r. agrees reports whether the result matches the stored plan.
+// storedPosition computes the next time from r's last time. agrees reports whether r is waiting for that same time.
 func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
 	last, err := decodeAs[time.Time](s.engine, r.Input)
 	if err != nil {
@@ -129,13 +129,14 @@ func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
 	p = s.positionAt(last)
 	planned := plannedTime(last, r.Calls, nil)
 	if planned.IsZero() {
-		return p, !r.Blocked.Pending // the plan of a blocked run may be in a checkpoint
+		return p, !r.Blocked.Pending // a blocked run may have its planned time in a checkpoint, so agreement is unknown
 	}
 	return p, planned.Equal(p.next)
 }
 
-// firstTimeAfterDeploy returns the first time to handle after next has changed. ok is false if the plan was stored after this engine
-// started, because it may come from newer code. It is also false if next has jitter, because a worker would start a duplicate run.
+// firstTimeAfterDeploy returns the first time to handle after a deploy has changed the next function. ok is false if the planned time was
+// stored after this engine started, because this engine may then have the older code. It is also false with jitter, because a worker would
+// compute another time and start a duplicate run.
 func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first time.Time, kind scheduledTimeKind, ok bool) {
 	planned := plannedTime(own.last, r.Calls, nil)
 	plan := r.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
@@ -148,9 +149,8 @@ func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first tim
 	return first, kind, true
 }
 
-// startDueRunsAndAdvance starts the runs from first on. It stores the new position, so that no engine starts those runs again once they
-// are deleted. It leaves the generation, the event and the timer alone, because an activation may be in progress. The
-// schedule's own run is due anyway, and its next activation sleeps until the new plan.
+// startDueRunsAndAdvance starts the runs from the time first on, and stores the schedule's new position. Otherwise a run that has finished
+// and was deleted could be started again. It does not wake or restart the schedule's own run, which is already due and may be executing.
 func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, first time.Time, kind scheduledTimeKind) error {
 	reached, err := s.startDueRuns(ctx, read, first, kind)
 	if err != nil {

@@ -10,11 +10,11 @@ import (
 
 // This file implements ScheduleOptions.SkipOverlap.
 
-// startUnlessOverlapping ends an activation whose first time has passed. It starts at most one run.
+// startUnlessOverlapping starts the run for one of the due times, unless the previous run is unfinished. first is the oldest due time.
 func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind scheduledTimeKind) (payload, error) {
 	a := c.activation
 	c.confirmHistoryIsComplete()
-	if a.view.latest().Cancel { // the sleep is over, and cannot report that
+	if a.view.latest().Cancel { // the sleep already has its checkpoint, so it has not reported this cancellation
 		return payload{}, ErrCancelled
 	}
 	chosen, passed := s.chooseTime(first, kind, a.now())
@@ -33,8 +33,8 @@ func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kin
 	return continueSchedule(a, s.startChosenRun(c, chosen, kind))
 }
 
-// findOverlap returns the time of the previous run, if that prevents a run for the time chosen. It also checks the run for the
-// time last, which an engine without SkipOverlap may have started.
+// findOverlap returns the scheduled time of an earlier run that would overlap a run at chosen. It checks the run that ChosenTime records,
+// and the run for the last scheduled time, which an engine without SkipOverlap may have started.
 func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous time.Time, ok bool) {
 	a := c.activation
 	candidates := []time.Time{last}
@@ -51,7 +51,7 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 		}
 		c.stopIf(err)
 		r := stored.Summary
-		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // that run may have occupied the only worker
+		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // finished now, but not yet at the chosen time
 		if r.DefinitionID == s.workflow && (!runformat.IsFinished(r.Status) || finishedTooLate) {
 			return at, true
 		}
@@ -68,7 +68,7 @@ func storeChosenTime(c *Context, at time.Time) {
 	}))
 }
 
-// storeDeployTime records since when a changed next applies, because another engine may end the wait for the previous run.
+// storeDeployTime commits when the schedule changed. After the wait for the previous run, a newer engine could not know that time.
 func (s *schedule) storeDeployTime(c *Context, first time.Time, kind scheduledTimeKind) {
 	c.stopIf(c.activation.view.commitIf(func(r *run) bool {
 		return kind == timeMissedByOldSchedule && s.recordDeployTime(r, first)
@@ -89,8 +89,8 @@ func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind scheduledTi
 	return reached
 }
 
-// suspendUntilNextPoll does not return. The schedule polls, because only a child notifies another run, and scheduled runs
-// are independent. The call has no checkpoint, so a long wait does not grow the history.
+// suspendUntilNextPoll stops the branch until it is time to check the previous run again. That run is not a child, and so sends no
+// notification. Unlike Sleep, a poll stores no checkpoint, so a long wait does not grow the history.
 func suspendUntilNextPoll(c *Context, runID string) {
 	a, name := c.activation, runformat.PreviousRunKind.Call(runID)
 	call, _ := a.calls.stateOrNew(name, a.now)

@@ -11,8 +11,8 @@ import (
 
 // This file decides which times of a schedule get a run. It sends no commands.
 
-// schedulePosition is how far a schedule has come. The schedule's own run stores last as its input, and next as a pending
-// sleep. That stored time is called the plan.
+// schedulePosition holds a schedule's last handled time and its next time. The schedule's own run stores last as its input, and next as a
+// pending sleep. The stored value of next is called the planned time.
 type schedulePosition struct {
 	last time.Time
 	next time.Time // zero if the user's function has returned no later time
@@ -35,8 +35,8 @@ func encodeLastScheduledTime(last time.Time) payload {
 	return payload{JSON: string(text)}
 }
 
-// plannedTime returns the time after last for which a schedule's run was waiting, or zero if it has stored none.
-// A blocked run has no pending sleep: the sleep has a checkpoint, or was not reached.
+// plannedTime returns the time after last for which a schedule was waiting, or zero if none is stored. That is the time of its pending
+// sleep. A blocked run has no pending sleep, so plannedTime then takes the newest sleep in calls or checkpoints.
 func plannedTime(last time.Time, calls map[string]callState, checkpoints map[string]*checkpoint) (planned time.Time) {
 	var newest time.Time
 	consider := func(name string, since time.Time) (time.Time, bool) {
@@ -59,8 +59,8 @@ func plannedTime(last time.Time, calls map[string]callState, checkpoints map[str
 	return planned
 }
 
-// positionAt returns the position after the time last. It ignores a panic or an invalid result of the user's next, which
-// the schedule's own run reports once it gets there.
+// positionAt calls the user's next function for the time last. After a panic or an invalid result, p.next is zero. The schedule's own run
+// reports that bug when it reaches the same time.
 func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
 	defer func() { _ = recover() }()
 	p.last = last
@@ -70,22 +70,23 @@ func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
 	return p
 }
 
-// scheduledTimeKind says how a schedule's first time relates to a change of next.
+// scheduledTimeKind says whether a deploy that changed the next function affects a scheduled time.
 type scheduledTimeKind int
 
 const (
 	timeOnSchedule           scheduledTimeKind = iota
-	timeBeforeScheduleChange                   // a time of the new next function, from before that function applied
-	timeMissedByOldSchedule                    // the old function's planned time, which had passed when the new one applied
+	timeBeforeScheduleChange                   // a time of the new function that had passed before the deploy; it gets no run
+	timeMissedByOldSchedule                    // the old function's planned time, which had passed before the deploy; it gets a run
 )
 
-// reconcileWithPlannedTime returns the first time to handle after last. own comes from this engine's next, and planned is the stored plan.
+// reconcileWithPlannedTime chooses between own, the next time by this engine's code, and planned, the time that the run has stored.
 func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.Time, scheduledTimeKind) {
 	isEarly, wasDue := own.Before(s.firstActiveAt), !planned.After(s.firstActiveAt)
 	switch {
 	case planned.IsZero(), planned.Equal(own):
 		return own, timeOnSchedule
-	case isEarly && s.hasJitter(last, own) && (wasDue || planned.Before(s.positionAt(own).next)): // jitter can explain the difference
+	// The two times differ only by jitter, so the schedule has not changed.
+	case isEarly && s.hasJitter(last, own) && (wasDue || planned.Before(s.positionAt(own).next)):
 		return planned, timeOnSchedule
 	case wasDue:
 		return planned, timeMissedByOldSchedule
@@ -95,11 +96,11 @@ func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.
 	return own, timeOnSchedule
 }
 
-// hasJitter reports whether a second call of next returns another time than own.
+// hasJitter reports whether the next function is random. It calls it again for last, and compares with own, the first result.
 func (s *schedule) hasJitter(last, own time.Time) bool { return !s.positionAt(last).next.Equal(own) }
 
-// skipTimesBeforeChange returns the position after first, advanced past all times before this engine first started.
-// Otherwise a changed schedule would run at once.
+// skipTimesBeforeChange advances from first past all times before this engine started. Otherwise a deploy at noon that moves a daily
+// schedule from 18:00 to 09:00 would start a run at once.
 func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
 	return s.skipTimesBefore(first, s.firstActiveAt)
 }
@@ -112,7 +113,7 @@ func (s *schedule) skipTimesBefore(first, changedAt time.Time) schedulePosition 
 	return p
 }
 
-// maxScheduledRunsPerCommit makes a schedule with a long backlog store its progress.
+// maxScheduledRunsPerCommit limits the runs that a schedule starts before it stores its position, which bounds the work after a crash.
 const maxScheduledRunsPerCommit = 100
 
 // dueTimes returns the times from first until now that get a run, and the position after them.
@@ -122,10 +123,11 @@ func (s *schedule) dueTimes(r *run, first time.Time, kind scheduledTimeKind, now
 	s.mu.Unlock()
 	advance := func(at time.Time) {
 		p = s.positionAt(at)
-		// A time had an engine if one started before the next time. Of the times before that start, only the last qualifies.
+		// A time counts as missed only if no engine was running between it and the following time.
 		hadEngine := p.next.After(s.activeSince) ||
 			slices.ContainsFunc(r.BusyPeriods, func(b busyPeriod) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
-		wasActive := at.After(seenPausedAt) && p.next.After(r.StartedAt.Truncate(time.Second)) // RestartSchedule sets StartedAt
+		// Times during a pause, or before RestartSchedule has set StartedAt, count as missed too.
+		wasActive := at.After(seenPausedAt) && p.next.After(r.StartedAt.Truncate(time.Second))
 		if isLatest := !p.isDue(now); isLatest || s.isWithinCatchUp(at, now) || wasActive && hadEngine {
 			due = append(due, at)
 		}
@@ -158,7 +160,7 @@ func (s *schedule) chooseTime(first time.Time, kind scheduledTimeKind, now time.
 	return p.last, passed
 }
 
-// positionAfter returns the position after the time at. kind is that of the activation's first time.
+// positionAfter returns the position after the time at. If kind shows a changed schedule, it skips the times before the deploy.
 func (s *schedule) positionAfter(r *run, at time.Time, kind scheduledTimeKind) schedulePosition {
 	if kind == timeOnSchedule {
 		return s.positionAt(at)
@@ -166,7 +168,7 @@ func (s *schedule) positionAfter(r *run, at time.Time, kind scheduledTimeKind) s
 	return s.skipTimesBefore(at, s.deployTime(r, at))
 }
 
-// recordDeployTime records in r since when this engine's next applies, because another engine may start the run for the old plan.
+// recordDeployTime records in r when the changed schedule was deployed, so that an engine that starts later skips no time since.
 func (s *schedule) recordDeployTime(r *run, planned time.Time) (isNew bool) {
 	since := s.deployTime(r, planned)
 	if since.Equal(r.ChangedAt) && s.hasRecordedDeployTime(r, planned) {
@@ -176,13 +178,13 @@ func (s *schedule) recordDeployTime(r *run, planned time.Time) (isNew bool) {
 	return true
 }
 
-// deployTime returns when the first engine with this engine's next started, after the old plan had passed. It remembers what r
-// records, because a deploy that is withdrawn again replaces that record.
+// deployTime returns when the first engine with this engine's next function started, as far as is known. It caches the time that r records,
+// because another deploy may overwrite that record and then be rolled back.
 func (s *schedule) deployTime(r *run, planned time.Time) time.Time {
 	isNoted := s.hasRecordedDeployTime(r, planned)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.knownDeployTime.Before(planned) { // it belongs to an earlier plan
+	if s.knownDeployTime.Before(planned) { // the cached time is unset, or stems from an earlier change of the schedule
 		s.knownDeployTime = s.firstActiveAt
 	}
 	if isNoted && r.ChangedAt.Before(s.knownDeployTime) {
@@ -191,7 +193,7 @@ func (s *schedule) deployTime(r *run, planned time.Time) time.Time {
 	return s.knownDeployTime
 }
 
-// hasRecordedDeployTime reports whether ChangedAt belongs to this plan and this engine's next, rather than to an earlier change.
+// hasRecordedDeployTime reports whether r.ChangedAt is the deploy of this engine's next function, and not an earlier change.
 func (s *schedule) hasRecordedDeployTime(r *run, planned time.Time) bool {
 	if r.ChangedAt.Before(planned) {
 		return false

@@ -50,7 +50,7 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 		return 0, nil
 	}
 	var winner string
-	_ = json.Unmarshal([]byte(cp.Data.JSON), &winner) // a damaged name matches no source
+	_ = json.Unmarshal([]byte(cp.Data.JSON), &winner) // a damaged value matches no source, which blocks the run below
 	i := slices.IndexFunc(w.sources, func(s source) bool { return s.name() == winner })
 	if i < 0 {
 		c.stopIf(bugf("%q has chosen %q, which is no longer among its sources", cp.Name, winner))
@@ -58,7 +58,7 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	return i, nil
 }
 
-// source is a signal or a child. It is zero for a nil *Child.
+// source is a signal or a child that a call waits for. A nil *Child has the zero source, which validate rejects.
 type source struct {
 	signal              string
 	checkPayloadDecodes func(*Engine, payload) error
@@ -113,8 +113,8 @@ func (w waitCall) sourceCallName(s source) string {
 	return runformat.SelectSourceCall(w.name, s.signal)
 }
 
-// addSelectSources makes a signal or a child's result wake the run. Each signal gets a pending call of its own, which is what the Signal
-// of every release looks for.
+// addSelectSources records that a Select waits for its sources. Each signal gets a pending call of its own, because Engine.Signal in
+// earlier releases wakes a run only if a pending call names exactly that signal.
 func (a *activation) addSelectSources(w waitCall, since time.Time) {
 	for _, s := range w.sources {
 		if s.child != nil {
@@ -152,7 +152,8 @@ func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *
 	return nil
 }
 
-// isChildReady reads the child itself after the deadline, because busy workers may have delayed its notification.
+// isChildReady reports whether a child has finished before the Select's deadline. After the deadline it reads the child's own run, because
+// busy workers may have delayed the notification of a child that did finish in time.
 func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Time) bool) bool {
 	a := c.activation
 	if a.children.mayHaveNewResult(ch.resultCallName, r) {

@@ -57,7 +57,7 @@ func (e *Engine) setUpOnce(ctx context.Context) error {
 	return err
 }
 
-// buildDeferredIndexes only logs an error, because no run depends on those indexes.
+// buildDeferredIndexes creates the indexes that only monitors need. It only logs an error, because no run depends on them.
 func (e *Engine) buildDeferredIndexes(ctx context.Context) {
 	if !e.lacksRunIndexes.Load() {
 		return

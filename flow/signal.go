@@ -79,7 +79,7 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 		return nil, err
 	}
 	if len(unread) < len(r.Signals) {
-		r.forceWake(ch) // the activation may not know of a checkpoint that a former lease holder has stored
+		r.forceWake(ch) // a former lease holder may have consumed a signal, so make the run read its checkpoints again
 	}
 	for r.Signals = unread; !areWithinSignalLimits(r.Signals); {
 		i := slices.IndexFunc(r.Signals, func(s signal) bool { return s.Error != "" })
@@ -117,10 +117,10 @@ const (
 	maxDecodeRetryPeriod   = 7 * 24 * time.Hour
 )
 
-// nextSignalDecodeRetry returns when a wait should try again to decode a signal, because a deploy may have fixed its type. The
-// interval doubles. The result is zero if there is no such signal, or the run is blocked and has its own retries.
+// nextSignalDecodeRetry returns when to wake a run whose awaited signal did not decode, in case a deploy has fixed the type. The interval
+// doubles each time. The result is zero if there is no such signal, or if the run is blocked and retries anyway.
 func (r *run) nextSignalDecodeRetry(now time.Time) time.Time {
-	sentAt := map[string]time.Time{} // of the latest such signal, by name
+	sentAt := map[string]time.Time{} // for each name, when the latest undecodable signal was sent
 	for _, s := range r.Signals {
 		if s.Error != "" {
 			sentAt[s.Name] = s.At
@@ -138,7 +138,7 @@ func (r *run) nextSignalDecodeRetry(now time.Time) time.Time {
 	return roundUpForTimer(now.Add(min(max(age, 10*time.Second), maxDecodeRetryInterval)))
 }
 
-// warnOfUnreadSignals is not rate-limited, because each warning names a run that has missed data.
+// warnOfUnreadSignals logs that a run has finished with unread signals. It is not rate-limited, so that no such run goes unreported.
 func (e *Engine) warnOfUnreadSignals(r *run, unread []signal) {
 	if len(unread) > 0 {
 		e.cfg.Logger.Warn("flow: a run has finished with unread signals",

@@ -9,7 +9,7 @@ import (
 // signalState is what an activation has learned about unread signals. It is guarded by activation.stateMu.
 type signalState struct {
 	activation        *activation
-	decodeErrors      map[int64]string // by signal number
+	decodeErrors      map[int64]string // why each rejected signal did not decode, by signal number
 	lastCheckedByName map[string]int64 // by signal name: the highest signal number that the pending wait has checked
 }
 
@@ -23,7 +23,7 @@ func (c *Context) nextSignal(r *run, w source, isLate func(time.Time) bool) (sig
 		if s.Name != w.signal || a.history.HasConsumed(s.Number) {
 			continue
 		}
-		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) { // the cancelled function would drop it, so it is left for the restart
+		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) { // leave the signal for the restarted run, whose steps are not cancelled
 			continue
 		}
 		if isLate(s.At) {

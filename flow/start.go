@@ -35,7 +35,7 @@ type StartOptions struct {
 	Rerun bool
 }
 
-// validateStartOptions names the fields of o with the given prefix.
+// validateStartOptions checks o. field is the prefix of the field name in an error, such as "StartOptions".
 func (e *Engine) validateStartOptions(field string, o StartOptions) error {
 	begin := e.now()
 	if o.At.After(begin) {
@@ -52,7 +52,7 @@ func (e *Engine) validateStartOptions(field string, o StartOptions) error {
 	return cmp.Or(e.userStore.ValidateLabels(field+".Labels", o.Labels), e.validateTicket(field+".Ticket", o.Ticket))
 }
 
-// applyOptions is for a run that is not stored yet.
+// applyOptions copies o into a run that is not stored yet.
 func (r *run) applyOptions(o StartOptions) {
 	r.Labels, r.Ticket, r.Timeout = maps.Clone(o.Labels), runformat.Ticket(o.Ticket), o.Timeout
 	if !o.At.IsZero() {
@@ -120,7 +120,7 @@ func (q *queue) create(ctx context.Context, r *run) (existing *run, err error) {
 		}
 		existing = new(run)
 		switch err := q.runs.Load(ctx, r.ID, existing); {
-		case errors.Is(err, mongostore.ErrNotFound): // deleted meanwhile
+		case errors.Is(err, mongostore.ErrNotFound): // the other run was deleted meanwhile, so try again
 		case err != nil:
 			return nil, err
 		case existing.DefinitionID != r.DefinitionID:

@@ -95,7 +95,7 @@ type FinishedRun struct {
 	Duration time.Duration
 }
 
-// announceFinishedRun follows the commit with which this engine has finished a run of q.
+// announceFinishedRun calls Options.OnFinish, and notifies the local calls of Result and Stream, after this engine has finished r.
 func (e *Engine) announceFinishedRun(q *queue, r *run) {
 	if e.opts.OnFinish != nil && !runformat.IsSchedule(r.ID, r.DefinitionID) {
 		ended := FinishedRun{Queue: q.name, RunID: r.ID, Workflow: r.DefinitionID, Status: r.Status, Duration: max(e.now().Sub(r.startedAt()), 0)}

@@ -53,16 +53,17 @@ type stepEmitter struct {
 func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	a := t.branch.activation
 	var failed int64
-	for resumes := a.initial.Resumes[t.name]; resumes > 0 && failed == 0; resumes-- { // an Interceptor may have rejected an attempt
+	// Find the items of the last failure before Resume, to discard them. A failure without items has left the earlier ones in place.
+	for resumes := a.initial.Resumes[t.name]; resumes > 0 && failed == 0; resumes-- {
 		if cp := a.history.Get(runformat.StepCall(t.name, resumes-1)); cp != nil {
 			failed = cp.StreamAttempt
 		}
 	}
 	em := a.stream.BeginAttempt(t.name, t.isTransaction, failed)
-	defer func() { // also after a panic
+	defer func() { // deferred, so that the items are stored even if the step panics
 		var writeErr error
 		if t.streamAttemptID, writeErr = em.End(); errors.Is(writeErr, runlog.ErrLogBlocked) {
-			// A transaction that has signalled its own run blocks the commit that creates the log. The label restarts it.
+			// A transaction that has signalled its own run blocks the commit that creates the stream. This label aborts and retries it.
 			err = mongo.CommandError{Message: writeErr.Error(), Labels: []string{"TransientTransactionError"}}
 		} else if writeErr != nil {
 			t.activationErr, err = writeErr, newItemsLostError(writeErr)
@@ -71,7 +72,7 @@ func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	return t.fn(context.WithValue(ctx, emitterContextKey{}, stepEmitter{a, em}))
 }
 
-// newItemsLostError hides the cause from errors.Is, so that nothing mistakes it for an error of the step's own commands.
+// newItemsLostError does not wrap cause. A Transaction would otherwise take it for a server error of its own commands.
 func newItemsLostError(cause error) error {
 	if errors.Is(cause, runlog.ErrRunEnded) {
 		return fmt.Errorf("%w: its items cannot be stored", ErrFinished)
@@ -82,7 +83,7 @@ func newItemsLostError(cause error) error {
 // closeStream stores the buffered items, and discards those of the attempts whose results were not stored.
 func (a *activation) closeStream(o outcome) error {
 	if err := a.stream.Flush(); err != nil || !a.stream.LogExists() || a.hasFailed() && !o.returned {
-		return nil // a failed write has failed the activation, and the next one continues from the stored state
+		return nil // if the activation has failed, commit reports that, and the next activation discards the items
 	}
 	checkpointOf := func(step string) *checkpoint { return a.history.Get(runformat.StepCall(step, a.initial.Resumes[step])) }
 	return a.stream.Resolve(checkpointOf, o.returned)
@@ -116,7 +117,7 @@ func (a streamHost) CommitOrigin(ctx context.Context) error {
 	return err
 }
 
-// commitOriginAfterStop is for a step that outlasts Terminate or StopTimeout.
+// commitOriginAfterStop creates the stream for a step that emits its first item after Terminate or StopTimeout, when commitIf fails.
 func (a streamHost) commitOriginAfterStop(ctx context.Context) error {
 	for {
 		var r run

@@ -17,23 +17,22 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// While one branch works, its siblings take and free slots. The activation's keeper commits their tickets and reads their
-// admissions in the background. It also reads a cancellation while an interruptible step runs.
-
+// runSyncer keeps an activation and its stored run in step, in a background goroutine. It commits changed tickets, and reads admissions and
+// cancellations. Otherwise one slow step would keep the other branches from taking or freeing slots.
 type runSyncer struct {
 	activation    *activation
 	storedVersion atomic.Int64 // a version that the run is known to have reached
-	isDeleted     atomic.Bool  // a poll has not found the run
+	isDeleted     atomic.Bool  // a poll did not find the run, so it has probably been deleted
 
 	mu        sync.Mutex
-	wakeups   chan struct{} // nil until the goroutine starts
+	wakeups   chan struct{} // asks the goroutine to check the run; nil until that goroutine starts
 	quit      context.CancelFunc
 	isStopped bool
 	goroutine sync.WaitGroup
 }
 
 const (
-	// syncBatchDelay lets branches share a commit, and saves it if the activation is about to end.
+	// syncBatchDelay precedes each commit, so that the changes of several branches share it, or the final commit includes them.
 	syncBatchDelay = 2 * time.Millisecond
 	syncRetryDelay = 100 * time.Millisecond
 	// slotPollInterval is how soon a parked branch notices that another process has admitted its ticket.
@@ -42,7 +41,7 @@ const (
 	interruptPollInterval = time.Second
 )
 
-// wake starts the keeper's goroutine, or makes it check the run again.
+// wake starts the syncer's goroutine, or makes it check the run again.
 func (k *runSyncer) wake() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -85,7 +84,7 @@ func (k *runSyncer) run(ctx context.Context) {
 		case errors.Is(err, runlog.ErrRunEnded):
 			a.fail(err)
 			return
-		case errors.Is(err, mongostore.ErrLeaseLost), errors.Is(err, mongostore.ErrTooLarge): // the final commit handles these
+		case errors.Is(err, mongostore.ErrLeaseLost), errors.Is(err, mongostore.ErrTooLarge): // a retry cannot help; end the activation
 			a.branches.windDown()
 			return
 		case err != nil:
@@ -95,11 +94,11 @@ func (k *runSyncer) run(ctx context.Context) {
 	}
 }
 
-// syncerRegistry holds the keepers of an engine, and notifies them when their runs have changed. One command polls for all of them.
+// syncerRegistry holds the syncers of an engine, and wakes each when its run has changed. One command polls all their runs.
 type syncerRegistry struct {
 	mu          sync.Mutex
 	byRun       map[string]*runSyncer
-	stopPolling context.CancelFunc // nil while byRun is empty
+	stopPolling context.CancelFunc // ends the polling goroutine; nil while byRun is empty
 }
 
 func (w *syncerRegistry) add(k *runSyncer) (remove func()) {
@@ -172,7 +171,7 @@ func (w *syncerRegistry) runsToPoll(pollsInterrupts bool) (ids []string) {
 	return ids
 }
 
-// noteVersion wakes the run's keeper, if it has one, unless that knows of the version.
+// noteVersion wakes the run's syncer, if it has one and the version is new to it.
 func (w *syncerRegistry) noteVersion(id string, version int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

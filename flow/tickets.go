@@ -24,8 +24,9 @@ func isAdmittedStepTicket(t ticket) bool { return isStepTicket(t) && !t.IsWaitin
 
 func isWaitingStepTicket(t ticket) bool { return isStepTicket(t) && t.IsWaiting() }
 
-// recordNoWaitingStepBegan makes r's next commit record that no step has begun while its ticket was waiting, up to the given
-// attempt of the wake event. Earlier releases ignore tickets. Their commits and their attempts outdate the record.
+// recordNoWaitingStepBegan records that, up to this attempt of the wake event, no step has begun while its ticket was waiting. After a
+// crash, a cancellation may then skip such steps. Earlier releases ignore tickets, so the record includes the run's version and the
+// attempt, and no longer matches once such a release has touched the run.
 func (r *run) recordNoWaitingStepBegan(attempt int) {
 	if slices.ContainsFunc(r.Tickets, isWaitingStepTicket) {
 		r.TicketsRespected = runformat.Delivery{Version: r.Version + 1, Attempt: attempt}
@@ -40,7 +41,7 @@ func (r *run) TicketsField() document.Tickets {
 	return limits.Field(r.Tickets)
 }
 
-// dropTickets keeps an empty slice, so that the next commit also empties the top-level field.
+// dropTickets removes tickets. The slice stays non-nil, because a commit updates the indexed field "tickets" only in that case.
 func (r *run) dropTickets(isDropped func(ticket) bool) {
 	r.Tickets = slices.DeleteFunc(slices.Clone(r.Tickets), isDropped)
 }
@@ -64,14 +65,15 @@ func (r *run) activateOrEnqueue(ch *mongostore.Changes, now time.Time) {
 	r.enqueue(newTicket(r.Ticket, "", now))
 }
 
-// enqueue suspends the run until own is admitted. A queued run has no event and no timer, so a backlog delays no claim.
+// enqueue suspends the run until the ticket own is admitted. The run has no event or timer meanwhile, so workers never scan it.
 func (r *run) enqueue(own ticket) {
 	r.Tickets, r.Status, r.Outcome, r.ActivePath = []ticket{own}, runformat.Waiting, "", own.CallName()
 }
 
-// admit gives a slot to each waiting ticket in isRated, and wakes the run.
+// admit gives a slot to each waiting ticket whose ID is a key of isRated, and wakes the run. A value says whether a rate applies.
 func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Time) {
-	if r.Tickets = append([]ticket{}, r.Tickets...); runformat.IsFinished(r.Status) { // an earlier release has finished it
+	// An earlier release has finished the run, and left its waiting tickets behind.
+	if r.Tickets = append([]ticket{}, r.Tickets...); runformat.IsFinished(r.Status) {
 		r.dropTickets(ticket.IsWaiting)
 	}
 	admitsAny := false
@@ -86,8 +88,8 @@ func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Ti
 	}
 }
 
-// revokeStepSlots makes the steps that have slots wait again, with new tickets. Unless the run is blocked, only an earlier
-// release suspends it with such slots. That release has ignored them, so they are dropped.
+// revokeStepSlots takes the slots from the steps of an idle run, and gives them new waiting tickets. If the run is suspended but not
+// blocked, an earlier release has executed it and ignored the tickets. They are then obsolete, and are only dropped.
 func (r *run) revokeStepSlots(now time.Time) {
 	if r.isSuspended() && !r.Blocked.Pending {
 		r.dropTickets(isAdmittedStepTicket)

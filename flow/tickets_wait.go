@@ -11,22 +11,20 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file makes an activation and its steps wait for their slots.
-
-// ticketChanges is what an activation has done to the run's tickets, which a pass may change at the same time. It is guarded
-// by activation.stateMu.
+// ticketChanges holds what an activation has done to the run's tickets. It holds changes instead of a copy, because a limit may admit
+// tickets at the same time, and a commit must not overwrite that. activation.stateMu guards the fields.
 type ticketChanges struct {
 	activation      *activation
-	requested       map[string]ticket // by call; they may not be stored yet
-	released, begun map[string]bool   // by ID
+	requested       map[string]ticket // the new tickets of steps, by checkpoint name; they may not be stored yet
+	released, begun map[string]bool   // the IDs of the tickets that were given up, and of those whose work has begun
 	ticketedCalls   map[string]bool   // the steps with a Ticket that the replay has reached
 	awaitingSlots   int               // the branches that are parked for a slot
 
-	storedByCall    map[string]ticket // of the newest run that a branch has seen
+	storedByCall    map[string]ticket // the tickets in version storedAtVersion of the run, by checkpoint name
 	storedAtVersion int64
 }
 
-// applyLocked writes the activation's changes into the tickets of r. stateMu must be held.
+// applyLocked writes the activation's changes into the tickets of r.
 func (tc *ticketChanges) applyLocked(r *run) {
 	if len(r.Tickets)+len(tc.requested) == 0 {
 		return
@@ -48,11 +46,11 @@ func (tc *ticketChanges) applyLocked(r *run) {
 	r.Tickets = slices.AppendSeq(r.Tickets, maps.Values(missing))
 }
 
-// unknownWorkflowGrace is how long engines without the run's code may block a run before its steps lose their tickets. During a
-// deploy, another engine soon takes the run.
+// unknownWorkflowGrace is how long a run may be blocked for lack of newer code before it counts as failing, and its steps lose their
+// tickets. During a deploy, an engine with the new code takes the run sooner than that.
 const unknownWorkflowGrace = time.Minute
 
-// dropUnusedLocked is for the commit that ends the activation. stateMu must be held.
+// dropUnusedLocked removes the tickets of steps that the function no longer reaches, which would otherwise hold slots forever.
 func (tc *ticketChanges) dropUnusedLocked(r *run, hasEnded bool) {
 	a := tc.activation
 	bug, _ := a.failure.(*bugError)
@@ -75,7 +73,7 @@ func (tc *ticketChanges) save() error {
 	})
 }
 
-// requeueForSlot ends an activation of a run that lacks its slot. An earlier release has woken the run, and may have executed it.
+// requeueForSlot makes a run wait for its slot again, after an earlier release has woken it without one and may have executed it.
 func (a *activation) requeueForSlot() error {
 	r, own := a.initial, newTicket(a.initial.Ticket, "", a.now())
 	before := r.Tickets
@@ -86,8 +84,8 @@ func (a *activation) requeueForSlot() error {
 	return err
 }
 
-// markBegun notes that the work of a ticket begins now, if a rate counts it. The ticket counts until a pass sees that, so the
-// work need not wait for the commit. If it did, a slow reply could delay the work until its start no longer counts.
+// markBegun notes that the work of a rate-limited ticket begins now, and commits that in the background. The work does not wait for the
+// commit, because a slow reply could delay it into the next period, where it would exceed the rate.
 func (tc *ticketChanges) markBegun(t ticket) {
 	if t.IsRated && t.State != runformat.TicketBegun {
 		tc.activation.locked(func() { tc.begun = withKey(tc.begun, t.ID, true) })
@@ -95,11 +93,12 @@ func (tc *ticketChanges) markBegun(t ticket) {
 	}
 }
 
-// beginActivation precedes the call of the function of a run that has tickets.
+// beginActivation updates the tickets of a run before its function is called, and makes sure that this engine serves their limits.
 func (tc *ticketChanges) beginActivation() error {
 	a := tc.activation
-	_ = a.startServingLimits()                                       // it fails only for a queue whose name is too long to have limits
-	if slices.ContainsFunc(a.initial.Tickets, isWaitingStepTicket) { // record this attempt, so that the waits can be cancelled after a crash
+	_ = a.startServingLimits() // it fails only for a queue whose name is too long to have limits
+	// Commit that this attempt obeys tickets, so that after a crash a cancellation can still skip the steps that were waiting.
+	if slices.ContainsFunc(a.initial.Tickets, isWaitingStepTicket) {
 		err := a.view.commitIf(func(r *run) bool {
 			a.locked(func() { tc.applyLocked(r) })
 			return true
@@ -111,7 +110,7 @@ func (tc *ticketChanges) beginActivation() error {
 	if own, _ := a.initial.OwnTicket(); a.isWorkflowRegistered() {
 		tc.markBegun(own)
 	}
-	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // a crashed process may have left that of a step with a checkpoint
+	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // a crashed process may have completed a step without freeing its slot
 		a.syncer.wake()
 	}
 	return nil
@@ -124,7 +123,8 @@ func (c *Context) prepareTicket(s *step) {
 	}
 	a := c.activation
 	c.blockIfInvalid("step "+s.name, a.validateTicket("StepOptions.Ticket", s.Ticket))
-	if slices.Contains(a.initial.heldLimits(a.name), limitNameWithQueue(a.name, s.Ticket.Limit)) { // runs could hold all slots, and wait forever
+	// If runs held all slots of this limit, their own steps would wait forever.
+	if slices.Contains(a.initial.heldLimits(a.name), limitNameWithQueue(a.name, s.Ticket.Limit)) {
 		reason := fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", s.Ticket.Limit)
 		c.blockIfInvalid("step "+s.name, invalid("StepOptions.Ticket.Limit", reason))
 	}
@@ -150,24 +150,24 @@ func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
 	return tc.requested[s.checkpointName]
 }
 
-// haveAllProcessesObeyedTickets reports whether every process that may have executed the run before this activation has respected its tickets.
+// haveAllProcessesObeyedTickets reports whether it is certain that no earlier release, which ignores tickets, has begun a step.
 func (tc *ticketChanges) haveAllProcessesObeyedTickets() bool {
 	a := tc.activation
 	respected := a.initial.TicketsRespected
 	return a.clean.beganClean || respected.Version == a.initial.Version && a.hasExactlyNPriorDeliveries(respected.Attempt)
 }
 
-// provesStepHasNotBegun reports whether a step's ticket shows that no process has an attempt of the step without an outcome.
+// provesStepHasNotBegun reports whether the step has been waiting for its slot, so that no crashed process can have begun it.
 func (tc *ticketChanges) provesStepHasNotBegun(t ticket, s *step) bool {
 	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.haveAllProcessesObeyedTickets()
 }
 
-// ticketMatchesStep reports whether a step asks for t, or for no ticket if t is zero. A ticket keeps its place if only the priority has changed.
+// ticketMatchesStep reports whether t has the step's limit and key. It ignores the priority, so that a change of that keeps t's place.
 func ticketMatchesStep(t ticket, s *step) bool {
 	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key
 }
 
-// release gives up a step's ticket, if it has one. The keeper commits that at once, whatever the other branches do.
+// release gives up a step's ticket, if it has one. The syncer commits that at once, so a slow sibling does not keep the slot taken.
 func (tc *ticketChanges) release(t ticket) {
 	if t.ID == "" {
 		return
@@ -182,11 +182,11 @@ func (tc *ticketChanges) release(t ticket) {
 	tc.activation.syncer.wake()
 }
 
-// replaceTicket gives a step the ticket that it asks for, or none, instead of old. A deploy may have changed its Ticket.
+// replaceTicket releases old, and requests the ticket in the step's options, if any. old is zero unless a deploy has changed those.
 func (c *Context) replaceTicket(s *step, old ticket) {
 	a := c.activation
 	if a.tickets.release(old); s.Ticket == (Ticket{}) {
-		c.stopIf(a.tickets.save()) // after a crash, the stored ticket would show that the step had not begun
+		c.stopIf(a.tickets.save()) // remove the old ticket before the step begins, or after a crash it would suggest that the step never did
 		return
 	}
 	t := newTicket(runformat.Ticket(s.Ticket), s.checkpointName, a.now())
@@ -194,10 +194,11 @@ func (c *Context) replaceTicket(s *step, old ticket) {
 	a.locked(func() { a.tickets.requested = withKey(a.tickets.requested, t.Call, t) })
 }
 
-// awaitSlot parks the branch until changed is ready, or stops it. The ticket stands for the pending call.
+// awaitSlot parks the branch until changed is closed, or stops it. The call is not marked as pending, because its ticket shows the wait.
 func (c *Context) awaitSlot(s *step, changed <-chan struct{}) {
 	a := c.activation
-	s.state.Interrupted = s.state.Interrupted || !c.cancelGuard.allowsCancel() // the doubt must outlast a suspension
+	// Store that a crashed process may have begun the step, or a later activation could cancel it and hide its effect.
+	s.state.Interrupted = s.state.Interrupted || !c.cancelGuard.allowsCancel()
 	a.locked(func() {
 		a.calls.setLocked(s.checkpointName, s.state)
 		a.tickets.awaitingSlots++

@@ -41,16 +41,16 @@ func (s *transactionSlots) acquire(ctx context.Context, limit int) (release func
 	}
 }
 
-// callInTransaction inserts the checkpoint last. If another process has stored one, the duplicate key aborts the
-// transaction.
+// callInTransaction calls the step's function and inserts its checkpoint in one transaction. If another process has already stored that
+// checkpoint, the duplicate key aborts the transaction, so the step's writes are not applied twice.
 func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) error {
 	a := t.branch.activation
 	var cp *checkpoint
 	var fnErr, insertErr error
-	aborts, known := 0, a.view.latest() // read it now: a save may hold view.mu while it waits for the transaction
+	aborts, known := 0, a.view.latest() // read it first: a concurrent commit may hold view.mu and wait for this transaction
 	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
-		// Count the retries after aborts that the function did not report. The insert fails with such an abort, or behind a
-		// router only the commit does.
+		// The previous try was aborted although the function returned no error: either its insert found the transaction gone, or its commit
+		// failed. Limit such retries, because a function that swallows a server error causes them forever.
 		if cp != nil && (insertErr == nil || mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction)) {
 			if aborts++; aborts == maxUnexplainedAborts {
 				return errors.New("the server keeps aborting the transaction")
@@ -75,21 +75,21 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	case mongo.IsDuplicateKeyError(insertErr), errors.Is(insertErr, runlog.ErrRunEnded):
 		t.wasAbortedAsObsolete = true
 		return nil
-	case timedOut, fnErr != nil && !isTransient(fnErr): // a failed attempt
+	case timedOut, fnErr != nil && !isTransient(fnErr): // the step itself has failed, so the caller counts an ordinary failed attempt
 	case errors.Is(err, outbox.ErrNoTransactions):
 		t.activationErr = bugf("step %q: Transaction needs a replica set or a sharded cluster", t.name)
 	case aborts > 0 && a.ctx.Err() == nil:
-		t.activationErr = bugf("step %q: the transaction was aborted, by a server error that the step did not return or by the server's time limit",
-			t.name)
+		t.activationErr = bugf("step %q: the transaction was aborted, by a server error that the step did not return "+
+			"or by the server's time limit", t.name)
 	default:
 		t.activationErr = fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
 	}
 	return err
 }
 
-// insertInTransaction inserts cp. It returns ErrRunEnded if, as the transaction sees it, the run has finished or has a
-// new generation. The old checkpoints may then be deleted, so a successful insert would not prove that the step is new.
-// If a checkpoint is inserted and deleted after the transaction's snapshot, the insert causes a write conflict.
+// insertInTransaction inserts cp, after checking in the same transaction that the run has not finished or started over. Otherwise it
+// returns ErrRunEnded. The old checkpoints may have been deleted by then, so no duplicate key would keep the step from being applied twice.
+// A deletion that comes after the transaction's snapshot causes a write conflict instead.
 func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *checkpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
 	defer cancel()

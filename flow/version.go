@@ -42,7 +42,7 @@ func (c *Context) checkVersion(version, current int) int {
 	return version
 }
 
-// checkVersionOnFirstCall keeps a function that does not begin with Version from continuing a run that has a version.
+// checkVersionOnFirstCall blocks a run that has stored a version above 0, if this engine's older code does not call Version.
 func (c *Context) checkVersionOnFirstCall() {
 	if c.hasMadeCall {
 		return

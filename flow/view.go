@@ -17,13 +17,13 @@ type runView struct {
 	activation *activation
 	isPaused   atomic.Bool
 
-	mu                       sync.Mutex // held during a read or a save, which the branches share
-	run                      *run       // replaced, never changed
-	readAt                   time.Time  // when the read began, by Config.Clock
+	mu                       sync.Mutex // guards the fields below; held during a read or a commit, so that branches share it
+	run                      *run       // the newest known version; callers keep the pointer, so never change it in place
+	readAt                   time.Time  // when the latest read of the run began, by Config.Clock
 	readAtSystemTime         time.Time
-	wasReadBeforeCheckpoints bool // the read began before that of the checkpoints ended
+	wasReadBeforeCheckpoints bool // the run has not been read again since its checkpoints were loaded
 	hasResetCrashCount       bool
-	mayHaveResetCrashCount   bool // also set if the commit's reply was lost
+	mayHaveResetCrashCount   bool // like hasResetCrashCount, but also set if the commit's outcome is unknown
 }
 
 // maxSnapshotAge limits how long an activation can overlook Cancel, Terminate, Pause or a signal between its calls.
@@ -47,7 +47,7 @@ func (v *runView) refresh() (*run, error) {
 	return v.refreshLocked()
 }
 
-// refreshUnlessReadSince lets concurrent callers share a read. since is a time of the system's clock.
+// refreshUnlessReadSince reads the run, unless another branch has begun a read after since, which is by the system's clock.
 func (v *runView) refreshUnlessReadSince(since time.Time) (err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -87,7 +87,7 @@ func (v *runView) reloadLocked(ctx context.Context) error {
 		return runlog.ErrRunEnded
 	case err != nil:
 		return err
-	case r.Version < v.run.Version: // ErrRunEnded would ack the event, which a stale read must not cause
+	case r.Version < v.run.Version: // not ErrRunEnded: after a stale read, that would ack the only event of a run that must continue
 		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.initial.ID)
 	case !r.isUnfinishedIn(a.initial.Generation):
 		a.interruptions.interrupt(runlog.ErrRunEnded)
@@ -142,7 +142,7 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 	}
 }
 
-// ignoreErrRunEnded returns nil if the run has ended. An activation need not commit then: Terminate has removed its event.
+// ignoreErrRunEnded turns ErrRunEnded into nil, because an activation has nothing to commit or retry once its run has ended.
 func ignoreErrRunEnded(err error) error {
 	if errors.Is(err, runlog.ErrRunEnded) {
 		return nil
@@ -150,8 +150,8 @@ func ignoreErrRunEnded(err error) error {
 	return err
 }
 
-// confirmHistoryIsComplete must precede every effect. A run is deleted before its checkpoints, so if the run still exists, loadState has
-// missed no checkpoint. An activation that only passes waits saves this read.
+// confirmHistoryIsComplete checks once that the run still exists, and must precede every effect. If the run was deleted while its
+// checkpoints were being read, some may be missing from the history, and their steps would be repeated.
 func (c *Context) confirmHistoryIsComplete() {
 	v := &c.activation.view
 	var err error

@@ -54,7 +54,7 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Sleep", validateName("name", name))
-	if epoch := time.Unix(0, 0); t.Before(epoch) { // a zero deadline would mean none
+	if epoch := time.Unix(0, 0); t.Before(epoch) { // the zero time would mean no deadline, and the run would sleep forever
 		t = epoch
 	}
 	if !document.FitsTime(roundUpForTimer(t)) {
@@ -65,11 +65,11 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 
 // waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.
 type waitCall struct {
-	name           string    // of the checkpoint
+	name           string    // the name of the call's checkpoint
 	deadline       time.Time // used if the call is reached for the first time; zero if there is none
 	kindAtDeadline string
-	signal         source   // of WaitForSignal
-	sources        []source // of Select
+	signal         source   // the awaited signal; set only by WaitForSignal
+	sources        []source // the awaited signals and children; set only by Select
 }
 
 func (w waitCall) isSleep() bool { return w.kindAtDeadline != runlog.KindTimeout }
@@ -111,7 +111,7 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 	isOver := !state.Until.IsZero() && !a.now().Before(state.Until)
 	if isOver && !w.isSleep() {
 		if notBefore = state.Until; isNew {
-			notBefore = a.now().Add(1) // forces a read, even on a clock that stands still
+			notBefore = a.now().Add(1) // a time in the future forces a new read of the run, even if a test's clock stands still
 		}
 	}
 	r := c.recentRun(notBefore)

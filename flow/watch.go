@@ -11,9 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// startWatcher works in the background of a long activation, until stop is called. It reads the run for the parked branches,
-// enforces the deadline, and saves the progress that only a commit can store. It reads twice a second, so that a parked branch notices
-// a signal or a child's result within maxSnapshotAge.
+// startWatcher starts the background work of a long activation, which lasts until stop is called. For example, one branch may execute a
+// slow step while another waits for a signal. The watcher then reads the run twice a second, so that the waiting branch gets its signal. It
+// also enforces the deadline, and regularly commits the progress.
 func (a *activation) startWatcher() (stop func()) {
 	interval := min(max(a.timeSlice/10, 10*time.Millisecond), maxSnapshotAge/2)
 	quit, done := make(chan struct{}), make(chan struct{})
@@ -44,10 +44,10 @@ type watcher struct {
 	*activation
 	savedAt, lastProgressAt time.Time
 	seenCallCount           int
-	branchesWokenAt         time.Time // by Config.Clock
-	runAtEviction           *run      // nil until the parked branches are evicted
+	branchesWokenAt         time.Time // when the watcher last woke the parked branches, by Config.Clock
+	runAtEviction           *run      // the run as it was when parked branches were first evicted; nil until then
 	published               []runformat.Attempt
-	publishedAt             time.Time // by Config.Clock
+	publishedAt             time.Time // when the slow attempts were last written to the lease, by Config.Clock
 }
 
 const (
@@ -62,20 +62,20 @@ func (w *watcher) tick() (err error) {
 	if counts.callCount != w.seenCallCount {
 		w.lastProgressAt, w.seenCallCount = time.Now(), counts.callCount
 	}
-	// A branch may be waiting for a lock that a parked one releases in a deferred function.
+	// Evict the parked branches if the others make no progress, because those may be waiting for a mutex that a parked one holds.
 	stillFor, stuckAfter := time.Since(w.lastProgressAt), cmp.Or(w.opts.StuckAfter, runner.DefaultStuckAfter)
 	isOutsideCalls := counts.insideCalls == 0 && stillFor > suspectedDeadlockAfter
 	if counts.parked > 0 && isOutsideCalls || counts.parked > awaitingSlots && stuckAfter > 0 && stillFor > stuckAfter {
 		w.runAtEviction = cmp.Or(w.runAtEviction, w.view.latest())
 		w.branches.evictParked(parkedInWait)
-		// A long call evicts no branch in a backoff, whose retries would otherwise stop until that call has returned.
+		// While a step is slow, keep the branches that wait to retry. Once evicted, they cannot retry until that step returns.
 		if isOutsideCalls {
 			w.branches.evictParked(parkedInBackoff)
 		}
 	}
-	// Only a new activation restarts the evicted branches, so wind down once they can continue. Do not do so during the
-	// stuck attempt, which would only stop more branches. Nor do so before any attempt: a branch that computes for a long
-	// time would then never reach its step.
+	// Only a new activation restarts evicted branches, so end this one once their signal or deadline has come. First let the slow attempt
+	// return, because ending earlier would only stop more branches. Also require that some attempt has run, or else a branch that computes for
+	// a long time before its step would be restarted forever.
 	if counts.hasAttemptSinceEviction && counts.attemptsBeforeEviction == 0 && w.mayEvictedContinue(counts.earliestEvictedDeadline) {
 		w.branches.windDown()
 	}
@@ -101,7 +101,8 @@ func (w *watcher) refreshForParkedBranches() error {
 	if err != nil {
 		return err
 	}
-	if now := w.now(); w.userStore.HasCustomClock() && !now.Equal(w.branchesWokenAt) { // the timers of parked branches run in real time
+	// Real timers do not fire when a test advances its clock.
+	if now := w.now(); w.userStore.HasCustomClock() && !now.Equal(w.branchesWokenAt) {
 		w.branchesWokenAt = now
 		w.branches.wakeParked()
 	}

@@ -11,7 +11,7 @@ type Workflow[In, Out any] struct {
 	name   string
 }
 
-// workflowFunc decodes a run's input, calls the user's function and encodes its result. It is nil where runs are only started.
+// workflowFunc decodes a run's input, calls the user's function and encodes its result. It is nil in a process that only starts runs.
 type workflowFunc func(c *Context, input payload) (payload, error)
 
 // Register adds a workflow to e under a name, which each run stores. fn may be nil in a process that only starts
@@ -40,7 +40,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 	return &Workflow[In, Out]{e, name}
 }
 
-// addWorkflowLocked adds a definition on behalf of the exported function caller. e.mu must be held.
+// addWorkflowLocked registers def under a name, or panics with the name of the exported function in caller. e.mu must be held.
 func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
 	_, isTaken := e.definitions[name]
 	switch err := validateName("name", name); {

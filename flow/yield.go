@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// defaultTimeSlice is the time after which an activation of many steps or attempts yields. The activation is then not
-// reported as stuck, and other runs get its worker.
+// defaultTimeSlice is the time after which an activation ends between two calls, and a new one continues the run. Otherwise a run with
+// thousands of steps would keep its worker from other runs, and be reported as stuck.
 const defaultTimeSlice = time.Minute
 
 func (a *activation) isPastTimeSlice() bool { return time.Since(a.beganAt) > a.timeSlice }
 
-// yieldIfDue ends the activation before the branch's next call if a shutdown, the time slice or the crash count requires
-// it. Except in a shutdown, it does not while a sibling works, because this branch would have to wait for the sibling.
+// yieldIfDue ends the activation before the next call: in a shutdown, after the time slice, or to reset the crash count. Except in a
+// shutdown, it does not while another branch works, because this branch could not continue until that one had returned.
 func (c *Context) yieldIfDue() {
 	a := c.activation
 	var mustSave, mustYield bool
 	a.locked(func() {
-		// The relay dead-letters an event after ten crashes, and cannot see checkpoints. A commit resets the count.
+		// The relay dead-letters a run after ten crashes without a commit, even if each stored checkpoints. So commit after progress.
 		mustSave = a.calls.hasNewCheckpoint && a.event.Attempt > 1
 		if a.branches.working == 1 && (mustSave || a.calls.hasNewCheckpoint && a.isPastTimeSlice()) {
 			a.branches.windDown()
@@ -32,8 +32,8 @@ func (c *Context) yieldIfDue() {
 	}
 }
 
-// mayBeginEffect reports whether the branch may begin an attempt or start a child now. If not, it has waited for a
-// change, and the caller must read the run again. It may also end the branch.
+// mayBeginEffect reports whether the branch may begin an attempt or start a child now. If the run is paused, it waits for a change and
+// reports false, and the caller must check the run again. If the activation is ending, it stops the branch.
 func (c *Context) mayBeginEffect(changed <-chan struct{}) bool {
 	a := c.activation
 	if isClosed(a.branches.windingDown) {
