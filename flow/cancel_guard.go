@@ -36,9 +36,9 @@ func (g *cancelGuard) gotNewCheckpoint() { g.mayCancelStep = true }
 // lostInsertRace records that another process has stored the call's checkpoint first, and so may be executing the next step.
 func (g *cancelGuard) lostInsertRace() { g.mayCancelStep = false }
 
-// storedVersionOrMapLimit keeps the new checkpoint of Version or Map from allowing a cancellation that was not allowed before it. A deploy
+// storedValueWithoutEffect keeps the new checkpoint of Version or Map from allowing a cancellation that was not allowed before it. A deploy
 // may have added that call, so a crashed process with older code may have begun the next step without the checkpoint.
-func (g *cancelGuard) storedVersionOrMapLimit(before cancelGuard) {
+func (g *cancelGuard) storedValueWithoutEffect(before cancelGuard) {
 	g.mayCancelStep = g.mayCancelStep && before.mayCancelStep
 }
 

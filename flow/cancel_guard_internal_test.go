@@ -29,7 +29,7 @@ func TestCancelGuard(t *testing.T) {
 		return func(g *cancelGuard) {
 			before := *g
 			insert(g)
-			g.storedVersionOrMapLimit(before)
+			g.storedValueWithoutEffect(before)
 		}
 	}
 	parallel := func(branches ...event) event {

@@ -189,19 +189,24 @@ func (c *Context) handleMissingCheckpoint(name string) *checkpoint {
 	return nil
 }
 
-// replayOrStoreNumber returns the number in the named checkpoint, for Version and Map. If there is no such checkpoint, it stores the result
-// of choose. A dry run uses that result without storing it.
-func (c *Context) replayOrStoreNumber(name string, choose func() int) int {
+// replayOrStoreValue returns the named checkpoint, for a call that neither waits nor has an effect. If there is no such checkpoint,
+// it stores the result of choose. A dry run uses that result without storing it.
+func (c *Context) replayOrStoreValue(name string, choose func() payload) *checkpoint {
 	a := c.activation
 	cp := a.history.Get(name)
 	if c.reserveName(name, cp); cp == nil {
 		c.mapItem.endReplay()
-		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: payload{JSON: strconv.Itoa(choose())}}
+		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: choose()}
 		if before := c.cancelGuard; !a.dryRuns.isActive() {
 			cp = c.store(c.stampCheckpoint(cp, a.now()))
-			c.cancelGuard.storedVersionOrMapLimit(before)
+			c.cancelGuard.storedValueWithoutEffect(before)
 		}
 	}
+	return cp
+}
+
+func (c *Context) replayOrStoreNumber(name string, choose func() int) int {
+	cp := c.replayOrStoreValue(name, func() payload { return payload{JSON: strconv.Itoa(choose())} })
 	return decodeOrBlockRun[int](c, "the checkpoint "+name, cp.Data)
 }
 
