@@ -24,12 +24,12 @@ func (m *monitor) readHoldersOfFullKeys(r *pageRequest, data *limitPage) error {
 			ranks[k.Key] = i + 2
 		}
 	}
-	holders, err := m.runs.limits.HoldingRuns(r.ctx, data.Name)
+	holders, err := m.runs.limits.Slots(r.ctx, data.Name)
 	if err != nil {
 		return m.explainLimitError(err)
 	}
-	holders = slices.DeleteFunc(holders, func(h limits.HoldingRun) bool { return ranks[h.Key] == 0 })
-	slices.SortStableFunc(holders, func(a, b limits.HoldingRun) int { return ranks[a.Key] - ranks[b.Key] })
+	holders = slices.DeleteFunc(slices.Compact(holders), func(h limits.Slot) bool { return ranks[h.Key] == 0 })
+	slices.SortStableFunc(holders, func(a, b limits.Slot) int { return ranks[a.Key] - ranks[b.Key] })
 	data.MoreHolding = max(len(holders)-rowsPerPage, 0)
 	holders = holders[:len(holders)-data.MoreHolding]
 	var ids []string
