@@ -8,7 +8,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Op returns the aggregation expression {name: arg}.
+// Op returns the aggregation expression {name: arg}. Inlining its hundreds of calls would add about 100 KB to every program.
+//
+//go:noinline
 func Op(name string, arg any) bson.D { return bson.D{{Key: name, Value: arg}} }
 
 // AbsentField is the name of a field that no document has.
@@ -17,7 +19,9 @@ const AbsentField = "no_such_field"
 // NoChange returns an update that changes nothing. It waits for earlier writes to be durable, but not for a lock.
 func NoChange() bson.D { return Op("$unset", Op(AbsentField, "")) }
 
-// Cond returns a $cond expression.
+// Cond returns a $cond expression. Like Op, it is not inlined.
+//
+//go:noinline
 func Cond(when, then, otherwise any) bson.D { return Op("$cond", bson.A{when, then, otherwise}) }
 
 // MustMarshal encodes d, and panics if that fails.

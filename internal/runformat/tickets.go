@@ -1,7 +1,5 @@
 package runformat
 
-import ()
-
 // LimitsPrefix follows the prefix of a queue in the names of the collections that hold its limits. No queue has such a
 // name, because a queue's name has no underscore.
 const LimitsPrefix = "_limits_"
