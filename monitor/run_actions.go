@@ -83,11 +83,11 @@ func (m *monitor) cancelRun(r *pageRequest, selected []string) (string, error) {
 func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		verdict := runquery.ResumeVerdict(runquery.ConditionOf(run))
-		switch s := run.Summary; {
+		switch {
 		case verdict == runquery.SkipHealthy:
 			return "nothing failed", nil
 		case verdict == runquery.SkipFinished:
-			return "", fmt.Errorf("%w: %q is %s, and only a run that ended with a failed step can be resumed", flow.ErrFinished, s.ID, s.Status)
+			verdict = runquery.Reopen // Engine.Resume refuses, and its error explains why
 		case !verdict.ChangesRun():
 			return countOutcomes([]runResult{{Outcome: skipOutcomes[verdict]}}).summary(), nil
 		}

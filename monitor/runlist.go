@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -184,9 +185,6 @@ func describeCalls(calls string) string {
 }
 
 // describeStep is describeCalls for a column that has only steps.
-func describeStep(name string) string {
-	if call := runformat.ParseCall(name); call.Kind == runformat.StepKind {
-		return call.Name
-	}
-	return describeCalls(name)
+func describeStep(calls string) string {
+	return strings.TrimPrefix(describeCalls(calls), runformat.StepKind.Call(""))
 }

@@ -115,11 +115,11 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 	if x.engine == nil { // the application's own snapshot may look like that of a run
 		condition.IsRetrying, condition.MayReopen = false, false
 	}
-	switch verdict := runquery.RetryVerdict(condition, runquery.RetryOptions{SkipPaused: true}); {
+	switch verdict := runquery.RetryVerdict(condition, runquery.RetryOptions{SkipPaused: true, IsLeased: in.LeasedUntil.After(now)}); {
 	case verdict == runquery.SkipPaused:
 		return nil, cannotChange(a.nameItem(id)+" is paused", "use "+a.suggest("resume", id))
-	case in.LeasedUntil.After(now) && condition.IsRetrying: // another step may be in a backoff
-		return x.planVerdict(runquery.EndBackoff, id), nil
+	case in.LeasedUntil.After(now) && verdict.ChangesRun():
+		return x.planVerdict(verdict, id), nil
 	case in.LeasedUntil.After(now):
 		return nil, a.alreadyInProgress(id)
 	case hasDueEntry: // only the store can tell whether the entry is in a backoff

@@ -29,8 +29,8 @@ func retriedCall(run *mongostore.Inspection) runformat.CallState {
 // retry. Resume also checks the run's relatives.
 func EndedWithFailedCall(snapshot []byte) bool {
 	s := runformat.Parse(snapshot)
-	status := cmp.Or(s.Status, runformat.Failed) // a damaged status must not hide the failed calls
-	return len(runformat.FailedCalls(status, s.Outcome, s.FailedSteps, s.Failure)) > 0
+	// FailedSteps counts on its own, because the status may be damaged.
+	return len(s.FailedSteps) > 0 || len(runformat.FailedCalls(s.Status, s.Outcome, s.FailedSteps, s.Failure)) > 0
 }
 
 // RunThatNeedsEntriesOf returns the ID of the workflow run that would wait forever if the entries of run were

@@ -86,12 +86,14 @@ func ResumeVerdict(run Condition) Verdict {
 	return EndBackoff
 }
 
-// RetryOptions holds the two rules in which the command's retry differs from the monitor's, which uses the zero value.
+// RetryOptions holds the rules in which the command's retry differs from the monitor's, which uses the zero value.
 type RetryOptions struct {
 	// SkipPaused leaves a paused run unchanged. The command sets it, because scripts rely on its exit code for a paused run.
 	SkipPaused bool
 	// RequeueBackoff requeues a RETRYING run whose backoff timer was dead-lettered. The command sets it for -all and -cause.
 	RequeueBackoff bool
+	// IsLeased ends the backoffs of a retrying run in spite of its dead letters or status. The command sets it if the run is executing.
+	IsLeased bool
 }
 
 // RetryVerdict decides how a retry changes a run. Unlike a resume, a retry never reopens a run, and by default requeues nothing.
@@ -99,6 +101,8 @@ func RetryVerdict(run Condition, opts RetryOptions) Verdict {
 	switch v := ResumeVerdict(run); {
 	case run.IsPaused && opts.SkipPaused:
 		return SkipPaused
+	case run.IsRetrying && opts.IsLeased:
+		return EndBackoff
 	case v == Requeue && (!opts.RequeueBackoff || run.Status != runformat.Retrying):
 		return SkipDeadLettered
 	case v == Reopen:

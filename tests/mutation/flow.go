@@ -45,7 +45,7 @@ var flowEdits = []Edit{
 	{
 		Rule: "flow: retention removes the checkpoints before their run", File: "flow/retention.go",
 		Old: "if _, err := e.runs.Purge(",
-		New: "_ = e.scanner.Scan(ctx, now, cutoff); if _, err := e.runs.Purge(",
+		New: "_ = e.orphanScanner.Scan(ctx, now, cutoff); if _, err := e.runs.Purge(",
 	},
 	{
 		Rule: "flow: retention removes the checkpoints before their run", File: "internal/document/delete.go",
