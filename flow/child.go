@@ -50,7 +50,7 @@ func startOrReplayChild[In, Out any](
 	}
 	c.flushPipeline()
 	started := c.replay(runformat.ChildStartKind.Call(id))
-	if started != nil && started.Kind != runlog.KindResult && started.Kind != kindSkipped {
+	if started != nil && c.errorOf(started, id) != nil {
 		return ch, nil, c.errorOf(started, id)
 	}
 	ch = child{parent: a.generationID(), ref: failedCall{Child: id, Queue: w.engine.name}}
@@ -103,7 +103,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		Queue: a.name, Generation: a.initial.Generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
 	}
 	if attaches {
-		c.attachChild(q, child)
+		a.children.attach(c, q, child)
 	}
 	a.clean.addUnresolvedAttempts(1)
 	existing, err := q.create(a.ctx, child)

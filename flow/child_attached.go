@@ -43,7 +43,7 @@ func (ch *Child[Out]) Wait(c *Context) (Out, error) {
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Wait", ch.source().validate(c, "the child"))
-	cp, call := c.replayOrAwaitChild(ch.child), ch.child.ref
+	cp, call := c.activation.children.replayOrAwaitResult(c, ch.child), ch.child.ref
 	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorOf(cp, call.Child), call))
 }
 
@@ -79,16 +79,16 @@ func (c *Context) markChildResultsReached(id string, resumes int) (name string, 
 	return name, cp
 }
 
-// attachChild marks a child that is about to be created in q as attached. It first commits q's name to the parent's ChildQueues. Otherwise
+// attach marks a child that is about to be created in q as attached. It first commits q's name to the parent's ChildQueues. Otherwise
 // a crash right after the creation would leave a child that a cancellation of the parent cannot find.
-func (c *Context) attachChild(q *queue, child *run) {
+func (s *childSet) attach(c *Context, q *queue, child *run) {
 	a := c.activation
 	c.stopIf(a.view.commitIf(func(r *run) (mustCommit bool) {
 		mustCommit = !slices.Contains(r.ChildQueues, q.name)
 		r.ChildQueues = append(slices.Clip(r.ChildQueues), q.name)
 		return mustCommit
 	}))
-	a.children.hasAttachedAny.Store(true)
+	s.hasAttachedAny.Store(true)
 	r, link := c.recentRun(time.Time{}), &child.Parent
 	link.Attached, link.Compensates = true, c.sawCancel || r.Cancel && !c.mustCancel(r, runformat.ChildStartKind.Call(child.ID))
 	if !link.Compensates {
@@ -96,11 +96,11 @@ func (c *Context) attachChild(q *queue, child *run) {
 	}
 }
 
-// replayOrAwaitChild returns the checkpoint of a child's result, and waits for it if necessary.
-func (c *Context) replayOrAwaitChild(ch child) *checkpoint {
+// replayOrAwaitResult returns the checkpoint of a child's result, and waits for it if necessary.
+func (s *childSet) replayOrAwaitResult(c *Context, ch child) *checkpoint {
 	a := c.activation
 	a.locked(func() {
-		a.children.waitCounts = withKey(a.children.waitCounts, ch.ref.Child, a.children.waitCounts[ch.ref.Child]+1)
+		s.waitCounts = withKey(s.waitCounts, ch.ref.Child, s.waitCounts[ch.ref.Child]+1)
 	})
 	c.flushPipeline()
 	cp := a.history.Get(ch.resultCallName)

@@ -277,7 +277,7 @@ func decodeCallResult[T any](c *Context, cp *checkpoint, err error) (v T, _ erro
 	if err != nil {
 		return v, err
 	}
-	if cp.Kind == kindSkipped {
+	if c.activation.dryRuns.hasSkipped(cp) {
 		var guessed T
 		c.activation.dryRuns.guess(c, cp.Name, &guessed)
 		return guessed, nil

@@ -123,6 +123,8 @@ func (dr *dryRunner) skip(c *Context, name string) (cp *checkpoint) {
 	return cp
 }
 
+func (*dryRunner) hasSkipped(cp *checkpoint) bool { return cp.Kind == kindSkipped }
+
 // guess sets the result of a skipped call. result points to a zero value, which only changes if it is a bool.
 func (dr *dryRunner) guess(c *Context, name string, result any) {
 	d := dr.current
@@ -132,6 +134,15 @@ func (dr *dryRunner) guess(c *Context, name string, result any) {
 			*b = d.guessesTrue
 		}
 	})
+}
+
+// guessSource returns the index for a skipped Select: the first source, or the last one if the dry run guesses true.
+func (dr *dryRunner) guessSource(c *Context, w waitCall) int {
+	var choosesLast bool
+	if dr.guess(c, w.name, &choosesLast); choosesLast {
+		return len(w.sources) - 1
+	}
+	return 0
 }
 
 // noteReachedLocked records a call that has the checkpoint cp, or is a step that has begun and must finish. A cancellation may end

@@ -5,7 +5,7 @@ import "time"
 // retryUntilStored attempts the step until it has a checkpoint, unless the branch stops first.
 func (c *Context) retryUntilStored(s *step) *checkpoint {
 	a := c.activation
-	c.prepareTicket(s)
+	a.tickets.validateStepTicket(c, s)
 	c.confirmHistoryIsComplete()
 	c.preparePipelineForStep(s)
 	if s.state, _ = a.calls.stateOrNew(s.checkpointName, a.now); s.state.Attempts > 0 {
@@ -35,9 +35,9 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			a.tickets.release(t)
 			c.awaitBackoff(s, changed, s.state.Until)
 		case !ticketMatchesStep(t, s):
-			c.replaceTicket(s, t)
+			a.tickets.replaceTicket(c, s, t)
 		case t.IsWaiting():
-			c.awaitSlot(s, changed)
+			a.tickets.awaitSlot(c, s, changed)
 		// Suspend the run, or else a step that fails throughout an outage would occupy a worker for all that time.
 		case c.retriesPastTimeSlice && a.branches.areAllOnlyRetrying():
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))

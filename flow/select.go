@@ -42,12 +42,8 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	if err := c.errorOf(cp, name); err != nil {
 		return -1, err
 	}
-	if cp.Kind == kindSkipped {
-		var choosesLast bool
-		if c.activation.dryRuns.guess(c, cp.Name, &choosesLast); choosesLast {
-			return len(sources) - 1, nil
-		}
-		return 0, nil
+	if c.activation.dryRuns.hasSkipped(cp) {
+		return c.activation.dryRuns.guessSource(c, w), nil
 	}
 	var winner string
 	_ = json.Unmarshal([]byte(cp.Data.JSON), &winner) // a damaged value matches no source, which blocks the run below
@@ -140,7 +136,7 @@ func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *
 	for _, s := range w.sources {
 		var isReady bool
 		if s.child == nil {
-			_, isReady = c.nextSignal(r, s, isLate)
+			_, isReady = c.activation.signals.nextSignal(c, r, s, isLate)
 		} else {
 			isReady = c.isChildReady(r, w, *s.child, isLate)
 		}

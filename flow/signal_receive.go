@@ -17,7 +17,7 @@ type signalState struct {
 const maxDecodeErrorBytes = 300
 
 // nextSignal returns the oldest unread signal that the wait can take.
-func (c *Context) nextSignal(r *run, w source, isLate func(time.Time) bool) (signal, bool) {
+func (st *signalState) nextSignal(c *Context, r *run, w source, isLate func(time.Time) bool) (signal, bool) {
 	a := c.activation
 	for _, s := range r.Signals {
 		if s.Name != w.signal || a.history.HasConsumed(s.Number) {
@@ -33,9 +33,9 @@ func (c *Context) nextSignal(r *run, w source, isLate func(time.Time) bool) (sig
 		if err == nil {
 			return s, true
 		}
-		a.signals.reject(s, err)
+		st.reject(s, err)
 	}
-	a.locked(func() { a.signals.lastCheckedByName = withKey(a.signals.lastCheckedByName, w.signal, r.LastSignal) })
+	a.locked(func() { st.lastCheckedByName = withKey(st.lastCheckedByName, w.signal, r.LastSignal) })
 	return signal{}, false
 }
 

@@ -116,8 +116,8 @@ func (tc *ticketChanges) beginActivation() error {
 	return nil
 }
 
-// prepareTicket checks the Ticket of a step that has no checkpoint.
-func (c *Context) prepareTicket(s *step) {
+// validateStepTicket checks the Ticket of a step that has no checkpoint.
+func (tc *ticketChanges) validateStepTicket(c *Context, s *step) {
 	if s.Ticket == (Ticket{}) {
 		return
 	}
@@ -128,7 +128,7 @@ func (c *Context) prepareTicket(s *step) {
 		reason := fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", s.Ticket.Limit)
 		c.blockIfInvalid("step "+s.name, invalid("StepOptions.Ticket.Limit", reason))
 	}
-	a.locked(func() { a.tickets.ticketedCalls = withKey(a.tickets.ticketedCalls, s.checkpointName, true) })
+	a.locked(func() { tc.ticketedCalls = withKey(tc.ticketedCalls, s.checkpointName, true) })
 }
 
 // ticketOf returns the ticket that a step has, as of r or a newer run, or the zero ticket.
@@ -183,27 +183,27 @@ func (tc *ticketChanges) release(t ticket) {
 }
 
 // replaceTicket releases old, and requests the ticket in the step's options, if any. old is zero unless a deploy has changed those.
-func (c *Context) replaceTicket(s *step, old ticket) {
+func (tc *ticketChanges) replaceTicket(c *Context, s *step, old ticket) {
 	a := c.activation
-	if a.tickets.release(old); s.Ticket == (Ticket{}) {
-		c.stopIf(a.tickets.save()) // remove the old ticket before the step begins, or after a crash it would suggest that the step never did
+	if tc.release(old); s.Ticket == (Ticket{}) {
+		c.stopIf(tc.save()) // remove the old ticket before the step begins, or after a crash it would suggest that the step never did
 		return
 	}
 	t := newTicket(runformat.Ticket(s.Ticket), s.checkpointName, a.now())
 	t.MayHaveBegun = !c.cancelGuard.allowsCancel()
-	a.locked(func() { a.tickets.requested = withKey(a.tickets.requested, t.Call, t) })
+	a.locked(func() { tc.requested = withKey(tc.requested, t.Call, t) })
 }
 
 // awaitSlot parks the branch until changed is closed, or stops it. The call is not marked as pending, because its ticket shows the wait.
-func (c *Context) awaitSlot(s *step, changed <-chan struct{}) {
+func (tc *ticketChanges) awaitSlot(c *Context, s *step, changed <-chan struct{}) {
 	a := c.activation
 	// Store that a crashed process may have begun the step, or a later activation could cancel it and hide its effect.
 	s.state.Interrupted = s.state.Interrupted || !c.cancelGuard.allowsCancel()
 	a.locked(func() {
 		a.calls.setLocked(s.checkpointName, s.state)
-		a.tickets.awaitingSlots++
+		tc.awaitingSlots++
 	})
-	defer a.locked(func() { a.tickets.awaitingSlots-- })
+	defer a.locked(func() { tc.awaitingSlots-- })
 	a.syncer.wake()
 	if !c.parkFor(parkedInBackoff, changed, time.Time{}) {
 		c.stop()

@@ -139,7 +139,7 @@ func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) 
 	if w.sources != nil {
 		return c.checkSelect(r, w, isLate)
 	}
-	if s, ok := c.nextSignal(r, w.signal, isLate); ok {
+	if s, ok := c.activation.signals.nextSignal(c, r, w.signal, isLate); ok {
 		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Signal: s.Number}
 	}
 	return nil
