@@ -243,11 +243,7 @@ func (f flowSupport) FindAsLoad(ctx context.Context, q document.Query, mustBeCur
 	if mustBeCurrent && f.cfg.WriteConcern.W == "majority" && !f.isStandalone(ctx) {
 		reader = reader.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
 	}
-	cursor, err := reader.Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
-	if err != nil {
-		return nil, err
-	}
-	return rawbson.ReadAll(ctx, cursor)
+	return rawbson.FindAll(ctx, reader, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 }
 
 // Nudge makes a timer of the execution due, if it exists, and wakes a relay. It leaves the version unchanged.

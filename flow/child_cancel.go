@@ -29,12 +29,6 @@ func (f childCancellation) emitEvent(ch *mongostore.Changes) {
 	}
 }
 
-func isCancelChildrenEvent(entry mongostore.Entry) bool {
-	event, _ := entry.(mongostore.OutboxEntry)
-	_, ok := runformat.ParseFamilyEvent(event.Event)
-	return ok
-}
-
 // cancelReason says why the children of a run are cancelled.
 type cancelReason int
 

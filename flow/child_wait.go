@@ -98,7 +98,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 			a.branches.wakeParked() // other branches may wait for this child
 			return cp
 		}
-		if !c.park(changed, time.Time{}) {
+		if !c.park(parkedInWait, changed, time.Time{}) {
 			c.stop()
 		}
 	}

@@ -40,12 +40,7 @@ func (r *run) isClean() bool {
 // hasInterruptedRetry reports whether the run waits to retry a step that has an attempt without a stored outcome. Only a step with
 // MayRepeatAfterCrash suspends a run in that state.
 func (r *run) hasInterruptedRetry() bool {
-	for _, call := range r.Calls {
-		if call.Pending && call.Interrupted {
-			return true
-		}
-	}
-	return false
+	return r.hasPendingCall(func(_ string, call callState) bool { return call.Interrupted })
 }
 
 // setCleanVersion records in r whether the run is clean after its next commit. Only a RUNNING or blocked run needs that record. An outdated

@@ -61,9 +61,7 @@ func (c *Context) SetLabel(key, value string) {
 func (a *activation) setLabel(key, value string) error {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	labels := map[string]string{}
-	maps.Copy(labels, a.labels)
-	labels[key] = value
+	labels := withKey(maps.Clone(a.labels), key, value)
 	if err := a.userStore.ValidateLabels("labels", labels); err != nil {
 		return err
 	}

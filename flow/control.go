@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -115,7 +116,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 func (q *queue) ackAllEntries(ctx context.Context, id string, ch *mongostore.Changes) error {
 	stored, err := q.runs.Inspect(ctx, id)
 	if err == nil {
-		ch.Acks = slices.DeleteFunc(pendingAndDeadEntries(stored), isCancelChildrenEvent)
+		ch.Acks = slices.DeleteFunc(pendingAndDeadEntries(stored), admin.CancelsChildren)
 	}
 	return err
 }
@@ -152,7 +153,7 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 		return fmt.Errorf("%w: run %q is %s; cancel or terminate it first", mongostore.ErrConflict, id, r.Status)
 	case slices.ContainsFunc(pendingAndDeadEntries(stored), isNotifyEvent):
 		return fmt.Errorf("%w: run %q has yet to notify its parent", mongostore.ErrConflict, id)
-	case slices.ContainsFunc(pendingAndDeadEntries(stored), isCancelChildrenEvent):
+	case admin.HasChildrenToCancel(stored):
 		return fmt.Errorf("%w: run %q has yet to cancel its children", mongostore.ErrConflict, id)
 	}
 	if keepsSlots, err := e.stillHoldsSlots(ctx, r); err != nil {

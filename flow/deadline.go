@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // This file turns StartOptions.Timeout into a cancellation.
@@ -27,7 +28,7 @@ func (r *run) pendingDeadline() time.Time {
 	if r.Cancel {
 		return time.Time{}
 	}
-	return earlierNonZero(r.Deadline, r.Parent.Deadline)
+	return wait.EarlierDeadline(r.Deadline, r.Parent.Deadline)
 }
 
 func (r *run) isPastDeadline(now time.Time) bool {

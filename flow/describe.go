@@ -181,10 +181,7 @@ func (q *queue) inspect(ctx context.Context, id string) (*run, *mongostore.Inspe
 		return nil, nil, stored.Summary.Err
 	}
 	r, err := decodeRun(id, stored.Data)
-	if err != nil {
-		return nil, nil, err
-	}
-	return r, stored, nil
+	return r, stored, err
 }
 
 func decodeRun(id string, snapshot []byte) (*run, error) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // Sentinel errors. Test for them with errors.Is. The other errors of an Engine are those of package mongostore.
@@ -18,7 +19,7 @@ var (
 	// wrapped or not, ends the run as CANCELLED, and Handle.Result then returns it too.
 	ErrCancelled = errors.New("flow: cancelled")
 	// ErrFinished is returned when a run cannot be changed because it has finished.
-	ErrFinished = errors.New("flow: run has finished")
+	ErrFinished = runquery.ErrFinished
 	// ErrTooManySignals is returned by Engine.Signal when a run has 1,000 unread signals, or 1 MiB of them.
 	ErrTooManySignals = errors.New("flow: too many unread signals")
 )

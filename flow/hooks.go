@@ -2,7 +2,6 @@ package flow
 
 import (
 	"context"
-	"errors"
 
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runformat"
@@ -15,16 +14,6 @@ func init() {
 
 // engineControl implements runquery.Control for the command and the monitor, without adding exported methods to Engine.
 type engineControl struct{ *Engine }
-
-func (e engineControl) RetryNow(ctx context.Context, id string) error { return e.retryNow(ctx, id) }
-
-func (e engineControl) Recommit(ctx context.Context, id string) (bool, error) {
-	err := e.retryNow(ctx, id) // for a WAITING run, which has no backoff to end, this is only a commit
-	if errors.Is(err, ErrFinished) {
-		return false, nil
-	}
-	return err == nil, err
-}
 
 func (engineControl) CheckSnapshot(id string, snapshot []byte) error {
 	_, err := decodeRun(id, snapshot)

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
-
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
@@ -43,11 +41,7 @@ func (e *Engine) loadScanProgressAndLimitsMarker(ctx context.Context, now time.T
 	ctx, cancel := e.userStore.WithOpTimeout(ctx)
 	defer cancel()
 	filter := document.AnyID([]string{runformat.CheckpointScanID, runformat.LimitsMarkerID})
-	cursor, err := internalsOfStore(e.runs).Counters().Find(ctx, filter)
-	var docs []bson.Raw
-	if err == nil {
-		docs, err = rawbson.ReadAll(ctx, cursor)
-	}
+	docs, err := rawbson.FindAll(ctx, internalsOfStore(e.runs).Counters().Collection, filter)
 	if err != nil {
 		return fmt.Errorf("flow: read the state that the engines share: %w", err)
 	}

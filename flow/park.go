@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // A branch that must wait is parked: its goroutine stays while another branch works. Once none works, the parked branches stop, and the run
@@ -122,11 +124,7 @@ func getOrMakeChannel(c *chan struct{}) chan struct{} {
 }
 
 // park waits for a change or until the given time, which may be zero. It reports false if the branch must stop instead.
-func (c *Context) park(changed <-chan struct{}, until time.Time) (continues bool) {
-	return c.parkFor(parkedInWait, changed, until)
-}
-
-func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time.Time) (continues bool) {
+func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
 	var evicted <-chan struct{}
 	a.locked(func() {
@@ -139,7 +137,7 @@ func (c *Context) parkFor(reason parkReason, changed <-chan struct{}, until time
 		c.countAsParked(-1)
 		continues = continues && !isClosed(a.branches.windingDown)
 		if !continues {
-			a.branches.earliestEvictedDeadline = earlierNonZero(a.branches.earliestEvictedDeadline, until)
+			a.branches.earliestEvictedDeadline = wait.EarlierDeadline(a.branches.earliestEvictedDeadline, until)
 		}
 	})
 	return c.awaitChange(changed, evicted, until)

@@ -74,34 +74,26 @@ func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 	return cp
 }
 
-// enqueue adds cp to the queue, and first waits if the queue is full.
+// enqueue adds cp to the queue. If the queue is full, it first stores the queued checkpoints.
 func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
-	for {
-		if isFull, err := p.tryEnqueue(cp); !isFull {
-			return err
-		}
-		if err := p.flush(); err != nil {
-			return err
-		}
-	}
-}
-
-func (p *checkpointPipeline) tryEnqueue(cp *checkpoint) (isFull bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	for p.err == nil && !p.isClosed && (len(p.queued) >= maxQueuedCheckpoints || p.queuedBytes >= maxQueuedBytes) {
+		p.mu.Unlock()
+		_ = p.flush() // flush records its error in p.err, which is checked below
+		p.mu.Lock()
+	}
 	switch {
 	case p.err != nil:
-		return false, p.err
+		return p.err
 	case p.isClosed:
-		return false, errors.New("flow: a step returned after its activation had ended")
-	case len(p.queued) >= maxQueuedCheckpoints, p.queuedBytes >= maxQueuedBytes:
-		return true, nil
+		return errors.New("flow: a step returned after its activation had ended")
 	}
 	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.Data.Size()
 	if p.timer == nil {
 		p.timer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.flush() }) // flush reports its error to the activation
 	}
-	return false, nil
+	return nil
 }
 
 // flushPipeline stores the queued checkpoints, and stops the branch if that fails. Use it only where every process flushes, whatever the

@@ -56,11 +56,11 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 	case runformat.IsFinished(r.Status):
 		return e.resumeFinished(ctx, e.queue, r)
 	}
-	return e.retryNow(ctx, id)
+	return engineControl{e}.RetryNow(ctx, id)
 }
 
-// retryNow ends all backoffs of an unfinished run, and wakes the run if it has anything to retry.
-func (e *Engine) retryNow(ctx context.Context, id string) error {
+// RetryNow ends all backoffs of an unfinished run, and wakes the run if it has anything to retry.
+func (e engineControl) RetryNow(ctx context.Context, id string) error {
 	return e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
 		if runformat.IsFinished(r.Status) {
 			return r.finishedError()

@@ -79,7 +79,7 @@ func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time
 	a := c.activation
 	a.calls.setPending(s.checkpointName, s.state)
 	isShort := !c.retriesPastTimeSlice && !a.userStore.HasCustomClock() && until.Sub(a.now()) <= maxBackoffInMemory
-	if isShort && c.awaitChange(changed, nil, until) || !isShort && c.parkFor(parkedInBackoff, changed, until) {
+	if isShort && c.awaitChange(changed, nil, until) || !isShort && c.park(parkedInBackoff, changed, until) {
 		return
 	}
 	if s.state.Until.IsZero() { // without a backoff no timer would wake the run, so ask for another activation

@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 const (
@@ -53,13 +54,17 @@ func (r *run) isUnfinishedIn(generation bson.ObjectID) bool {
 	return r.Generation == generation && !runformat.IsFinished(r.Status)
 }
 
-func (r *run) waitsForSignal(name string) bool {
-	for _, call := range r.Calls {
-		if call.Pending && call.Signal == name {
+func (r *run) hasPendingCall(matches func(name string, call callState) bool) bool {
+	for name, call := range r.Calls {
+		if call.Pending && matches(name, call) {
 			return true
 		}
 	}
 	return false
+}
+
+func (r *run) waitsForSignal(name string) bool {
+	return r.hasPendingCall(func(_ string, call callState) bool { return call.Signal == name })
 }
 
 func (r *run) endBackoffs(isAffected func(name string) bool) {
@@ -105,13 +110,13 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	}
 	r.Status, r.Outcome = runformat.Waiting, ""
 	var names []string
-	earliest := earlierNonZero(r.nextSignalDecodeRetry(now), r.pendingDeadline())
+	earliest := wait.EarlierDeadline(r.nextSignalDecodeRetry(now), r.pendingDeadline())
 	for _, call := range pending {
 		names = append(names, call.Name)
 		if call.Attempts > 0 {
 			r.Status, r.Outcome = runformat.Retrying, call.Error
 		}
-		earliest = earlierNonZero(earliest, call.Until)
+		earliest = wait.EarlierDeadline(earliest, call.Until)
 	}
 	r.ActivePath = texts.Truncate(strings.Join(names, ", "))
 	if !earliest.IsZero() {
@@ -173,14 +178,6 @@ func roundUpForTimer(t time.Time) time.Time {
 		unit = time.Second
 	}
 	return t.Add(unit - 1).Truncate(unit).UTC()
-}
-
-// earlierNonZero returns the earlier of two deadlines. The zero time means that there is none.
-func earlierNonZero(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
-		return b
-	}
-	return a
 }
 
 // withKey sets a key of m and returns m. If m is nil, it first creates the map.

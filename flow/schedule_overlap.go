@@ -101,12 +101,9 @@ func suspendUntilNextPoll(c *Context, runID string) {
 }
 
 func waitsForPreviousRun(r *run) bool {
-	for name, call := range r.Calls {
-		if call.Pending && runformat.ParseCall(name).Kind == runformat.PreviousRunKind {
-			return true
-		}
-	}
-	return false
+	return r.hasPendingCall(func(name string, _ callState) bool {
+		return runformat.ParseCall(name).Kind == runformat.PreviousRunKind
+	})
 }
 
 func (s *schedule) logSkipped(message string, times timeRange, key, runID string) {

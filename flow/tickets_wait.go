@@ -205,7 +205,7 @@ func (tc *ticketChanges) awaitSlot(c *Context, s *step, changed <-chan struct{})
 	})
 	defer a.locked(func() { tc.awaitingSlots-- })
 	a.syncer.wake()
-	if !c.parkFor(parkedInBackoff, changed, time.Time{}) {
+	if !c.park(parkedInBackoff, changed, time.Time{}) {
 		c.stop()
 	}
 }

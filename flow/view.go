@@ -32,33 +32,27 @@ const maxSnapshotAge = time.Second
 // snapshot returns the run, which the caller must not change. It reads the run again if the last read is old, or
 // began before notBefore.
 func (v *runView) snapshot(notBefore time.Time) (*run, error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if !v.readAt.Before(notBefore) && v.activation.now().Sub(v.readAt) <= maxSnapshotAge && time.Since(v.readAtSystemTime) <= maxSnapshotAge {
-		return v.run, nil
-	}
-	return v.refreshLocked()
+	return v.refreshIf(func() bool {
+		return v.readAt.Before(notBefore) || max(v.activation.now().Sub(v.readAt), time.Since(v.readAtSystemTime)) > maxSnapshotAge
+	})
 }
 
 // refresh is like snapshot, but always reads.
-func (v *runView) refresh() (*run, error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.refreshLocked()
-}
+func (v *runView) refresh() (*run, error) { return v.refreshIf(func() bool { return true }) }
 
 // refreshUnlessReadSince reads the run, unless another branch has begun a read after since, which is by the system's clock.
-func (v *runView) refreshUnlessReadSince(since time.Time) (err error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if !v.readAtSystemTime.After(since) {
-		_, err = v.refreshLocked()
-	}
+func (v *runView) refreshUnlessReadSince(since time.Time) error {
+	_, err := v.refreshIf(func() bool { return !v.readAtSystemTime.After(since) })
 	return err
 }
 
-// refreshLocked transfers the snapshot only if it has changed, because the input and the unread signals can make it large.
-func (v *runView) refreshLocked() (*run, error) {
+// refreshIf returns the run, and first reads it if isStale reports true. It loads the large snapshot only if the version has changed.
+func (v *runView) refreshIf(isStale func() bool) (*run, error) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if !isStale() {
+		return v.run, nil
+	}
 	a := v.activation
 	now, began := a.now(), time.Now()
 	state, err := a.leases.CheckRun(a.ctx, v.run)
@@ -154,11 +148,6 @@ func ignoreErrRunEnded(err error) error {
 // checkpoints were being read, some may be missing from the history, and their steps would be repeated.
 func (c *Context) confirmHistoryIsComplete() {
 	v := &c.activation.view
-	var err error
-	v.mu.Lock()
-	if v.wasReadBeforeCheckpoints {
-		_, err = v.refreshLocked()
-	}
-	v.mu.Unlock()
+	_, err := v.refreshIf(func() bool { return v.wasReadBeforeCheckpoints })
 	c.stopIf(err)
 }

@@ -97,7 +97,7 @@ func (c *Context) await(w waitCall) *checkpoint {
 			a.removeSelectSources(w)
 			return cp
 		}
-		if !c.park(changed, state.Until) {
+		if !c.park(parkedInWait, changed, state.Until) {
 			c.stop()
 		}
 	}

@@ -40,7 +40,7 @@ func (c *Context) mayBeginEffect(changed <-chan struct{}) bool {
 		c.yield()
 	}
 	if a.view.isPaused.Load() {
-		if !c.park(changed, time.Time{}) {
+		if !c.park(parkedInWait, changed, time.Time{}) {
 			c.yield()
 		}
 		return false

@@ -8,6 +8,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
@@ -52,7 +53,7 @@ func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, er
 		return nil, cannotChange(name+" has yet to notify its parent", "see "+a.suggest("show", s.ID))
 	case admin.HasChildrenToCancel(in):
 		return nil, cannotChange(name+" has yet to cancel its children", "see "+a.suggest("show", s.ID))
-	case len(ticketsOf(in.Data)) > 0: // the inspection does not show an interrupted step that may still be running
+	case len(runformat.Parse(in.Data).Tickets) > 0: // the inspection does not show an interrupted step that may still be running
 		remove = x.engine.Delete
 		conflict = cannotChange(name+" keeps a slot of a limit until its running steps have returned or their lease has expired",
 			"run the command again later")

@@ -11,15 +11,8 @@ import (
 
 // This file holds what the subcommands for runs need to know about limits.
 
-// ticketsOf returns the tickets in a run's snapshot, as far as they can be decoded.
-func ticketsOf(snapshot []byte) []runformat.IssuedTicket {
-	var run struct{ Tickets []runformat.IssuedTicket }
-	_ = json.Unmarshal(snapshot, &run)
-	return run.Tickets
-}
-
 func waitingTicketsOf(snapshot []byte) []runformat.IssuedTicket {
-	return slices.DeleteFunc(ticketsOf(snapshot), func(t runformat.IssuedTicket) bool { return !t.IsWaiting() })
+	return slices.DeleteFunc(runformat.Parse(snapshot).Tickets, func(t runformat.IssuedTicket) bool { return !t.IsWaiting() })
 }
 
 // limitWait says which limit a WAITING run waits for, and where to see it. It returns "" if there is none.

@@ -218,7 +218,7 @@ func (c *ticketChooser) readWaitersFromIndex(ctx context.Context, f waiterFilter
 		switch id := rawbson.String(doc.Lookup("_id")); {
 		case !ok:
 			c.runsWithMalformedEntry = append(c.runsWithMalformedEntry, id)
-		case runformat.IsFinished(stringOrEmpty(doc.Lookup("status"))):
+		case runformat.IsFinished(rawbson.String(doc.Lookup("status"))):
 			c.finishedRunsInIndex = append(c.finishedRunsInIndex, id)
 		default:
 			all, firsts = append(all, found...), append(firsts, slices.MinFunc(found, compareWaiters))

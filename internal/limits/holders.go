@@ -68,7 +68,7 @@ func (s *Set) readRunStates(ctx context.Context, ids []string, mustBeCurrent boo
 }
 
 func parseRunState(doc bson.Raw, now time.Time) runState {
-	r := runState{status: stringOrEmpty(doc.Lookup("status")), ticketStates: map[string]string{}}
+	r := runState{status: rawbson.String(doc.Lookup("status")), ticketStates: map[string]string{}}
 	r.isDeadLettered = !rawbson.IsMissing(doc.Lookup("dead_at"))
 	r.version, _ = rawbson.WholeNumber(doc.Lookup("version"))
 	updatedAt, _ := document.ReadSeconds(doc.Lookup("updated_at"))
@@ -82,15 +82,10 @@ func parseRunState(doc bson.Raw, now time.Time) runState {
 	r.isLeased = lease.Token != "" && lease.Until > document.Seconds(now) || revokedUntil > document.Seconds(now)
 	states, _ := rawbson.LookupNested(doc, "tickets", "states").DocumentOK()
 	for state := range rawbson.Elements(states) {
-		r.ticketStates[state.Key()] = stringOrEmpty(state.Value())
+		r.ticketStates[state.Key()] = rawbson.String(state.Value())
 	}
-	r.runLevelTicketID = stringOrEmpty(rawbson.LookupNested(doc, "tickets", "own"))
+	r.runLevelTicketID = rawbson.String(rawbson.LookupNested(doc, "tickets", "own"))
 	return r
-}
-
-func stringOrEmpty(v bson.RawValue) string {
-	text, _ := v.StringValueOK()
-	return text
 }
 
 // readRunsOfHolders returns the state of each holder's run, by run ID. During a failover, the former primary may return a run without its

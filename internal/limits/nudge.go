@@ -56,7 +56,7 @@ func (n *nudger) scheduleNudge(limit string) *delayedTask {
 	defer n.mu.Unlock()
 	s := n.stateOfLimitLocked(limit)
 	if s.interceptedNudges != nil {
-		trySignal(s.interceptedNudges)
+		wait.TrySend(s.interceptedNudges, struct{}{})
 		return nil
 	}
 	if previous := s.latestSend; !s.isSendPending {
@@ -91,7 +91,7 @@ func (n *nudger) sendAfterPrevious(delayCtx context.Context, previous *delayedTa
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for sent := range n.sendListeners {
-		trySignal(sent)
+		wait.TrySend(sent, struct{}{})
 	}
 }
 
@@ -157,12 +157,5 @@ func (n *nudger) listenForSends(sent chan struct{}) (stop func()) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		delete(n.sendListeners, sent)
-	}
-}
-
-func trySignal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

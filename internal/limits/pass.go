@@ -196,9 +196,9 @@ func (p *admissionPass) nextWakeTime(ctx context.Context, u *limitUsage) (time.T
 		}
 	}
 	if p.needsLeaseRecheck {
-		at = earliestNonZero(at, p.now.Add(leaseRecheckInterval).Truncate(time.Millisecond))
+		at = wait.EarlierDeadline(at, p.now.Add(leaseRecheckInterval).Truncate(time.Millisecond))
 		if stored.After(p.now) {
-			at = earliestNonZero(at, stored)
+			at = wait.EarlierDeadline(at, stored)
 		}
 	}
 	return at, nil

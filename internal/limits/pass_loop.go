@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // passLoop performs one pass after another on a limit, while a Server holds the lease on that limit.
@@ -154,7 +155,7 @@ func (loop *passLoop) admitInBackground(ctx context.Context, run string, isRated
 			delete(loop.ticketsInFlight, id)
 		}
 		if len(loop.ticketsInFlight) == 0 {
-			trySignal(loop.allAdmissionsDone)
+			wait.TrySend(loop.allAdmissionsDone, struct{}{})
 		}
 	})
 }

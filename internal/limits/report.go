@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // MaxCountedRuns is the maximum number of waiting runs that a Report reads from each of the two ticket indexes.
@@ -141,7 +142,7 @@ func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[stri
 }
 
 func (u Use) withWaiterCounted(w waiter) Use {
-	u.Waiting, u.WaitingSince = u.Waiting+max(w.ticketCount, len(w.ticketIDs)), earliestNonZero(u.WaitingSince, IssuedAt(w.ticketIDs[0]))
+	u.Waiting, u.WaitingSince = u.Waiting+max(w.ticketCount, len(w.ticketIDs)), wait.EarlierDeadline(u.WaitingSince, IssuedAt(w.ticketIDs[0]))
 	return u
 }
 

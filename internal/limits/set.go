@@ -185,7 +185,7 @@ func (s *Set) readLimitStatuses(ctx context.Context) (map[string]string, error) 
 	}
 	byName := make(map[string]string, len(docs))
 	for _, doc := range docs {
-		byName[rawbson.String(doc.Lookup("_id"))] = stringOrEmpty(doc.Lookup("status"))
+		byName[rawbson.String(doc.Lookup("_id"))] = rawbson.String(doc.Lookup("status"))
 	}
 	return byName, nil
 }

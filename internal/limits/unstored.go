@@ -27,11 +27,11 @@ func (s *Set) findUnstoredLimits(ctx context.Context, stored map[string]string, 
 		return nil, fmt.Errorf("flow: check for runs that wait for an unknown limit: %w", err)
 	}
 	for _, run := range runs {
-		name, first := stringOrEmpty(rawbson.LookupNested(run, "tickets", "limit")), stringOrEmpty(rawbson.LookupNested(run, "tickets", "first"))
+		name, first := rawbson.String(rawbson.LookupNested(run, "tickets", "limit")), rawbson.String(rawbson.LookupNested(run, "tickets", "first"))
 		_, isStored := stored[name]
 		isYoung := now.Sub(IssuedAt(first)) <= passOverdueAfter // an engine may be about to store the limit
 		if name != "" && !isStored && !isYoung && !slices.ContainsFunc(all, func(f Finding) bool { return f.Report.Name == name }) {
-			all = append(all, Finding{Kind: Unstored, IsProblem: true, Report: &Report{Name: name}, Run: stringOrEmpty(run.Lookup("_id"))})
+			all = append(all, Finding{Kind: Unstored, IsProblem: true, Report: &Report{Name: name}, Run: rawbson.String(run.Lookup("_id"))})
 		}
 	}
 	return all, nil
@@ -45,7 +45,7 @@ func (s *Set) readOneWaiterPerLimit(ctx context.Context) (runs []bson.Raw, _ err
 		if len(docs) == 0 {
 			return runs, err
 		}
-		if runs, name = append(runs, docs[0]), stringOrEmpty(rawbson.LookupNested(docs[0], "tickets", "limit")); name == "" {
+		if runs, name = append(runs, docs[0]), rawbson.String(rawbson.LookupNested(docs[0], "tickets", "limit")); name == "" {
 			return runs, nil
 		}
 	}
@@ -57,9 +57,5 @@ func (s *Set) readOldestTicketOfRuns(ctx context.Context, filter, index bson.D, 
 	ctx, cancel := s.runStore.WithOpTimeout(ctx)
 	defer cancel()
 	opts := options.Find().SetHint(index).SetSort(index).SetLimit(limit).SetProjection(projectionOf("tickets.limit", "tickets.first"))
-	cursor, err := s.runStore.Executions().Find(ctx, filter, opts)
-	if err != nil {
-		return nil, err
-	}
-	return rawbson.ReadAll(ctx, cursor)
+	return rawbson.FindAll(ctx, s.runStore.Executions().Collection, filter, opts)
 }

@@ -3,6 +3,8 @@ package limits
 import (
 	"slices"
 	"time"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // limitUsage counts a limit's holders and recent starts, in total and by key, and estimates the space that they take in its document.
@@ -95,7 +97,7 @@ func (u *limitUsage) keysWithoutFreeSlots() (keys []string) {
 func (u *limitUsage) nextRateRefillTime() (at time.Time) {
 	consider := func(s startHistory, q Quota, isUsedUp bool) {
 		if isUsedUp && len(s) > 0 {
-			at = earliestNonZero(at, s.firstExpiry(q.Per))
+			at = wait.EarlierDeadline(at, s.firstExpiry(q.Per))
 		}
 	}
 	total := u.limit.totalQuota()
@@ -105,12 +107,4 @@ func (u *limitUsage) nextRateRefillTime() (at time.Time) {
 		consider(s, q, u.byKey[key].recentStarts >= q.Rate || u.isDocumentFull())
 	}
 	return at
-}
-
-// earliestNonZero returns the earlier of two times. If one of them is zero, it returns the other.
-func earliestNonZero(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
-		return b
-	}
-	return a
 }

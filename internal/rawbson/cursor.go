@@ -8,6 +8,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // MaxBatchSize is a batch size that makes the server return all results, up to 16 MiB, in its first reply.
@@ -63,4 +64,13 @@ func closeCursor(ctx context.Context, cur *mongo.Cursor) {
 	defer cancel()
 	// Ignore Close's error: the caller already has its documents, or returns the earlier iteration error.
 	_ = cur.Close(ctx)
+}
+
+// FindAll sends a query, and returns its documents as ReadAll does.
+func FindAll(ctx context.Context, coll *mongo.Collection, filter any, opts ...options.Lister[options.FindOptions]) ([]bson.Raw, error) {
+	cursor, err := coll.Find(ctx, filter, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return ReadAll(ctx, cursor)
 }

@@ -125,8 +125,8 @@ type CallState struct {
 	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
 	Interrupted bool      `json:"interrupted,omitempty"` // the step may have an attempt without a stored outcome
 	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
-	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCalls
-	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see position
+	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCallsLocked
+	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see replayPosition
 	Select      string    `json:"select,omitempty"`      // the call that waits for Signal, among other sources
 }
 
@@ -214,6 +214,7 @@ type Snapshot struct {
 	Cancel      bool
 	TimedOut    bool     `json:"timed_out"`
 	ChildQueues []string `json:"child_queues"`
+	Tickets     []IssuedTicket
 	Parent      struct{ Queue string }
 }
 

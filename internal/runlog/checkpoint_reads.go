@@ -182,11 +182,11 @@ func (s *Store) query(ctx context.Context, send openFunc) ([]bson.Raw, error) {
 
 // findAll reads whole documents if projection is nil.
 func (s *Store) findAll(ctx context.Context, filter, projection bson.D) ([]bson.Raw, error) {
-	return s.query(ctx, findByID(filter, projection))
+	return s.query(ctx, findByID(filter, projection, options.Find()))
 }
 
-func findByID(filter, projection bson.D) openFunc {
-	opts := options.Find().SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize)
+func findByID(filter, projection bson.D, opts *options.FindOptionsBuilder) openFunc {
+	opts.SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize)
 	if projection != nil {
 		opts.SetProjection(projection)
 	}
@@ -215,7 +215,7 @@ func (r checkpointReader) SendBatch(ctx context.Context, requests []GenerationID
 	}
 	var docs []bson.Raw
 	var truncated bool
-	cursor, err := r.store.open(ctx, findByID(rawbson.Op("$or", filters), nil))
+	cursor, err := r.store.open(ctx, findByID(rawbson.Op("$or", filters), nil, options.Find()))
 	if err == nil {
 		docs, truncated, err = rawbson.FirstBatch(ctx, cursor)
 	}

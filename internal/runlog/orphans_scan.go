@@ -113,11 +113,7 @@ func (s *Store) generationsBetween(ctx context.Context, after, before Generation
 	filter := rawbson.Op("_id", bson.D{{Key: "$gt", Value: after.key(bson.MaxKey{})}, {Key: "$lt", Value: before.key("")}})
 	opts := options.Find().SetProjection(document.OnlyID).SetSort(document.OnlyID).SetLimit(generationScanPageSize).
 		SetBatchSize(rawbson.MaxBatchSize)
-	cursor, err := s.Coll.Find(ctx, filter, opts)
-	var docs []bson.Raw
-	if err == nil {
-		docs, err = rawbson.ReadAll(ctx, cursor)
-	}
+	docs, err := rawbson.FindAll(ctx, s.Coll.Collection, filter, opts)
 	if err != nil {
 		return nil, false, fmt.Errorf("flow: list old checkpoints: %w", err)
 	}

@@ -28,8 +28,9 @@ type Writer struct {
 	beganClean bool        // no earlier activation can have written chunks that the snapshot does not cover
 	exists     atomic.Bool // the run's snapshot names the log
 
-	sending sync.Mutex // held while the log is read or written
-	logEnd             // guarded by sending
+	sending   sync.Mutex // held while the log is read or written; guards the next two fields
+	isCurrent bool       // the activation has created the log or read its end
+	activeAt  time.Time  // when the activation began, or last began a write
 
 	mu            sync.Mutex
 	state         runformat.Stream // changed only with both mutexes held

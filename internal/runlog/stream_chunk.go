@@ -114,16 +114,6 @@ func parseChunk(log logID, doc bson.Raw) (*chunk, error) {
 	return c, nil
 }
 
-func parseChunks(log logID, docs []bson.Raw) (chunks []*chunk, err error) {
-	chunks = make([]*chunk, len(docs))
-	for i, doc := range docs {
-		if chunks[i], err = parseChunk(log, doc); err != nil {
-			return nil, err
-		}
-	}
-	return chunks, nil
-}
-
 // ChunksUpTo returns the filter for the chunks of a run's log that begin at or before a position.
 func ChunksUpTo(id string, origin bson.ObjectID, last int64) bson.D {
 	return logID{origin, id}.filterBetween(0, last)

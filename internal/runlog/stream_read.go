@@ -50,14 +50,6 @@ var ErrItemsExpired = errors.New("flow: items of the stream have expired")
 // Follow implements flow.Engine.Stream. It returns nil once the stream has ended or yield has returned false.
 func (s *Streams) Follow(ctx context.Context, id string, after int64, yield func(Item) bool) error {
 	r := &logReader{Streams: s, id: id, yield: yield, after: after, mayBeginLate: after <= 0, mustLoad: true, activeAt: time.Now()}
-	if err := r.follow(ctx); !errors.Is(err, errStreamEnded) {
-		return err
-	}
-	return nil
-}
-
-// follow yields items until an error ends the stream.
-func (r *logReader) follow(ctx context.Context) error {
 	sub, unsubscribe := r.subscribe(r.id)
 	defer unsubscribe()
 	var backoff mongox.Backoff
@@ -76,7 +68,9 @@ func (r *logReader) follow(ctx context.Context) error {
 		switch {
 		case err == nil:
 			failures, lastProblem, backoff = 0, "", mongox.Backoff{}
-		case errors.Is(err, errStreamEnded), errors.Is(err, ErrItemsExpired), IsFinalReadError(err):
+		case errors.Is(err, errStreamEnded):
+			return nil
+		case errors.Is(err, ErrItemsExpired), IsFinalReadError(err):
 			return err
 		case ctx.Err() == nil:
 			failures, lastProblem = failures+1, err.Error()

@@ -26,13 +26,7 @@ var withoutValues = rawbson.Op("items.data", 0)
 func (s *Store) findPage(ctx context.Context, filter, projection bson.D, order, limit int) ([]bson.Raw, bool, error) {
 	var docs []bson.Raw
 	var more bool
-	opts := options.Find().SetHint(document.OnlyID).SetSort(rawbson.Op("_id", order)).SetLimit(int64(limit)).SetBatchSize(rawbson.MaxBatchSize)
-	if projection != nil {
-		opts.SetProjection(projection)
-	}
-	cursor, err := s.open(ctx, func(ctx context.Context, coll *mongo.Collection) (*mongo.Cursor, error) {
-		return coll.Find(ctx, filter, opts)
-	})
+	cursor, err := s.open(ctx, findByID(filter, projection, options.Find().SetSort(rawbson.Op("_id", order)).SetLimit(int64(limit))))
 	if err == nil {
 		docs, more, err = rawbson.FirstBatch(ctx, cursor)
 	}
@@ -42,14 +36,21 @@ func (s *Store) findPage(ctx context.Context, filter, projection bson.D, order, 
 	return docs, more || len(docs) == limit, nil
 }
 
+// findChunks is like findPage, but parses the documents.
+func (s *Store) findChunks(ctx context.Context, log logID, filter, projection bson.D, order, limit int) ([]*chunk, bool, error) {
+	docs, more, err := s.findPage(ctx, filter, projection, order, limit)
+	chunks := make([]*chunk, len(docs))
+	for i, doc := range docs {
+		if chunks[i], err = parseChunk(log, doc); err != nil {
+			return nil, false, err
+		}
+	}
+	return chunks, more, err
+}
+
 // readChunks returns a page of the chunks that begin after a position.
 func (s *Store) readChunks(ctx context.Context, log logID, after int64, projection bson.D) (_ []*chunk, more bool, _ error) {
-	docs, more, err := s.findPage(ctx, log.filterBetween(after+1, math.MaxInt64), projection, 1, chunksPerPage)
-	if err != nil {
-		return nil, false, err
-	}
-	chunks, err := parseChunks(log, docs)
-	return chunks, more, err
+	return s.findChunks(ctx, log, log.filterBetween(after+1, math.MaxInt64), projection, 1, chunksPerPage)
 }
 
 // forEachChunk calls fn for the chunks that begin after a position, until it returns false.
@@ -69,15 +70,11 @@ func (s *Store) forEachChunk(ctx context.Context, log logID, after int64, projec
 
 // findChunk returns the bounds of the last chunk that begins at or before a position, or zeros if there is none.
 func (s *Store) findChunk(ctx context.Context, log logID, position int64) (first, last int64, err error) {
-	docs, _, err := s.findPage(ctx, log.filterBetween(0, position), withoutValues, -1, 1)
-	if len(docs) == 0 {
+	chunks, _, err := s.findChunks(ctx, log, log.filterBetween(0, position), withoutValues, -1, 1)
+	if len(chunks) == 0 {
 		return 0, 0, err
 	}
-	c, err := parseChunk(log, docs[0])
-	if err != nil {
-		return 0, 0, err
-	}
-	return c.first, c.last(), nil
+	return chunks[0].first, chunks[0].last(), nil
 }
 
 // insertChunk stores c durably, and reports false if another chunk has its position.
@@ -164,11 +161,7 @@ func (s *Store) ContinueLog(ctx context.Context, id string, old runformat.Stream
 func (s *Store) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []Item, _ error) {
 	log := logID{stream.Origin, id}
 	for filter, more := log.filterBetween(0, stream.MaxPosition(status)), stream.Exists(); more && len(items) < limit; {
-		docs, hasMore, err := s.findPage(ctx, filter, nil, -1, limit/4)
-		if err != nil {
-			return nil, err
-		}
-		chunks, err := parseChunks(log, docs)
+		chunks, hasMore, err := s.findChunks(ctx, log, filter, nil, -1, limit/4)
 		if err != nil {
 			return nil, err
 		}

@@ -17,15 +17,9 @@ import (
 // A log fences its own writers. Each inserts only at the end that it knows, and learns of a later end only while it holds the
 // lease. So once a new holder has stored a chunk, every insert of a former holder finds its position taken.
 
-// logEnd says how far a writer can rely on Writer.state.
-type logEnd struct {
-	isCurrent bool      // the activation has created the log or read its end
-	activeAt  time.Time // when the activation began, or last began a write
-}
-
 // NewWriter continues from the state in the run's snapshot. began is when the activation began. It sends no command.
 func (s *Streams) NewWriter(host Host, id GenerationID, stored runformat.Stream, began time.Time, beganClean bool) *Writer {
-	w := &Writer{streams: s, host: host, id: id, beganClean: beganClean, state: stored, logEnd: logEnd{activeAt: began}}
+	w := &Writer{streams: s, host: host, id: id, beganClean: beganClean, state: stored, activeAt: began}
 	if w.state.Unresolved = nil; stored.Generation == id.Generation {
 		w.state.Unresolved = maps.Clone(stored.Unresolved)
 	}

@@ -3,6 +3,8 @@ package runner
 import (
 	"context"
 	"time"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // The write that creates work can also take its lease, which saves a claim. The writer first reserves a worker, so that
@@ -47,7 +49,7 @@ func (res *Reservation[T]) End() {
 	st.mu.Lock()
 	st.policy.reservations.forWrites--
 	st.mu.Unlock()
-	trySignal(st.workerCapacityChanged)
+	wait.TrySend(st.workerCapacityChanged, struct{}{})
 	if res.takeWait() {
 		st.activeLeasesAndWorkers.Done()
 	}

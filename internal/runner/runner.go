@@ -195,10 +195,3 @@ func (r *Runner[T]) clearActive() {
 	defer r.mu.Unlock()
 	r.active = nil
 }
-
-func trySignal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}

@@ -1,6 +1,10 @@
 package runner
 
-import "time"
+import (
+	"time"
+
+	"github.com/execstore/mongostore/internal/wait"
+)
 
 // The claim loop sleeps between polls. The methods in this file wake it early, and never block.
 
@@ -27,11 +31,11 @@ func (r *Runner[T]) wakeLocked(id string) {
 	if len(r.idsFromWakeCalls) < maxWakeRequestIDs {
 		r.idsFromWakeCalls = append(r.idsFromWakeCalls, id)
 	}
-	trySignal(r.wakeSignal)
+	wait.TrySend(r.wakeSignal, struct{}{})
 }
 
 // WakeDrain makes a Drain that waits for running work look for new work at once.
-func (r *Runner[T]) WakeDrain() { trySignal(r.workerCapacityChanged) }
+func (r *Runner[T]) WakeDrain() { wait.TrySend(r.workerCapacityChanged, struct{}{}) }
 
 // WakeAt schedules a poll no later than t.
 func (r *Runner[T]) WakeAt(t time.Time) {
@@ -43,7 +47,7 @@ func (r *Runner[T]) WakeAt(t time.Time) {
 func (r *Runner[T]) pollNoLaterThanLocked(t time.Time) {
 	if r.nextPollAt.IsZero() || t.Before(r.nextPollAt) {
 		r.nextPollAt = t
-		trySignal(r.pollRescheduled)
+		wait.TrySend(r.pollRescheduled, struct{}{})
 	}
 }
 

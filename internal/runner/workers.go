@@ -3,6 +3,8 @@ package runner
 import (
 	"context"
 	"time"
+
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 type heldLease[T any] struct {
@@ -57,7 +59,7 @@ func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.
 	took := time.Since(claimSentAt)
 	st.writeLatency.Store(int64(took))
 	if took > st.cfg.LeaseFor/8 {
-		trySignal(st.earlyRenewalSignal)
+		wait.TrySend(st.earlyRenewalSignal, struct{}{})
 	}
 }
 
@@ -101,7 +103,7 @@ func (st *activeRunner[T]) runWorker(held *heldLease[T]) {
 		st.policy.completeTask(now, &held.leaseTask)
 		held = st.dispatchLeasesLocked(now, true)
 		st.mu.Unlock()
-		trySignal(st.workerCapacityChanged)
+		wait.TrySend(st.workerCapacityChanged, struct{}{})
 	}
 }
 
@@ -139,6 +141,6 @@ func (st *activeRunner[T]) removeLease(held *heldLease[T], due bool) {
 	}
 	held.expiryTimer.Stop()
 	held.cancel(nil)
-	trySignal(st.workerCapacityChanged)
+	wait.TrySend(st.workerCapacityChanged, struct{}{})
 	st.activeLeasesAndWorkers.Done()
 }

@@ -2,10 +2,14 @@ package runquery
 
 import (
 	"context"
+	"errors"
 
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runformat"
 )
+
+// ErrFinished is the value of flow.ErrFinished. It is defined here because this package cannot import flow.
+var ErrFinished = errors.New("flow: run has finished")
 
 // Control holds the operations of a flow.Engine that the command and the monitor need, most of which are not in its public API.
 type Control interface {
@@ -16,8 +20,6 @@ type Control interface {
 	Resume(ctx context.Context, id string) error
 	// RetryNow ends the backoffs of a run and commits it. Returns flow.ErrFinished if the run has finished.
 	RetryNow(ctx context.Context, id string) error
-	// Recommit commits a WAITING run, which recomputes its indexed fields. It reports false if the run has finished.
-	Recommit(ctx context.Context, id string) (bool, error)
 	// CheckSnapshot returns ErrDamaged if an engine cannot decode a run's snapshot.
 	CheckSnapshot(id string, snapshot []byte) error
 }

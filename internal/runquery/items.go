@@ -52,9 +52,5 @@ func (q *Queue) findChunks(ctx context.Context, id string, origin bson.ObjectID,
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	opts := options.Find().SetHint(document.OnlyID).SetSort(rawbson.Op("_id", -1)).SetLimit(chunksPerQuery)
-	cursor, err := q.support.Checkpoints().Find(ctx, runlog.ChunksUpTo(id, origin, last), opts)
-	if err != nil {
-		return nil, err
-	}
-	return rawbson.ReadAll(ctx, cursor)
+	return rawbson.FindAll(ctx, q.support.Checkpoints().Collection, runlog.ChunksUpTo(id, origin, last), opts)
 }

@@ -2,7 +2,7 @@ package runquery
 
 import (
 	"context"
-	"encoding/json"
+	"errors"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -122,8 +122,7 @@ type TicketRepair struct {
 // RepairVerdict decides whether to restore a run's tickets. indexed is the field tickets of the run's document. wasRepaired means
 // that the run was damaged until now. It is then committed even if it is in the index, because a limit may be about to remove it.
 func RepairVerdict(run *mongostore.Inspection, indexed bson.RawValue, wasRepaired bool) (repair TicketRepair) {
-	var state struct{ Tickets []runformat.IssuedTicket }
-	_ = json.Unmarshal(run.Data, &state) // tickets that cannot be decoded cannot be restored
+	state := runformat.Parse(run.Data)
 	isStored := func(name string) bool { return !rawbson.IsMissing(rawbson.Field(indexed, name)) }
 	isIndexed := isStored("states") && (isStored("limit") || !slices.ContainsFunc(state.Tickets, runformat.IssuedTicket.IsWaiting))
 	switch {
@@ -153,10 +152,14 @@ func (q *Queue) RestoreTickets(ctx context.Context, engine Control, id string, w
 		return TicketRepair{}, err
 	}
 	repair := RepairVerdict(run, docs[0].Lookup("tickets"), wasRepaired)
-	if repair.Commits {
-		if hasCommitted, err := engine.Recommit(ctx, id); !hasCommitted {
-			return TicketRepair{}, err
-		}
+	if !repair.Commits {
+		return repair, nil
+	}
+	switch err := engine.RetryNow(ctx, id); { // a WAITING run has no backoff to end, so this only commits the run
+	case errors.Is(err, ErrFinished):
+		return TicketRepair{}, nil
+	case err != nil:
+		return TicketRepair{}, err
 	}
 	return repair, nil
 }

@@ -69,3 +69,11 @@ func TrySend[T any](c chan<- T, v T) {
 	default:
 	}
 }
+
+// EarlierDeadline returns the earlier of two deadlines. The zero time means that there is none.
+func EarlierDeadline(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}

@@ -9,7 +9,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a suspension is returned as an error", File: "flow/wait.go",
-		Old: "if !c.park(changed, state.Until) {\n\t\t\tc.stop()",
+		Old: "if !c.park(parkedInWait, changed, state.Until) {\n\t\t\tc.stop()",
 		New: `if _ = changed; true { return &checkpoint{Kind: runlog.KindError, Message: "suspended"}`,
 	},
 	{
