@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"bytes"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -71,17 +72,10 @@ func (r *run) packIfNearlyFull() {
 	if len(r.Input.JSON) < minInputBytesForPacking || !isSmallerWhenPacked(r.Input) {
 		return
 	}
-	var size byteCounter
-	encoder := json.NewEncoder(&size)
+	var snapshot bytes.Buffer
+	encoder := json.NewEncoder(&snapshot)
 	encoder.SetEscapeHTML(false)
-	if encoder.Encode(r) == nil && size > maxUnpackedSnapshotBytes {
+	if encoder.Encode(r) == nil && snapshot.Len() > maxUnpackedSnapshotBytes {
 		r.packPayloads()
 	}
-}
-
-type byteCounter int
-
-func (c *byteCounter) Write(p []byte) (int, error) {
-	*c += byteCounter(len(p))
-	return len(p), nil
 }

@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -38,4 +39,42 @@ func (m *monitor) applyVerdict(ctx context.Context, run runquery.Row, verdict ru
 		return runResumedButPaused, nil
 	}
 	return ifDue, nil
+}
+
+// retryRun ends the backoff of one run.
+func (m *monitor) retryRun(r *pageRequest, selected []string) (string, error) {
+	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
+		outcome, err := m.endBackoff(r.ctx, run.Summary.ID)
+		if done, ok := map[runOutcome]string{runRetried: "resumed", runResumedButPaused: "still paused"}[outcome]; ok {
+			return done, err
+		}
+		return countOutcomes([]runResult{{Outcome: outcome}}).summary(), err
+	})
+}
+
+// retryRuns ends the backoffs of the selected runs. After an error, its error page says what has happened to the others.
+func (m *monitor) retryRuns(r *pageRequest, selected []string) (string, error) {
+	var results []runResult
+	for _, id := range sortedSet(selectedIDs(selected)) {
+		results = append(results, runResult{ID: id})
+	}
+	new(runBatch).apply(results, func(i int) (runOutcome, error) { return m.endBackoff(r.ctx, results[i].ID) })
+	counts := countOutcomes(results)
+	if err := firstActionError(results); err != nil {
+		problem := *toPageError(err)
+		problem.Text = strings.Join(counts.Sentences(), " ")
+		return "", &problem
+	}
+	return counts.summary(), nil
+}
+
+func (m *monitor) endBackoff(ctx context.Context, id string) (runOutcome, error) {
+	rows, err := m.runs.queries.Find(ctx, []string{id})
+	switch {
+	case err != nil:
+		return runActionFailed, err
+	case len(rows) == 0:
+		return runIsGone, nil
+	}
+	return m.applyVerdict(ctx, rows[0], runquery.RetryVerdict(rows[0].Condition(), runquery.RetryOptions{}), runRetried)
 }

@@ -27,7 +27,8 @@ func (s *Set) findUnstoredLimits(ctx context.Context, stored map[string]string, 
 		return nil, fmt.Errorf("flow: check for runs that wait for an unknown limit: %w", err)
 	}
 	for _, run := range runs {
-		name, first := rawbson.String(rawbson.LookupNested(run, "tickets", "limit")), rawbson.String(rawbson.LookupNested(run, "tickets", "first"))
+		name := rawbson.String(rawbson.LookupNested(run, "tickets", "limit"))
+		first := rawbson.String(rawbson.LookupNested(run, "tickets", "first"))
 		_, isStored := stored[name]
 		isYoung := now.Sub(IssuedAt(first)) <= passOverdueAfter // an engine may be about to store the limit
 		if name != "" && !isStored && !isYoung && !slices.ContainsFunc(all, func(f Finding) bool { return f.Report.Name == name }) {

@@ -43,7 +43,7 @@ var flowEdits = []Edit{
 		New: "if err := e.orphans.Delete(ctx, r.generationID()); err != nil { return err }; if err := e.runs.Delete(",
 	},
 	{
-		Rule: "flow: retention removes the checkpoints before their run", File: "flow/retention.go",
+		Rule: "flow: retention removes the checkpoints before their run", File: "flow/maintain.go",
 		Old: "if _, err := e.runs.Purge(",
 		New: "_ = e.orphanScanner.Scan(ctx, now, cutoff); if _, err := e.runs.Purge(",
 	},
