@@ -79,7 +79,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 		return a.requeueForSlot()
 	}
 	a.view.run = a.initial
-	a.clean.beganClean = a.initial.isClean() && a.hasExactlyNPriorDeliveries(0)
+	a.clean.beganClean = a.initial.isClean() && a.isPriorAttemptCountKnownToBe(0)
 	if err := a.loadState(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
@@ -89,7 +89,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if err := a.cancelIfParentEnded(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
-	a.dryRuns.prepare()
+	a.dryRuns.lookAheadIfCancelled()
 	err := a.executeAndCommit()
 	if a.children.cancelMissedChildren(err); err == nil {
 		return nil
@@ -100,9 +100,9 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	return runner.Counted(err) // a counted attempt warns the next activation that a step may have begun without storing its outcome
 }
 
-// hasExactlyNPriorDeliveries reports whether the relay has delivered the wake event exactly n times before. It reports false for an event
+// isPriorAttemptCountKnownToBe reports whether the relay has delivered the wake event exactly n times before. It reports false for an event
 // that was once dead-lettered, because a requeue resets the count.
-func (a *activation) hasExactlyNPriorDeliveries(n int) bool {
+func (a *activation) isPriorAttemptCountKnownToBe(n int) bool {
 	return a.event.Attempt == n+1 && !a.leases.WasBuried(a.event)
 }
 
@@ -129,7 +129,7 @@ func (a *activation) executeAndCommit() error {
 	if err := a.closeStream(o); err != nil {
 		return err
 	}
-	return a.commit(o)
+	return a.commitOutcome(o)
 }
 
 // ackObsoleteEvent acks an event that r no longer needs. It also commits r, so that the ack fails if r was a stale read. Otherwise a stale
@@ -140,7 +140,9 @@ func (q *queue) ackObsoleteEvent(ctx context.Context, r *run, event mongostore.O
 	return err
 }
 
-func (a *activation) isWorkflowRegistered() bool { return a.definitions[a.initial.DefinitionID] != nil }
+func (a *activation) isWorkflowRegistered() bool {
+	return a.workflowsByName[a.initial.DefinitionID] != nil
+}
 
 // execute calls the run's function in a new goroutine, and waits until it has returned or stopped.
 func (a *activation) execute() (o outcome) {
@@ -154,7 +156,7 @@ func (a *activation) execute() (o outcome) {
 	wg.Go(func() {
 		growStack()
 		returned = root.runBranch(func() {
-			result, err := a.definitions[a.initial.DefinitionID](root, a.initial.Input)
+			result, err := a.workflowsByName[a.initial.DefinitionID](root, a.initial.Input)
 			root.checkVersionOnFirstCall()
 			o = root.newOutcome(result, err)
 		})

@@ -14,9 +14,9 @@ import (
 // attempt is one try of a step. The goroutine that calls the step's function fills it in.
 type attempt struct {
 	*step
-	branch *Context
-	number int
-	slot   ticket // the admitted ticket under which the attempt runs; zero without StepOptions.Ticket
+	branch         *Context
+	number         int
+	admittedTicket ticket // the admitted ticket under which the attempt runs; zero without StepOptions.Ticket
 
 	wasCalled            bool
 	userCallsInProgress  int   // calls of the interceptor and the function that have not returned; positive after a panic
@@ -32,12 +32,12 @@ type attempt struct {
 	streamAttemptID        int64 // the Item.Attempt of the function's items; 0 if it has emitted none
 }
 
-// attempt tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
-func (c *Context) attempt(s *step, slot ticket) *checkpoint {
+// attemptStep tries the step once, and returns its checkpoint. It returns nil if the step must be retried.
+func (c *Context) attemptStep(s *step, slot ticket) *checkpoint {
 	a := c.activation
 	defer a.tickets.release(slot) // each attempt needs a new ticket
-	try := &attempt{step: s, branch: c, slot: slot, number: s.state.Attempts + 1, isCancellable: c.mayCancelInterrupt(s)}
-	defer a.branches.countAttempt()()
+	try := &attempt{step: s, branch: c, admittedTicket: slot, number: s.state.Attempts + 1, isCancellable: c.mayCancelInterrupt(s)}
+	defer a.branches.trackAttemptForEviction()()
 	a.clean.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // if the branch stops before it records an outcome, the commit stores that the step may have had an effect
 	end := a.attempts.noteRunning(try)
@@ -114,7 +114,7 @@ func (t *attempt) callThroughInterceptor() error {
 	ctx := t.withStepID(a.ctx)
 	if t.isInterruptible() {
 		var end func()
-		ctx, end = a.interruptions.begin(ctx, t)
+		ctx, end = a.interruptions.registerAttempt(ctx, t)
 		defer end()
 		a.syncer.wake()
 	}
@@ -146,7 +146,7 @@ func (t *attempt) call(ctx context.Context) error {
 		releaseSlot = a.transactionSlots.acquire(ctx, a.checkpoints.Coll.Pool().MaxWrites())
 		defer releaseSlot()
 	}
-	a.tickets.markBegun(t.slot)
+	a.tickets.markBegun(t.admittedTicket)
 	if t.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, t.Timeout)

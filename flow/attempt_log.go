@@ -131,7 +131,7 @@ func (r *run) RunField(queue string) document.RunField {
 
 const (
 	minPublishedAttemptAge = time.Second
-	publishInterval        = 2 * time.Second
+	attemptPublishInterval = 2 * time.Second
 	maxPublishedAttempts   = 20
 )
 
@@ -139,18 +139,18 @@ const (
 // needs no write, because Describe leaves it out anyway.
 func (w *watcher) publishAttempts() error {
 	now := w.now()
-	if now.Sub(w.publishedAt) < publishInterval {
+	if now.Sub(w.publishedAt) < attemptPublishInterval {
 		return nil
 	}
-	w.published = slices.DeleteFunc(w.published, func(p runformat.Attempt) bool { return w.history.Get(p.Name) != nil })
+	w.publishedAttempts = slices.DeleteFunc(w.publishedAttempts, func(p runformat.Attempt) bool { return w.history.Get(p.Name) != nil })
 	slow := w.attempts.slowAttempts(now)
-	if slices.Equal(slow, w.published) {
+	if slices.Equal(slow, w.publishedAttempts) {
 		return nil
 	}
 	w.publishedAt = now
 	err := w.queries.PublishAttempts(w.ctx, w.event, slow)
 	if err == nil {
-		w.published = slow
+		w.publishedAttempts = slow
 	}
 	return err
 }

@@ -11,12 +11,12 @@ import (
 // callTable holds the state of the calls that have no checkpoint yet, such as a deadline or the number of failed attempts. Each
 // commit stores it in run.Calls. All its maps are keyed by the name of the call.
 type callTable struct {
-	mu                *sync.Mutex // points to activation.stateMu, which guards the other fields
-	byName            map[string]callState
-	seenRetryRequests map[string]int64     // the value of run.RetryRequests that last ended the step's backoff
-	ofNextGeneration  map[string]callState // the calls with which ContinueAsNew begins; only a schedule has any
-	lastSeq           int                  // the highest sequence number that a checkpoint has or will have
-	hasNewCheckpoint  bool                 // this activation has completed at least one call
+	mu                  *sync.Mutex // points to activation.stateMu, which guards the other fields
+	byName              map[string]callState
+	seenRetryRequests   map[string]int64     // the value of run.RetryRequests that last ended the step's backoff
+	nextGenerationCalls map[string]callState // the calls with which ContinueAsNew begins; only a schedule has any
+	lastSeq             int                  // the highest sequence number that a checkpoint has or will have
+	hasNewCheckpoint    bool                 // this activation has completed at least one call
 }
 
 // restore takes over the stored calls that still have no checkpoint. None is pending until the replay reaches it again.
@@ -54,7 +54,9 @@ func (t *callTable) removeLocked(name string) { delete(t.byName, name) }
 
 func (t *callTable) revertLocked(stored map[string]callState) { t.byName = maps.Clone(stored) }
 
-func (t *callTable) setNextGenerationLocked(calls map[string]callState) { t.ofNextGeneration = calls }
+func (t *callTable) setNextGenerationLocked(calls map[string]callState) {
+	t.nextGenerationCalls = calls
+}
 
 func (t *callTable) noteCheckpointLocked(name string) {
 	t.hasNewCheckpoint = true

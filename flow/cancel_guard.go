@@ -9,9 +9,9 @@ package flow
 type cancelGuard struct {
 	beganClean    bool // every attempt of earlier activations has a stored outcome; see cleanState
 	mayCancelStep bool
-	// mayBeBehind means that a crashed process may have executed further steps with MayRepeatAfterCrash, because those do not wait
+	// mayTrailCrashedProcess means that a crashed process may have executed further steps with MayRepeatAfterCrash, because those do not wait
 	// for the preceding checkpoint. mayCancelStep then applies only to other calls.
-	mayBeBehind bool
+	mayTrailCrashedProcess bool
 }
 
 // newCancelGuard returns the guard at the start of the function. If ContinueAsNew has passed on a cancellation, every process has
@@ -22,9 +22,11 @@ func newCancelGuard(beganClean, inheritedCancel bool) cancelGuard {
 
 func (g *cancelGuard) allowsCancel() bool { return g.mayCancelStep }
 
-func (g *cancelGuard) mayBeBehindOtherProcess() bool { return g.mayBeBehind }
+func (g *cancelGuard) mayBeBehindOtherProcess() bool { return g.mayTrailCrashedProcess }
 
-func (g *cancelGuard) isAheadOfOtherProcesses() bool { return g.mayCancelStep && !g.mayBeBehind }
+func (g *cancelGuard) isAheadOfOtherProcesses() bool {
+	return g.mayCancelStep && !g.mayTrailCrashedProcess
+}
 
 // replayedCheckpoint records that a call had a checkpoint. The process that stored it may have begun the next step, and crashed.
 func (g *cancelGuard) replayedCheckpoint() { g.mayCancelStep = g.beganClean }
@@ -51,15 +53,15 @@ func (g *cancelGuard) foundInterruptedAttempt() { g.mayCancelStep = false }
 // foundStepWaiting records that the step is in a backoff or waits for a slot. No process begins an attempt during either.
 func (g *cancelGuard) foundStepWaiting() { g.mayCancelStep = true }
 
-// reachedRepeatableStep records that the next step has MayRepeatAfterCrash and no checkpoint. If a crashed process may have
+// reachedPipelinedStep records that the next step has MayRepeatAfterCrash and no checkpoint. If a crashed process may have
 // executed this step, it may also have executed the following ones.
-func (g *cancelGuard) reachedRepeatableStep() {
-	g.mayBeBehind = !g.beganClean && !g.isAheadOfOtherProcesses()
-	g.mayCancelStep = g.mayCancelStep && !g.mayBeBehind
+func (g *cancelGuard) reachedPipelinedStep() {
+	g.mayTrailCrashedProcess = !g.beganClean && !g.isAheadOfOtherProcesses()
+	g.mayCancelStep = g.mayCancelStep && !g.mayTrailCrashedProcess
 }
 
 // flushedPipeline records that the branch has passed a point at which every process first stores its queued checkpoints.
-func (g *cancelGuard) flushedPipeline() { g.mayBeBehind = false }
+func (g *cancelGuard) flushedPipeline() { g.mayTrailCrashedProcess = false }
 
 // branchesEnded begins the join after Parallel or Map. A call of joinedBranch follows for each branch.
 func (g *cancelGuard) branchesEnded() { g.mayCancelStep = false }
@@ -67,6 +69,6 @@ func (g *cancelGuard) branchesEnded() { g.mayCancelStep = false }
 // joinedBranch merges the guard of a branch that has returned. One branch that is ahead of other processes suffices, because no
 // process continues before all its branches have returned.
 func (g *cancelGuard) joinedBranch(branch cancelGuard) {
-	g.mayBeBehind = !g.isAheadOfOtherProcesses() && !branch.isAheadOfOtherProcesses()
+	g.mayTrailCrashedProcess = !g.isAheadOfOtherProcesses() && !branch.isAheadOfOtherProcesses()
 	g.mayCancelStep = g.mayCancelStep || branch.mayCancelStep
 }

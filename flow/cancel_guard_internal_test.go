@@ -16,7 +16,7 @@ func TestCancelGuard(t *testing.T) {
 	type event = func(*cancelGuard)
 	var (
 		replayed, stored, lost = (*cancelGuard).replayedCheckpoint, (*cancelGuard).gotNewCheckpoint, (*cancelGuard).lostInsertRace
-		repeatable, barrier    = (*cancelGuard).reachedRepeatableStep, (*cancelGuard).flushedPipeline
+		pipelined, barrier     = (*cancelGuard).reachedPipelinedStep, (*cancelGuard).flushedPipeline
 	)
 	all := func(events ...event) event {
 		return func(g *cancelGuard) {
@@ -57,12 +57,12 @@ func TestCancelGuard(t *testing.T) {
 		"marker that a deploy has added":  {marker(stored), true, false},
 		"marker after own checkpoint":     {all(stored, marker(stored)), true, true},
 		"marker of another process":       {all(stored, marker(lost)), false, false},
-		"second repeatable step":          {all(repeatable, stored, repeatable), true, false},
-		"repeatable step after a barrier": {all(repeatable, stored, barrier, repeatable), true, true},
+		"second pipelined step":           {all(pipelined, stored, pipelined), true, false},
+		"pipelined step after a barrier":  {all(pipelined, stored, barrier, pipelined), true, true},
 		"all branches replayed":           {all(stored, parallel(replayed, replayed)), true, false},
-		"first branch ahead":              {all(parallel(stored, replayed), repeatable), true, true},
-		"last branch ahead":               {all(parallel(replayed, stored), repeatable), true, true},
-		"branch with a queued checkpoint": {all(parallel(all(repeatable, stored), replayed), repeatable), true, false},
+		"first branch ahead":              {all(parallel(stored, replayed), pipelined), true, true},
+		"last branch ahead":               {all(parallel(replayed, stored), pipelined), true, true},
+		"branch with a queued checkpoint": {all(parallel(all(pipelined, stored), replayed), pipelined), true, false},
 	} {
 		for beganClean, want := range map[bool]bool{true: c.ifClean, false: c.afterCrash} {
 			g := newCancelGuard(beganClean, false)
@@ -74,15 +74,15 @@ func TestCancelGuard(t *testing.T) {
 	assert.True(t, inherited.allowsCancel())
 }
 
-// The test covers every function of up to eight steps, each ordinary or repeatable, and every state that a crash can leave.
+// The test covers every function of up to eight steps, each ordinary or pipelined, and every state that a crash can leave.
 func TestCancelGuardNeverSkipsAStepThatACrashedProcessHasBegun(t *testing.T) {
 	t.Parallel()
 	const steps = 8
 	for kinds := range 1 << steps {
-		isRepeatable := func(i int) bool { return kinds>>i&1 == 1 }
+		isPipelined := func(i int) bool { return kinds>>i&1 == 1 }
 		for stored := range steps {
-			lastBegun := stored // a repeatable step begins without the checkpoint of the repeatable step before it
-			for isRepeatable(lastBegun) && isRepeatable(lastBegun+1) {
+			lastBegun := stored // a pipelined step begins without the checkpoint of the pipelined step before it
+			for isPipelined(lastBegun) && isPipelined(lastBegun+1) {
 				lastBegun++
 			}
 			g := newCancelGuard(false, false)
@@ -90,8 +90,8 @@ func TestCancelGuardNeverSkipsAStepThatACrashedProcessHasBegun(t *testing.T) {
 				g.replayedCheckpoint()
 			}
 			for i := stored; i < steps; i++ {
-				if isRepeatable(i) {
-					g.reachedRepeatableStep()
+				if isPipelined(i) {
+					g.reachedPipelinedStep()
 				} else {
 					g.flushedPipeline()
 				}
@@ -106,7 +106,7 @@ func TestOnlyItsOwnFileUsesTheFieldsOfCancelGuard(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("*.go")
 	require.NoError(t, err)
-	field := regexp.MustCompile(`\.(mayCancelStep|mayBeBehind)\b`)
+	field := regexp.MustCompile(`\.(mayCancelStep|mayTrailCrashedProcess)\b`)
 	files = slices.DeleteFunc(files, func(name string) bool {
 		source, err := os.ReadFile(name)
 		require.NoError(t, err)

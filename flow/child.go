@@ -26,13 +26,13 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	if cp == nil {
 		cp = c.awaitChild(ch)
 	}
-	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorOf(cp, id), ch.ref))
+	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorFromCheckpoint(cp, id), ch.idAndQueue))
 }
 
 // child is a parent's reference to a run that RunChild or StartChild has started.
 type child struct {
 	parent         generationID
-	ref            failedCall
+	idAndQueue     failedCall
 	resultCallName string
 	startedAt      time.Time
 	isAttached     bool
@@ -49,11 +49,11 @@ func startOrReplayChild[In, Out any](
 		c.blockIfInvalid(caller, invalid("w", "must be a workflow whose engine uses the same store"))
 	}
 	c.flushPipeline()
-	started := c.replay(runformat.ChildStartKind.Call(id))
-	if started != nil && c.errorOf(started, id) != nil {
-		return ch, nil, c.errorOf(started, id)
+	started := c.replayCall(runformat.ChildStartKind.Call(id))
+	if started != nil && c.errorFromCheckpoint(started, id) != nil {
+		return ch, nil, c.errorFromCheckpoint(started, id)
 	}
-	ch = child{parent: a.generationID(), ref: failedCall{Child: id, Queue: w.engine.name}}
+	ch = child{parent: a.generationID(), idAndQueue: failedCall{Child: id, Queue: w.engine.name}}
 	if resumes := a.initial.ResumedChildren[id]; o == nil {
 		ch.resultCallName, result = c.replayLatestResume(runformat.ChildCall, id, resumes)
 	} else {
@@ -67,7 +67,7 @@ func startOrReplayChild[In, Out any](
 		if o != nil {
 			started.Data.JSON = attachedChildMarker
 		}
-		started = c.store(started)
+		started = c.storeCheckpoint(started)
 	default:
 		input, err := encodeInput[In](w.engine, id, in)
 		c.blockIfInvalid(caller, err)
@@ -79,7 +79,7 @@ func startOrReplayChild[In, Out any](
 		started = c.startChild(w.engine.queue, r, o != nil)
 	}
 	ch.startedAt, ch.isAttached = started.At, started.Data.JSON == attachedChildMarker
-	return ch, result, c.errorOf(started, id)
+	return ch, result, c.errorFromCheckpoint(started, id)
 }
 
 // startChild creates the child run, and stores a checkpoint of its start. Unlike a step it has no retries of its own: a
@@ -90,12 +90,12 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	c.checkLeaseOncePerMapItem()
 	c.confirmHistoryIsComplete()
 	for mayBegin := false; !mayBegin; {
-		changed := a.branches.nextChange()
+		changed := a.branches.nextChangeSignal()
 		r := c.recentRun(time.Time{})
 		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
 			return c.cancelStep(cp.Name, state)
 		}
-		mayBegin = c.mayBeginEffect(changed)
+		mayBegin = c.mayBeginStepOrChild(changed)
 	}
 	since, seq := a.now(), a.calls.reserveSeqs(2)
 	child.ParentID, child.Carried, child.AncestorLimits = a.initial.ID, a.initial.Carried, a.initial.heldLimits(a.name)
@@ -117,7 +117,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		c.stopIf(a.children.cancelIfParentCancelled(failedCall{Child: child.ID, Queue: q.name}))
 	}
 	cp.At, cp.Seq = since, seq-1 // sort the start before the child's result, even if that is already stored
-	cp = c.store(c.mapItem.addBegunCount(cp))
+	cp = c.storeCheckpoint(c.mapItem.addBegunCount(cp))
 	a.clean.addUnresolvedAttempts(-1)
 	return cp
 }

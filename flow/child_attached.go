@@ -43,8 +43,8 @@ func (ch *Child[Out]) Wait(c *Context) (Out, error) {
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Wait", ch.source().validate(c, "the child"))
-	cp, call := c.activation.children.replayOrAwaitResult(c, ch.child), ch.child.ref
-	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorOf(cp, call.Child), call))
+	cp, call := c.activation.children.replayOrAwaitResult(c, ch.child), ch.child.idAndQueue
+	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorFromCheckpoint(cp, call.Child), call))
 }
 
 func (ch *Child[Out]) source() source {
@@ -100,7 +100,7 @@ func (s *childSet) attach(c *Context, q *queue, child *run) {
 func (s *childSet) replayOrAwaitResult(c *Context, ch child) *checkpoint {
 	a := c.activation
 	a.locked(func() {
-		s.waitCounts = withKey(s.waitCounts, ch.ref.Child, s.waitCounts[ch.ref.Child]+1)
+		s.waitCounts = withKey(s.waitCounts, ch.idAndQueue.Child, s.waitCounts[ch.idAndQueue.Child]+1)
 	})
 	c.flushPipeline()
 	cp := a.history.Get(ch.resultCallName)

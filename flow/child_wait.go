@@ -18,8 +18,8 @@ type childSet struct {
 	hasAttachedAny  atomic.Bool // this activation may have created an attached child
 
 	// activation.stateMu guards these fields.
-	awaited    map[string]awaitedChild // the missing results of children, by checkpoint name
-	waitCounts map[string]int          // the number of calls of Child.Wait, by the child's run ID
+	awaitedResults map[string]awaitedChild // the missing results of children, by checkpoint name
+	waitCounts     map[string]int          // the number of calls of Child.Wait, by the child's run ID
 }
 
 func (s *childSet) applyLocked(r *run) {
@@ -28,8 +28,8 @@ func (s *childSet) applyLocked(r *run) {
 
 // endWaitLocked notes that the named checkpoint exists, and reports whether it is a child's result that was missing until now.
 func (s *childSet) endWaitLocked(name string) (wasAwaited bool) {
-	_, wasAwaited = s.awaited[name]
-	delete(s.awaited, name)
+	_, wasAwaited = s.awaitedResults[name]
+	delete(s.awaitedResults, name)
 	return wasAwaited
 }
 
@@ -47,24 +47,24 @@ func (s *childSet) addWaiters(name string, n int) {
 	if a.history.Get(name) != nil {
 		return
 	}
-	awaited, ok := s.awaited[name]
+	awaited, ok := s.awaitedResults[name]
 	if awaited.waiters += n; !ok {
 		awaited.wakeupsAtLastCheck = a.initial.Wakeups
 	}
-	s.awaited = withKey(s.awaited, name, awaited)
+	s.awaitedResults = withKey(s.awaitedResults, name, awaited)
 }
 
 // mayHaveNewResult reports whether r has changed since an awaited result was last found missing.
 func (s *childSet) mayHaveNewResult(name string, r *run) bool {
 	s.activation.stateMu.Lock()
 	defer s.activation.stateMu.Unlock()
-	awaited, ok := s.awaited[name]
+	awaited, ok := s.awaitedResults[name]
 	return ok && awaited.wakeupsAtLastCheck < r.Wakeups
 }
 
-// pendingLocked returns a pending call for each child that a branch still waits for.
-func (s *childSet) pendingLocked() (children []Pending) {
-	for name, awaited := range s.awaited {
+// pendingCallsLocked returns a pending call for each child that a branch still waits for.
+func (s *childSet) pendingCallsLocked() (children []Pending) {
+	for name, awaited := range s.awaitedResults {
 		if awaited.waiters > 0 {
 			children = append(children, Pending{Name: name})
 		}
@@ -77,13 +77,13 @@ func (s *childSet) pendingLocked() (children []Pending) {
 func (c *Context) awaitChild(ch child) *checkpoint {
 	a, name := c.activation, ch.resultCallName
 	if a.initial.WasResumed() {
-		if cp := c.checkChildAfterResume(name, ch.ref, ch.startedAt); cp != nil {
-			return c.store(cp)
+		if cp := c.checkChildAfterResume(name, ch.idAndQueue, ch.startedAt); cp != nil {
+			return c.storeCheckpoint(cp)
 		}
 	}
 	a.children.addWaiters(name, 1)
 	for {
-		changed := a.branches.nextChange()
+		changed := a.branches.nextChangeSignal()
 		r := c.recentRun(time.Time{})
 		if ch.isAttached && a.children.mayHaveNewResult(name, r) { // the child may have finished while the branch made other calls
 			c.stopIf(a.children.readResults(r.Wakeups))
@@ -94,7 +94,7 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 			return cp
 		}
 		if !ch.isAttached && c.mustCancel(r, name) {
-			cp := c.store(c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindCancelled}, ch.startedAt))
+			cp := c.storeCheckpoint(c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindCancelled}, ch.startedAt))
 			a.branches.wakeParked() // other branches may wait for this child
 			return cp
 		}
@@ -131,7 +131,7 @@ func (s *childSet) readResults(wakeups int64) error {
 	defer s.readMu.Unlock()
 	var names []string
 	a.locked(func() {
-		for name, awaited := range s.awaited {
+		for name, awaited := range s.awaitedResults {
 			if awaited.wakeupsAtLastCheck < wakeups {
 				names = append(names, name)
 			}
@@ -154,8 +154,8 @@ func (s *childSet) readResults(wakeups int64) error {
 func (s *childSet) noteResultMissing(name string, wakeups int64) {
 	s.activation.stateMu.Lock()
 	defer s.activation.stateMu.Unlock()
-	if awaited, ok := s.awaited[name]; ok {
+	if awaited, ok := s.awaitedResults[name]; ok {
 		awaited.wakeupsAtLastCheck = wakeups
-		s.awaited[name] = awaited
+		s.awaitedResults[name] = awaited
 	}
 }

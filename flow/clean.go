@@ -13,7 +13,7 @@ type cleanState struct {
 
 	mu                    *sync.Mutex // points to activation.stateMu, which guards the fields below
 	unresolvedAttempts    int         // attempts of this activation that have begun and have no recorded outcome
-	mayHaveForeignAttempt bool        // a branch stopped before a step that another process may have begun
+	mayHaveCrashedAttempt bool        // a branch stopped before a step that another process may have begun
 }
 
 func (s *cleanState) addUnresolvedAttempts(n int) {
@@ -22,12 +22,12 @@ func (s *cleanState) addUnresolvedAttempts(n int) {
 	s.unresolvedAttempts += n
 }
 
-func (s *cleanState) suspectForeignAttemptLocked() { s.mayHaveForeignAttempt = true }
+func (s *cleanState) notePossibleCrashedAttemptLocked() { s.mayHaveCrashedAttempt = true }
 
 // endsCleanLocked reports whether the final commit may mark the run as clean. An activation that has failed cannot make the run
 // clean, because it may not have reached the step that a crashed process had begun.
 func (s *cleanState) endsCleanLocked(hasFailed bool) bool {
-	return s.unresolvedAttempts == 0 && !s.mayHaveForeignAttempt && (s.beganClean || !hasFailed)
+	return s.unresolvedAttempts == 0 && !s.mayHaveCrashedAttempt && (s.beganClean || !hasFailed)
 }
 
 // isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion holds a version, because

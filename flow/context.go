@@ -30,11 +30,11 @@ type Context struct {
 
 // branchState is what a new branch inherits from the branch that calls Parallel, and hands back when it returns.
 type branchState struct {
-	sawCancel           bool // a call has returned ErrCancelled
-	cancelGuard         cancelGuard
-	repeatableStepCount int                       // the number of steps with MayRepeatAfterCrash so far, including replayed ones
-	signalWaitCounts    map[string]int            // the number of waits so far, by signal name
-	lastFailures        map[*StepError]failedCall // failed calls after which the branch has made no other call
+	sawCancel          bool // a call has returned ErrCancelled
+	cancelGuard        cancelGuard
+	pipelinedStepCount int                       // the number of steps with MayRepeatAfterCrash so far, including replayed ones
+	signalWaitCounts   map[string]int            // the number of waits so far, by signal name
+	lastFailures       map[*StepError]failedCall // failed calls after which the branch has made no other call
 }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
@@ -119,7 +119,7 @@ func (c *Context) recentRun(notBefore time.Time) *run {
 	if c.activation.hasFailed() {
 		c.stop()
 	}
-	r, err := c.activation.view.snapshot(notBefore)
+	r, err := c.activation.view.recentRun(notBefore)
 	c.stopIf(err)
 	r, err = c.activation.enforceDeadlineAndCancel(r)
 	c.stopIf(err)
@@ -141,10 +141,10 @@ func (c *Context) endExclusiveUse() { c.inCall.Store(false) }
 func (c *Context) beginCall() {
 	c.beginExclusiveUse()
 	c.checkVersionOnFirstCall()
-	c.prepareCall()
+	c.resetForNewCall()
 }
 
-func (c *Context) prepareCall() {
+func (c *Context) resetForNewCall() {
 	c.lastFailures = nil
 	c.ignoresCancel = false
 	// A deferred refund must not execute during a panic, because the run will continue normally once a deploy has fixed the bug.
@@ -159,8 +159,8 @@ func (c *Context) endCall() {
 	c.endExclusiveUse()
 }
 
-// replay reserves a checkpoint's name for the current call, and returns the checkpoint if the call has one.
-func (c *Context) replay(name string) *checkpoint {
+// replayCall reserves a checkpoint's name for the current call, and returns the checkpoint if the call has one.
+func (c *Context) replayCall(name string) *checkpoint {
 	a := c.activation
 	cp := a.history.Get(name)
 	if c.reserveName(name, cp); cp == nil {
@@ -182,7 +182,7 @@ func (c *Context) reserveName(name string, cp *checkpoint) {
 func (c *Context) handleMissingCheckpoint(name string) *checkpoint {
 	c.mapItem.endReplay()
 	if c.activation.dryRuns.isActive() {
-		return c.activation.dryRuns.skip(c, name)
+		return c.activation.dryRuns.skipCall(c, name)
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func (c *Context) replayOrStoreValue(name string, choose func() payload) *checkp
 		c.mapItem.endReplay()
 		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: choose()}
 		if before := c.cancelGuard; !a.dryRuns.isActive() {
-			cp = c.store(c.stampCheckpoint(cp, a.now()))
+			cp = c.storeCheckpoint(c.stampCheckpoint(cp, a.now()))
 			c.cancelGuard.storedValueWithoutEffect(before)
 		}
 	}
@@ -216,7 +216,7 @@ func (c *Context) replayLatestResume(checkpointName func(string, int) string, ca
 		c.markCallReached(name, c.activation.history.Get(name))
 	}
 	name = checkpointName(call, resumes)
-	return name, c.replay(name)
+	return name, c.replayCall(name)
 }
 
 // stampCheckpoint sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
@@ -226,8 +226,8 @@ func (c *Context) stampCheckpoint(cp *checkpoint, since time.Time) *checkpoint {
 	return c.mapItem.addBegunCount(cp)
 }
 
-// store inserts the checkpoint of the current call and returns it. If another process was first, it returns that checkpoint.
-func (c *Context) store(cp *checkpoint) *checkpoint {
+// storeCheckpoint inserts the checkpoint of the current call and returns it. If another process was first, it returns that checkpoint.
+func (c *Context) storeCheckpoint(cp *checkpoint) *checkpoint {
 	c.flushPipeline()
 	return c.storeBypassingPipeline(cp)
 }
@@ -247,8 +247,8 @@ func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 	return stored
 }
 
-// errorOf returns the error that a call reports for its checkpoint, or nil. step becomes StepError.Step.
-func (c *Context) errorOf(cp *checkpoint, step string) error {
+// errorFromCheckpoint returns the error that a call reports for its checkpoint, or nil. step becomes StepError.Step.
+func (c *Context) errorFromCheckpoint(cp *checkpoint, step string) error {
 	switch cp.Kind {
 	case runlog.KindError:
 		return &StepError{Step: step, Message: cp.Message, Attempts: cp.Attempts}
@@ -277,7 +277,7 @@ func decodeCallResult[T any](c *Context, cp *checkpoint, err error) (v T, _ erro
 	}
 	if c.activation.dryRuns.hasSkipped(cp) {
 		var guessed T
-		c.activation.dryRuns.guess(c, cp.Name, &guessed)
+		c.activation.dryRuns.guessResult(c, cp.Name, &guessed)
 		return guessed, nil
 	}
 	return decodeOrBlockRun[T](c, "the checkpoint "+cp.Name, cp.Data), nil

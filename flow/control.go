@@ -164,7 +164,7 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 	if err := e.runs.Delete(ctx, id, r.Version); err != nil {
 		return err
 	}
-	return e.orphans.DeleteRun(ctx, id, &r.State)
+	return e.orphanCleaner.DeleteRun(ctx, id, &r.State)
 }
 
 func isNotifyEvent(entry mongostore.Entry) bool {

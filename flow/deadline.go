@@ -81,7 +81,7 @@ func (a *activation) commitTimeout() error {
 		return true
 	})
 	if err == nil && a.view.latest().Cancel {
-		a.interruptions.interrupt(ErrCancelled)
+		a.interruptions.interruptAttempts(ErrCancelled)
 		a.branches.wakeParked()
 	}
 	return err

@@ -33,7 +33,7 @@ func (r *run) isDelayed() bool { return runformat.IsDelayed(r.Status, r.ActivePa
 // wasWokenBeforeStartTime reports whether a delayed run is due too early and has made no call. An earlier release's Cancel causes that.
 func (a *activation) wasWokenBeforeStartTime() bool {
 	r := a.initial
-	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.hasExactlyNPriorDeliveries(0) && a.history.Count()+len(r.Calls) == 0
+	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.isPriorAttemptCountKnownToBe(0) && a.history.Count()+len(r.Calls) == 0
 }
 
 // resetToUnstarted ends the activation without calling the function, and makes the run wait for its start time or slot. It frees the run's

@@ -35,7 +35,7 @@ type dryRunOptions struct {
 	// skipsCancelledChildren treats a child that was cancelled with the run as unfinished.
 	skipsCancelledChildren bool
 	// abandon, if not nil, is closed when the dry run must end although the function has not returned.
-	abandon <-chan struct{}
+	abort <-chan struct{}
 }
 
 // dryRun is the state of an activation that is a dry run. It is guarded by the activation's stateMu.
@@ -88,7 +88,7 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	case o = <-ended:
 	case <-limit:
 		d.fail(bugf("a guessed value has caused an endless loop"))
-	case <-opts.abandon:
+	case <-opts.abort:
 		d.fail(context.Cause(a.ctx))
 	}
 	d.stateMu.Lock()
@@ -100,8 +100,8 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	return result
 }
 
-// skip returns the outcome of a call that has no checkpoint in a dry run.
-func (dr *dryRunner) skip(c *Context, name string) (cp *checkpoint) {
+// skipCall returns the outcome of a call that has no checkpoint in a dry run.
+func (dr *dryRunner) skipCall(c *Context, name string) (cp *checkpoint) {
 	a, d := dr.activation, dr.current
 	a.locked(func() {
 		if d.skipsLeft == 0 || a.failure != nil || d.shouldCancel == nil && a.position.unreachedCountLocked() == 0 {
@@ -125,8 +125,8 @@ func (dr *dryRunner) skip(c *Context, name string) (cp *checkpoint) {
 
 func (*dryRunner) hasSkipped(cp *checkpoint) bool { return cp.Kind == kindSkipped }
 
-// guess sets the result of a skipped call. result points to a zero value, which only changes if it is a bool.
-func (dr *dryRunner) guess(c *Context, name string, result any) {
+// guessResult sets the result of a skipped call. result points to a zero value, which only changes if it is a bool.
+func (dr *dryRunner) guessResult(c *Context, name string, result any) {
 	d := dr.current
 	dr.activation.locked(func() {
 		d.guessed, d.lastGuessed = withKey(d.guessed, name, c.path), name
@@ -139,7 +139,7 @@ func (dr *dryRunner) guess(c *Context, name string, result any) {
 // guessSource returns the index for a skipped Select: the first source, or the last one if the dry run guesses true.
 func (dr *dryRunner) guessSource(c *Context, w waitCall) int {
 	var choosesLast bool
-	if dr.guess(c, w.name, &choosesLast); choosesLast {
+	if dr.guessResult(c, w.name, &choosesLast); choosesLast {
 		return len(w.sources) - 1
 	}
 	return 0
@@ -175,7 +175,9 @@ func (dr *dryRunner) checkCancelledChild(c *Context, ch child, cp *checkpoint) *
 		return cp
 	}
 	var skips bool
-	a.locked(func() { d.cancelledChild, skips = cmp.Or(d.cancelledChild, ch.ref.Child), d.skipsCancelledChildren })
+	a.locked(func() {
+		d.cancelledChild, skips = cmp.Or(d.cancelledChild, ch.idAndQueue.Child), d.skipsCancelledChildren
+	})
 	if skips {
 		return c.handleMissingCheckpoint(ch.resultCallName)
 	}

@@ -56,7 +56,7 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 	if err := a.loadForReplayCheck(id); err != nil {
 		return replayReport{}, err
 	}
-	d := a.dryRuns.runDry(dryRunOptions{abandon: ctx.Done()})
+	d := a.dryRuns.runDry(dryRunOptions{abort: ctx.Done()})
 	if err := ctx.Err(); err != nil {
 		return replayReport{}, err
 	}

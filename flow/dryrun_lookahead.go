@@ -19,12 +19,12 @@ type lookahead struct {
 // extraCallAllowance says which further calls are made in spite of the cancellation. A wrong guess may have kept the dry run from
 // reaching a checkpoint, and only the real results can show that.
 type extraCallAllowance struct {
-	earlierStopsToReach branchPathsByCall // calls at which the run had stopped, and which the dry run reached only after a guess
-	missedEarlierStop   bool
-	allowsSteps         bool
-	allowsOtherCalls    bool   // children and sleeps are allowed, and so is lastGuessed if it is a wait for a signal
-	lastGuessed         string // the last call with a guessed result, which has most likely made the dry run fail
-	retriesForever      bool
+	earlierStopsToReach    branchPathsByCall // calls at which the run had stopped, and which the dry run reached only after a guess
+	missedEarlierStop      bool
+	allowsSteps            bool
+	allowsChildrenAndWaits bool   // children and sleeps are allowed, and so is lastGuessed if it is a wait for a signal
+	lastGuessed            string // the last call with a guessed result, which has most likely made the dry run fail
+	retriesForever         bool
 }
 
 // maxExtraStepAttempts limits the attempts of a step that extraCallAllowance allows: about five minutes with the default backoff.
@@ -35,8 +35,8 @@ const maxExtraStepAttempts = 20
 // depends on whether the dry run failed, missed a call at which the run had stopped, or did both.
 const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
 
-// prepare makes the dry runs that precedesCheckpoint needs, if the run is cancelled. It must precede the real call of the function.
-func (dr *dryRunner) prepare() {
+// lookAheadIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. It must precede the real call of the function.
+func (dr *dryRunner) lookAheadIfCancelled() {
 	if a := dr.activation; a.initial.Cancel && a.position.unreachedCount() > 0 {
 		dr.lookahead = dr.lookAhead()
 	}
@@ -117,13 +117,13 @@ func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance
 	}
 	switch {
 	case d.hasFailed && l.missedEarlierStop:
-		l.allowsSteps, l.allowsOtherCalls = newer < maxStepsAfterFailureAndMissedStop, newer < maxCallsAfterFailedDryRun
+		l.allowsSteps, l.allowsChildrenAndWaits = newer < maxStepsAfterFailureAndMissedStop, newer < maxCallsAfterFailedDryRun
 		l.lastGuessed, l.retriesForever = d.lastGuessed, true
 	case d.hasFailed:
 		l.allowsSteps = newer < maxCallsAfterFailedDryRun
 	case l.missedEarlierStop:
 		l.allowsSteps = newer+len(d.guessed) <= maxStepsAfterMissedStop
-		l.allowsOtherCalls = l.allowsSteps && newer < maxCallsAfterFailedDryRun
+		l.allowsChildrenAndWaits = l.allowsSteps && newer < maxCallsAfterFailedDryRun
 	}
 	return l
 }
@@ -232,5 +232,5 @@ func (l *lookahead) allowsExtraCall(name string) bool {
 		return l.allowsSteps
 	}
 	needsSignal := kind == runformat.SignalKind || kind == runformat.SelectKind
-	return l.allowsOtherCalls && (!needsSignal || name == l.lastGuessed)
+	return l.allowsChildrenAndWaits && (!needsSignal || name == l.lastGuessed)
 }

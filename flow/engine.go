@@ -75,21 +75,21 @@ type Engine struct {
 	limitServerReady chan struct{}            // closed once limitServer is set
 	limitServer      *limits.Server
 
-	mu          sync.Mutex
-	isActive    bool                    // Run or Drain is in progress
-	definitions map[string]workflowFunc // by workflow name; it cannot change while isActive, so activations read it without mu
-	schedules   []*schedule             // cannot change while isActive either
+	mu              sync.Mutex
+	isActive        bool                    // Run or Drain is in progress
+	workflowsByName map[string]workflowFunc // by workflow name; it cannot change while isActive, so activations read it without mu
+	schedules       []*schedule             // cannot change while isActive either
 
-	timeSlice           time.Duration
-	pipelineDelay       time.Duration
-	extraWriteTime      time.Duration // added to writeTimeoutWhenStopping in tests
-	isSetUp             atomic.Bool
-	lacksRunIndexes     atomic.Bool // the setup has left the indexes for monitors to buildDeferredIndexes
-	hasUntalliedRuns    atomic.Bool // a run has finished since the monitor's counts were last updated
-	startedSchedules    int         // the number of schedules that maintain has started
-	nextHourlyWork      time.Time
-	lastTallyAfterDrain time.Time // when Drain last updated the monitor's counts, by the system's clock
-	orphanScanner       runlog.OrphanScanner
+	timeSlice            time.Duration
+	pipelineDelay        time.Duration
+	extraWriteTime       time.Duration // added to writeTimeoutWhenStopping in tests
+	isSetUp              atomic.Bool
+	lacksRunIndexes      atomic.Bool // the setup has left the indexes for monitors to buildDeferredIndexes
+	hasUntalliedRuns     atomic.Bool // a run has finished since the monitor's counts were last updated
+	startedScheduleCount int         // the number of schedules that maintain has started
+	nextHourlyWork       time.Time
+	lastTallyAfterDrain  time.Time // when Drain last updated the monitor's counts, by the system's clock
+	orphanScanner        runlog.OrphanScanner
 
 	hasIndexWaitExpired bool // a Drain has waited for maxIndexWaitAfterDrain in vain, so later ones do not wait
 }
@@ -131,7 +131,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	}
 	e := &Engine{queue: q, opts: opts, userStore: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger)}
 	e.histories.MaxBytes, e.pipelineDelay, e.timeSlice = defaultHistoryCacheBytes, defaultPipelineDelay, defaultTimeSlice
-	e.orphanScanner = runlog.OrphanScanner{Cleaner: q.orphans, TrimsLogs: opts.Retention > 0}
+	e.orphanScanner = runlog.OrphanScanner{Cleaner: q.orphanCleaner, TrimsLogs: opts.Retention > 0}
 	e.streams = &runlog.Streams{Store: q.checkpoints, Logger: e.log, Now: e.now, Retention: opts.Retention, MaxWritePause: opts.LeaseFor / 4}
 	if root.HasCustomClock() {
 		e.pipelineDelay, e.streams.WriteDelay = customClockPipelineDelay, customClockPipelineDelay

@@ -10,9 +10,9 @@ import (
 
 // interruptions ends the ctx of attempts with StepOptions.Interruptible, when the runSyncer finds the run cancelled or ended.
 type interruptions struct {
-	mu            *sync.Mutex                          // points to activation.stateMu, which guards the other fields
-	interruptible map[*attempt]context.CancelCauseFunc // the function that ends the ctx of each attempt in progress
-	stopCause     error                                // why attempts are interrupted: ErrCancelled, ErrRunEnded, or nil if they are not
+	mu              *sync.Mutex                          // points to activation.stateMu, which guards the other fields
+	cancelByAttempt map[*attempt]context.CancelCauseFunc // the function that ends the ctx of each attempt in progress
+	stopCause       error                                // why attempts are interrupted: ErrCancelled, ErrRunEnded, or nil if they are not
 }
 
 func (s *step) isInterruptible() bool { return s.Interruptible && !s.IgnoreCancel }
@@ -25,36 +25,36 @@ func (c *Context) mayCancelInterrupt(s *step) bool {
 	}
 	r := c.activation.view.latest()
 	if c.mustCancel(r, s.checkpointName) {
-		c.activation.interruptions.interrupt(ErrCancelled)
+		c.activation.interruptions.interruptAttempts(ErrCancelled)
 		return true
 	}
 	return !r.Cancel
 }
 
-// begin returns the ctx for an attempt. end must be called when the attempt has returned.
-func (i *interruptions) begin(ctx context.Context, t *attempt) (_ context.Context, end func()) {
+// registerAttempt returns the ctx for an attempt. end must be called when the attempt has returned.
+func (i *interruptions) registerAttempt(ctx context.Context, t *attempt) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	i.mu.Lock()
-	i.interruptible = withKey(i.interruptible, t, cancel)
+	i.cancelByAttempt = withKey(i.cancelByAttempt, t, cancel)
 	i.mu.Unlock()
-	i.interrupt(nil)
+	i.interruptAttempts(nil)
 	return ctx, func() {
 		i.mu.Lock()
 		defer i.mu.Unlock()
-		delete(i.interruptible, t)
+		delete(i.cancelByAttempt, t)
 		t.wasInterrupted = errors.Is(context.Cause(ctx), ErrCancelled)
 		cancel(nil)
 	}
 }
 
-// interrupt records cause unless it is nil. It then ends all attempts if the run has ended, or the cancellable ones after Cancel.
-func (i *interruptions) interrupt(cause error) {
+// interruptAttempts records cause unless it is nil. It then ends all attempts if the run has ended, or the cancellable ones after Cancel.
+func (i *interruptions) interruptAttempts(cause error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if cause != nil && !i.hasRunEndedLocked() {
 		i.stopCause = cause
 	}
-	for t, cancel := range i.interruptible {
+	for t, cancel := range i.cancelByAttempt {
 		if i.hasRunEndedLocked() || i.stopCause != nil && t.isCancellable {
 			cancel(ErrCancelled)
 		}

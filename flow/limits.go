@@ -108,7 +108,7 @@ func (e *Engine) SetQuota(ctx context.Context, limit, key string, q *Quota) erro
 	if err != nil {
 		return err
 	}
-	set, err := e.limits()
+	set, err := e.openLimits()
 	if err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func (e *Engine) LimitStats(ctx context.Context) ([]LimitStats, error) {
 	if err != nil {
 		return nil, err
 	}
-	set, err := e.limits()
+	set, err := e.openLimits()
 	if err != nil {
 		return nil, err
 	}

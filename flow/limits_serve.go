@@ -25,7 +25,7 @@ func (e *Engine) initLimits() (err error) {
 
 // startServingLimits creates the engine's limit server, unless it has one.
 func (e *Engine) startServingLimits() error {
-	set, err := e.limits()
+	set, err := e.openLimits()
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (e *Engine) setUpLimits(ctx context.Context) error {
 	if len(e.declaredQuotas) == 0 {
 		return nil
 	}
-	set, err := e.limits()
+	set, err := e.openLimits()
 	if err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (q *queue) nudgeLimitsIfChanged(before, after []ticket, commitErr error) {
 			changed = append(changed, t.Limit)
 		}
 	}
-	if set, err := q.limits(); err == nil {
+	if set, err := q.openLimits(); err == nil {
 		for _, name := range changed {
 			set.Nudge(name)
 		}
@@ -132,7 +132,7 @@ func (q *queue) nudgeLimitAfterStart(t runformat.Ticket, isInTransaction bool) {
 	if t.Limit == "" {
 		return
 	}
-	switch set, err := q.limits(); {
+	switch set, err := q.openLimits(); {
 	case err != nil:
 	case isInTransaction:
 		set.NudgeAfterTransaction(t.Limit)
@@ -146,7 +146,7 @@ func (q *queue) stillHoldsSlots(ctx context.Context, r *run) (bool, error) {
 	if len(r.Tickets) == 0 {
 		return false, nil
 	}
-	set, err := q.limits()
+	set, err := q.openLimits()
 	if err != nil {
 		return false, err
 	}

@@ -29,7 +29,7 @@ func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c 
 		c.blockIfInvalid("Map", invalid("fn", "must not be nil"))
 	}
 	p, results := c.newMapCall(runformat.MapKind.Call(name), len(items), limit), make([]Out, len(items))
-	p.body = func(branch *Context, i int) error {
+	p.itemFunc = func(branch *Context, i int) error {
 		out, err := fn(branch, i, items[i])
 		if err == nil {
 			results[i] = out

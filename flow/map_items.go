@@ -15,26 +15,26 @@ type mapCall struct {
 	caller     *Context
 	name       string
 	totalItems int
-	body       func(branch *Context, i int) error
+	itemFunc   func(branch *Context, i int) error
 	events     chan mapItemEvent // buffered for two events per running item, so that no item blocks on a send
 
-	runformat.MapState      // the stored state; its Begun also counts the items that earlier activations began
-	isBegunCountExact  bool // no crashed process can have begun more items than Begun says
-	begunEarlier       int  // the value of Begun when this activation reached the call
+	runformat.MapState         // the stored state; its Begun also counts the items that earlier activations began
+	isBegunCountExact     bool // no crashed process can have begun more items than Begun says
+	begunBeforeActivation int  // the value of Begun when this activation reached the call
 
 	mustStoreBegunCount bool // keep Begun in the run even after all items have begun, because a replay could not derive it
 	limit               int  // the maximum number of items in progress in this activation
 	begunInCheckpoints  int  // after a crash, the highest count of begun items that the items' checkpoints record; otherwise 0
 	replayedSuccesses   int  // the number of items that have succeeded by replaying checkpoints, without any new call
 
-	items           []*mapItem   // the items that this activation has begun, in order
-	begunHere       atomic.Int64 // a copy of len(items) that the items' goroutines may read
-	running         int
-	replaying       int  // the number of running items that may have begun earlier, and have so far only replayed checkpoints
-	freeSlots       int  // the limit minus the items that have not returned
-	maxItemsToBegin int  // how many items may have begun by now: the limit, plus one for each success that frees a place
-	mustStop        bool // an item has failed or the run is cancelled, and stopBeginningItems has yet to handle that
-	hasFailure      bool // an item has returned an error that does not stem from the cancellation
+	items                 []*mapItem   // the items that this activation has begun, in order
+	begunInThisActivation atomic.Int64 // a copy of len(items) that the items' goroutines may read
+	runningItems          int
+	replayingItems        int  // the number of running items that may have begun earlier, and have so far only replayed checkpoints
+	freeSlots             int  // the limit minus the items that have not returned
+	maxItemsToBegin       int  // how many items may have begun by now: the limit, plus one for each success that frees a place
+	mustStop              bool // an item has failed or the run is cancelled, and stopBeginningItems has yet to handle that
+	hasFailure            bool // an item has returned an error that does not stem from the cancellation
 }
 
 type mapItem struct {
@@ -73,7 +73,7 @@ func (p *mapCall) run() error {
 		}
 		p.runItems()
 	}
-	err := p.join()
+	err := p.joinItems()
 	p.Limit = 0
 	p.recordState()
 	return err
@@ -87,16 +87,16 @@ func (p *mapCall) runItems() {
 		switch {
 		case p.mayBeginItem():
 			p.beginItem()
-		case p.replaying == 0 && !p.Stopped && p.limit+p.replayedSuccesses < p.begunInCheckpoints:
+		case p.replayingItems == 0 && !p.Stopped && p.limit+p.replayedSuccesses < p.begunInCheckpoints:
 			// The checkpoints record more begun items than this replay explains, because a deploy has added calls or a crash has lost checkpoints.
 			// Assume that the crashed process began up to limit further items, so that none is left half done.
 			p.raiseBegunCount(p.begunInCheckpoints + p.limit)
 			p.begunInCheckpoints, p.mustStoreBegunCount = 0, true
 			p.recordState()
-		case p.mustStop && p.replaying == 0:
+		case p.mustStop && p.replayingItems == 0:
 			p.stopBeginningItems()
-		case p.running > 0:
-			p.handle(p.nextEvent())
+		case p.runningItems > 0:
+			p.handleItemEvent(p.nextEvent())
 		default:
 			return
 		}
@@ -110,7 +110,7 @@ func (p *mapCall) mayBeginItem() bool {
 	case next < p.Begun:
 		return true
 	// Wait until earlier items have replayed, because one of them may return a stored error, after which no item may begin.
-	case p.Stopped, p.isBegunCountExact && (p.mustStop || p.replaying > 0):
+	case p.Stopped, p.isBegunCountExact && (p.mustStop || p.replayingItems > 0):
 		return false
 	default:
 		return next < p.maxItemsToBegin
@@ -119,17 +119,17 @@ func (p *mapCall) mayBeginItem() bool {
 
 func (p *mapCall) beginItem() {
 	index := len(p.items)
-	item := &mapItem{owner: p, branch: p.caller.newBranch(index), isReplaying: !p.isBegunCountExact || index < p.begunEarlier}
+	item := &mapItem{owner: p, branch: p.caller.newBranch(index), isReplaying: !p.isBegunCountExact || index < p.begunBeforeActivation}
 	if item.branch.mapItem = item; item.isReplaying {
-		p.replaying++
+		p.replayingItems++
 	}
-	p.items, p.freeSlots, p.running, p.Begun = append(p.items, item), p.freeSlots-1, p.running+1, max(p.Begun, index+1)
-	p.begunHere.Add(1)
+	p.items, p.freeSlots, p.runningItems, p.Begun = append(p.items, item), p.freeSlots-1, p.runningItems+1, max(p.Begun, index+1)
+	p.begunInThisActivation.Add(1)
 	p.recordState()
 	p.caller.activation.branches.addWorking(1)
 	go func() {
 		defer func() { p.events <- mapItemEvent{item, true} }()
-		item.hasReturned = item.branch.runBranch(func() { item.err = p.body(item.branch, index) })
+		item.hasReturned = item.branch.runBranch(func() { item.err = p.itemFunc(item.branch, index) })
 	}()
 }
 
@@ -149,25 +149,25 @@ func (p *mapCall) nextEvent() mapItemEvent {
 	p.caller.activation.branches.addWorking(-1)
 	event := <-p.events
 	if event.hasEnded {
-		p.running--
+		p.runningItems--
 	}
 	return event
 }
 
 // awaitRunning waits for the goroutines of all items, so that none outlives a caller whose branch has stopped.
 func (p *mapCall) awaitRunning() {
-	for p.running > 0 {
+	for p.runningItems > 0 {
 		p.nextEvent()
 	}
 }
 
-func (p *mapCall) handle(event mapItemEvent) {
+func (p *mapCall) handleItemEvent(event mapItemEvent) {
 	c, item := p.caller, event.item
 	if event.hasEnded && !item.hasReturned { // the item's branch has stopped, for example at a wait, so it is still in progress
 		return
 	}
 	if item.isReplaying {
-		item.isReplaying, p.replaying = false, p.replaying-1
+		item.isReplaying, p.replayingItems = false, p.replayingItems-1
 	}
 	if !event.hasEnded {
 		item.hasMadeNewCall = true
@@ -216,7 +216,7 @@ func (p *mapCall) nextItemPrecedesCheckpoint() bool {
 	return c.activation.dryRuns.precedesCheckpoint(c, p.name)
 }
 
-func (p *mapCall) join() error {
+func (p *mapCall) joinItems() error {
 	branches, errs, allReturned := make([]*Context, len(p.items)), make([]error, len(p.items)), true
 	for i, item := range p.items {
 		branches[i], errs[i], allReturned = item.branch, item.err, allReturned && item.hasReturned

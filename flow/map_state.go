@@ -37,7 +37,7 @@ func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 	}
 	p.limit = min(limit, count)
 	p.raiseBegunCount(p.begunInCheckpoints)
-	p.begunEarlier, p.freeSlots, p.maxItemsToBegin, p.events = p.Begun, p.limit, p.limit, make(chan mapItemEvent, 2*p.limit)
+	p.begunBeforeActivation, p.freeSlots, p.maxItemsToBegin, p.events = p.Begun, p.limit, p.limit, make(chan mapItemEvent, 2*p.limit)
 	return p
 }
 
@@ -75,7 +75,7 @@ func (m mapStates) applyLocked(r *run) {
 // addBegunCount notes in a checkpoint of the item how many items have begun. i may be nil.
 func (i *mapItem) addBegunCount(cp *checkpoint) *checkpoint {
 	if i != nil {
-		cp.MapName, cp.BegunItems = i.owner.name, int(i.owner.begunHere.Load())
+		cp.MapName, cp.BegunItems = i.owner.name, int(i.owner.begunInThisActivation.Load())
 	}
 	return cp
 }

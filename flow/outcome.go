@@ -73,8 +73,8 @@ func rootCauses(err error) (all []error) {
 	return all
 }
 
-// commit stores the activation's outcome and acks its event. After a conflict, it applies the same outcome to the newer run.
-func (a *activation) commit(o outcome) error {
+// commitOutcome stores the activation's outcome and acks its event. After a conflict, it applies the same outcome to the newer run.
+func (a *activation) commitOutcome(o outcome) error {
 	var failure error
 	a.locked(func() { failure = a.failure }) // lock even now, because the user's function may have leaked a goroutine
 	bug, isBug := failure.(*bugError)
@@ -152,7 +152,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	case wasInterrupted, bug == nil && (a.branches.hasYielded || a.failure != nil || a.signals.hasUncheckedLocked(r)):
 		r.activate(ch)
 	default:
-		r.suspend(ch, a.children.pendingLocked(), a.now())
+		r.suspend(ch, a.children.pendingCallsLocked(), a.now())
 	}
 	r.setCleanVersion(isClean)
 	r.recordNoWaitingStepBegan(0)
@@ -160,7 +160,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 
 func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload) {
 	r.GenerationState = a.newGeneration(input)
-	r.Calls, r.InheritedCancel = a.calls.ofNextGeneration, r.Cancel
+	r.Calls, r.InheritedCancel = a.calls.nextGenerationCalls, r.Cancel
 	r.Restarts++
 	r.activate(ch)
 }
@@ -209,7 +209,7 @@ func (a *activation) afterCommit(r *run) {
 	case r.Generation == a.initial.Generation:
 		a.histories.Put(a.history)
 	default:
-		if err := a.orphans.Delete(a.ctx, a.generationID()); err != nil {
+		if err := a.orphanCleaner.Delete(a.ctx, a.generationID()); err != nil {
 			a.log.Warn("flow: failed to delete checkpoints after ContinueAsNew; they are kept until the retention ends", "run", r.ID, "error", err)
 		}
 	}

@@ -26,7 +26,7 @@ func isSmallerWhenPacked(p payload) bool {
 	return escaped > base64.StdEncoding.EncodedLen(len(p.JSON))+len(`,"is_json":true`)
 }
 
-func unpack(p payload) payload {
+func unpackPayload(p payload) payload {
 	if p.IsJSON && p.JSON == "" {
 		return payload{JSON: string(p.Binary)}
 	}

@@ -99,7 +99,7 @@ func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 // raised that count, because waits in two branches would get the same checkpoint name, which blocks the run.
 func (s *branchState) join(branch branchState) {
 	s.cancelGuard.joinedBranch(branch.cancelGuard)
-	s.repeatableStepCount = max(s.repeatableStepCount, branch.repeatableStepCount)
+	s.pipelinedStepCount = max(s.pipelinedStepCount, branch.pipelinedStepCount)
 	s.sawCancel = s.sawCancel || branch.sawCancel
 	for name, waits := range branch.signalWaitCounts {
 		s.signalWaitCounts = withKey(s.signalWaitCounts, name, max(s.signalWaitCounts[name], waits))

@@ -14,20 +14,20 @@ import (
 
 // branchSet tracks which branches of an activation work and which are parked, and tells them when to continue or stop.
 type branchSet struct {
-	stopping <-chan struct{} // closed when a shutdown begins
+	shutdownBegun <-chan struct{} // closed when a shutdown begins
 	// windingDown is closed by windDown, after which no branch begins an attempt or waits in memory.
 	windingDown chan struct{}
 	windDown    func()
 
 	mu *sync.Mutex // points to activation.stateMu, which guards the fields below
-	branchCounts
+	branchActivity
 	changed    chan struct{}    // closed by wakeParked; nil until a branch asks for it
 	evicted    [2]chan struct{} // one channel for each parkReason, which evictParked closes; nil until a branch parks
 	hasYielded bool             // a branch stopped although it could have continued
 }
 
-// branchCounts is the part of a branchSet that the watcher copies.
-type branchCounts struct {
+// branchActivity is the part of a branchSet that the watcher copies.
+type branchActivity struct {
 	working     int // branches that have not ended, and are neither parked nor waiting in Parallel or Map
 	retrying    int // working branches that are still retrying a failing step although the time slice is over
 	parked      int
@@ -50,15 +50,15 @@ const (
 func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
 	windingDown := make(chan struct{})
 	b := branchSet{mu: stateMu, windingDown: windingDown, windDown: sync.OnceFunc(func() { close(windingDown) })}
-	b.stopping, _ = ctx.Value(shutdownContextKey{}).(<-chan struct{})
+	b.shutdownBegun, _ = ctx.Value(shutdownContextKey{}).(<-chan struct{})
 	b.working = 1
 	return b
 }
 
-func (b *branchSet) isStopping() bool { return isClosed(b.stopping) }
+func (b *branchSet) isStopping() bool { return isClosed(b.shutdownBegun) }
 
-// countAttempt tracks an attempt until end is called. The watcher uses the counts to decide when evicted branches may restart.
-func (b *branchSet) countAttempt() (end func()) {
+// trackAttemptForEviction tracks an attempt until end is called. The watcher uses the counts to decide when evicted branches may restart.
+func (b *branchSet) trackAttemptForEviction() (end func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if isClosed(b.evicted[parkedInWait]) {
@@ -90,9 +90,9 @@ func (b *branchSet) addActiveCalls(n int) {
 	b.callCount++
 }
 
-// nextChange returns a channel that is closed when parked branches should check their conditions again. Get it before
+// nextChangeSignal returns a channel that is closed when parked branches should check their conditions again. Get it before
 // checking them, or a change can be missed.
-func (b *branchSet) nextChange() <-chan struct{} {
+func (b *branchSet) nextChangeSignal() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return getOrMakeChannel(&b.changed)
@@ -159,7 +159,7 @@ func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time)
 		return true
 	case <-evicted:
 	case <-a.branches.windingDown:
-	case <-a.branches.stopping:
+	case <-a.branches.shutdownBegun:
 	case <-a.ctx.Done():
 	}
 	return false

@@ -20,7 +20,7 @@ type checkpointPipeline struct {
 	queued      []*checkpoint // the checkpoints that are not stored yet, oldest first, including those in flight
 	queuedBytes int
 	storedCount int
-	timer       *time.Timer // flushes the queue after a delay; nil if every queued checkpoint is already in flight
+	flushTimer  *time.Timer // flushes the queue after a delay; nil if every queued checkpoint is already in flight
 	isClosed    bool
 	err         error // the error of a failed insert, after which the queue is dropped
 }
@@ -50,7 +50,7 @@ func (c *Context) preparePipelineForStep(s *step) {
 		c.checkLeaseOncePerMapItem()
 		return
 	}
-	c.cancelGuard.reachedRepeatableStep()
+	c.cancelGuard.reachedPipelinedStep()
 }
 
 // storeOutcome stores the checkpoint of a step and returns it, as store does. If the step allows that, it only queues the checkpoint.
@@ -68,7 +68,7 @@ func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 		a.recordNewCheckpoint(cp)
 		c.cancelGuard.gotNewCheckpoint() // safe although cp is only queued, because cancelStep stores the queue before it cancels
 	}
-	if c.repeatableStepCount%stepsPerPipelineFlush == 0 {
+	if c.pipelinedStepCount%stepsPerPipelineFlush == 0 {
 		c.flushPipeline()
 	}
 	return cp
@@ -90,8 +90,8 @@ func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
 		return errors.New("flow: a step returned after its activation had ended")
 	}
 	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.Data.Size()
-	if p.timer == nil {
-		p.timer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.flush() }) // flush reports its error to the activation
+	if p.flushTimer == nil {
+		p.flushTimer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.flush() }) // flush reports its error to the activation
 	}
 	return nil
 }
@@ -137,8 +137,8 @@ func (p *checkpointPipeline) beginInsert(wantedCount int) ([]*checkpoint, error)
 	if p.err != nil || p.storedCount >= wantedCount {
 		return nil, p.err
 	}
-	p.timer.Stop()
-	p.timer = nil
+	p.flushTimer.Stop()
+	p.flushTimer = nil
 	return p.queued, nil
 }
 

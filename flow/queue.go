@@ -14,14 +14,14 @@ import (
 
 // queue is the storage of the runs of one queue.
 type queue struct {
-	name        string
-	runs        *mongostore.Store
-	leases      hook.RunLeases
-	queries     *runquery.Queue
-	checkpoints *runlog.Store
-	orphans     *runlog.OrphanCleaner
-	clock       mongostore.Clock
-	limits      func() (*limits.Set, error) // opens the queue's limits once; fails only if their collection names would be too long
+	name          string
+	runs          *mongostore.Store
+	leases        hook.RunLeases
+	queries       *runquery.Queue
+	checkpoints   *runlog.Store
+	orphanCleaner *runlog.OrphanCleaner
+	clock         mongostore.Clock
+	openLimits    func() (*limits.Set, error) // opens the queue's limits once; fails only if their collection names would be too long
 }
 
 func openQueue(root storeInternals, name string) (*queue, error) {
@@ -30,8 +30,8 @@ func openQueue(root storeInternals, name string) (*queue, error) {
 		return nil, err
 	}
 	q := &queue{name: name, runs: runs, leases: internalsOfStore(runs), checkpoints: runlog.NewStore(runs, internalsOfStore(runs))}
-	q.orphans, q.clock, q.queries = runlog.InstallOrphanCleaner(q.checkpoints), root.Config().Clock, runquery.Open(runs)
-	q.limits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
+	q.orphanCleaner, q.clock, q.queries = runlog.InstallOrphanCleaner(q.checkpoints), root.Config().Clock, runquery.Open(runs)
+	q.openLimits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil
 }
 

@@ -36,11 +36,11 @@ func (w *Workflow[In, Out]) SignalWithStart(
 		return nil, err
 	}
 	s.Starts = true
-	return w.rerun(ctx, fresh, &s, key)
+	return w.startOrReplace(ctx, fresh, &s, key)
 }
 
-// rerun stores the run fresh, unless an unfinished run has its ID. If s is not nil, the same commit adds that signal in either case.
-func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
+// startOrReplace stores the run fresh, unless an unfinished run has its ID. If s is not nil, the same commit adds that signal in either case.
+func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
 	e, r := w.engine, new(run)
 	var replaced generationID
 	var dropped []signal
@@ -74,7 +74,7 @@ func (w *Workflow[In, Out]) rerun(ctx context.Context, fresh *run, s *signal, ke
 	switch err = ignoreErrUnchanged(err); {
 	// The finished run's unread signals leave no space. Start the new run without s, so that it reads them and a retry can succeed.
 	case errors.Is(err, ErrTooManySignals) && !replaced.Generation.IsZero():
-		_, rerunErr := w.rerun(ctx, fresh, nil, "")
+		_, rerunErr := w.startOrReplace(ctx, fresh, nil, "")
 		return nil, errors.Join(err, rerunErr)
 	case err != nil:
 		return nil, err
@@ -129,7 +129,7 @@ func (e *Engine) cleanUpAfterRerun(ctx context.Context, r *run, replaced generat
 	if replaced.Generation.IsZero() || replaced == r.generationID() || isInTransaction {
 		return
 	}
-	if err := e.orphans.Delete(ctx, replaced); err != nil {
+	if err := e.orphanCleaner.Delete(ctx, replaced); err != nil {
 		e.log.Warn("flow: failed to delete the checkpoints of a replaced run; they are kept until the retention ends", "run", r.ID, "error", err)
 	}
 }

@@ -14,7 +14,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	defer c.setRetriesPastTimeSlice(false)
 	defer c.recordStepIfBranchStopped(s)
 	for seenRetryRequests := a.initial.RetryRequests; ; {
-		changed := a.branches.nextChange()
+		changed := a.branches.nextChangeSignal()
 		r := c.recentRun(time.Time{})
 		if r.RetryRequests != seenRetryRequests { // Resume was called since the last check, so retry at once
 			s.state.Until, seenRetryRequests = time.Time{}, r.RetryRequests
@@ -41,13 +41,13 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		// Suspend the run, or else a step that fails throughout an outage would occupy a worker for all that time.
 		case c.retriesPastTimeSlice && a.branches.areAllOnlyRetrying():
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
-		case c.mayBeginEffect(changed):
-			if cp := c.attempt(s, t); cp != nil {
+		case c.mayBeginStepOrChild(changed):
+			if cp := c.attemptStep(s, t); cp != nil {
 				return cp
 			}
 			c.setRetriesPastTimeSlice(a.isPastTimeSlice())
 			if a.userStore.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.recentRun(time.Time{}), s.checkpointName)) {
-				c.awaitBackoff(s, a.branches.nextChange(), time.Time{}) // on a test's clock, a backoff of zero would otherwise loop forever
+				c.awaitBackoff(s, a.branches.nextChangeSignal(), time.Time{}) // on a test's clock, a backoff of zero would otherwise loop forever
 			}
 		}
 	}
@@ -65,7 +65,7 @@ func (c *Context) recordStepIfBranchStopped(s *step) {
 	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
 	if c.cancelGuard.mayBeBehindOtherProcess() && call.Pending { // a crashed process may have completed the step without storing it
 		call.Interrupted = true
-		a.clean.suspectForeignAttemptLocked()
+		a.clean.notePossibleCrashedAttemptLocked()
 	}
 	a.calls.setLocked(s.checkpointName, call)
 }

@@ -67,7 +67,7 @@ func (w *Workflow[In, Out]) ScheduleWith(name string, next func(time.Time) time.
 	}
 	opts.Start.Labels = maps.Clone(opts.Start.Labels)
 	s := &schedule{engine: e, id: runformat.SchedulePrefix + name, name: name, workflow: w.name, next: next, opts: opts}
-	s.input = func(runID string, at time.Time) (payload, error) { return encodeInput[In](e, runID, in(at)) }
+	s.encodeInput = func(runID string, at time.Time) (payload, error) { return encodeInput[In](e, runID, in(at)) }
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.addWorkflowLocked("Schedule", s.id, s.execute)
@@ -91,7 +91,7 @@ type schedule struct {
 	engine             *Engine
 	id, name, workflow string // id is both the run ID and the workflow name of the schedule's own run
 	next               func(time.Time) time.Time
-	input              func(runID string, at time.Time) (payload, error)
+	encodeInput        func(runID string, at time.Time) (payload, error)
 	opts               ScheduleOptions
 
 	// These are when the engine's first and its current call of Run or Drain began. They do not change during such a call.
@@ -191,7 +191,7 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 			err = bugf("panic: %v", p)
 		}
 	}()
-	input, err := s.input(id, at)
+	input, err := s.encodeInput(id, at)
 	if err == nil {
 		r := e.newRun(s.workflow, id, input)
 		r.applyOptions(s.opts.Start)
@@ -207,8 +207,8 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 
 // startSchedules creates or wakes the run of each schedule once.
 func (e *Engine) startSchedules(ctx context.Context) error {
-	for ; e.startedSchedules < len(e.schedules); e.startedSchedules++ {
-		s := e.schedules[e.startedSchedules]
+	for ; e.startedScheduleCount < len(e.schedules); e.startedScheduleCount++ {
+		s := e.schedules[e.startedScheduleCount]
 		p := s.positionAt(e.now().Truncate(time.Second))
 		r := e.newRun(s.id, s.id, encodeLastScheduledTime(p.last))
 		r.Calls = p.pendingSleepCalls(e.now())

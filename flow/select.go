@@ -38,8 +38,8 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	w := c.newTimedWait(runformat.SelectKind.Call(name), timeout)
 	w.sources = c.validateSources(sources)
 	c.activation.dryRuns.noteSources(w)
-	cp := c.await(w)
-	if err := c.errorOf(cp, name); err != nil {
+	cp := c.replayOrWait(w)
+	if err := c.errorFromCheckpoint(cp, name); err != nil {
 		return -1, err
 	}
 	if c.activation.dryRuns.hasSkipped(cp) {
@@ -65,7 +65,7 @@ func (s source) source() source { return s }
 
 func (s source) name() string {
 	if s.child != nil {
-		return runformat.ChildCall(s.child.ref.Child, 0)
+		return runformat.ChildCall(s.child.idAndQueue.Child, 0)
 	}
 	return runformat.SignalKind.Call(s.signal)
 }
@@ -93,7 +93,7 @@ func (c *Context) validateSources(sources []Source) []source {
 		}
 		key := [2]string{checked[i].signal}
 		if checked[i].child != nil {
-			key[1] = checked[i].child.ref.Child
+			key[1] = checked[i].child.idAndQueue.Child
 		}
 		if checked[i].validate(c, "") != nil || isUsed[key] { // the checkpoint could not tell two equal sources apart
 			field := fmt.Sprintf("sources[%d]", i)
@@ -161,9 +161,9 @@ func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Ti
 	if !isLate(a.now()) || c.mustCancel(r, w.name) {
 		return false
 	}
-	q, err := a.queueNamed(ch.ref.Queue)
+	q, err := a.queueNamed(ch.idAndQueue.Queue)
 	c.stopIf(err)
-	stored, inspection, err := q.inspect(a.ctx, ch.ref.Child)
+	stored, inspection, err := q.inspect(a.ctx, ch.idAndQueue.Child)
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) {
 		return false
 	}

@@ -33,13 +33,13 @@ func (st *signalState) nextSignal(c *Context, r *run, w source, isLate func(time
 		if err == nil {
 			return s, true
 		}
-		st.reject(s, err)
+		st.recordDecodeError(s, err)
 	}
 	a.locked(func() { st.lastCheckedByName = withKey(st.lastCheckedByName, w.signal, r.LastSignal) })
 	return signal{}, false
 }
 
-func (st *signalState) reject(s signal, cause error) {
+func (st *signalState) recordDecodeError(s signal, cause error) {
 	a := st.activation
 	reason, isNew := shorten(toStorableText(cause.Error()), maxDecodeErrorBytes), false
 	a.locked(func() {

@@ -73,7 +73,7 @@ func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ..
 		return nil, err
 	}
 	if o.Rerun {
-		return w.rerun(ctx, r, nil, "")
+		return w.startOrReplace(ctx, r, nil, "")
 	}
 	existing, err := w.engine.create(ctx, r)
 	if err != nil {

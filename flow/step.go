@@ -161,12 +161,12 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	c.blockIfInvalid("step", cmp.Or(validateName("name", s.name), err))
 	s.StepOptions = own.withDefaults(a.opts.Step)
 	if s.MayRepeatAfterCrash = s.MayRepeatAfterCrash && !s.isTransaction && s.Ticket == (Ticket{}); s.MayRepeatAfterCrash {
-		c.repeatableStepCount++
+		c.pipelinedStepCount++
 	}
 	c.ignoresCancel = s.IgnoreCancel
 	var cp *checkpoint
 	if s.checkpointName, cp = c.replayLatestResume(runformat.StepCall, s.name, a.initial.Resumes[s.name]); cp == nil {
 		cp = c.retryUntilStored(s)
 	}
-	return cp, c.noteResumableFailure(c.errorOf(cp, s.name), failedCall{Step: s.name})
+	return cp, c.noteResumableFailure(c.errorFromCheckpoint(cp, s.name), failedCall{Step: s.name})
 }

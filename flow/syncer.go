@@ -22,7 +22,7 @@ import (
 type runSyncer struct {
 	activation    *activation
 	storedVersion atomic.Int64 // a version that the run is known to have reached
-	isDeleted     atomic.Bool  // a poll did not find the run, so it has probably been deleted
+	isRunMissing  atomic.Bool  // a poll did not find the run, so it has probably been deleted
 
 	mu        sync.Mutex
 	wakeups   chan struct{} // asks the goroutine to check the run; nil until that goroutine starts
@@ -77,7 +77,7 @@ func (k *runSyncer) run(ctx context.Context) {
 			return
 		}
 		err := a.tickets.save()
-		if err == nil && (k.isDeleted.Swap(false) || k.storedVersion.Load() > a.view.latest().Version) {
+		if err == nil && (k.isRunMissing.Swap(false) || k.storedVersion.Load() > a.view.latest().Version) {
 			_, err = a.view.refresh()
 		}
 		switch {
@@ -163,7 +163,7 @@ func (w *syncerRegistry) runsToPoll(pollsInterrupts bool) (ids []string) {
 	for _, k := range all {
 		a := k.activation
 		a.locked(func() {
-			if a.tickets.awaitingSlots > 0 || pollsInterrupts && len(a.interruptions.interruptible) > 0 {
+			if a.tickets.branchesAwaitingSlots > 0 || pollsInterrupts && len(a.interruptions.cancelByAttempt) > 0 {
 				ids = append(ids, a.initial.ID)
 			}
 		})
@@ -185,7 +185,7 @@ func (w *syncerRegistry) noteDeleted(id string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if k := w.byRun[id]; k != nil {
-		k.isDeleted.Store(true)
+		k.isRunMissing.Store(true)
 		k.wake()
 	}
 }

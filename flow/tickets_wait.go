@@ -14,11 +14,11 @@ import (
 // ticketChanges holds what an activation has done to the run's tickets. It holds changes instead of a copy, because a limit may admit
 // tickets at the same time, and a commit must not overwrite that. activation.stateMu guards the fields.
 type ticketChanges struct {
-	activation      *activation
-	requested       map[string]ticket // the new tickets of steps, by checkpoint name; they may not be stored yet
-	released, begun map[string]bool   // the IDs of the tickets that were given up, and of those whose work has begun
-	ticketedCalls   map[string]bool   // the steps with a Ticket that the replay has reached
-	awaitingSlots   int               // the branches that are parked for a slot
+	activation            *activation
+	requestedByCall       map[string]ticket // the new tickets of steps, by checkpoint name; they may not be stored yet
+	releasedIDs, begunIDs map[string]bool   // the IDs of the tickets that were given up, and of those whose work has begun
+	ticketedCalls         map[string]bool   // the steps with a Ticket that the replay has reached
+	branchesAwaitingSlots int               // the branches that are parked for a slot
 
 	storedByCall    map[string]ticket // the tickets in version storedAtVersion of the run, by checkpoint name
 	storedAtVersion int64
@@ -26,20 +26,20 @@ type ticketChanges struct {
 
 // applyLocked writes the activation's changes into the tickets of r.
 func (tc *ticketChanges) applyLocked(r *run) {
-	if len(r.Tickets)+len(tc.requested) == 0 {
+	if len(r.Tickets)+len(tc.requestedByCall) == 0 {
 		return
 	}
 	r.dropTickets(func(t ticket) bool {
-		return tc.released[t.ID] || isStepTicket(t) && tc.activation.history.Get(t.Call) != nil
+		return tc.releasedIDs[t.ID] || isStepTicket(t) && tc.activation.history.Get(t.Call) != nil
 	})
-	missing := maps.Clone(tc.requested)
+	missing := maps.Clone(tc.requestedByCall)
 	maps.DeleteFunc(missing, func(call string, _ ticket) bool { return tc.activation.history.Get(call) != nil })
 	doubtsWaits := !tc.haveAllProcessesObeyedTickets()
 	for i, t := range r.Tickets {
-		if doubtsWaits && isWaitingStepTicket(t) && t.ID != tc.requested[t.Call].ID {
+		if doubtsWaits && isWaitingStepTicket(t) && t.ID != tc.requestedByCall[t.Call].ID {
 			r.Tickets[i].MayHaveBegun = true
 		}
-		if delete(missing, t.Call); tc.begun[t.ID] {
+		if delete(missing, t.Call); tc.begunIDs[t.ID] {
 			r.Tickets[i].State = runformat.TicketBegun
 		}
 	}
@@ -88,7 +88,7 @@ func (a *activation) requeueForSlot() error {
 // commit, because a slow reply could delay it into the next period, where it would exceed the rate.
 func (tc *ticketChanges) markBegun(t ticket) {
 	if t.IsRated && t.State != runformat.TicketBegun {
-		tc.activation.locked(func() { tc.begun = withKey(tc.begun, t.ID, true) })
+		tc.activation.locked(func() { tc.begunIDs = withKey(tc.begunIDs, t.ID, true) })
 		tc.activation.syncer.wake()
 	}
 }
@@ -144,17 +144,17 @@ func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
 			tc.storedByCall[t.Call] = t
 		}
 	}
-	if t, ok := tc.storedByCall[s.checkpointName]; ok && !tc.released[t.ID] {
+	if t, ok := tc.storedByCall[s.checkpointName]; ok && !tc.releasedIDs[t.ID] {
 		return t
 	}
-	return tc.requested[s.checkpointName]
+	return tc.requestedByCall[s.checkpointName]
 }
 
 // haveAllProcessesObeyedTickets reports whether it is certain that no earlier release, which ignores tickets, has begun a step.
 func (tc *ticketChanges) haveAllProcessesObeyedTickets() bool {
 	a := tc.activation
 	respected := a.initial.TicketsRespected
-	return a.clean.beganClean || respected.Version == a.initial.Version && a.hasExactlyNPriorDeliveries(respected.Attempt)
+	return a.clean.beganClean || respected.Version == a.initial.Version && a.isPriorAttemptCountKnownToBe(respected.Attempt)
 }
 
 // provesStepHasNotBegun reports whether the step has been waiting for its slot, so that no crashed process can have begun it.
@@ -173,11 +173,11 @@ func (tc *ticketChanges) release(t ticket) {
 		return
 	}
 	tc.activation.locked(func() {
-		if requested, ok := tc.requested[t.Call]; ok {
-			tc.released = withKey(tc.released, requested.ID, true)
-			delete(tc.requested, t.Call)
+		if requested, ok := tc.requestedByCall[t.Call]; ok {
+			tc.releasedIDs = withKey(tc.releasedIDs, requested.ID, true)
+			delete(tc.requestedByCall, t.Call)
 		}
-		tc.released = withKey(tc.released, t.ID, true)
+		tc.releasedIDs = withKey(tc.releasedIDs, t.ID, true)
 	})
 	tc.activation.syncer.wake()
 }
@@ -191,7 +191,7 @@ func (tc *ticketChanges) replaceTicket(c *Context, s *step, old ticket) {
 	}
 	t := newTicket(runformat.Ticket(s.Ticket), s.checkpointName, a.now())
 	t.MayHaveBegun = !c.cancelGuard.allowsCancel()
-	a.locked(func() { tc.requested = withKey(tc.requested, t.Call, t) })
+	a.locked(func() { tc.requestedByCall = withKey(tc.requestedByCall, t.Call, t) })
 }
 
 // awaitSlot parks the branch until changed is closed, or stops it. The call is not marked as pending, because its ticket shows the wait.
@@ -201,9 +201,9 @@ func (tc *ticketChanges) awaitSlot(c *Context, s *step, changed <-chan struct{})
 	s.state.Interrupted = s.state.Interrupted || !c.cancelGuard.allowsCancel()
 	a.locked(func() {
 		a.calls.setLocked(s.checkpointName, s.state)
-		tc.awaitingSlots++
+		tc.branchesAwaitingSlots++
 	})
-	defer a.locked(func() { tc.awaitingSlots-- })
+	defer a.locked(func() { tc.branchesAwaitingSlots-- })
 	a.syncer.wake()
 	if !c.park(parkedInBackoff, changed, time.Time{}) {
 		c.stop()

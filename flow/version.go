@@ -18,7 +18,7 @@ func Version(c *Context, current int) int {
 	c.beginExclusiveUse()
 	isFirst := !c.hasMadeCall
 	c.hasMadeCall = true
-	c.prepareCall()
+	c.resetForNewCall()
 	defer c.endCall()
 	if !isFirst {
 		c.stopIf(bugf("Version must be the function's first call"))

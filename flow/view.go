@@ -29,9 +29,9 @@ type runView struct {
 // maxSnapshotAge limits how long an activation can overlook Cancel, Terminate, Pause or a signal between its calls.
 const maxSnapshotAge = time.Second
 
-// snapshot returns the run, which the caller must not change. It reads the run again if the last read is old, or
+// recentRun returns the run, which the caller must not change. It reads the run again if the last read is old, or
 // began before notBefore.
-func (v *runView) snapshot(notBefore time.Time) (*run, error) {
+func (v *runView) recentRun(notBefore time.Time) (*run, error) {
 	return v.refreshIf(func() bool {
 		return v.readAt.Before(notBefore) || max(v.activation.now().Sub(v.readAt), time.Since(v.readAtSystemTime)) > maxSnapshotAge
 	})
@@ -77,18 +77,18 @@ func (v *runView) reloadLocked(ctx context.Context) error {
 	r := new(run)
 	switch err := a.runs.Load(ctx, a.initial.ID, r); {
 	case errors.Is(err, mongostore.ErrNotFound):
-		a.interruptions.interrupt(runlog.ErrRunEnded)
+		a.interruptions.interruptAttempts(runlog.ErrRunEnded)
 		return runlog.ErrRunEnded
 	case err != nil:
 		return err
 	case r.Version < v.run.Version: // not ErrRunEnded: after a stale read, that would ack the only event of a run that must continue
 		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.initial.ID)
 	case !r.isUnfinishedIn(a.initial.Generation):
-		a.interruptions.interrupt(runlog.ErrRunEnded)
+		a.interruptions.interruptAttempts(runlog.ErrRunEnded)
 		return runlog.ErrRunEnded
 	}
 	if v.run = r; r.Cancel {
-		a.interruptions.interrupt(ErrCancelled)
+		a.interruptions.interruptAttempts(ErrCancelled)
 	}
 	a.branches.wakeParked()
 	return nil

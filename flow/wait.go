@@ -25,8 +25,8 @@ func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, er
 	c.signalWaitCounts = withKey(c.signalWaitCounts, name, c.signalWaitCounts[name]+1)
 	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaitCounts[name]), timeout)
 	w.signal = source{signal: name, checkPayloadDecodes: checkPayloadDecodes[T]}
-	cp := c.await(w)
-	return decodeCallResult[T](c, cp, c.errorOf(cp, name))
+	cp := c.replayOrWait(w)
+	return decodeCallResult[T](c, cp, c.errorFromCheckpoint(cp, name))
 }
 
 func checkPayloadDecodes[T any](e *Engine, p payload) error {
@@ -60,7 +60,7 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	if !document.FitsTime(roundUpForTimer(t)) {
 		c.blockIfInvalid("SleepUntil", invalid("t", "must be before the year 10000"))
 	}
-	return c.errorOf(c.await(waitCall{name: runformat.SleepKind.Call(name), deadline: t, kindAtDeadline: runlog.KindResult}), name)
+	return c.errorFromCheckpoint(c.replayOrWait(waitCall{name: runformat.SleepKind.Call(name), deadline: t, kindAtDeadline: runlog.KindResult}), name)
 }
 
 // waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.
@@ -74,9 +74,9 @@ type waitCall struct {
 
 func (w waitCall) isSleep() bool { return w.kindAtDeadline != runlog.KindTimeout }
 
-// await returns the checkpoint of a wait, or suspends the branch if the wait has no outcome yet.
-func (c *Context) await(w waitCall) *checkpoint {
-	if cp := c.replay(w.name); cp != nil {
+// replayOrWait returns the checkpoint of a wait, or suspends the branch if the wait has no outcome yet.
+func (c *Context) replayOrWait(w waitCall) *checkpoint {
+	if cp := c.replayCall(w.name); cp != nil {
 		return cp
 	}
 	c.flushPipeline()
@@ -90,10 +90,10 @@ func (c *Context) await(w waitCall) *checkpoint {
 	a.calls.setPending(w.name, state)
 	a.addSelectSources(w, state.Since)
 	for ; ; isNew = false {
-		changed := a.branches.nextChange()
+		changed := a.branches.nextChangeSignal()
 		if cp := c.checkWait(w, state, isNew); cp != nil {
 			c.yieldIfDue()
-			cp = c.store(c.stampCheckpoint(cp, state.Since))
+			cp = c.storeCheckpoint(c.stampCheckpoint(cp, state.Since))
 			a.removeSelectSources(w)
 			return cp
 		}

@@ -46,7 +46,7 @@ type watcher struct {
 	seenCallCount           int
 	branchesWokenAt         time.Time // when the watcher last woke the parked branches, by Config.Clock
 	runAtEviction           *run      // the run as it was when parked branches were first evicted; nil until then
-	published               []runformat.Attempt
+	publishedAttempts       []runformat.Attempt
 	publishedAt             time.Time // when the slow attempts were last written to the lease, by Config.Clock
 }
 
@@ -56,9 +56,9 @@ const (
 )
 
 func (w *watcher) tick() (err error) {
-	var counts branchCounts
+	var counts branchActivity
 	var awaitingSlots int
-	w.locked(func() { counts, awaitingSlots = w.branches.branchCounts, w.tickets.awaitingSlots })
+	w.locked(func() { counts, awaitingSlots = w.branches.branchActivity, w.tickets.branchesAwaitingSlots })
 	if counts.callCount != w.seenCallCount {
 		w.lastProgressAt, w.seenCallCount = time.Now(), counts.callCount
 	}

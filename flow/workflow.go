@@ -42,7 +42,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 
 // addWorkflowLocked registers def under a name, or panics with the name of the exported function in caller. e.mu must be held.
 func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
-	_, isTaken := e.definitions[name]
+	_, isTaken := e.workflowsByName[name]
 	switch err := validateName("name", name); {
 	case err != nil:
 		panic(fmt.Sprintf("flow: %s: %v", caller, err))
@@ -51,7 +51,7 @@ func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
 	case e.isActive:
 		panic(fmt.Sprintf("flow: %s: cannot add %q while the engine runs", caller, name))
 	}
-	e.definitions = withKey(e.definitions, name, def)
+	e.workflowsByName = withKey(e.workflowsByName, name, def)
 }
 
 // ContinueAsNew returns an error that makes a run start over with a new input and without checkpoints, when its

@@ -32,9 +32,9 @@ func (c *Context) yieldIfDue() {
 	}
 }
 
-// mayBeginEffect reports whether the branch may begin an attempt or start a child now. If the run is paused, it waits for a change and
+// mayBeginStepOrChild reports whether the branch may begin an attempt or start a child now. If the run is paused, it waits for a change and
 // reports false, and the caller must check the run again. If the activation is ending, it stops the branch.
-func (c *Context) mayBeginEffect(changed <-chan struct{}) bool {
+func (c *Context) mayBeginStepOrChild(changed <-chan struct{}) bool {
 	a := c.activation
 	if isClosed(a.branches.windingDown) {
 		c.yield()
@@ -58,7 +58,7 @@ func (c *Context) yield() {
 	a.locked(func() {
 		a.branches.hasYielded = true
 		if !c.cancelGuard.isAheadOfOtherProcesses() {
-			a.clean.suspectForeignAttemptLocked()
+			a.clean.notePossibleCrashedAttemptLocked()
 		}
 	})
 	c.stop()

@@ -93,10 +93,10 @@ func newWorld(random *rand.Rand) *world {
 	w.priorities, w.maxBranches = []int{0, 100, -100, 1}[:pick(w, 1, 1, 2, 4)], pick(w, 1, 3, 8)
 	w.limit.Declared = &Quotas{Total: w.quota(1, 2, 3, 7, 20, 150, 0), PerKey: w.quota(0, 0, 1, 2, 5)}
 	if w.limit.Declared.Total.Rate > 0 {
-		w.limit.Starts = startHistory{{epoch.UnixMilli(), 1}}
+		w.limit.Starts = startCountsByTime{{epoch.UnixMilli(), 1}}
 	}
 	if w.limit.Declared.PerKey.Rate > 0 {
-		w.limit.KeyStarts = map[string]startHistory{pick(w, w.keys...): {{epoch.UnixMilli(), 2}}}
+		w.limit.KeyStarts = map[string]startCountsByTime{pick(w, w.keys...): {{epoch.UnixMilli(), 2}}}
 	}
 	return w
 }
@@ -244,7 +244,7 @@ func (w *world) sortedCandidates() []candidate {
 }
 
 func (w *world) hasSlotFor(key string, holders []holder) bool {
-	admits := func(q Quota, s startHistory, holders []holder) bool {
+	admits := func(q Quota, s startCountsByTime, holders []holder) bool {
 		started := s.count()
 		for _, h := range holders {
 			if h.IsRated {

@@ -16,19 +16,19 @@ import (
 
 func TestSnapshotBytesDoNotChange(t *testing.T) {
 	l := &limitState{Header: mongostore.Header{ID: "l", Version: 1}}
-	l.setStatus()
+	l.deriveHeader()
 	require.Equal(t, `{"id":"l","definition_id":"limit","status":"UNDECLARED","version":1}`, encodeAsStored(t, l))
 	l.Declared = &Quotas{}
-	l.setStatus()
+	l.deriveHeader()
 	require.Equal(t, `{"id":"l","definition_id":"limit","status":"IDLE","version":1,"declared":{}}`, encodeAsStored(t, l))
 
 	l.Declared = &Quotas{Total: Quota{Concurrency: 2}, PerKey: Quota{Rate: 3, Per: time.Second}}
 	l.Overrides = map[string]Quota{"": {Concurrency: -1}, "a": {}}
 	l.Holders = []holder{{Ticket: "t1", Run: "r", Key: "a", Version: 4, IsRated: true}, {Ticket: "t2", Run: "s", Version: 5}}
-	l.Starts, l.KeyStarts = startHistory{{6, 7}}, map[string]startHistory{"a": {{8, 9}}}
+	l.Starts, l.KeyStarts = startCountsByTime{{6, 7}}, map[string]startCountsByTime{"a": {{8, 9}}}
 	l.Rounds = map[int]roundRobinPosition{-1: {Key: "a", Newest: "t3"}}
 	l.WakeAt, l.PassedAt = epoch.Add(time.Hour), epoch
-	l.setStatus()
+	l.deriveHeader()
 	const full = `{"id":"l","definition_id":"limit","status":"BUSY","version":1,
 		"declared":{"total":{"concurrency":2},"per_key":{"rate":3,"per":1000000000}},"overrides":{"":{"concurrency":-1},"a":{}},
 		"holders":[{"ticket":"t1","run":"r","key":"a","version":4,"rated":true},{"ticket":"t2","run":"s","version":5}],

@@ -26,14 +26,14 @@ const (
 // limitState is the stored state of one limit. docs/storage-format.md#the-limit describes the fields.
 type limitState struct {
 	mongostore.Header
-	Declared  *Quotas                    `json:"declared,omitempty"`  // while it is nil, no ticket is admitted
-	Overrides map[string]Quota           `json:"overrides,omitempty"` // by key; the entry for "" replaces Declared.Total
-	Holders   []holder                   `json:"holders,omitempty"`
-	Starts    startHistory               `json:"starts,omitempty"`
-	KeyStarts map[string]startHistory    `json:"key_starts,omitempty"`
-	Rounds    map[int]roundRobinPosition `json:"rounds,omitempty"` // each priority has its own round robin
-	WakeAt    time.Time                  `json:"wake_at,omitzero"` // when the timer starts the next pass; zero if it is not set
-	PassedAt  time.Time                  `json:"passed_at,omitzero"`
+	Declared  *Quotas                      `json:"declared,omitempty"`  // while it is nil, no ticket is admitted
+	Overrides map[string]Quota             `json:"overrides,omitempty"` // by key; the entry for "" replaces Declared.Total
+	Holders   []holder                     `json:"holders,omitempty"`
+	Starts    startCountsByTime            `json:"starts,omitempty"`
+	KeyStarts map[string]startCountsByTime `json:"key_starts,omitempty"`
+	Rounds    map[int]roundRobinPosition   `json:"rounds,omitempty"` // each priority has its own round robin
+	WakeAt    time.Time                    `json:"wake_at,omitzero"` // when the timer starts the next pass; zero if it is not set
+	PassedAt  time.Time                    `json:"passed_at,omitzero"`
 }
 
 // holder is a ticket that has a slot, or that a pass has chosen for one.
@@ -101,7 +101,7 @@ func (l *limitState) checkForDamage() error {
 	return nil
 }
 
-func (l *limitState) setStatus() {
+func (l *limitState) deriveHeader() {
 	l.DefinitionID, l.Status = "limit", statusIdle
 	if l.Declared == nil {
 		l.Status = statusUndeclared

@@ -78,7 +78,7 @@ func (p *admissionPass) commitAndAdmit(ctx context.Context, u *limitUsage) (err 
 // expireStarts drops the starts that no longer count against a rate. That needs no commit, because the next pass can repeat it. But if
 // withoutExpired corrects a time in the future, the result must be stored, or each pass would make that start seem new again.
 func (p *admissionPass) expireStarts() {
-	current := func(s startHistory, q Quota) startHistory {
+	current := func(s startCountsByTime, q Quota) startCountsByTime {
 		kept := s.withoutExpired(p.now, q)
 		p.hasLimitChanged = p.hasLimitChanged || len(kept) > 0 && kept[len(kept)-1] != s[len(s)-1]
 		return kept
@@ -178,7 +178,7 @@ func (p *admissionPass) commitLimit(ctx context.Context, u *limitUsage) error {
 		return nil
 	}
 	l.WakeAt, l.PassedAt = wakeAt, p.now
-	l.setStatus()
+	l.deriveHeader()
 	_, err = p.limits.limitStore.Commit(ctx, l, ch)
 	p.isLimitCommitted = err == nil
 	return err

@@ -41,7 +41,7 @@ func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error
 			return done, err
 		}
 		l.Holders = held
-		l.setStatus()
+		l.deriveHeader()
 		if _, err := s.limitStore.Commit(ctx, l, mongostore.Changes{ReplaceSnapshot: true}); err != nil {
 			return done, err
 		}
@@ -82,7 +82,7 @@ func (s *Set) salvageDamagedLimit(ctx context.Context, name string) (*limitState
 	l := &limitState{Header: mongostore.Header{ID: name, Version: stored.Summary.Version}}
 	l.Declared = decodeOrZero[*Quotas](members["declared"])
 	l.Overrides = decodeOrZero[map[string]Quota](members["overrides"])
-	l.Starts, l.KeyStarts = decodeOrZero[startHistory](members["starts"]), decodeOrZero[map[string]startHistory](members["key_starts"])
+	l.Starts, l.KeyStarts = decodeOrZero[startCountsByTime](members["starts"]), decodeOrZero[map[string]startCountsByTime](members["key_starts"])
 	maps.DeleteFunc(l.Overrides, func(_ string, q Quota) bool { _, reason := q.Problem(true); return reason != "" })
 	if l.Declared != nil && l.checkForDamage() != nil {
 		l.Declared = nil

@@ -156,7 +156,7 @@ func (s *Set) updateLimit(ctx context.Context, name string, mayCreate bool, chan
 		if err := change(&l); err != nil {
 			return err
 		}
-		l.setStatus()
+		l.deriveHeader()
 		return nil
 	})
 	if errors.Is(err, errUnchanged) {

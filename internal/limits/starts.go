@@ -2,11 +2,11 @@ package limits
 
 import "time"
 
-// startHistory records when work recently began, to enforce a rate. Each entry is a time in Unix milliseconds and the number of starts at
+// startCountsByTime records when work recently began, to enforce a rate. Each entry is a time in Unix milliseconds and the number of starts at
 // that time. The oldest entry comes first.
-type startHistory [][2]int64
+type startCountsByTime [][2]int64
 
-// startBucketsPerPeriod keeps a startHistory short at any rate. Start times are rounded up to a multiple of Quota.Per divided by this
+// startBucketsPerPeriod keeps a startCountsByTime short at any rate. Start times are rounded up to a multiple of Quota.Per divided by this
 // number, and equal times share an entry. In return, a ticket can be admitted late by that much: about 2 s if Per is a minute.
 const startBucketsPerPeriod = 32
 
@@ -16,7 +16,7 @@ func roundUpStartTime(now time.Time, per time.Duration) int64 {
 }
 
 // add returns s with one more start, recorded at now rounded up. per is the period of the rate.
-func (s startHistory) add(now time.Time, per time.Duration) startHistory {
+func (s startCountsByTime) add(now time.Time, per time.Duration) startCountsByTime {
 	at := roundUpStartTime(now, per)
 	if last := len(s) - 1; last >= 0 && s[last][0] >= at {
 		s[last][1]++
@@ -27,7 +27,7 @@ func (s startHistory) add(now time.Time, per time.Duration) startHistory {
 
 // withoutExpired returns the starts that still count against the rate of q. It also moves times that are far in the future back to the
 // present. After Per is changed from a day to a second, a start that was rounded up by 45 minutes would otherwise count for that long.
-func (s startHistory) withoutExpired(now time.Time, q Quota) (kept startHistory) {
+func (s startCountsByTime) withoutExpired(now time.Time, q Quota) (kept startCountsByTime) {
 	if q.Rate == 0 {
 		return nil
 	}
@@ -46,7 +46,7 @@ func (s startHistory) withoutExpired(now time.Time, q Quota) (kept startHistory)
 // maxClockSkew is how far ahead the clock of the process that recorded a start may have been.
 const maxClockSkew = 10 * time.Second
 
-func (s startHistory) count() (n int) {
+func (s startCountsByTime) count() (n int) {
 	for _, entry := range s {
 		n += int(entry[1])
 	}
@@ -55,7 +55,7 @@ func (s startHistory) count() (n int) {
 
 // firstExpiry returns when the oldest start stops counting against a rate with the period per. s must not be empty. The result is rounded
 // up to a whole millisecond, which a timer can store exactly.
-func (s startHistory) firstExpiry(per time.Duration) time.Time {
+func (s startCountsByTime) firstExpiry(per time.Duration) time.Time {
 	first := s[0][0]
 	for _, entry := range s {
 		first = min(first, entry[0])

@@ -19,22 +19,22 @@ func TestStartsAreRoundedUp(t *testing.T) {
 		{time.Hour, time.Minute, 112500 * time.Millisecond},
 		{time.Nanosecond, time.Microsecond, time.Millisecond},
 	} {
-		require.Equal(t, startHistory{{epoch.Add(c.want).UnixMilli(), 1}}, startHistory(nil).add(epoch.Add(c.at), c.per), "%+v", c)
+		require.Equal(t, startCountsByTime{{epoch.Add(c.want).UnixMilli(), 1}}, startCountsByTime(nil).add(epoch.Add(c.at), c.per), "%+v", c)
 	}
 }
 
 func TestStartsShareAnEntryAlsoIfTheClockGoesBack(t *testing.T) {
-	var s startHistory
+	var s startCountsByTime
 	for _, millis := range []time.Duration{1, 1000, -3000, 1001} {
 		s = s.add(epoch.Add(millis*time.Millisecond), 32*time.Second)
 	}
-	require.Equal(t, startHistory{{epoch.UnixMilli() + 1000, 3}, {epoch.UnixMilli() + 2000, 1}}, s)
+	require.Equal(t, startCountsByTime{{epoch.UnixMilli() + 1000, 3}, {epoch.UnixMilli() + 2000, 1}}, s)
 	require.Equal(t, 4, s.count())
 }
 
 func TestStartCountsUntilItsFirstExpiry(t *testing.T) {
 	for _, per := range []time.Duration{time.Microsecond, 1500 * time.Microsecond, time.Second, time.Hour} {
-		q, s := Quota{Rate: 1, Per: per}, startHistory(nil).add(epoch.Add(time.Microsecond), per)
+		q, s := Quota{Rate: 1, Per: per}, startCountsByTime(nil).add(epoch.Add(time.Microsecond), per)
 		expiry := s.firstExpiry(per)
 		require.Equal(t, s, s.withoutExpired(expiry.Add(-time.Millisecond), q), per)
 		require.Empty(t, s.withoutExpired(expiry, q), per)
@@ -44,11 +44,11 @@ func TestStartCountsUntilItsFirstExpiry(t *testing.T) {
 
 func TestShortenedPeriodLowersStartsThatWereRoundedUpTooFar(t *testing.T) {
 	now, q := epoch.Add(time.Second), Quota{Rate: 1, Per: 32 * time.Second}
-	lowered := startHistory(nil).add(now, 32*time.Hour).withoutExpired(now, q)
-	require.Equal(t, startHistory{{now.UnixMilli(), 1}}, lowered)
+	lowered := startCountsByTime(nil).add(now, 32*time.Hour).withoutExpired(now, q)
+	require.Equal(t, startCountsByTime{{now.UnixMilli(), 1}}, lowered)
 	require.Equal(t, now.Add(q.Per), lowered.firstExpiry(q.Per))
 
-	byFasterClock := startHistory(nil).add(now.Add(maxClockSkew), q.Per)
+	byFasterClock := startCountsByTime(nil).add(now.Add(maxClockSkew), q.Per)
 	require.Equal(t, byFasterClock, byFasterClock.withoutExpired(now, q))
 }
 
@@ -57,7 +57,7 @@ func TestNoPeriodHasMoreStartsThanTheRate(t *testing.T) {
 	for _, per := range []time.Duration{10 * time.Millisecond, 95 * time.Millisecond, time.Second, 10 * time.Second, 24 * time.Hour} {
 		for _, rate := range []int{1, 7, 200} {
 			const periods = 20
-			var s startHistory
+			var s startCountsByTime
 			var begun []time.Time
 			q, step := Quota{Rate: rate, Per: per}, int64(per)/100
 			for now := epoch; now.Before(epoch.Add(periods * per)); now = now.Add(time.Duration(random.Int64N(step))) {

@@ -17,7 +17,7 @@ type limitUsage struct {
 }
 
 // These are upper bounds on the JSON size of one holder and of one key's start history, without the run ID and the key.
-const holderOverheadBytes, maxStartHistoryBytes = 128, (startBucketsPerPeriod + 2) * 28
+const holderOverheadBytes, maxStartCountsBytes = 128, (startBucketsPerPeriod + 2) * 28
 
 func newLimitUsage(l *limitState) *limitUsage {
 	u := &limitUsage{limit: l, total: quotaUsage{recentStarts: l.Starts.count()}, byKey: map[string]quotaUsage{}}
@@ -47,7 +47,7 @@ func (u *limitUsage) addKeyStarts(key string, n int) {
 	k := u.byKey[key]
 	if k.recentStarts == 0 {
 		u.keysWithStarts++
-		u.estimatedBytes += maxStartHistoryBytes + maxJSONBytes(key)
+		u.estimatedBytes += maxStartCountsBytes + maxJSONBytes(key)
 	}
 	k.recentStarts += n
 	u.byKey[key] = k
@@ -95,7 +95,7 @@ func (u *limitUsage) keysWithoutFreeSlots() (keys []string) {
 // nextRateRefillTime returns the earliest time at which a start expires under a rate that is used up, or zero if there is none. If the
 // document is full, the starts of all keys count, because their expiry frees space.
 func (u *limitUsage) nextRateRefillTime() (at time.Time) {
-	consider := func(s startHistory, q Quota, isUsedUp bool) {
+	consider := func(s startCountsByTime, q Quota, isUsedUp bool) {
 		if isUsedUp && len(s) > 0 {
 			at = wait.EarlierDeadline(at, s.firstExpiry(q.Per))
 		}

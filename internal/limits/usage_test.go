@@ -47,9 +47,9 @@ func TestLimitHasAtMostMaxHolders(t *testing.T) {
 }
 
 func TestLimitWithTooManyRatedKeysReopensWhenAStartExpires(t *testing.T) {
-	l := &limitState{Declared: &Quotas{PerKey: Quota{Rate: 5, Per: time.Hour}}, KeyStarts: map[string]startHistory{}}
+	l := &limitState{Declared: &Quotas{PerKey: Quota{Rate: 5, Per: time.Hour}}, KeyStarts: map[string]startCountsByTime{}}
 	for i := range maxKeysWithStarts - 2 {
-		l.KeyStarts[fmt.Sprint(i)] = startHistory{{epoch.UnixMilli() + int64(i), 1}}
+		l.KeyStarts[fmt.Sprint(i)] = startCountsByTime{{epoch.UnixMilli() + int64(i), 1}}
 	}
 	require.Zero(t, newLimitUsage(l).nextRateRefillTime(), "no rate is used up")
 
@@ -60,11 +60,11 @@ func TestLimitWithTooManyRatedKeysReopensWhenAStartExpires(t *testing.T) {
 }
 
 func TestFullKeysAndReopening(t *testing.T) {
-	at := func(d time.Duration) startHistory { return startHistory{{epoch.Add(d).UnixMilli(), 1}} }
+	at := func(d time.Duration) startCountsByTime { return startCountsByTime{{epoch.Add(d).UnixMilli(), 1}} }
 	l := &limitState{
 		Declared:  &Quotas{PerKey: Quota{Concurrency: 1}},
 		Holders:   []holder{{Key: ""}, {Key: "closed"}, {Key: "wide"}, {Key: "chosen", IsRated: true}},
-		KeyStarts: map[string]startHistory{"used up": at(time.Second), "half used": at(0)},
+		KeyStarts: map[string]startCountsByTime{"used up": at(time.Second), "half used": at(0)},
 		Overrides: map[string]Quota{
 			"": {Concurrency: -1}, "closed": {Concurrency: -1}, "unused": {Concurrency: -1}, "wide": {Concurrency: 2},
 			"chosen": {Rate: 1, Per: time.Second}, "used up": {Rate: 1, Per: time.Hour}, "half used": {Rate: 2, Per: time.Minute},
@@ -94,7 +94,7 @@ func paddedText(i int, padding string, size int) string {
 	return number + strings.Repeat(padding, max(size-len(number), 0)/len(padding))
 }
 
-func longestStarts() (s startHistory) {
+func longestStarts() (s startCountsByTime) {
 	for range startBucketsPerPeriod + 2 {
 		s = append(s, [2]int64{epoch.UnixMilli(), 999_999_999})
 	}

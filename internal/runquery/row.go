@@ -45,9 +45,9 @@ func (f *Failure) IsStuck(now time.Time) bool {
 	return f != nil && !f.StuckAt.IsZero() && !f.StuckAt.After(now)
 }
 
-// neverStuckSeconds is a time in the far future that is stored instead of a zero StuckAt. A stored zero would sort runs that never count as
+// stuckAtNever is a time in the far future that is stored instead of a zero StuckAt. A stored zero would sort runs that never count as
 // stuck before those that are stuck.
-const neverStuckSeconds = float64(1 << 40)
+const stuckAtNever = float64(1 << 40)
 
 // Encode returns f as the BSON document that a commit stores.
 func (f Field) Encode() document.RunField {
@@ -55,7 +55,7 @@ func (f Field) Encode() document.RunField {
 	dst = bsoncore.AppendStringElement(dst, "kind", f.Kind)
 	dst = bsoncore.AppendDoubleElement(dst, "started_at", document.Seconds(f.StartedAt))
 	if x := f.Failure; x != nil {
-		stuckAt := neverStuckSeconds
+		stuckAt := stuckAtNever
 		if !x.StuckAt.IsZero() {
 			stuckAt = document.Seconds(x.StuckAt)
 		}

@@ -40,7 +40,7 @@ var flowEdits = []Edit{
 	{
 		Rule: "flow: Delete removes the checkpoints before their run", File: "flow/control.go",
 		Old: "if err := e.runs.Delete(",
-		New: "if err := e.orphans.Delete(ctx, r.generationID()); err != nil { return err }; if err := e.runs.Delete(",
+		New: "if err := e.orphanCleaner.Delete(ctx, r.generationID()); err != nil { return err }; if err := e.runs.Delete(",
 	},
 	{
 		Rule: "flow: retention removes the checkpoints before their run", File: "flow/maintain.go",
@@ -64,7 +64,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a pipelined step that a crashed process may have begun is cancelled", File: "flow/cancel_guard.go",
-		Old: "= g.mayCancelStep && !g.mayBeBehind",
+		Old: "= g.mayCancelStep && !g.mayTrailCrashedProcess",
 		New: "= g.mayCancelStep || false",
 	},
 	{
