@@ -81,10 +81,10 @@ func TestClaimOfFirstAttemptsSkipsLockedExecutions(t *testing.T) {
 	s.claims.lockedExecutions.recordClaimResult([]string{"o"}, nil)
 	adminQueries{s}.ExtendClaimTimeout()
 
-	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), oneFirstAttempt)
+	leases, _, err := relayLeaseSource{r}.ClaimLeases(t.Context(), oneFirstAttempt)
 	require.NoError(t, err)
 	require.Empty(t, leases)
-	leases, _, err = relayLeaseSource{r}.Claim(t.Context(), runner.Demand{Limit: 1, Reserve: oneFirstAttempt.Reserve})
+	leases, _, err = relayLeaseSource{r}.ClaimLeases(t.Context(), runner.Demand{Limit: 1, Reserve: oneFirstAttempt.Reserve})
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
 }
@@ -108,7 +108,7 @@ func TestTimerPassingBackoffIsClaimedAsFirstAttempt(t *testing.T) {
 	_, err = s.Commit(t.Context(), exe, Changes{Timers: []TimerOp{{Path: "late", FireAt: fixedClock.Now()}}})
 	require.NoError(t, err)
 
-	leases, _, err := relayLeaseSource{r}.Claim(t.Context(), oneFirstAttempt)
+	leases, _, err := relayLeaseSource{r}.ClaimLeases(t.Context(), oneFirstAttempt)
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
 	require.Len(t, leases[0].Timers, 1)

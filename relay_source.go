@@ -19,7 +19,7 @@ func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
 	}, err
 }
 
-func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
+func (r relayLeaseSource) ClaimLeases(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
 	c := &claimRequest{
 		maxLeases: d.Limit, reserveWorkers: d.Reserve, firstAttemptsOnly: d.FirstAttempts,
 		queuePosition: &r.queuePositions.all, isExhaustive: d.Exhaustive,
@@ -43,7 +43,7 @@ func (r relayLeaseSource) Claim(ctx context.Context, d runner.Demand) (leases []
 
 func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Demand) ([]*Lease, error) {
 	if r.store.claims.timedOutClaims.containsExecution(id) { // only a claim that reads first can recognize a stray lease
-		leases, _, err := r.Claim(ctx, d)
+		leases, _, err := r.ClaimLeases(ctx, d)
 		return leases, err
 	}
 	params, err := r.claimParams()

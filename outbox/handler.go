@@ -33,8 +33,8 @@ var (
 	errHandlerNotStarted = errors.New("handler not started: the bus is stopping or the lease was lost")
 )
 
-// Claim leases due deliveries of this subscription for the runner.
-func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []*Delivery, more bool, err error) {
+// ClaimLeases leases due deliveries of this subscription for the runner.
+func (sub *subscription) ClaimLeases(ctx context.Context, demand runner.Demand) (ds []*Delivery, more bool, err error) {
 	opts := ClaimOptions{Handlers: []string{sub.handlerID}, Limit: demand.Limit, LeaseFor: sub.bus.cfg.LeaseFor}
 	ds, more, err = sub.bus.store.claim(ctx, opts, claimDemand{firstAttemptsOnly: demand.FirstAttempts, exhaustive: demand.Exhaustive})
 	sub.claimedDeliveryCount.Add(int64(len(ds)))
@@ -52,7 +52,7 @@ func (sub *subscription) Claim(ctx context.Context, demand runner.Demand) (ds []
 
 // ClaimOne ignores the requested ID and calls Claim, because per-key ordering decides which delivery is next.
 func (sub *subscription) ClaimOne(ctx context.Context, _ string, demand runner.Demand) ([]*Delivery, error) {
-	ds, _, err := sub.Claim(ctx, demand)
+	ds, _, err := sub.ClaimLeases(ctx, demand)
 	return ds, err
 }
 

@@ -82,7 +82,8 @@ func (s *Set) salvageDamagedLimit(ctx context.Context, name string) (*limitState
 	l := &limitState{Header: mongostore.Header{ID: name, Version: stored.Summary.Version}}
 	l.Declared = decodeOrZero[*Quotas](members["declared"])
 	l.Overrides = decodeOrZero[map[string]Quota](members["overrides"])
-	l.Starts, l.KeyStarts = decodeOrZero[startCountsByTime](members["starts"]), decodeOrZero[map[string]startCountsByTime](members["key_starts"])
+	l.Starts = decodeOrZero[startCountsByTime](members["starts"])
+	l.KeyStarts = decodeOrZero[map[string]startCountsByTime](members["key_starts"])
 	maps.DeleteFunc(l.Overrides, func(_ string, q Quota) bool { _, reason := q.Problem(true); return reason != "" })
 	if l.Declared != nil && l.checkForDamage() != nil {
 		l.Declared = nil

@@ -2,8 +2,8 @@ package limits
 
 import "time"
 
-// startCountsByTime records when work recently began, to enforce a rate. Each entry is a time in Unix milliseconds and the number of starts at
-// that time. The oldest entry comes first.
+// startCountsByTime records when work recently began, to enforce a rate. Each entry is a time in Unix milliseconds and the number of starts
+// at that time. The oldest entry comes first.
 type startCountsByTime [][2]int64
 
 // startBucketsPerPeriod keeps a startCountsByTime short at any rate. Start times are rounded up to a multiple of Quota.Per divided by this

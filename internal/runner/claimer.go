@@ -133,7 +133,7 @@ func (st *activeRunner[T]) claimUntilIdle(ctx context.Context) error {
 func (st *activeRunner[T]) claimAndEnqueue(d Demand) (claimed int, more bool, err error) {
 	sent := time.Now()
 	unnotifiedDueAt := st.popDueTimeToNotifyPeersOf(sent)
-	leases, more, err := st.source.Claim(st.inFlightWriteCtx, d)
+	leases, more, err := st.source.ClaimLeases(st.inFlightWriteCtx, d)
 	st.enqueueClaim(leases, d, sent)
 	if more = more || d.FirstAttempts; more && !unnotifiedDueAt.IsZero() {
 		st.NotifyIfDelayed(unnotifiedDueAt)

@@ -135,7 +135,7 @@ func (src *fakeSource) command(ctx context.Context, change func()) error {
 	return nil
 }
 
-func (src *fakeSource) Claim(ctx context.Context, d runner.Demand) (taken []*fakeJob, more bool, err error) {
+func (src *fakeSource) ClaimLeases(ctx context.Context, d runner.Demand) (taken []*fakeJob, more bool, err error) {
 	time.Sleep(src.claimDelay)
 	err = src.command(ctx, func() {
 		src.claims = append(src.claims, d)

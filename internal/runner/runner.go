@@ -17,8 +17,9 @@ import (
 // Source supplies the work of a Runner. T is a pointer to a lease. The methods are called concurrently. A
 // shutdown cancels their contexts shortly after it cancels the handlers, so that leases can be released.
 type Source[T comparable] interface {
-	// Claim takes leases on due work. The bool reports whether another claim would probably find more.
-	Claim(ctx context.Context, d Demand) (leases []T, more bool, err error)
+	// ClaimLeases takes leases on due work. The bool reports whether another claim would probably find more.
+	// It is not named Claim, because the linker keeps every method that shares a name with one of a generic interface.
+	ClaimLeases(ctx context.Context, d Demand) (leases []T, more bool, err error)
 	// ClaimOne takes a lease on the work with the given ID, if that work is due.
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
 	// Extend renews leases and returns those that are lost.
