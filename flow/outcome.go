@@ -21,7 +21,7 @@ type outcome struct {
 	sawCancel       bool
 }
 
-// newOutcome classifies what the function has returned. Call it inside runBranch, because a method of the user's error may panic.
+// newOutcome classifies what the function has returned. Call it inside runBranch, which recovers if the user's error type panics.
 func (c *Context) newOutcome(value payload, err error) outcome {
 	o := outcome{value: value, sawCancel: c.sawCancel}
 	switch _, continues := err.(*continueAsNewError); {
@@ -37,8 +37,8 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 	return o
 }
 
-// resumableCalls returns the failed steps and children in err, for Resume to retry. It returns none if the function has made another call
-// after one of them. That call may have undone earlier work, on which a retry would then rely.
+// resumableCalls returns the failed steps and children in err, for Resume to retry. It returns nil if the function has made another call
+// after such a failure. That call may have undone earlier work, on which a retry would then rely.
 func (c *Context) resumableCalls(err error) (calls []failedCall) {
 	for _, cause := range rootCauses(err) {
 		failure, ok := cause.(*StepError)
@@ -138,7 +138,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		if o.sawCancel {
 			r.endCancellation()
 		}
-		signalsBefore := r.SignalsBefore // if no signal was read, keep the boundary, so that newer signals still restart the run
+		signalsBefore := r.SignalsBefore // restored below if no signal was read, so that newer signals can still restart the run
 		if a.continueAsNew(r, ch, o.value); !a.history.HasConsumedAny() {
 			r.SignalsBefore = signalsBefore
 		}

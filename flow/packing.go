@@ -62,7 +62,7 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 const (
 	// maxUnpackedSnapshotBytes leaves space in the document for the signal keys, the labels and a lease.
 	maxUnpackedSnapshotBytes = 14 << 20
-	// minInputBytesForPacking is the input size below which packIfNearlyFull does not measure a run, which means encoding it.
+	// minInputBytesForPacking is the input size below which packIfNearlyFull skips the cost of encoding a run to measure it.
 	minInputBytesForPacking = 1 << 20
 )
 

@@ -83,7 +83,7 @@ func (c *Context) newBranch(index int) *Context {
 	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
 }
 
-// joinBranches continues after the current call's branches have ended, or stops if any of them has stopped.
+// joinBranches merges the states of the current call's ended branches into c. If any of those branches has stopped, c stops too.
 func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 	c.parallelCallCount++
 	c.cancelGuard.branchesEnded()

@@ -8,9 +8,9 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// A branch that must wait is parked: its goroutine stays while another branch works. Once none works, the parked branches stop, and the run
-// is suspended. A parked branch may hold a user's mutex that a working branch needs. So if the working branches make no progress, the
-// watcher evicts the parked ones: it stops them early, which runs their deferred unlocks.
+// A branch that must wait is parked: its goroutine stays while another branch works. Once no branch works, the parked branches stop, and
+// the run is suspended. A parked branch may hold a user's mutex that a working branch needs. So if the working branches make no progress,
+// the watcher evicts the parked ones, that is, stops them early, which runs their deferred unlocks.
 
 // branchSet tracks which branches of an activation work and which are parked, and tells them when to continue or stop.
 type branchSet struct {
@@ -143,7 +143,7 @@ func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Ti
 	return c.awaitChange(changed, evicted, until)
 }
 
-// awaitChange waits until changed is closed or until has come. It reports false if the branch must stop instead. evicted may be nil.
+// awaitChange waits for changed to be closed, or for the time until. It reports false if the branch must stop instead. evicted may be nil.
 func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
 	var due <-chan time.Time

@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/codec"
 )
 
-// These limit encoded values, so that a checkpoint, or a run with its input, result and unread signals, fits a document of 16 MiB.
+// These constants cap encoded values, so that a checkpoint, or a run with its input, result and unread signals, fits a document of 16 MiB.
 const (
 	maxRunValueBytes     = 4 << 20
 	maxStepResultBytes   = 15 << 20
@@ -70,8 +70,8 @@ func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	return encodeAs[In](e, id, "in", in, maxRunValueBytes)
 }
 
-// encodeUntyped encodes a signal or an item, whose reader's type is unknown. It decodes the result into v's own type, if it can, to reject
-// a large integer that would be rounded to a float64.
+// encodeUntyped encodes a signal or a stream item, whose reader's type is unknown. It decodes the result into v's own type, if it can, to
+// reject a large integer that would be rounded to a float64.
 func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, error) {
 	p, err := e.encode(id, field, v, maxBytes)
 	if err != nil || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {

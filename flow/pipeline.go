@@ -32,7 +32,7 @@ const (
 )
 
 // stepsPerPipelineFlush makes a branch store its queue after every tenth step with MayRepeatAfterCrash. If step 10 has no checkpoint, a
-// crashed process with the same code thus cannot have begun step 11, and a cancellation may skip that. Do not change the number, because
+// crashed process with the same code thus cannot have begun step 11, and a cancellation may skip step 11. Do not change the number, because
 // old and new releases run together during a deploy.
 const stepsPerPipelineFlush = 10
 
@@ -53,14 +53,14 @@ func (c *Context) preparePipelineForStep(s *step) {
 	c.cancelGuard.reachedPipelinedStep()
 }
 
-// storeOutcome stores the checkpoint of a step and returns it, as store does. If the step allows that, it only queues the checkpoint.
+// storeOutcome stores the checkpoint of a step and returns it, as storeCheckpoint does. A pipelined step's small result is only queued.
 func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
 	a := c.activation
 	switch {
 	case !s.MayRepeatAfterCrash: // bypass the queue, so that a failed insert of another branch cannot make this step repeat
 		return c.storeBypassingPipeline(cp)
 	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
-		// This flush does not inform the cancelGuard, because another process may have queued a small result here and gone on.
+		// Do not use flushPipeline here: another process may have got a small result from this step, and continued without a flush.
 		c.stopIf(a.pipeline.flush())
 		cp = c.storeBypassingPipeline(cp)
 	default:
@@ -130,7 +130,7 @@ func (p *checkpointPipeline) flush() error {
 	return err
 }
 
-// beginInsert returns the checkpoints to insert. It returns none after a failure, or if another flush has stored wantedCount.
+// beginInsert returns the checkpoints to insert. It returns nil after a failure, or if storedCount has already reached wantedCount.
 func (p *checkpointPipeline) beginInsert(wantedCount int) ([]*checkpoint, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -1,13 +1,13 @@
 package flow
 
 // replayPosition tracks which of the stored calls a replay has reached. A replay has caught up once it has come as far as earlier
-// activations. Before that, it only makes new calls if a deploy has added them. activation.stateMu guards the fields.
+// activations. Until then, any new call must have been added by a deploy. activation.stateMu guards the fields.
 type replayPosition struct {
 	activation     *activation
 	usedNames      map[string]bool
 	reachedCount   int             // the number of checkpoints whose calls the function has reached
 	unreachedSteps map[string]bool // the steps that earlier activations began but did not complete, and that this replay has yet to reach
-	earlierStops   map[string]bool // the calls at which the run had stopped, without those that a deploy has inserted before them
+	earlierStops   map[string]bool // the calls at which the run had stopped, except calls that a deploy has inserted (callState.Added)
 	hasBranches    bool
 }
 
@@ -73,7 +73,7 @@ func (p *replayPosition) checkpointsSinceReached(name string) int {
 	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
 }
 
-// markAddedCallsLocked sets Added in the new calls of a replay that has not caught up. A deploy must have inserted those.
+// markAddedCallsLocked sets Added in the new calls of a replay that has not caught up. Only a deploy can have inserted such calls.
 func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
 	hasReachedAllStops := len(p.earlierStops) > 0 && allKeysMatch(p.earlierStops, func(name string) bool { return p.usedNames[name] })
 	if p.unreachedCountLocked() == 0 || hasReachedAllStops {

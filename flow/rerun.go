@@ -72,7 +72,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		return err
 	})
 	switch err = ignoreErrUnchanged(err); {
-	// The finished run's unread signals leave no space. Start the new run without s, so that it reads them and a retry can succeed.
+	// The finished run's unread signals leave no space. Start the new run without s: once it has read them, the caller can retry.
 	case errors.Is(err, ErrTooManySignals) && !replaced.Generation.IsZero():
 		_, rerunErr := w.startOrReplace(ctx, fresh, nil, "")
 		return nil, errors.Join(err, rerunErr)
@@ -110,7 +110,7 @@ func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, 
 		}
 		r.Signals = slices.DeleteFunc(unread, func(s signal) bool { return !isDecodableStartSignal(s) })
 	}
-	// Steps of a terminated run may still be using its slots. An activation frees those, as it can begin only after such steps.
+	// Steps of a terminated run may still be using its slots. Let an activation free the slots: it begins only after those steps end.
 	if r.HasOldTickets = len(old.Tickets) > 0; r.HasOldTickets {
 		r.activate(ch)
 	} else {
@@ -120,7 +120,7 @@ func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, 
 }
 
 // cleanUpAfterRerun nudges the new run's limit, and deletes the checkpoints of the replaced generation, if there is one. In a transaction
-// it leaves those to the hourly cleanup, because the old run still needs them after an abort.
+// it leaves the checkpoints to the hourly cleanup, because the old run still needs them after an abort.
 func (e *Engine) cleanUpAfterRerun(ctx context.Context, r *run, replaced generationID) {
 	isInTransaction := mongo.SessionFromContext(ctx) != nil
 	if r.isQueued() {
@@ -138,7 +138,7 @@ func (e *Engine) cleanUpAfterRerun(ctx context.Context, r *run, replaced generat
 func isDecodableStartSignal(s signal) bool { return s.Starts && s.Error == "" }
 
 // needsRestartFor reports whether the run must start over instead of finishing with s unread. A signal from before Cancel does not count.
-// It can still have Starts set, because earlier releases do not clear that when they cancel.
+// Such a signal can still have Starts set, because earlier releases do not clear the flag when they cancel.
 func (r *run) needsRestartFor(s signal) bool {
 	return isDecodableStartSignal(s) && (!r.Cancel || r.TimedOut || s.AfterCancel)
 }

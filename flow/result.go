@@ -82,7 +82,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 			interval := min(max(time.Since(began)/10, minResultPollInterval), maxResultPollInterval)
 			poll.Reset(interval)
 			if _, isHere := e.activationsByRunID.Load(id); isHere && time.Since(createdAt) < maxResultPollInterval {
-				continue // this engine will report the result; poll only after a second, in case another process terminates the run
+				continue // skip the read in the run's first second: this engine is executing the run, and will send the result on finished
 			}
 			err = e.runs.Load(ctx, id, r)
 			poll.Reset(backoff.Delay(err, interval))

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// setFailedCalls records which calls Resume would retry. Call it after run.finish, which clears them.
+// setFailedCalls records which calls Resume would retry. Call it after run.finish, which would erase the record.
 func (r *run) setFailedCalls(calls []failedCall) {
 	if len(calls) > 0 && (r.ParentID != "" || slices.ContainsFunc(calls, func(call failedCall) bool { return call.Child != "" })) {
 		r.Failure = runformat.Failure{Calls: calls, Outcome: r.Outcome}
@@ -70,7 +70,7 @@ func (e engineControl) RetryNow(ctx context.Context, id string) error {
 			r.RetryRequests++
 		}
 		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
-		// A resumed parent is woken too, to fetch a child's result that an earlier release may have dropped.
+		// Also wake a run that Resume has reopened before: an earlier release may have dropped a child's result, which the run must fetch.
 		if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() {
 			r.forceWake(ch)
 		}

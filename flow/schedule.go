@@ -94,7 +94,7 @@ type schedule struct {
 	encodeInput        func(runID string, at time.Time) (payload, error)
 	opts               ScheduleOptions
 
-	// These are when the engine's first and its current call of Run or Drain began. They do not change during such a call.
+	// firstActiveAt is when the engine's first call of Run or Drain began, and activeSince its current one. Neither changes during a call.
 	firstActiveAt, activeSince time.Time
 
 	mu               sync.Mutex
@@ -121,7 +121,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
 	planned := plannedTime(last, a.initial.Calls, a.history.All())
-	// With jitter, each poll of the previous run would otherwise choose a new time, and store another sleep.
+	// Keep the planned time. If next is random, each poll of the previous run would otherwise choose a new time and store another sleep.
 	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) {
 		first = planned
 	}
@@ -154,7 +154,7 @@ func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 }
 
 // startDueRuns starts the runs for first, which has passed, and for the later times that have passed too. It returns a
-// *bugError only if it has started none, so that the retries of a blocked schedule do not start the same runs again.
+// *bugError only if it has started no run, so that the retries of a blocked schedule do not start the same runs again.
 func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, kind scheduledTimeKind) (schedulePosition, error) {
 	now := s.engine.now()
 	due, reached := s.dueTimes(r, first, kind, now)

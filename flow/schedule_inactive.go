@@ -25,8 +25,8 @@ func (r *run) callsKeptWhenFinished() (kept map[string]callState) {
 	return kept
 }
 
-// readPlannedTime returns the time for which a schedule was waiting, and when that was stored. It ignores damaged checkpoints, because they
-// must not prevent RestartSchedule, which replaces them.
+// readPlannedTime returns the time for which a schedule was waiting, and when that plan was stored. It ignores damaged checkpoints, because
+// they must not prevent RestartSchedule, which replaces them.
 func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
 	stored, err := e.checkpoints.Read(ctx, r.generationID())
 	if err != nil && !errors.Is(err, mongostore.ErrDamaged) {

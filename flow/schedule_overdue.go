@@ -100,7 +100,7 @@ func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 // A busy period is renewed like a lease. It reaches past its next renewal, so that it covers the time until a crash of the engine.
 const busyPeriodRenewalInterval, busyPeriodExtension = 10 * time.Second, 15 * time.Second
 
-// loadIfActive returns the schedule's own run, or nil if that would start no runs even with a free worker, as when it is paused.
+// loadIfActive returns the schedule's own run, or nil if the schedule would start no runs even with a free worker, as in a pause.
 func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
 	now := s.engine.now()
 	r, stored, err := s.engine.inspect(ctx, s.id)
@@ -149,8 +149,9 @@ func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first tim
 	return first, kind, true
 }
 
-// startDueRunsAndAdvance starts the runs from the time first on, and stores the schedule's new position. Otherwise a run that has finished
-// and was deleted could be started again. It does not wake or restart the schedule's own run, which is already due and may be executing.
+// startDueRunsAndAdvance starts the runs from the time first on, and stores the schedule's new position. Without that commit, a run that
+// has finished and was deleted could be started again. The schedule's own run is not woken or restarted: it is already due and may be
+// executing.
 func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, first time.Time, kind scheduledTimeKind) error {
 	reached, err := s.startDueRuns(ctx, read, first, kind)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind scheduledTimeKind) (payload, error) {
 	a := c.activation
 	c.confirmHistoryIsComplete()
-	if a.view.latest().Cancel { // the sleep already has its checkpoint, so it has not reported this cancellation
+	if a.view.latest().Cancel { // check here, because a sleep that already has its checkpoint does not report a later cancellation
 		return payload{}, ErrCancelled
 	}
 	chosen, passed := s.chooseTime(first, kind, a.now())
@@ -68,7 +68,8 @@ func storeChosenTime(c *Context, at time.Time) {
 	}))
 }
 
-// storeDeployTime commits when the schedule changed. After the wait for the previous run, a newer engine could not know that time.
+// storeDeployTime commits the time at which a deploy changed the schedule. An engine that starts during the wait for the previous run would
+// otherwise take its own start for the deploy, and skip the scheduled times in between.
 func (s *schedule) storeDeployTime(c *Context, first time.Time, kind scheduledTimeKind) {
 	c.stopIf(c.activation.view.commitIf(func(r *run) bool {
 		return kind == timeMissedByOldSchedule && s.recordDeployTime(r, first)

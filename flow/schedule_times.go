@@ -35,8 +35,8 @@ func encodeLastScheduledTime(last time.Time) payload {
 	return payload{JSON: string(text)}
 }
 
-// plannedTime returns the time after last for which a schedule was waiting, or zero if none is stored. That is the time of its pending
-// sleep. A blocked run has no pending sleep, so plannedTime then takes the newest sleep in calls or checkpoints.
+// plannedTime returns the time for which a schedule was waiting, or zero if no time later than last is stored. That is the time of its
+// pending sleep. A blocked run has no pending sleep, so plannedTime then takes the newest sleep in calls or checkpoints.
 func plannedTime(last time.Time, calls map[string]callState, checkpoints map[string]*checkpoint) (planned time.Time) {
 	var newest time.Time
 	consider := func(name string, since time.Time) (time.Time, bool) {
@@ -96,7 +96,7 @@ func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.
 	return own, timeOnSchedule
 }
 
-// hasJitter reports whether the next function is random. It calls it again for last, and compares with own, the first result.
+// hasJitter reports whether the next function is random. It calls next(last) again, and compares the result with own, the first one.
 func (s *schedule) hasJitter(last, own time.Time) bool { return !s.positionAt(last).next.Equal(own) }
 
 // skipTimesBeforeChange advances from first past all times before this engine started. Otherwise a deploy at noon that moves a daily
@@ -168,7 +168,7 @@ func (s *schedule) positionAfter(r *run, at time.Time, kind scheduledTimeKind) s
 	return s.skipTimesBefore(at, s.deployTime(r, at))
 }
 
-// recordDeployTime records in r when the changed schedule was deployed, so that an engine that starts later skips no time since.
+// recordDeployTime sets r.ChangedAt to the time of the deploy, so that a later engine does not skip the scheduled times after the deploy.
 func (s *schedule) recordDeployTime(r *run, planned time.Time) (isNew bool) {
 	since := s.deployTime(r, planned)
 	if since.Equal(r.ChangedAt) && s.hasRecordedDeployTime(r, planned) {

@@ -104,7 +104,7 @@ func (c *Context) validateSources(sources []Source) []source {
 	return checked
 }
 
-// sourceCallName returns the name of a signal's pending call.
+// sourceCallName returns the name of the pending call that addSelectSources stores for the signal s.
 func (w waitCall) sourceCallName(s source) string {
 	return runformat.SelectSourceCall(w.name, s.signal)
 }

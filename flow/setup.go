@@ -38,8 +38,9 @@ func (e *Engine) setUpForExecution(ctx context.Context) error {
 	return e.setUpLimits(ctx)
 }
 
-// setUpOnce calls Setup until it has succeeded. If the database user lacks the privileges, it leaves the setup to a deploy job.
-// Unless the queue is empty, it defers the indexes that only monitors need, because an upgrade must not stop the runs while those build.
+// setUpOnce does the work of Setup, unless that has already succeeded. If the database user lacks the privileges, it leaves the setup to a
+// deploy job. Unless the queue is empty, it defers the indexes that only monitors need, because an upgrade must not stop the runs while
+// those indexes are being built.
 func (e *Engine) setUpOnce(ctx context.Context) error {
 	if e.isSetUp.Load() {
 		return nil

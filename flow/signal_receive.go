@@ -59,7 +59,8 @@ func (st *signalState) applyLocked(r *run) {
 	}
 }
 
-// hasUncheckedLocked reports whether a signal has arrived after its wait last checked. Nothing would wake the run if it suspended.
+// hasUncheckedLocked reports whether a signal has arrived after its wait last checked. The run must then not be suspended, because nothing
+// would wake it for that signal.
 func (st *signalState) hasUncheckedLocked(r *run) bool {
 	return slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Number > st.lastCheckedByName[s.Name] && r.waitsForSignal(s.Name) })
 }

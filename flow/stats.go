@@ -18,7 +18,7 @@ type Stats struct {
 	// RETRYING, it includes the runs whose next attempt is due, waiting for a slot or in progress. While a run keeps executing,
 	// its first failure or its recovery counts within about 10 seconds.
 	Retrying int64
-	// Failing is the number of those that need attention: they are blocked, or a step has been failing for the
+	// Failing is the number of retrying runs that need attention: they are blocked, or a step has been failing for the
 	// Options.StuckAfter of the engine that last tried it. A run that only needs newer code, as during a deploy, counts
 	// after a minute. A pause changes nothing. Engine.Failing lists them.
 	Failing int64
@@ -64,9 +64,9 @@ type FailingRun struct {
 	Summary mongostore.Summary
 	// Call is "blocked", or the Pending.Name of the step that has been failing longest. Error is the text of its last failure.
 	Call, Error string
-	// Attempts is the number of its failed attempts, or 0 if an earlier release made them.
+	// Attempts is the number of the call's failed attempts, or 0 if an earlier release made them.
 	Attempts int
-	// Since is when its first attempt failed.
+	// Since is when the call's first attempt failed.
 	Since time.Time
 }
 

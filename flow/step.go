@@ -26,7 +26,7 @@ type StepOptions struct {
 	// the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt may have had an effect.
 	IgnoreCancel bool
 	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated.
-	// That takes up to about a second, or no time for a call of this engine. The engine still waits for the step and keeps its
+	// That takes up to about a second, or no time if this engine made the request. The engine still waits for the step and keeps its
 	// result. After any error, the step returns ErrCancelled, so set the option only if an unfinished attempt needs no undoing.
 	// IgnoreCancel turns it off. Once a branch has received ErrCancelled, only Terminate interrupts its steps.
 	Interruptible bool

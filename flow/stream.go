@@ -52,7 +52,7 @@ func (e *Engine) newItem(runID string, i runlog.Item) Item {
 // latest n items, so -1 gives the current progress. Neither yields items from before a StartOptions.Rerun. Positions restart if the
 // run is deleted and its ID is used again.
 //
-// Stream needs neither Run nor write access. It gets the items that this engine writes at once. Otherwise it polls every 50 ms,
+// Stream needs neither Run nor write access. Items that this engine writes arrive at once. For other items, Stream polls every 50 ms,
 // slowing to once a second after 5 s without an item, and all readers of an engine share these commands. A slow consumer delays
 // nothing else, and holds at most about 32 MiB. Stream keeps waiting while the server is unavailable.
 //

@@ -53,7 +53,7 @@ type stepEmitter struct {
 func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	a := t.branch.activation
 	var failed int64
-	// Find the items of the last failure before Resume, to discard them. A failure without items has left the earlier ones in place.
+	// If Resume has reopened the step, find its latest failure that emitted items, so that the new attempt discards those items.
 	for resumes := a.initial.Resumes[t.name]; resumes > 0 && failed == 0; resumes-- {
 		if cp := a.history.Get(runformat.StepCall(t.name, resumes-1)); cp != nil {
 			failed = cp.StreamAttempt
@@ -63,7 +63,8 @@ func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	defer func() { // deferred, so that the items are stored even if the step panics
 		var writeErr error
 		if t.streamAttemptID, writeErr = em.End(); errors.Is(writeErr, runlog.ErrLogBlocked) {
-			// A transaction that has signalled its own run blocks the commit that creates the stream. This label aborts and retries it.
+			// A transaction that has signalled its own run blocks the commit that creates the stream. This label makes the transaction abort and
+			// retry, so that the commit can proceed.
 			err = mongo.CommandError{Message: writeErr.Error(), Labels: []string{"TransientTransactionError"}}
 		} else if writeErr != nil {
 			t.activationErr, err = writeErr, newItemsLostError(writeErr)
@@ -72,7 +73,7 @@ func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	return t.fn(context.WithValue(ctx, emitterContextKey{}, stepEmitter{a, em}))
 }
 
-// newItemsLostError does not wrap cause. A Transaction would otherwise take it for a server error of its own commands.
+// newItemsLostError does not wrap cause. A Transaction would otherwise mistake cause for a server error of its own commands.
 func newItemsLostError(cause error) error {
 	if errors.Is(cause, runlog.ErrRunEnded) {
 		return fmt.Errorf("%w: its items cannot be stored", ErrFinished)
@@ -83,7 +84,7 @@ func newItemsLostError(cause error) error {
 // closeStream stores the buffered items, and discards those of the attempts whose results were not stored.
 func (a *activation) closeStream(o outcome) error {
 	if err := a.stream.Flush(); err != nil || !a.stream.LogExists() || a.hasFailed() && !o.returned {
-		return nil // if the activation has failed, commit reports that, and the next activation discards the items
+		return nil // if the activation has failed, commitOutcome reports that, and the next activation discards the items
 	}
 	checkpointOf := func(step string) *checkpoint { return a.history.Get(runformat.StepCall(step, a.initial.Resumes[step])) }
 	return a.stream.Resolve(checkpointOf, o.returned)

@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// runSyncer keeps an activation and its stored run in step, in a background goroutine. It commits changed tickets, and reads admissions and
+// runSyncer keeps an activation and its stored run in sync, in a background goroutine. It commits changed tickets, and reads admissions and
 // cancellations. Otherwise one slow step would keep the other branches from taking or freeing slots.
 type runSyncer struct {
 	activation    *activation

@@ -41,7 +41,7 @@ func (r *run) TicketsField() document.Tickets {
 	return limits.Field(r.Tickets)
 }
 
-// dropTickets removes tickets. The slice stays non-nil, because a commit updates the indexed field "tickets" only in that case.
+// dropTickets removes tickets. An emptied slice stays non-nil, because a nil one would leave the indexed field "tickets" unchanged.
 func (r *run) dropTickets(isDropped func(ticket) bool) {
 	r.Tickets = slices.DeleteFunc(slices.Clone(r.Tickets), isDropped)
 }
@@ -70,9 +70,9 @@ func (r *run) enqueue(own ticket) {
 	r.Tickets, r.Status, r.Outcome, r.ActivePath = []ticket{own}, runformat.Waiting, "", own.CallName()
 }
 
-// admit gives a slot to each waiting ticket whose ID is a key of isRated, and wakes the run. A value says whether a rate applies.
+// admit gives a slot to each waiting ticket whose ID is a key of isRated, and wakes the run. The map's value becomes ticket.IsRated.
 func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Time) {
-	// An earlier release has finished the run, and left its waiting tickets behind.
+	// If an earlier release has finished the run and left its waiting tickets behind, drop those tickets instead of admitting them.
 	if r.Tickets = append([]ticket{}, r.Tickets...); runformat.IsFinished(r.Status) {
 		r.dropTickets(ticket.IsWaiting)
 	}

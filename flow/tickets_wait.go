@@ -162,7 +162,7 @@ func (tc *ticketChanges) provesStepHasNotBegun(t ticket, s *step) bool {
 	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.haveAllProcessesObeyedTickets()
 }
 
-// ticketMatchesStep reports whether t has the step's limit and key. It ignores the priority, so that a change of that keeps t's place.
+// ticketMatchesStep reports whether t has the step's limit and key. The priority is ignored, so t keeps its place if that alone changes.
 func ticketMatchesStep(t ticket, s *step) bool {
 	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key
 }
@@ -182,11 +182,11 @@ func (tc *ticketChanges) release(t ticket) {
 	tc.activation.syncer.wake()
 }
 
-// replaceTicket releases old, and requests the ticket in the step's options, if any. old is zero unless a deploy has changed those.
+// replaceTicket releases old, and requests the ticket in the step's options, if any. old is zero unless a deploy changed the options.
 func (tc *ticketChanges) replaceTicket(c *Context, s *step, old ticket) {
 	a := c.activation
 	if tc.release(old); s.Ticket == (Ticket{}) {
-		c.stopIf(tc.save()) // remove the old ticket before the step begins, or after a crash it would suggest that the step never did
+		c.stopIf(tc.save()) // commit the release first: after a crash, a ticket that still waits would suggest that the step never began
 		return
 	}
 	t := newTicket(runformat.Ticket(s.Ticket), s.checkpointName, a.now())

@@ -23,7 +23,7 @@ const maxUnexplainedAborts = 5
 // using a connection, and may be waiting for another branch.
 const maxTransactionSlotHoldTime = time.Second
 
-// transactionSlots limits the concurrent transactions of an activation. Those of many branches could otherwise take every
+// transactionSlots limits the concurrent transactions of an activation. Transactions in many branches could otherwise take every
 // connection, and delay the renewal of their own lease.
 type transactionSlots struct {
 	once  sync.Once
@@ -47,7 +47,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	a := t.branch.activation
 	var cp *checkpoint
 	var fnErr, insertErr error
-	aborts, known := 0, a.view.latest() // read it first: a concurrent commit may hold view.mu and wait for this transaction
+	aborts, known := 0, a.view.latest() // get the run now: later, a concurrent commit may hold view.mu and wait for this transaction
 	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
 		// The previous try was aborted although the function returned no error: either its insert found the transaction gone, or its commit
 		// failed. Limit such retries, because a function that swallows a server error causes them forever.

@@ -17,7 +17,7 @@ type runView struct {
 	activation *activation
 	isPaused   atomic.Bool
 
-	mu                       sync.Mutex // guards the fields below; held during a read or a commit, so that branches share it
+	mu                       sync.Mutex // guards the fields below; held during a read or a commit, so that branches share one command
 	run                      *run       // the newest known version; callers keep the pointer, so never change it in place
 	readAt                   time.Time  // when the latest read of the run began, by Config.Clock
 	readAtSystemTime         time.Time
@@ -37,7 +37,7 @@ func (v *runView) recentRun(notBefore time.Time) (*run, error) {
 	})
 }
 
-// refresh is like snapshot, but always reads.
+// refresh is like recentRun, but always reads the run.
 func (v *runView) refresh() (*run, error) { return v.refreshIf(func() bool { return true }) }
 
 // refreshUnlessReadSince reads the run, unless another branch has begun a read after since, which is by the system's clock.
@@ -81,7 +81,7 @@ func (v *runView) reloadLocked(ctx context.Context) error {
 		return runlog.ErrRunEnded
 	case err != nil:
 		return err
-	case r.Version < v.run.Version: // not ErrRunEnded: after a stale read, that would ack the only event of a run that must continue
+	case r.Version < v.run.Version: // the read may be stale, so do not return ErrRunEnded, which would ack an unfinished run's only event
 		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.initial.ID)
 	case !r.isUnfinishedIn(a.initial.Generation):
 		a.interruptions.interruptAttempts(runlog.ErrRunEnded)

@@ -15,7 +15,8 @@ import (
 // already expired. A signal that was sent before the deadline, by the sender's clock, takes precedence over a cancellation
 // and a timeout. A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals.
 //
-// A cancelled run leaves a signal of Workflow.SignalWithStart for its restart, unless the signal preceded Engine.Cancel.
+// In a cancelled run, WaitForSignal skips a signal from Workflow.SignalWithStart, unless the signal was sent before Engine.Cancel. The
+// skipped signal stays unread, so that the run can receive it after starting over.
 //
 // The only errors are ErrTimeout and ErrCancelled.
 func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, error) {

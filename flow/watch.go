@@ -68,7 +68,7 @@ func (w *watcher) tick() (err error) {
 	if counts.parked > 0 && isOutsideCalls || counts.parked > awaitingSlots && stuckAfter > 0 && stillFor > stuckAfter {
 		w.runAtEviction = cmp.Or(w.runAtEviction, w.view.latest())
 		w.branches.evictParked(parkedInWait)
-		// While a step is slow, keep the branches that wait to retry. Once evicted, they cannot retry until that step returns.
+		// While a step is slow, do not evict the branches that wait to retry, because they could then not retry until that step returns.
 		if isOutsideCalls {
 			w.branches.evictParked(parkedInBackoff)
 		}
@@ -101,7 +101,7 @@ func (w *watcher) refreshForParkedBranches() error {
 	if err != nil {
 		return err
 	}
-	// Real timers do not fire when a test advances its clock.
+	// Real timers do not fire when a test advances its clock, so wake the parked branches to check their deadlines.
 	if now := w.now(); w.userStore.HasCustomClock() && !now.Equal(w.branchesWokenAt) {
 		w.branchesWokenAt = now
 		w.branches.wakeParked()

@@ -40,7 +40,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 	return &Workflow[In, Out]{e, name}
 }
 
-// addWorkflowLocked registers def under a name, or panics with the name of the exported function in caller. e.mu must be held.
+// addWorkflowLocked registers def under a name, or panics. caller is the exported function that the panic names. e.mu must be held.
 func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
 	_, isTaken := e.workflowsByName[name]
 	switch err := validateName("name", name); {

@@ -12,12 +12,13 @@ const defaultTimeSlice = time.Minute
 func (a *activation) isPastTimeSlice() bool { return time.Since(a.beganAt) > a.timeSlice }
 
 // yieldIfDue ends the activation before the next call: in a shutdown, after the time slice, or to reset the crash count. Except in a
-// shutdown, it does not while another branch works, because this branch could not continue until that one had returned.
+// shutdown, it never yields while another branch works, because this branch could not continue until the other had returned.
 func (c *Context) yieldIfDue() {
 	a := c.activation
 	var mustSave, mustYield bool
 	a.locked(func() {
-		// The relay dead-letters a run after ten crashes without a commit, even if each stored checkpoints. So commit after progress.
+		// The relay dead-letters a run after ten crashes without a commit, even if the run stored checkpoints between the crashes. So after a
+		// crash, commit as soon as there is a new checkpoint, which resets the count.
 		mustSave = a.calls.hasNewCheckpoint && a.event.Attempt > 1
 		if a.branches.working == 1 && (mustSave || a.calls.hasNewCheckpoint && a.isPastTimeSlice()) {
 			a.branches.windDown()
