@@ -33,7 +33,7 @@ type activation struct {
 	syncer           runSyncer
 	transactionSlots transactionSlots
 
-	// The other parts share stateMu, so that a commit stores their states as of one instant.
+	// The parts below share stateMu, so that a commit stores their states as of one instant.
 	stateMu       sync.Mutex
 	failure       error // the first bug or other reason that stops all branches
 	labels        map[string]string
@@ -132,8 +132,8 @@ func (a *activation) executeAndCommit() error {
 	return a.commitOutcome(o)
 }
 
-// ackObsoleteEvent acks an event that r no longer needs. It also commits r, so that the ack fails if r was a stale read. Otherwise a stale
-// read could remove the only event of a run that is still RUNNING.
+// ackObsoleteEvent acks an event that r no longer needs. It commits r along with the ack, so that the ack fails if r was a stale read.
+// Otherwise a stale read could remove the only event of a run that is still RUNNING.
 func (q *queue) ackObsoleteEvent(ctx context.Context, r *run, event mongostore.OutboxEntry) error {
 	r.setCleanVersion(r.isClean())
 	_, err := q.runs.Commit(ctx, r, mongostore.Changes{Acks: []mongostore.Entry{event}})

@@ -28,8 +28,8 @@ func (r *run) isAtFirstWakeEvent() bool {
 	return r.Version == 1 || r.Version == 2 && r.Ticket.Limit != "" && r.Wakeups == 1
 }
 
-// loadState reads the checkpoints and restores the state of the calls. Even an event's first attempt must read them: earlier releases reset
-// the attempt count during a shutdown, so steps may already have results, and would be repeated.
+// loadState reads the checkpoints and restores the state of the calls. Even an event's first attempt must read checkpoints: earlier
+// releases reset the attempt count during a shutdown, so steps may already have results, and would be repeated.
 func (a *activation) loadState() (err error) {
 	if a.history == nil {
 		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.generationID(), a.histories.Take(a.generationID())); err != nil {

@@ -29,7 +29,7 @@ type attempt struct {
 	returnedBeforeShutdown bool
 	isCancellable          bool // Engine.Cancel ends the ctx of this attempt
 	wasInterrupted         bool
-	streamAttemptID        int64 // the Item.Attempt of the function's items; 0 if it has emitted none
+	streamAttemptID        int64 // the value of Item.Attempt in the stream items that this attempt emits; 0 if it has emitted no item
 }
 
 // attemptStep tries the step once, and returns its checkpoint. It returns nil if the step must be retried.

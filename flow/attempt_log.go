@@ -17,7 +17,7 @@ import (
 // failing, because a run is RUNNING during each retry. activation.stateMu guards the fields.
 type attemptLog struct {
 	activation   *activation
-	failingSteps map[string]bool        // the checkpoint names of the steps with failed attempts that this replay has reached
+	failingSteps map[string]bool        // the steps that this replay has reached and that have failed before, by checkpoint name
 	failed       []runformat.Attempt    // the latest failures; copies of the run share the slice, so never change it in place
 	running      map[*attempt]time.Time // the start time of each attempt in progress; nil until the first attempt
 }
@@ -53,7 +53,7 @@ func (l *attemptLog) noteRunning(try *attempt) (end func()) {
 	return func() { l.activation.locked(func() { delete(l.running, try) }) }
 }
 
-// slowAttempts returns the oldest attempts that are running.
+// slowAttempts returns the attempts that have been running for minPublishedAttemptAge or longer: the oldest maxPublishedAttempts.
 func (l *attemptLog) slowAttempts(now time.Time) (slow []runformat.Attempt) {
 	l.activation.locked(func() {
 		for try, began := range l.running {
@@ -68,7 +68,7 @@ func (l *attemptLog) slowAttempts(now time.Time) (slow []runformat.Attempt) {
 
 func (l *attemptLog) dropFailuresLocked() { l.failed = nil }
 
-// applyLocked writes the failures into r. mayReachMore means that the replay has not yet come as far as earlier ones.
+// applyLocked writes the failures into r. mayReachMore means that the replay has no new checkpoint, so a failing step may be ahead.
 func (l *attemptLog) applyLocked(r *run, mayReachMore bool) {
 	r.FailedAttempts, r.Failing = l.failed, l.longestFailingLocked(r, mayReachMore)
 }
@@ -126,8 +126,8 @@ func (r *run) RunField(queue string) document.RunField {
 	return f.Encode()
 }
 
-// The watcher stores which attempts are in progress, so that Describe can show slow steps. They are written into the lease, and vanish when
-// it ends. A commit instead would rewrite the whole snapshot, and conflict with concurrent signals and cancellations.
+// The watcher stores which attempts are in progress, so that Describe can show slow steps. The list is written into the lease, and vanishes
+// with the lease. A commit would rewrite the whole snapshot, and conflict with concurrent signals and cancellations.
 
 const (
 	minPublishedAttemptAge = time.Second

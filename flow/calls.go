@@ -19,7 +19,7 @@ type callTable struct {
 	hasNewCheckpoint    bool                 // this activation has completed at least one call
 }
 
-// restore takes over the stored calls that still have no checkpoint. None is pending until the replay reaches it again.
+// restore copies the stored calls that still have no checkpoint. A call is not marked as pending until the replay reaches it again.
 func (t *callTable) restore(stored map[string]callState, history *runlog.History) {
 	t.byName, t.lastSeq = map[string]callState{}, history.LastSeq
 	for name, call := range stored {
@@ -75,8 +75,8 @@ func (t *callTable) reserveSeqs(n int) int {
 	return t.lastSeq
 }
 
-// applyLocked writes the calls into r, with at most about 1 MiB of error texts. If Resume was called after a step last looked at
-// the run, it ends that step's backoff. Otherwise this commit would restore the backoff that Resume has ended.
+// applyLocked writes the calls into r, with at most about 1 MiB of error texts. If Resume was called after a step last read the run,
+// applyLocked ends that step's backoff. Otherwise this commit would restore the backoff that Resume has ended.
 func (t *callTable) applyLocked(r, initial *run) {
 	r.Calls = make(map[string]callState, len(t.byName))
 	for name, call := range t.byName {

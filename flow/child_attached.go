@@ -54,7 +54,7 @@ func (ch *Child[Out]) source() source {
 	return source{child: &ch.child}
 }
 
-// attachedChildMarker is the value in a child's start checkpoint that says that StartChild, and not RunChild, has started it.
+// attachedChildMarker is the value of a child's start checkpoint if StartChild, and not RunChild, has started the child.
 const attachedChildMarker = `"attached"`
 
 func (s *childSet) validateOptions(e *Engine, o StartOptions) error {

@@ -21,7 +21,7 @@ func (r *run) childCancellation() childCancellation {
 	return childCancellation{Family: runformat.Family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}}
 }
 
-// emitEvent adds an event that cancels the children. It is handled only after a current activation, which may start more.
+// emitEvent adds an event that cancels the children. The event waits for any activation in progress, which may start more children.
 func (f childCancellation) emitEvent(ch *mongostore.Changes) {
 	if len(f.Queues) > 0 {
 		event, _ := json.Marshal(f.Family) // strings and an ObjectID always encode
@@ -63,7 +63,7 @@ func (e *Engine) cancelChildren(ctx context.Context, f childCancellation, reason
 }
 
 // tryCancelChildren cancels the children directly from Cancel or Terminate, and ignores errors. The parent's own activation or event does
-// the same with retries. But that needs a free worker, and the children may be occupying all of them.
+// the same with retries. But both need a free worker, and the children may be occupying all workers.
 func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, reason cancelReason) {
 	if len(f.Queues) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, e.cfg.OpTimeout)
@@ -147,7 +147,8 @@ func (s *childSet) forbidResume() error {
 // A process that has lost a run's lease may create an attached child just after the new holder has cancelled all children. Two checks keep
 // that child from running on: the former holder cancels it, and in case of a crash, each new child checks its parent.
 
-// cancelMissedChildren follows an activation that failed with err, or whose run has ended. It cancels the children of a stopped run.
+// cancelMissedChildren reloads the run, and cancels its attached children if the run has ended or is cancelled. It does so only if the
+// activation has attached a child, and has then failed with err or seen the run end.
 func (s *childSet) cancelMissedChildren(err error) {
 	a := s.activation
 	var hasRunEnded bool

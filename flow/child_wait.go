@@ -54,7 +54,7 @@ func (s *childSet) addWaiters(name string, n int) {
 	s.awaitedResults = withKey(s.awaitedResults, name, awaited)
 }
 
-// mayHaveNewResult reports whether r has changed since an awaited result was last found missing.
+// mayHaveNewResult reports whether a child's result may have arrived: r.Wakeups has grown since the result was last found missing.
 func (s *childSet) mayHaveNewResult(name string, r *run) bool {
 	s.activation.stateMu.Lock()
 	defer s.activation.stateMu.Unlock()

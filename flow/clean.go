@@ -30,8 +30,9 @@ func (s *cleanState) endsCleanLocked(hasFailed bool) bool {
 	return s.unresolvedAttempts == 0 && !s.mayHaveCrashedAttempt && (s.beganClean || !hasFailed)
 }
 
-// isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion holds a version, because
-// earlier releases would leave a flag set although they execute steps. Their commits change the version instead.
+// isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion is a version and not a
+// flag, because earlier releases would execute steps without clearing a flag. Their commits do raise Version, which then no longer equals
+// CleanVersion.
 func (r *run) isClean() bool {
 	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending && !r.hasInterruptedRetry() &&
 		!r.IsQueuedInDoubt()

@@ -114,7 +114,7 @@ func (c *Context) blockIfInvalid(call string, err error) {
 	}
 }
 
-// recentRun returns the run as runView.snapshot does, and enforces its deadline. It stops the branch after any error.
+// recentRun returns the run as runView.recentRun does, and enforces its deadline. It stops the branch after any error.
 func (c *Context) recentRun(notBefore time.Time) *run {
 	if c.activation.hasFailed() {
 		c.stop()
@@ -137,7 +137,7 @@ func (c *Context) beginExclusiveUse() {
 
 func (c *Context) endExclusiveUse() { c.inCall.Store(false) }
 
-// beginCall starts every call of the workflow function, and blocks the run if the Context is misused. Defer endCall after it.
+// beginCall starts each call that a workflow makes, such as Step, and blocks the run if the Context is misused. Defer endCall after it.
 func (c *Context) beginCall() {
 	c.beginExclusiveUse()
 	c.checkVersionOnFirstCall()
@@ -208,8 +208,8 @@ func (c *Context) replayOrStoreNumber(name string, choose func() int) int {
 	return decodeOrBlockRun[int](c, "the checkpoint "+name, cp.Data)
 }
 
-// replayLatestResume is like replay, for a step or child that Resume has retried resumes times. Each retry has its own
-// checkpoint name. It marks the earlier names as reached, and replays the latest.
+// replayLatestResume is like replayCall, for a step or child that Resume has retried resumes times. Each retry has its own checkpoint name.
+// It marks the earlier names as reached, and replays the latest.
 func (c *Context) replayLatestResume(checkpointName func(string, int) string, call string, resumes int) (name string, cp *checkpoint) {
 	for earlier := range resumes {
 		name = checkpointName(call, earlier)
@@ -226,7 +226,7 @@ func (c *Context) stampCheckpoint(cp *checkpoint, since time.Time) *checkpoint {
 	return c.mapItem.addBegunCount(cp)
 }
 
-// storeCheckpoint inserts the checkpoint of the current call and returns it. If another process was first, it returns that checkpoint.
+// storeCheckpoint inserts the checkpoint of the current call and returns it. If another process was first, its checkpoint is returned.
 func (c *Context) storeCheckpoint(cp *checkpoint) *checkpoint {
 	c.flushPipeline()
 	return c.storeBypassingPipeline(cp)

@@ -30,7 +30,7 @@ func (e *Engine) Cancel(ctx context.Context, id string) error {
 	return engineControl{e}.CancelIf(ctx, id, func(string, string, *runformat.State) error { return nil })
 }
 
-// cancel cancels a run of q. It first calls prepare with the run, and changes nothing if that returns an error.
+// cancel cancels a run of q. It first calls prepare with the run, and changes nothing if prepare returns an error.
 func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*run) error) error {
 	r := new(run)
 	err := q.updateInto(ctx, id, r, mongostore.UpdateOptions{}, func(r *run, ch *mongostore.Changes) error {
@@ -63,7 +63,7 @@ func (r *run) finishIfCancelledBeforeStart(ch *mongostore.Changes) bool {
 	return isUnbegun
 }
 
-// announceCancelOrTerminate notifies this engine's activation of r and its calls of Result, so that they need not wait for a poll.
+// announceCancelOrTerminate notifies r's activation and the callers of Handle.Result in this engine, so they need not wait for a poll.
 func (e *Engine) announceCancelOrTerminate(q *queue, r *run) {
 	if q == e.queue {
 		e.syncers.noteVersion(r.ID, r.Version)

@@ -37,7 +37,7 @@ func (a *activation) wasWokenBeforeStartTime() bool {
 }
 
 // resetToUnstarted ends the activation without calling the function, and makes the run wait for its start time or slot. It frees the run's
-// old slots. No step can still be using those, because this activation holds the lease.
+// old slots. No step can still be using those slots, because this activation holds the lease.
 func (a *activation) resetToUnstarted() error {
 	r, ch := a.initial, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 	before := r.Tickets

@@ -10,9 +10,9 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// dryRunner makes the dry runs of an activation. A dry run calls the workflow function, but executes no step and stores nothing.
-// A cancelled run needs one if its replay has not reached all checkpoints. Such a checkpoint belongs to a call that is still ahead,
-// or to one that a deploy has removed, and only the function can tell which.
+// dryRunner makes the dry runs of an activation. A dry run calls the workflow function, but executes no step and stores nothing. A
+// cancelled run needs a dry run if its replay has not reached all checkpoints. Such a checkpoint belongs to a call that is still ahead, or
+// to one that a deploy has removed, and only the function can tell which.
 //
 // The rules in the files dryrun*.go are frozen: add no case to them. Other files use only the methods of dryRunner, and must not
 // depend on how a dry run guesses. See docs/design.md#cancellation.
@@ -25,7 +25,7 @@ type dryRunner struct {
 // isActive reports whether this activation is a dry run.
 func (dr *dryRunner) isActive() bool { return dr.current != nil }
 
-// dryRunOptions says what the calls without a checkpoint return.
+// dryRunOptions configures how a dry run skips calls. A skipped call has no checkpoint, and returns an invented outcome instead.
 type dryRunOptions struct {
 	// skipsLeft is how many more calls without a checkpoint may return a guessed result. Once it is 0, such a call stops its branch.
 	skipsLeft   int
@@ -34,7 +34,7 @@ type dryRunOptions struct {
 	shouldCancel func(c *Context, name string) bool
 	// skipsCancelledChildren treats a child that was cancelled with the run as unfinished.
 	skipsCancelledChildren bool
-	// abandon, if not nil, is closed when the dry run must end although the function has not returned.
+	// abort, if not nil, is closed when the dry run must end although the function has not returned.
 	abort <-chan struct{}
 }
 
@@ -70,7 +70,7 @@ const kindSkipped = "skipped"
 
 const maxSkippedCalls = 10_000
 
-// runDry makes one dry run. Call it only before the real call of the function, which could block it by holding a user's lock.
+// runDry makes one dry run. Call it before the real replay, in which the workflow may hold a mutex that the dry run would wait for.
 func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	a := dr.activation
 	d := a.newActivation(a.ctx)
@@ -125,7 +125,7 @@ func (dr *dryRunner) skipCall(c *Context, name string) (cp *checkpoint) {
 
 func (*dryRunner) hasSkipped(cp *checkpoint) bool { return cp.Kind == kindSkipped }
 
-// guessResult sets the result of a skipped call. result points to a zero value, which only changes if it is a bool.
+// guessResult sets the result of a skipped call. result points to a zero value. A bool is set to guessesTrue; other types stay zero.
 func (dr *dryRunner) guessResult(c *Context, name string, result any) {
 	d := dr.current
 	dr.activation.locked(func() {
@@ -145,8 +145,8 @@ func (dr *dryRunner) guessSource(c *Context, w waitCall) int {
 	return 0
 }
 
-// noteReachedLocked records a call that has the checkpoint cp, or is a step that has begun and must finish. A cancellation may end
-// the retries of any other step, so it need not wait until the function reaches that.
+// noteReachedLocked adds a call to dryRun.reached if the call has a checkpoint, or is a step that was interrupted or is retrying with
+// IgnoreCancel. Other retrying steps are left out: a cancellation may end their retries, so the function need not reach them first.
 func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) {
 	a, d := dr.activation, dr.current
 	if d != nil && (cp != nil || a.position.unreachedSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
@@ -164,8 +164,9 @@ func (dr *dryRunner) noteSources(w waitCall) {
 	}
 }
 
-// checkCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. A dry run notes that child. A real
-// activation that began before the cancellation restarts if checkpoints are unreached, so that dry runs can check them.
+// checkCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. A dry run records the child's ID. A
+// real activation that began before the cancellation has made no dry runs. It restarts if checkpoints are unreached, so that the next
+// activation can check whether ErrCancelled would make the function return before those checkpoints.
 func (dr *dryRunner) checkCancelledChild(c *Context, ch child, cp *checkpoint) *checkpoint {
 	a, d := dr.activation, dr.current
 	if d == nil {

@@ -73,8 +73,8 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 	return report, nil
 }
 
-// callsToReach returns the calls that new code must still make: those with checkpoints, begun steps, and pending waits for signals. If the
-// code waited for another signal instead, that signal would not wake the suspended run.
+// callsToReach returns the calls that new code must still make: those with checkpoints, begun steps, and pending waits for signals. The
+// waits count because only the old signal wakes a suspended run, even if the new code waits for a different signal.
 func (a *activation) callsToReach() []string {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.position.unreachedSteps))
 	for name, call := range a.initial.Calls {
@@ -85,7 +85,7 @@ func (a *activation) callsToReach() []string {
 	return names
 }
 
-// loadForReplayCheck reads a run and its checkpoints, and writes nothing. It then reads the run again, and starts over if that has
+// loadForReplayCheck reads a run and its checkpoints, and writes nothing. It then reads the run again, and starts over if the run has
 // continued as new, because some of the checkpoints may have been deleted during the read.
 func (a *activation) loadForReplayCheck(id string) error {
 	for {

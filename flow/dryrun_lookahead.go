@@ -16,10 +16,10 @@ type lookahead struct {
 	extraCallAllowance
 }
 
-// extraCallAllowance says which further calls are made in spite of the cancellation. A wrong guess may have kept the dry run from
-// reaching a checkpoint, and only the real results can show that.
+// extraCallAllowance says which further calls are made in spite of the cancellation. A wrong guess may have kept the dry run from reaching
+// a checkpoint, so the engine makes some calls to get their real results, and then repeats the dry run.
 type extraCallAllowance struct {
-	earlierStopsToReach    branchPathsByCall // calls at which the run had stopped, and which the dry run reached only after a guess
+	earlierStopsToReach    branchPathsByCall // calls at which the run had stopped before the deploy, if the dry run reached them after a guess
 	missedEarlierStop      bool
 	allowsSteps            bool
 	allowsChildrenAndWaits bool   // children and sleeps are allowed, and so is lastGuessed if it is a wait for a signal
@@ -31,11 +31,11 @@ type extraCallAllowance struct {
 // Attempts from before the cancellation count too.
 const maxExtraStepAttempts = 20
 
-// These limit the extra calls after a dry run has missed checkpoints, so that a removed step cannot delay a cancellation forever. The limit
-// depends on whether the dry run failed, missed a call at which the run had stopped, or did both.
+// These constants limit the calls that a cancelled run makes to find checkpoints that a dry run has missed. Otherwise a removed step could
+// delay the cancellation forever. In order, they apply if the dry run failed, missed a call at which the run had stopped, or did both.
 const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
 
-// lookAheadIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. It must precede the real call of the function.
+// lookAheadIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. Call it before the real replay.
 func (dr *dryRunner) lookAheadIfCancelled() {
 	if a := dr.activation; a.initial.Cancel && a.position.unreachedCount() > 0 {
 		dr.lookahead = dr.lookAhead()
@@ -80,8 +80,8 @@ func countNewerThanUnreached(checkpoints map[string]*checkpoint, reached branchP
 	return newer, lastUnreached >= 0
 }
 
-// blockIfChildHidesCheckpoints blocks the run if d has missed checkpoints only because Child.Wait returned ErrCancelled. A deploy has then
-// added that child before completed steps. The function would return early, and never undo those steps.
+// blockIfChildHidesCheckpoints blocks the run if the dry run d has missed checkpoints only because Child.Wait returned ErrCancelled. A
+// deploy has then added that child before completed steps. The function would return early, and never undo those steps.
 func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 	for _, guessesTrue := range []bool{false, true} {
 		if d.unreachedCount == 0 || d.cancelledChild == "" {
@@ -95,8 +95,8 @@ func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 	}
 }
 
-// missesMustFinishStep reports whether d has missed a step that was interrupted or is retrying with IgnoreCancel. It ignores a step that no
-// replay has reached for several checkpoints, because a deploy has probably removed that step.
+// missesMustFinishStep reports whether the dry run d has missed a step that was interrupted or is retrying with IgnoreCancel. It ignores a
+// step that no replay has reached for several checkpoints, because a deploy has probably removed that step.
 func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 	a := dr.activation
 	return !allKeysMatch(a.position.unreachedSteps, func(name string) bool {
@@ -105,8 +105,8 @@ func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 	})
 }
 
-// chooseExtraCalls chooses the extra calls after a dry run that has missed checkpoints, either because of its guesses or
-// because their calls were removed. newer is the number of checkpoints after the missed ones.
+// chooseExtraCalls decides which calls a cancelled run still makes after the dry run d has missed checkpoints. Either d has guessed wrong,
+// or a deploy has removed their calls. newer counts the checkpoints after the missed ones, and is charged against the limits.
 func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance) {
 	for name := range dr.activation.position.earlierStops {
 		if path, isReached := d.skipped[name]; !isReached {
@@ -129,8 +129,8 @@ func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance
 }
 
 // reachedCallsExceptMovedSteps returns the calls that the function must reach before it is cancelled. Suppose that a run waits for a
-// signal, and a deploy moves a completed step behind that wait. The step is then left out, so that Cancel need not wait for the signal. It
-// stays in if it has IgnoreCancel, or if the function makes further calls to undo it.
+// signal, and a deploy moves a completed step behind that wait. The result then omits the step, so that Cancel need not wait for the
+// signal. The result keeps the step if the step has IgnoreCancel, or if the function makes further calls to undo the step.
 func (dr *dryRunner) reachedCallsExceptMovedSteps(d dryRun) branchPathsByCall {
 	a := dr.activation
 	passesWait := false
@@ -167,7 +167,7 @@ func allKeysMatch[V any](m map[string]V, isTrue func(string) bool) bool {
 }
 
 // precedesCheckpoint reports whether the named call comes before a stored checkpoint or a begun step, and so must not be cancelled. If the
-// answer needs a new dry run, it ends this activation, and the next one makes that dry run.
+// answer needs a new dry run, precedesCheckpoint ends this activation, and the next activation makes that dry run.
 func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool) {
 	a := dr.activation
 	if a.position.unreachedCount() == 0 {
@@ -188,7 +188,7 @@ func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool)
 	return precedes
 }
 
-// isOutdated reports whether a call whose result the dry run guessed now has a real result.
+// isOutdated reports whether the dry run must be repeated, because a call for which it guessed a result now has a checkpoint.
 func (l *lookahead) isOutdated(h *runlog.History) bool {
 	return !allKeysMatch(l.guessed, func(name string) bool { return h.Get(name) == nil })
 }

@@ -84,7 +84,7 @@ type Engine struct {
 	pipelineDelay        time.Duration
 	extraWriteTime       time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp              atomic.Bool
-	lacksRunIndexes      atomic.Bool // the setup has left the indexes for monitors to buildDeferredIndexes
+	lacksRunIndexes      atomic.Bool // setUpOnce skipped the indexes that only monitors need; buildDeferredIndexes has yet to create them
 	hasUntalliedRuns     atomic.Bool // a run has finished since the monitor's counts were last updated
 	startedScheduleCount int         // the number of schedules that maintain has started
 	nextHourlyWork       time.Time
@@ -255,7 +255,7 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 	return e.activate(ctx, event)
 }
 
-// handleTimer wakes the run. It sets no new timer, because the relay could remove that along with the one it has just delivered. It always
+// handleTimer wakes the run. It sets no new timer, because the relay could remove a new timer along with the delivered one. It always
 // commits, so that the ack fails after a stale read. Otherwise a suspended run could lose its only timer.
 func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error {
 	return e.update(ctx, timer.ExecutionID, "", func(r *run, ch *mongostore.Changes) error {

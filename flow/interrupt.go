@@ -18,7 +18,7 @@ type interruptions struct {
 func (s *step) isInterruptible() bool { return s.Interruptible && !s.IgnoreCancel }
 
 // mayCancelInterrupt reports whether a cancellation ends the ctx of the step's next attempt. A cancelled run still attempts a step that a
-// crashed process may have begun. Its ctx has then ended from the start, but the step can still return an existing result.
+// crashed process may have begun. That attempt begins with a cancelled ctx, but the step can still return an existing result.
 func (c *Context) mayCancelInterrupt(s *step) bool {
 	if !s.isInterruptible() || c.sawCancel {
 		return false
@@ -63,8 +63,8 @@ func (i *interruptions) interruptAttempts(cause error) {
 
 func (i *interruptions) hasRunEndedLocked() bool { return errors.Is(i.stopCause, runlog.ErrRunEnded) }
 
-// recordInterruption handles the error of an interrupted attempt. It does not count as an attempt, so it cannot fail the step.
-// The next round of retryUntilStored cancels the step.
+// recordInterruption handles the error of an interrupted attempt. The attempt is not counted, so its error cannot fail the step. The next
+// round of retryUntilStored cancels the step.
 func (c *Context) recordInterruption(s *step) {
 	var hasEnded bool
 	if c.activation.locked(func() { hasEnded = c.activation.interruptions.hasRunEndedLocked() }); hasEnded {

@@ -64,7 +64,7 @@ type ticketAdmitter struct{ *Engine }
 // maxAdmitTries bounds the retries of an admission that keeps conflicting with the run's own commits. The limit tries again later.
 const maxAdmitTries = 20
 
-// Admit retries at once after a conflict, unlike update, because all other tickets of the limit wait for it.
+// Admit gives slots to a run's tickets. Unlike queue.update, it retries a conflict at once, as a backoff would delay the whole limit.
 func (e ticketAdmitter) Admit(ctx context.Context, id string, isRated map[string]bool, mayCommit func() bool) (err error) {
 	for range maxAdmitTries {
 		var r run
@@ -87,7 +87,7 @@ func (e ticketAdmitter) Admit(ctx context.Context, id string, isRated map[string
 	return err
 }
 
-// Revoke does nothing after a conflict, because the run is then probably no longer idle.
+// Revoke takes back the slots of an idle run's steps. It does nothing after a conflict, because the run is then probably no longer idle.
 func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 	var r run
 	if err := e.runs.Load(ctx, id, &r); err != nil {

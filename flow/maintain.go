@@ -57,7 +57,7 @@ func (e *Engine) loadScanProgressAndLimitsMarker(ctx context.Context, now time.T
 	return nil
 }
 
-// maintainUntilDone calls maintain periodically. That sends no command while nothing is due.
+// maintainUntilDone calls maintain periodically. maintain sends no command while nothing is due.
 func (e *Engine) maintainUntilDone(ctx context.Context) {
 	for {
 		if err := e.maintain(ctx); err != nil && ctx.Err() == nil {

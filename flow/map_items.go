@@ -31,7 +31,7 @@ type mapCall struct {
 	begunInThisActivation atomic.Int64 // a copy of len(items) that the items' goroutines may read
 	runningItems          int
 	replayingItems        int  // the number of running items that may have begun earlier, and have so far only replayed checkpoints
-	freeSlots             int  // the limit minus the items that have not returned
+	freeSlots             int  // the limit minus the begun items that have not returned
 	maxItemsToBegin       int  // how many items may have begun by now: the limit, plus one for each success that frees a place
 	mustStop              bool // an item has failed or the run is cancelled, and stopBeginningItems has yet to handle that
 	hasFailure            bool // an item has returned an error that does not stem from the cancellation

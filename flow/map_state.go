@@ -7,7 +7,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file stores and restores how many items of a Map have begun. Even a cancelled run must replay all of those, or it could not undo
+// This file stores and restores how many items of a Map have begun. Even a cancelled run must replay all begun items, or it could not undo
 // their effects.
 //
 // Each commit stores the number, but after a crash it may be too low. Items begin in order, and each success lets one more begin. So with a

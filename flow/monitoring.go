@@ -25,7 +25,7 @@ func (e *Engine) updateMonitorDataUntilDone(ctx context.Context) {
 	}
 }
 
-// tallyFinishedRuns updates the monitor's counts of finished runs. It only logs an error, because no run depends on them.
+// tallyFinishedRuns updates the monitor's counts of finished runs. It only logs an error, because no run depends on the counts.
 func (e *Engine) tallyFinishedRuns(ctx context.Context) {
 	if err := e.queries.UpdateTally(ctx); err != nil && ctx.Err() == nil {
 		e.hasUntalliedRuns.Store(true)
