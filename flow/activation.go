@@ -91,7 +91,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	}
 	a.dryRuns.lookAheadIfCancelled()
 	err := a.executeAndCommit()
-	if a.children.cancelMissedChildren(err); err == nil {
+	if a.children.cancelAllIfRunEndedOrCancelled(err); err == nil {
 		return nil
 	}
 	if ctx.Err() != nil {

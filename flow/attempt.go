@@ -18,13 +18,13 @@ type attempt struct {
 	number         int
 	admittedTicket ticket // the admitted ticket under which the attempt runs; zero without StepOptions.Ticket
 
-	wasCalled            bool
-	userCallsInProgress  int   // calls of the interceptor and the function that have not returned; positive after a panic
-	err                  error // the error of the step's function, or of its transaction
-	result               *checkpoint
-	isCommitted          bool  // the step's transaction has committed, so the checkpoint in result is already stored
-	wasAbortedAsObsolete bool  // the transaction was aborted, because the step already has a checkpoint or the run has ended
-	activationErr        error // a bug or a database error, which ends the activation and does not count as an attempt
+	wasCalled              bool
+	userCallsInProgress    int   // calls of the interceptor and the function that have not returned; positive after a panic
+	err                    error // the error of the step's function, or of its transaction
+	result                 *checkpoint
+	isTransactionCommitted bool  // the step's transaction has committed, so the checkpoint in result is already stored
+	wasAbortedAsObsolete   bool  // the transaction was aborted, because the step already has a checkpoint or the run has ended
+	activationErr          error // a bug or a database error, which ends the activation and does not count as an attempt
 
 	returnedBeforeShutdown bool
 	isCancellable          bool // Engine.Cancel ends the ctx of this attempt
@@ -36,7 +36,7 @@ type attempt struct {
 func (c *Context) attemptStep(s *step, slot ticket) *checkpoint {
 	a := c.activation
 	defer a.tickets.release(slot) // each attempt needs a new ticket
-	try := &attempt{step: s, branch: c, admittedTicket: slot, number: s.state.Attempts + 1, isCancellable: c.mayCancelInterrupt(s)}
+	try := &attempt{step: s, branch: c, admittedTicket: slot, number: s.state.Attempts + 1, isCancellable: c.isInterruptibleByCancel(s)}
 	defer a.branches.trackAttemptForEviction()()
 	a.clean.addUnresolvedAttempts(1)
 	s.state.Interrupted = true // if the branch stops before it records an outcome, the commit stores that the step may have had an effect
@@ -53,14 +53,14 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	switch {
 	case c.stopped.Load(): // the step misused the flow Context, so its result is incomplete
 		c.stop()
-	case try.isCommitted:
+	case try.isTransactionCommitted:
 		a.recordNewCheckpoint(try.result)
 		c.cancelGuard.gotNewCheckpoint()
 		return try.result
 	case try.wasAbortedAsObsolete: // another process may have stored the step's checkpoint, which a new activation will replay
 		c.restartActivation()
 	case try.result != nil:
-		return c.storeOutcome(try.step, try.result)
+		return c.storeOrQueueCheckpoint(try.step, try.result)
 	case try.activationErr != nil:
 		c.stopIf(try.activationErr)
 	case try.hasUnusableResult:
@@ -69,7 +69,7 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	case try.wasInterrupted:
 		c.recordInterruption(try.step)
 		return nil
-	case a.branches.isStopping() && !try.returnedBeforeShutdown && mayStemFromShutdown(err):
+	case a.branches.hasShutdownBegun() && !try.returnedBeforeShutdown && mayStemFromShutdown(err):
 		c.yield()
 	}
 	return c.recordFailedAttempt(try, err)
@@ -94,7 +94,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	if panicked := try.userCallsInProgress > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
 		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: s.state.Error, Attempts: try.number}
 		cp.StreamAttempt = try.streamAttemptID
-		return c.storeOutcome(s, c.stampCheckpoint(cp, s.state.Since))
+		return c.storeOrQueueCheckpoint(s, c.stampCheckpoint(cp, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
 	a.log.Info("flow: step failed and will be retried",
@@ -158,7 +158,7 @@ func (t *attempt) call(ctx context.Context) error {
 		t.result, t.err = t.callFunction(ctx)
 	}
 	t.userCallsInProgress--
-	t.returnedBeforeShutdown = !a.branches.isStopping()
+	t.returnedBeforeShutdown = !a.branches.hasShutdownBegun()
 	return t.err
 }
 

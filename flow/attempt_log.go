@@ -104,7 +104,7 @@ func (l *attemptLog) longestFailingLocked(r *run, mayReachMore bool) (f runforma
 func (e *bugError) toFailing(since time.Time) runformat.Failing {
 	f := runformat.Failing{Call: runformat.BlockedCall, Since: since, StuckAt: since}
 	if e.needsNewerCode {
-		f.StuckAt = since.Add(unknownWorkflowGrace)
+		f.StuckAt = since.Add(newerCodeGracePeriod)
 	}
 	return f
 }

@@ -65,8 +65,8 @@ func (g *cancelGuard) reachedPipelinedStep() {
 // have continued past that point without leaving those checkpoints.
 func (g *cancelGuard) flushedPipeline() { g.mayTrailCrashedProcess = false }
 
-// branchesEnded forbids cancelling the step after Parallel or Map. joinedBranch is then called for each branch, and may allow it again.
-func (g *cancelGuard) branchesEnded() { g.mayCancelStep = false }
+// beganJoin forbids cancelling the step after Parallel or Map. joinedBranch is then called for each branch, and may allow it again.
+func (g *cancelGuard) beganJoin() { g.mayCancelStep = false }
 
 // joinedBranch merges the guard of a branch that has returned. No process continues past Parallel or Map until all branches have returned.
 // So if even one branch got further here than in any other process, the next step cannot have begun, and may be cancelled.

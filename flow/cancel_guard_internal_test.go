@@ -35,7 +35,7 @@ func TestCancelGuard(t *testing.T) {
 	parallel := func(branches ...event) event {
 		return func(g *cancelGuard) {
 			inherited := *g
-			g.branchesEnded()
+			g.beganJoin()
 			for _, e := range branches {
 				branch := inherited
 				e(&branch)

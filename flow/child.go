@@ -29,10 +29,10 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorFromCheckpoint(cp, id), ch.idAndQueue))
 }
 
-// child is a parent's reference to a run that RunChild or StartChild has started.
-type child struct {
+// childRef is a parent's reference to a run that RunChild or StartChild has started.
+type childRef struct {
 	parent         generationID
-	idAndQueue     failedCall
+	idAndQueue     stepOrChildRef
 	resultCallName string
 	startedAt      time.Time
 	isAttached     bool
@@ -42,7 +42,7 @@ type child struct {
 // is one. o is nil for RunChild.
 func startOrReplayChild[In, Out any](
 	c *Context, caller string, w *Workflow[In, Out], id string, in In, o *StartOptions,
-) (ch child, result *checkpoint, _ error) {
+) (ch childRef, result *checkpoint, _ error) {
 	a := c.activation
 	c.blockIfInvalid(caller, validateName("id", id))
 	if w == nil || w.engine.cfg.Database != a.cfg.Database || w.engine.cfg.Prefix != a.cfg.Prefix {
@@ -53,7 +53,7 @@ func startOrReplayChild[In, Out any](
 	if started != nil && c.errorFromCheckpoint(started, id) != nil {
 		return ch, nil, c.errorFromCheckpoint(started, id)
 	}
-	ch = child{parent: a.generationID(), idAndQueue: failedCall{Child: id, Queue: w.engine.name}}
+	ch = childRef{parent: a.generationID(), idAndQueue: stepOrChildRef{Child: id, Queue: w.engine.name}}
 	if resumes := a.initial.ResumedChildren[id]; o == nil {
 		ch.resultCallName, result = c.replayLatestResume(runformat.ChildCall, id, resumes)
 	} else {
@@ -90,7 +90,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	c.checkLeaseOncePerMapItem()
 	c.confirmHistoryIsComplete()
 	for mayBegin := false; !mayBegin; {
-		changed := a.branches.nextChangeSignal()
+		changed := a.branches.nextChangeChannel()
 		r := c.recentRun(time.Time{})
 		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
 			return c.cancelStep(cp.Name, state)
@@ -114,7 +114,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	if stored := cmp.Or(existing, child); cp.Kind == runlog.KindResult && stored.Parent.Attached {
 		cp.Data.JSON = attachedChildMarker
 		q.nudgeLimitAfterStart(stored.Ticket, false)
-		c.stopIf(a.children.cancelIfParentCancelled(failedCall{Child: child.ID, Queue: q.name}))
+		c.stopIf(a.children.cancelIfParentCancelled(stepOrChildRef{Child: child.ID, Queue: q.name}))
 	}
 	cp.At, cp.Seq = since, seq-1 // sort the start before the child's result, even if that is already stored
 	cp = c.storeCheckpoint(c.mapItem.addBegunCount(cp))

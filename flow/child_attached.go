@@ -11,7 +11,7 @@ import (
 
 // Child is a run that StartChild has started. It is valid in all branches of the run that started it, until that continues as
 // new. It is a Source for Select.
-type Child[Out any] struct{ child child }
+type Child[Out any] struct{ child childRef }
 
 // StartChild starts a run of w as RunChild does, but returns at once. opts takes at most one value, without Rerun. Its Ticket must
 // name a limit of w's engine in which neither this run nor an ancestor holds a slot.
@@ -97,7 +97,7 @@ func (s *childSet) attach(c *Context, q *queue, child *run) {
 }
 
 // replayOrAwaitResult returns the checkpoint of a child's result, and waits for it if necessary.
-func (s *childSet) replayOrAwaitResult(c *Context, ch child) *checkpoint {
+func (s *childSet) replayOrAwaitResult(c *Context, ch childRef) *checkpoint {
 	a := c.activation
 	a.locked(func() {
 		s.waitCounts = withKey(s.waitCounts, ch.idAndQueue.Child, s.waitCounts[ch.idAndQueue.Child]+1)
@@ -111,7 +111,7 @@ func (s *childSet) replayOrAwaitResult(c *Context, ch child) *checkpoint {
 		cp = c.awaitChild(ch)
 	}
 	if cp.Kind == runlog.KindCancelled && ch.isAttached && !c.sawCancel {
-		return a.dryRuns.checkCancelledChild(c, ch, cp)
+		return a.dryRuns.resolveWaitForCancelledChild(c, ch, cp)
 	}
 	return cp
 }
@@ -122,8 +122,8 @@ func (s *childSet) isAwaitedTwice(childID string) bool {
 	return s.waitCounts[childID] > 1
 }
 
-// hasIncompleteChild reports whether an attached child is not known to have ended DONE.
-func (r *run) hasIncompleteChild(checkpoints map[string]*checkpoint) bool {
+// hasAttachedChildNotDone reports whether an attached child is not known to have ended DONE.
+func (r *run) hasAttachedChildNotDone(checkpoints map[string]*checkpoint) bool {
 	for _, cp := range checkpoints {
 		if id, ok := cp.StartedChild(); ok && cp.Data.JSON == attachedChildMarker {
 			if result := checkpoints[runformat.ChildCall(id, r.ResumedChildren[id])]; result == nil || result.Kind != runlog.KindResult {

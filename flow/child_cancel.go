@@ -107,7 +107,7 @@ func (s *childSet) passOnCancellation(r *run) error {
 }
 
 // cancelIfParentCancelled cancels a new or reopened child that passOnCancellation may have missed.
-func (s *childSet) cancelIfParentCancelled(call failedCall) error {
+func (s *childSet) cancelIfParentCancelled(call stepOrChildRef) error {
 	a := s.activation
 	r := a.view.latest()
 	q, err := a.queueNamed(call.Queue)
@@ -147,9 +147,9 @@ func (s *childSet) forbidResume() error {
 // A process that has lost a run's lease may create an attached child just after the new holder has cancelled all children. Two checks keep
 // that child from running on: the former holder cancels it, and in case of a crash, each new child checks its parent.
 
-// cancelMissedChildren reloads the run, and cancels its attached children if the run has ended or is cancelled. It does so only if the
-// activation has attached a child, and has then failed with err or seen the run end.
-func (s *childSet) cancelMissedChildren(err error) {
+// cancelAllIfRunEndedOrCancelled reloads the run, and cancels its attached children if the run has ended or is cancelled. It does so only
+// if the activation has attached a child, and has then failed with err or seen the run end.
+func (s *childSet) cancelAllIfRunEndedOrCancelled(err error) {
 	a := s.activation
 	var hasRunEnded bool
 	if a.locked(func() { hasRunEnded = a.interruptions.hasRunEndedLocked() }); !s.hasAttachedAny.Load() || err == nil && !hasRunEnded {

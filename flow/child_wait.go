@@ -74,16 +74,16 @@ func (s *childSet) pendingCallsLocked() (children []Pending) {
 
 // awaitChild waits for the checkpoint with a child's result. A cancellation ends the wait for a child of RunChild. An attached child is
 // cancelled along with its parent, so the wait continues until that child has finished.
-func (c *Context) awaitChild(ch child) *checkpoint {
+func (c *Context) awaitChild(ch childRef) *checkpoint {
 	a, name := c.activation, ch.resultCallName
 	if a.initial.WasResumed() {
-		if cp := c.checkChildAfterResume(name, ch.idAndQueue, ch.startedAt); cp != nil {
+		if cp := c.reopenChildOrReadResult(name, ch.idAndQueue, ch.startedAt); cp != nil {
 			return c.storeCheckpoint(cp)
 		}
 	}
 	a.children.addWaiters(name, 1)
 	for {
-		changed := a.branches.nextChangeSignal()
+		changed := a.branches.nextChangeChannel()
 		r := c.recentRun(time.Time{})
 		if ch.isAttached && a.children.mayHaveNewResult(name, r) { // the child may have finished while the branch made other calls
 			c.stopIf(a.children.readResults(r.Wakeups))
@@ -104,12 +104,12 @@ func (c *Context) awaitChild(ch child) *checkpoint {
 	}
 }
 
-// checkChildAfterResume reopens the child if Resume has asked for that, and returns a checkpoint if the child has finished or is gone. The
-// parent could otherwise wait forever, because earlier releases drop a result that arrives while the parent is FAILED.
-func (c *Context) checkChildAfterResume(name string, call failedCall, since time.Time) *checkpoint {
+// reopenChildOrReadResult reopens the child if Resume has asked for that, and returns a checkpoint if the child has finished or is gone.
+// The parent could otherwise wait forever, because earlier releases drop a result that arrives while the parent is FAILED.
+func (c *Context) reopenChildOrReadResult(name string, call stepOrChildRef, since time.Time) *checkpoint {
 	a := c.activation
 	c.confirmHistoryIsComplete()
-	child, err := a.resumeChild(a.ctx, a.view.latest(), call, a.initial.ResumedChildren[call.Child])
+	child, err := a.loadOrReopenChild(a.ctx, a.view.latest(), call, a.initial.ResumedChildren[call.Child])
 	c.stopIf(err)
 	switch {
 	case child == nil:

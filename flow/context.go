@@ -32,9 +32,9 @@ type Context struct {
 type branchState struct {
 	sawCancel          bool // a call has returned ErrCancelled
 	cancelGuard        cancelGuard
-	pipelinedStepCount int                       // the number of steps with MayRepeatAfterCrash so far, including replayed ones
-	signalWaitCounts   map[string]int            // the number of waits so far, by signal name
-	lastFailures       map[*StepError]failedCall // failed calls after which the branch has made no other call
+	pipelinedStepCount int                           // the number of steps with MayRepeatAfterCrash so far, including replayed ones
+	signalWaitCounts   map[string]int                // the number of waits so far, by signal name
+	resumableFailures  map[*StepError]stepOrChildRef // failed calls after which the branch has made no other call
 }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
@@ -145,17 +145,17 @@ func (c *Context) beginCall() {
 }
 
 func (c *Context) resetForNewCall() {
-	c.lastFailures = nil
+	c.resumableFailures = nil
 	c.ignoresCancel = false
 	// A deferred refund must not execute during a panic, because the run will continue normally once a deploy has fixed the bug.
 	if cause := unwindingCause(); cause != "" {
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
-	c.activation.branches.addActiveCalls(1)
+	c.activation.branches.addBranchesInsideCalls(1)
 }
 
 func (c *Context) endCall() {
-	c.activation.branches.addActiveCalls(-1)
+	c.activation.branches.addBranchesInsideCalls(-1)
 	c.endExclusiveUse()
 }
 
@@ -262,9 +262,9 @@ func (c *Context) errorFromCheckpoint(cp *checkpoint, step string) error {
 }
 
 // noteResumableFailure returns err. For a *StepError, it notes that Resume may retry the call, unless the branch makes another one.
-func (c *Context) noteResumableFailure(err error, call failedCall) error {
+func (c *Context) noteResumableFailure(err error, call stepOrChildRef) error {
 	if failure, ok := err.(*StepError); ok {
-		c.lastFailures = map[*StepError]failedCall{failure: call}
+		c.resumableFailures = map[*StepError]stepOrChildRef{failure: call}
 	}
 	return err
 }

@@ -36,8 +36,8 @@ func (r *run) isPastDeadline(now time.Time) bool {
 	return !deadline.IsZero() && !now.Before(deadline)
 }
 
-// endCancellation clears the cancellation of a run that starts over. It removes an expired deadline, which would cancel the run again.
-func (r *run) endCancellation() {
+// clearCancellation clears the cancellation of a run that starts over. It removes an expired deadline, which would cancel the run again.
+func (r *run) clearCancellation() {
 	if r.TimedOut {
 		r.Timeout, r.Deadline, r.Parent.Deadline = 0, time.Time{}, time.Time{}
 	}

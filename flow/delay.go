@@ -46,7 +46,7 @@ func (a *activation) resetToUnstarted() error {
 		r.HasOldTickets, r.Deadline = false, time.Time{}
 		// A SignalWithStart that was sent after Cancel must still get its run, so it overrides the cancellation.
 		if slices.ContainsFunc(r.Signals, func(s signal) bool { return isDecodableStartSignal(s) && s.AfterCancel }) {
-			r.endCancellation()
+			r.clearCancellation()
 		}
 		r.beginOrDelay(&ch, a.now())
 		r.finishIfCancelledBeforeStart(&ch)

@@ -52,9 +52,9 @@ type dryRun struct {
 	selectSourceCalls  map[string]bool // the names of the pending calls for the signals of each Select
 	cancelledChild     string          // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
-	failure        error
-	hasFailed      bool
-	unreachedCount int
+	activationFailure error
+	endedInFailure    bool
+	unreachedCount    int
 }
 
 // branchPathsByCall holds the branch of each call, by checkpoint name.
@@ -95,8 +95,8 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	defer d.stateMu.Unlock()
 	result := *d.dryRuns.current
 	*d.dryRuns.current = dryRun{} // an abandoned function may still be running, and must not change the maps in result
-	result.failure = d.failure
-	result.hasFailed, result.unreachedCount = d.failure != nil || o.returned && o.status == runformat.Failed, d.position.unreachedCountLocked()
+	result.activationFailure, result.unreachedCount = d.failure, d.position.unreachedCountLocked()
+	result.endedInFailure = d.failure != nil || o.returned && o.status == runformat.Failed
 	return result
 }
 
@@ -149,14 +149,14 @@ func (dr *dryRunner) guessSource(c *Context, w waitCall) int {
 // IgnoreCancel. Other retrying steps are left out: a cancellation may end their retries, so the function need not reach them first.
 func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) {
 	a, d := dr.activation, dr.current
-	if d != nil && (cp != nil || a.position.unreachedSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
+	if d != nil && (cp != nil || a.position.unreachedBegunSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
 		d.reached = withKey(d.reached, name, c.path)
 		d.ignoresCancel = withKey(d.ignoresCancel, name, c.ignoresCancel)
 	}
 }
 
-// noteSources records the signals for which a Select would wait, so that CheckReplay does not report them as removed.
-func (dr *dryRunner) noteSources(w waitCall) {
+// noteSelectSources records the signals for which a Select would wait, so that CheckReplay does not report them as removed.
+func (dr *dryRunner) noteSelectSources(w waitCall) {
 	if d := dr.current; d != nil {
 		for _, s := range w.sources {
 			dr.activation.locked(func() { d.selectSourceCalls = withKey(d.selectSourceCalls, w.sourceCallName(s), true) })
@@ -164,10 +164,10 @@ func (dr *dryRunner) noteSources(w waitCall) {
 	}
 }
 
-// checkCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. A dry run records the child's ID. A
-// real activation that began before the cancellation has made no dry runs. It restarts if checkpoints are unreached, so that the next
-// activation can check whether ErrCancelled would make the function return before those checkpoints.
-func (dr *dryRunner) checkCancelledChild(c *Context, ch child, cp *checkpoint) *checkpoint {
+// resolveWaitForCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. A dry run records the
+// child's ID. A real activation that began before the cancellation has made no dry runs. It restarts if checkpoints are unreached, so that
+// the next activation can check whether ErrCancelled would make the function return before those checkpoints.
+func (dr *dryRunner) resolveWaitForCancelledChild(c *Context, ch childRef, cp *checkpoint) *checkpoint {
 	a, d := dr.activation, dr.current
 	if d == nil {
 		if r := c.recentRun(time.Time{}); r.Cancel && !a.initial.Cancel && a.position.unreachedCount() > 0 {

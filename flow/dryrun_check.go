@@ -60,7 +60,7 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 	if err := ctx.Err(); err != nil {
 		return replayReport{}, err
 	}
-	report := replayReport{id: a.generationID(), failure: d.failure, stoppedAt: d.stoppedAt}
+	report := replayReport{id: a.generationID(), failure: d.activationFailure, stoppedAt: d.stoppedAt}
 	for _, name := range a.callsToReach() {
 		call := name
 		if child := runformat.ParseCall(name); child.Kind == runformat.ChildKind && child.Resumes == 0 {
@@ -76,7 +76,7 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 // callsToReach returns the calls that new code must still make: those with checkpoints, begun steps, and pending waits for signals. The
 // waits count because only the old signal wakes a suspended run, even if the new code waits for a different signal.
 func (a *activation) callsToReach() []string {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.position.unreachedSteps))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.position.unreachedBegunSteps))
 	for name, call := range a.initial.Calls {
 		if call.Pending && call.Signal != "" && a.history.Get(cmp.Or(call.Select, name)) == nil {
 			names = append(names, name)

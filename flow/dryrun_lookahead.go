@@ -21,7 +21,7 @@ type lookahead struct {
 type extraCallAllowance struct {
 	earlierStopsToReach    branchPathsByCall // calls at which the run had stopped before the deploy, if the dry run reached them after a guess
 	missedEarlierStop      bool
-	allowsSteps            bool
+	allowsStepsAndMaps     bool
 	allowsChildrenAndWaits bool   // children and sleeps are allowed, and so is lastGuessed if it is a wait for a signal
 	lastGuessed            string // the last call with a guessed result, which has most likely made the dry run fail
 	retriesForever         bool
@@ -50,7 +50,7 @@ func (dr *dryRunner) lookAhead() *lookahead {
 	}
 	if d = dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls}); d.unreachedCount > 0 && len(d.guessed) > 0 {
 		other := dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: true})
-		if other.unreachedCount < d.unreachedCount || other.unreachedCount == d.unreachedCount && d.hasFailed {
+		if other.unreachedCount < d.unreachedCount || other.unreachedCount == d.unreachedCount && d.endedInFailure {
 			d = other
 		}
 	}
@@ -59,7 +59,7 @@ func (dr *dryRunner) lookAhead() *lookahead {
 	if newer, hasUnreached := countNewerThanUnreached(dr.activation.history.All(), d.reached); hasUnreached && len(d.guessed) > 0 {
 		l.extraCallAllowance = dr.chooseExtraCalls(d, newer)
 	}
-	l.allowsSteps = l.allowsSteps || d.hasFailed && dr.missesMustFinishStep(d)
+	l.allowsStepsAndMaps = l.allowsStepsAndMaps || d.endedInFailure && dr.missesMustFinishStep(d)
 	return l
 }
 
@@ -99,7 +99,7 @@ func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 // step that no replay has reached for several checkpoints, because a deploy has probably removed that step.
 func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 	a := dr.activation
-	return !allKeysMatch(a.position.unreachedSteps, func(name string) bool {
+	return !allKeysMatch(a.position.unreachedBegunSteps, func(name string) bool {
 		return !mustFinishBeforeCancel(a.initial.Calls[name]) || d.skipped.has(name) || d.reached.has(name) ||
 			a.position.checkpointsSinceReached(name) >= maxCallsAfterFailedDryRun
 	})
@@ -108,7 +108,7 @@ func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 // chooseExtraCalls decides which calls a cancelled run still makes after the dry run d has missed checkpoints. Either d has guessed wrong,
 // or a deploy has removed their calls. newer counts the checkpoints after the missed ones, and is charged against the limits.
 func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance) {
-	for name := range dr.activation.position.earlierStops {
+	for name := range dr.activation.position.callsWhereRunStopped {
 		if path, isReached := d.skipped[name]; !isReached {
 			l.missedEarlierStop, newer = true, min(newer, dr.activation.position.checkpointsSinceReached(name))
 		} else if d.followsGuess[name] {
@@ -116,14 +116,14 @@ func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance
 		}
 	}
 	switch {
-	case d.hasFailed && l.missedEarlierStop:
-		l.allowsSteps, l.allowsChildrenAndWaits = newer < maxStepsAfterFailureAndMissedStop, newer < maxCallsAfterFailedDryRun
+	case d.endedInFailure && l.missedEarlierStop:
+		l.allowsStepsAndMaps, l.allowsChildrenAndWaits = newer < maxStepsAfterFailureAndMissedStop, newer < maxCallsAfterFailedDryRun
 		l.lastGuessed, l.retriesForever = d.lastGuessed, true
-	case d.hasFailed:
-		l.allowsSteps = newer < maxCallsAfterFailedDryRun
+	case d.endedInFailure:
+		l.allowsStepsAndMaps = newer < maxCallsAfterFailedDryRun
 	case l.missedEarlierStop:
-		l.allowsSteps = newer+len(d.guessed) <= maxStepsAfterMissedStop
-		l.allowsChildrenAndWaits = l.allowsSteps && newer < maxCallsAfterFailedDryRun
+		l.allowsStepsAndMaps = newer+len(d.guessed) <= maxStepsAfterMissedStop
+		l.allowsChildrenAndWaits = l.allowsStepsAndMaps && newer < maxCallsAfterFailedDryRun
 	}
 	return l
 }
@@ -134,7 +134,7 @@ func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance
 func (dr *dryRunner) reachedCallsExceptMovedSteps(d dryRun) branchPathsByCall {
 	a := dr.activation
 	passesWait := false
-	for name := range a.position.earlierStops {
+	for name := range a.position.callsWhereRunStopped {
 		if isStepName(name) {
 			return d.reached
 		}
@@ -144,11 +144,12 @@ func (dr *dryRunner) reachedCallsExceptMovedSteps(d dryRun) branchPathsByCall {
 		return d.reached
 	}
 	opts, ahead := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: d.guessesTrue}, maps.Clone(d.reached)
-	opts.shouldCancel = func(_ *Context, name string) bool { return a.position.earlierStops[name] }
+	opts.shouldCancel = func(_ *Context, name string) bool { return a.position.callsWhereRunStopped[name] }
 	early := dr.runDry(opts)
-	opts.shouldCancel = func(c *Context, _ string) bool { return !c.hasYetToReachAny(ahead) }
+	opts.shouldCancel = func(c *Context, _ string) bool { return !c.hasYetToReachAnyLocked(ahead) }
 	late := dr.runDry(opts)
-	if allKeysMatch(a.position.earlierStops, early.skipped.has) && allKeysMatch(late.skippedAfterCancel, early.skippedAfterCancel.has) &&
+	if allKeysMatch(a.position.callsWhereRunStopped, early.skipped.has) &&
+		allKeysMatch(late.skippedAfterCancel, early.skippedAfterCancel.has) &&
 		allKeysMatch(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) && !d.ignoresCancel[name] }) {
 		return early.reached
 	}
@@ -176,7 +177,7 @@ func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool)
 	var isKnown bool
 	a.locked(func() {
 		if l := dr.lookahead; l != nil && !l.isOutdated(a.history) {
-			isKnown, precedes = true, c.hasYetToReachAny(l.callsToReach) || l.mayHaveCheckpointAhead(c, name)
+			isKnown, precedes = true, c.hasYetToReachAnyLocked(l.callsToReach) || l.mayHaveCheckpointAheadLocked(c, name)
 		}
 	})
 	if !isKnown {
@@ -193,9 +194,9 @@ func (l *lookahead) isOutdated(h *runlog.History) bool {
 	return !allKeysMatch(l.guessed, func(name string) bool { return h.Get(name) == nil })
 }
 
-// hasYetToReachAny reports whether one of calls is still ahead of this branch, and deletes the reached ones from calls. It ignores their
-// order in the dry run, because a workflow that ranges over a Go map has another order each time. stateMu must be held.
-func (c *Context) hasYetToReachAny(calls branchPathsByCall) bool {
+// hasYetToReachAnyLocked reports whether one of calls is still ahead of this branch, and deletes the reached ones from calls. It ignores
+// their order in the dry run, because a workflow that ranges over a Go map has another order each time. stateMu must be held.
+func (c *Context) hasYetToReachAnyLocked(calls branchPathsByCall) bool {
 	for name, path := range calls {
 		if c.activation.position.usedNames[name] {
 			delete(calls, name)
@@ -206,16 +207,16 @@ func (c *Context) hasYetToReachAny(calls branchPathsByCall) bool {
 	return false
 }
 
-// mayHaveCheckpointAhead reports whether the named call is made in spite of the cancellation, to learn a result that the dry run had to
-// guess. The real result may lead the function to a checkpoint that the guess has hidden. stateMu must be held.
-func (l *lookahead) mayHaveCheckpointAhead(c *Context, name string) bool {
+// mayHaveCheckpointAheadLocked reports whether the named call is made in spite of the cancellation, to learn a result that the dry run had
+// to guess. The real result may lead the function to a checkpoint that the guess has hidden. stateMu must be held.
+func (l *lookahead) mayHaveCheckpointAheadLocked(c *Context, name string) bool {
 	a := c.activation
 	switch {
 	case a.calls.byName[name].Attempts >= maxExtraStepAttempts && !l.retriesForever:
 		return false
-	case c.hasYetToReachAny(l.earlierStopsToReach):
+	case c.hasYetToReachAnyLocked(l.earlierStopsToReach):
 		return true
-	case !l.allowsExtraCall(name), a.position.earlierStops[name] && !l.missedEarlierStop:
+	case !l.allowsExtraCall(name), a.position.callsWhereRunStopped[name] && !l.missedEarlierStop:
 		return false
 	}
 	for call, path := range l.guessed {
@@ -229,7 +230,7 @@ func (l *lookahead) mayHaveCheckpointAhead(c *Context, name string) bool {
 func (l *lookahead) allowsExtraCall(name string) bool {
 	kind := runformat.ParseCall(name).Kind
 	if kind == runformat.StepKind || kind == runformat.MapKind {
-		return l.allowsSteps
+		return l.allowsStepsAndMaps
 	}
 	needsSignal := kind == runformat.SignalKind || kind == runformat.SelectKind
 	return l.allowsChildrenAndWaits && (!needsSignal || name == l.lastGuessed)

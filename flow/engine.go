@@ -75,16 +75,16 @@ type Engine struct {
 	limitServerReady chan struct{}            // closed once limitServer is set
 	limitServer      *limits.Server
 
-	mu              sync.Mutex
-	isActive        bool                    // Run or Drain is in progress
-	workflowsByName map[string]workflowFunc // by workflow name; it cannot change while isActive, so activations read it without mu
-	schedules       []*schedule             // cannot change while isActive either
+	mu                  sync.Mutex
+	isRunningOrDraining bool                    // Run or Drain is in progress
+	workflowsByName     map[string]workflowFunc // cannot change while isRunningOrDraining, so activations read it without mu
+	schedules           []*schedule             // cannot change while isRunningOrDraining either
 
 	timeSlice            time.Duration
 	pipelineDelay        time.Duration
 	extraWriteTime       time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp              atomic.Bool
-	lacksRunIndexes      atomic.Bool // setUpOnce skipped the indexes that only monitors need; buildDeferredIndexes has yet to create them
+	hasDeferredIndexes   atomic.Bool // setUpOnce skipped the indexes that only monitors need; buildDeferredIndexes has yet to create them
 	hasUntalliedRuns     atomic.Bool // a run has finished since the monitor's counts were last updated
 	startedScheduleCount int         // the number of schedules that maintain has started
 	nextHourlyWork       time.Time
@@ -225,15 +225,15 @@ func (e *Engine) beginRunOrDrain(ctx context.Context) (_ context.Context, end fu
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.isActive {
+	if e.isRunningOrDraining {
 		return nil, nil, invalid("Engine", "is already running")
 	}
-	e.isActive = true
+	e.isRunningOrDraining = true
 	e.markSchedulesActive()
 	return context.WithValue(ctx, shutdownContextKey{}, ctx.Done()), func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.isActive = false
+		e.isRunningOrDraining = false
 	}, nil
 }
 

@@ -68,7 +68,7 @@ func newFullRun() *run {
 		Cancelled: true, Pending: true, Interrupted: true, MustFinish: true, ReachedAt: 3, Added: true,
 	}}
 	r.Blocked.Pending, r.FailedSteps, r.Resumes = true, []string{"pay"}, map[string]int{"pay": 4}
-	r.Failure.Calls, r.Failure.Outcome = []failedCall{{Step: "a", Child: "b", Queue: "c"}}, "o"
+	r.Failure.Calls, r.Failure.Outcome = []stepOrChildRef{{Step: "a", Child: "b", Queue: "c"}}, "o"
 	r.ResumedChildren, r.Result = map[string]int{"b": 5}, payload{JSON: "42"}
 	r.Signals = []signal{{Number: 6, Name: "note", Payload: payload{JSON: "1"}, At: day(3), Error: "bad"}}
 	r.DroppedSignals = []signal{{Number: 7, Name: "old"}}
@@ -93,7 +93,7 @@ func newStoppingRun() *run {
 func TestSnapshotBytesDoNotChange(t *testing.T) {
 	minimal := run{Header: mongostore.Header{ID: "r"}}
 	sparse := minimal
-	sparse.Calls, sparse.Failure.Calls, sparse.Result.Binary = map[string]callState{"c": {}}, []failedCall{{}}, []byte{}
+	sparse.Calls, sparse.Failure.Calls, sparse.Result.Binary = map[string]callState{"c": {}}, []stepOrChildRef{{}}, []byte{}
 	sparse.Signals, sparse.Parent.Seq, sparse.BusyPeriods = []signal{{}}, 1, []busyPeriod{{}}
 	ticketed := minimal
 	ticketed.Ticket, ticketed.AncestorLimits = runformat.Ticket{Limit: "l", Key: "k", Priority: -1}, []string{"q/m"}

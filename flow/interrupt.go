@@ -12,14 +12,14 @@ import (
 type interruptions struct {
 	mu              *sync.Mutex                          // points to activation.stateMu, which guards the other fields
 	cancelByAttempt map[*attempt]context.CancelCauseFunc // the function that ends the ctx of each attempt in progress
-	stopCause       error                                // why attempts are interrupted: ErrCancelled, ErrRunEnded, or nil if they are not
+	interruptCause  error                                // why attempts are interrupted: ErrCancelled, ErrRunEnded, or nil if they are not
 }
 
 func (s *step) isInterruptible() bool { return s.Interruptible && !s.IgnoreCancel }
 
-// mayCancelInterrupt reports whether a cancellation ends the ctx of the step's next attempt. A cancelled run still attempts a step that a
-// crashed process may have begun. That attempt begins with a cancelled ctx, but the step can still return an existing result.
-func (c *Context) mayCancelInterrupt(s *step) bool {
+// isInterruptibleByCancel reports whether a cancellation ends the ctx of the step's next attempt. A cancelled run still attempts a step
+// that a crashed process may have begun. That attempt begins with a cancelled ctx, but the step can still return an existing result.
+func (c *Context) isInterruptibleByCancel(s *step) bool {
 	if !s.isInterruptible() || c.sawCancel {
 		return false
 	}
@@ -52,16 +52,18 @@ func (i *interruptions) interruptAttempts(cause error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if cause != nil && !i.hasRunEndedLocked() {
-		i.stopCause = cause
+		i.interruptCause = cause
 	}
 	for t, cancel := range i.cancelByAttempt {
-		if i.hasRunEndedLocked() || i.stopCause != nil && t.isCancellable {
+		if i.hasRunEndedLocked() || i.interruptCause != nil && t.isCancellable {
 			cancel(ErrCancelled)
 		}
 	}
 }
 
-func (i *interruptions) hasRunEndedLocked() bool { return errors.Is(i.stopCause, runlog.ErrRunEnded) }
+func (i *interruptions) hasRunEndedLocked() bool {
+	return errors.Is(i.interruptCause, runlog.ErrRunEnded)
+}
 
 // recordInterruption handles the error of an interrupted attempt. The attempt is not counted, so its error cannot fail the step. The next
 // round of retryUntilStored cancels the step.

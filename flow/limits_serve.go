@@ -61,12 +61,12 @@ func (e *Engine) setUpLimits(ctx context.Context) error {
 // ticketAdmitter implements limits.Runs.
 type ticketAdmitter struct{ *Engine }
 
-// maxAdmitTries bounds the retries of an admission that keeps conflicting with the run's own commits. The limit tries again later.
-const maxAdmitTries = 20
+// maxAdmitConflicts bounds the retries of an admission that keeps conflicting with the run's own commits. The limit tries again later.
+const maxAdmitConflicts = 20
 
 // Admit gives slots to a run's tickets. Unlike queue.update, it retries a conflict at once, as a backoff would delay the whole limit.
 func (e ticketAdmitter) Admit(ctx context.Context, id string, isRated map[string]bool, mayCommit func() bool) (err error) {
-	for range maxAdmitTries {
+	for range maxAdmitConflicts {
 		var r run
 		var ch mongostore.Changes
 		if err := e.runs.Load(ctx, id, &r); err != nil {

@@ -31,9 +31,9 @@ type mapCall struct {
 	begunInThisActivation atomic.Int64 // a copy of len(items) that the items' goroutines may read
 	runningItems          int
 	replayingItems        int  // the number of running items that may have begun earlier, and have so far only replayed checkpoints
-	freeSlots             int  // the limit minus the begun items that have not returned
+	unusedConcurrency     int  // the limit minus the begun items that have not returned
 	maxItemsToBegin       int  // how many items may have begun by now: the limit, plus one for each success that frees a place
-	mustStop              bool // an item has failed or the run is cancelled, and stopBeginningItems has yet to handle that
+	mustStopNewItems      bool // an item has failed or the run is cancelled, and stopBeginningItems has yet to handle that
 	hasFailure            bool // an item has returned an error that does not stem from the cancellation
 }
 
@@ -60,15 +60,15 @@ func (p *mapCall) run() error {
 	if p.totalItems == 0 {
 		return nil
 	}
-	c.activation.branches.addActiveCalls(-1)
-	defer c.activation.branches.addActiveCalls(1)
-	defer p.awaitRunning()
+	c.activation.branches.addBranchesInsideCalls(-1)
+	defer c.activation.branches.addBranchesInsideCalls(1)
+	defer p.awaitRunningItems()
 	p.runItems()
 	if p.Stopped && !p.Cancelled && !slices.ContainsFunc(p.items, (*mapItem).hasNotSucceeded) {
 		p.Stopped = false // the item whose error had stopped the Map has now succeeded, after Resume or a deploy
 		p.raiseBegunCount(p.begunInCheckpoints)
 		isFirstHere := p.isBegunCountExact || slices.ContainsFunc(p.items, func(i *mapItem) bool { return i.hasMadeNewCall })
-		if p.mustStop = isFirstHere && p.isCancelled(); p.mustStop {
+		if p.mustStopNewItems = isFirstHere && p.isCancelled(); p.mustStopNewItems {
 			p.maxItemsToBegin = len(p.items)
 		}
 		p.runItems()
@@ -93,7 +93,7 @@ func (p *mapCall) runItems() {
 			p.raiseBegunCount(p.begunInCheckpoints + p.limit)
 			p.begunInCheckpoints, p.mustStoreBegunCount = 0, true
 			p.recordState()
-		case p.mustStop && p.replayingItems == 0:
+		case p.mustStopNewItems && p.replayingItems == 0:
 			p.stopBeginningItems()
 		case p.runningItems > 0:
 			p.handleItemEvent(p.nextEvent())
@@ -105,12 +105,12 @@ func (p *mapCall) runItems() {
 
 func (p *mapCall) mayBeginItem() bool {
 	switch next := len(p.items); {
-	case p.freeSlots == 0, next == p.totalItems:
+	case p.unusedConcurrency == 0, next == p.totalItems:
 		return false
 	case next < p.Begun:
 		return true
 	// Wait until earlier items have replayed, because one of them may return a stored error, after which no item may begin.
-	case p.Stopped, p.isBegunCountExact && (p.mustStop || p.replayingItems > 0):
+	case p.Stopped, p.isBegunCountExact && (p.mustStopNewItems || p.replayingItems > 0):
 		return false
 	default:
 		return next < p.maxItemsToBegin
@@ -123,7 +123,8 @@ func (p *mapCall) beginItem() {
 	if item.branch.mapItem = item; item.isReplaying {
 		p.replayingItems++
 	}
-	p.items, p.freeSlots, p.runningItems, p.Begun = append(p.items, item), p.freeSlots-1, p.runningItems+1, max(p.Begun, index+1)
+	p.items, p.unusedConcurrency, p.runningItems = append(p.items, item), p.unusedConcurrency-1, p.runningItems+1
+	p.Begun = max(p.Begun, index+1)
 	p.begunInThisActivation.Add(1)
 	p.recordState()
 	p.caller.activation.branches.addWorking(1)
@@ -154,8 +155,8 @@ func (p *mapCall) nextEvent() mapItemEvent {
 	return event
 }
 
-// awaitRunning waits for the goroutines of all items, so that none outlives a caller whose branch has stopped.
-func (p *mapCall) awaitRunning() {
+// awaitRunningItems waits for the goroutines of all items, so that none outlives a caller whose branch has stopped.
+func (p *mapCall) awaitRunningItems() {
 	for p.runningItems > 0 {
 		p.nextEvent()
 	}
@@ -173,12 +174,13 @@ func (p *mapCall) handleItemEvent(event mapItemEvent) {
 		item.hasMadeNewCall = true
 		return
 	}
-	p.freeSlots++
+	p.unusedConcurrency++
 	if wasCancelled := item.branch.sawCancel && !c.sawCancel; !p.Stopped && p.Begun < p.totalItems {
 		p.hasFailure = p.hasFailure || item.err != nil && !wasCancelled
-		p.mustStop = p.mustStop || item.err != nil || wasCancelled || (item.hasMadeNewCall || p.isBegunCountExact) && p.isCancelled()
+		p.mustStopNewItems = p.mustStopNewItems || item.err != nil || wasCancelled ||
+			(item.hasMadeNewCall || p.isBegunCountExact) && p.isCancelled()
 	}
-	if item.err == nil && (!p.mustStop || !item.hasMadeNewCall) {
+	if item.err == nil && (!p.mustStopNewItems || !item.hasMadeNewCall) {
 		p.maxItemsToBegin++
 	}
 	if item.err == nil && !item.hasMadeNewCall {
@@ -195,11 +197,11 @@ func (p *mapCall) isCancelled() bool {
 // put its remaining items before a completed step, which the function must reach in order to undo it.
 func (p *mapCall) stopBeginningItems() {
 	c := p.caller
-	if p.mustStop = false; p.Begun == p.totalItems {
+	if p.mustStopNewItems = false; p.Begun == p.totalItems {
 		return
 	}
 	if !p.hasFailure && p.isCancelled() && p.nextItemPrecedesCheckpoint() {
-		p.maxItemsToBegin = len(p.items) + p.freeSlots
+		p.maxItemsToBegin = len(p.items) + p.unusedConcurrency
 		return
 	}
 	if p.Stopped, p.Cancelled = true, !p.hasFailure; !c.activation.dryRuns.isActive() {

@@ -37,7 +37,7 @@ func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 	}
 	p.limit = min(limit, count)
 	p.raiseBegunCount(p.begunInCheckpoints)
-	p.begunBeforeActivation, p.freeSlots, p.maxItemsToBegin, p.events = p.Begun, p.limit, p.limit, make(chan mapItemEvent, 2*p.limit)
+	p.begunBeforeActivation, p.unusedConcurrency, p.maxItemsToBegin, p.events = p.Begun, p.limit, p.limit, make(chan mapItemEvent, 2*p.limit)
 	return p
 }
 

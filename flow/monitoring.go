@@ -39,7 +39,7 @@ const maxIndexWaitAfterDrain = 5 * time.Second
 // updateMonitorDataAfterDrain builds the deferred indexes and counts the finished runs, for programs that never call Run. It skips the
 // counting if the clock is custom, which indicates a test.
 func (e *Engine) updateMonitorDataAfterDrain(ctx context.Context) {
-	if e.lacksRunIndexes.Load() && !e.hasIndexWaitExpired && ctx.Err() == nil {
+	if e.hasDeferredIndexes.Load() && !e.hasIndexWaitExpired && ctx.Err() == nil {
 		buildCtx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // a deadline would make the server abort the build
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()

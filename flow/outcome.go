@@ -17,7 +17,7 @@ type outcome struct {
 	returned        bool    // false if the function was stopped; the other fields are then meaningless
 	status, message string  // the run's final status and error text; status is empty for ContinueAsNew
 	value           payload // the result, or the input of the next generation
-	failedCalls     []failedCall
+	failedCalls     []stepOrChildRef
 	sawCancel       bool
 }
 
@@ -39,20 +39,22 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 
 // resumableCalls returns the failed steps and children in err, for Resume to retry. It returns nil if the function has made another call
 // after such a failure. That call may have undone earlier work, on which a retry would then rely.
-func (c *Context) resumableCalls(err error) (calls []failedCall) {
+func (c *Context) resumableCalls(err error) (calls []stepOrChildRef) {
 	for _, cause := range rootCauses(err) {
 		failure, ok := cause.(*StepError)
 		if !ok {
 			continue
 		}
-		call, isLast := c.lastFailures[failure]
+		call, isLast := c.resumableFailures[failure]
 		// A child with two calls of Wait cannot be retried, because the function has already acted on the error from the first.
 		if !isLast || c.activation.children.isAwaitedTwice(call.Child) {
 			return nil
 		}
 		calls = append(calls, call)
 	}
-	slices.SortFunc(calls, func(a, b failedCall) int { return cmp.Or(cmp.Compare(a.Step, b.Step), cmp.Compare(a.Child, b.Child)) })
+	slices.SortFunc(calls, func(a, b stepOrChildRef) int {
+		return cmp.Or(cmp.Compare(a.Step, b.Step), cmp.Compare(a.Child, b.Child))
+	})
 	return slices.Compact(calls)
 }
 
@@ -136,7 +138,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	switch {
 	case bug == nil && o.returned && o.status == "":
 		if o.sawCancel {
-			r.endCancellation()
+			r.clearCancellation()
 		}
 		signalsBefore := r.SignalsBefore // restored below if no signal was read, so that newer signals can still restart the run
 		if a.continueAsNew(r, ch, o.value); !a.history.HasConsumedAny() {
@@ -144,7 +146,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		}
 	case bug == nil && o.returned && o.status != runformat.Failed && a.needsRestartForSignals(r):
 		r.restartDeadline(a.now())
-		r.endCancellation()
+		r.clearCancellation()
 		a.continueAsNew(r, ch, r.Input)
 		r.recordLastSignalAtRestart()
 	case bug == nil && o.returned:
@@ -167,7 +169,7 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload
 
 // applyFinalStatus finishes r with the outcome of a function that has returned.
 func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome) {
-	hasChildren := len(r.ChildQueues) > 0 && r.hasIncompleteChild(a.history.All())
+	hasChildren := len(r.ChildQueues) > 0 && r.hasAttachedChildNotDone(a.history.All())
 	// A child may have timed out at this run's deadline before the run itself noticed; the run has then timed out too.
 	if hasChildren && r.isPastDeadline(a.now()) && o.status != runformat.Done {
 		r.Cancel, r.TimedOut = true, true

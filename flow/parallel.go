@@ -57,8 +57,8 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	var wg sync.WaitGroup
 	var ended atomic.Int64
 	c.activation.branches.addWorking(n - 1) // n-1, because the caller stops working while its n branches do
-	c.activation.branches.addActiveCalls(-1)
-	defer c.activation.branches.addActiveCalls(1)
+	c.activation.branches.addBranchesInsideCalls(-1)
+	defer c.activation.branches.addBranchesInsideCalls(1)
 	for i := range branches {
 		branches[i] = c.newBranch(i)
 		wg.Go(func() {
@@ -78,7 +78,7 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 // newBranch returns the Context of the current call's branch with the given index.
 func (c *Context) newBranch(index int) *Context {
 	inherited := c.branchState
-	inherited.signalWaitCounts, inherited.lastFailures = maps.Clone(c.signalWaitCounts), nil
+	inherited.signalWaitCounts, inherited.resumableFailures = maps.Clone(c.signalWaitCounts), nil
 	path := slices.Concat(c.path, branchPath{{c.parallelCallCount, index}})
 	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
 }
@@ -86,7 +86,7 @@ func (c *Context) newBranch(index int) *Context {
 // joinBranches merges the states of the current call's ended branches into c. If any of those branches has stopped, c stops too.
 func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 	c.parallelCallCount++
-	c.cancelGuard.branchesEnded()
+	c.cancelGuard.beganJoin()
 	if !allReturned || c.stopped.Load() {
 		c.stop()
 	}
@@ -104,8 +104,8 @@ func (s *branchState) join(branch branchState) {
 	for name, waits := range branch.signalWaitCounts {
 		s.signalWaitCounts = withKey(s.signalWaitCounts, name, max(s.signalWaitCounts[name], waits))
 	}
-	for failure, call := range branch.lastFailures {
-		s.lastFailures = withKey(s.lastFailures, failure, call)
+	for failure, call := range branch.resumableFailures {
+		s.resumableFailures = withKey(s.resumableFailures, failure, call)
 	}
 }
 

@@ -21,18 +21,18 @@ type branchSet struct {
 
 	mu *sync.Mutex // points to activation.stateMu, which guards the fields below
 	branchActivity
-	changed    chan struct{}    // closed by wakeParked; nil until a branch asks for it
-	evicted    [2]chan struct{} // one channel for each parkReason, which evictParked closes; nil until a branch parks
-	hasYielded bool             // a branch stopped although it could have continued
+	changed         chan struct{}    // closed by wakeParked; nil until a branch asks for it
+	evictedByReason [2]chan struct{} // one channel for each parkReason, which evictParked closes; nil until a branch parks
+	hasYielded      bool             // a branch stopped although it could have continued
 }
 
 // branchActivity is the part of a branchSet that the watcher copies.
 type branchActivity struct {
-	working     int // branches that have not ended, and are neither parked nor waiting in Parallel or Map
-	retrying    int // working branches that are still retrying a failing step although the time slice is over
-	parked      int
-	insideCalls int // working branches that are inside a call
-	callCount   int // grows with each call, and so shows whether the function makes progress
+	working               int // branches that have not ended, and are neither parked nor waiting in Parallel or Map
+	retryingPastTimeSlice int // working branches that are still retrying a failing step although the time slice is over
+	parked                int
+	insideCalls           int // working branches that are inside a call
+	callEntriesAndExits   int // grows with each call, and so shows whether the function makes progress
 	// earliestEvictedDeadline is the earliest deadline of the branches that were evicted, or zero.
 	earliestEvictedDeadline time.Time
 	// attemptsBeforeEviction counts the running attempts that began before any branch was evicted.
@@ -43,8 +43,8 @@ type branchActivity struct {
 type parkReason int
 
 const (
-	parkedInWait    parkReason = iota
-	parkedInBackoff            // the branch waits to retry a step, or waits for a slot of a limit
+	parkedInWait           parkReason = iota
+	parkedForBackoffOrSlot            // the branch waits to retry a step, or waits for a slot of a limit
 )
 
 func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
@@ -55,13 +55,13 @@ func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
 	return b
 }
 
-func (b *branchSet) isStopping() bool { return isClosed(b.shutdownBegun) }
+func (b *branchSet) hasShutdownBegun() bool { return isClosed(b.shutdownBegun) }
 
 // trackAttemptForEviction tracks an attempt until end is called. The watcher uses the counts to decide when evicted branches may restart.
 func (b *branchSet) trackAttemptForEviction() (end func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if isClosed(b.evicted[parkedInWait]) {
+	if isClosed(b.evictedByReason[parkedInWait]) {
 		b.hasAttemptSinceEviction = true
 		return func() {}
 	}
@@ -70,7 +70,7 @@ func (b *branchSet) trackAttemptForEviction() (end func()) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.attemptsBeforeEviction--
-		b.hasAttemptSinceEviction = isClosed(b.evicted[parkedInWait])
+		b.hasAttemptSinceEviction = isClosed(b.evictedByReason[parkedInWait])
 	}
 }
 
@@ -82,17 +82,17 @@ func (b *branchSet) addWorking(n int) {
 	}
 }
 
-// addActiveCalls notes that a working branch has entered or left a call.
-func (b *branchSet) addActiveCalls(n int) {
+// addBranchesInsideCalls notes that a working branch has entered or left a call.
+func (b *branchSet) addBranchesInsideCalls(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.insideCalls += n
-	b.callCount++
+	b.callEntriesAndExits++
 }
 
-// nextChangeSignal returns a channel that is closed when parked branches should check their conditions again. Get it before
+// nextChangeChannel returns a channel that is closed when parked branches should check their conditions again. Get it before
 // checking them, or a change can be missed.
-func (b *branchSet) nextChangeSignal() <-chan struct{} {
+func (b *branchSet) nextChangeChannel() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return getOrMakeChannel(&b.changed)
@@ -111,8 +111,8 @@ func (b *branchSet) wakeParked() {
 func (b *branchSet) evictParked(reason parkReason) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !isClosed(getOrMakeChannel(&b.evicted[reason])) {
-		close(b.evicted[reason])
+	if !isClosed(getOrMakeChannel(&b.evictedByReason[reason])) {
+		close(b.evictedByReason[reason])
 	}
 }
 
@@ -129,7 +129,7 @@ func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Ti
 	var evicted <-chan struct{}
 	a.locked(func() {
 		c.countAsParked(1)
-		if evicted = getOrMakeChannel(&a.branches.evicted[reason]); a.branches.working == 0 {
+		if evicted = getOrMakeChannel(&a.branches.evictedByReason[reason]); a.branches.working == 0 {
 			a.branches.windDown()
 		}
 	})
@@ -169,14 +169,14 @@ func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time)
 func (b *branchSet) areAllOnlyRetrying() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.retrying == b.working
+	return b.retryingPastTimeSlice == b.working
 }
 
 func (c *Context) countAsParked(n int) {
 	b := &c.activation.branches
 	b.parked, b.working, b.insideCalls = b.parked+n, b.working-n, b.insideCalls-n
 	if c.retriesPastTimeSlice {
-		b.retrying -= n
+		b.retryingPastTimeSlice -= n
 	}
 }
 
@@ -186,9 +186,9 @@ func (c *Context) setRetriesPastTimeSlice(isRetrying bool) {
 	defer b.mu.Unlock()
 	switch {
 	case isRetrying && !c.retriesPastTimeSlice:
-		b.retrying++
+		b.retryingPastTimeSlice++
 	case !isRetrying && c.retriesPastTimeSlice:
-		b.retrying--
+		b.retryingPastTimeSlice--
 	}
 	c.retriesPastTimeSlice = isRetrying
 }

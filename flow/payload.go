@@ -12,10 +12,10 @@ import (
 
 // These constants cap encoded values, so that a checkpoint, or a run with its input, result and unread signals, fits a document of 16 MiB.
 const (
-	maxRunValueBytes     = 4 << 20
-	maxStepResultBytes   = 15 << 20
-	maxUnreadSignalBytes = 1 << 20
-	maxUnreadSignals     = 1000
+	maxInputOrResultBytes = 4 << 20
+	maxStepResultBytes    = 15 << 20
+	maxUnreadSignalBytes  = 1 << 20
+	maxUnreadSignals      = 1000
 )
 
 // encode encodes v with Config.Codec, for the run with the given ID. An error matches ErrInvalid, and has field as its Field.
@@ -67,7 +67,7 @@ func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payloa
 }
 
 func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
-	return encodeAs[In](e, id, "in", in, maxRunValueBytes)
+	return encodeAs[In](e, id, "in", in, maxInputOrResultBytes)
 }
 
 // encodeUntyped encodes a signal or a stream item, whose reader's type is unknown. It decodes the result into v's own type, if it can, to

@@ -53,8 +53,8 @@ func (c *Context) preparePipelineForStep(s *step) {
 	c.cancelGuard.reachedPipelinedStep()
 }
 
-// storeOutcome stores the checkpoint of a step and returns it, as storeCheckpoint does. A pipelined step's small result is only queued.
-func (c *Context) storeOutcome(s *step, cp *checkpoint) *checkpoint {
+// storeOrQueueCheckpoint stores the checkpoint of a step and returns it. A pipelined step's small result is only queued.
+func (c *Context) storeOrQueueCheckpoint(s *step, cp *checkpoint) *checkpoint {
 	a := c.activation
 	switch {
 	case !s.MayRepeatAfterCrash: // bypass the queue, so that a failed insert of another branch cannot make this step repeat

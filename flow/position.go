@@ -3,12 +3,12 @@ package flow
 // replayPosition tracks which of the stored calls a replay has reached. A replay has caught up once it has come as far as earlier
 // activations. Until then, any new call must have been added by a deploy. activation.stateMu guards the fields.
 type replayPosition struct {
-	activation     *activation
-	usedNames      map[string]bool
-	reachedCount   int             // the number of checkpoints whose calls the function has reached
-	unreachedSteps map[string]bool // the steps that earlier activations began but did not complete, and that this replay has yet to reach
-	earlierStops   map[string]bool // the calls at which the run had stopped, except calls that a deploy has inserted (callState.Added)
-	hasBranches    bool
+	activation             *activation
+	usedNames              map[string]bool
+	reachedCheckpointCount int             // the number of checkpoints whose calls the function has reached
+	unreachedBegunSteps    map[string]bool // the incomplete steps of earlier activations that this replay has yet to reach
+	callsWhereRunStopped   map[string]bool // the calls at which the run had stopped, except calls that a deploy has inserted (callState.Added)
+	hasBranches            bool
 }
 
 // restore sets the position at the start of a replay. calls holds the stored calls that have no checkpoint.
@@ -16,10 +16,10 @@ func (p *replayPosition) restore(calls map[string]callState) {
 	p.usedNames = make(map[string]bool, p.activation.history.Count())
 	for name, call := range calls {
 		if call.Attempts > 0 || call.Interrupted {
-			p.unreachedSteps = withKey(p.unreachedSteps, name, true)
+			p.unreachedBegunSteps = withKey(p.unreachedBegunSteps, name, true)
 		}
 		if !call.Added {
-			p.earlierStops = withKey(p.earlierStops, name, true)
+			p.callsWhereRunStopped = withKey(p.callsWhereRunStopped, name, true)
 		}
 	}
 }
@@ -32,14 +32,14 @@ func (c *Context) markCallReached(name string, cp *checkpoint) (isDuplicate bool
 	isDuplicate, p.usedNames[name] = p.usedNames[name], true
 	p.hasBranches = p.hasBranches || len(c.path) > 0
 	if cp != nil && !isDuplicate {
-		p.reachedCount++
+		p.reachedCheckpointCount++
 	}
 	a.dryRuns.noteReachedLocked(c, name, cp)
-	delete(p.unreachedSteps, name)
+	delete(p.unreachedBegunSteps, name)
 	return isDuplicate
 }
 
-func (p *replayPosition) countNewCheckpointLocked() { p.reachedCount++ }
+func (p *replayPosition) countNewCheckpointLocked() { p.reachedCheckpointCount++ }
 
 // unreachedCount counts the checkpoints and the begun steps that the function has not reached.
 func (p *replayPosition) unreachedCount() int {
@@ -49,7 +49,7 @@ func (p *replayPosition) unreachedCount() int {
 }
 
 func (p *replayPosition) unreachedCountLocked() int {
-	return p.activation.history.Count() - p.reachedCount + len(p.unreachedSteps)
+	return p.activation.history.Count() - p.reachedCheckpointCount + len(p.unreachedBegunSteps)
 }
 
 // mustFinishBeforeCancel reports whether the call is a step that has begun, and that a cancellation must let finish.
@@ -75,12 +75,12 @@ func (p *replayPosition) checkpointsSinceReached(name string) int {
 
 // markAddedCallsLocked sets Added in the new calls of a replay that has not caught up. Only a deploy can have inserted such calls.
 func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
-	hasReachedAllStops := len(p.earlierStops) > 0 && allKeysMatch(p.earlierStops, func(name string) bool { return p.usedNames[name] })
-	if p.unreachedCountLocked() == 0 || hasReachedAllStops {
+	isReached := func(name string) bool { return p.usedNames[name] }
+	if p.unreachedCountLocked() == 0 || len(p.callsWhereRunStopped) > 0 && allKeysMatch(p.callsWhereRunStopped, isReached) {
 		return
 	}
 	for name, call := range calls {
-		call.Added = !p.earlierStops[name]
+		call.Added = !p.callsWhereRunStopped[name]
 		calls[name] = call
 	}
 }

@@ -39,7 +39,7 @@ func (w *Workflow[In, Out]) SignalWithStart(
 	return w.startOrReplace(ctx, fresh, &s, key)
 }
 
-// startOrReplace stores the run fresh, unless an unfinished run has its ID. If s is not nil, the same commit adds that signal in either case.
+// startOrReplace stores the run fresh, unless an unfinished run has its ID. If s is not nil, it is added as a signal in either case.
 func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
 	e, r := w.engine, new(run)
 	var replaced generationID

@@ -12,8 +12,8 @@ import (
 )
 
 // setFailedCalls records which calls Resume would retry. Call it after run.finish, which would erase the record.
-func (r *run) setFailedCalls(calls []failedCall) {
-	if len(calls) > 0 && (r.ParentID != "" || slices.ContainsFunc(calls, func(call failedCall) bool { return call.Child != "" })) {
+func (r *run) setFailedCalls(calls []stepOrChildRef) {
+	if len(calls) > 0 && (r.ParentID != "" || slices.ContainsFunc(calls, func(call stepOrChildRef) bool { return call.Child != "" })) {
 		r.Failure = runformat.Failure{Calls: calls, Outcome: r.Outcome}
 		return
 	}
@@ -23,7 +23,7 @@ func (r *run) setFailedCalls(calls []failedCall) {
 }
 
 // failedCalls returns the calls that Resume would retry.
-func (r *run) failedCalls() []failedCall {
+func (r *run) failedCalls() []stepOrChildRef {
 	return runformat.FailedCalls(r.Status, r.Outcome, r.FailedSteps, r.Failure)
 }
 
@@ -84,7 +84,7 @@ func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
 		return e.resumeParentOf(ctx, r)
 	}
 	var reopened *run
-	var calls []failedCall
+	var calls []stepOrChildRef
 	err := q.update(ctx, r.ID, "", func(r *run, ch *mongostore.Changes) error {
 		if reopened, calls = r, r.failedCalls(); !runformat.IsFinished(r.Status) { // a concurrent Resume has reopened the run
 			return errUnchanged
@@ -110,7 +110,7 @@ func (e *Engine) resumeParentOf(ctx context.Context, child *run) error {
 	if err = q.runs.Load(ctx, child.ParentID, parent); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
 		return err
 	}
-	isChild := func(call failedCall) bool { return call.Child == child.ID }
+	isChild := func(call stepOrChildRef) bool { return call.Child == child.ID }
 	switch {
 	case len(child.failedCalls()) == 0:
 		return child.notResumableError()
@@ -136,7 +136,7 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 		if call.Child == "" {
 			continue
 		}
-		child, err := e.resumeChild(ctx, r, call, 0) // a count of 0 resumes loads the child without reopening it
+		child, err := e.loadOrReopenChild(ctx, r, call, 0) // a count of 0 resumes loads the child without reopening it
 		switch {
 		case err != nil:
 			return err
@@ -167,26 +167,26 @@ func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 
 // resumeChildren reopens the failed children of a reopened run at once, so that their Result does not return the old error. It ignores
 // errors, because the parent's next activation reopens the children too.
-func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []failedCall) {
+func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []stepOrChildRef) {
 	for _, call := range calls {
 		if call.Child == "" {
 			continue
 		}
-		if _, err := e.resumeChild(ctx, parent, call, parent.ResumedChildren[call.Child]); err != nil {
+		if _, err := e.loadOrReopenChild(ctx, parent, call, parent.ResumedChildren[call.Child]); err != nil {
 			return
 		}
 	}
 }
 
-// resumeChild reopens a failed child once for each time that its parent has resumed it, and returns the child. The
+// loadOrReopenChild reopens a failed child once for each time that its parent has resumed it, and returns the child. The
 // result is nil if the child no longer exists.
-func (e *Engine) resumeChild(ctx context.Context, parentRun *run, call failedCall, resumes int) (child *run, _ error) {
+func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call stepOrChildRef, resumes int) (child *run, _ error) {
 	parent := parentRun.generationID()
 	q, err := e.queueNamed(call.Queue)
 	if err != nil {
 		return nil, err
 	}
-	var calls []failedCall
+	var calls []stepOrChildRef
 	err = q.update(ctx, call.Child, "", func(r *run, ch *mongostore.Changes) error {
 		if child, calls = r, nil; r.parentGeneration() != parent || r.Parent.Resumes >= resumes {
 			return errUnchanged

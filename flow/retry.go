@@ -5,7 +5,7 @@ import "time"
 // retryUntilStored attempts the step until it has a checkpoint, unless the branch stops first.
 func (c *Context) retryUntilStored(s *step) *checkpoint {
 	a := c.activation
-	a.tickets.validateStepTicket(c, s)
+	a.tickets.validateAndNoteStepTicket(c, s)
 	c.confirmHistoryIsComplete()
 	c.preparePipelineForStep(s)
 	if s.state, _ = a.calls.stateOrNew(s.checkpointName, a.now); s.state.Attempts > 0 {
@@ -14,7 +14,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	defer c.setRetriesPastTimeSlice(false)
 	defer c.recordStepIfBranchStopped(s)
 	for seenRetryRequests := a.initial.RetryRequests; ; {
-		changed := a.branches.nextChangeSignal()
+		changed := a.branches.nextChangeChannel()
 		r := c.recentRun(time.Time{})
 		if r.RetryRequests != seenRetryRequests { // Resume was called since the last check, so retry at once
 			s.state.Until, seenRetryRequests = time.Time{}, r.RetryRequests
@@ -47,7 +47,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			}
 			c.setRetriesPastTimeSlice(a.isPastTimeSlice())
 			if a.userStore.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.recentRun(time.Time{}), s.checkpointName)) {
-				c.awaitBackoff(s, a.branches.nextChangeSignal(), time.Time{}) // on a test's clock, a backoff of zero would otherwise loop forever
+				c.awaitBackoff(s, a.branches.nextChangeChannel(), time.Time{}) // on a test's clock, a backoff of zero would otherwise loop forever
 			}
 		}
 	}
@@ -79,7 +79,7 @@ func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time
 	a := c.activation
 	a.calls.setPending(s.checkpointName, s.state)
 	isShort := !c.retriesPastTimeSlice && !a.userStore.HasCustomClock() && until.Sub(a.now()) <= maxBackoffInMemory
-	if isShort && c.awaitChange(changed, nil, until) || !isShort && c.park(parkedInBackoff, changed, until) {
+	if isShort && c.awaitChange(changed, nil, until) || !isShort && c.park(parkedForBackoffOrSlot, changed, until) {
 		return
 	}
 	if s.state.Until.IsZero() { // without a backoff no timer would wake the run, so ask for another activation

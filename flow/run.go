@@ -29,13 +29,13 @@ type run struct {
 }
 
 type (
-	checkpoint   = runlog.Checkpoint
-	generationID = runlog.GenerationID
-	payload      = runformat.Payload
-	signal       = runformat.Signal
-	callState    = runformat.CallState
-	failedCall   = runformat.FailedCall
-	busyPeriod   = runformat.Period
+	checkpoint     = runlog.Checkpoint
+	generationID   = runlog.GenerationID
+	payload        = runformat.Payload
+	signal         = runformat.Signal
+	callState      = runformat.CallState
+	stepOrChildRef = runformat.FailedCall
+	busyPeriod     = runformat.Period
 )
 
 // ExecutionLabels implements mongostore.Labeled.

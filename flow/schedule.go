@@ -214,7 +214,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 		r.Calls = p.pendingSleepCalls(e.now())
 		existing, err := e.create(ctx, r)
 		if existing != nil {
-			p, _ = s.storedPosition(existing)
+			p, _ = s.positionFromRun(existing)
 		}
 		s.setNextOverdueCheck(p.next)
 		isTaken := errors.Is(err, mongostore.ErrExists)

@@ -63,7 +63,7 @@ func (s *schedule) replanIfStoppedOrPaused(ctx context.Context) error {
 }
 
 func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
-	p, _ := s.storedPosition(r)
+	p, _ := s.positionFromRun(r)
 	planned, _, err := s.engine.readPlannedTime(ctx, r, p.last)
 	if err != nil {
 		return err

@@ -51,7 +51,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 		return err
 	}
 	if r != nil {
-		p, agrees := s.storedPosition(r)
+		p, agrees := s.positionFromRun(r)
 		kind := timeOnSchedule
 		if !agrees {
 			p.next, kind, agrees = s.firstTimeAfterDeploy(r, p)
@@ -120,8 +120,8 @@ func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
 	return r, nil
 }
 
-// storedPosition computes the next time from r's last time. agrees reports whether r is waiting for that same time.
-func (s *schedule) storedPosition(r *run) (p schedulePosition, agrees bool) {
+// positionFromRun computes the next time from r's last time. agrees reports whether r is waiting for that same time.
+func (s *schedule) positionFromRun(r *run) (p schedulePosition, agrees bool) {
 	last, err := decodeAs[time.Time](s.engine, r.Input)
 	if err != nil {
 		return p, false

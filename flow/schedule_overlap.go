@@ -26,7 +26,7 @@ func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kin
 		}
 		passed.add(chosen)
 		s.logSkipped("flow: scheduled times are skipped because the previous run had not finished", passed, "previous", s.runID(previous))
-		return continueSchedule(a, s.positionAfter(c.activation.initial, chosen, kind))
+		return continueSchedule(a, s.positionSkippingToDeploy(c.activation.initial, chosen, kind))
 	}
 	storeChosenTime(c, chosen)
 	s.logSkipped("flow: scheduled times are skipped in favor of a later one", passed, "next", s.runID(chosen))
@@ -80,7 +80,7 @@ func (s *schedule) storeDeployTime(c *Context, first time.Time, kind scheduledTi
 // be started blocks the schedule until its next time.
 func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind scheduledTimeKind) schedulePosition {
 	c.confirmHistoryIsComplete()
-	reached := s.positionAfter(c.activation.initial, chosen, kind)
+	reached := s.positionSkippingToDeploy(c.activation.initial, chosen, kind)
 	var bug *bugError
 	if err := s.startRun(c.activation.ctx, chosen); errors.As(err, &bug) && reached.isDue(s.engine.now()) {
 		s.logFailedStart(chosen, err)

@@ -133,7 +133,7 @@ func (s *schedule) dueTimes(r *run, first time.Time, kind scheduledTimeKind, now
 		}
 	}
 	if kind == timeMissedByOldSchedule {
-		due, p = append(due, first), s.positionAfter(r, first, kind)
+		due, p = append(due, first), s.positionSkippingToDeploy(r, first, kind)
 	} else {
 		advance(first)
 	}
@@ -160,8 +160,8 @@ func (s *schedule) chooseTime(first time.Time, kind scheduledTimeKind, now time.
 	return p.last, passed
 }
 
-// positionAfter returns the position after the time at. If kind shows a changed schedule, it skips the times before the deploy.
-func (s *schedule) positionAfter(r *run, at time.Time, kind scheduledTimeKind) schedulePosition {
+// positionSkippingToDeploy returns the position after the time at. If kind shows a changed schedule, it skips the times before the deploy.
+func (s *schedule) positionSkippingToDeploy(r *run, at time.Time, kind scheduledTimeKind) schedulePosition {
 	if kind == timeOnSchedule {
 		return s.positionAt(at)
 	}

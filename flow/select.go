@@ -19,7 +19,7 @@ type Source interface{ source() source }
 // OnSignal returns a Source that is ready when the run has an unread signal with the given name that decodes into T. Use the
 // same T for the WaitForSignal that reads it.
 func OnSignal[T any](name string) Source {
-	return source{signal: name, checkPayloadDecodes: checkPayloadDecodes[T]}
+	return source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
 }
 
 // Select suspends the run until one of the sources is ready, and returns its index. It consumes nothing: call WaitForSignal or
@@ -37,7 +37,7 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	c.blockIfInvalid("Select", validateName("name", name))
 	w := c.newTimedWait(runformat.SelectKind.Call(name), timeout)
 	w.sources = c.validateSources(sources)
-	c.activation.dryRuns.noteSources(w)
+	c.activation.dryRuns.noteSelectSources(w)
 	cp := c.replayOrWait(w)
 	if err := c.errorFromCheckpoint(cp, name); err != nil {
 		return -1, err
@@ -56,9 +56,9 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 
 // source is a signal or a child that a call waits for. A nil *Child has the zero source, which validate rejects.
 type source struct {
-	signal              string
+	signalName          string
 	checkPayloadDecodes func(*Engine, payload) error
-	child               *child
+	child               *childRef
 }
 
 func (s source) source() source { return s }
@@ -67,13 +67,13 @@ func (s source) name() string {
 	if s.child != nil {
 		return runformat.ChildCall(s.child.idAndQueue.Child, 0)
 	}
-	return runformat.SignalKind.Call(s.signal)
+	return runformat.SignalKind.Call(s.signalName)
 }
 
 func (s source) validate(c *Context, field string) error {
 	switch {
 	case s.checkPayloadDecodes != nil:
-		return validateName(field+".name", s.signal)
+		return validateName(field+".name", s.signalName)
 	case s.child == nil:
 		return invalid(field, "must not be nil")
 	case s.child.parent != c.activation.generationID():
@@ -91,7 +91,7 @@ func (c *Context) validateSources(sources []Source) []source {
 		if s != nil {
 			checked[i] = s.source()
 		}
-		key := [2]string{checked[i].signal}
+		key := [2]string{checked[i].signalName}
 		if checked[i].child != nil {
 			key[1] = checked[i].child.idAndQueue.Child
 		}
@@ -106,7 +106,7 @@ func (c *Context) validateSources(sources []Source) []source {
 
 // sourceCallName returns the name of the pending call that addSelectSources stores for the signal s.
 func (w waitCall) sourceCallName(s source) string {
-	return runformat.SelectSourceCall(w.name, s.signal)
+	return runformat.SelectSourceCall(w.name, s.signalName)
 }
 
 // addSelectSources records that a Select waits for its sources. Each signal gets a pending call of its own, because Engine.Signal in
@@ -116,7 +116,7 @@ func (a *activation) addSelectSources(w waitCall, since time.Time) {
 		if s.child != nil {
 			a.children.addWaiters(s.child.resultCallName, 1)
 		} else {
-			a.calls.setPending(w.sourceCallName(s), callState{Since: since, Signal: s.signal, Select: w.name})
+			a.calls.setPending(w.sourceCallName(s), callState{Since: since, Signal: s.signalName, Select: w.name})
 		}
 	}
 }
@@ -150,7 +150,7 @@ func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *
 
 // isChildReady reports whether a child has finished before the Select's deadline. After the deadline it reads the child's own run, because
 // busy workers may have delayed the notification of a child that did finish in time.
-func (c *Context) isChildReady(r *run, w waitCall, ch child, isLate func(time.Time) bool) bool {
+func (c *Context) isChildReady(r *run, w waitCall, ch childRef, isLate func(time.Time) bool) bool {
 	a := c.activation
 	if a.children.mayHaveNewResult(ch.resultCallName, r) {
 		c.stopIf(a.children.readResults(r.Wakeups))

@@ -47,7 +47,7 @@ func (e *Engine) setUpOnce(ctx context.Context) error {
 	}
 	err := e.setUpForExecution(ctx)
 	if err == nil && !e.queries.IsEmpty(ctx) {
-		e.lacksRunIndexes.Store(true)
+		e.hasDeferredIndexes.Store(true)
 	} else if err == nil {
 		err = e.queries.CreateIndexes(ctx)
 	}
@@ -60,11 +60,11 @@ func (e *Engine) setUpOnce(ctx context.Context) error {
 
 // buildDeferredIndexes creates the indexes that only monitors need. It only logs an error, because no run depends on them.
 func (e *Engine) buildDeferredIndexes(ctx context.Context) {
-	if !e.lacksRunIndexes.Load() {
+	if !e.hasDeferredIndexes.Load() {
 		return
 	}
 	err := e.ignoreUnauthorized(e.queries.CreateIndexes(ctx))
-	if e.lacksRunIndexes.Store(err != nil); err != nil && ctx.Err() == nil {
+	if e.hasDeferredIndexes.Store(err != nil); err != nil && ctx.Err() == nil {
 		e.log.Warn("flow: failed to build the indexes for listing runs; will retry", "queue", e.name, "error", err)
 	}
 }

@@ -66,7 +66,7 @@ func (e *Engine) warnOfDroppedSignals(id string, dropped []signal) {
 	}
 }
 
-const maxDroppedSignals = 20
+const maxRecordedDroppedSignals = 20
 
 // enforceSignalLimits makes r.Signals fit the limits. It first removes the signals that an activation in progress has
 // consumed. If necessary, it then drops signals that do not decode, and returns those.
@@ -91,7 +91,7 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 		r.Signals = slices.Delete(r.Signals, i, i+1)
 	}
 	r.DroppedSignals = append(r.DroppedSignals, dropped...)
-	r.DroppedSignals = r.DroppedSignals[max(len(r.DroppedSignals)-maxDroppedSignals, 0):]
+	r.DroppedSignals = r.DroppedSignals[max(len(r.DroppedSignals)-maxRecordedDroppedSignals, 0):]
 	return dropped, nil
 }
 

@@ -20,7 +20,7 @@ const maxDecodeErrorBytes = 300
 func (st *signalState) nextSignal(c *Context, r *run, w source, isLate func(time.Time) bool) (signal, bool) {
 	a := c.activation
 	for _, s := range r.Signals {
-		if s.Name != w.signal || a.history.HasConsumed(s.Number) {
+		if s.Name != w.signalName || a.history.HasConsumed(s.Number) {
 			continue
 		}
 		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) { // leave the signal for the restarted run, whose steps are not cancelled
@@ -35,7 +35,7 @@ func (st *signalState) nextSignal(c *Context, r *run, w source, isLate func(time
 		}
 		st.recordDecodeError(s, err)
 	}
-	a.locked(func() { st.lastCheckedByName = withKey(st.lastCheckedByName, w.signal, r.LastSignal) })
+	a.locked(func() { st.lastCheckedByName = withKey(st.lastCheckedByName, w.signalName, r.LastSignal) })
 	return signal{}, false
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-const maxItemBytes = 1 << 20
+const maxStreamItemBytes = 1 << 20
 
 // Emit appends v, encoded by Config.Codec, to the stream of the run to which the step's ctx belongs; see Engine.Stream. Any
 // goroutine may call it until the step's function returns, also after ctx has ended. A replay emits nothing.
@@ -29,7 +29,7 @@ func Emit(ctx context.Context, v any) error {
 		return invalid("ctx", "must belong to a step")
 	}
 	a := em.activation
-	data, err := a.encodeUntyped(a.initial.ID, "v", v, maxItemBytes)
+	data, err := a.encodeUntyped(a.initial.ID, "v", v, maxStreamItemBytes)
 	if err != nil {
 		return err
 	}

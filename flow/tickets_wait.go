@@ -14,11 +14,11 @@ import (
 // ticketChanges holds what an activation has done to the run's tickets. It holds changes instead of a copy, because a limit may admit
 // tickets at the same time, and a commit must not overwrite that. activation.stateMu guards the fields.
 type ticketChanges struct {
-	activation            *activation
-	requestedByCall       map[string]ticket // the new tickets of steps, by checkpoint name; they may not be stored yet
-	releasedIDs, begunIDs map[string]bool   // the IDs of the tickets that were given up, and of those whose work has begun
-	ticketedCalls         map[string]bool   // the steps with a Ticket that the replay has reached
-	branchesAwaitingSlots int               // the branches that are parked for a slot
+	activation             *activation
+	requestedByCall        map[string]ticket // the new tickets of steps, by checkpoint name; they may not be stored yet
+	releasedIDs, begunIDs  map[string]bool   // the IDs of the tickets that were given up, and of those whose work has begun
+	reachedStepsWithTicket map[string]bool   // the steps with a Ticket that the replay has reached
+	branchesAwaitingSlots  int               // the branches that are parked for a slot
 
 	storedByCall    map[string]ticket // the tickets in version storedAtVersion of the run, by checkpoint name
 	storedAtVersion int64
@@ -46,21 +46,21 @@ func (tc *ticketChanges) applyLocked(r *run) {
 	r.Tickets = slices.AppendSeq(r.Tickets, maps.Values(missing))
 }
 
-// unknownWorkflowGrace is how long a run may be blocked for lack of newer code before it counts as failing, and its steps lose their
+// newerCodeGracePeriod is how long a run may be blocked for lack of newer code before it counts as failing, and its steps lose their
 // tickets. During a deploy, an engine with the new code takes the run sooner than that.
-const unknownWorkflowGrace = time.Minute
+const newerCodeGracePeriod = time.Minute
 
 // dropUnusedLocked removes the tickets of steps that the function no longer reaches, which would otherwise hold slots forever.
 func (tc *ticketChanges) dropUnusedLocked(r *run, hasEnded bool) {
 	a := tc.activation
 	bug, _ := a.failure.(*bugError)
 	blocked := a.initial.Blocked
-	if bug != nil && bug.needsNewerCode && (!blocked.Pending || a.now().Sub(blocked.Since) < unknownWorkflowGrace) {
+	if bug != nil && bug.needsNewerCode && (!blocked.Pending || a.now().Sub(blocked.Since) < newerCodeGracePeriod) {
 		return
 	}
 	isReplayComplete := a.failure == nil
 	r.dropTickets(func(t ticket) bool {
-		return isStepTicket(t) && (hasEnded || isReplayComplete && !tc.ticketedCalls[t.Call])
+		return isStepTicket(t) && (hasEnded || isReplayComplete && !tc.reachedStepsWithTicket[t.Call])
 	})
 }
 
@@ -116,8 +116,8 @@ func (tc *ticketChanges) beginActivation() error {
 	return nil
 }
 
-// validateStepTicket checks the Ticket of a step that has no checkpoint.
-func (tc *ticketChanges) validateStepTicket(c *Context, s *step) {
+// validateAndNoteStepTicket checks the Ticket of a step that has no checkpoint.
+func (tc *ticketChanges) validateAndNoteStepTicket(c *Context, s *step) {
 	if s.Ticket == (Ticket{}) {
 		return
 	}
@@ -128,7 +128,7 @@ func (tc *ticketChanges) validateStepTicket(c *Context, s *step) {
 		reason := fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", s.Ticket.Limit)
 		c.blockIfInvalid("step "+s.name, invalid("StepOptions.Ticket.Limit", reason))
 	}
-	a.locked(func() { tc.ticketedCalls = withKey(tc.ticketedCalls, s.checkpointName, true) })
+	a.locked(func() { tc.reachedStepsWithTicket = withKey(tc.reachedStepsWithTicket, s.checkpointName, true) })
 }
 
 // ticketOf returns the ticket that a step has, as of r or a newer run, or the zero ticket.
@@ -205,7 +205,7 @@ func (tc *ticketChanges) awaitSlot(c *Context, s *step, changed <-chan struct{})
 	})
 	defer a.locked(func() { tc.branchesAwaitingSlots-- })
 	a.syncer.wake()
-	if !c.park(parkedInBackoff, changed, time.Time{}) {
+	if !c.park(parkedForBackoffOrSlot, changed, time.Time{}) {
 		c.stop()
 	}
 }

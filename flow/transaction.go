@@ -71,7 +71,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	})
 	switch timedOut := ctx.Err() != nil && a.ctx.Err() == nil; {
 	case err == nil:
-		t.result, t.isCommitted = cp, true
+		t.result, t.isTransactionCommitted = cp, true
 	case mongo.IsDuplicateKeyError(insertErr), errors.Is(insertErr, runlog.ErrRunEnded):
 		t.wasAbortedAsObsolete = true
 		return nil

@@ -25,7 +25,7 @@ func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, er
 	c.blockIfInvalid("WaitForSignal", validateName("name", name))
 	c.signalWaitCounts = withKey(c.signalWaitCounts, name, c.signalWaitCounts[name]+1)
 	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaitCounts[name]), timeout)
-	w.signal = source{signal: name, checkPayloadDecodes: checkPayloadDecodes[T]}
+	w.signalSource = source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
 	cp := c.replayOrWait(w)
 	return decodeCallResult[T](c, cp, c.errorFromCheckpoint(cp, name))
 }
@@ -36,7 +36,7 @@ func checkPayloadDecodes[T any](e *Engine, p payload) error {
 }
 
 func (c *Context) newTimedWait(name string, timeout time.Duration) waitCall {
-	w := waitCall{name: name, kindAtDeadline: runlog.KindTimeout}
+	w := waitCall{name: name, outcomeAtDeadline: runlog.KindTimeout}
 	if timeout != 0 {
 		w.deadline = c.activation.now().Add(timeout)
 	}
@@ -61,19 +61,20 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	if !document.FitsTime(roundUpForTimer(t)) {
 		c.blockIfInvalid("SleepUntil", invalid("t", "must be before the year 10000"))
 	}
-	return c.errorFromCheckpoint(c.replayOrWait(waitCall{name: runformat.SleepKind.Call(name), deadline: t, kindAtDeadline: runlog.KindResult}), name)
+	cp := c.replayOrWait(waitCall{name: runformat.SleepKind.Call(name), deadline: t, outcomeAtDeadline: runlog.KindResult})
+	return c.errorFromCheckpoint(cp, name)
 }
 
 // waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.
 type waitCall struct {
-	name           string    // the name of the call's checkpoint
-	deadline       time.Time // used if the call is reached for the first time; zero if there is none
-	kindAtDeadline string
-	signal         source   // the awaited signal; set only by WaitForSignal
-	sources        []source // the awaited signals and children; set only by Select
+	name              string    // the name of the call's checkpoint
+	deadline          time.Time // used if the call is reached for the first time; zero if there is none
+	outcomeAtDeadline string    // the checkpoint's kind if the deadline comes first: KindResult for a sleep, or else KindTimeout
+	signalSource      source    // the awaited signal; set only by WaitForSignal
+	sources           []source  // the awaited signals and children; set only by Select
 }
 
-func (w waitCall) isSleep() bool { return w.kindAtDeadline != runlog.KindTimeout }
+func (w waitCall) isSleep() bool { return w.outcomeAtDeadline != runlog.KindTimeout }
 
 // replayOrWait returns the checkpoint of a wait, or suspends the branch if the wait has no outcome yet.
 func (c *Context) replayOrWait(w waitCall) *checkpoint {
@@ -83,7 +84,7 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 	c.flushPipeline()
 	a := c.activation
 	state, isNew := a.calls.stateOrNew(w.name, a.now)
-	if state.Signal = w.signal.signal; isNew && !w.deadline.IsZero() {
+	if state.Signal = w.signalSource.signalName; isNew && !w.deadline.IsZero() {
 		if state.Until = w.deadline.UTC(); w.deadline.After(state.Since) {
 			state.Until = roundUpForTimer(w.deadline)
 		}
@@ -91,7 +92,7 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 	a.calls.setPending(w.name, state)
 	a.addSelectSources(w, state.Since)
 	for ; ; isNew = false {
-		changed := a.branches.nextChangeSignal()
+		changed := a.branches.nextChangeChannel()
 		if cp := c.checkWait(w, state, isNew); cp != nil {
 			c.yieldIfDue()
 			cp = c.storeCheckpoint(c.stampCheckpoint(cp, state.Since))
@@ -125,12 +126,12 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 	case c.mustCancel(r, w.name):
 		return &checkpoint{Name: w.name, Kind: runlog.KindCancelled}
 	case isOver, w.isSleep() && r.Cancel && !c.sawCancel: // a sleep that a deploy has added must not delay the compensation
-		return &checkpoint{Name: w.name, Kind: w.kindAtDeadline}
+		return &checkpoint{Name: w.name, Kind: w.outcomeAtDeadline}
 	case r.Cancel && !c.sawCancel && w.sources != nil:
 		c.stopIf(bugf("the run is cancelled, but a deploy has put %q ahead of stored results; send a signal or remove the call", w.name))
 	case r.Cancel && !c.sawCancel: // the signal may never come, so block the run to make the wait visible
-		const remedy = "send the signal or remove the wait"
-		c.stopIf(bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; %s", w.signal.signal, remedy))
+		c.stopIf(bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; "+
+			"send the signal or remove the wait", w.signalSource.signalName))
 	}
 	return nil
 }
@@ -140,7 +141,7 @@ func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) 
 	if w.sources != nil {
 		return c.checkSelect(r, w, isLate)
 	}
-	if s, ok := c.activation.signals.nextSignal(c, r, w.signal, isLate); ok {
+	if s, ok := c.activation.signals.nextSignal(c, r, w.signalSource, isLate); ok {
 		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Signal: s.Number}
 	}
 	return nil

@@ -59,8 +59,8 @@ func (w *watcher) tick() (err error) {
 	var counts branchActivity
 	var awaitingSlots int
 	w.locked(func() { counts, awaitingSlots = w.branches.branchActivity, w.tickets.branchesAwaitingSlots })
-	if counts.callCount != w.seenCallCount {
-		w.lastProgressAt, w.seenCallCount = time.Now(), counts.callCount
+	if counts.callEntriesAndExits != w.seenCallCount {
+		w.lastProgressAt, w.seenCallCount = time.Now(), counts.callEntriesAndExits
 	}
 	// Evict the parked branches if the others make no progress, because those may be waiting for a mutex that a parked one holds.
 	stillFor, stuckAfter := time.Since(w.lastProgressAt), cmp.Or(w.opts.StuckAfter, runner.DefaultStuckAfter)
@@ -70,7 +70,7 @@ func (w *watcher) tick() (err error) {
 		w.branches.evictParked(parkedInWait)
 		// While a step is slow, do not evict the branches that wait to retry, because they could then not retry until that step returns.
 		if isOutsideCalls {
-			w.branches.evictParked(parkedInBackoff)
+			w.branches.evictParked(parkedForBackoffOrSlot)
 		}
 	}
 	// Only a new activation restarts evicted branches, so end this one once their signal or deadline has come. First let the slow attempt

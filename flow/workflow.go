@@ -31,7 +31,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 			if err != nil {
 				return payload{}, err
 			}
-			return encodeAs[Out](e, c.RunID(), "result", out, maxRunValueBytes)
+			return encodeAs[Out](e, c.RunID(), "result", out, maxInputOrResultBytes)
 		}
 	}
 	e.mu.Lock()
@@ -48,7 +48,7 @@ func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
 		panic(fmt.Sprintf("flow: %s: %v", caller, err))
 	case isTaken:
 		panic(fmt.Sprintf("flow: %s: the name %q is taken", caller, name))
-	case e.isActive:
+	case e.isRunningOrDraining:
 		panic(fmt.Sprintf("flow: %s: cannot add %q while the engine runs", caller, name))
 	}
 	e.workflowsByName = withKey(e.workflowsByName, name, def)

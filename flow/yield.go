@@ -25,7 +25,7 @@ func (c *Context) yieldIfDue() {
 			mustYield = true
 		}
 	})
-	if mustYield || a.branches.isStopping() {
+	if mustYield || a.branches.hasShutdownBegun() {
 		c.yield()
 	}
 	if mustSave {

@@ -31,7 +31,7 @@ type Server struct {
 	relay          *mongostore.Relay
 
 	hasMarkedQueueAsLimited bool
-	hasStoredQuotasOf       map[string]bool   // the names of the limits whose declared quotas this Server has stored
+	limitsWithStoredQuotas  map[string]bool   // the names of the limits whose declared quotas this Server has stored
 	statusByLimit           map[string]string // the status of each stored limit
 	limitsListedAt          time.Time
 	nudgeTimeout            time.Duration   // how long a passLoop waits for another nudge; Run and Drain set it before any pass
@@ -50,7 +50,7 @@ const (
 func (s *Set) NewServer(runs Runs, declared map[string]Quotas, pollEvery, leaseFor time.Duration) (*Server, error) {
 	srv := &Server{
 		limits: s, runUpdater: runs, declaredQuotas: declared, pollEvery: cmp.Or(pollEvery, defaultPollEvery),
-		hasStoredQuotasOf: map[string]bool{},
+		limitsWithStoredQuotas: map[string]bool{},
 	}
 	handlers := mongostore.Handlers{Timer: srv.handleTimer, Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil }}
 	relay, err := s.limitStore.NewRelay(handlers, mongostore.RelayConfig{
@@ -170,11 +170,11 @@ func (s *Server) storeDeclaredQuotas(ctx context.Context) (failures error) {
 	}
 	for name, quotas := range s.declaredQuotas {
 		status, exists := s.statusByLimit[name]
-		if s.hasStoredQuotasOf[name] && exists && status != statusUndeclared {
+		if s.limitsWithStoredQuotas[name] && exists && status != statusUndeclared {
 			continue
 		}
-		if err := s.limits.declareLimit(ctx, name, quotas, s.hasStoredQuotasOf[name] && !exists); err == nil {
-			s.hasStoredQuotasOf[name], s.statusByLimit[name] = true, statusBusy // assume that the limit has holders, so that it gets a pass
+		if err := s.limits.declareLimit(ctx, name, quotas, s.limitsWithStoredQuotas[name] && !exists); err == nil {
+			s.limitsWithStoredQuotas[name], s.statusByLimit[name] = true, statusBusy // assume that the limit has holders, so that it gets a pass
 		} else if !s.reportIfDamaged(err) {
 			failures = cmp.Or(failures, err)
 		}

@@ -26,7 +26,7 @@ const (
 func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []runlog.Item, _ error) {
 	last := stream.MaxPosition(status)
 	for chunks, size, more := 0, 0, stream.Exists(); more && len(items) < limit && chunks < maxReadChunks && size < maxItemsBytes; {
-		docs, err := q.findChunks(ctx, id, stream.Origin, last)
+		docs, err := q.findLatestChunks(ctx, id, stream.Origin, last)
 		if err != nil {
 			return nil, fmt.Errorf("flow: read a stream: %w", err)
 		}
@@ -47,8 +47,8 @@ func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runfo
 	return items, nil
 }
 
-// findChunks returns the latest chunks that begin at or before a position, latest first.
-func (q *Queue) findChunks(ctx context.Context, id string, origin bson.ObjectID, last int64) ([]bson.Raw, error) {
+// findLatestChunks returns the latest chunks that begin at or before a position, latest first.
+func (q *Queue) findLatestChunks(ctx context.Context, id string, origin bson.ObjectID, last int64) ([]bson.Raw, error) {
 	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	opts := options.Find().SetHint(document.OnlyID).SetSort(rawbson.Op("_id", -1)).SetLimit(chunksPerQuery)

@@ -74,7 +74,7 @@ func firstLabel(labels map[string]string) map[string]string {
 // must end with the start time and the ID. kinds lists the wanted values of run.kind, or is nil if the index lacks that field.
 func (q *Queue) mergedRangesReader(ctx context.Context, f Filter, index indexes.Spec, ranges []bson.D, kinds []string) candidateReader {
 	return func(after listPosition, n int) (found []candidateRun, _ error) {
-		for _, section := range remainingSections(after, f, kinds) {
+		for _, section := range queriesAfterPosition(after, f, kinds) {
 			var rows []Row
 			for _, r := range ranges {
 				docs, err := q.findRuns(ctx, document.Query{
@@ -99,15 +99,15 @@ func (q *Queue) mergedRangesReader(ctx context.Context, f Filter, index indexes.
 	}
 }
 
-// sectionQuery holds the filter and sort order for one section of a listing, such as the runs that have no start time.
-type sectionQuery struct {
+// listPhaseQuery holds the filter and sort order for one section of a listing, such as the runs that have no start time.
+type listPhaseQuery struct {
 	phase        listPhase
 	filter, sort bson.D
 }
 
-// remainingSections returns up to three queries for the runs after a position: those with the same start time, the older ones, and those
+// queriesAfterPosition returns up to three queries for the runs after a position: those with the same start time, the older ones, and those
 // without a start time. A single query with $or would exceed maxMergedIndexRanges.
-func remainingSections(after listPosition, f Filter, kinds []string) (sections []sectionQuery) {
+func queriesAfterPosition(after listPosition, f Filter, kinds []string) (sections []listPhaseQuery) {
 	sort := bson.D{{Key: startedAtPath, Value: -1}, {Key: "_id", Value: -1}}
 	var known, unknown, earlierID bson.D
 	unknownSort := sort
@@ -129,15 +129,15 @@ func remainingSections(after listPosition, f Filter, kinds []string) (sections [
 		}
 		if after.runID != "" {
 			sameStart := slices.Concat(known, rawbson.Op(startedAtPath, after.sortTime), earlierID)
-			sections = append(sections, sectionQuery{phaseByTime, sameStart, sort[1:]})
+			sections = append(sections, listPhaseQuery{phaseByTime, sameStart, sort[1:]})
 			before, earlierID = min(before, after.sortTime), nil
 		}
 		period := bson.D{{Key: "$gte", Value: from}, {Key: "$lt", Value: before}}
-		sections = append(sections, sectionQuery{phaseByTime, slices.Concat(known, rawbson.Op(startedAtPath, period)), sort})
+		sections = append(sections, listPhaseQuery{phaseByTime, slices.Concat(known, rawbson.Op(startedAtPath, period)), sort})
 	}
 	if !f.filtersByStartTime() {
 		noStart := slices.Concat(unknown, rawbson.Op(startedAtPath, nil), earlierID)
-		sections = append(sections, sectionQuery{phaseMissingTime, noStart, unknownSort})
+		sections = append(sections, listPhaseQuery{phaseMissingTime, noStart, unknownSort})
 	}
 	return sections
 }

@@ -24,9 +24,9 @@ const (
 	ScheduleActive       = "active"
 )
 
-// maxHealthyOverlap is how long a run may last before the schedule that waits for it is reported as held up. Without this margin, a run of
-// two minutes would raise an alarm on a schedule that fires every minute.
-const maxHealthyOverlap = time.Hour
+// scheduleHeldUpAfter is how long a run may last before the schedule that waits for it is reported as held up. Without this margin, a run
+// of two minutes would raise an alarm on a schedule that fires every minute.
+const scheduleHeldUpAfter = time.Hour
 
 // CheckedSchedule is a schedule with its diagnosed State, such as ScheduleOverdue, which the command and the monitor show.
 type CheckedSchedule struct {
@@ -105,7 +105,7 @@ func (s CheckedSchedule) determineState(now time.Time, overlaps bool, previousSt
 		return ScheduleBlocked, false
 	case !s.DueAt().IsZero() && now.Sub(s.DueAt()) > admin.OverdueAfter:
 		return ScheduleOverdue, true
-	case overlaps && now.Sub(cmp.Or(previousStart, scheduled)) > maxHealthyOverlap:
+	case overlaps && now.Sub(cmp.Or(previousStart, scheduled)) > scheduleHeldUpAfter:
 		return ScheduleHeldUp, true
 	case overlaps && s.Next.IsZero():
 		return ScheduleWaiting, false

@@ -33,9 +33,9 @@ const (
 
 	// minAgeToTally is how long ago a run must have finished to be counted. Without this delay, a slow commit or a clock that is behind
 	// could store a finished_at that the tally has already passed, and the run would never be counted.
-	minAgeToTally  = 30 * time.Second
-	tallyBatchSize = 10_000
-	maxTallyCounts = 10_000 // keeps the document below 16 MiB
+	minAgeToTally   = 30 * time.Second
+	tallyBatchSize  = 10_000
+	maxTallyEntries = 10_000 // keeps the document below 16 MiB
 )
 
 // Count describes the runs of one workflow that finished with one status in one period.
@@ -176,7 +176,7 @@ func compactCounts(counts []Count, now time.Time) []Count {
 			c.Start = time.Unix(c.Start, 0).Truncate(CoarseStep).Unix()
 		}
 		key := Count{Start: c.Start, Workflow: c.Workflow, Status: c.Status}
-		if _, exists := merged[key]; !exists && len(merged) >= maxTallyCounts {
+		if _, exists := merged[key]; !exists && len(merged) >= maxTallyEntries {
 			key.Workflow = ""
 		}
 		sum := cmp.Or(merged[key], key)

@@ -24,7 +24,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/transaction.go",
-		Old: "t.result, t.isCommitted = cp, true",
+		Old: "t.result, t.isTransactionCommitted = cp, true",
 		New: "t.result = cp",
 	},
 	{
@@ -34,7 +34,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: Resume reopens a run after its compensation", File: "flow/context.go",
-		Old: "c.lastFailures = nil",
+		Old: "c.resumableFailures = nil",
 		New: "",
 	},
 	{
