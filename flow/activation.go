@@ -147,7 +147,7 @@ func (a *activation) isWorkflowRegistered() bool {
 // execute calls the run's function in a new goroutine, and waits until it has returned or stopped.
 func (a *activation) execute() (o outcome) {
 	if !a.isWorkflowRegistered() {
-		a.fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true})
+		a.Fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true})
 		return o
 	}
 	root := &Context{activation: a, branchState: branchState{cancelGuard: newCancelGuard(a.clean.beganClean, a.initial.InheritedCancel)}}
@@ -173,8 +173,8 @@ func (a *activation) locked(fn func()) {
 	fn()
 }
 
-// fail makes every branch stop before its next call. Only the first cause is kept.
-func (a *activation) fail(cause error) {
+// Fail makes every branch stop before its next call. Only the first cause is kept.
+func (a *activation) Fail(cause error) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	if a.failure == nil {
@@ -186,7 +186,7 @@ func (a *activation) fail(cause error) {
 // hasFailed reports whether the activation has failed. If a.ctx has ended, it first records that as the failure.
 func (a *activation) hasFailed() bool {
 	if a.ctx.Err() != nil {
-		a.fail(context.Cause(a.ctx))
+		a.Fail(context.Cause(a.ctx))
 	}
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -219,9 +219,9 @@ func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 
 const writeTimeoutWhenStopping = time.Second
 
-// writeContext returns the ctx for storing an outcome. It outlasts the lease and StopTimeout, because an outcome
+// WriteContext returns the ctx for storing an outcome. It outlasts the lease and StopTimeout, because an outcome
 // that is stored late still keeps the next activation from repeating the step. Config.OpTimeout limits each command.
-func (a *activation) writeContext() (context.Context, context.CancelFunc) {
+func (a *activation) WriteContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(a.ctx))
 	untilStopped, release := wait.Detach(a.ctx)
 	stop := context.AfterFunc(untilStopped, func() { time.AfterFunc(writeTimeoutWhenStopping+a.extraWriteTime, cancel) })

@@ -21,7 +21,7 @@ func TestOnlyAShutdownEndsTheWriteOfAnOutcome(t *testing.T) {
 		untilStopped, stop := context.WithCancel(t.Context())
 		lease, endLease := context.WithCancel(wait.WithLimit(t.Context(), untilStopped))
 		defer stop()
-		ctx, cancel := (&activation{Engine: new(Engine), ctx: lease}).writeContext()
+		ctx, cancel := (&activation{Engine: new(Engine), ctx: lease}).WriteContext()
 		defer cancel()
 
 		endLease()

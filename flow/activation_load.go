@@ -48,5 +48,5 @@ func (a *activation) restoreStateFromRun() {
 	a.calls.restore(a.initial.Calls, a.history)
 	a.position.restore(a.calls.byName)
 	a.attempts = attemptLog{activation: a, failed: a.initial.FailedAttempts}
-	a.stream = a.streams.NewWriter(streamHost{a}, a.generationID(), a.initial.Stream, a.beganAt, a.clean.beganClean)
+	a.stream = a.streams.NewWriter(a, a.generationID(), a.initial.Stream, a.beganAt, a.clean.beganClean)
 }

@@ -127,7 +127,7 @@ func (s *childSet) cancelAllIfParentReturned(o outcome) error {
 	if !o.returned || isBlocked || len(f.Queues) == 0 {
 		return nil
 	}
-	ctx, cancel := a.writeContext()
+	ctx, cancel := a.WriteContext()
 	defer cancel()
 	if len(o.failedCalls) > 0 {
 		f.beforeCancel = s.forbidResume
@@ -155,7 +155,7 @@ func (s *childSet) cancelAllIfRunEndedOrCancelled(err error) {
 	if a.locked(func() { hasRunEnded = a.interruptions.hasRunEndedLocked() }); !s.hasAttachedAny.Load() || err == nil && !hasRunEnded {
 		return
 	}
-	ctx, cancel := a.writeContext()
+	ctx, cancel := a.WriteContext()
 	defer cancel()
 	r, f := new(run), a.view.latest().childCancellation()
 	switch err = a.runs.Load(ctx, a.initial.ID, r); {

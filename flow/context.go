@@ -81,11 +81,11 @@ func (c *Context) runBranch(fn func()) (returned bool) {
 			if !c.activation.dryRuns.isActive() {
 				c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
 			}
-			c.activation.fail(bugf("panic: %v", p))
+			c.activation.Fail(bugf("panic: %v", p))
 		case !returned:
-			c.activation.fail(bugf(goexitMessage))
+			c.activation.Fail(bugf(goexitMessage))
 		case c.inCall.Load():
-			c.activation.fail(bugf("the workflow returned while another goroutine used its Context; use Parallel"))
+			c.activation.Fail(bugf("the workflow returned while another goroutine used its Context; use Parallel"))
 			returned = false
 		}
 	}()
@@ -103,7 +103,7 @@ func (c *Context) stop() {
 // stopIf ends the whole activation if err is not nil.
 func (c *Context) stopIf(err error) {
 	if err != nil {
-		c.activation.fail(err)
+		c.activation.Fail(err)
 		c.stop()
 	}
 }
@@ -233,7 +233,7 @@ func (c *Context) storeCheckpoint(cp *checkpoint) *checkpoint {
 }
 
 func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
-	ctx, cancel := c.activation.writeContext()
+	ctx, cancel := c.activation.WriteContext()
 	defer cancel()
 	stored, err := c.activation.checkpoints.Insert(ctx, c.activation.generationID(), cp)
 	c.stopIf(err)

@@ -87,9 +87,9 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	select {
 	case o = <-ended:
 	case <-limit:
-		d.fail(bugf("a guessed value has caused an endless loop"))
+		d.Fail(bugf("a guessed value has caused an endless loop"))
 	case <-opts.abort:
-		d.fail(context.Cause(a.ctx))
+		d.Fail(context.Cause(a.ctx))
 	}
 	d.stateMu.Lock()
 	defer d.stateMu.Unlock()

@@ -89,7 +89,7 @@ func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 		}
 		opts := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: guessesTrue, skipsCancelledChildren: true}
 		if other := dr.runDry(opts); other.unreachedCount < d.unreachedCount {
-			dr.activation.fail(bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child",
+			dr.activation.Fail(bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child",
 				d.cancelledChild))
 		}
 	}

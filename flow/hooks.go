@@ -3,6 +3,7 @@ package flow
 import (
 	"context"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
@@ -10,6 +11,7 @@ import (
 
 func init() {
 	hook.Register(hook.Provider[Engine, Engine, runquery.Control]{OfStore: func(e *Engine) runquery.Control { return engineControl{e} }})
+	hook.Register(hook.Provider[Engine, Engine, engineInternals]{OfStore: exposeInternals})
 }
 
 // engineControl implements runquery.Control for the command and the monitor, without adding exported methods to Engine.
@@ -33,4 +35,16 @@ func (e engineControl) CancelIf(ctx context.Context, id string, check func(strin
 		}
 		return r.finishedError()
 	})
+}
+
+type engineInternals = hook.EngineInternals[mongostore.OutboxEntry]
+
+// exposeInternals serves the tests in tests/flow, which cannot use an export_test.go of this directory.
+func exposeInternals(e *Engine) engineInternals {
+	return engineInternals{
+		TimeSlice: &e.timeSlice, PipelineDelay: &e.pipelineDelay, ExtraWriteTime: &e.extraWriteTime,
+		StreamDelay: &e.streams.WriteDelay, StreamIdleAfter: &e.streams.IdleAfter, StreamMaxPause: &e.streams.MaxWritePause,
+		MaxHistoryCacheBytes: &e.histories.MaxBytes, Activate: e.activate, ReadVersions: e.readVersions,
+		CachedHistoryBytes: e.histories.Size, WaitingReaders: e.streams.WaitingReaders,
+	}
 }

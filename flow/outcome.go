@@ -86,7 +86,7 @@ func (a *activation) commitOutcome(o outcome) error {
 	case errors.Is(failure, runlog.ErrRunEnded), failure != nil && !o.returned && !a.isPastStopTimeout():
 		return ignoreErrRunEnded(failure)
 	}
-	ctx, cancel := a.writeContext()
+	ctx, cancel := a.WriteContext()
 	defer cancel()
 	a.view.mu.Lock()
 	defer a.view.mu.Unlock()

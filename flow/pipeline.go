@@ -119,13 +119,13 @@ func (p *checkpointPipeline) flush() error {
 	if len(series) == 0 {
 		return err
 	}
-	ctx, cancel := a.writeContext()
+	ctx, cancel := a.WriteContext()
 	defer cancel()
 	if err = a.checkpoints.InsertInOrder(ctx, a.generationID(), series); errors.Is(err, runlog.ErrResultReplaced) {
 		err = mongostore.RetryAfter(0, err) // the next activation replays the stored result
 	}
 	if p.endInsert(series, err); err != nil {
-		a.fail(err)
+		a.Fail(err)
 	}
 	return err
 }

@@ -90,16 +90,10 @@ func (a *activation) closeStream(o outcome) error {
 	return a.stream.Resolve(checkpointOf, o.returned)
 }
 
-// streamHost implements runlog.Host.
-type streamHost struct{ *activation }
+// HasEnded implements runlog.Host, as do the next two methods, Fail and WriteContext.
+func (a *activation) HasEnded() bool { return a.ctx.Err() != nil }
 
-func (a streamHost) Fail(err error) { a.fail(err) }
-
-func (a streamHost) HasEnded() bool { return a.ctx.Err() != nil }
-
-func (a streamHost) WriteContext() (context.Context, context.CancelFunc) { return a.writeContext() }
-
-func (a streamHost) CheckLease(ctx context.Context) error {
+func (a *activation) CheckLease(ctx context.Context) error {
 	state, err := a.leases.CheckRun(ctx, a.initial)
 	if err == nil && state.LeaseToken != a.event.Token {
 		return mongostore.ErrLeaseLost
@@ -107,7 +101,7 @@ func (a streamHost) CheckLease(ctx context.Context) error {
 	return err
 }
 
-func (a streamHost) CommitOrigin(ctx context.Context) error {
+func (a *activation) CommitOrigin(ctx context.Context) error {
 	err := a.view.commitIf(func(r *run) bool {
 		r.Stream.Origin = a.initial.Generation
 		return true
@@ -119,7 +113,7 @@ func (a streamHost) CommitOrigin(ctx context.Context) error {
 }
 
 // commitOriginAfterStop creates the stream for a step that emits its first item after Terminate or StopTimeout, when commitIf fails.
-func (a streamHost) commitOriginAfterStop(ctx context.Context) error {
+func (a *activation) commitOriginAfterStop(ctx context.Context) error {
 	for {
 		var r run
 		err := a.runs.Load(ctx, a.initial.ID, &r)

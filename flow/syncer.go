@@ -82,7 +82,7 @@ func (k *runSyncer) run(ctx context.Context) {
 		}
 		switch {
 		case errors.Is(err, runlog.ErrRunEnded):
-			a.fail(err)
+			a.Fail(err)
 			return
 		case errors.Is(err, mongostore.ErrLeaseLost), errors.Is(err, mongostore.ErrTooLarge): // a retry cannot help; end the activation
 			a.branches.windDown()

@@ -24,7 +24,7 @@ func (a *activation) startWatcher() (stop func()) {
 		for !a.hasFailed() {
 			err := w.tick()
 			if errors.Is(err, runlog.ErrRunEnded) { // after any other error, the next tick tries again
-				a.fail(err)
+				a.Fail(err)
 			}
 			select {
 			case <-time.After(backoff.Delay(err, interval)):

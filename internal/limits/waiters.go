@@ -92,21 +92,17 @@ var waiterProjection = projectionOf("version", "status",
 
 func projectionOf(fields ...string) bson.D { return indexes.Ascending(fields...) }
 
+// query returns the query for the first n runs whose oldest waiting ticket matches f, or if isOtherIndex is set, a further one.
 func (f waiterFilter) query(n int, isOtherIndex bool) document.Query {
 	if isOtherIndex {
 		return f.otherTicketsQuery(n)
 	}
-	return f.oldestTicketsQuery(n)
-}
-
-// oldestTicketsQuery returns the query for the first n runs whose oldest waiting ticket matches f.
-func (f waiterFilter) oldestTicketsQuery(n int) document.Query {
 	keys := indexes.OldestTickets.Keys
 	filter := append(f.toBSON(false), notPausedOrDeadLettered...)
 	return document.Query{Filter: filter, Fields: waiterProjection, Sort: keys, Hint: keys, Limit: n}
 }
 
-// otherTicketsQuery is like oldestTicketsQuery, but searches the runs' further waiters, in the array tickets.others. MongoDB cannot use an
+// otherTicketsQuery searches the runs' further waiters, in the array tickets.others. MongoDB cannot use an
 // index on an array for this sort, so the query has none and relies on the order of the index scan. On a sharded cluster, the results of
 // the shards are not merged in order, so a newer ticket may be admitted before an older one.
 func (f waiterFilter) otherTicketsQuery(n int) document.Query {

@@ -10,6 +10,8 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/cursor"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // Filter selects runs. Zero fields do not filter.
@@ -173,6 +175,7 @@ func (q *Queue) Children(ctx context.Context, parents []string, limit int) ([]Ro
 	if len(parents) == 0 {
 		return nil, nil
 	}
-	docs, err := q.findRuns(ctx, childrenQuery(parents, limit))
+	filter, sort := rawbson.Op("parent_id", rawbson.Op("$in", parents)), indexes.Ascending("parent_id", "_id")
+	docs, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: rowProjection, Sort: sort, Limit: limit})
 	return q.decodeRows(docs), err
 }

@@ -141,8 +141,3 @@ func queriesAfterPosition(after listPosition, f Filter, kinds []string) (section
 	}
 	return sections
 }
-
-func childrenQuery(parents []string, limit int) document.Query {
-	filter := rawbson.Op("parent_id", rawbson.Op("$in", parents))
-	return document.Query{Filter: filter, Fields: rowProjection, Sort: indexes.Ascending("parent_id", "_id"), Limit: limit}
-}

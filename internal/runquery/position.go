@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/cursor"
 )
 
@@ -33,7 +34,7 @@ func (p listPosition) encodeCursor(digest []byte) string {
 func decodeCursor(text string, digest []byte) (p listPosition, _ error) {
 	after, reason := cursor.Decode(text, digest)
 	if reason != "" {
-		return p, newValidationError("cursor", reason)
+		return p, &mongostore.ValidationError{Field: "cursor", Reason: reason}
 	}
 	if after == "" {
 		return p, nil
@@ -43,7 +44,7 @@ func decodeCursor(text string, digest []byte) (p listPosition, _ error) {
 	n, err := strconv.Atoi(name)
 	seconds, timeErr := strconv.ParseFloat(at, 64)
 	if err != nil || timeErr != nil || math.IsNaN(seconds) || listPhase(n) < phaseByTime || listPhase(n) > phaseRunningByID {
-		return p, newValidationError("cursor", "must be a cursor of this listing")
+		return p, &mongostore.ValidationError{Field: "cursor", Reason: "must be a cursor of this listing"}
 	}
 	return listPosition{listPhase(n), seconds, id}, nil
 }

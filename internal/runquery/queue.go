@@ -153,7 +153,3 @@ func decodeTime(v bson.RawValue) time.Time {
 	}
 	return time.Time{}
 }
-
-func newValidationError(field, reason string) error {
-	return &mongostore.ValidationError{Field: field, Reason: reason}
-}
