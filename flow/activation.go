@@ -89,7 +89,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if err := a.cancelIfParentEnded(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
-	a.dryRuns.lookAheadIfCancelled()
+	a.dryRuns.planIfCancelled()
 	err := a.executeAndCommit()
 	if a.children.cancelAllIfRunEndedOrCancelled(err); err == nil {
 		return nil
@@ -211,7 +211,8 @@ func isClosed(c <-chan struct{}) bool {
 func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	if wasAwaited := a.children.endWaitLocked(cp.Name); a.history.Add(cp) || wasAwaited { // several calls may wait for one child
+	// Count each checkpoint once. readResults adds a child's result to the history without counting it, so check wasAwaited too.
+	if wasAwaited := a.children.endWaitLocked(cp.Name); a.history.Add(cp) || wasAwaited {
 		a.position.countNewCheckpointLocked()
 	}
 	a.calls.noteCheckpointLocked(cp.Name)

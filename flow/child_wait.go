@@ -72,8 +72,8 @@ func (s *childSet) pendingCallsLocked() (children []Pending) {
 	return children
 }
 
-// awaitChild waits for the checkpoint with a child's result. A cancellation ends the wait for a child of RunChild. An attached child is
-// cancelled along with its parent, so the wait continues until that child has finished.
+// awaitChild waits for the checkpoint with a child's result. If the parent is cancelled, the wait for a child of RunChild ends at once. A
+// child of StartChild is cancelled too, so the wait for it lasts until it has finished.
 func (c *Context) awaitChild(ch childRef) *checkpoint {
 	a, name := c.activation, ch.resultCallName
 	if a.initial.WasResumed() {

@@ -18,8 +18,8 @@ import (
 // depend on how a dry run guesses. See docs/design.md#cancellation.
 type dryRunner struct {
 	activation *activation
-	current    *dryRun    // nil unless this activation is itself a dry run
-	lookahead  *lookahead // nil unless the run was cancelled before the activation began
+	current    *dryRun     // nil unless this activation is itself a dry run
+	cancelPlan *cancelPlan // nil unless the run was cancelled before the activation began
 }
 
 // isActive reports whether this activation is a dry run.

@@ -76,8 +76,8 @@ func (s *schedule) storeDeployTime(c *Context, first time.Time, kind scheduledTi
 	}))
 }
 
-// startChosenRun starts the run for the stored time, and returns the position after it. As in startDueRuns, a run that cannot
-// be started blocks the schedule until its next time.
+// startChosenRun starts the run for the time chosen, and returns where the schedule continues. If a bug prevents the start, the schedule is
+// blocked until its next time is due. The run is then logged and skipped.
 func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind scheduledTimeKind) schedulePosition {
 	c.confirmHistoryIsComplete()
 	reached := s.positionSkippingToDeploy(c.activation.initial, chosen, kind)

@@ -131,7 +131,7 @@ func (tc *ticketChanges) validateAndNoteStepTicket(c *Context, s *step) {
 	a.locked(func() { tc.reachedStepsWithTicket = withKey(tc.reachedStepsWithTicket, s.checkpointName, true) })
 }
 
-// ticketOf returns the ticket that a step has, as of r or a newer run, or the zero ticket.
+// ticketOf returns the step's ticket in r or in a newer version of the run. It returns the zero ticket if the step has none.
 func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
 	if r.Tickets == nil && s.Ticket == (Ticket{}) {
 		return ticket{}

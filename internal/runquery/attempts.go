@@ -22,11 +22,11 @@ type publishedAttempts struct {
 // PublishAttempts stores the step attempts in progress, so that other processes can show them. wake is the event that the engine is
 // handling. If the engine has lost the lease of that event, nothing is stored.
 func (q *Queue) PublishAttempts(ctx context.Context, wake mongostore.OutboxEntry, attempts []runformat.Attempt) error {
-	ctx, cancel := q.support.WithOpTimeout(ctx)
+	ctx, cancel := q.storeInternals.WithOpTimeout(ctx)
 	defer cancel()
 	filter := append(document.ByID(wake.ExecutionID), bson.E{Key: "lease.token", Value: wake.Token})
 	update := rawbson.MustMarshal(rawbson.Op("$set", rawbson.Op("lease.steps", publishedAttempts{wake.Seq, wake.Token, attempts})))
-	_, err := q.support.Executions().UpdateOne(ctx, filter, update)
+	_, err := q.storeInternals.Executions().UpdateOne(ctx, filter, update)
 	return err
 }
 

@@ -49,8 +49,8 @@ func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runfo
 
 // findLatestChunks returns the latest chunks that begin at or before a position, latest first.
 func (q *Queue) findLatestChunks(ctx context.Context, id string, origin bson.ObjectID, last int64) ([]bson.Raw, error) {
-	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
+	ctx, cancel := q.storeInternals.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	opts := options.Find().SetHint(document.OnlyID).SetSort(rawbson.Op("_id", -1)).SetLimit(chunksPerQuery)
-	return rawbson.FindAll(ctx, q.support.Checkpoints().Collection, runlog.ChunksUpTo(id, origin, last), opts)
+	return rawbson.FindAll(ctx, q.storeInternals.Checkpoints().Collection, runlog.ChunksUpTo(id, origin, last), opts)
 }

@@ -30,8 +30,8 @@ var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, flowSupport]
 
 // Queue reads the runs of one queue. It is safe for concurrent use.
 type Queue struct {
-	store   *admin.Executions
-	support flowSupport
+	store          *admin.Executions
+	storeInternals flowSupport
 }
 
 // Open returns the Queue for a store, without network I/O. store must be the result of flow.Engine.Store.
@@ -39,16 +39,16 @@ func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store),
 
 // CreateIndexes builds the indexes that the queries on runs need. It returns the same errors as mongostore.Store.Setup.
 func (q *Queue) CreateIndexes(ctx context.Context) error {
-	runs := q.support.Executions()
-	return q.support.WrapSetupError(runs, indexes.Create(ctx, q.support.WithOpTimeout, runs.Collection, indexes.Runs))
+	runs := q.storeInternals.Executions()
+	return q.storeInternals.WrapSetupError(runs, indexes.Create(ctx, q.storeInternals.WithOpTimeout, runs.Collection, indexes.Runs))
 }
 
 // IsEmpty reports whether the queue has no runs, and false if the query fails. Indexes on an empty collection are built at once. On any
 // other, the build waits for every voting member of the replica set, and so hangs while one is down.
 func (q *Queue) IsEmpty(ctx context.Context) bool {
-	ctx, cancel := q.support.WithOpTimeout(ctx)
+	ctx, cancel := q.storeInternals.WithOpTimeout(ctx)
 	defer cancel()
-	n, err := q.support.Executions().EstimatedDocumentCount(ctx)
+	n, err := q.storeInternals.Executions().EstimatedDocumentCount(ctx)
 	return err == nil && n == 0
 }
 
@@ -70,7 +70,7 @@ var errIndexMissing = errors.New("the index does not exist")
 
 // findRuns queries the collection of runs. If the hinted index is missing, it returns errIndexMissing instead of scanning all runs.
 func (q *Queue) findRuns(ctx context.Context, query document.Query) ([]bson.Raw, error) {
-	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
+	ctx, cancel := q.storeInternals.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
 	opts := options.Find().SetProjection(query.Fields).SetSort(query.Sort).SetHint(query.Hint).SetBatchSize(rawbson.MaxBatchSize)
 	if query.Limit > 0 {
@@ -79,7 +79,7 @@ func (q *Queue) findRuns(ctx context.Context, query document.Query) ([]bson.Raw,
 	if query.Skip > 0 {
 		opts.SetSkip(int64(query.Skip))
 	}
-	cursor, err := q.support.Executions().Find(ctx, query.Filter, opts)
+	cursor, err := q.storeInternals.Executions().Find(ctx, query.Filter, opts)
 	if query.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) {
 		return nil, errIndexMissing
 	}
@@ -87,9 +87,9 @@ func (q *Queue) findRuns(ctx context.Context, query document.Query) ([]bson.Raw,
 }
 
 func (q *Queue) aggregateRuns(ctx context.Context, stages ...bson.D) ([]bson.Raw, error) {
-	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
+	ctx, cancel := q.storeInternals.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
-	cursor, err := q.support.Executions().Aggregate(ctx, stages, options.Aggregate().SetBatchSize(rawbson.MaxBatchSize))
+	cursor, err := q.storeInternals.Executions().Aggregate(ctx, stages, options.Aggregate().SetBatchSize(rawbson.MaxBatchSize))
 	return q.readAll(ctx, cursor, err)
 }
 
@@ -98,7 +98,7 @@ func (q *Queue) readAll(ctx context.Context, cursor *mongo.Cursor, err error) (d
 		docs, err = rawbson.ReadAll(ctx, cursor)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("flow: read %s: %w", q.support.Executions().Name(), err)
+		return nil, fmt.Errorf("flow: read %s: %w", q.storeInternals.Executions().Name(), err)
 	}
 	return docs, nil
 }

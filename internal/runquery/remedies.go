@@ -87,7 +87,7 @@ func ResumeVerdict(run Condition) Verdict {
 	return EndBackoff
 }
 
-// RetryOptions holds the rules in which the command's retry differs from the monitor's, which uses the zero value.
+// RetryOptions adjusts how a run is retried. The monitor uses the zero value, and `mongostore retry` sets the fields.
 type RetryOptions struct {
 	// SkipPaused leaves a paused run unchanged. The command sets it, because scripts rely on its exit code for a paused run.
 	SkipPaused bool

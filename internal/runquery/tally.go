@@ -70,9 +70,9 @@ func HourStart(now time.Time) time.Time { return now.Truncate(FineStep).Add(-11 
 // readTally returns the stored tally. If that is missing, damaged, older than DayStart or over an hour in the future, it returns an empty
 // tally that begins at DayStart, so that the runs are counted again.
 func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTally, _ error) {
-	ctx, cancel := q.support.WithOpTimeout(mongox.WithoutSession(ctx))
+	ctx, cancel := q.storeInternals.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
-	doc, err := q.support.Counters().FindOne(ctx, document.ByID(TallyID)).Raw()
+	doc, err := q.storeInternals.Counters().FindOne(ctx, document.ByID(TallyID)).Raw()
 	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
 		return t, fmt.Errorf("flow: read the tally of finished runs: %w", err)
 	}
@@ -109,11 +109,11 @@ func (q *Queue) UpdateTally(ctx context.Context) error {
 }
 
 func (q *Queue) replaceTally(ctx context.Context, t *finishedRunsTally) (isReplaced bool, _ error) {
-	ctx, cancel := q.support.WithOpTimeout(ctx)
+	ctx, cancel := q.storeInternals.WithOpTimeout(ctx)
 	defer cancel()
 	filter := append(document.ByID(TallyID), bson.E{Key: "until", Value: rawbson.Op("$eq", t.expectedStoredUntil)})
 	update := rawbson.MustMarshal(rawbson.Op("$set", t))
-	res, err := q.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(t.expectedStoredUntil == nil))
+	res, err := q.storeInternals.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(t.expectedStoredUntil == nil))
 	if mongo.IsDuplicateKeyError(err) {
 		return false, nil
 	}

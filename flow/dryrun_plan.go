@@ -7,10 +7,10 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// lookahead says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. Suppose that a run has
+// cancelPlan says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. Suppose that a run has
 // charged a card, and a deploy adds a fraud check before that step. If the check were cancelled, the function would return without a
 // refund. A dry run finds the charge after the check, so the check executes. activation.stateMu guards the fields.
-type lookahead struct {
+type cancelPlan struct {
 	callsToReach branchPathsByCall // the calls that the function must reach before it is cancelled
 	guessed      branchPathsByCall // the calls whose results the dry run had to guess
 	extraCallAllowance
@@ -35,18 +35,18 @@ const maxExtraStepAttempts = 20
 // delay the cancellation forever. In order, they apply if the dry run failed, missed a call at which the run had stopped, or did both.
 const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
 
-// lookAheadIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. Call it before the real replay.
-func (dr *dryRunner) lookAheadIfCancelled() {
+// planIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. Call it before the real replay.
+func (dr *dryRunner) planIfCancelled() {
 	if a := dr.activation; a.initial.Cancel && a.position.unreachedCount() > 0 {
-		dr.lookahead = dr.lookAhead()
+		dr.cancelPlan = dr.planCancellation()
 	}
 }
 
-func (dr *dryRunner) lookAhead() *lookahead {
+func (dr *dryRunner) planCancellation() *cancelPlan {
 	// Unless the code has changed, the first dry run reaches every checkpoint without a guess.
 	d := dr.runDry(dryRunOptions{})
 	if d.unreachedCount == 0 {
-		return &lookahead{callsToReach: d.reached}
+		return &cancelPlan{callsToReach: d.reached}
 	}
 	if d = dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls}); d.unreachedCount > 0 && len(d.guessed) > 0 {
 		other := dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: true})
@@ -55,7 +55,7 @@ func (dr *dryRunner) lookAhead() *lookahead {
 		}
 	}
 	dr.blockIfChildHidesCheckpoints(d)
-	l := &lookahead{callsToReach: dr.reachedCallsExceptMovedSteps(d), guessed: d.guessed}
+	l := &cancelPlan{callsToReach: dr.reachedCallsExceptMovedSteps(d), guessed: d.guessed}
 	if newer, hasUnreached := countNewerThanUnreached(dr.activation.history.All(), d.reached); hasUnreached && len(d.guessed) > 0 {
 		l.extraCallAllowance = dr.chooseExtraCalls(d, newer)
 	}
@@ -176,7 +176,7 @@ func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool)
 	}
 	var isKnown bool
 	a.locked(func() {
-		if l := dr.lookahead; l != nil && !l.isOutdated(a.history) {
+		if l := dr.cancelPlan; l != nil && !l.isOutdated(a.history) {
 			isKnown, precedes = true, c.hasYetToReachAnyLocked(l.callsToReach) || l.mayHaveCheckpointAheadLocked(c, name)
 		}
 	})
@@ -190,7 +190,7 @@ func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool)
 }
 
 // isOutdated reports whether the dry run must be repeated, because a call for which it guessed a result now has a checkpoint.
-func (l *lookahead) isOutdated(h *runlog.History) bool {
+func (l *cancelPlan) isOutdated(h *runlog.History) bool {
 	return !allKeysMatch(l.guessed, func(name string) bool { return h.Get(name) == nil })
 }
 
@@ -209,7 +209,7 @@ func (c *Context) hasYetToReachAnyLocked(calls branchPathsByCall) bool {
 
 // mayHaveCheckpointAheadLocked reports whether the named call is made in spite of the cancellation, to learn a result that the dry run had
 // to guess. The real result may lead the function to a checkpoint that the guess has hidden. stateMu must be held.
-func (l *lookahead) mayHaveCheckpointAheadLocked(c *Context, name string) bool {
+func (l *cancelPlan) mayHaveCheckpointAheadLocked(c *Context, name string) bool {
 	a := c.activation
 	switch {
 	case a.calls.byName[name].Attempts >= maxExtraStepAttempts && !l.retriesForever:
@@ -227,7 +227,7 @@ func (l *lookahead) mayHaveCheckpointAheadLocked(c *Context, name string) bool {
 	return false
 }
 
-func (l *lookahead) allowsExtraCall(name string) bool {
+func (l *cancelPlan) allowsExtraCall(name string) bool {
 	kind := runformat.ParseCall(name).Kind
 	if kind == runformat.StepKind || kind == runformat.MapKind {
 		return l.allowsStepsAndMaps
