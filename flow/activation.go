@@ -20,7 +20,7 @@ import (
 // Each feature keeps its state in a part with a type of its own. CONTRIBUTING.md lists the locks and their order.
 type activation struct {
 	*Engine
-	ctx     context.Context // cancelled when the lease is lost, or StopTimeout after a shutdown began
+	ctx     context.Context // cancelled when the lease is lost, or once a shutdown has lasted for Options.StopTimeout
 	event   mongostore.OutboxEntry
 	initial *run // the run as the activation first loaded it; never changed
 	beganAt time.Time
@@ -97,11 +97,11 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if ctx.Err() != nil {
 		err = mongostore.RetryAfter(0, err) // the lease or this engine has ended, so let another engine continue without a backoff
 	}
-	return runner.Counted(err) // a counted attempt warns the next activation that a step may have begun without storing its outcome
+	return runner.Counted(err) // count this delivery as failed, so the next activation knows that a step may have no stored outcome
 }
 
-// isPriorAttemptCountKnownToBe reports whether the relay has delivered the wake event exactly n times before. It reports false for an event
-// that was once dead-lettered, because a requeue resets the count.
+// isPriorAttemptCountKnownToBe reports whether the relay has delivered the wake event exactly n times before. The count is unknown if the
+// event was once dead-lettered (WasBuried), because requeuing a dead letter resets event.Attempt. The result is then false.
 func (a *activation) isPriorAttemptCountKnownToBe(n int) bool {
 	return a.event.Attempt == n+1 && !a.leases.WasBuried(a.event)
 }
@@ -193,7 +193,7 @@ func (a *activation) hasFailed() bool {
 	return a.failure != nil
 }
 
-// isPastStopTimeout reports whether a shutdown has ended a.ctx. The activation then still holds its lease.
+// isPastStopTimeout reports whether a.ctx has ended because a shutdown exceeded Options.StopTimeout, and not because the lease was lost.
 func (a *activation) isPastStopTimeout() bool {
 	return errors.Is(context.Cause(a.ctx), runner.ErrStopped)
 }
@@ -211,7 +211,7 @@ func isClosed(c <-chan struct{}) bool {
 func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	// Count each checkpoint once. readResults adds a child's result to the history without counting it, so check wasAwaited too.
+	// Add reports false for a duplicate, which must not count twice. But an awaited child's result may be in the history and not yet counted.
 	if wasAwaited := a.children.endWaitLocked(cp.Name); a.history.Add(cp) || wasAwaited {
 		a.position.countNewCheckpointLocked()
 	}
@@ -220,8 +220,8 @@ func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 
 const writeTimeoutWhenStopping = time.Second
 
-// WriteContext returns the ctx for storing an outcome. It outlasts the lease and StopTimeout, because an outcome
-// that is stored late still keeps the next activation from repeating the step. Config.OpTimeout limits each command.
+// WriteContext returns the ctx for storing an outcome. Unlike a.ctx, it survives a lost lease, and briefly outlasts StopTimeout, because
+// even a late outcome keeps the next activation from repeating the step. Config.OpTimeout still limits each database command.
 func (a *activation) WriteContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(a.ctx))
 	untilStopped, release := wait.Detach(a.ctx)

@@ -15,21 +15,21 @@ func (a *activation) loadRun(event mongostore.OutboxEntry) error {
 	var isHandedOver bool
 	if v.readAt, v.readAtSystemTime, isHandedOver = a.leases.LoadHandedOver(a.ctx, event.ExecutionID, a.initial); !isHandedOver {
 		v.readAt, v.readAtSystemTime = a.now(), time.Now()
-		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // not Store.Update, whose cached copy of the run may predate a Cancel
+		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // read from the database: the copy that Store.Update caches may predate a Cancel
 	}
-	if a.initial.isAtFirstWakeEvent() { // the commit that made the run due also took this lease, so no checkpoint can exist yet
+	if a.initial.isAtFirstWakeEvent() { // this engine has held the lease since the run first became due, so no checkpoint can exist yet
 		a.history = &runlog.History{ID: a.initial.generationID()}
 	}
 	return nil
 }
 
-// isAtFirstWakeEvent reports whether r's latest commit emitted its first wake event. That commit is Start or the admission of its ticket.
+// isAtFirstWakeEvent reports whether r's latest commit emitted r's first wake event, either by creating r or by admitting its ticket.
 func (r *run) isAtFirstWakeEvent() bool {
 	return r.Version == 1 || r.Version == 2 && r.Ticket.Limit != "" && r.Wakeups == 1
 }
 
-// loadState reads the checkpoints and restores the state of the calls. Even an event's first attempt must read checkpoints: earlier
-// releases reset the attempt count during a shutdown, so steps may already have results, and would be repeated.
+// loadState reads the checkpoints and restores the state of the calls. It reads them even if event.Attempt is 1, because earlier releases
+// reset that count during a shutdown. Steps may thus already have checkpoints, and would be repeated without the read.
 func (a *activation) loadState() (err error) {
 	if a.history == nil {
 		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.generationID(), a.histories.Take(a.generationID())); err != nil {

@@ -39,19 +39,19 @@ func (c *Context) attemptStep(s *step, slot ticket) *checkpoint {
 	try := &attempt{step: s, branch: c, admittedTicket: slot, number: s.state.Attempts + 1, isCancellable: c.isInterruptibleByCancel(s)}
 	defer a.branches.trackAttemptForEviction()()
 	a.clean.addUnresolvedAttempts(1)
-	s.state.Interrupted = true // if the branch stops before it records an outcome, the commit stores that the step may have had an effect
+	s.state.Interrupted = true // set in advance: if the branch stops during the attempt, the run records that the step may have had an effect
 	end := a.attempts.noteRunning(try)
 	err := runner.CallHandler(a.log, a.initial.ID+": "+s.checkpointName, try.callThroughInterceptor)
 	end()
 	cp := c.recordOutcome(try, err)
-	a.clean.addUnresolvedAttempts(-1) // not deferred: if the branch stops, the attempt has no outcome
+	a.clean.addUnresolvedAttempts(-1) // not deferred, because the attempt must stay unresolved if the branch stops before this line
 	return cp
 }
 
 func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 	a := c.activation
 	switch {
-	case c.stopped.Load(): // the step misused the flow Context, so its result is incomplete
+	case c.stopped.Load(): // the step's function used the flow Context, which aborted that function, so there is no result to store
 		c.stop()
 	case try.isTransactionCommitted:
 		a.recordNewCheckpoint(try.result)

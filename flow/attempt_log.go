@@ -53,7 +53,7 @@ func (l *attemptLog) noteRunning(try *attempt) (end func()) {
 	return func() { l.activation.locked(func() { delete(l.running, try) }) }
 }
 
-// slowAttempts returns the attempts that have been running for minPublishedAttemptAge or longer: the oldest maxPublishedAttempts.
+// slowAttempts returns up to maxPublishedAttempts attempts that have been running for at least minPublishedAttemptAge, oldest first.
 func (l *attemptLog) slowAttempts(now time.Time) (slow []runformat.Attempt) {
 	l.activation.locked(func() {
 		for try, began := range l.running {
@@ -68,19 +68,19 @@ func (l *attemptLog) slowAttempts(now time.Time) (slow []runformat.Attempt) {
 
 func (l *attemptLog) dropFailuresLocked() { l.failed = nil }
 
-// applyLocked writes the failures into r. mayReachMore means that the replay has no new checkpoint, so a failing step may be ahead.
+// applyLocked writes the failures into r. mayReachMore means that the replay may have yet to reach a step that failed earlier.
 func (l *attemptLog) applyLocked(r *run, mayReachMore bool) {
 	r.FailedAttempts, r.Failing = l.failed, l.longestFailingLocked(r, mayReachMore)
 }
 
-// longestFailingLocked returns the call that has been failing longest. A step counts only if this replay has reached it, or else a step
-// that a deploy has removed would raise alarms forever. If mayReachMore is set, the previously stored call counts too.
+// longestFailingLocked returns the call that has been failing longest. It ignores steps that this replay has not reached, so that a step
+// removed by a deploy does not raise alarms forever. If mayReachMore is set, the call in initial.Failing counts even if it is unreached.
 func (l *attemptLog) longestFailingLocked(r *run, mayReachMore bool) (f runformat.Failing) {
 	if stored := l.activation.initial.Failing; mayReachMore && r.RetriedCall(stored.Call).Attempts > 0 {
 		f = stored
 	}
 	if f.Call == runformat.BlockedCall {
-		// A run that was blocked for lack of newer code has recovered once a step is attempted. Any other bug may still recur.
+		// Keep reporting the bug, as it may recur. But if the run only needed newer code, any attempt (l.running != nil) shows that it recovered.
 		if neededNewerCode := f.StuckAt.After(f.Since); !neededNewerCode || l.running == nil {
 			return f
 		}
@@ -100,7 +100,7 @@ func (l *attemptLog) longestFailingLocked(r *run, mayReachMore bool) (f runforma
 	return f
 }
 
-// toFailing returns the Failing of a run that e blocks. The run counts as stuck at once, unless it only waits for a deploy.
+// toFailing describes a run that the bug e blocks. The run counts as stuck at once, or after a grace period if it only needs newer code.
 func (e *bugError) toFailing(since time.Time) runformat.Failing {
 	f := runformat.Failing{Call: runformat.BlockedCall, Since: since, StuckAt: since}
 	if e.needsNewerCode {
@@ -126,8 +126,8 @@ func (r *run) RunField(queue string) document.RunField {
 	return f.Encode()
 }
 
-// The watcher stores which attempts are in progress, so that Describe can show slow steps. The list is written into the lease, and vanishes
-// with the lease. A commit would rewrite the whole snapshot, and conflict with concurrent signals and cancellations.
+// The watcher stores which attempts are in progress, so that Describe can show slow steps. The list is kept in the lease, and vanishes with
+// it. Storing the list by a commit instead would rewrite the whole run, and conflict with concurrent signals and cancellations.
 
 const (
 	minPublishedAttemptAge = time.Second
@@ -135,8 +135,8 @@ const (
 	maxPublishedAttempts   = 20
 )
 
-// publishAttempts writes the list of slow attempts into the lease, if that list has changed. A step that has since stored its checkpoint
-// needs no write, because Describe leaves it out anyway.
+// publishAttempts writes the list of slow attempts into the lease, if that list has changed. It makes no write just to remove a step that
+// now has a checkpoint, because Describe leaves such steps out anyway.
 func (w *watcher) publishAttempts() error {
 	now := w.now()
 	if now.Sub(w.publishedAt) < attemptPublishInterval {
@@ -155,7 +155,7 @@ func (w *watcher) publishAttempts() error {
 	return err
 }
 
-// readAttempts returns the published attempts of a run, except those of the steps that have ended.
+// readAttempts returns the attempts that publishAttempts has stored for a run, except those of steps that have a checkpoint in ended.
 func (q *queue) readAttempts(ctx context.Context, stored *mongostore.Inspection, ended []*checkpoint) (all []Attempt, _ error) {
 	if stored.Summary.Status != runformat.Running || !stored.LeasedUntil.After(q.clock.Now()) {
 		return nil, nil

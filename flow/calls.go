@@ -13,8 +13,8 @@ import (
 type callTable struct {
 	mu                  *sync.Mutex // points to activation.stateMu, which guards the other fields
 	byName              map[string]callState
-	seenRetryRequests   map[string]int64     // the value of run.RetryRequests that last ended the step's backoff
-	nextGenerationCalls map[string]callState // the calls with which ContinueAsNew begins; only a schedule has any
+	seenRetryRequests   map[string]int64     // run.RetryRequests as each step last saw it; Resume raises that count to end backoffs
+	nextGenerationCalls map[string]callState // the initial run.Calls after ContinueAsNew; empty except in a schedule's own run
 	lastSeq             int                  // the highest sequence number that a checkpoint has or will have
 	hasNewCheckpoint    bool                 // this activation has completed at least one call
 }
@@ -23,7 +23,7 @@ type callTable struct {
 func (t *callTable) restore(stored map[string]callState, history *runlog.History) {
 	t.byName, t.lastSeq = map[string]callState{}, history.LastSeq
 	for name, call := range stored {
-		if call.Pending = false; history.Get(name) == nil && call.Select == "" { // a Select adds its own signals again
+		if call.Pending = false; history.Get(name) == nil && call.Select == "" { // omit a Select's signals: its replay adds them again
 			t.byName[name] = call
 		}
 	}

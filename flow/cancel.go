@@ -6,14 +6,14 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a
-// stored checkpoint is not cancelled: the function must first reach that checkpoint, to learn which effect to undo.
+// mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a completed step is not
+// cancelled. Otherwise the workflow function would return before it replays that step, and would never undo the step's effect.
 func (c *Context) mustCancel(r *run, name string) bool {
 	return r.Cancel && !c.sawCancel && !c.activation.dryRuns.precedesCheckpoint(c, name)
 }
 
-// cancelStep commits the decision to cancel a step, and then stores its checkpoint. The commit checks the lease, which an insert cannot do.
-// Otherwise a process that has lost the lease could cancel a step that the new holder has begun.
+// cancelStep commits the decision to cancel a step, and then inserts its checkpoint. Unlike the insert, the commit fails if the lease is
+// lost. Without the commit, a process that has lost the lease could cancel a step that the new lease holder has begun.
 func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	a := c.activation
 	state.Cancelled = true

@@ -9,8 +9,8 @@ package flow
 type cancelGuard struct {
 	beganClean    bool // every attempt of earlier activations has a stored outcome; see cleanState
 	mayCancelStep bool
-	// mayTrailCrashedProcess means that a crashed process may have got further than this branch, because a step with MayRepeatAfterCrash
-	// begins before the preceding checkpoint is stored. While the field is set, mayCancelStep does not apply to such steps.
+	// mayTrailCrashedProcess means that a crashed process may have executed several steps beyond its last checkpoint, as MayRepeatAfterCrash
+	// allows. While the field is set, steps with that option are not cancelled, even if mayCancelStep is true.
 	mayTrailCrashedProcess bool
 }
 
@@ -40,7 +40,7 @@ func (g *cancelGuard) gotNewCheckpoint() { g.mayCancelStep = true }
 func (g *cancelGuard) lostInsertRace() { g.mayCancelStep = false }
 
 // storedValueWithoutEffect undoes gotNewCheckpoint for a call of Version or Map; before is the guard from before that call. A deploy may
-// have added the call, so its missing checkpoint does not prove that a crashed process with older code never began the next step.
+// have added the call. A process with older code may then have begun the next step and crashed, without ever storing this checkpoint.
 func (g *cancelGuard) storedValueWithoutEffect(before cancelGuard) {
 	g.mayCancelStep = g.mayCancelStep && before.mayCancelStep
 }
@@ -61,8 +61,8 @@ func (g *cancelGuard) reachedPipelinedStep() {
 	g.mayCancelStep = g.mayCancelStep && !g.mayTrailCrashedProcess
 }
 
-// flushedPipeline records that the branch has passed a point at which every process stores its queued checkpoints. A crashed process cannot
-// have continued past that point without leaving those checkpoints.
+// flushedPipeline records that the branch has passed a point at which every process must store its queued checkpoints. A process that
+// crashed with checkpoints still queued cannot have passed that point, so the branch no longer trails that process.
 func (g *cancelGuard) flushedPipeline() { g.mayTrailCrashedProcess = false }
 
 // beganJoin forbids cancelling the step after Parallel or Map. joinedBranch is then called for each branch, and may allow it again.

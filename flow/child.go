@@ -61,7 +61,7 @@ func startOrReplayChild[In, Out any](
 	}
 	switch {
 	case started != nil:
-	case result != nil: // a crash lost the checkpoint of the start; do not create the finished child again, as it may have been deleted
+	case result != nil: // the child finished, but a crash lost its start checkpoint; avoid startChild, which would rerun a deleted child
 		started = &checkpoint{Name: runformat.ChildStartKind.Call(id), Kind: runlog.KindResult, Attempts: 1}
 		started.At, started.Seq = result.At.Add(-result.Duration), result.Seq-1
 		if o != nil {
@@ -116,13 +116,13 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		q.nudgeLimitAfterStart(stored.Ticket, false)
 		c.stopIf(a.children.cancelIfParentCancelled(stepOrChildRef{Child: child.ID, Queue: q.name}))
 	}
-	cp.At, cp.Seq = since, seq-1 // sort the start before the child's result, even if that is already stored
+	cp.At, cp.Seq = since, seq-1 // seq is reserved for the child's result, so the start sorts first even if it is stored later
 	cp = c.storeCheckpoint(c.mapItem.addBegunCount(cp))
 	a.clean.addUnresolvedAttempts(-1)
 	return cp
 }
 
-// unfinishedChildren returns the children that were started and have not notified r.
+// unfinishedChildren returns the children of r that have a checkpoint of their start, but none of their result.
 func (r *run) unfinishedChildren(checkpoints []*checkpoint) (children []Pending) {
 	stored := make(map[string]bool, len(checkpoints))
 	for _, cp := range checkpoints {

@@ -9,8 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// Child is a run that StartChild has started. It is valid in all branches of the run that started it, until that continues as
-// new. It is a Source for Select.
+// Child is a run that StartChild has started. It is valid in all branches of the parent run, until the parent continues as new. A Child is
+// a Source for Select.
 type Child[Out any] struct{ child childRef }
 
 // StartChild starts a run of w as RunChild does, but returns at once. opts takes at most one value, without Rerun. Its Ticket must
@@ -68,8 +68,8 @@ func (s *childSet) validateOptions(e *Engine, o StartOptions) error {
 	return e.validateStartOptions("StartOptions", o)
 }
 
-// markChildResultsReached marks a child's results as reached when StartChild is replayed, and returns the latest one or nil. A result can
-// arrive long before the function calls Child.Wait. If it counted as unreached until then, it would delay a cancellation.
+// markChildResultsReached marks a child's result checkpoints as reached, and returns the latest one or nil. StartChild does this, and not
+// Child.Wait, which may come much later: a cancellation is delayed while the replay has yet to reach a stored checkpoint.
 func (c *Context) markChildResultsReached(id string, resumes int) (name string, cp *checkpoint) {
 	for n := range resumes + 1 {
 		name = runformat.ChildCall(id, n)
@@ -122,7 +122,7 @@ func (s *childSet) isAwaitedTwice(childID string) bool {
 	return s.waitCounts[childID] > 1
 }
 
-// hasAttachedChildNotDone reports whether an attached child is not known to have ended DONE.
+// hasAttachedChildNotDone reports whether any attached child lacks a successful result in checkpoints.
 func (r *run) hasAttachedChildNotDone(checkpoints map[string]*checkpoint) bool {
 	for _, cp := range checkpoints {
 		if id, ok := cp.StartedChild(); ok && cp.Data.JSON == attachedChildMarker {

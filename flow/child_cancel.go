@@ -21,7 +21,7 @@ func (r *run) childCancellation() childCancellation {
 	return childCancellation{Family: runformat.Family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}}
 }
 
-// emitEvent adds an event that cancels the children. The event waits for any activation in progress, which may start more children.
+// emitEvent adds an event that cancels the children. It is delivered after any current activation, so it covers children started meanwhile.
 func (f childCancellation) emitEvent(ch *mongostore.Changes) {
 	if len(f.Queues) > 0 {
 		event, _ := json.Marshal(f.Family) // strings and an ObjectID always encode
@@ -62,8 +62,8 @@ func (e *Engine) cancelChildren(ctx context.Context, f childCancellation, reason
 	return cmp.Or(errs...)
 }
 
-// tryCancelChildren cancels the children directly from Cancel or Terminate, and ignores errors. The parent's own activation or event does
-// the same with retries. But both need a free worker, and the children may be occupying all workers.
+// tryCancelChildren cancels the children directly from Cancel or Terminate. It ignores errors, because a worker later cancels the children
+// again, with retries. Relying on that alone would not suffice, because the children may be occupying all workers.
 func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, reason cancelReason) {
 	if len(f.Queues) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, e.cfg.OpTimeout)
@@ -106,7 +106,7 @@ func (s *childSet) passOnCancellation(r *run) error {
 	return err
 }
 
-// cancelIfParentCancelled cancels a new or reopened child that passOnCancellation may have missed.
+// cancelIfParentCancelled cancels one child if its parent is cancelled. passOnCancellation misses a child that starts or reopens after it.
 func (s *childSet) cancelIfParentCancelled(call stepOrChildRef) error {
 	a := s.activation
 	r := a.view.latest()
@@ -144,11 +144,11 @@ func (s *childSet) forbidResume() error {
 	})
 }
 
-// A process that has lost a run's lease may create an attached child just after the new holder has cancelled all children. Two checks keep
-// that child from running on: the former holder cancels it, and in case of a crash, each new child checks its parent.
+// A process that has lost a run's lease may create an attached child just after the new lease holder has cancelled all children. The next
+// function makes the former holder cancel that child. In case that process crashes first, each new child also calls cancelIfParentEnded.
 
-// cancelAllIfRunEndedOrCancelled reloads the run, and cancels its attached children if the run has ended or is cancelled. It does so only
-// if the activation has attached a child, and has then failed with err or seen the run end.
+// cancelAllIfRunEndedOrCancelled reloads the run, and cancels its attached children if the run has ended or is cancelled. err is the
+// activation's error. The check is skipped if the activation attached no child, or if it succeeded and did not see the run end.
 func (s *childSet) cancelAllIfRunEndedOrCancelled(err error) {
 	a := s.activation
 	var hasRunEnded bool
@@ -169,7 +169,7 @@ func (s *childSet) cancelAllIfRunEndedOrCancelled(err error) {
 	}
 }
 
-// cancelIfParentEnded cancels an attached child that has made no call yet, if its parent has finished or started over.
+// cancelIfParentEnded cancels a's run if it is an attached child that has made no call yet, and its parent has finished or started over.
 func (a *activation) cancelIfParentEnded() error {
 	r := a.initial
 	if !r.Parent.Attached || r.Cancel || r.Restarts > 0 || a.history.Count()+len(r.Calls) > 0 {
@@ -179,7 +179,7 @@ func (a *activation) cancelIfParentEnded() error {
 	if err != nil {
 		return err
 	}
-	for _, mustBeCurrent := range []bool{false, true} { // confirm with a current read, so that a stale one cannot cancel the child
+	for _, mustBeCurrent := range []bool{false, true} { // the first read may be stale, so confirm that the parent has ended with a second
 		if hasEnded, err := q.checkpoints.HasEnded(a.ctx, r.parentGeneration(), mustBeCurrent); err != nil || !hasEnded {
 			return err
 		}

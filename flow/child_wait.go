@@ -104,8 +104,8 @@ func (c *Context) awaitChild(ch childRef) *checkpoint {
 	}
 }
 
-// reopenChildOrReadResult reopens the child if Resume has asked for that, and returns a checkpoint if the child has finished or is gone.
-// The parent could otherwise wait forever, because earlier releases drop a result that arrives while the parent is FAILED.
+// reopenChildOrReadResult reopens the child if Resume has asked for that, and returns a checkpoint if the child has finished or is gone. A
+// resumed parent cannot just wait to be notified, because earlier releases drop a result that arrives while the parent is FAILED.
 func (c *Context) reopenChildOrReadResult(name string, call stepOrChildRef, since time.Time) *checkpoint {
 	a := c.activation
 	c.confirmHistoryIsComplete()
@@ -117,7 +117,7 @@ func (c *Context) reopenChildOrReadResult(name string, call stepOrChildRef, sinc
 		return c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindError, Message: message, Attempts: 1}, since)
 	case runformat.IsFinished(child.Status):
 		return child.resultForParent(name, a.now())
-	case child.Parent.Attached: // a cancellation of the parent has skipped this child if it was still FAILED at that time
+	case child.Parent.Attached: // a cancellation skips FAILED children, so it has missed this child if it came before the child was reopened
 		c.stopIf(a.children.cancelIfParentCancelled(call))
 	}
 	return nil

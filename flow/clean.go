@@ -30,9 +30,9 @@ func (s *cleanState) endsCleanLocked(hasFailed bool) bool {
 	return s.unresolvedAttempts == 0 && !s.mayHaveCrashedAttempt && (s.beganClean || !hasFailed)
 }
 
-// isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion is a version and not a
-// flag, because earlier releases would execute steps without clearing a flag. Their commits do raise Version, which then no longer equals
-// CleanVersion.
+// isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion holds the Version at
+// which the run was last marked clean. A boolean would not work, because earlier releases would execute steps without clearing it. Their
+// commits do raise Version, which invalidates the mark.
 func (r *run) isClean() bool {
 	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending && !r.hasInterruptedRetry() &&
 		!r.IsQueuedInDoubt()
@@ -45,7 +45,7 @@ func (r *run) hasInterruptedRetry() bool {
 }
 
 // setCleanVersion records in r whether the run is clean after its next commit. Only a RUNNING or blocked run needs that record. An outdated
-// value stays, because removing a field would make the commit decode the whole snapshot again.
+// CleanVersion is not reset to 0: that would omit the field from the JSON, which makes the commit decode the whole run again.
 func (r *run) setCleanVersion(isClean bool) {
 	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == runformat.Running || r.Blocked.Pending) {
 		r.CleanVersion = r.Version + 1

@@ -34,7 +34,7 @@ type branchState struct {
 	cancelGuard        cancelGuard
 	pipelinedStepCount int                           // the number of steps with MayRepeatAfterCrash so far, including replayed ones
 	signalWaitCounts   map[string]int                // the number of waits so far, by signal name
-	resumableFailures  map[*StepError]stepOrChildRef // failed calls after which the branch has made no other call
+	resumableFailures  map[*StepError]stepOrChildRef // the failed calls that Resume may retry; the branch's next call clears the map
 }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
@@ -114,7 +114,7 @@ func (c *Context) blockIfInvalid(call string, err error) {
 	}
 }
 
-// recentRun returns the run as runView.recentRun does, and enforces its deadline. It stops the branch after any error.
+// recentRun returns the run, reloaded if the last read is old or predates notBefore, and enforces its deadline. An error stops the branch.
 func (c *Context) recentRun(notBefore time.Time) *run {
 	if c.activation.hasFailed() {
 		c.stop()
@@ -147,7 +147,7 @@ func (c *Context) beginCall() {
 func (c *Context) resetForNewCall() {
 	c.resumableFailures = nil
 	c.ignoresCancel = false
-	// A deferred refund must not execute during a panic, because the run will continue normally once a deploy has fixed the bug.
+	// Reject a deferred call, such as a refund, during a panic. It would undo work that the run relies on once a deploy has fixed the bug.
 	if cause := unwindingCause(); cause != "" {
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
@@ -178,7 +178,7 @@ func (c *Context) reserveName(name string, cp *checkpoint) {
 	}
 }
 
-// handleMissingCheckpoint notes that the current call has no checkpoint. It returns nil, except in a dry run.
+// handleMissingCheckpoint notes that the current call has no checkpoint. It returns nil, or an invented checkpoint in a dry run.
 func (c *Context) handleMissingCheckpoint(name string) *checkpoint {
 	c.mapItem.endReplay()
 	if c.activation.dryRuns.isActive() {
@@ -208,8 +208,8 @@ func (c *Context) replayOrStoreNumber(name string, choose func() int) int {
 	return decodeOrBlockRun[int](c, "the checkpoint "+name, cp.Data)
 }
 
-// replayLatestResume is like replayCall, for a step or child that Resume has retried resumes times. Each retry has its own checkpoint name.
-// It marks the earlier names as reached, and replays the latest.
+// replayLatestResume is like replayCall, for a step or child that Resume may have retried. resumes is the number of those retries, each of
+// which has its own checkpoint name. The earlier names are marked as reached, and only the latest is replayed.
 func (c *Context) replayLatestResume(checkpointName func(string, int) string, call string, resumes int) (name string, cp *checkpoint) {
 	for earlier := range resumes {
 		name = checkpointName(call, earlier)
@@ -242,7 +242,7 @@ func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 		c.cancelGuard.gotNewCheckpoint()
 	} else {
 		c.cancelGuard.lostInsertRace()
-		c.activation.branches.windDown() // begin no further step: the other process may hold the lease, and have executed and undone that step
+		c.activation.branches.windDown() // stop here: another process was first, and may already have executed and undone the next step
 	}
 	return stored
 }
@@ -261,7 +261,7 @@ func (c *Context) errorFromCheckpoint(cp *checkpoint, step string) error {
 	return nil
 }
 
-// noteResumableFailure returns err. For a *StepError, it notes that Resume may retry the call, unless the branch makes another one.
+// noteResumableFailure returns err. For a *StepError, it notes that Resume may retry the call. The branch's next call clears that note.
 func (c *Context) noteResumableFailure(err error, call stepOrChildRef) error {
 	if failure, ok := err.(*StepError); ok {
 		c.resumableFailures = map[*StepError]stepOrChildRef{failure: call}

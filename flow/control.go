@@ -107,7 +107,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	e.nudgeLimitsIfChanged(terminated.Tickets, nil, nil)
 	e.announceCancelOrTerminate(e.queue, terminated)
 	e.tryCancelChildren(ctx, terminated.childCancellation(), parentEnded)
-	unread, _ := e.unreadSignals(ctx, terminated) // only for a warning, so accept that a failed read may count too many signals
+	unread, _ := e.unreadSignals(ctx, terminated) // unread only feeds a warning, so ignore an error, which at worst overcounts the signals
 	e.warnOfUnreadSignals(terminated, unread)
 	return nil
 }

@@ -22,8 +22,8 @@ func (r *run) restartDeadline(now time.Time) {
 	r.startDeadline(now)
 }
 
-// pendingDeadline returns when the run times out, or zero if it has no deadline or is cancelled already. An attached child also times out
-// at its parent's deadline, because the parent cannot cancel it while the children occupy all workers.
+// pendingDeadline returns when the run times out, or zero if it has no deadline or is cancelled already. An attached child enforces its
+// parent's deadline too. The parent would need a free worker to cancel the child, and its children may be occupying all workers.
 func (r *run) pendingDeadline() time.Time {
 	if r.Cancel {
 		return time.Time{}
@@ -44,7 +44,7 @@ func (r *run) clearCancellation() {
 	r.Cancel, r.TimedOut, r.Parent.Cancelled = false, false, false
 }
 
-// pendingDelayAndDeadline returns the pending calls that stand for the run's delay and its deadline.
+// pendingDelayAndDeadline returns Pending entries for the run's start time and its deadline, if those still apply.
 func (r *run) pendingDelayAndDeadline() (pending []Pending) {
 	since := r.Generation.Timestamp()
 	if r.isDelayed() {

@@ -30,21 +30,21 @@ func (r *run) endDelay(ch *mongostore.Changes, now time.Time) {
 
 func (r *run) isDelayed() bool { return runformat.IsDelayed(r.Status, r.ActivePath) }
 
-// wasWokenBeforeStartTime reports whether a delayed run is due too early and has made no call. An earlier release's Cancel causes that.
+// wasWokenBeforeStartTime reports whether the run was woken before StartAt and has made no call. Cancel in an earlier release does that.
 func (a *activation) wasWokenBeforeStartTime() bool {
 	r := a.initial
 	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.isPriorAttemptCountKnownToBe(0) && a.history.Count()+len(r.Calls) == 0
 }
 
-// resetToUnstarted ends the activation without calling the function, and makes the run wait for its start time or slot. It frees the run's
-// old slots. No step can still be using those slots, because this activation holds the lease.
+// resetToUnstarted ends the activation without calling the function, and makes the run wait for its start time or slot. It frees any slots
+// left by a previous run with the same ID. No step can still be using those slots, because this activation holds the lease.
 func (a *activation) resetToUnstarted() error {
 	r, ch := a.initial, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 	before := r.Tickets
 	_ = r.applyExternalChange(func() error {
 		r.dropTickets(func(ticket) bool { return true })
 		r.HasOldTickets, r.Deadline = false, time.Time{}
-		// A SignalWithStart that was sent after Cancel must still get its run, so it overrides the cancellation.
+		// If SignalWithStart was called after Cancel, its caller expects a run to handle the signal, so drop the cancellation.
 		if slices.ContainsFunc(r.Signals, func(s signal) bool { return isDecodableStartSignal(s) && s.AfterCancel }) {
 			r.clearCancellation()
 		}

@@ -24,8 +24,8 @@ type Description struct {
 	Checkpoints []Checkpoint
 	// Pending are the waits and retries at which the run last stopped, and its unfinished children, by name.
 	Pending []Pending
-	// InProgress are the 20 oldest attempts that are executing. An attempt appears after 1 to 4 seconds, and one that has
-	// failed may remain for as long.
+	// InProgress are the 20 oldest attempts that are executing. An attempt appears after 1 to 4 seconds, and may remain listed for 1 to 4
+	// seconds after it has failed.
 	InProgress []Attempt
 	// FailedAttempts are the latest 10 failures of steps since the run started or last continued as new, oldest first. Those
 	// of a run that is executing appear within about 10 seconds.

@@ -32,7 +32,7 @@ type dryRunOptions struct {
 	guessesTrue bool // a skipped call with a bool result returns true; all other results are zero values
 	// shouldCancel, if not nil, selects the skipped calls that return ErrCancelled. It is called with the dry run's stateMu held.
 	shouldCancel func(c *Context, name string) bool
-	// skipsCancelledChildren treats a child that was cancelled with the run as unfinished.
+	// skipsCancelledChildren makes Child.Wait a skipped call if the child was cancelled with the run, instead of returning ErrCancelled.
 	skipsCancelledChildren bool
 	// abort, if not nil, is closed when the dry run must end although the function has not returned.
 	abort <-chan struct{}
@@ -41,7 +41,7 @@ type dryRunOptions struct {
 // dryRun is the state of an activation that is a dry run. It is guarded by the activation's stateMu.
 type dryRun struct {
 	dryRunOptions
-	reached            branchPathsByCall // the calls that have a checkpoint, and the begun steps that must finish
+	reached            branchPathsByCall // the calls with a checkpoint, and the steps that were interrupted or are retrying with IgnoreCancel
 	skipped            branchPathsByCall // the calls without a checkpoint
 	guessed            branchPathsByCall // the skipped calls whose real result might have led the function elsewhere
 	skippedAfterCancel branchPathsByCall // the skipped calls that follow ErrCancelled
@@ -49,7 +49,7 @@ type dryRun struct {
 	ignoresCancel      map[string]bool   // for each reached call, whether it is a step with IgnoreCancel
 	lastGuessed        string
 	stoppedAt          []string        // the calls without a checkpoint at which branches have stopped
-	selectSourceCalls  map[string]bool // the names of the pending calls for the signals of each Select
+	selectSourceCalls  map[string]bool // the signals that each Select would wait for, by their names in run.Calls
 	cancelledChild     string          // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
 	activationFailure error
@@ -94,7 +94,7 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	d.stateMu.Lock()
 	defer d.stateMu.Unlock()
 	result := *d.dryRuns.current
-	*d.dryRuns.current = dryRun{} // an abandoned function may still be running, and must not change the maps in result
+	*d.dryRuns.current = dryRun{} // after a timeout or an abort the workflow may still be running, and must not change the maps in result
 	result.activationFailure, result.unreachedCount = d.failure, d.position.unreachedCountLocked()
 	result.endedInFailure = d.failure != nil || o.returned && o.status == runformat.Failed
 	return result
@@ -164,9 +164,9 @@ func (dr *dryRunner) noteSelectSources(w waitCall) {
 	}
 }
 
-// resolveWaitForCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. A dry run records the
-// child's ID. A real activation that began before the cancellation has made no dry runs. It restarts if checkpoints are unreached, so that
-// the next activation can check whether ErrCancelled would make the function return before those checkpoints.
+// resolveWaitForCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. ErrCancelled could make
+// the function return before it has reached all checkpoints. A dry run records the child's ID, so that this can be checked. A real
+// activation that began before the cancellation has made no dry runs, so it restarts to make them if any checkpoint is still unreached.
 func (dr *dryRunner) resolveWaitForCancelledChild(c *Context, ch childRef, cp *checkpoint) *checkpoint {
 	a, d := dr.activation, dr.current
 	if d == nil {

@@ -64,7 +64,7 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 	for _, name := range a.callsToReach() {
 		call := name
 		if child := runformat.ParseCall(name); child.Kind == runformat.ChildKind && child.Resumes == 0 {
-			call = runformat.ChildStartKind.Call(child.Name) // a child may finish before its start is stored
+			call = runformat.ChildStartKind.Call(child.Name) // a child's result may be stored before its start, so accept a stop at the start
 		}
 		if !d.reached.has(name) && !d.selectSourceCalls[name] && !slices.Contains(d.stoppedAt, name) && !slices.Contains(d.stoppedAt, call) {
 			report.unreached = append(report.unreached, name)
@@ -74,7 +74,7 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 }
 
 // callsToReach returns the calls that new code must still make: those with checkpoints, begun steps, and pending waits for signals. The
-// waits count because only the old signal wakes a suspended run, even if the new code waits for a different signal.
+// waits count because a suspended run is woken only by the signal that it has stored. It would sleep through a renamed signal.
 func (a *activation) callsToReach() []string {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.position.unreachedBegunSteps))
 	for name, call := range a.initial.Calls {

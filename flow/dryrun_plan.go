@@ -16,23 +16,23 @@ type cancelPlan struct {
 	extraCallAllowance
 }
 
-// extraCallAllowance says which further calls are made in spite of the cancellation. A wrong guess may have kept the dry run from reaching
-// a checkpoint, so the engine makes some calls to get their real results, and then repeats the dry run.
+// extraCallAllowance says which extra calls a cancelled run may make. An extra call executes in spite of the cancellation, because a wrong
+// guess of its result may have kept the dry run from reaching a checkpoint. The dry run is then repeated with the real result.
 type extraCallAllowance struct {
-	earlierStopsToReach    branchPathsByCall // calls at which the run had stopped before the deploy, if the dry run reached them after a guess
+	earlierStopsToReach    branchPathsByCall // calls where the run was waiting before the deploy, and that the dry run reached after a guess
 	missedEarlierStop      bool
 	allowsStepsAndMaps     bool
-	allowsChildrenAndWaits bool   // children and sleeps are allowed, and so is lastGuessed if it is a wait for a signal
+	allowsChildrenAndWaits bool   // children and sleeps may execute; a wait for a signal or a Select may do so only if it is lastGuessed
 	lastGuessed            string // the last call with a guessed result, which has most likely made the dry run fail
 	retriesForever         bool
 }
 
-// maxExtraStepAttempts limits the attempts of a step that extraCallAllowance allows: about five minutes with the default backoff.
-// Attempts from before the cancellation count too.
+// maxExtraStepAttempts limits the attempts of a step that a cancelled run executes only to replace a dry run's guess with a real result. It
+// amounts to about five minutes with the default backoff. Attempts from before the cancellation count too.
 const maxExtraStepAttempts = 20
 
 // These constants limit the calls that a cancelled run makes to find checkpoints that a dry run has missed. Otherwise a removed step could
-// delay the cancellation forever. In order, they apply if the dry run failed, missed a call at which the run had stopped, or did both.
+// delay the cancellation forever. "MissedStop" means that the dry run did not reach a call at which the real run had been waiting.
 const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
 
 // planIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. Call it before the real replay.
@@ -105,8 +105,8 @@ func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 	})
 }
 
-// chooseExtraCalls decides which calls a cancelled run still makes after the dry run d has missed checkpoints. Either d has guessed wrong,
-// or a deploy has removed their calls. newer counts the checkpoints after the missed ones, and is charged against the limits.
+// chooseExtraCalls decides which calls a cancelled run still makes to find checkpoints that the dry run d missed, through a wrong guess or
+// a removed call. newer is the number of checkpoints stored after the missed ones. Each counts as a call already spent on that search.
 func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance) {
 	for name := range dr.activation.position.callsWhereRunStopped {
 		if path, isReached := d.skipped[name]; !isReached {
@@ -128,9 +128,9 @@ func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance
 	return l
 }
 
-// reachedCallsExceptMovedSteps returns the calls that the function must reach before it is cancelled. Suppose that a run waits for a
-// signal, and a deploy moves a completed step behind that wait. The result then omits the step, so that Cancel need not wait for the
-// signal. The result keeps the step if the step has IgnoreCancel, or if the function makes further calls to undo the step.
+// reachedCallsExceptMovedSteps returns the calls that the function must reach before it is cancelled, normally d.reached. Suppose that a
+// run waits for a signal, and a deploy moves a completed step to after that wait. The result then omits the step, so that Cancel need not
+// wait for the signal. The result keeps the step if the step has IgnoreCancel, or if the function makes further calls to undo the step.
 func (dr *dryRunner) reachedCallsExceptMovedSteps(d dryRun) branchPathsByCall {
 	a := dr.activation
 	passesWait := false
@@ -194,8 +194,8 @@ func (l *cancelPlan) isOutdated(h *runlog.History) bool {
 	return !allKeysMatch(l.guessed, func(name string) bool { return h.Get(name) == nil })
 }
 
-// hasYetToReachAnyLocked reports whether one of calls is still ahead of this branch, and deletes the reached ones from calls. It ignores
-// their order in the dry run, because a workflow that ranges over a Go map has another order each time. stateMu must be held.
+// hasYetToReachAnyLocked reports whether this branch has yet to reach an entry of calls, and deletes the entries already reached. It does
+// not rely on the order of calls in the dry run, which varies if the workflow ranges over a Go map. stateMu must be held.
 func (c *Context) hasYetToReachAnyLocked(calls branchPathsByCall) bool {
 	for name, path := range calls {
 		if c.activation.position.usedNames[name] {

@@ -91,7 +91,7 @@ type Engine struct {
 	lastTallyAfterDrain  time.Time // when Drain last updated the monitor's counts, by the system's clock
 	orphanScanner        runlog.OrphanScanner
 
-	hasIndexWaitExpired bool // a Drain has waited for maxIndexWaitAfterDrain in vain, so later ones do not wait
+	hasIndexWaitExpired bool // a Drain timed out waiting for an index build (maxIndexWaitAfterDrain), so later Drains do not wait
 }
 
 type storeInternals = hook.FlowSupport[mongostore.Store, mongostore.Config]
@@ -215,7 +215,7 @@ func (e *Engine) Drain(ctx context.Context) (int, error) {
 	return e.relay.Drain(ctx)
 }
 
-// shutdownContextKey holds a channel that is closed when a shutdown begins. An activation's own ctx ends only StopTimeout later.
+// shutdownContextKey is the ctx key of a channel that is closed when a shutdown begins. An activation's ctx ends only StopTimeout later.
 type shutdownContextKey struct{}
 
 // beginRunOrDrain marks the engine as active until end is called, and returns the ctx for its relay.
@@ -255,8 +255,8 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 	return e.activate(ctx, event)
 }
 
-// handleTimer wakes the run. It sets no new timer, because the relay could remove a new timer along with the delivered one. It always
-// commits, so that the ack fails after a stale read. Otherwise a suspended run could lose its only timer.
+// handleTimer wakes the run. It sets no new timer, because the relay could remove a new timer along with the delivered one. It commits even
+// an unchanged run, so that the ack fails if r was a stale read. Otherwise the ack could remove a suspended run's only timer.
 func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error {
 	return e.update(ctx, timer.ExecutionID, "", func(r *run, ch *mongostore.Changes) error {
 		ch.Acks = []mongostore.Entry{timer}
