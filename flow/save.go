@@ -8,8 +8,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// applyProgressLocked writes the state of the activation's parts into r, which may be newer than the run that the function saw.
-// Each part replaces r's maps and slices instead of changing them, because other copies of the run share those.
+// applyProgressLocked writes the activation's changes into r, which may be a newer version of the run than the workflow function saw. Each
+// call below replaces r's maps and slices instead of changing them in place, because other copies of the run share those.
 func (a *activation) applyProgressLocked(r *run) {
 	a.signals.applyLocked(r)
 	a.tickets.applyLocked(r)
@@ -32,11 +32,11 @@ func (a *activation) saveProgressUnless(isStored func(*run) bool) error {
 			a.applyProgressLocked(r)
 			r.Labels, resetsCrashCount = maps.Clone(a.labels), a.calls.hasNewCheckpoint && a.event.Attempt > 1
 		})
-		return true, resetsCrashCount, a.pipeline.flush() // flush after filling r, so that r depends on no checkpoint that is only queued
+		return true, resetsCrashCount, a.pipeline.flush() // store the queued checkpoints last, because r may depend on any of them
 	})
 }
 
-// saveOrYield commits the progress, unless isStored finds it in the run. If the commit fails, the branch stops.
+// saveOrYield commits the progress, unless isStored reports that the run already has it. If the commit fails, the branch stops.
 func (c *Context) saveOrYield(isStored func(*run) bool) {
 	err := c.activation.saveProgressUnless(isStored)
 	if errors.Is(err, mongostore.ErrTooLarge) { // end the activation, because only its final commit can shrink the run

@@ -94,11 +94,11 @@ type schedule struct {
 	encodeInput        func(runID string, at time.Time) (payload, error)
 	opts               ScheduleOptions
 
-	// firstActiveAt is when the engine's first call of Run or Drain began, and activeSince its current one. Neither changes during a call.
+	// When the engine's first call (firstActiveAt) and its current call (activeSince) of Run or Drain began. Neither changes during a call.
 	firstActiveAt, activeSince time.Time
 
 	mu               sync.Mutex
-	nextOverdueCheck time.Time // the scheduled time after which startOverdueRuns reads the run again; zero if none is known
+	nextOverdueCheck time.Time // startOverdueRuns does not read the schedule's own run before this time; zero if no time is known
 	seenPausedAt     time.Time // when this engine last saw the schedule paused; the run itself does not record past pauses
 	knownDeployTime  time.Time // the earliest known start of an engine with the same next function; cached by deployTime
 }
@@ -121,7 +121,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
 	planned := plannedTime(last, a.initial.Calls, a.history.All())
-	// Keep the planned time. If next is random, each poll of the previous run would otherwise choose a new time and store another sleep.
+	// Reuse the stored next time. Otherwise a random s.next would give a new time, and add a sleep, at each poll of the previous run.
 	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) {
 		first = planned
 	}
@@ -130,7 +130,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	// A crashed activation has chosen a time, and may have started its run. Keep that choice, or two runs could overlap.
 	case s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive():
 		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
-	// Do not sleep: after a crash, the stored sleep would make this time look missed, and it would get a run.
+	// Skip first without calling SleepUntil. After a crash, a stored sleep would make first look like a missed time, which gets a run.
 	case kind == timeBeforeScheduleChange:
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
 	}
@@ -147,7 +147,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	return continueSchedule(a, reached)
 }
 
-// continueSchedule continues as new. That commit also stores the next time, by which a later deploy detects a changed schedule.
+// continueSchedule continues as new from p.last. It also stores p.next, so that a later engine can detect a changed next function.
 func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 	a.locked(func() { a.calls.setNextGenerationLocked(p.pendingSleepCalls(a.now())) })
 	return encodeLastScheduledTime(p.last), &continueAsNewError{}
@@ -205,7 +205,7 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 	return bugf("Schedule: %v", err)
 }
 
-// startSchedules creates or wakes the run of each schedule once.
+// startSchedules creates each schedule's own run, or wakes it if it exists. It skips the schedules that an earlier call has handled.
 func (e *Engine) startSchedules(ctx context.Context) error {
 	for ; e.startedScheduleCount < len(e.schedules); e.startedScheduleCount++ {
 		s := e.schedules[e.startedScheduleCount]

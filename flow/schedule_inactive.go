@@ -11,9 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file restarts a stopped schedule, and updates the planned time of a stopped or paused one when a deploy changes it.
+// This file restarts a stopped schedule. It also updates the stored next time of a stopped or paused schedule that a deploy has changed.
 
-// callsKeptWhenFinished returns the sleep of a schedule, from which a restart learns the planned time. Other runs keep no calls.
+// callsKeptWhenFinished returns a schedule's sleeps, from which RestartSchedule learns the next time. For other runs it returns nil.
 func (r *run) callsKeptWhenFinished() (kept map[string]callState) {
 	if !runformat.IsSchedule(r.ID, r.DefinitionID) {
 		return nil
@@ -26,7 +26,7 @@ func (r *run) callsKeptWhenFinished() (kept map[string]callState) {
 	return kept
 }
 
-// readPlannedTime returns the time for which a schedule was waiting, and when that plan was stored. It ignores damaged checkpoints, because
+// readPlannedTime returns the time for which a schedule was waiting, and when that time was stored. It ignores damaged checkpoints, because
 // they must not prevent RestartSchedule, which replaces them.
 func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
 	stored, err := e.checkpoints.Read(ctx, r.generationID())
@@ -45,8 +45,8 @@ func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (p
 	return planned, cmp.Or(r.Calls[name].Since, since), nil
 }
 
-// replanIfStoppedOrPaused applies a changed next function to a stopped or paused schedule. Otherwise an engine that continues the schedule
-// days later would assume that the change came with its own start, and skip the times since the real deploy.
+// replanIfStoppedOrPaused updates the stored next time of a stopped or paused schedule if a deploy has changed s.next. Otherwise an engine
+// that continues the schedule days later would mistake its own start for the deploy, and skip the scheduled times in between.
 func (s *schedule) replanIfStoppedOrPaused(ctx context.Context) error {
 	read, stored, err := s.engine.inspect(ctx, s.id)
 	if err == nil && read.DefinitionID == s.id && (runformat.IsFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
@@ -73,7 +73,7 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 		return errUnchanged
 	}
 	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
-	if kind == timeMissedByOldSchedule { // keep the old planned time, because it had passed before the deploy and still needs its run
+	if kind == timeMissedByOldSchedule { // planned had passed before the deploy and still needs its run, so it stays r's next time
 		if !s.recordDeployTime(r, planned) {
 			return errUnchanged
 		}

@@ -14,9 +14,9 @@ import (
 
 // A schedule's own run needs a worker. If all workers are busy and their engine then stops, the next engine cannot tell that
 // the overdue times passed while an engine was running, and would skip them. So Run also starts overdue runs without a worker.
-// A schedule with SkipOverlap is exempt: it chooses its runs under its lease, and treats overdue times like missed ones.
+// It does not do so with SkipOverlap, where only the lease holder may choose which run to start. Overdue times then count as missed.
 
-// startOverdueRunsUntilDone checks the schedules periodically. It sends no command until a scheduled time has passed.
+// startOverdueRunsUntilDone checks the schedules until ctx ends. It does not query the database until a scheduled time has passed.
 func (e *Engine) startOverdueRunsUntilDone(ctx context.Context) {
 	interval := min(cmp.Or(e.opts.PollEvery, time.Second), time.Second)
 	for len(e.schedules) > 0 {
@@ -38,7 +38,7 @@ func (s *schedule) setNextOverdueCheck(at time.Time) {
 	s.nextOverdueCheck = at
 }
 
-// startOverdueRuns starts a schedule's due runs without a worker, if its own run has not yet handled a time up to overdueAt.
+// startOverdueRuns starts a schedule's due runs without a worker, if the schedule's next time is still at or before overdueAt.
 func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) error {
 	s.mu.Lock()
 	expected := schedulePosition{next: s.nextOverdueCheck}
@@ -78,8 +78,8 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	return nil
 }
 
-// storeBusyPeriod records that an engine is running now, so that the overdue times get their runs later instead of counting as missed. It
-// is for schedules with jitter. Starting such a run here could duplicate it, because a worker would compute another time and ID.
+// storeBusyPeriod records that an engine is running now, so that overdue times get their runs later instead of counting as missed. It is
+// used if s.next is random. Starting a run without a worker could then duplicate it, because a worker would compute another time and ID.
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	now := s.engine.now()
 	s.mu.Lock()
@@ -97,7 +97,7 @@ func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	return err
 }
 
-// A busy period is renewed like a lease. It reaches past its next renewal, so that it covers the time until a crash of the engine.
+// storeBusyPeriod records that the engine runs until 15 s from now, and repeats that every 10 s, so the record lasts until any crash.
 const busyPeriodRenewalInterval, busyPeriodExtension = 10 * time.Second, 15 * time.Second
 
 // loadIfActive returns the schedule's own run, or nil if the schedule would start no runs even with a free worker, as in a pause.
@@ -129,13 +129,13 @@ func (s *schedule) positionFromRun(r *run) (p schedulePosition, agrees bool) {
 	p = s.positionAt(last)
 	planned := plannedTime(last, r.Calls, nil)
 	if planned.IsZero() {
-		return p, !r.Blocked.Pending // a blocked run may have its planned time in a checkpoint, so agreement is unknown
+		return p, !r.Blocked.Pending // if r is blocked, its next time may be in a checkpoint that is not read here, so report false
 	}
 	return p, planned.Equal(p.next)
 }
 
-// firstTimeAfterDeploy returns the first time to handle after a deploy has changed the next function. ok is false if the planned time was
-// stored after this engine started, because this engine may then have the older code. It is also false with jitter, because a worker would
+// firstTimeAfterDeploy returns the first time to handle after a deploy has changed s.next. ok is false if r's next time was stored after
+// this engine started, because this engine may then have the older code. It is also false if s.next is random, because a worker would
 // compute another time and start a duplicate run.
 func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first time.Time, kind scheduledTimeKind, ok bool) {
 	planned := plannedTime(own.last, r.Calls, nil)

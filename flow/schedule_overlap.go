@@ -14,7 +14,7 @@ import (
 func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind scheduledTimeKind) (payload, error) {
 	a := c.activation
 	c.confirmHistoryIsComplete()
-	if a.view.latest().Cancel { // check here, because a sleep that already has its checkpoint does not report a later cancellation
+	if a.view.latest().Cancel { // the caller's SleepUntil does not report a cancellation that came after its checkpoint, so check here
 		return payload{}, ErrCancelled
 	}
 	chosen, passed := s.chooseTime(first, kind, a.now())
@@ -33,8 +33,8 @@ func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kin
 	return continueSchedule(a, s.startChosenRun(c, chosen, kind))
 }
 
-// findOverlap returns the scheduled time of an earlier run that would overlap a run at chosen. It checks the run that ChosenTime records,
-// and the run for the last scheduled time, which an engine without SkipOverlap may have started.
+// findOverlap returns the scheduled time of an earlier run that would overlap a run at chosen. It checks the newest recorded run, at
+// ChosenTime. It also checks the run at last, which an engine without SkipOverlap may have started without recording it.
 func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous time.Time, ok bool) {
 	a := c.activation
 	candidates := []time.Time{last}
@@ -51,7 +51,7 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 		}
 		c.stopIf(err)
 		r := stored.Summary
-		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // finished now, but not yet at the chosen time
+		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // the earlier run was still unfinished when chosen became due
 		if r.DefinitionID == s.workflow && (!runformat.IsFinished(r.Status) || finishedTooLate) {
 			return at, true
 		}
@@ -59,8 +59,8 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 	return time.Time{}, false
 }
 
-// storeChosenTime records the time of the schedule's newest run. It must precede the start of that run, or else an activation
-// after a crash could choose a later time, and overlap a run that nothing records. The commit fails if the lease is lost.
+// storeChosenTime records the time of the schedule's newest run. Call it before starting that run. Otherwise an activation after a crash
+// would not know of the run, and could start a later one that overlaps it. The commit fails if the lease is lost.
 func storeChosenTime(c *Context, at time.Time) {
 	c.stopIf(c.activation.view.commitIf(func(r *run) (mustCommit bool) {
 		mustCommit, r.ChosenTime = !r.ChosenTime.Equal(at), at

@@ -9,7 +9,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file decides which times of a schedule get a run. It sends no commands.
+// This file decides which times of a schedule get a run. It does not access the database.
 
 // schedulePosition holds a schedule's last handled time and its next time. The schedule's own run stores last as its input, and next as a
 // pending sleep. The stored value of next is called the planned time.
@@ -75,8 +75,8 @@ type scheduledTimeKind int
 
 const (
 	timeOnSchedule           scheduledTimeKind = iota
-	timeBeforeScheduleChange                   // a time of the new function that had passed before the deploy; it gets no run
-	timeMissedByOldSchedule                    // the old function's planned time, which had passed before the deploy; it gets a run
+	timeBeforeScheduleChange                   // a time from the new next function that had passed before the deploy; it gets no run
+	timeMissedByOldSchedule                    // the next time that the old code stored, which had passed before the deploy; it gets a run
 )
 
 // reconcileWithPlannedTime chooses between own, the next time by this engine's code, and planned, the time that the run has stored.
@@ -85,7 +85,7 @@ func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.
 	switch {
 	case planned.IsZero(), planned.Equal(own):
 		return own, timeOnSchedule
-	// The two times differ only by jitter, so the schedule has not changed.
+	// own and planned differ only because s.next is random. The schedule has not changed, so keep planned.
 	case isEarly && s.hasJitter(last, own) && (wasDue || planned.Before(s.positionAt(own).next)):
 		return planned, timeOnSchedule
 	case wasDue:
@@ -96,7 +96,7 @@ func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.
 	return own, timeOnSchedule
 }
 
-// hasJitter reports whether the next function is random. It calls next(last) again, and compares the result with own, the first one.
+// hasJitter reports whether s.next is random. own is an earlier result of s.next(last), which hasJitter compares with a second call.
 func (s *schedule) hasJitter(last, own time.Time) bool { return !s.positionAt(last).next.Equal(own) }
 
 // skipTimesBeforeChange advances from first past all times before this engine started. Otherwise a deploy at noon that moves a daily
@@ -123,10 +123,10 @@ func (s *schedule) dueTimes(r *run, first time.Time, kind scheduledTimeKind, now
 	s.mu.Unlock()
 	advance := func(at time.Time) {
 		p = s.positionAt(at)
-		// A time counts as missed only if no engine was running between it and the following time.
+		// A time is not missed, and so gets a run, if an engine was running at some point between that time and p.next.
 		hadEngine := p.next.After(s.activeSince) ||
 			slices.ContainsFunc(r.BusyPeriods, func(b busyPeriod) bool { return p.next.After(b.From) && at.After(b.PausedAt) && !at.After(b.Until) })
-		// Times during a pause, or before RestartSchedule has set StartedAt, count as missed too.
+		// Even with an engine running, a time is missed if the schedule was paused or stopped. RestartSchedule resets r.StartedAt.
 		wasActive := at.After(seenPausedAt) && p.next.After(r.StartedAt.Truncate(time.Second))
 		if isLatest := !p.isDue(now); isLatest || s.isWithinCatchUp(at, now) || wasActive && hadEngine {
 			due = append(due, at)
@@ -160,7 +160,7 @@ func (s *schedule) chooseTime(first time.Time, kind scheduledTimeKind, now time.
 	return p.last, passed
 }
 
-// positionSkippingToDeploy returns the position after the time at. If kind shows a changed schedule, it skips the times before the deploy.
+// positionSkippingToDeploy returns the position after the time at. If a deploy has changed s.next, it skips the times before that deploy.
 func (s *schedule) positionSkippingToDeploy(r *run, at time.Time, kind scheduledTimeKind) schedulePosition {
 	if kind == timeOnSchedule {
 		return s.positionAt(at)
@@ -193,7 +193,7 @@ func (s *schedule) deployTime(r *run, planned time.Time) time.Time {
 	return s.knownDeployTime
 }
 
-// hasRecordedDeployTime reports whether r.ChangedAt is the deploy of this engine's next function, and not an earlier change.
+// hasRecordedDeployTime reports whether r.ChangedAt is the time when this engine's s.next was deployed, rather than some other version.
 func (s *schedule) hasRecordedDeployTime(r *run, planned time.Time) bool {
 	if r.ChangedAt.Before(planned) {
 		return false

@@ -95,7 +95,7 @@ func (c *Context) validateSources(sources []Source) []source {
 		if checked[i].child != nil {
 			key[1] = checked[i].child.idAndQueue.Child
 		}
-		if checked[i].validate(c, "") != nil || isUsed[key] { // the checkpoint could not tell two equal sources apart
+		if checked[i].validate(c, "") != nil || isUsed[key] { // reject duplicates too, because the checkpoint could not tell them apart
 			field := fmt.Sprintf("sources[%d]", i)
 			c.blockIfInvalid("Select", cmp.Or(checked[i].validate(c, field), invalid(field, "must not repeat an earlier source")))
 		}

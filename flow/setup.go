@@ -39,8 +39,8 @@ func (e *Engine) setUpForExecution(ctx context.Context) error {
 }
 
 // setUpOnce does the work of Setup, unless that has already succeeded. If the database user lacks the privileges, it leaves the setup to a
-// deploy job. Unless the queue is empty, it defers the indexes that only monitors need, because an upgrade must not stop the runs while
-// those indexes are being built.
+// deploy job. If the queue has runs, it leaves the indexes that only monitors need to buildDeferredIndexes, so that the runs do not have to
+// wait for an index build after an upgrade.
 func (e *Engine) setUpOnce(ctx context.Context) error {
 	if e.isSetUp.Load() {
 		return nil

@@ -40,7 +40,7 @@ func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key s
 	return err
 }
 
-// newSignal checks the arguments of Signal, and returns a signal without a number.
+// newSignal checks the arguments of Signal, and returns the signal to store. addSignal sets its Number later.
 func (e *Engine) newSignal(id, name string, payload any, key string) (signal, error) {
 	if err := cmp.Or(validateName("id", id), validateName("name", name), validateName("key", cmp.Or(key, "none"))); err != nil {
 		return signal{}, err
@@ -79,7 +79,7 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 		return nil, err
 	}
 	if len(unread) < len(r.Signals) {
-		r.forceWake(ch) // a former lease holder may have consumed a signal, so make the run read its checkpoints again
+		r.forceWake(ch) // a process that has lost the lease may have consumed a signal, so make the run reload its checkpoints to see that
 	}
 	for r.Signals = unread; !areWithinSignalLimits(r.Signals); {
 		i := slices.IndexFunc(r.Signals, func(s signal) bool { return s.Error != "" })
@@ -117,8 +117,8 @@ const (
 	maxDecodeRetryPeriod   = 7 * 24 * time.Hour
 )
 
-// nextSignalDecodeRetry returns when to wake a run whose awaited signal did not decode, in case a deploy has fixed the type. The interval
-// doubles each time. The result is zero if there is no such signal, or if the run is blocked and retries anyway.
+// nextSignalDecodeRetry returns when to wake a run whose awaited signal did not decode, in case a deploy has fixed the type. The delay is
+// the time waited so far, so it doubles. The result is zero if there is no such signal, or if the run is blocked and retries anyway.
 func (r *run) nextSignalDecodeRetry(now time.Time) time.Time {
 	sentAt := map[string]time.Time{} // for each name, when the latest undecodable signal was sent
 	for _, s := range r.Signals {

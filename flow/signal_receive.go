@@ -13,7 +13,7 @@ type signalState struct {
 	lastCheckedByName map[string]int64 // by signal name: the highest signal number that the pending wait has checked
 }
 
-// maxDecodeErrorBytes keeps the errors of 1,000 signals from filling the run.
+// maxDecodeErrorBytes limits the error text stored with a signal, so that the errors of 1,000 signals cannot fill the run's document.
 const maxDecodeErrorBytes = 300
 
 // nextSignal returns the oldest unread signal that the wait can take.
@@ -23,7 +23,7 @@ func (st *signalState) nextSignal(c *Context, r *run, w source, isLate func(time
 		if s.Name != w.signalName || a.history.HasConsumed(s.Number) {
 			continue
 		}
-		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) { // leave the signal for the restarted run, whose steps are not cancelled
+		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) { // left unread, s makes the cancelled run start over, and is handled then
 			continue
 		}
 		if isLate(s.At) {
@@ -51,7 +51,7 @@ func (st *signalState) recordDecodeError(s signal, cause error) {
 	}
 }
 
-// applyLocked removes the consumed signals from r, and records why the others did not decode.
+// applyLocked removes the consumed signals from r, and stores the error of each remaining signal that failed to decode.
 func (st *signalState) applyLocked(r *run) {
 	r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return st.activation.history.HasConsumed(s.Number) })
 	for i, s := range r.Signals {

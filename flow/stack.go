@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// growStack grows the stack of a new goroutine while it has few frames to copy. Otherwise the stack grows deep inside
-// the codec, several times for each run.
+// growStack makes the runtime enlarge a new goroutine's stack now, while there are few frames to copy. Otherwise the runtime would have to
+// copy the stack deep inside the codec, several times for each run.
 //
 //go:noinline
 func growStack() {
@@ -19,8 +19,8 @@ func growStack() {
 
 const goexitMessage = "the workflow called runtime.Goexit"
 
-// unwindingCause describes the panic or Goexit that is unwinding the caller's stack, or returns "" if there is none. It
-// inspects the stack, because recover works only when the deferred function calls it directly.
+// unwindingCause describes the panic or Goexit that is unwinding the caller's stack, or returns "" if there is none. It cannot use recover,
+// which works only when a deferred function calls it directly, so it inspects the stack.
 func unwindingCause() string {
 	var pcs [64]uintptr
 	stack := pcs[:runtime.Callers(2, pcs[:])]

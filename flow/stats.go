@@ -14,19 +14,19 @@ import (
 type Stats struct {
 	// Stats counts the due, leased, paused and dead-lettered runs.
 	mongostore.Stats
-	// Retrying is the number of runs that are blocked, or have a step that has failed and will be retried. Unlike the status
-	// RETRYING, it includes the runs whose next attempt is due, waiting for a slot or in progress. While a run keeps executing,
-	// its first failure or its recovery counts within about 10 seconds.
+	// Retrying is the number of runs that are blocked, or have a step that has failed and will be retried. Unlike the status RETRYING, it
+	// includes the runs whose next attempt is due, waiting for a slot or in progress. While a run keeps executing, this number reflects the
+	// run's first failure or its recovery within about 10 seconds.
 	Retrying int64
-	// Failing is the number of retrying runs that need attention: they are blocked, or a step has been failing for the
-	// Options.StuckAfter of the engine that last tried it. A run that only needs newer code, as during a deploy, counts
-	// after a minute. A pause changes nothing. Engine.Failing lists them.
+	// Failing is the number of retrying runs that need attention: they are blocked, or a step has been failing for the Options.StuckAfter of
+	// the engine that last tried it. A run that only needs newer code, as during a deploy, counts after a minute. Pausing a run does not
+	// change whether it counts. Engine.Failing lists these runs.
 	Failing int64
 	// Blocked is the number of failing runs that a bug blocks.
 	Blocked int64
 	// OldestFailure is the earliest FailingRun.Since, or zero if no run is failing.
 	OldestFailure time.Time
-	// StoppedSchedules is the number of schedules that were cancelled or terminated, until they are restarted, deleted or past
+	// StoppedSchedules is the number of schedules that were cancelled or terminated. Each counts until it is restarted, deleted or past
 	// Options.Retention. See Engine.RestartSchedule.
 	StoppedSchedules int64
 }
@@ -64,14 +64,14 @@ type FailingRun struct {
 	Summary mongostore.Summary
 	// Call is "blocked", or the Pending.Name of the step that has been failing longest. Error is the text of its last failure.
 	Call, Error string
-	// Attempts is the number of the call's failed attempts, or 0 if an earlier release made them.
+	// Attempts is the number of the call's failed attempts, or 0 if an earlier release of this library made them.
 	Attempts int
 	// Since is when the call's first attempt failed.
 	Since time.Time
 }
 
-// Failing iterates over the runs that count in Stats.Failing, in the order in which they began to count. It reads outside any
-// transaction in ctx. An error ends the iteration.
+// Failing iterates over the runs that Stats.Failing counts, in the order in which they entered that count. It reads outside any transaction
+// in ctx. An error ends the iteration.
 func (e *Engine) Failing(ctx context.Context) iter.Seq2[FailingRun, error] {
 	return func(yield func(FailingRun, error) bool) {
 		for row, err := range e.queries.AllFailing(ctx) {

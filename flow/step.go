@@ -36,18 +36,18 @@ type StepOptions struct {
 	// for which that is harmless, such as reads, computations, and idempotent writes whose arguments cannot change. Do not set
 	// it on a step that needs undoing: if a repeated step fails or leads to other calls, the run may not learn that it has executed.
 	//
-	// Nothing else acts on a result that is not stored. The run waits for its checkpoints before a step without the option, a
-	// Transaction, a child or a wait, in any branch, and before it stores labels, suspends or finishes. A step's final error and a
-	// result over 64 KiB are stored before the step returns, and so is the result of every tenth such step of a branch. A step
-	// also waits if 100 checkpoints or 1 MiB are not yet stored.
+	// Only steps with this option act on a result that is not stored. The run waits until its checkpoints are stored before any branch begins
+	// a step without the option, a Transaction, a child or a wait, and before the run stores labels, suspends or finishes. A step's final
+	// error and a result over 64 KiB are stored before the step returns, and so is the result of every tenth step with this option in a
+	// branch. A step also waits if 100 checkpoints or 1 MiB are not yet stored.
 	//
 	// In Options.Step, the option applies to every Step and Do, and a step cannot turn it off. Transaction ignores it, and so
 	// does a step with a Ticket.
 	MayRepeatAfterCrash bool
-	// Ticket makes each attempt wait for a slot of a limit, and hold it until the attempt has ended. The wait does not count
-	// against Timeout, and Engine.Cancel ends it, unless a crashed process may have begun the step. An invalid ticket blocks the
-	// run, and so does a limit that the run or an ancestor has in its StartOptions.Ticket. Each admission rewrites all tickets of
-	// the run, so keep the branches that wait at once to a few hundred, for example with the limit of Map.
+	// Ticket makes each attempt wait for a slot of a limit, and hold it until the attempt has ended. The wait does not count against Timeout.
+	// Engine.Cancel ends the wait, unless a crashed process may have begun the step. The run is blocked if the ticket is invalid, or names a
+	// limit that the run or an ancestor has in its StartOptions.Ticket. Each admission rewrites all tickets of the run, so let at most a few
+	// hundred branches wait at the same time, for example by using the limit of Map.
 	Ticket Ticket
 }
 
@@ -66,7 +66,7 @@ type StepInfo struct {
 	RunID, Workflow, Step string
 	// Attempt is the number of the attempt, from 1.
 	Attempt int
-	// Carried is the result of Config.Carry for the Start of the run or of its oldest ancestor, or nil.
+	// Carried is what Config.Carry returned when Start was called for the run or for its oldest ancestor. It may be nil.
 	Carried map[string]string
 }
 

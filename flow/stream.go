@@ -53,8 +53,8 @@ func (e *Engine) newItem(runID string, i runlog.Item) Item {
 // run is deleted and its ID is used again.
 //
 // Stream needs neither Run nor write access. Items that this engine writes arrive at once. For other items, Stream polls every 50 ms,
-// slowing to once a second after 5 s without an item, and all readers of an engine share these commands. A slow consumer delays
-// nothing else, and holds at most about 32 MiB. Stream keeps waiting while the server is unavailable.
+// slowing to once a second after 5 s without an item, and all readers of an engine share these polls. A slow consumer delays nothing else,
+// and holds at most about 32 MiB. Stream keeps waiting while the server is unavailable.
 //
 // An error is the last element: ErrNotFound if the run does not exist or is deleted, ErrItemsExpired, ErrDamaged, or ctx's error.
 // It is ErrInvalid if id is invalid, or ctx has an open transaction or belongs to a step.

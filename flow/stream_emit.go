@@ -63,8 +63,8 @@ func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	defer func() { // deferred, so that the items are stored even if the step panics
 		var writeErr error
 		if t.streamAttemptID, writeErr = em.End(); errors.Is(writeErr, runlog.ErrLogBlocked) {
-			// A transaction that has signalled its own run blocks the commit that creates the stream. This label makes the transaction abort and
-			// retry, so that the commit can proceed.
+			// Creating the stream writes to the run's document, which the step's transaction has locked if it has signalled its own run. The error
+			// label below makes that transaction abort and retry, so that the stream can be created.
 			err = mongo.CommandError{Message: writeErr.Error(), Labels: []string{"TransientTransactionError"}}
 		} else if writeErr != nil {
 			t.activationErr, err = writeErr, newItemsLostError(writeErr)
@@ -73,7 +73,7 @@ func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	return t.fn(context.WithValue(ctx, emitterContextKey{}, stepEmitter{a, em}))
 }
 
-// newItemsLostError does not wrap cause. A Transaction would otherwise mistake cause for a server error of its own commands.
+// newItemsLostError reports a failed write of items. It does not wrap cause, or a Transaction would take cause for its own server error.
 func newItemsLostError(cause error) error {
 	if errors.Is(cause, runlog.ErrRunEnded) {
 		return fmt.Errorf("%w: its items cannot be stored", ErrFinished)
@@ -90,7 +90,7 @@ func (a *activation) closeStream(o outcome) error {
 	return a.stream.Resolve(checkpointOf, o.returned)
 }
 
-// HasEnded implements runlog.Host, as do the next two methods, Fail and WriteContext.
+// HasEnded implements runlog.Host, together with CheckLease, CommitOrigin, Fail and WriteContext.
 func (a *activation) HasEnded() bool { return a.ctx.Err() != nil }
 
 func (a *activation) CheckLease(ctx context.Context) error {
@@ -112,7 +112,7 @@ func (a *activation) CommitOrigin(ctx context.Context) error {
 	return err
 }
 
-// commitOriginAfterStop creates the stream for a step that emits its first item after Terminate or StopTimeout, when commitIf fails.
+// commitOriginAfterStop creates the stream if a step emits its first item after Terminate or StopTimeout. view.commitIf fails by then.
 func (a *activation) commitOriginAfterStop(ctx context.Context) error {
 	for {
 		var r run

@@ -32,7 +32,7 @@ type runSyncer struct {
 }
 
 const (
-	// syncBatchDelay precedes each commit, so that the changes of several branches share it, or the final commit includes them.
+	// syncBatchDelay is the wait before each commit, so that several branches share one commit, or the activation's final commit replaces it.
 	syncBatchDelay = 2 * time.Millisecond
 	syncRetryDelay = 100 * time.Millisecond
 	// slotPollInterval is how soon a parked branch notices that another process has admitted its ticket.
@@ -94,7 +94,7 @@ func (k *runSyncer) run(ctx context.Context) {
 	}
 }
 
-// syncerRegistry holds the syncers of an engine, and wakes each when its run has changed. One command polls all their runs.
+// syncerRegistry holds the syncers of an engine, and wakes each when its run has changed. It polls all their runs with a single query.
 type syncerRegistry struct {
 	mu          sync.Mutex
 	byRun       map[string]*runSyncer
@@ -131,7 +131,7 @@ func (w *syncerRegistry) poll(ctx context.Context, q *queue) {
 			interruptsPolledAt = time.Now()
 		}
 		if ids := w.runsToPoll(pollsInterrupts); len(ids) > 0 {
-			versions, err := q.readVersions(context.WithoutCancel(ctx), ids) // a cancelled command would close its connection
+			versions, err := q.readVersions(context.WithoutCancel(ctx), ids) // cancelling a query would make the driver close its connection
 			for _, id := range ids {
 				if version, exists := versions[id]; exists {
 					w.noteVersion(id, version)
@@ -171,7 +171,7 @@ func (w *syncerRegistry) runsToPoll(pollsInterrupts bool) (ids []string) {
 	return ids
 }
 
-// noteVersion wakes the run's syncer, if it has one and the version is new to it.
+// noteVersion wakes the run's syncer, if there is one and version is higher than any that the syncer has been given.
 func (w *syncerRegistry) noteVersion(id string, version int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

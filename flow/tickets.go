@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// This file changes the tickets in a run's snapshot. Each change replaces the slice, which copies of the run may share.
+// This file changes a run's tickets. Each change replaces r.Tickets with a new slice, because copies of the run may share the old one.
 
 type ticket = runformat.IssuedTicket
 
@@ -24,9 +24,9 @@ func isAdmittedStepTicket(t ticket) bool { return isStepTicket(t) && !t.IsWaitin
 
 func isWaitingStepTicket(t ticket) bool { return isStepTicket(t) && t.IsWaiting() }
 
-// recordNoWaitingStepBegan records that, up to this attempt of the wake event, no step has begun while its ticket was waiting. After a
-// crash, a cancellation may then skip such steps. Earlier releases ignore tickets, so the record includes the run's version and the
-// attempt, and no longer matches once such a release has touched the run.
+// recordNoWaitingStepBegan records that no step has begun while its ticket was waiting, up to this attempt of the wake event. After a
+// crash, a cancellation may then skip the steps that still wait. An earlier release ignores tickets and could begin such a step. So the
+// record includes the run's version and the attempt, and no longer matches once such a release has touched the run.
 func (r *run) recordNoWaitingStepBegan(attempt int) {
 	if slices.ContainsFunc(r.Tickets, isWaitingStepTicket) {
 		r.TicketsRespected = runformat.Delivery{Version: r.Version + 1, Attempt: attempt}
@@ -41,7 +41,7 @@ func (r *run) TicketsField() document.Tickets {
 	return limits.Field(r.Tickets)
 }
 
-// dropTickets removes tickets. An emptied slice stays non-nil, because a nil one would leave the indexed field "tickets" unchanged.
+// dropTickets removes tickets. It never sets r.Tickets to nil, because a commit would then leave the old tickets in the indexed field.
 func (r *run) dropTickets(isDropped func(ticket) bool) {
 	r.Tickets = slices.DeleteFunc(slices.Clone(r.Tickets), isDropped)
 }
@@ -65,7 +65,7 @@ func (r *run) activateOrEnqueue(ch *mongostore.Changes, now time.Time) {
 	r.enqueue(newTicket(r.Ticket, "", now))
 }
 
-// enqueue suspends the run until the ticket own is admitted. The run has no event or timer meanwhile, so workers never scan it.
+// enqueue suspends the run until its own ticket is admitted. The run has no event or timer meanwhile, so workers never scan it.
 func (r *run) enqueue(own ticket) {
 	r.Tickets, r.Status, r.Outcome, r.ActivePath = []ticket{own}, runformat.Waiting, "", own.CallName()
 }
@@ -121,7 +121,7 @@ func (r *run) pendingTickets() (pending []Pending) {
 	return pending
 }
 
-// heldLimits returns "<queue>/<limit>" for the limits in which the run or an ancestor holds a slot until the run has finished.
+// heldLimits returns "<queue>/<limit>" for each limit in which the run or an ancestor holds a slot through its StartOptions.Ticket.
 func (r *run) heldLimits(queue string) []string {
 	if r.Ticket.Limit == "" {
 		return r.AncestorLimits

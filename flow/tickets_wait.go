@@ -20,7 +20,7 @@ type ticketChanges struct {
 	reachedStepsWithTicket map[string]bool   // the steps with a Ticket that the replay has reached
 	branchesAwaitingSlots  int               // the branches that are parked for a slot
 
-	storedByCall    map[string]ticket // the tickets in version storedAtVersion of the run, by checkpoint name
+	storedByCall    map[string]ticket // a cache of the run's tickets by checkpoint name; storedAtVersion is the version that they come from
 	storedAtVersion int64
 }
 
@@ -64,7 +64,7 @@ func (tc *ticketChanges) dropUnusedLocked(r *run, hasEnded bool) {
 	})
 }
 
-// save commits the changes to the tickets, unless they are stored.
+// save commits the changes to the tickets, unless the stored run already has them.
 func (tc *ticketChanges) save() error {
 	return tc.activation.view.commitIf(func(r *run) bool {
 		before := r.Tickets
@@ -73,7 +73,7 @@ func (tc *ticketChanges) save() error {
 	})
 }
 
-// requeueForSlot makes a run wait for its slot again, after an earlier release has woken it without one and may have executed it.
+// requeueForSlot makes a run wait for its slot again. An earlier release, which ignores tickets, has woken it and may have executed it.
 func (a *activation) requeueForSlot() error {
 	r, own := a.initial, newTicket(a.initial.Ticket, "", a.now())
 	before := r.Tickets
@@ -84,8 +84,8 @@ func (a *activation) requeueForSlot() error {
 	return err
 }
 
-// markBegun notes that the work of a rate-limited ticket begins now, and commits that in the background. The work does not wait for the
-// commit, because a slow reply could delay it into the next period, where it would exceed the rate.
+// markBegun notes that the work of a rate-limited ticket begins now, and commits that in the background. Waiting for a slow commit could
+// delay the work into the rate limit's next period, and that period would then have too many starts.
 func (tc *ticketChanges) markBegun(t ticket) {
 	if t.IsRated && t.State != runformat.TicketBegun {
 		tc.activation.locked(func() { tc.begunIDs = withKey(tc.begunIDs, t.ID, true) })
@@ -93,11 +93,11 @@ func (tc *ticketChanges) markBegun(t ticket) {
 	}
 }
 
-// beginActivation updates the tickets of a run before its function is called, and makes sure that this engine serves their limits.
+// beginActivation updates a run's tickets before its function is called, and makes sure that this engine runs the passes of their limits.
 func (tc *ticketChanges) beginActivation() error {
 	a := tc.activation
 	_ = a.startServingLimits() // it fails only for a queue whose name is too long to have limits
-	// Commit that this attempt obeys tickets, so that after a crash a cancellation can still skip the steps that were waiting.
+	// Each commit records that no step with a waiting ticket has begun. Commit now, so that a cancellation can skip such steps after a crash.
 	if slices.ContainsFunc(a.initial.Tickets, isWaitingStepTicket) {
 		err := a.view.commitIf(func(r *run) bool {
 			a.locked(func() { tc.applyLocked(r) })
@@ -110,7 +110,7 @@ func (tc *ticketChanges) beginActivation() error {
 	if own, _ := a.initial.OwnTicket(); a.isWorkflowRegistered() {
 		tc.markBegun(own)
 	}
-	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // a crashed process may have completed a step without freeing its slot
+	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // the syncer frees any slot that a completed step has kept after a crash
 		a.syncer.wake()
 	}
 	return nil
@@ -123,7 +123,7 @@ func (tc *ticketChanges) validateAndNoteStepTicket(c *Context, s *step) {
 	}
 	a := c.activation
 	c.blockIfInvalid("step "+s.name, a.validateTicket("StepOptions.Ticket", s.Ticket))
-	// If runs held all slots of this limit, their own steps would wait forever.
+	// Reject a limit in which the run or an ancestor holds a slot. Such runs could take all its slots, and their steps would wait forever.
 	if slices.Contains(a.initial.heldLimits(a.name), limitNameWithQueue(a.name, s.Ticket.Limit)) {
 		reason := fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", s.Ticket.Limit)
 		c.blockIfInvalid("step "+s.name, invalid("StepOptions.Ticket.Limit", reason))
@@ -167,7 +167,7 @@ func ticketMatchesStep(t ticket, s *step) bool {
 	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key
 }
 
-// release gives up a step's ticket, if it has one. The syncer commits that at once, so a slow sibling does not keep the slot taken.
+// release gives up t, unless t is zero. The syncer commits that at once, so that freeing the slot need not wait for a slow branch.
 func (tc *ticketChanges) release(t ticket) {
 	if t.ID == "" {
 		return
@@ -194,10 +194,10 @@ func (tc *ticketChanges) replaceTicket(c *Context, s *step, old ticket) {
 	a.locked(func() { tc.requestedByCall = withKey(tc.requestedByCall, t.Call, t) })
 }
 
-// awaitSlot parks the branch until changed is closed, or stops it. The call is not marked as pending, because its ticket shows the wait.
+// awaitSlot parks the branch until changed is closed or the branch must stop. The ticket records the wait, so no pending call is needed.
 func (tc *ticketChanges) awaitSlot(c *Context, s *step, changed <-chan struct{}) {
 	a := c.activation
-	// Store that a crashed process may have begun the step, or a later activation could cancel it and hide its effect.
+	// If a crashed process may have begun the step, record that. Otherwise a later activation could cancel the step and hide its effect.
 	s.state.Interrupted = s.state.Interrupted || !c.cancelGuard.allowsCancel()
 	a.locked(func() {
 		a.calls.setLocked(s.checkpointName, s.state)

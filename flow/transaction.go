@@ -19,8 +19,8 @@ import (
 // returned no error. A failover causes one such abort, and a function that ignores an error causes them forever.
 const maxUnexplainedAborts = 5
 
-// maxTransactionSlotHoldTime is how long a step's function keeps its transaction slot. A slower function is probably not
-// using a connection, and may be waiting for another branch.
+// maxTransactionSlotHoldTime is the time after which a step's function stops counting against transactionSlots. A function that takes
+// longer is probably not using a connection, and may be waiting for another branch that needs the slot.
 const maxTransactionSlotHoldTime = time.Second
 
 // transactionSlots limits the concurrent transactions of an activation. Transactions in many branches could otherwise take every
@@ -47,10 +47,10 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	a := t.branch.activation
 	var cp *checkpoint
 	var fnErr, insertErr error
-	aborts, known := 0, a.view.latest() // get the run now: later, a concurrent commit may hold view.mu and wait for this transaction
+	aborts, known := 0, a.view.latest() // in the transaction, latest could deadlock: a commit may hold view.mu and wait for the transaction
 	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
-		// The previous try was aborted although the function returned no error: either its insert found the transaction gone, or its commit
-		// failed. Limit such retries, because a function that swallows a server error causes them forever.
+		// If cp is set, the function succeeded in the previous try. Count that try if the insert of cp found the transaction aborted, or if the
+		// commit failed. Such retries need a limit, because a function that swallows a server error causes them forever.
 		if cp != nil && (insertErr == nil || mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction)) {
 			if aborts++; aborts == maxUnexplainedAborts {
 				return errors.New("the server keeps aborting the transaction")
@@ -87,9 +87,9 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	return err
 }
 
-// insertInTransaction inserts cp, after checking in the same transaction that the run has not finished or started over. Otherwise it
-// returns ErrRunEnded. The old checkpoints may have been deleted by then, so no duplicate key would keep the step from being applied twice.
-// A deletion that comes after the transaction's snapshot causes a write conflict instead.
+// insertInTransaction inserts cp, or returns ErrRunEnded if a read in the same transaction shows that the run has finished or started over.
+// The checkpoints of such a run may have been deleted, so no duplicate key would keep the step from being applied twice. If they are
+// deleted only after the transaction's snapshot, a write conflict prevents that.
 func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *checkpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
 	defer cancel()

@@ -12,12 +12,12 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// runView is an activation's latest read of its run, which others may change at any time.
+// runView caches an activation's latest read of its run. Other callers and processes may change the stored run at any time.
 type runView struct {
 	activation *activation
 	isPaused   atomic.Bool
 
-	mu                       sync.Mutex // guards the fields below; held during a read or a commit, so that branches share one command
+	mu                       sync.Mutex // guards the fields below; held during a read or a commit, so that waiting branches reuse its result
 	run                      *run       // the newest known version; callers keep the pointer, so never change it in place
 	readAt                   time.Time  // when the latest read of the run began, by Config.Clock
 	readAtSystemTime         time.Time
@@ -40,13 +40,13 @@ func (v *runView) recentRun(notBefore time.Time) (*run, error) {
 // refresh is like recentRun, but always reads the run.
 func (v *runView) refresh() (*run, error) { return v.refreshIf(func() bool { return true }) }
 
-// refreshUnlessReadSince reads the run, unless another branch has begun a read after since, which is by the system's clock.
+// refreshUnlessReadSince reads the run, unless another branch has begun a later read. since must come from time.Now, not Config.Clock.
 func (v *runView) refreshUnlessReadSince(since time.Time) error {
 	_, err := v.refreshIf(func() bool { return !v.readAtSystemTime.After(since) })
 	return err
 }
 
-// refreshIf returns the run, and first reads it if isStale reports true. It loads the large snapshot only if the version has changed.
+// refreshIf returns the cached run. If isStale reports true, it first checks the stored version, and loads the whole run if that differs.
 func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -81,7 +81,7 @@ func (v *runView) reloadLocked(ctx context.Context) error {
 		return runlog.ErrRunEnded
 	case err != nil:
 		return err
-	case r.Version < v.run.Version: // the read may be stale, so do not return ErrRunEnded, which would ack an unfinished run's only event
+	case r.Version < v.run.Version: // perhaps a stale read; ErrRunEnded would ack the wake event, and leave an unfinished run stuck
 		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.initial.ID)
 	case !r.isUnfinishedIn(a.initial.Generation):
 		a.interruptions.interruptAttempts(runlog.ErrRunEnded)
@@ -107,7 +107,7 @@ func (v *runView) commitIf(change func(*run) bool) error {
 	return v.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) { return change(r), false, nil })
 }
 
-// commitUnderLease is like commitIf. It can also reset the count of crashes after which the relay dead-letters the wake event.
+// commitUnderLease is like commitIf, but change can also ask to reset the run's crash count. Too many crashes dead-letter the wake event.
 func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCount bool, _ error)) error {
 	a := v.activation
 	v.mu.Lock()
@@ -144,8 +144,8 @@ func ignoreErrRunEnded(err error) error {
 	return err
 }
 
-// confirmHistoryIsComplete checks once that the run still exists, and must precede every effect. If the run was deleted while its
-// checkpoints were being read, some may be missing from the history, and their steps would be repeated.
+// confirmHistoryIsComplete checks that the run still existed after its checkpoints were read. Call it before any side effect. If the run
+// was deleted during that read, some checkpoints may be missing from the history, and their steps would be repeated.
 func (c *Context) confirmHistoryIsComplete() {
 	v := &c.activation.view
 	_, err := v.refreshIf(func() bool { return v.wasReadBeforeCheckpoints })

@@ -68,7 +68,7 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 // waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.
 type waitCall struct {
 	name              string    // the name of the call's checkpoint
-	deadline          time.Time // used if the call is reached for the first time; zero if there is none
+	deadline          time.Time // zero if there is none; a replay ignores it, and uses the deadline stored when the call was first reached
 	outcomeAtDeadline string    // the checkpoint's kind if the deadline comes first: KindResult for a sleep, or else KindTimeout
 	signalSource      source    // the awaited signal; set only by WaitForSignal
 	sources           []source  // the awaited signals and children; set only by Select
@@ -108,7 +108,7 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 // checkWait returns the outcome of a wait, or nil if it has none yet.
 func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint {
 	a := c.activation
-	// Only a snapshot that was read at or after the deadline proves that no signal came in time.
+	// Before reporting a timeout, require a read of the run from the deadline or later. An older read could lack a signal that came in time.
 	var notBefore time.Time
 	isOver := !state.Until.IsZero() && !a.now().Before(state.Until)
 	if isOver && !w.isSleep() {
@@ -125,11 +125,11 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 		return cp
 	case c.mustCancel(r, w.name):
 		return &checkpoint{Name: w.name, Kind: runlog.KindCancelled}
-	case isOver, w.isSleep() && r.Cancel && !c.sawCancel: // a sleep that a deploy has added must not delay the compensation
+	case isOver, w.isSleep() && r.Cancel && !c.sawCancel: // in a cancelled run, skip a sleep added by a deploy, or it delays compensation
 		return &checkpoint{Name: w.name, Kind: w.outcomeAtDeadline}
 	case r.Cancel && !c.sawCancel && w.sources != nil:
 		c.stopIf(bugf("the run is cancelled, but a deploy has put %q ahead of stored results; send a signal or remove the call", w.name))
-	case r.Cancel && !c.sawCancel: // the signal may never come, so block the run to make the wait visible
+	case r.Cancel && !c.sawCancel: // a deploy added this wait, and its signal may never come; block the run so that an operator notices
 		c.stopIf(bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; "+
 			"send the signal or remove the wait", w.signalSource.signalName))
 	}

@@ -11,9 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/runner"
 )
 
-// startWatcher starts the background work of a long activation, which lasts until stop is called. For example, one branch may execute a
+// startWatcher starts the background work of a long activation. That work lasts until stop is called. For example, one branch may execute a
 // slow step while another waits for a signal. The watcher then reads the run twice a second, so that the waiting branch gets its signal. It
-// also enforces the deadline, and regularly commits the progress.
+// also enforces the run's deadline, and regularly commits the progress.
 func (a *activation) startWatcher() (stop func()) {
 	interval := min(max(a.timeSlice/10, 10*time.Millisecond), maxSnapshotAge/2)
 	quit, done := make(chan struct{}), make(chan struct{})
@@ -47,7 +47,7 @@ type watcher struct {
 	branchesWokenAt         time.Time // when the watcher last woke the parked branches, by Config.Clock
 	runAtEviction           *run      // the run as it was when parked branches were first evicted; nil until then
 	publishedAttempts       []runformat.Attempt
-	publishedAt             time.Time // when the slow attempts were last written to the lease, by Config.Clock
+	publishedAt             time.Time // when publishAttempts last tried to store the list of long-running attempts, by Config.Clock
 }
 
 const (
@@ -68,14 +68,14 @@ func (w *watcher) tick() (err error) {
 	if counts.parked > 0 && isOutsideCalls || counts.parked > awaitingSlots && stuckAfter > 0 && stillFor > stuckAfter {
 		w.runAtEviction = cmp.Or(w.runAtEviction, w.view.latest())
 		w.branches.evictParked(parkedInWait)
-		// While a step is slow, do not evict the branches that wait to retry, because they could then not retry until that step returns.
+		// Evict branches that wait for a retry or a slot only if no call is executing. Otherwise they could not go on until a slow step returned.
 		if isOutsideCalls {
 			w.branches.evictParked(parkedForBackoffOrSlot)
 		}
 	}
-	// Only a new activation restarts evicted branches, so end this one once their signal or deadline has come. First let the slow attempt
-	// return, because ending earlier would only stop more branches. Also require that some attempt has run, or else a branch that computes for
-	// a long time before its step would be restarted forever.
+	// Only a new activation restarts evicted branches, so end this one once their signal or deadline has come. First let the attempts from
+	// before the eviction return, because ending earlier would only stop more branches. Also require that an attempt has run since the
+	// eviction, or else a branch that computes for a long time before its step would be restarted forever.
 	if counts.hasAttemptSinceEviction && counts.attemptsBeforeEviction == 0 && w.mayEvictedContinue(counts.earliestEvictedDeadline) {
 		w.branches.windDown()
 	}

@@ -12,13 +12,13 @@ const defaultTimeSlice = time.Minute
 func (a *activation) isPastTimeSlice() bool { return time.Since(a.beganAt) > a.timeSlice }
 
 // yieldIfDue ends the activation before the next call: in a shutdown, after the time slice, or to reset the crash count. Except in a
-// shutdown, it never yields while another branch works, because this branch could not continue until the other had returned.
+// shutdown, it never yields while another branch works, because the next activation could not begin until that branch had returned.
 func (c *Context) yieldIfDue() {
 	a := c.activation
 	var mustSave, mustYield bool
 	a.locked(func() {
-		// The relay dead-letters a run after ten crashes without a commit, even if the run stored checkpoints between the crashes. So after a
-		// crash, commit as soon as there is a new checkpoint, which resets the count.
+		// A run is dead-lettered after ten crashes without a commit, even if it stored checkpoints between the crashes. So after a crash (Attempt
+		// > 1), commit as soon as there is a new checkpoint. That commit resets the crash count.
 		mustSave = a.calls.hasNewCheckpoint && a.event.Attempt > 1
 		if a.branches.working == 1 && (mustSave || a.calls.hasNewCheckpoint && a.isPastTimeSlice()) {
 			a.branches.windDown()
