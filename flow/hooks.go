@@ -14,7 +14,7 @@ func init() {
 	hook.Register(hook.Provider[Engine, Engine, engineInternals]{OfStore: exposeInternals})
 }
 
-// engineControl implements runquery.Control for the command and the monitor, without adding exported methods to Engine.
+// engineControl implements runquery.Control for the mongostore CLI and the monitor, so that Engine need not export these methods.
 type engineControl struct{ *Engine }
 
 func (engineControl) CheckSnapshot(id string, snapshot []byte) error {
@@ -22,8 +22,8 @@ func (engineControl) CheckSnapshot(id string, snapshot []byte) error {
 	return err
 }
 
-// CancelIf checks and cancels the same version of a run. If the caller checked first and then called Cancel, a rerun could replace
-// the run in between, and be cancelled by mistake.
+// CancelIf cancels a run if check accepts it, and repeats check if the run changes before the commit. If the caller checked first and then
+// called Cancel, a new run with the same ID could replace the checked one in between, and be cancelled by mistake.
 func (e engineControl) CancelIf(ctx context.Context, id string, check func(string, string, *runformat.State) error) error {
 	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {
@@ -39,7 +39,7 @@ func (e engineControl) CancelIf(ctx context.Context, id string, check func(strin
 
 type engineInternals = hook.EngineInternals[mongostore.OutboxEntry]
 
-// exposeInternals serves the tests in tests/flow, which cannot use an export_test.go of this directory.
+// exposeInternals gives the tests in tests/flow access to unexported parts of e. An export_test.go would not be visible to their package.
 func exposeInternals(e *Engine) engineInternals {
 	return engineInternals{
 		TimeSlice: &e.timeSlice, PipelineDelay: &e.pipelineDelay, ExtraWriteTime: &e.extraWriteTime,

@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// interruptions ends the ctx of attempts with StepOptions.Interruptible, when the runSyncer finds the run cancelled or ended.
+// interruptions cancels the ctx of running steps that have StepOptions.Interruptible, once their run is cancelled or has ended.
 type interruptions struct {
 	mu              *sync.Mutex                          // points to activation.stateMu, which guards the other fields
 	cancelByAttempt map[*attempt]context.CancelCauseFunc // the function that ends the ctx of each attempt in progress
@@ -47,7 +47,7 @@ func (i *interruptions) registerAttempt(ctx context.Context, t *attempt) (_ cont
 	}
 }
 
-// interruptAttempts records cause unless it is nil. It then ends all attempts if the run has ended, or the cancellable ones after Cancel.
+// interruptAttempts records cause unless it is nil. ErrRunEnded interrupts all attempts, and ErrCancelled only those with isCancellable.
 func (i *interruptions) interruptAttempts(cause error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -65,8 +65,8 @@ func (i *interruptions) hasRunEndedLocked() bool {
 	return errors.Is(i.interruptCause, runlog.ErrRunEnded)
 }
 
-// recordInterruption handles the error of an interrupted attempt. The attempt is not counted, so its error cannot fail the step. The next
-// round of retryUntilStored cancels the step.
+// recordInterruption handles an attempt that returned an error after it was interrupted. The attempt does not count as a failure, so it
+// cannot fail the step. Instead, the loop in retryUntilStored cancels the step in its next iteration.
 func (c *Context) recordInterruption(s *step) {
 	var hasEnded bool
 	if c.activation.locked(func() { hasEnded = c.activation.interruptions.hasRunEndedLocked() }); hasEnded {

@@ -24,21 +24,21 @@ type Limit struct {
 
 // Quota is how much a Limit admits. A zero field is unlimited, and no field may be negative except in Engine.SetQuota.
 type Quota struct {
-	// Concurrency is the number of slots that may be held at once, up to 10,000. A step can exceed it only if it continues
-	// after its engine has lost the run's lease. A limit that gets its first Concurrency does not count the work that has
-	// already begun, unless `mongostore limits repair` adds that.
+	// Concurrency is the number of slots that may be held at once, up to 10,000. A step can exceed it only if it continues after its engine
+	// has lost the run's lease. If you set Concurrency on a limit that had none, work that has already begun is not counted, unless
+	// `mongostore limits repair` adds that work to the count.
 	Concurrency int
 	// Rate is the number of runs and attempts that may begin in any period of length Per, by Config.Clock. They may all begin
 	// at once. An attempt can exceed it only if it is repeated after a crash or a lost lease. Set both Rate and Per, or neither.
-	// A start counts for up to Per/32 longer than Per.
+	// A run or attempt that has begun counts against Rate for the duration Per, plus at most Per/32.
 	Rate int
 	Per  time.Duration
 }
 
 // Ticket makes a run or a step wait for a slot of a Limit. The zero Ticket means no limit.
 type Ticket struct {
-	// Limit is a name in Options.Limits. Key, such as a tenant, selects the quota Limit.PerKey and the turn in the round robin.
-	// The empty key is a key like any other. Both are UTF-8 without NUL, of at most 256 bytes.
+	// Limit is a name in Options.Limits. Key names a group, such as a tenant. Each key has its own quota Limit.PerKey, and the keys take turns
+	// to get slots. The empty key is a key like any other. Limit and Key are UTF-8 without NUL, of at most 256 bytes.
 	Limit, Key string
 	// Priority is from -100 to 100. A higher priority always goes first, so a lower one can starve. It orders only the
 	// tickets that compete for a quota: between keys, it has no effect unless Limit.Total is set.
@@ -96,7 +96,7 @@ func (e *Engine) validateLimitName(field, name string) error {
 
 // SetQuota overrides PerKey for one key of a limit, or Total if key is empty, for all engines of the queue. q replaces the whole
 // quota, and nil removes the override. A negative Concurrency admits nothing. A lower quota stops no run or step that has a
-// slot. An override outlasts deploys, and a limit has them for at most 1,000 keys.
+// slot. An override outlasts deploys. A limit can have overrides for at most 1,000 keys.
 //
 // Returns ErrInvalid if limit is not in Options.Limits, key or q is invalid, or ctx has an open transaction.
 // Returns ErrDamaged if the stored limit is damaged. After ErrUnknownOutcome, repeat the call.
@@ -120,14 +120,14 @@ func (e *Engine) SetQuota(ctx context.Context, limit, key string, q *Quota) erro
 type LimitStats struct {
 	// Name is the limit's name in Options.Limits.
 	Name string
-	// Limit holds the stored quotas. Its Total is the override, if there is one. A negative Concurrency admits nothing.
+	// Limit holds the stored quotas. If Total is overridden (see SetQuota), it shows the override. A negative Concurrency admits nothing.
 	Limit Limit
 	// Holders is the number of slots in use. A limit without any Concurrency stops counting a run or step once it has begun.
 	Holders int
 	// Starts is the number of runs and attempts that count against Limit.Total.Rate now.
 	Starts int
-	// Waiting is the number of runs and steps that wait for a slot. It stops at about 10,000 runs, and leaves out paused and
-	// dead-lettered runs. WaitingSince is when the oldest of those that it counts began to wait, or zero.
+	// Waiting is the number of runs and steps that wait for a slot. Counting stops at about 10,000 runs, and leaves out paused and dead-
+	// lettered runs. WaitingSince is when the oldest of the counted runs and steps began to wait, or zero.
 	Waiting      int
 	WaitingSince time.Time
 }
@@ -155,7 +155,7 @@ func (e *Engine) LimitStats(ctx context.Context) ([]LimitStats, error) {
 		stats := LimitStats{Name: r.Name, Holders: r.Holders, Starts: r.Starts, Waiting: r.Waiting, WaitingSince: r.WaitingSince}
 		if stats.Limit.Total = Quota(r.Quota); r.Declared != nil {
 			stats.Limit.PerKey = Quota(r.Declared.PerKey)
-		} else { // the repair of a damaged limit has lost its quotas, so it admits nothing until an engine stores them again
+		} else { // the quotas were lost when the damaged limit was repaired, so the limit admits nothing until an engine stores them again
 			stats.Limit.Total = Quota{Concurrency: -1}
 		}
 		all = append(all, stats)

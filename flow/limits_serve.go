@@ -87,7 +87,7 @@ func (e ticketAdmitter) Admit(ctx context.Context, id string, isRated map[string
 	return err
 }
 
-// Revoke takes back the slots of an idle run's steps. It does nothing after a conflict, because the run is then probably no longer idle.
+// Revoke takes back the slots of a run's steps, unless the run is leased. It ignores a conflict, which suggests that the run is executing.
 func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 	var r run
 	if err := e.runs.Load(ctx, id, &r); err != nil {
@@ -105,7 +105,7 @@ func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 	return err
 }
 
-// nudgeLimitsIfChanged asks each limit whose tickets a commit has changed to assign its slots now, unless that commit has failed.
+// nudgeLimitsIfChanged nudges each limit whose tickets differ between before and after. It does nothing if the commit certainly failed.
 func (q *queue) nudgeLimitsIfChanged(before, after []ticket, commitErr error) {
 	if slices.Equal(before, after) || commitErr != nil && !errors.Is(commitErr, mongostore.ErrUnknownOutcome) {
 		return

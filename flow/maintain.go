@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// maintain runs the setup, starts the schedules and does the hourly work, each only if it is due. It is never called concurrently.
+// maintain runs the setup, starts the schedules and does the hourly cleanup, each only if it is due. It is never called concurrently.
 func (e *Engine) maintain(ctx context.Context) error {
 	if err := errors.Join(e.setUpOnce(ctx), e.startSchedules(ctx)); err != nil {
 		return err
@@ -23,7 +23,7 @@ func (e *Engine) maintain(ctx context.Context) error {
 	if now.Before(e.nextHourlyWork) {
 		return nil
 	}
-	if e.orphanScanner.NeedsFullScan(now) { // first check whether another engine has already done the weekly scan
+	if e.orphanScanner.NeedsFullScan(now) { // another engine may already have done the weekly scan for orphaned checkpoints
 		if err := e.loadScanProgressAndLimitsMarker(ctx, now); err != nil {
 			return err
 		}
@@ -36,8 +36,8 @@ func (e *Engine) maintain(ctx context.Context) error {
 	return errors.Join(e.wakeSchedules(ctx, e.schedules...), e.purge(ctx, now))
 }
 
-// loadScanProgressAndLimitsMarker reads two documents that the engines of a queue share. One says how far the checkpoints have been scanned
-// for orphans. The other exists if the queue has limits, which this engine must then serve.
+// loadScanProgressAndLimitsMarker reads two documents that the engines of a queue share. One holds the progress of the scan for checkpoints
+// whose run is gone. The other exists if the queue has limits, in which case this engine starts its limit server.
 func (e *Engine) loadScanProgressAndLimitsMarker(ctx context.Context, now time.Time) error {
 	ctx, cancel := e.userStore.WithOpTimeout(ctx)
 	defer cancel()
@@ -57,7 +57,7 @@ func (e *Engine) loadScanProgressAndLimitsMarker(ctx context.Context, now time.T
 	return nil
 }
 
-// maintainUntilDone calls maintain periodically. maintain sends no command while nothing is due.
+// maintainUntilDone calls maintain periodically. That is cheap, because maintain does not contact the database while nothing is due.
 func (e *Engine) maintainUntilDone(ctx context.Context) {
 	for {
 		if err := e.maintain(ctx); err != nil && ctx.Err() == nil {
@@ -69,14 +69,14 @@ func (e *Engine) maintainUntilDone(ctx context.Context) {
 	}
 }
 
-// purge deletes the runs that are past the retention, and only then the checkpoints without a run. In the
-// other order, Resume could repeat the steps of a run.
+// purge deletes the runs that finished more than Options.Retention ago, and then the checkpoints whose run is gone. If the checkpoints were
+// deleted first, Resume could reopen a run that has lost them, and the run would repeat its steps.
 func (e *Engine) purge(ctx context.Context, now time.Time) error {
 	cutoff := now.Add(-e.opts.Retention)
 	if e.opts.Retention < 0 {
 		cutoff = now.Add(-defaultRetention)
 	}
-	if cutoff.Unix() <= 0 { // a generation is an ObjectID, which cannot hold a time before 1970
+	if cutoff.Unix() <= 0 { // the scan compares cutoff with generation IDs, which are ObjectIDs and cannot hold a time before 1970
 		return nil
 	}
 	if e.opts.Retention > 0 {

@@ -19,7 +19,7 @@ type mapCall struct {
 	events     chan mapItemEvent // buffered for two events per running item, so that no item blocks on a send
 
 	runformat.MapState         // the stored state; its Begun also counts the items that earlier activations began
-	isBegunCountExact     bool // no crashed process can have begun more items than Begun says
+	isBegunCountExact     bool // true if no crashed process can have begun more than Begun items
 	begunBeforeActivation int  // the value of Begun when this activation reached the call
 
 	mustStoreBegunCount bool // keep Begun in the run even after all items have begun, because a replay could not derive it
@@ -32,7 +32,7 @@ type mapCall struct {
 	runningItems          int
 	replayingItems        int  // the number of running items that may have begun earlier, and have so far only replayed checkpoints
 	unusedConcurrency     int  // the limit minus the begun items that have not returned
-	maxItemsToBegin       int  // how many items may have begun by now: the limit, plus one for each success that frees a place
+	maxItemsToBegin       int  // a cap on len(items); it starts at limit, and grows as items succeed
 	mustStopNewItems      bool // an item has failed or the run is cancelled, and stopBeginningItems has yet to handle that
 	hasFailure            bool // an item has returned an error that does not stem from the cancellation
 }
@@ -48,8 +48,8 @@ type mapItem struct {
 	err             error
 }
 
-// mapItemEvent reports that an item has ended, or has reached its first call without a checkpoint. An event that is not yet handled counts
-// as a working branch. Otherwise the run could be suspended before Map has begun the next item.
+// mapItemEvent reports that an item has ended, or has reached its first call without a checkpoint. Until Map has handled the event, it
+// counts in branchSet.working. Otherwise that count could reach zero, which suspends the run, before Map has begun the next item.
 type mapItemEvent struct {
 	item     *mapItem
 	hasEnded bool
@@ -88,7 +88,7 @@ func (p *mapCall) runItems() {
 		case p.mayBeginItem():
 			p.beginItem()
 		case p.replayingItems == 0 && !p.Stopped && p.limit+p.replayedSuccesses < p.begunInCheckpoints:
-			// The checkpoints record more begun items than this replay explains, because a deploy has added calls or a crash has lost checkpoints.
+			// More items began than the replayed successes allow, so a deploy has added calls to the items or a crash has lost checkpoints.
 			// Assume that the crashed process began up to limit further items, so that none is left half done.
 			p.raiseBegunCount(p.begunInCheckpoints + p.limit)
 			p.begunInCheckpoints, p.mustStoreBegunCount = 0, true
@@ -109,7 +109,7 @@ func (p *mapCall) mayBeginItem() bool {
 		return false
 	case next < p.Begun:
 		return true
-	// Wait until earlier items have replayed, because one of them may return a stored error, after which no item may begin.
+	// Begin no new item while earlier ones are replaying, because one of them may return a stored error, which stops the Map.
 	case p.Stopped, p.isBegunCountExact && (p.mustStopNewItems || p.replayingItems > 0):
 		return false
 	default:
@@ -134,7 +134,7 @@ func (p *mapCall) beginItem() {
 	}()
 }
 
-// endReplay notes that the item has reached a call without a checkpoint, as have the items of any enclosing Map. i may be nil.
+// endReplay tells the item's Map, and every enclosing Map, that the item has reached a call without a checkpoint. i may be nil.
 func (i *mapItem) endReplay() {
 	if i == nil {
 		return
@@ -193,8 +193,8 @@ func (p *mapCall) isCancelled() bool {
 	return !c.sawCancel && !c.activation.dryRuns.isActive() && c.recentRun(time.Time{}).Cancel
 }
 
-// stopBeginningItems commits that no further item may begin, so that every replay agrees. A cancelled Map continues instead if a deploy has
-// put its remaining items before a completed step, which the function must reach in order to undo it.
+// stopBeginningItems commits that no further item may begin, so that every replay agrees. The exception is a cancelled run in which a
+// deploy has put the remaining items before a completed step. The Map then continues, so that the workflow can reach and undo that step.
 func (p *mapCall) stopBeginningItems() {
 	c := p.caller
 	if p.mustStopNewItems = false; p.Begun == p.totalItems {
@@ -210,7 +210,7 @@ func (p *mapCall) stopBeginningItems() {
 	}
 }
 
-// nextItemPrecedesCheckpoint reports whether a stored checkpoint lies in the next item or after the Map. It ignores the other items.
+// nextItemPrecedesCheckpoint reports whether the replay has yet to reach a checkpoint in the next item, or in the code after the Map.
 func (p *mapCall) nextItemPrecedesCheckpoint() bool {
 	c, own := p.caller, p.caller.path
 	defer func() { c.path = own }()

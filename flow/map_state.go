@@ -10,9 +10,9 @@ import (
 // This file stores and restores how many items of a Map have begun. Even a cancelled run must replay all begun items, or it could not undo
 // their effects.
 //
-// Each commit stores the number, but after a crash it may be too low. Items begin in order, and each success lets one more begin. So with a
-// limit of 3 and 5 items that succeed from their checkpoints, the crashed process has begun at most 8. A deploy that adds a step to the
-// items would hide those successes, so each checkpoint of an item also records how many had begun.
+// Each commit stores that count, but after a crash it may be too low, so the replay computes an upper bound. Each success lets one more
+// item begin: with a limit of 3 and 5 items that succeed from their checkpoints, at most 8 have begun. If a deploy adds a step to the
+// items, they no longer succeed from checkpoints alone. For that case, each checkpoint of an item also records the count.
 
 // newMapCall restores the state of a Map. It stores the limit as a checkpoint. Otherwise a deploy that lowers the limit after a crash would
 // make the replay miss items that have begun.
@@ -20,7 +20,7 @@ func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 	a := c.activation
 	p := &mapCall{caller: c, name: name, totalItems: count}
 	p.isBegunCountExact = a.clean.beganClean && a.history.Get(name) != nil
-	// If the branch stops here, the run must not count as clean, or the next replay would assume that all items have begun.
+	// Keep the run from being clean if the branch stops in the next call. In a clean run, a limit without a MapState means all items began.
 	a.clean.addUnresolvedAttempts(1)
 	firstLimit := c.replayOrStoreNumber(name, func() int { return limit })
 	a.clean.addUnresolvedAttempts(-1)
@@ -49,7 +49,7 @@ func (p *mapCall) raiseBegunCount(n int) {
 	p.Begun = min(p.Begun, p.totalItems)
 }
 
-// recordState hands the Map's state to the next commit. Once all items have begun, it usually removes the state, to save space.
+// recordState hands the Map's state to the next commit. To save space, it clears the state once a replay can do without it.
 func (p *mapCall) recordState() {
 	a, state := p.caller.activation, p.MapState
 	if state.Begun == p.totalItems && state.Limit == 0 && !p.mustStoreBegunCount {
@@ -80,8 +80,8 @@ func (i *mapItem) addBegunCount(cp *checkpoint) *checkpoint {
 	return cp
 }
 
-// checkLeaseOncePerMapItem checks the lease before an item's first effect, and stores a limit that a deploy has raised. Otherwise a former
-// holder could begin an item that the new holder does not count, and so never undoes. Flush the pipeline first.
+// checkLeaseOncePerMapItem checks the lease before an item's first side effect, and stores the Map's limit if a deploy raised it. Otherwise
+// a process that lost the lease could begin an item that its successor misses, and so never undoes. The caller must flush the pipeline.
 func (c *Context) checkLeaseOncePerMapItem() {
 	i := c.mapItem
 	if i == nil || i.hasCheckedLease.Load() {

@@ -7,18 +7,18 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// tallyInterval is how often finished runs are added to the stored counts. A monitor must read the newer runs one by one.
+// tallyInterval is how often the stored counts of finished runs are updated. A monitor must read each run that has finished since.
 const tallyInterval = time.Minute
 
-// updateMonitorDataUntilDone builds the deferred indexes, and keeps the tally of finished runs current. After its first tally, it sends
-// no command while no run finishes.
+// updateMonitorDataUntilDone builds the indexes that only monitors need, and periodically updates the stored counts of finished runs. After
+// the first update, it skips the updates for as long as no run finishes, so that an idle engine does not query the database.
 func (e *Engine) updateMonitorDataUntilDone(ctx context.Context) {
 	for hadFinishedRuns := true; ; {
 		if e.buildDeferredIndexes(ctx); !wait.For(ctx, tallyInterval) {
 			return
 		}
 		hasFinishedRuns := e.hasUntalliedRuns.Swap(false)
-		if hasFinishedRuns || hadFinishedRuns { // tally once more after the last run, because each tally leaves out the newest runs
+		if hasFinishedRuns || hadFinishedRuns { // an update omits runs that have only just finished, so update in the next round too
 			e.tallyFinishedRuns(ctx)
 		}
 		hadFinishedRuns = hasFinishedRuns
@@ -36,11 +36,11 @@ func (e *Engine) tallyFinishedRuns(ctx context.Context) {
 // maxIndexWaitAfterDrain is how long Drain waits for an index build. The server then continues the build on its own.
 const maxIndexWaitAfterDrain = 5 * time.Second
 
-// updateMonitorDataAfterDrain builds the deferred indexes and counts the finished runs, for programs that never call Run. It skips the
-// counting if the clock is custom, which indicates a test.
+// updateMonitorDataAfterDrain builds the monitor's indexes and counts the finished runs, for programs that call Drain instead of Run. It
+// skips the counting if the clock is custom, which indicates a test.
 func (e *Engine) updateMonitorDataAfterDrain(ctx context.Context) {
 	if e.hasDeferredIndexes.Load() && !e.hasIndexWaitExpired && ctx.Err() == nil {
-		buildCtx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // a deadline would make the server abort the build
+		buildCtx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // drop ctx's deadline, at which the server would abort the build
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()
 		defer time.AfterFunc(maxIndexWaitAfterDrain, cancel).Stop()

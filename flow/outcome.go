@@ -21,7 +21,7 @@ type outcome struct {
 	sawCancel       bool
 }
 
-// newOutcome classifies what the function has returned. Call it inside runBranch, which recovers if the user's error type panics.
+// newOutcome classifies the workflow's return values. Call it inside runBranch, which recovers if a method of the user's err panics.
 func (c *Context) newOutcome(value payload, err error) outcome {
 	o := outcome{value: value, sawCancel: c.sawCancel}
 	switch _, continues := err.(*continueAsNewError); {
@@ -46,7 +46,7 @@ func (c *Context) resumableCalls(err error) (calls []stepOrChildRef) {
 			continue
 		}
 		call, isLast := c.resumableFailures[failure]
-		// A child with two calls of Wait cannot be retried, because the function has already acted on the error from the first.
+		// If the workflow called Wait twice on a child, it has already acted on the first Wait's error, so the child cannot be retried.
 		if !isLast || c.activation.children.isAwaitedTwice(call.Child) {
 			return nil
 		}
@@ -78,7 +78,7 @@ func rootCauses(err error) (all []error) {
 // commitOutcome stores the activation's outcome and acks its event. After a conflict, it applies the same outcome to the newer run.
 func (a *activation) commitOutcome(o outcome) error {
 	var failure error
-	a.locked(func() { failure = a.failure }) // lock even now, because the user's function may have leaked a goroutine
+	a.locked(func() { failure = a.failure }) // all branches have ended, but a goroutine leaked by the workflow may still write
 	bug, isBug := failure.(*bugError)
 	switch {
 	case isBug:
@@ -117,7 +117,7 @@ func (a *activation) commitOutcome(o outcome) error {
 	}
 }
 
-// applyOutcome changes r as applyProgressLocked does, and gives it its next status.
+// applyOutcome writes the activation's progress into r, and then restarts, finishes, reactivates or suspends r, depending on o and bug.
 func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug *bugError) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -129,7 +129,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
 	} else if r.Blocked = (callState{}); a.failure == nil || a.calls.hasNewCheckpoint || o.returned {
-		// A replay that ended early keeps the stored labels, because it may have repeated one SetLabel but not a later one.
+		// A replay that a failure cut short must not get here: it may have missed a later SetLabel, and would store outdated labels.
 		r.Labels = maps.Clone(a.labels)
 	}
 	if r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil)); bug != nil {
@@ -140,7 +140,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 		if o.sawCancel {
 			r.clearCancellation()
 		}
-		signalsBefore := r.SignalsBefore // restored below if no signal was read, so that newer signals can still restart the run
+		signalsBefore := r.SignalsBefore // continueAsNew resets this field, which needsRestartForSignals still needs if no signal was read
 		if a.continueAsNew(r, ch, o.value); !a.history.HasConsumedAny() {
 			r.SignalsBefore = signalsBefore
 		}
@@ -170,13 +170,13 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload
 // applyFinalStatus finishes r with the outcome of a function that has returned.
 func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome) {
 	hasChildren := len(r.ChildQueues) > 0 && r.hasAttachedChildNotDone(a.history.All())
-	// A child may have timed out at this run's deadline before the run itself noticed; the run has then timed out too.
+	// A child can inherit r's deadline, so its timeout can end the function before r is marked as timed out. Mark r now.
 	if hasChildren && r.isPastDeadline(a.now()) && o.status != runformat.Done {
 		r.Cancel, r.TimedOut = true, true
 	}
 	if r.TimedOut && o.status == runformat.Cancelled {
 		o.message = toStorableText("timed out: " + o.message)
-	} else if r.TimedOut && !o.sawCancel && !hasChildren { // the timeout has cancelled nothing, so let Resume continue the run
+	} else if r.TimedOut && !o.sawCancel && !hasChildren { // the timeout cancelled nothing; clear it so that Resume can continue the run
 		r.Cancel, r.TimedOut, r.Parent.Cancelled, r.ChildrenCancelled = false, false, false, false
 	}
 	if o.status != runformat.Failed && !r.TimedOut {

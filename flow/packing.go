@@ -12,11 +12,11 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// A snapshot holds a payload's JSON text in a JSON string, where escapes can double its size. A packed payload holds the
-// text in base64, which adds only a third. Earlier releases would pass a packed payload to Config.Codec, so a run is
-// packed only when it is too large otherwise.
+// To pack a payload is to store its JSON text as base64, which adds a third to its size. Normally the text is stored in a JSON string,
+// where escapes can double the size. Earlier releases would mistake a packed payload for the output of Config.Codec, so payloads are packed
+// only if their run would otherwise be too large.
 
-// isSmallerWhenPacked reports whether p is smaller in a snapshot when packed.
+// isSmallerWhenPacked reports whether p's JSON text takes less space as base64 than as an escaped JSON string.
 func isSmallerWhenPacked(p payload) bool {
 	escaped := len(p.JSON)
 	for _, char := range []string{`"`, `\`, "\t", "\r", "\n"} {
@@ -33,7 +33,7 @@ func unpackPayload(p payload) payload {
 	return p
 }
 
-// packPayloads packs the input and the result, where that saves space.
+// packPayloads switches the input and the result from an escaped JSON string to base64, where that saves space.
 func (r *run) packPayloads() (changed bool) {
 	for _, p := range []*payload{&r.Input, &r.Result} {
 		if isSmallerWhenPacked(*p) {
@@ -43,8 +43,8 @@ func (r *run) packPayloads() (changed bool) {
 	return changed
 }
 
-// commitShrinkingIfTooLarge commits r. If r is too large, it packs r, and then drops the unread signals of a DONE run, which
-// nothing can read any more. The largest input and result always fit after that.
+// commitShrinkingIfTooLarge commits r. If r is too large, it retries with the input and the result in base64, which avoids JSON escapes. If
+// a DONE run is still too large, it drops the unread signals, which nothing can read any more. Any allowed input and result then fit.
 func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch mongostore.Changes) error {
 	_, err := a.runs.Commit(ctx, r, ch)
 	if errors.Is(err, mongostore.ErrTooLarge) && r.packPayloads() {
@@ -60,14 +60,14 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 }
 
 const (
-	// maxUnpackedSnapshotBytes leaves space in the document for the signal keys, the labels and a lease.
+	// maxUnpackedSnapshotBytes is the threshold of packIfNearlyFull. It leaves 2 MiB of the document for signal keys, labels and a lease.
 	maxUnpackedSnapshotBytes = 14 << 20
 	// minInputBytesForPacking is the input size below which packIfNearlyFull skips the cost of encoding a run to measure it.
 	minInputBytesForPacking = 1 << 20
 )
 
-// packIfNearlyFull packs r in advance if it is close to the size limit. It is for commits that cannot be repeated after
-// ErrTooLarge, because that error aborts a caller's transaction.
+// packIfNearlyFull shrinks r with packPayloads if r is close to the document size limit. Use it before a commit that may be part of a
+// caller's transaction. ErrTooLarge would abort that transaction, so it would be too late to shrink r after the error.
 func (r *run) packIfNearlyFull() {
 	if len(r.Input.JSON) < minInputBytesForPacking || !isSmallerWhenPacked(r.Input) {
 		return

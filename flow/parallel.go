@@ -75,7 +75,7 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	return errors.Join(errs...)
 }
 
-// newBranch returns the Context of the current call's branch with the given index.
+// newBranch returns a Context for the branch with the given index in the Parallel, ForEach or Map that c is executing.
 func (c *Context) newBranch(index int) *Context {
 	inherited := c.branchState
 	inherited.signalWaitCounts, inherited.resumableFailures = maps.Clone(c.signalWaitCounts), nil
@@ -83,7 +83,7 @@ func (c *Context) newBranch(index int) *Context {
 	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
 }
 
-// joinBranches merges the states of the current call's ended branches into c. If any of those branches has stopped, c stops too.
+// joinBranches merges the states of the ended branches into their parent c. If a branch has stopped instead of returning, c stops too.
 func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 	c.parallelCallCount++
 	c.cancelGuard.beganJoin()

@@ -22,11 +22,11 @@ type branchSet struct {
 	mu *sync.Mutex // points to activation.stateMu, which guards the fields below
 	branchActivity
 	changed         chan struct{}    // closed by wakeParked; nil until a branch asks for it
-	evictedByReason [2]chan struct{} // one channel for each parkReason, which evictParked closes; nil until a branch parks
+	evictedByReason [2]chan struct{} // indexed by parkReason, and closed by evictParked; nil until a branch parks
 	hasYielded      bool             // a branch stopped although it could have continued
 }
 
-// branchActivity is the part of a branchSet that the watcher copies.
+// branchActivity holds the counters of a branchSet. The watcher (watch.go) reads a copy to decide when to evict or restart branches.
 type branchActivity struct {
 	working               int // branches that have not ended, and are neither parked nor waiting in Parallel or Map
 	retryingPastTimeSlice int // working branches that are still retrying a failing step although the time slice is over
@@ -37,7 +37,7 @@ type branchActivity struct {
 	earliestEvictedDeadline time.Time
 	// attemptsBeforeEviction counts the running attempts that began before any branch was evicted.
 	attemptsBeforeEviction  int
-	hasAttemptSinceEviction bool // an attempt has begun or ended since the eviction
+	hasAttemptSinceEviction bool // an attempt has begun or ended since the branches in a wait were evicted
 }
 
 type parkReason int
@@ -57,7 +57,7 @@ func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
 
 func (b *branchSet) hasShutdownBegun() bool { return isClosed(b.shutdownBegun) }
 
-// trackAttemptForEviction tracks an attempt until end is called. The watcher uses the counts to decide when evicted branches may restart.
+// trackAttemptForEviction counts a step's attempt until end is called. Evicted branches restart only after earlier attempts have ended.
 func (b *branchSet) trackAttemptForEviction() (end func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -123,7 +123,7 @@ func getOrMakeChannel(c *chan struct{}) chan struct{} {
 	return *c
 }
 
-// park waits for a change or until the given time, which may be zero. It reports false if the branch must stop instead.
+// park parks the branch until changed is closed or the deadline until, if any, has come. It reports false if the branch must stop instead.
 func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
 	var evicted <-chan struct{}
@@ -143,7 +143,7 @@ func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Ti
 	return c.awaitChange(changed, evicted, until)
 }
 
-// awaitChange waits for changed to be closed, or for the time until. It reports false if the branch must stop instead. evicted may be nil.
+// awaitChange blocks until changed is closed or the deadline, if any, comes. It reports false if the branch must stop. evicted may be nil.
 func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
 	var due <-chan time.Time

@@ -50,7 +50,7 @@ func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payloa
 		return payload{}, err
 	}
 	defer func() {
-		if cause := recover(); cause != nil { // a panic in the codec would otherwise repeat a successful step forever
+		if cause := recover(); cause != nil { // a step that panics is retried, so a panic in the codec would repeat a successful step forever
 			err = invalid(field, fmt.Sprintf("cannot be decoded: panic: %v", cause))
 		}
 	}()
@@ -70,8 +70,8 @@ func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	return encodeAs[In](e, id, "in", in, maxInputOrResultBytes)
 }
 
-// encodeUntyped encodes a signal or a stream item, whose reader's type is unknown. It decodes the result into v's own type, if it can, to
-// reject a large integer that would be rounded to a float64.
+// encodeUntyped encodes a signal or a stream item, and rejects a large integer that decoding would round to a float64. The type that the
+// receiver will decode into is unknown here, so the check decodes into v's own type, if that is possible.
 func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, error) {
 	p, err := e.encode(id, field, v, maxBytes)
 	if err != nil || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {
@@ -87,8 +87,8 @@ func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, 
 	})
 }
 
-// rejectRoundedIntegers rejects v if decoding p rounds an integer. The error omits the integer, because errors are stored
-// without Config.Codec, which may encrypt.
+// rejectRoundedIntegers returns an error if decoding p, the encoding of v, rounds an integer. The error omits the integer's value, which
+// may be secret: errors are stored as plain text even if Config.Codec encrypts payloads.
 func rejectRoundedIntegers(field string, v any, p payload, decode func() any) error {
 	var text []byte
 	if p.JSON != "" {

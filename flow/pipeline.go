@@ -36,8 +36,8 @@ const (
 // old and new releases run together during a deploy.
 const stepsPerPipelineFlush = 10
 
-// The queue is stored this long after its first checkpoint, so that fast steps share one insert. Tests, which have a custom clock, get a
-// longer delay. Their writes are then repeatable, and a simulated crash loses the whole queue.
+// These are the delays between queueing a first checkpoint and storing the queue, which let fast steps share one insert. A custom clock
+// indicates a test. The longer delay makes a test's writes repeatable, and makes a simulated crash lose the whole queue.
 const (
 	defaultPipelineDelay     = time.Millisecond
 	customClockPipelineDelay = time.Second
@@ -53,14 +53,14 @@ func (c *Context) preparePipelineForStep(s *step) {
 	c.cancelGuard.reachedPipelinedStep()
 }
 
-// storeOrQueueCheckpoint stores the checkpoint of a step and returns it. A pipelined step's small result is only queued.
+// storeOrQueueCheckpoint stores a step's checkpoint and returns it. With MayRepeatAfterCrash, a small result is queued to be stored later.
 func (c *Context) storeOrQueueCheckpoint(s *step, cp *checkpoint) *checkpoint {
 	a := c.activation
 	switch {
 	case !s.MayRepeatAfterCrash: // bypass the queue, so that a failed insert of another branch cannot make this step repeat
 		return c.storeBypassingPipeline(cp)
 	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
-		// Do not use flushPipeline here: another process may have got a small result from this step, and continued without a flush.
+		// flushPipeline would record that every process flushes here. But another process may have got a small result, and only queued it.
 		c.stopIf(a.pipeline.flush())
 		cp = c.storeBypassingPipeline(cp)
 	default:
@@ -96,8 +96,8 @@ func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
 	return nil
 }
 
-// flushPipeline stores the queued checkpoints, and stops the branch if that fails. Use it only where every process flushes, whatever the
-// steps have returned. The cancelGuard concludes that no process has passed this point with unstored checkpoints.
+// flushPipeline stores the queued checkpoints, and stops the branch if that fails. It also tells the cancelGuard that no process can have
+// passed this point with unstored checkpoints. So call it only where every process flushes, regardless of the results of its steps.
 func (c *Context) flushPipeline() {
 	c.stopIf(c.activation.pipeline.flush())
 	c.cancelGuard.flushedPipeline()
@@ -122,7 +122,7 @@ func (p *checkpointPipeline) flush() error {
 	ctx, cancel := a.WriteContext()
 	defer cancel()
 	if err = a.checkpoints.InsertInOrder(ctx, a.generationID(), series); errors.Is(err, runlog.ErrResultReplaced) {
-		err = mongostore.RetryAfter(0, err) // the next activation replays the stored result
+		err = mongostore.RetryAfter(0, err) // another process stored its result first, so replay the run at once with that result
 	}
 	if p.endInsert(series, err); err != nil {
 		a.Fail(err)

@@ -7,7 +7,7 @@ type replayPosition struct {
 	usedNames              map[string]bool
 	reachedCheckpointCount int             // the number of checkpoints whose calls the function has reached
 	unreachedBegunSteps    map[string]bool // the incomplete steps of earlier activations that this replay has yet to reach
-	callsWhereRunStopped   map[string]bool // the calls at which the run had stopped, except calls that a deploy has inserted (callState.Added)
+	callsWhereRunStopped   map[string]bool // the calls at which earlier activations stopped, except those that a deploy has inserted
 	hasBranches            bool
 }
 
@@ -52,14 +52,14 @@ func (p *replayPosition) unreachedCountLocked() int {
 	return p.activation.history.Count() - p.reachedCheckpointCount + len(p.unreachedBegunSteps)
 }
 
-// mustFinishBeforeCancel reports whether the call is a step that has begun, and that a cancellation must let finish.
+// mustFinishBeforeCancel reports whether a cancelled run must retry the step: an attempt has no outcome, or failed with IgnoreCancel set.
 func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }
 
-// markReachedCallsLocked records in each reached call how many checkpoints exist now, plus one. If a deploy later hides that call, the
-// checkpoints beyond that number show how many extra calls a cancelled run has already made to find it.
+// markReachedCallsLocked sets ReachedAt of reached calls to the checkpoint count plus one (0 means unset). After a deploy, a cancelled run
+// may execute a limited number of new calls to reach such a call again. The checkpoints added since ReachedAt count against that limit.
 func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
 	for name, call := range calls {
-		// Keep the value once the run is cancelled. If it advanced with each replay, extra calls could delay the cancellation forever.
+		// Freeze ReachedAt once the run is cancelled. Otherwise each replay would restart the count, and could delay the cancellation forever.
 		isFinal := p.activation.initial.Cancel && call.ReachedAt > 0
 		if p.usedNames[name] && (p.hasBranches || mustFinishBeforeCancel(call)) && !isFinal {
 			call.ReachedAt = p.activation.history.Count() + 1
@@ -73,7 +73,7 @@ func (p *replayPosition) checkpointsSinceReached(name string) int {
 	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
 }
 
-// markAddedCallsLocked sets Added in the new calls of a replay that has not caught up. Only a deploy can have inserted such calls.
+// markAddedCallsLocked marks new calls as added by a deploy, if the replay met them before it got as far as earlier activations.
 func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
 	isReached := func(name string) bool { return p.usedNames[name] }
 	if p.unreachedCountLocked() == 0 || len(p.callsWhereRunStopped) > 0 && allKeysMatch(p.callsWhereRunStopped, isReached) {

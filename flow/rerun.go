@@ -16,9 +16,9 @@ import (
 // SignalWithStart joins an open transaction in ctx.
 //
 // The signal is not lost if the run is about to finish. If the function returns while such a signal is unread, the run starts over
-// with the same input and a new deadline, and the function's result is dropped. That happens again only if the function has read
-// a signal, or another one has arrived. If the run fails, or times out before it has read any signal, the unread ones pass to the
-// next run with this ID. That run does not get the signals that were read, so let their steps retry. After Engine.Cancel or
+// with the same input and a new deadline, and the function's result is dropped. The run starts over a further time only if the function has
+// read a signal, or another signal has arrived. If the run fails, or times out before it has read any signal, the unread signals pass to
+// the next run with this ID. Signals that were read do not pass on, so let the steps that handle them retry. After Engine.Cancel or
 // Engine.Terminate, the signals that were sent earlier start nothing.
 //
 // Returns ErrTooManySignals, or ErrExists if another workflow of the queue has a run with this ID.
@@ -39,7 +39,7 @@ func (w *Workflow[In, Out]) SignalWithStart(
 	return w.startOrReplace(ctx, fresh, &s, key)
 }
 
-// startOrReplace stores the run fresh, unless an unfinished run has its ID. If s is not nil, it is added as a signal in either case.
+// startOrReplace stores fresh as a new run, unless an unfinished run has its ID. In either case, it adds the signal s if s is not nil.
 func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
 	e, r := w.engine, new(run)
 	var replaced generationID
@@ -72,7 +72,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		return err
 	})
 	switch err = ignoreErrUnchanged(err); {
-	// The finished run's unread signals leave no space. Start the new run without s: once it has read them, the caller can retry.
+	// The signals inherited from the old run leave no space for s. Start the new run without s, so that it reads them and a retry can succeed.
 	case errors.Is(err, ErrTooManySignals) && !replaced.Generation.IsZero():
 		_, rerunErr := w.startOrReplace(ctx, fresh, nil, "")
 		return nil, errors.Join(err, rerunErr)
@@ -90,7 +90,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 	return h, nil
 }
 
-// replaceRun overwrites r, which is finished or not stored yet, with the new run fresh. It keeps the stream and unread start signals.
+// replaceRun overwrites r, which is finished or not stored yet, with fresh. It keeps r's stream and unread signals from SignalWithStart.
 func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
 	old := *r
 	stream, err := q.checkpoints.ContinueLog(ctx, old.ID, old.Stream)
@@ -110,7 +110,7 @@ func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, 
 		}
 		r.Signals = slices.DeleteFunc(unread, func(s signal) bool { return !isDecodableStartSignal(s) })
 	}
-	// Steps of a terminated run may still be using its slots. Let an activation free the slots: it begins only after those steps end.
+	// If the old run was terminated, its steps may still be using slots. An activation begins only after they end, so let it free the slots.
 	if r.HasOldTickets = len(old.Tickets) > 0; r.HasOldTickets {
 		r.activate(ch)
 	} else {
@@ -143,7 +143,7 @@ func (r *run) needsRestartFor(s signal) bool {
 	return isDecodableStartSignal(s) && (!r.Cancel || r.TimedOut || s.AfterCancel)
 }
 
-// clearSignalStartFlags lets the run finish without reading the signals that it has now.
+// clearSignalStartFlags turns the signals from SignalWithStart into ordinary ones, so that leaving them unread does not restart the run.
 func (r *run) clearSignalStartFlags() {
 	r.Signals = slices.Clone(r.Signals)
 	for i := range r.Signals {
@@ -151,7 +151,7 @@ func (r *run) clearSignalStartFlags() {
 	}
 }
 
-// recordLastSignalAtRestart notes which signals a new generation has from its start, for needsRestartForSignals.
+// recordLastSignalAtRestart saves the last signal's number as a generation begins, so that needsRestartForSignals can recognize newer ones.
 func (r *run) recordLastSignalAtRestart() {
 	if slices.ContainsFunc(r.Signals, isDecodableStartSignal) {
 		r.SignalsBefore = r.LastSignal

@@ -19,7 +19,7 @@ type Handle[Out any] struct {
 	engine       *Engine
 	workflow, id string
 	createdAt    time.Time // zero unless Start has just created the run
-	minVersion   int64     // Result ignores a finished run with a lower version, which is the one that a rerun has replaced
+	minVersion   int64     // a finished run below this version has been replaced through StartOptions.Rerun, so Result ignores it
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at
@@ -28,7 +28,7 @@ type Handle[Out any] struct {
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
 // If the run was cancelled by StartOptions.Timeout, the error also matches ErrTimeout.
-// The error of ctx is wrapped with the cause if the run was RETRYING or could not be read.
+// If the run was RETRYING or could not be read when ctx ended, ctx's error is wrapped with the cause of that problem.
 // Returns ErrNotFound if the run does not exist, and ErrDamaged if its result does not decode.
 // Returns ErrInvalid if the run belongs to another workflow, or ctx has an open transaction. It also does so
 // inside a step, where waiting could occupy every worker; use RunChild there.
@@ -82,7 +82,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 			interval := min(max(time.Since(began)/10, minResultPollInterval), maxResultPollInterval)
 			poll.Reset(interval)
 			if _, isHere := e.activationsByRunID.Load(id); isHere && time.Since(createdAt) < maxResultPollInterval {
-				continue // skip the read in the run's first second: this engine is executing the run, and will send the result on finished
+				continue // no need to poll yet: this engine is executing the new run, and will send it on the channel finished
 			}
 			err = e.runs.Load(ctx, id, r)
 			poll.Reset(backoff.Delay(err, interval))

@@ -28,16 +28,15 @@ func (r *run) failedCalls() []stepOrChildRef {
 }
 
 // Resume retries a run now. It ends the backoff of a failing step or a blocked run, and continues a run that was
-// dead-lettered because it kept crashing its process. A wait decodes its rejected signals again. For any other
-// unfinished run it does nothing. It does not end a pause; use the Resume method of Engine.Store for that.
+// dead-lettered because it kept crashing its process. A wait that could not decode a signal tries to decode it again. For any other
+// unfinished run, Resume does nothing. It does not end a pause; use the Resume method of Engine.Store for that.
 //
 // Resume also reopens a FAILED run and retries its failed steps and children, with the same idempotency keys. All other
 // results are kept. The function must have returned the *StepError of those calls, wrapped or not, without making another
 // call, and the same must hold for each failed child. Otherwise the run could repeat work that it has already undone, and
 // Resume returns ErrFinished. Given a FAILED child, Resume resumes its parent, which must have failed with that child's error.
-// A reopened run with a StartOptions.Ticket waits for a new slot, and its StartOptions.Timeout restarts, unless
-// it may already have cancelled a call or a child. If the run's failure has cancelled a child of StartChild, Resume returns
-// ErrFinished too.
+// A reopened run with a StartOptions.Ticket waits for a new slot. A reopened run's StartOptions.Timeout restarts, unless the timeout may
+// already have cancelled a call or a child. If the run's failure has cancelled a child of StartChild, Resume returns ErrFinished too.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {
@@ -70,7 +69,7 @@ func (e engineControl) RetryNow(ctx context.Context, id string) error {
 			r.RetryRequests++
 		}
 		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
-		// Also wake a run that Resume has reopened before: an earlier release may have dropped a child's result, which the run must fetch.
+		// If the run was resumed before, an earlier release may have dropped a child's result. Wake the run so that it fetches that result.
 		if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() {
 			r.forceWake(ch)
 		}
@@ -136,7 +135,7 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 		if call.Child == "" {
 			continue
 		}
-		child, err := e.loadOrReopenChild(ctx, r, call, 0) // a count of 0 resumes loads the child without reopening it
+		child, err := e.loadOrReopenChild(ctx, r, call, 0) // with resumes set to 0, this only loads the child
 		switch {
 		case err != nil:
 			return err
@@ -151,8 +150,8 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 	return nil
 }
 
-// reopen makes a FAILED run due again. Each failed call gets a new checkpoint name, so it is retried although its error stays stored.
-// r.Failure is kept: an earlier release may replay the old names and fail the run again, and Resume must then still work.
+// reopen makes a FAILED run due again. It raises each failed call's resume count, which changes the call's checkpoint name, so the replay
+// retries the call. r.Failure is kept so that Resume still works if an earlier release replays the old names and fails the run again.
 func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 	for _, call := range r.failedCalls() {
 		if call.Child != "" {
@@ -178,8 +177,8 @@ func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []stepOr
 	}
 }
 
-// loadOrReopenChild reopens a failed child once for each time that its parent has resumed it, and returns the child. The
-// result is nil if the child no longer exists.
+// loadOrReopenChild returns the child, or nil if it no longer exists. resumes is how often the parent has resumed this child. A failed
+// child is reopened only if it has recorded a lower count, so repeating the call does not reopen the child twice.
 func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call stepOrChildRef, resumes int) (child *run, _ error) {
 	parent := parentRun.generationID()
 	q, err := e.queueNamed(call.Queue)

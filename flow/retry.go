@@ -38,7 +38,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			a.tickets.replaceTicket(c, s, t)
 		case t.IsWaiting():
 			a.tickets.awaitSlot(c, s, changed)
-		// Suspend the run, or else a step that fails throughout an outage would occupy a worker for all that time.
+		// Only failing steps are left after the time slice. Park, so that the run is suspended and does not occupy a worker throughout an outage.
 		case c.retriesPastTimeSlice && a.branches.areAllOnlyRetrying():
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
 		case c.mayBeginStepOrChild(changed):
@@ -47,7 +47,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			}
 			c.setRetriesPastTimeSlice(a.isPastTimeSlice())
 			if a.userStore.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.recentRun(time.Time{}), s.checkpointName)) {
-				c.awaitBackoff(s, a.branches.nextChangeChannel(), time.Time{}) // on a test's clock, a backoff of zero would otherwise loop forever
+				c.awaitBackoff(s, a.branches.nextChangeChannel(), time.Time{}) // park, or a zero backoff would loop forever on a test's clock
 			}
 		}
 	}
@@ -72,9 +72,9 @@ func (c *Context) recordStepIfBranchStopped(s *step) {
 
 const maxBackoffInMemory = time.Second
 
-// awaitBackoff waits until the given time, or until changed is ready. During a short backoff the branch counts as
-// working, so the run is not suspended. A longer backoff parks the branch. With a custom clock every backoff does,
-// because a test may advance that clock only after the run is suspended.
+// awaitBackoff waits until the given time, or until changed is closed. During a short backoff the branch counts as working, so the run is
+// not suspended. A longer backoff parks the branch. With a custom clock even a short backoff parks the branch, because a test may advance
+// that clock only after the run is suspended.
 func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time) {
 	a := c.activation
 	a.calls.setPending(s.checkpointName, s.state)

@@ -21,8 +21,8 @@ const (
 	wakeTimerPath = "wake"
 )
 
-// run is the snapshot of a run. It includes the input and the unread signals, although they can be large and each activation loads them,
-// because earlier releases expect them there.
+// run is the stored state of a run. The input and the unread signals are part of it because earlier releases expect them there. The
+// drawback is that each activation loads them, and they can be large.
 type run struct {
 	mongostore.Header
 	runformat.State
@@ -90,7 +90,7 @@ func (r *run) wake(ch *mongostore.Changes) {
 	}
 }
 
-// forceWake is like wake. If an activation is in progress, it also makes another one follow, so that the change is not missed.
+// forceWake is like wake. If an activation is in progress, it may miss the caller's change to r, so raising Wakeups makes another follow.
 func (r *run) forceWake(ch *mongostore.Changes) {
 	r.Wakeups++
 	r.wake(ch)
@@ -124,8 +124,8 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	}
 }
 
-// pendingCalls returns the pending calls sorted by name. The caller supplies the waits for children, which the run does not store: with
-// 1,000 children, each of their 1,000 notifications would otherwise rewrite all the waits.
+// pendingCalls returns the pending calls sorted by name. The caller passes the waits for children, because r does not store them. If it
+// did, a run with 1,000 children would rewrite up to 1,000 waits each time that a child finishes.
 func (r *run) pendingCalls(children []Pending) []Pending {
 	pending := slices.Concat(children, r.pendingTickets())
 	add := func(name string, call callState) {
