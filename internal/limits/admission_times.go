@@ -5,8 +5,8 @@ import "time"
 // admissionTimes holds the times at which a passLoop admitted its latest tickets, oldest first.
 type admissionTimes []time.Time
 
-// quickSlotReuseWindow is the time within which a slot must be reused to count as reused quickly. With work that short, the passes are the
-// bottleneck, so it pays to batch them.
+// A slot counts as reused quickly if it is assigned twice within quickSlotReuseWindow. When work ends that fast, the passes are the
+// bottleneck, so it pays to wait and refill several slots in one pass.
 const quickSlotReuseWindow = 60 * time.Millisecond
 
 func (a *admissionTimes) recordAdmission() {

@@ -25,8 +25,8 @@ type ticketChooser struct {
 	admissionsInFlight     int             // tickets that earlier passes are still admitting; the indexes may still list them
 
 	newHolders []holder
-	// The chooser stops when it finds such runs, and the pass rewrites their index entries. A finished run is still in the index if an
-	// earlier release of the library, which had no limits, finished it.
+	// These are the IDs of runs with a bad index entry. The chooser stops when it finds one, and the pass then rewrites the entry. A finished
+	// run is still in the index if it was finished by an earlier release, which knew nothing of limits.
 	finishedRunsInIndex, runsWithMalformedEntry []string
 }
 
@@ -58,12 +58,12 @@ func (c *ticketChooser) chooseTickets(ctx context.Context) error {
 	return nil
 }
 
-// chooseWithinPriority chooses among the tickets of one priority, which level selects; head is their first page. It completes the round
-// that an earlier pass began, and then starts new rounds while slots remain. In a round, each key gets at most one slot.
+// chooseWithinPriority assigns slots to the tickets of one priority in rounds, in which each key gets at most one slot. It first completes
+// the round that an earlier pass began. level is the filter for that priority, and head is the first page of waiters that match level.
 func (c *ticketChooser) chooseWithinPriority(ctx context.Context, level waiterFilter, head waiterPage) error {
 	current, hasRound := c.limit.Rounds[*level.priority]
 	if last := head.waiters[len(head.waiters)-1].key; hasRound && !head.hasAllWaiters && last == current.Key {
-		// The page ends in the key that got the latest slot. Usually no key follows it, and checking that once saves later queries.
+		// The round continues after the last key of head. Usually no later key has waiters, and checking that once here saves queries below.
 		after := level
 		after.afterKey = &last
 		next, err := c.readWaiters(ctx, after, 1)
@@ -113,9 +113,9 @@ func (c *ticketChooser) chooseOnePerKey(
 	}
 }
 
-// chooseOnePerQueue assigns one slot to each queue whose quota allows it, and returns those queues. If isEarlierRound is set, it skips
-// tickets with IDs above newest. The query cannot exclude them all, because it checks only the oldest ticket of each index entry: if that
-// ticket already has a slot, the entry's next ticket may be too new for the round.
+// chooseOnePerQueue assigns one slot to each queue whose quota allows it, and returns those queues. isEarlierRound means that an earlier
+// pass began this round, so tickets with IDs above newest are too new for it and are skipped. The caller's query cannot exclude them all:
+// it checks only the oldest ticket of each index entry, and the same entry may also list newer tickets.
 func (c *ticketChooser) chooseOnePerQueue(
 	ctx context.Context, queues []*keyQueue, newest string, isEarlierRound bool,
 ) (served []*keyQueue, err error) {
@@ -161,7 +161,7 @@ func groupIntoKeyQueues(p waiterPage) (queues []*keyQueue) {
 	for i, q := range queues {
 		slices.SortFunc(q.tickets, func(a, b holder) int { return strings.Compare(a.Ticket, b.Ticket) })
 		if i == len(queues)-1 && !p.hasAllWaiters {
-			// The page may end in the middle of this key. After n entries, only the n oldest tickets are sure to precede all unread ones.
+			// This key may have unread entries. Entries sort by their oldest ticket, so after n entries only n tickets are sure to be the oldest.
 			q.tickets, q.isFullyRead = q.tickets[:q.indexEntriesRead], false
 		}
 	}

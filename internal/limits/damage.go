@@ -14,9 +14,9 @@ import (
 
 // This file keeps one damaged run from blocking the other runs that wait for the same limit.
 
-// handleRunUpdateError handles the result of changing a run's tickets. It returns no error for a deleted, oversized or damaged run, because
-// a retry would fail again. It returns other errors as plain text, or the caller would mistake the run's ErrConflict for the limit's.
-// needsPass reports that the run no longer waits, so that another ticket can have its slot.
+// handleRunUpdateError handles err, the result of changing a run's tickets. It returns no error for a deleted, oversized or damaged run,
+// because a retry would fail again. Other errors are not wrapped with %w, or the caller would mistake an ErrConflict on the run for one on
+// the limit. needsPass reports that the run no longer waits, so a new pass can assign its slot to another ticket.
 func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err error) (needsPass bool, _ error) {
 	var damage *mongostore.DamagedError
 	switch {
@@ -37,8 +37,8 @@ func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err 
 }
 
 // removeWaitingTickets removes a damaged run's waiting tickets from its indexed "tickets" field, so that passes stop choosing them. The run
-// keeps the slots that it has. It first gets a due timer, or it would wait forever without anyone noticing. The timer's handler fails until
-// the run is repaired, which shows the run as stuck, and then restores the field with its commit.
+// keeps the slots that it has. To keep the run from waiting forever unnoticed, runStore.Nudge first gives it a due timer. The timer's
+// handler fails while the run is damaged, so operators see the run as stuck. After a repair, the handler's commit restores the field.
 func (s *Set) removeWaitingTickets(ctx context.Context, id string) error {
 	if err := s.runStore.Nudge(ctx, id); err != nil {
 		return err

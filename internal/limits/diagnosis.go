@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// This file decides which limits need an operator's attention. The monitor and the command both display its findings.
+// This file decides which limits need an operator's attention. The web monitor and the mongostore CLI both display the findings.
 
 const (
 	// LongWaitAfter is how long a ticket may wait before Diagnose reports its key as a problem.
@@ -39,7 +39,7 @@ type Finding struct {
 	Kind      FindingKind
 	IsProblem bool
 	Report    *Report      // the limit concerned; if Kind is Unstored, only its Name is set
-	KeyUse                 // the key concerned, if Kind is LongWait or QuotaStopped; a stopped total quota has the empty key
+	KeyUse                 // the key concerned, if Kind is LongWait or QuotaStopped; Key is empty if the total quota admits nothing
 	Idle      []IdleHolder // the runs that hold slots without using them, if Kind is IdleSlots or LongWait
 	Run       string       // the ID of one waiting run, if Kind is Unstored
 }
@@ -90,7 +90,7 @@ func (r *Report) diagnose(idle []IdleHolder, now time.Time) (all []Finding) {
 	switch {
 	case r.Err != nil:
 		return []Finding{{Kind: Damaged, IsProblem: true, Report: r}}
-	case r.Declared == nil: // this is harmless if no run waits, because the application may no longer use the limit
+	case r.Declared == nil: // missing quotas are harmless if no run waits, because the application may no longer use the limit
 		return []Finding{{Kind: Undeclared, IsProblem: r.Waiting > 0, Report: r}}
 	case r.hasWaiterOlderThan(passOverdueAfter, now) && now.Sub(r.PassedAt) > passOverdueAfter:
 		all = append(all, Finding{Kind: Unserved, IsProblem: true, Report: r})

@@ -30,13 +30,13 @@ type runState struct {
 func (r runState) isFinished() bool { return runformat.IsFinished(r.status) }
 
 // cannotRunStepsSoon reports whether the run is paused, dead-lettered or suspended, so that slots for its steps would go unused. A blocked
-// run does not count as suspended.
+// run has the status of a suspended one, but does not count as suspended here.
 func (r runState) cannotRunStepsSoon() bool {
 	return r.isPaused || r.isDeadLettered || runformat.IsSuspended(r.status) && !r.isBlocked
 }
 
-// mayPredateTicket reports whether r may lack the ticket of h only because r is a stale read from before the ticket was issued. It compares
-// times as well as versions, because a stale read can show a deleted run with the same ID and a higher version.
+// mayPredateTicket reports whether r lacks the ticket of h and may be a stale read from before that ticket was issued. Comparing versions
+// is not enough, because a stale read can show a deleted run that had the same ID and a higher version.
 func (r runState) mayPredateTicket(h holder) bool {
 	return r.ticketStates[h.Ticket] == "" && (r.version < max(h.Version, 1) || r.updatedAt.Before(IssuedAt(h.Ticket)))
 }
@@ -49,10 +49,10 @@ var runStateProjection = append(
 // maxIDsPerRead is the number of run IDs in one query. Even with the longest IDs, the query stays far below MongoDB's 16 MiB.
 const maxIDsPerRead = 5000
 
-// readRunStates reads runs by ID. It fails if a shard is unavailable, or that shard's runs would seem deleted and lose their slots. If
-// mustBeCurrent is set, it asks for a read that a former primary cannot answer.
+// readRunStates reads runs by ID. It fails if a shard is unavailable, because in a partial result that shard's runs would seem deleted and
+// lose their slots. If mustBeCurrent is set, it asks for a read that a former primary, whose data may be stale, cannot answer.
 func (s *Set) readRunStates(ctx context.Context, ids []string, mustBeCurrent bool) (map[string]runState, error) {
-	// Take the time first. After a slow read, a lease that was renewed in the meantime would seem to have expired.
+	// Take the time before the read. If it were taken after a slow read, a lease that was renewed meanwhile would seem to have expired.
 	runs, now := make(map[string]runState, len(ids)), s.now()
 	for ids := range slices.Chunk(ids, maxIDsPerRead) {
 		q := document.Query{Filter: document.AnyID(ids), Fields: runStateProjection, Hint: document.OnlyID}
@@ -78,7 +78,7 @@ func parseRunState(doc bson.Raw, now time.Time) runState {
 	r.countsAsStuckAt = document.Time(stuckAt)
 	_, r.isPaused = document.PausedSince(doc)
 	lease := document.LeaseOf(doc)
-	revokedUntil, _ := document.ReadSeconds(rawbson.LookupNested(doc, "lease", "revoked_until")) // an interrupted step may still run
+	revokedUntil, _ := document.ReadSeconds(rawbson.LookupNested(doc, "lease", "revoked_until")) // until then, a step may still be running
 	r.isLeased = lease.Token != "" && lease.Until > document.Seconds(now) || revokedUntil > document.Seconds(now)
 	states, _ := rawbson.LookupNested(doc, "tickets", "states").DocumentOK()
 	for state := range rawbson.Elements(states) {

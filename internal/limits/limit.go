@@ -48,7 +48,7 @@ type holder struct {
 // roundRobinPosition records where the round robin over keys has stopped, so that the next pass continues with the next key.
 type roundRobinPosition struct {
 	Key    string `json:"key"`    // the key that got the latest slot
-	Newest string `json:"newest"` // a ticket ID from the start of the round; tickets with greater IDs wait for the next round
+	Newest string `json:"newest"` // a ticket ID generated when the round began; tickets with greater IDs wait for the next round
 }
 
 func (l *limitState) totalQuota() Quota {
@@ -65,8 +65,8 @@ func (l *limitState) quotaOfKey(key string) Quota {
 	return l.Declared.PerKey
 }
 
-// countOverriddenKeys counts the overrides to which MaxOverrides applies. It leaves out the override of the total quota, or an operator
-// could not stop a limit that already has MaxOverrides overridden keys.
+// countOverriddenKeys counts the overrides to which MaxOverrides applies. The override of the total quota, under the key "", is exempt, so
+// that an operator can still use it to stop all admissions when MaxOverrides keys are already overridden.
 func countOverriddenKeys(overrides map[string]Quota) int {
 	if _, ok := overrides[""]; ok {
 		return len(overrides) - 1
@@ -79,8 +79,8 @@ func (l *limitState) allQuotas() []Quota {
 	return slices.AppendSeq([]Quota{l.Declared.Total, l.Declared.PerKey}, maps.Values(l.Overrides))
 }
 
-// mayLimitConcurrency reports whether any quota sets Concurrency, or the quotas are unknown. The limit must then remember its holders. An
-// overridden quota counts too: when the override is removed, work that is still running must count against that quota.
+// mayLimitConcurrency reports whether any quota sets Concurrency, or the quotas are unknown. If so, holders must be kept until their work
+// ends. It checks even a declared quota that is overridden, because running work must count against it once the override is removed.
 func (l *limitState) mayLimitConcurrency() bool {
 	return l.Declared == nil || slices.ContainsFunc(l.allQuotas(), func(q Quota) bool { return q.Concurrency != 0 })
 }

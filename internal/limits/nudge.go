@@ -28,7 +28,7 @@ type nudger struct {
 }
 
 type nudgeState struct {
-	latestSend        *delayedTask // the task that was started last to send a nudge; it may have ended
+	latestSend        *delayedTask // the most recent task for sending a nudge to this limit; it may have ended
 	isSendPending     bool         // latestSend has not sent its nudge yet, so a new nudge needs no task of its own
 	lastSentAt        time.Time
 	interceptedNudges chan struct{} // receives the nudges while this process performs the limit's passes; otherwise nil
@@ -50,7 +50,7 @@ func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
 // Nudge asks for a pass of the limit. It never blocks.
 func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
 
-// scheduleNudge returns the task that will send the nudge to the database, or nil if a passLoop of this process has intercepted it.
+// scheduleNudge returns the task that will send the nudge to the database, or nil if the nudge went straight to a passLoop of this process.
 func (n *nudger) scheduleNudge(limit string) *delayedTask {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -129,7 +129,7 @@ func (n *nudger) Flush(ctx context.Context) error {
 }
 
 // interceptNudges delivers this process's nudges for a limit to the returned channel instead of the database, until stop is called. If a
-// nudge is still in the channel, stop sends it to the database, or its ticket would have to wait for the next poll.
+// nudge is still in the channel, stop sends it to the database. Otherwise waiting tickets would get no pass until a Server next polls.
 func (n *nudger) interceptNudges(limit string) (nudged <-chan struct{}, stop func()) {
 	own := make(chan struct{}, maxAdmissionsPerPass)
 	n.mu.Lock()

@@ -17,7 +17,7 @@ import (
 const (
 	// leaseRecheckInterval is the time between passes while a finished run keeps a slot because its step may still be running.
 	leaseRecheckInterval = 250 * time.Millisecond
-	// heartbeatInterval is how often passes store PassedAt if nothing else changes, so that Diagnose sees that the limit is served.
+	// heartbeatInterval is how often passes store PassedAt if nothing else changes, so that Diagnose sees that passes still happen.
 	heartbeatInterval = 30 * time.Second
 	wakeTimerPath     = "wake"
 )
@@ -31,8 +31,8 @@ type admissionPass struct {
 
 	hasLimitChanged      bool                       // the limit in memory has changes that must be stored
 	isLimitCommitted     bool                       // this pass has stored the limit
-	needsImmediateRepeat bool                       // a bad index entry stopped the choice, so slots may still be free
-	reachedMaxAdmissions bool                       // maxAdmissionsPerPass stopped the choice, so slots may still be free
+	needsImmediateRepeat bool                       // the pass stopped choosing tickets at a bad index entry, so slots may still be free
+	reachedMaxAdmissions bool                       // the pass stopped choosing tickets at maxAdmissionsPerPass, so slots may still be free
 	runsToReindex        []string                   // the IDs of the runs whose index entries are outdated or malformed
 	needsLeaseRecheck    bool                       // a finished run keeps a slot until its lease ends
 	ticketsToAdmitByRun  map[string]map[string]bool // run ID -> ticket ID -> whether the ticket counts against a rate
@@ -49,7 +49,7 @@ func (p *admissionPass) run(ctx context.Context) error {
 	if err = errors.Join(readErr, err); err != nil {
 		return err
 	}
-	// Take the time after the read. Otherwise a start could be recorded with too early a time, and stop counting against its rate too soon.
+	// Starts are recorded at p.now, so set it after reading the runs. With an earlier time, they would stop counting against a rate too soon.
 	p.now = p.limits.now()
 	p.expireStarts()
 	p.reconcileHoldersWithRuns(runs)
@@ -75,8 +75,8 @@ func (p *admissionPass) commitAndAdmit(ctx context.Context, u *limitUsage) (err 
 	return p.commitLimit(ctx, u)
 }
 
-// expireStarts drops the starts that no longer count against a rate. That needs no commit, because the next pass can repeat it. But if
-// withoutExpired corrects a time in the future, the result must be stored, or each pass would make that start seem new again.
+// expireStarts drops the starts that no longer count against a rate. That needs no commit, because the next pass can drop them again. But
+// if withoutExpired moves a future start back to now, that must be stored, or each pass would move it again and delay its expiry.
 func (p *admissionPass) expireStarts() {
 	current := func(s startCountsByTime, q Quota) startCountsByTime {
 		kept := s.withoutExpired(p.now, q)
@@ -112,7 +112,7 @@ func (p *admissionPass) reconcileHoldersWithRuns(runs map[string]runState) {
 			p.hasLimitChanged = true
 			continue
 		case isWaiting:
-			if !p.ticketsInFlightAtStart[h.Ticket] { // an earlier pass chose the ticket, but has failed or is slow to admit it
+			if !p.ticketsInFlightAtStart[h.Ticket] { // an earlier pass chose the ticket but has not admitted it, so this pass tries again
 				p.planAdmission(h)
 			}
 		case r.isFinished():

@@ -72,7 +72,7 @@ func (loop *passLoop) run(ctx context.Context) error {
 			return nil
 		default:
 		}
-		if l = nil; p.isLimitCommitted { // without a commit, reload the limit: another process may have changed it unnoticed
+		if l = nil; p.isLimitCommitted { // only a commit proves that no other process has changed the limit; otherwise nil forces a reload
 			l = p.limit
 		}
 	}
@@ -80,7 +80,7 @@ func (loop *passLoop) run(ctx context.Context) error {
 
 // runPass performs one pass of the limit l. If l is nil, it first loads the limit.
 func (loop *passLoop) runPass(ctx context.Context, l *limitState) (p *admissionPass, err error) {
-	for len(loop.localNudges) > 0 { // the nudges received so far need no pass other than this one
+	for len(loop.localNudges) > 0 { // discard the nudges received so far, because this pass serves them all
 		<-loop.localNudges
 	}
 	loop.mu.Lock()

@@ -108,7 +108,7 @@ func (s *Set) scanRunsForHolders(ctx context.Context, name string) (held []holde
 	}
 	defer func() { _ = cursor.Close(ctx) }()
 	for cursor.Next(ctx) {
-		snapshot := runformat.Parse([]byte(rawbson.String(cursor.Current.Lookup("data")))) // a damaged run needs no slot
+		snapshot := runformat.Parse([]byte(rawbson.String(cursor.Current.Lookup("data")))) // Parse ignores damage; a damaged run needs no slot
 		id := rawbson.String(cursor.Current.Lookup("_id"))
 		version, _ := rawbson.WholeNumber(cursor.Current.Lookup("version"))
 		for _, t := range snapshot.Tickets {

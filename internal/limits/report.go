@@ -21,15 +21,15 @@ type Report struct {
 	Name string
 	// Err is a *mongostore.DamagedError if the limit admits nothing until it is repaired. Only the waiting tickets are then reported.
 	Err error
-	// Declared has the quotas that the program declares. It is nil if Err is set, or from a Repair that could not recover the quotas until
-	// an engine stores them again.
+	// Declared has the quotas that the program declares. It is nil if Err is set. It is also nil after a Repair that could not recover the
+	// quotas, until an engine stores them again.
 	Declared  *Quotas
 	Overrides map[string]Quota // by key; the entry for "" replaces Declared.Total
 	Use                        // the use of the total quota
 	// IsCapped means that counting stopped at MaxCountedRuns. The uncounted tickets may be older, and may have keys that Keys lacks.
 	IsCapped bool
 	Keys     []KeyUse  // the keys that are in use or overridden; those with the most holders and waiting tickets come first
-	PassedAt time.Time // the time of the latest pass, or of one up to 30 s before it; zero if there was none
+	PassedAt time.Time // the time of the latest pass, or zero if there was none; it can lag by 30 s, because not every pass stores it
 }
 
 // DeclaredQuota returns the quota that the program declares for each key, or the total quota if key is empty.
@@ -49,7 +49,7 @@ func (r *Report) QuotaInEffect(key string) Quota {
 	return r.DeclaredQuota(key)
 }
 
-// OverriddenKeyCount returns how many keys have an override. Like MaxOverrides, it leaves out an override of the total quota.
+// OverriddenKeyCount returns how many overrides count towards MaxOverrides, which is all of them except that of the total quota.
 func (r *Report) OverriddenKeyCount() int { return countOverriddenKeys(r.Overrides) }
 
 // Use says how much of one quota is in use, and how many tickets wait for it.

@@ -126,7 +126,7 @@ func (s *Server) drainOnNudges(ctx context.Context) (stop func()) {
 		for {
 			select {
 			case <-sent:
-				_, _ = s.relay.Drain(ctx) // Server.Drain makes the same call later, and returns an error that persists
+				_, _ = s.relay.Drain(ctx) // the error can be ignored: Server.Drain repeats this call later, and returns the error if it recurs
 			case <-quit:
 				return
 			}

@@ -88,7 +88,7 @@ func (s *Set) markQueueAsLimited(ctx context.Context) error {
 }
 
 // declareLimit stores the declared quotas of a limit, and keeps its overrides. wasLost means that the limit's document was deleted. The
-// holders are then rebuilt from the runs, or the slots of running work would be assigned a second time.
+// holders are then rebuilt from the runs, so that the slots of running work are not assigned a second time.
 func (s *Set) declareLimit(ctx context.Context, name string, quotas Quotas, wasLost bool) (err error) {
 	var held []holder
 	if wasLost {
@@ -105,8 +105,8 @@ func (s *Set) declareLimit(ctx context.Context, name string, quotas Quotas, wasL
 	})
 }
 
-// SetQuota overrides the quota of one key, or the total quota if key is empty. A nil q removes the override. A limit that is not stored is
-// created with the declared quotas, unless those are nil.
+// SetQuota overrides the quota of one key, or the total quota if key is empty. A nil q removes the override. If the limit is not stored yet
+// and declared is not nil, SetQuota creates the limit with the quotas in declared.
 //
 // Returns ErrInvalid, ErrDamaged, ErrNotFound or an error of mongostore.Store.Update.
 func (s *Set) SetQuota(ctx context.Context, name, key string, q *Quota, declared *Quotas) error {

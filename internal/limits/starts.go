@@ -6,8 +6,8 @@ import "time"
 // at that time. The oldest entry comes first.
 type startCountsByTime [][2]int64
 
-// startBucketsPerPeriod keeps a startCountsByTime short at any rate. Start times are rounded up to a multiple of Quota.Per divided by this
-// number, and equal times share an entry. In return, a ticket can be admitted late by that much: about 2 s if Per is a minute.
+// startBucketsPerPeriod keeps a startCountsByTime short at any rate. Quota.Per is divided into this many buckets, and all starts in a
+// bucket share one entry, dated at its end. The cost is that a ticket can be admitted one bucket late: about 2 s if Per is a minute.
 const startBucketsPerPeriod = 32
 
 func roundUpStartTime(now time.Time, per time.Duration) int64 {
@@ -25,8 +25,8 @@ func (s startCountsByTime) add(now time.Time, per time.Duration) startCountsByTi
 	return append(s, [2]int64{at, 1})
 }
 
-// withoutExpired returns the starts that still count against the rate of q. It also moves times that are far in the future back to the
-// present. After Per is changed from a day to a second, a start that was rounded up by 45 minutes would otherwise count for that long.
+// withoutExpired returns the starts that still count against the rate of q, and moves those far in the future back to now. A Per of a day
+// rounds starts up by as much as 45 minutes. If Per is then changed to a second, they would otherwise keep counting for that long.
 func (s startCountsByTime) withoutExpired(now time.Time, q Quota) (kept startCountsByTime) {
 	if q.Rate == 0 {
 		return nil

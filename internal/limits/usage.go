@@ -12,11 +12,11 @@ type limitUsage struct {
 	limit          *limitState
 	total          quotaUsage
 	byKey          map[string]quotaUsage
-	keysWithStarts int // the number of keys that have a start history, or will have one once their holders begin
+	keysWithStarts int // the number of keys that are in limit.KeyStarts, or will be once the work of their holders begins
 	estimatedBytes int
 }
 
-// These are upper bounds on the JSON size of one holder and of one key's start history, without the run ID and the key.
+// These are upper bounds on the JSON size of one holder and of one entry of KeyStarts, not counting the run ID and the key themselves.
 const holderOverheadBytes, maxStartCountsBytes = 128, (startBucketsPerPeriod + 2) * 28
 
 func newLimitUsage(l *limitState) *limitUsage {
@@ -92,8 +92,8 @@ func (u *limitUsage) keysWithoutFreeSlots() (keys []string) {
 	return slices.Compact(keys)
 }
 
-// nextRateRefillTime returns the earliest time at which a start expires under a rate that is used up, or zero if there is none. If the
-// document is full, the starts of all keys count, because their expiry frees space.
+// nextRateRefillTime returns when the next start expires among the quotas whose Rate is used up, or zero if there is no such start. If the
+// limit's document is full, it also considers all other keys, because dropping their expired starts frees space for new holders.
 func (u *limitUsage) nextRateRefillTime() (at time.Time) {
 	consider := func(s startCountsByTime, q Quota, isUsedUp bool) {
 		if isUsedUp && len(s) > 0 {

@@ -44,9 +44,9 @@ func (f waiterFilter) matches(w waiter) bool {
 		(f.key == nil || w.key == *f.key) && (f.afterKey == nil || w.key > *f.afterKey)
 }
 
-// toBSON returns f as a MongoDB filter. Every condition narrows the index scan, so excluding a key with a million waiting runs does not
-// read their entries. For that reason, tickets.others stores each key as an array of one element: inside $elemMatch, MongoDB 8 does not
-// narrow the scan for $nin on a field that is not an array.
+// toBSON returns f as a MongoDB filter. Every condition must narrow the index scan, so that excluding a key with a million waiting runs
+// does not read their entries. Inside $elemMatch, MongoDB 8 narrows the scan for $nin only if the field is an array. That is why
+// tickets.others stores each key as an array of one element.
 func (f waiterFilter) toBSON(isOtherIndex bool) bson.D {
 	prefix := "tickets."
 	if isOtherIndex {
@@ -92,7 +92,7 @@ var waiterProjection = projectionOf("version", "status",
 
 func projectionOf(fields ...string) bson.D { return indexes.Ascending(fields...) }
 
-// query returns the query for the first n runs whose oldest waiting ticket matches f, or if isOtherIndex is set, a further one.
+// query returns the query for the first n runs whose oldest waiter matches f. If isOtherIndex is set, one of their other waiters must.
 func (f waiterFilter) query(n int, isOtherIndex bool) document.Query {
 	if isOtherIndex {
 		return f.otherTicketsQuery(n)
@@ -102,13 +102,13 @@ func (f waiterFilter) query(n int, isOtherIndex bool) document.Query {
 	return document.Query{Filter: filter, Fields: waiterProjection, Sort: keys, Hint: keys, Limit: n}
 }
 
-// otherTicketsQuery searches the runs' further waiters, in the array tickets.others. MongoDB cannot use an
-// index on an array for this sort, so the query has none and relies on the order of the index scan. On a sharded cluster, the results of
-// the shards are not merged in order, so a newer ticket may be admitted before an older one.
+// otherTicketsQuery searches the array tickets.others, which holds each run's waiters apart from the oldest. The query has no Sort, because
+// MongoDB cannot use an index on an array to sort the waiters. It relies on the order of the index scan instead. On a sharded cluster, the
+// results of the shards are not merged in order, so a newer ticket may be admitted before an older one.
 func (f waiterFilter) otherTicketsQuery(n int) document.Query {
 	filter := bson.D{
 		{Key: "tickets.others", Value: rawbson.Op("$elemMatch", f.toBSON(true))},
-		// MongoDB uses a partial index only if the query implies the index's filter, and does not infer that from $elemMatch. Do not
+		// This redundant condition lets MongoDB use the partial index: it does not infer from $elemMatch that the index's filter holds. Do not
 		// replace $ne with $exists: the planner could then choose, and cache, a plan that scans the whole index.
 		{Key: indexes.OtherTickets.PartialField, Value: rawbson.Op("$ne", nil)},
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // publishedAttempts is the field lease.steps of a run's document, which lists the step attempts in progress. Seq and Token identify the
-// event and the lease holder. Without them, a reader would still show the attempts of a crashed process after another took over.
+// writer's wake event and lease, so that ReadAttempts can ignore the attempts of a crashed process after another has taken over.
 type publishedAttempts struct {
 	Seq      int64               `bson:"seq"`
 	Token    string              `bson:"token"`

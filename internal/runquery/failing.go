@@ -23,12 +23,12 @@ type FailureCounts struct {
 	OldestFailure              time.Time
 	RetryingByWorkflow         map[string]int
 	FailingByWorkflow          map[string]int
-	IsPartial                  bool // counting stopped at its limit, so the true numbers may be higher
+	IsPartial                  bool // CountFailures stopped at maxRuns, so the true numbers may be higher
 }
 
 const retryingRunsBatchSize = 1001
 
-// CountFailures counts the retrying runs. If maxRuns is positive, it reads at most twice that many runs; otherwise it reads them all.
+// CountFailures counts the retrying runs. It makes two searches, and if maxRuns is positive, each reads at most that many runs.
 func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts, err error) {
 	now := q.store.Now()
 	c.RetryingByWorkflow, c.FailingByWorkflow = map[string]int{}, map[string]int{}
@@ -152,7 +152,7 @@ func retryingRunsQuery(after listPosition, limit int) document.Query {
 		}
 		return document.Query{Filter: filter, Fields: rowProjection, Sort: document.OnlyID, Limit: limit}
 	}
-	// Earlier releases do not clear run.failing when they finish a run. Without this condition, such runs would use up the limit.
+	// Exclude finished runs. Earlier releases leave run.failing set when they finish a run, so such runs could otherwise fill the batch.
 	unfinished := bson.E{Key: "finished_at", Value: rawbson.Op("$exists", false)}
 	filter := bson.D{{Key: stuckAtPath, Value: rawbson.Op("$gte", math.Inf(-1))}, unfinished}
 	if after.runID != "" {

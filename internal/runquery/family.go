@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// WithParentIn filters the result of Children, and keeps the undamaged runs whose parent is in the named queue. If two queues each have a
-// run "order-1", Children returns the children of both, because it compares only the parent's ID.
+// WithParentIn filters the result of Children, and keeps the undamaged runs whose parent is in the named queue. This is needed because
+// Children compares only the parent's ID: if two queues each have a run "order-1", it returns the children of both.
 func (q *Queue) WithParentIn(ctx context.Context, queue string, children []Row) ([]Row, error) {
 	_, ownQueue := q.store.Origin()
 	children = slices.DeleteFunc(slices.Clone(children), func(r Row) bool {

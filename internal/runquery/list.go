@@ -44,8 +44,8 @@ func (f Filter) Matches(r Row) bool {
 
 func (f Filter) filtersByStartTime() bool { return !f.From.IsZero() || !f.Before.IsZero() }
 
-// cursorDigest returns the hash that ties a cursor to this filter. It omits From and Before: for "the last hour" they change with every
-// request, so the cursor of the second page would be rejected.
+// cursorDigest returns the hash that ties a cursor to this filter. It omits From and Before, because for "the last hour" they change with
+// every request. If they were hashed, the cursor of the second page would be rejected.
 func (f Filter) cursorDigest() []byte {
 	return cursor.Digest("runs %q %q %q %q %q %t", f.Workflow, f.IDPrefix, f.ParentID, f.Statuses, f.Labels, f.TopLevel)
 }
@@ -62,8 +62,8 @@ type Page struct {
 	IsByID, LacksIndex bool
 }
 
-// List returns up to limit runs, newest first and then those whose start is unknown. It examines about maxExamined runs at most.
-// Returns ErrInvalid if f is invalid, or if the cursor after belongs to another filter.
+// List returns up to limit runs, newest first; runs without a start time come last. It stops after examining about maxExamined runs. after
+// is Page.Next of the previous page, or empty. Returns ErrInvalid if f is invalid, or if that cursor belongs to another filter.
 func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExamined int) (*Page, error) {
 	// Let Store.List validate the filter. With an empty list of statuses, it sends no query.
 	none := mongostore.ListOptions{

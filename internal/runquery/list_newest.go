@@ -112,7 +112,7 @@ func queriesAfterPosition(after listPosition, f Filter, kinds []string) (section
 	var known, unknown, earlierID bson.D
 	unknownSort := sort
 	if kinds != nil {
-		// Match a missing kind with $not. An equality with null would scan two index ranges, and could exceed maxMergedIndexRanges.
+		// unknown matches a missing run.kind with $not. Comparing with null would double the index ranges, and could exceed maxMergedIndexRanges.
 		known, unknown = rawbson.Op("run.kind", rawbson.Op("$in", kinds)), rawbson.Op("run.kind", rawbson.Op("$not", rawbson.Op("$gte", "")))
 		unknownSort = slices.Concat(rawbson.Op("run.kind", -1), sort)
 	}

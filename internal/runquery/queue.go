@@ -1,6 +1,6 @@
 // Package runquery holds the queries on the runs of a queue, and the rules for retrying, resuming and repairing a run. Package flow, the
-// monitor and the command share it so that they agree. Unless stated otherwise, a query reads a bounded number of documents, outside any
-// transaction in ctx.
+// web monitor and the mongostore CLI share it so that they agree. Unless stated otherwise, a query reads a bounded number of documents,
+// outside any transaction in ctx.
 package runquery
 
 import (
@@ -43,8 +43,8 @@ func (q *Queue) CreateIndexes(ctx context.Context) error {
 	return q.storeInternals.WrapSetupError(runs, indexes.Create(ctx, q.storeInternals.WithOpTimeout, runs.Collection, indexes.Runs))
 }
 
-// IsEmpty reports whether the queue has no runs, and false if the query fails. Indexes on an empty collection are built at once. On any
-// other, the build waits for every voting member of the replica set, and so hangs while one is down.
+// IsEmpty reports whether the queue has no runs, and false if the query fails. If it is true, CreateIndexes finishes at once. On a
+// collection that has documents, an index build waits for every voting member of the replica set, and so hangs while one is down.
 func (q *Queue) IsEmpty(ctx context.Context) bool {
 	ctx, cancel := q.storeInternals.WithOpTimeout(ctx)
 	defer cancel()

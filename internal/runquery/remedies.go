@@ -23,7 +23,7 @@ type Condition struct {
 	MayReopen                bool // the run is FAILED, and may have a failed step or child that flow.Engine.Resume can retry
 }
 
-// Condition returns the condition of a listed run. A listing lacks the failed calls, so MayReopen is set for every FAILED run.
+// Condition returns the condition of a listed run. A Row does not say which calls have failed, so MayReopen is set for every FAILED run.
 func (r Row) Condition() Condition {
 	return Condition{
 		Status: r.Status, IsPaused: !r.PausedAt.IsZero(), IsDeadLettered: r.IsDeadLettered,
@@ -39,8 +39,8 @@ func ConditionOf(run *mongostore.Inspection) Condition {
 	}
 }
 
-// Verdict is the change that a retry or a resume makes to a run, or the reason why it skips the run.
-// The command and the monitor put the same verdict into their own words.
+// Verdict is the change that a retry or a resume makes to a run, or the reason why it skips the run. The mongostore CLI and the web monitor
+// each have their own messages for the verdicts.
 type Verdict int
 
 // The verdicts. Those that begin with Skip leave the run unchanged.
@@ -62,7 +62,7 @@ func (v Verdict) ChangesRun() bool { return v == EndBackoff || v == Requeue || v
 // Apply makes the change that v names, if any. It returns the errors of flow.Engine.Resume.
 func (v Verdict) Apply(ctx context.Context, engine Control, id string) error {
 	switch {
-	case v == EndBackoff: // if the step has failed permanently since the run was read, Resume would reopen the run and repeat the step
+	case v == EndBackoff: // avoid Resume: if the run has become FAILED since it was read, Resume would reopen it and repeat the failed step
 		return engine.RetryNow(ctx, id)
 	case v.ChangesRun():
 		return engine.Resume(ctx, id)
@@ -70,7 +70,7 @@ func (v Verdict) Apply(ctx context.Context, engine Control, id string) error {
 	return nil
 }
 
-// ResumeVerdict decides how a resume changes a run. It ignores a pause, because the change takes effect when the pause ends.
+// ResumeVerdict decides how a resume changes a run. It ignores run.IsPaused: a change to a paused run takes effect when the pause ends.
 func ResumeVerdict(run Condition) Verdict {
 	switch {
 	case run.IsDeadLettered:
@@ -89,11 +89,11 @@ func ResumeVerdict(run Condition) Verdict {
 
 // RetryOptions adjusts how a run is retried. The monitor uses the zero value, and `mongostore retry` sets the fields.
 type RetryOptions struct {
-	// SkipPaused leaves a paused run unchanged. The command sets it, because scripts rely on its exit code for a paused run.
+	// SkipPaused leaves a paused run unchanged. `mongostore retry` sets it, because scripts rely on the exit code that reports a paused run.
 	SkipPaused bool
-	// RequeueBackoff requeues a RETRYING run whose backoff timer was dead-lettered. The command sets it for -all and -cause.
+	// RequeueBackoff requeues a RETRYING run whose backoff timer was dead-lettered. The flags -all and -cause of `mongostore retry` set it.
 	RequeueBackoff bool
-	// IsLeased ends the backoffs of a retrying run in spite of its dead letters or status. The command sets it if the run is executing.
+	// IsLeased means that the run is executing. If it is also retrying, the verdict is EndBackoff, whatever its status and dead letters.
 	IsLeased bool
 }
 
@@ -117,11 +117,11 @@ func RetryVerdict(run Condition, opts RetryOptions) Verdict {
 type TicketRepair struct {
 	Commits        bool     // the repair commits the run, which indexes its tickets again
 	NeedsResume    bool     // the tickets are not restored until an operator resumes the run, because it has dead letters
-	LimitsToRepair []string // the limits that may have given the run's slot to another run while it was not in the index
+	LimitsToRepair []string // the limits that may have reassigned this run's slots while its tickets were missing from the index
 }
 
-// RepairVerdict decides whether to restore a run's tickets. indexed is the field tickets of the run's document. wasRepaired means
-// that the run was damaged until now. It is then committed even if it is in the index, because a limit may be about to remove it.
+// RepairVerdict decides whether to restore a run's tickets. indexed is the field "tickets" of its document. wasRepaired means that the run
+// was damaged until now. Such a run is committed even if its tickets are indexed, because a pass that saw the damage may yet remove them.
 func RepairVerdict(run *mongostore.Inspection, indexed bson.RawValue, wasRepaired bool) (repair TicketRepair) {
 	state := runformat.Parse(run.Data)
 	isStored := func(name string) bool { return !rawbson.IsMissing(rawbson.Field(indexed, name)) }
@@ -141,8 +141,8 @@ func RepairVerdict(run *mongostore.Inspection, indexed bson.RawValue, wasRepaire
 	return repair
 }
 
-// RestoreTickets applies RepairVerdict to a run, after Store.Repair. A limit removes a damaged run from the index of tickets, and only
-// a commit adds it again. Without this commit, a repaired run could get no slot until a long backoff has ended.
+// RestoreTickets applies RepairVerdict to a run, after Store.Repair. A pass removes a damaged run from the index of tickets, and only a
+// commit of the run adds it again. Without the commit here, the repaired run might have to wait out a long backoff before it gets a slot.
 func (q *Queue) RestoreTickets(ctx context.Context, engine Control, id string, wasRepaired bool) (TicketRepair, error) {
 	run, err := q.store.Inspect(ctx, id)
 	if err != nil {
@@ -168,7 +168,7 @@ func (q *Queue) RestoreTickets(ctx context.Context, engine Control, id string, w
 // ErrFinished is the value of flow.ErrFinished. It is defined here because this package cannot import flow.
 var ErrFinished = errors.New("flow: run has finished")
 
-// Control holds the operations of a flow.Engine that the command and the monitor need, most of which are not in its public API.
+// Control holds the operations of a flow.Engine that the mongostore CLI and the web monitor need. Most are not in the engine's public API.
 type Control interface {
 	// CancelIf is like flow.Engine.Cancel, but changes nothing if check returns an error. check receives the state that the
 	// cancellation would replace, and is called again after a conflicting commit.

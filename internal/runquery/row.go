@@ -29,7 +29,7 @@ type Field struct {
 	Version   int64    // the version that the run has after the commit that stores this field
 }
 
-// Failure says why a run is retrying: a bug blocks it, or a step keeps failing. Of several steps, it names the one failing longest.
+// Failure says why a run is retrying: a bug blocks it, or a step keeps failing. If several steps fail, it names the one failing longest.
 type Failure struct {
 	runformat.Failing
 	Attempts int // the number of failed attempts, or 0 if an earlier release made them and the number is unknown
@@ -101,9 +101,9 @@ func (q *Queue) decodeRow(doc bson.Raw) Row {
 	return r
 }
 
-// decodeFailure decodes the field run.failing, and returns nil if the run is not retrying. Earlier releases commit without updating that
-// field, so it may name a step that has since succeeded. If the field is missing, or is outdated and the run is not RUNNING, the status
-// decides: only a RETRYING run has a failure, which began at its last commit at the latest.
+// decodeFailure decodes the field run.failing, and returns nil if the run is not retrying. Earlier releases commit without updating the
+// field, so it may name a step that has since succeeded. It is trusted only if it has the run's version, or the run is RUNNING. Otherwise
+// only a RETRYING run has a failure. If the field does not describe that failure, the run's last commit is taken as the time it began.
 func decodeFailure(stored bson.RawValue, s mongostore.Summary) *Failure {
 	get := func(name string) bson.RawValue { return rawbson.Field(stored, name) }
 	version, isStored := rawbson.WholeNumber(get("version"))

@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// The states of a schedule. The command prints them, and scripts depend on them.
+// These are the states of a schedule. The mongostore CLI prints these strings, and scripts depend on them.
 const (
 	ScheduleDamaged      = "damaged"
 	ScheduleStopped      = "stopped"
@@ -28,17 +28,17 @@ const (
 // of two minutes would raise an alarm on a schedule that fires every minute.
 const scheduleHeldUpAfter = time.Hour
 
-// CheckedSchedule is a schedule with its diagnosed State, such as ScheduleOverdue, which the command and the monitor show.
+// CheckedSchedule is a schedule with its diagnosed State, such as ScheduleOverdue, which the mongostore CLI and the web monitor show.
 type CheckedSchedule struct {
 	Schedule
 	State     string
 	IsProblem bool // the schedule starts no runs, and needs an operator's attention
-	// WaitsFor is the ID of the previous run, if the option SkipOverlap has skipped or delayed the latest scheduled run because the
-	// previous one was unfinished. It may have finished since.
+	// WaitsFor is the ID of the run that was still unfinished at the latest scheduled time, so that the option SkipOverlap skipped or delayed
+	// the new run. It is empty if there was no such overlap. The run that it names may have finished since.
 	WaitsFor string
 }
 
-// CheckSchedules returns all schedules with their states, sorted by name. To detect overlaps, it reads up to two runs of each.
+// CheckSchedules returns all schedules with their states, sorted by name. It reads up to two runs per schedule, to see if one holds it up.
 func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []CheckedSchedule, _ error) {
 	schedules, err := q.Schedules(ctx)
 	if err != nil {
@@ -63,8 +63,8 @@ func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []Checke
 	}
 	for _, s := range schedules {
 		c := CheckedSchedule{Schedule: s, WaitsFor: s.awaitedRunID}
-		// If the latest scheduled time has a run, it was not skipped. lastUnskippedRunID alone would mislead, because it stays set after a
-		// deploy removes SkipOverlap.
+		// The schedule waits for lastUnskippedRunID only if the latest scheduled time was skipped, and so has no run. That must be checked,
+		// because lastUnskippedRunID stays set after a deploy removes the option SkipOverlap.
 		if _, hasLastRun := runs[s.lastScheduledRunID()]; c.WaitsFor == "" && !hasLastRun {
 			c.WaitsFor = s.lastUnskippedRunID
 		}

@@ -24,7 +24,7 @@ type Schedule struct {
 	Next time.Time // the next scheduled time, or zero if none is stored or the schedule is stopped
 
 	awaitedRunID       string // the ID of the previous run, while the schedule waits for it to finish
-	lastUnskippedRunID string // the ID of the latest run that SkipOverlap allowed to start, if it was scheduled before Last
+	lastUnskippedRunID string // the ID of the latest run that the option SkipOverlap did not skip; empty unless it was scheduled before Last
 }
 
 // IsStopped reports whether the schedule was cancelled or terminated.
@@ -49,7 +49,7 @@ func (q *Queue) findSchedules(ctx context.Context, workflows []string) (all []Sc
 	docs, err := q.findRuns(ctx, query)
 	for _, doc := range docs {
 		s, ok := decodeSchedule(q.decodeRow(doc), doc)
-		if ok && s.Err != nil { // the damaged run may belong to a workflow that is named like a schedule; a second run proves that
+		if ok && s.Err != nil { // a damaged run may belong to a workflow that is named like a schedule; a real schedule has only one own run
 			n, err := q.countRuns(ctx, rawbson.Op("definition_id", s.ID), 2)
 			if err != nil {
 				return nil, err

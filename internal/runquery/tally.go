@@ -26,9 +26,9 @@ import (
 const (
 	// TallyID is the _id of the document that counts finished runs, in a queue's counters collection.
 	TallyID = "finished_runs"
-	// FineStep is the length of the periods by which the runs that finished in the last hour are counted.
+	// FineStep is the resolution of the counts of finished runs for the last hour: each Count covers a period of this length.
 	FineStep = 5 * time.Minute
-	// CoarseStep is the length of the periods by which the runs that finished in the last day are counted.
+	// CoarseStep is the resolution of the older counts of finished runs, which go back one day.
 	CoarseStep = time.Hour
 
 	// minAgeToTally is how long ago a run must have finished to be counted. Without this delay, a slow commit or a clock that is behind
@@ -41,7 +41,7 @@ const (
 // Count describes the runs of one workflow that finished with one status in one period.
 type Count struct {
 	Start    int64   `bson:"start"`    // the start of the period, in Unix seconds
-	Workflow string  `bson:"workflow"` // empty in the Count that sums up the workflows that no longer fit into the tally
+	Workflow string  `bson:"workflow"` // empty if this Count combines the workflows that got no Count of their own because of maxTallyEntries
 	Status   string  `bson:"status"`
 	Runs     int64   `bson:"runs"`
 	Timed    int64   `bson:"timed"`       // the number of runs whose start time, and therefore duration, is known
@@ -58,7 +58,7 @@ type finishedRunsTally struct {
 	Until  float64 `bson:"until"` // Counts includes the runs that finished up to this time, in Unix seconds
 	Counts []Count `bson:"counts"`
 
-	expectedStoredUntil any // the stored value of Until, or nil; replaceTally writes only if no other process has changed it
+	expectedStoredUntil any // Until as last read or written, or nil; replaceTally writes only if the database still has this value
 }
 
 // DayStart returns the start of the last 24 periods of CoarseStep, including the current one. At 14:20, that is 15:00 yesterday.
@@ -67,8 +67,8 @@ func DayStart(now time.Time) time.Time { return now.Truncate(CoarseStep).Add(-23
 // HourStart returns the start of the last 12 periods of FineStep, including the current one. At 14:22, that is 13:25.
 func HourStart(now time.Time) time.Time { return now.Truncate(FineStep).Add(-11 * FineStep) }
 
-// readTally returns the stored tally. If that is missing, damaged, older than DayStart or over an hour in the future, it returns an empty
-// tally that begins at DayStart, so that the runs are counted again.
+// readTally returns the stored counts of finished runs. If their document is missing or damaged, or its Until is before DayStart or over an
+// hour in the future, it returns no counts and an Until just before DayStart, so that the day's runs are counted again.
 func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTally, _ error) {
 	ctx, cancel := q.storeInternals.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
@@ -86,8 +86,8 @@ func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTal
 	return t, nil
 }
 
-// UpdateTally adds the runs that have finished since the last update. It reads each of them once, and writes nothing if there is
-// none. If another process updates the tally at the same time, UpdateTally leaves the work to it.
+// UpdateTally adds the runs that have finished since the last update to the stored counts. It reads each run once, and writes nothing if
+// there is none. If another process updates the counts at the same time, UpdateTally leaves the work to that process.
 func (q *Queue) UpdateTally(ctx context.Context) error {
 	now := q.store.Now()
 	end := document.Seconds(now.Add(-minAgeToTally))
@@ -125,8 +125,8 @@ func finishedBetweenFilter(after, until float64) bson.D {
 	return rawbson.Op("finished_at", bson.D{{Key: "$gt", Value: after}, {Key: "$lte", Value: until}})
 }
 
-// nthFinishTime returns the n-th earliest finished_at in a period, or with an order of -1 the n-th latest. It returns 0 if the period
-// has fewer runs.
+// nthFinishTime returns the n-th earliest finished_at in (after, until] if order is 1, and the n-th latest if order is -1. It returns 0 if
+// fewer than n runs finished in that period.
 func (q *Queue) nthFinishTime(ctx context.Context, after, until float64, n, order int) (float64, error) {
 	docs, err := q.findRuns(ctx, document.Query{
 		Filter: finishedBetweenFilter(after, until), Fields: bson.D{{Key: "_id", Value: 0}, {Key: "finished_at", Value: 1}},
@@ -156,7 +156,7 @@ func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts
 	}))
 	for _, doc := range docs {
 		var c Count
-		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // a group of damaged runs does not decode
+		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // skip a group that does not decode: its runs are damaged
 			counts = append(counts, c)
 		}
 	}
@@ -197,7 +197,7 @@ type Finished struct {
 	GapFrom, GapUntil time.Time
 }
 
-// ReadFinished returns the stored counts of finished runs, plus the latest maxRuns runs that no engine has counted yet.
+// ReadFinished returns the stored counts of finished runs. It adds in the runs that no engine has counted yet, up to the latest maxRuns.
 func (q *Queue) ReadFinished(ctx context.Context, now time.Time, maxRuns int) (f Finished, _ error) {
 	t, err := q.readTally(ctx, now)
 	if err != nil {
