@@ -77,12 +77,12 @@ func (c *Context) storeOrQueueCheckpoint(s *step, cp *checkpoint) *checkpoint {
 // enqueue adds cp to the queue. If the queue is full, it first stores the queued checkpoints.
 func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
 	p.mu.Lock()
-	defer p.mu.Unlock()
 	for p.err == nil && !p.isClosed && (len(p.queued) >= maxQueuedCheckpoints || p.queuedBytes >= maxQueuedBytes) {
 		p.mu.Unlock()
 		_ = p.flush() // flush records its error in p.err, which is checked below
 		p.mu.Lock()
 	}
+	defer p.mu.Unlock()
 	switch {
 	case p.err != nil:
 		return p.err

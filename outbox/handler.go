@@ -50,7 +50,7 @@ func (sub *subscription) ClaimLeases(ctx context.Context, demand runner.Demand) 
 	return ds, more, err
 }
 
-// ClaimOne ignores the requested ID and calls Claim, because per-key ordering decides which delivery is next.
+// ClaimOne ignores the requested ID and calls ClaimLeases, because per-key ordering decides which delivery is next.
 func (sub *subscription) ClaimOne(ctx context.Context, _ string, demand runner.Demand) ([]*Delivery, error) {
 	ds, _, err := sub.ClaimLeases(ctx, demand)
 	return ds, err

@@ -39,13 +39,16 @@ func (s *Store) findPage(ctx context.Context, filter, projection bson.D, order, 
 // findChunks is like findPage, but parses the documents.
 func (s *Store) findChunks(ctx context.Context, log logID, filter, projection bson.D, order, limit int) ([]*chunk, bool, error) {
 	docs, more, err := s.findPage(ctx, filter, projection, order, limit)
+	if err != nil {
+		return nil, false, err
+	}
 	chunks := make([]*chunk, len(docs))
 	for i, doc := range docs {
 		if chunks[i], err = parseChunk(log, doc); err != nil {
 			return nil, false, err
 		}
 	}
-	return chunks, more, err
+	return chunks, more, nil
 }
 
 // readChunks returns a page of the chunks that begin after a position.

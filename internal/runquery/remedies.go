@@ -93,7 +93,7 @@ type RetryOptions struct {
 	SkipPaused bool
 	// RequeueBackoff requeues a RETRYING run whose backoff timer was dead-lettered. The flags -all and -cause of `mongostore retry` set it.
 	RequeueBackoff bool
-	// IsLeased means that the run is executing. If it is also retrying, the verdict is EndBackoff, whatever its status and dead letters.
+	// IsLeased says that an engine is executing the run. A step may then be in a backoff whatever the stored status, so the retry acts.
 	IsLeased bool
 }
 
