@@ -24,7 +24,7 @@ type attempt struct {
 	result                 *checkpoint
 	isTransactionCommitted bool  // the step's transaction has committed, so the checkpoint in result is already stored
 	wasAbortedAsObsolete   bool  // the transaction was aborted, because the step already has a checkpoint or the run has ended
-	activationErr          error // a bug or a database error, which ends the activation and does not count as an attempt
+	errEndingActivation    error // a bug or a database error, which ends the activation and does not count as an attempt
 
 	returnedBeforeShutdown bool
 	isCancellable          bool // Engine.Cancel ends the ctx of this attempt
@@ -61,8 +61,8 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 		c.restartActivation()
 	case try.result != nil:
 		return c.storeOrQueueCheckpoint(try.step, try.result)
-	case try.activationErr != nil:
-		c.stopIf(try.activationErr)
+	case try.errEndingActivation != nil:
+		c.stopIf(try.errEndingActivation)
 	case try.hasUnusableResult:
 	case a.ctx.Err() != nil && !a.isPastStopTimeout(): // the lease is lost: store no error, as the new holder may succeed
 		c.stopIf(context.Cause(a.ctx))

@@ -10,7 +10,7 @@ type cancelGuard struct {
 	beganClean    bool // every attempt of earlier activations has a stored outcome; see cleanState
 	mayCancelStep bool
 	// mayTrailCrashedProcess means that a crashed process may have executed several steps beyond its last checkpoint, as MayRepeatAfterCrash
-	// allows. While the field is set, steps with that option are not cancelled, even if mayCancelStep is true.
+	// allows. While the field is set, reachedPipelinedStep clears mayCancelStep before each step with that option.
 	mayTrailCrashedProcess bool
 }
 

@@ -26,7 +26,7 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	if cp == nil {
 		cp = c.awaitChild(ch)
 	}
-	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorFromCheckpoint(cp, id), ch.idAndQueue))
+	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.deliverCheckpointError(cp, id), ch.idAndQueue))
 }
 
 // childRef is a parent's reference to a run that RunChild or StartChild has started.
@@ -50,8 +50,8 @@ func startOrReplayChild[In, Out any](
 	}
 	c.flushPipeline()
 	started := c.replayCall(runformat.ChildStartKind.Call(id))
-	if started != nil && c.errorFromCheckpoint(started, id) != nil {
-		return ch, nil, c.errorFromCheckpoint(started, id)
+	if started != nil && c.deliverCheckpointError(started, id) != nil {
+		return ch, nil, c.deliverCheckpointError(started, id)
 	}
 	ch = childRef{parent: a.generationID(), idAndQueue: stepOrChildRef{Child: id, Queue: w.engine.name}}
 	if resumes := a.initial.ResumedChildren[id]; o == nil {
@@ -79,7 +79,7 @@ func startOrReplayChild[In, Out any](
 		started = c.startChild(w.engine.queue, r, o != nil)
 	}
 	ch.startedAt, ch.isAttached = started.At, started.Data.JSON == attachedChildMarker
-	return ch, result, c.errorFromCheckpoint(started, id)
+	return ch, result, c.deliverCheckpointError(started, id)
 }
 
 // startChild creates the child run, and stores a checkpoint of its start. Unlike a step it has no retries of its own: a

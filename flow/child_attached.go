@@ -44,7 +44,7 @@ func (ch *Child[Out]) Wait(c *Context) (Out, error) {
 	defer c.endCall()
 	c.blockIfInvalid("Wait", ch.source().validate(c, "the child"))
 	cp, call := c.activation.children.replayOrAwaitResult(c, ch.child), ch.child.idAndQueue
-	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.errorFromCheckpoint(cp, call.Child), call))
+	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.deliverCheckpointError(cp, call.Child), call))
 }
 
 func (ch *Child[Out]) source() source {

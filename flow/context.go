@@ -242,13 +242,13 @@ func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 		c.cancelGuard.gotNewCheckpoint()
 	} else {
 		c.cancelGuard.lostInsertRace()
-		c.activation.branches.windDown() // stop here: another process was first, and may already have executed and undone the next step
+		c.activation.branches.windDown() // begin no further step: another process was first, and may have executed and undone the next one
 	}
 	return stored
 }
 
-// errorFromCheckpoint returns the error that a call reports for its checkpoint, or nil. step becomes StepError.Step.
-func (c *Context) errorFromCheckpoint(cp *checkpoint, step string) error {
+// deliverCheckpointError returns the error that a call reports for its checkpoint, or nil. step becomes StepError.Step.
+func (c *Context) deliverCheckpointError(cp *checkpoint, step string) error {
 	switch cp.Kind {
 	case runlog.KindError:
 		return &StepError{Step: step, Message: cp.Message, Attempts: cp.Attempts}

@@ -16,11 +16,6 @@ func (r *run) startDeadline(from time.Time) {
 	}
 }
 
-// restartDeadline gives the run its whole timeout again, counted from now.
-func (r *run) restartDeadline(now time.Time) {
-	r.Deadline, r.TimedOut = time.Time{}, false
-	r.startDeadline(now)
-}
 
 // pendingDeadline returns when the run times out, or zero if it has no deadline or is cancelled already. An attached child enforces its
 // parent's deadline too. The parent would need a free worker to cancel the child, and its children may be occupying all workers.

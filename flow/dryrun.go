@@ -41,16 +41,16 @@ type dryRunOptions struct {
 // dryRun is the state of an activation that is a dry run. It is guarded by the activation's stateMu.
 type dryRun struct {
 	dryRunOptions
-	reached            branchPathsByCall // the calls with a checkpoint, and the steps that were interrupted or are retrying with IgnoreCancel
-	skipped            branchPathsByCall // the calls without a checkpoint
-	guessed            branchPathsByCall // the skipped calls whose real result might have led the function elsewhere
-	skippedAfterCancel branchPathsByCall // the skipped calls that follow ErrCancelled
-	followsGuess       map[string]bool   // for each skipped call, whether the result of an earlier call was guessed
-	ignoresCancel      map[string]bool   // for each reached call, whether it is a step with IgnoreCancel
-	lastGuessed        string
-	stoppedAt          []string        // the calls without a checkpoint at which branches have stopped
-	selectSourceCalls  map[string]bool // the signals that each Select would wait for, by their names in run.Calls
-	cancelledChild     string          // the first child whose Wait has returned ErrCancelled
+	reached             branchPathsByCall // the calls with a checkpoint, and the steps that were interrupted or are retrying with IgnoreCancel
+	skipped             branchPathsByCall // the calls without a checkpoint
+	guessed             branchPathsByCall // the skipped calls whose real result might have led the function elsewhere
+	skippedAfterCancel  branchPathsByCall // the skipped calls that follow ErrCancelled
+	followsGuessByCall  map[string]bool   // for each skipped call, whether the result of an earlier call was guessed
+	ignoresCancelByCall map[string]bool   // for each reached call, whether it is a step with IgnoreCancel
+	lastGuessed         string
+	stoppedAt           []string        // the calls without a checkpoint at which branches have stopped
+	selectSourceCalls   map[string]bool // the signals that each Select would wait for, by their names in run.Calls
+	cancelledChild      string          // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
 	activationFailure error
 	endedInFailure    bool
@@ -110,7 +110,7 @@ func (dr *dryRunner) skipCall(c *Context, name string) (cp *checkpoint) {
 		}
 		d.skipsLeft--
 		cp, d.skipped = &checkpoint{Name: name, Kind: kindSkipped}, withKey(d.skipped, name, c.path)
-		d.followsGuess = withKey(d.followsGuess, name, len(d.guessed) > 0)
+		d.followsGuessByCall = withKey(d.followsGuessByCall, name, len(d.guessed) > 0)
 		if c.sawCancel {
 			d.skippedAfterCancel = withKey(d.skippedAfterCancel, name, c.path)
 		} else if d.shouldCancel != nil && !c.ignoresCancel && d.shouldCancel(c, name) {
@@ -151,7 +151,7 @@ func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) 
 	a, d := dr.activation, dr.current
 	if d != nil && (cp != nil || a.position.unreachedBegunSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
 		d.reached = withKey(d.reached, name, c.path)
-		d.ignoresCancel = withKey(d.ignoresCancel, name, c.ignoresCancel)
+		d.ignoresCancelByCall = withKey(d.ignoresCancelByCall, name, c.ignoresCancel)
 	}
 }
 

@@ -111,7 +111,7 @@ func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance
 	for name := range dr.activation.position.callsWhereRunStopped {
 		if path, isReached := d.skipped[name]; !isReached {
 			l.missedEarlierStop, newer = true, min(newer, dr.activation.position.checkpointsSinceReached(name))
-		} else if d.followsGuess[name] {
+		} else if d.followsGuessByCall[name] {
 			l.earlierStopsToReach = withKey(l.earlierStopsToReach, name, path)
 		}
 	}
@@ -150,7 +150,9 @@ func (dr *dryRunner) reachedCallsExceptMovedSteps(d dryRun) branchPathsByCall {
 	late := dr.runDry(opts)
 	if allKeysMatch(a.position.callsWhereRunStopped, early.skipped.has) &&
 		allKeysMatch(late.skippedAfterCancel, early.skippedAfterCancel.has) &&
-		allKeysMatch(d.reached, func(name string) bool { return early.reached.has(name) || isStepName(name) && !d.ignoresCancel[name] }) {
+		allKeysMatch(d.reached, func(name string) bool {
+			return early.reached.has(name) || isStepName(name) && !d.ignoresCancelByCall[name]
+		}) {
 		return early.reached
 	}
 	return d.reached

@@ -126,8 +126,8 @@ type LimitStats struct {
 	Holders int
 	// Starts is the number of runs and attempts that count against Limit.Total.Rate now.
 	Starts int
-	// Waiting is the number of runs and steps that wait for a slot. Counting stops at about 10,000 runs, and leaves out paused and dead-
-	// lettered runs. WaitingSince is when the oldest of the counted runs and steps began to wait, or zero.
+	// Waiting is the number of runs and steps that wait for a slot. Counting stops at about 10,000 runs, and leaves out paused and
+	// dead-lettered runs. WaitingSince is when the oldest of the counted runs and steps began to wait, or zero.
 	Waiting      int
 	WaitingSince time.Time
 }

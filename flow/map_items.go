@@ -88,8 +88,9 @@ func (p *mapCall) runItems() {
 		case p.mayBeginItem():
 			p.beginItem()
 		case p.replayingItems == 0 && !p.Stopped && p.limit+p.replayedSuccesses < p.begunInCheckpoints:
-			// More items began than the replayed successes allow, so a deploy has added calls to the items or a crash has lost checkpoints.
-			// Assume that the crashed process began up to limit further items, so that none is left half done.
+			// Map begins p.limit items, and then one more for each success. The checkpoints record more than that, so some successes did not replay:
+			// a deploy has added calls, or a crash has lost checkpoints. The crashed process may have begun another p.limit items. Count those as
+			// begun, so that none is left half done.
 			p.raiseBegunCount(p.begunInCheckpoints + p.limit)
 			p.begunInCheckpoints, p.mustStoreBegunCount = 0, true
 			p.recordState()

@@ -81,7 +81,7 @@ func (i *mapItem) addBegunCount(cp *checkpoint) *checkpoint {
 }
 
 // checkLeaseOncePerMapItem checks the lease before an item's first side effect, and stores the Map's limit if a deploy raised it. Otherwise
-// a process that lost the lease could begin an item that its successor misses, and so never undoes. The caller must flush the pipeline.
+// a process that lost the lease could begin an item that its successor misses, and so never undoes. Flush the pipeline first.
 func (c *Context) checkLeaseOncePerMapItem() {
 	i := c.mapItem
 	if i == nil || i.hasCheckedLease.Load() {

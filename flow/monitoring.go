@@ -7,14 +7,14 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// tallyInterval is how often the stored counts of finished runs are updated. A monitor must read each run that has finished since.
-const tallyInterval = time.Minute
+// finishedRunsCountInterval is how often the stored counts of finished runs are updated. A monitor must read the newer runs one by one.
+const finishedRunsCountInterval = time.Minute
 
 // updateMonitorDataUntilDone builds the indexes that only monitors need, and periodically updates the stored counts of finished runs. After
-// the first update, it skips the updates for as long as no run finishes, so that an idle engine does not query the database.
+// the first update, it skips the updates for as long as no run finishes, so that it adds no queries to an idle engine.
 func (e *Engine) updateMonitorDataUntilDone(ctx context.Context) {
 	for hadFinishedRuns := true; ; {
-		if e.buildDeferredIndexes(ctx); !wait.For(ctx, tallyInterval) {
+		if e.buildDeferredIndexes(ctx); !wait.For(ctx, finishedRunsCountInterval) {
 			return
 		}
 		hasFinishedRuns := e.hasUntalliedRuns.Swap(false)
@@ -47,7 +47,7 @@ func (e *Engine) updateMonitorDataAfterDrain(ctx context.Context) {
 		e.buildDeferredIndexes(buildCtx)
 		e.hasIndexWaitExpired = buildCtx.Err() != nil && ctx.Err() == nil
 	}
-	if !e.userStore.HasCustomClock() && time.Since(e.lastTallyAfterDrain) >= tallyInterval && e.hasUntalliedRuns.Swap(false) {
+	if !e.userStore.HasCustomClock() && time.Since(e.lastTallyAfterDrain) >= finishedRunsCountInterval && e.hasUntalliedRuns.Swap(false) {
 		e.lastTallyAfterDrain = time.Now()
 		e.tallyFinishedRuns(ctx)
 	}

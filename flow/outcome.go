@@ -129,7 +129,7 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
 	} else if r.Blocked = (callState{}); a.failure == nil || a.calls.hasNewCheckpoint || o.returned {
-		// A replay that a failure cut short must not get here: it may have missed a later SetLabel, and would store outdated labels.
+		// A replay that failed before any new checkpoint keeps the stored labels, because it may have missed a later SetLabel.
 		r.Labels = maps.Clone(a.labels)
 	}
 	if r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil)); bug != nil {
@@ -145,7 +145,8 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 			r.SignalsBefore = signalsBefore
 		}
 	case bug == nil && o.returned && o.status != runformat.Failed && a.needsRestartForSignals(r):
-		r.restartDeadline(a.now())
+		r.Deadline, r.TimedOut = time.Time{}, false // the restarted run gets its whole timeout again
+		r.startDeadline(a.now())
 		r.clearCancellation()
 		a.continueAsNew(r, ch, r.Input)
 		r.recordLastSignalAtRestart()

@@ -19,7 +19,7 @@ type Handle[Out any] struct {
 	engine       *Engine
 	workflow, id string
 	createdAt    time.Time // zero unless Start has just created the run
-	minVersion   int64     // a finished run below this version has been replaced through StartOptions.Rerun, so Result ignores it
+	minVersion   int64     // Result ignores a finished run below this version, which Rerun or SignalWithStart has replaced
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at

@@ -150,8 +150,9 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 	return nil
 }
 
-// reopen makes a FAILED run due again. It raises each failed call's resume count, which changes the call's checkpoint name, so the replay
-// retries the call. r.Failure is kept so that Resume still works if an earlier release replays the old names and fails the run again.
+// reopen makes a FAILED run due again. Each failed call gets a new checkpoint name, so it is retried although its error stays stored. Do
+// not clear r.Failure here. An earlier release may replay the old names, and fail the run again without recording the failed calls. The
+// next Resume then finds them in r.Failure.
 func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 	for _, call := range r.failedCalls() {
 		if call.Child != "" {

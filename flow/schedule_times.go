@@ -59,8 +59,8 @@ func plannedTime(last time.Time, calls map[string]callState, checkpoints map[str
 	return planned
 }
 
-// positionAt calls the user's next function for the time last. After a panic or an invalid result, p.next is zero. The schedule's own run
-// reports that bug when it reaches the same time.
+// positionAt returns last together with the following time, which the user's function s.next computes. If s.next panics or returns an
+// invalid time, p.next is zero. The schedule's own run reports that bug when it reaches the same time.
 func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
 	defer func() { _ = recover() }()
 	p.last = last

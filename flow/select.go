@@ -39,7 +39,7 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	w.sources = c.validateSources(sources)
 	c.activation.dryRuns.noteSelectSources(w)
 	cp := c.replayOrWait(w)
-	if err := c.errorFromCheckpoint(cp, name); err != nil {
+	if err := c.deliverCheckpointError(cp, name); err != nil {
 		return -1, err
 	}
 	if c.activation.dryRuns.hasSkipped(cp) {

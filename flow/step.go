@@ -168,5 +168,5 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	if s.checkpointName, cp = c.replayLatestResume(runformat.StepCall, s.name, a.initial.Resumes[s.name]); cp == nil {
 		cp = c.retryUntilStored(s)
 	}
-	return cp, c.noteResumableFailure(c.errorFromCheckpoint(cp, s.name), stepOrChildRef{Step: s.name})
+	return cp, c.noteResumableFailure(c.deliverCheckpointError(cp, s.name), stepOrChildRef{Step: s.name})
 }

@@ -116,7 +116,7 @@ func (tc *ticketChanges) beginActivation() error {
 	return nil
 }
 
-// validateAndNoteStepTicket checks the Ticket of a step that has no checkpoint.
+// validateAndNoteStepTicket checks a step's Ticket, and notes that the function still reaches the step, so that its ticket is kept.
 func (tc *ticketChanges) validateAndNoteStepTicket(c *Context, s *step) {
 	if s.Ticket == (Ticket{}) {
 		return

@@ -77,12 +77,12 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 		return nil
 	case timedOut, fnErr != nil && !isTransient(fnErr): // the step itself has failed, so the caller counts an ordinary failed attempt
 	case errors.Is(err, outbox.ErrNoTransactions):
-		t.activationErr = bugf("step %q: Transaction needs a replica set or a sharded cluster", t.name)
+		t.errEndingActivation = bugf("step %q: Transaction needs a replica set or a sharded cluster", t.name)
 	case aborts > 0 && a.ctx.Err() == nil:
-		t.activationErr = bugf("step %q: the transaction was aborted, by a server error that the step did not return "+
+		t.errEndingActivation = bugf("step %q: the transaction was aborted, by a server error that the step did not return "+
 			"or by the server's time limit", t.name)
 	default:
-		t.activationErr = fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
+		t.errEndingActivation = fmt.Errorf("flow: transaction of step %q: %w", t.name, err)
 	}
 	return err
 }

@@ -27,7 +27,7 @@ func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, er
 	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaitCounts[name]), timeout)
 	w.signalSource = source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
 	cp := c.replayOrWait(w)
-	return decodeCallResult[T](c, cp, c.errorFromCheckpoint(cp, name))
+	return decodeCallResult[T](c, cp, c.deliverCheckpointError(cp, name))
 }
 
 func checkPayloadDecodes[T any](e *Engine, p payload) error {
@@ -62,7 +62,7 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 		c.blockIfInvalid("SleepUntil", invalid("t", "must be before the year 10000"))
 	}
 	cp := c.replayOrWait(waitCall{name: runformat.SleepKind.Call(name), deadline: t, outcomeAtDeadline: runlog.KindResult})
-	return c.errorFromCheckpoint(cp, name)
+	return c.deliverCheckpointError(cp, name)
 }
 
 // waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.

@@ -93,7 +93,7 @@ type RetryOptions struct {
 	SkipPaused bool
 	// RequeueBackoff requeues a RETRYING run whose backoff timer was dead-lettered. The flags -all and -cause of `mongostore retry` set it.
 	RequeueBackoff bool
-	// IsLeased says that an engine is executing the run. A step may then be in a backoff whatever the stored status, so the retry acts.
+	// IsLeased says that an engine is executing the run. If the run is retrying, its backoffs end whatever its status and dead letters.
 	IsLeased bool
 }
 
@@ -156,7 +156,7 @@ func (q *Queue) RestoreTickets(ctx context.Context, engine Control, id string, w
 	if !repair.Commits {
 		return repair, nil
 	}
-	switch err := engine.RetryNow(ctx, id); { // a WAITING run has no backoff to end, so this only commits the run
+	switch err := engine.RetryNow(ctx, id); { // any commit indexes the tickets again; RetryNow is used only for its commit
 	case errors.Is(err, ErrFinished):
 		return TicketRepair{}, nil
 	case err != nil:
