@@ -16,7 +16,6 @@ func (r *run) startDeadline(from time.Time) {
 	}
 }
 
-
 // pendingDeadline returns when the run times out, or zero if it has no deadline or is cancelled already. An attached child enforces its
 // parent's deadline too. The parent would need a free worker to cancel the child, and its children may be occupying all workers.
 func (r *run) pendingDeadline() time.Time {
