@@ -26,7 +26,7 @@ func TestParseReadsTheFieldsThatFlowStores(t *testing.T) {
 			Failure: runformat.Failure{Calls: []runformat.FailedCall{{Step: "ship"}}, Outcome: "down"},
 		},
 		Result: value, Signals: []runformat.Signal{{Name: "note", Payload: value}}, Cancel: true, Parent: runformat.ParentLink{Queue: "q"},
-		TimedOut: true,
+		TimedOut: true, Tickets: []runformat.IssuedTicket{{ID: "t", State: runformat.TicketWaiting}},
 	}}
 	data, err := json.Marshal(stored)
 	require.NoError(t, err)
@@ -38,6 +38,7 @@ func TestParseReadsTheFieldsThatFlowStores(t *testing.T) {
 	}
 	require.Equal(t, "note", s.Signals[0].Name)
 	require.Equal(t, value, s.Signals[0].Payload)
+	require.Equal(t, stored.Tickets, s.Tickets)
 	require.Equal(t, []string{"go"}, s.AwaitedSignals())
 }
 
