@@ -1,0 +1,27 @@
+package flow
+
+import (
+	"os"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// This file is the template for CONTRIBUTING.md#adding-a-kind-of-call. It is only compiled, so that a rename cannot outdate it.
+var _ = hostname
+
+// A real kind belongs in internal/runformat/calls.go.
+const hostnameKind runformat.CallKind = "hostname"
+
+// hostname returns the name of the host that first reached the call, on every replay.
+func hostname(c *Context, name string) (string, error) {
+	c.beginCall()
+	defer c.endCall()
+	c.blockIfInvalid("Hostname", validateName("name", name))
+	cp := c.replayOrStoreValue(hostnameKind.Call(name), func() payload {
+		host, _ := os.Hostname()
+		value, err := encodeAs[string](c.activation.Engine, c.RunID(), "result", host, maxStepResultBytes)
+		c.blockIfInvalid("Hostname", err)
+		return value
+	})
+	return decodeCallResult[string](c, cp, nil)
+}
