@@ -181,6 +181,19 @@ func TestChangesOfRunsTakeManyIDs(t *testing.T) {
 	}
 }
 
+func TestResumeRejectsAFinishedRunWithADamagedStatus(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "creates the collections of a queue")
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "a")
+	require.NoError(t, s.engine.Signal(t.Context(), "a", "approval", true, ""))
+	s.drain(t)
+	_, err := s.coll("flow_executions").UpdateByID(t.Context(), "a", bson.M{"$set": bson.M{"status": "DONF"}})
+	require.NoError(t, err)
+
+	s.requireRun(t, "resume a -yes", exitProblemFound, "run a has finished")
+}
+
 func TestRunIDsAsArguments(t *testing.T) {
 	t.Parallel()
 	s := newFlowFixture(t, mongostore.Config{}, "")

@@ -91,9 +91,9 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 		return x.planVerdict(verdict, s.ID), nil
 	case verdict == runquery.SkipWaitingForSlot:
 		return nil, needsNoChange(name+" is neither paused nor in a backoff", x.explainWait(in))
-	case verdict == runquery.SkipFinished && s.Status == runformat.Failed:
+	case s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed")
-	case verdict == runquery.SkipFinished:
+	case !s.FinishedAt.IsZero(): // also if the status is damaged, so that a script does not take the run for resumed
 		return nil, cannotChange(name+" has finished as "+s.Status, "")
 	}
 	return nil, needsNoChange(name+" is neither paused nor failing", x.explainWait(in))

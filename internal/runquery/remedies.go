@@ -23,11 +23,11 @@ type Condition struct {
 	MayReopen                bool // the run is FAILED, and may have a failed step or child that flow.Engine.Resume can retry
 }
 
-// Condition returns the condition of a listed run. A Row does not say which calls have failed, so MayReopen is set for every FAILED run.
+// Condition returns the condition of a listed run. A Row does not say which calls have failed, so any run that ended as FAILED may reopen.
 func (r Row) Condition() Condition {
 	return Condition{
 		Status: r.Status, IsPaused: !r.PausedAt.IsZero(), IsDeadLettered: r.IsDeadLettered,
-		IsRetrying: r.Failure != nil, MayReopen: r.Status == runformat.Failed,
+		IsRetrying: r.Failure != nil, MayReopen: r.Status == runformat.Failed && r.Failure == nil,
 	}
 }
 
@@ -77,7 +77,7 @@ func ResumeVerdict(run Condition) Verdict {
 		return Requeue
 	case run.MayReopen:
 		return Reopen
-	case runformat.IsFinished(run.Status):
+	case runformat.IsFinished(run.Status) && !run.IsRetrying: // a retrying run has a finished status only if that is damaged
 		return SkipFinished
 	case !run.IsRetrying:
 		return SkipHealthy

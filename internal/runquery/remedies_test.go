@@ -15,6 +15,7 @@ func TestRetryAndResumeVerdicts(t *testing.T) {
 		{Status: "WAITING"}:                                          {SkipHealthy, SkipHealthy, SkipHealthy},
 		{Status: "DONE"}:                                             {SkipFinished, SkipFinished, SkipFinished},
 		{Status: "DONE", IsDeadLettered: true}:                       {Requeue, SkipDeadLettered, SkipDeadLettered},
+		{Status: "DONE", IsRetrying: true}:                           {EndBackoff, EndBackoff, EndBackoff}, // the status is damaged
 		{Status: "FAILED"}:                                           {SkipFinished, SkipFinished, SkipFinished},
 		{Status: "FAILED", MayReopen: true}:                          {Reopen, SkipFailed, SkipFailed},
 		{Status: "RETRYING", IsRetrying: true}:                       {EndBackoff, EndBackoff, EndBackoff},
@@ -27,6 +28,13 @@ func TestRetryAndResumeVerdicts(t *testing.T) {
 		require.Equal(t, want.resume, ResumeVerdict(run), "%+v", run)
 		require.Equal(t, want.retry, RetryVerdict(run, RetryOptions{}), "%+v", run)
 		require.Equal(t, want.retryWithOptions, RetryVerdict(run, RetryOptions{SkipPaused: true, RequeueBackoff: true}), "%+v", run)
+	}
+}
+
+func TestAListedRunThatIsRetryingIsRetriedDespiteADamagedStatus(t *testing.T) {
+	for _, status := range []string{"DONE", "FAILED", "CANCELLED"} {
+		run := Row{Summary: mongostore.Summary{Status: status}, Failure: &Failure{}}
+		require.Equal(t, EndBackoff, RetryVerdict(run.Condition(), RetryOptions{}), status)
 	}
 }
 
