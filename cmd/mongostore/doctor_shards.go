@@ -27,23 +27,27 @@ func checkShardsAvailable(ctx context.Context, x *checkup) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	broadcast := make(chan error, 1) // dbStats also reaches the shards that have no probe
-	go func() { broadcast <- x.database.RunCommand(ctx, bson.D{{Key: "dbStats", Value: 1}}).Err() }()
+	// dbStats and listDatabases also reach the shards that have no probe. Only dbStats needs their primaries. But from MongoDB 7.0, a
+	// router reports every shard's error in dbStats as OperationFailed, so an outage would look like any other failure.
+	listNames := bson.D{{Key: "listDatabases", Value: 1}, {Key: "nameOnly", Value: true}}
+	stats, list := make(chan error, 1), make(chan error, 1)
+	go func() { stats <- x.database.RunCommand(ctx, bson.D{{Key: "dbStats", Value: 1}}).Err() }()
+	go func() { list <- x.database.Client().Database("admin").RunCommand(ctx, listNames).Err() }()
 	silent, probeErr := x.probeShards(func(p shardkey.Probe) error {
 		coll := x.database.Collection(p.Collection, options.Collection().SetReadPreference(readpref.Primary()))
 		_, err := coll.Find(ctx, p.Filter) // nothing matches, so no cursor stays open
 		return err
 	})
-	broadcastErr := <-broadcast
+	statsErr, listErr := <-stats, <-list
 	for _, shard := range silent {
 		x.reportUnavailable("shard " + shard)
 	}
 	switch {
 	case len(silent) > 0:
-	case isShardUnavailable(broadcastErr):
+	case isShardUnavailable(statsErr), isShardUnavailable(listErr):
 		x.reportUnavailable(x.describeUnprobedShard())
 	default:
-		return cmp.Or(probeErr, broadcastErr)
+		return cmp.Or(probeErr, statsErr)
 	}
 	return nil
 }
@@ -112,7 +116,7 @@ func (x *checkup) probeShards(send func(shardkey.Probe) error) (silent []string,
 
 // unavailableCodes are the codes with which a router reports a shard that is unreachable, has no primary, is
 // shutting down, or did not answer in time.
-var unavailableCodes = []int{6, 7, 50, 64, 89, 91, 133, 189, 202, 262, 9001, 10107, 11600, 11602, 13435, 13436}
+var unavailableCodes = []int{6, 7, 50, 64, 89, 91, 133, 189, 202, 262, 407, 9001, 10107, 11600, 11602, 13435, 13436}
 
 func isShardUnavailable(err error) bool {
 	return mongo.IsTimeout(err) || mongox.HasCode(err, unavailableCodes...)

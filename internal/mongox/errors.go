@@ -40,7 +40,7 @@ var unknownOutcomeCodes = []int{
 	64, 91, // WriteConcernFailed, ShutdownInProgress
 	189, 10107, 13435, 13436, // stepped down, not primary
 	9001, 11600, CodeInterrupted, 11602, // socket error, operation interrupted
-	65, 82, 83, 133, 175, 202, // a router lost a shard, or gave up on a moving chunk
+	65, 82, 83, 133, 175, 202, 407, // a router lost a shard, or gave up on a moving chunk
 	70, 90, 150, 384, 13388,
 	codeRequestRateExceeded, codeSystemOverloaded, // see IsOverloaded
 }

@@ -42,6 +42,7 @@ func TestWriteErrorClassification(t *testing.T) {
 		"interrupted in a batch":   {bulkWriteError(11600, nil), true, false},
 		"write concern of a batch": {bulkWriteError(11000, concern), true, false},
 		"command rejected":         {mongo.CommandError{Code: 2}, false, false},
+		"no connection to a shard": {mongo.CommandError{Code: 407}, true, false},
 		"not primary":              {mongo.CommandError{Code: 10107}, true, false},
 		"retryable command":        {mongo.CommandError{Code: 2, Labels: []string{"RetryableWriteError"}}, true, false},
 		"network error":            {mongo.CommandError{Code: 2, Labels: []string{"NetworkError"}}, true, false},

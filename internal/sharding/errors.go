@@ -20,8 +20,8 @@ var finalCodes = []int{
 	10334, 17419, // the document would exceed 16 MiB
 }
 
-// timeoutCodes are MaxTimeMSExpired, NetworkInterfaceExceededTimeLimit and ExceededTimeLimit.
-var timeoutCodes = []int{50, 202, 262}
+// timeoutCodes are MaxTimeMSExpired, NetworkInterfaceExceededTimeLimit, ExceededTimeLimit and PooledConnectionAcquisitionExceededTimeLimit.
+var timeoutCodes = []int{50, 202, 262, 407}
 
 // UnconfirmedError is a router's report of a failed statement that a shard may have applied.
 type UnconfirmedError struct{ Err error }

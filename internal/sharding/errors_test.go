@@ -21,6 +21,8 @@ func TestOnlyDocumentErrorsOfARouterAreFinal(t *testing.T) {
 	require.True(t, mongox.IsOutcomeUnknown(router.WriteError(single(unheardOf))))
 	require.False(t, mongo.IsTimeout(router.WriteError(single(unheardOf))))
 	require.True(t, mongo.IsTimeout(router.WriteError(single(maxTimeMSExpired))))
+	const poolTimeLimit = 407
+	require.True(t, mongo.IsTimeout(router.WriteError(single(poolTimeLimit))))
 
 	mixed := router.WriteError(mongo.BulkWriteException{WriteErrors: []mongo.BulkWriteError{
 		{WriteError: mongo.WriteError{Code: duplicateKey}}, {WriteError: mongo.WriteError{Index: 1, Code: unheardOf}},

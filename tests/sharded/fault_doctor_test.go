@@ -116,6 +116,28 @@ func testDoctorReportsLayout(t *testing.T, doctor doctorProgram) {
 	}
 	require.Contains(t, doctor.run(t, cluster, db, 0)["process-clocks note"], "or a shard outage delayed")
 	requireDoctorChecksQueues(t, doctor, cluster)
+	requireDoctorNamesShardAfterRouterTimeout(t, doctor, cluster)
+}
+
+// The router's timeout may expire before that of doctor. Fail points force that order, and leave shard 1 unusable.
+func requireDoctorNamesShardAfterRouterTimeout(t *testing.T, doctor doctorProgram, cluster *mongotest.ShardedCluster) {
+	t.Helper()
+	hashed, unsharded := doctorDatabase(t, cluster, doctorHashedID), doctorDatabase(t, cluster, nil)
+	failShard := func(code int, commands ...string) {
+		require.NoError(t, cluster.Shard(1).Node(0).Client().Database("admin").RunCommand(t.Context(), bson.D{
+			{Key: "configureFailPoint", Value: "failCommand"}, {Key: "mode", Value: "alwaysOn"},
+			{Key: "data", Value: bson.M{"failCommands": commands, "failInternalCommands": true, "errorCode": code}},
+		}).Err())
+	}
+	const badValue, networkTimeLimit, poolTimeLimit = 2, 202, 407
+	failShard(badValue, "dbStats", "listDatabases")
+	require.Regexp(t, `^\(\w+\) Failing command`, doctor.run(t, cluster, hashed, 1)["shards bad"], "this error is no outage")
+	failShard(poolTimeLimit, "find")
+	require.Regexp(t, "^shard s1 did not answer.*\n$", doctor.run(t, cluster, hashed, 1)["shards bad"])
+	failShard(networkTimeLimit, "dbStats", "listDatabases")
+	report := doctor.run(t, cluster, unsharded, 1)
+	require.Regexp(t, "^shard s1 did not answer.*\n$", report["shards bad"])
+	require.Len(t, report, 2, "only the server check precedes, and none follows: %v", report)
 }
 
 func requireDoctorChecksQueues(t *testing.T, doctor doctorProgram, cluster *mongotest.ShardedCluster) {
