@@ -27,8 +27,8 @@ func checkShardsAvailable(ctx context.Context, x *checkup) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	// dbStats and listDatabases also reach the shards that have no probe. Only dbStats needs their primaries. But from MongoDB 7.0, a
-	// router reports every shard's error in dbStats as OperationFailed, so an outage would look like any other failure.
+	// dbStats also reaches the primaries of the shards that have no probe. From MongoDB 7.0, a router reports every shard's error in
+	// dbStats as OperationFailed. listDatabases keeps the code, so it shows whether such a failure is an outage.
 	listNames := bson.D{{Key: "listDatabases", Value: 1}, {Key: "nameOnly", Value: true}}
 	stats, list := make(chan error, 1), make(chan error, 1)
 	go func() { stats <- x.database.RunCommand(ctx, bson.D{{Key: "dbStats", Value: 1}}).Err() }()
@@ -38,13 +38,13 @@ func checkShardsAvailable(ctx context.Context, x *checkup) error {
 		_, err := coll.Find(ctx, p.Filter) // nothing matches, so no cursor stays open
 		return err
 	})
-	statsErr, listErr := <-stats, <-list
+	statsErr := <-stats
 	for _, shard := range silent {
 		x.reportUnavailable("shard " + shard)
 	}
 	switch {
 	case len(silent) > 0:
-	case isShardUnavailable(statsErr), isShardUnavailable(listErr):
+	case isShardUnavailable(statsErr), statsErr != nil && isShardUnavailable(<-list):
 		x.reportUnavailable(x.describeUnprobedShard())
 	default:
 		return cmp.Or(probeErr, statsErr)

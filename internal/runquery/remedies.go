@@ -27,7 +27,7 @@ type Condition struct {
 func (r Row) Condition() Condition {
 	return Condition{
 		Status: r.Status, IsPaused: !r.PausedAt.IsZero(), IsDeadLettered: r.IsDeadLettered,
-		IsRetrying: r.Failure != nil, MayReopen: r.Status == runformat.Failed && r.Failure == nil,
+		IsRetrying: r.Failure != nil, MayReopen: r.Status == runformat.Failed && r.Failure == nil, // a run that has ended has no Failure
 	}
 }
 

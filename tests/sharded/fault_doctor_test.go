@@ -130,6 +130,9 @@ func requireDoctorNamesShardAfterRouterTimeout(t *testing.T, doctor doctorProgra
 		}).Err())
 	}
 	const badValue, networkTimeLimit, poolTimeLimit = 2, 202, 407
+	const maxTimeMSExpired = 50 // unlike a network error, this code does not make the router avoid the shard
+	failShard(maxTimeMSExpired, "listDatabases")
+	require.Contains(t, doctor.run(t, cluster, unsharded, 0), "shards ok", "every primary has answered dbStats")
 	failShard(badValue, "dbStats", "listDatabases")
 	require.Regexp(t, `^\(\w+\) Failing command`, doctor.run(t, cluster, hashed, 1)["shards bad"], "this error is no outage")
 	failShard(poolTimeLimit, "find")
