@@ -335,7 +335,7 @@ var busFaultTests = tests{
 				return result
 			}, outbox.SubscribeOptions{})
 			b.publish(t, b.publisher(t, name), outbox.PublishOptions{ID: "e-" + name}, placed{})
-			drain(t, bus)
+			mongotest.DrainDespiteCut(t, bus.Drain)
 			proxy.OnReply(nil)
 			require.Empty(t, seen.eventsOf("lease_lost"), name)
 			require.Equal(t, map[string]string{"completed": "completed", "failed": "pending", "buried": "dead"}[name], b.status(t, name+":e-"+name))

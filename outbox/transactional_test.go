@@ -237,7 +237,7 @@ var transactionalTests = tests{
 		}, transactionalOpts)
 		b.publish(t, b.publisher(t, "h"), outbox.PublishOptions{ID: "e"}, placed{})
 		proxy.OnReply(mongotest.Once(mongotest.Cut, "commitTransaction"))
-		require.Equal(t, 1, drain(t, bus))
+		require.Equal(t, 1, mongotest.DrainDespiteCut(t, bus.Drain))
 		require.EqualValues(t, 1, b.counter(t, "c"))
 		require.Len(t, seen.eventsOf("delivered"), 1)
 	},

@@ -129,7 +129,7 @@ func TestLostReplyOfACheckpointDoesNotRepeatItsStep(t *testing.T) {
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
 			return errors.Join(steps.do(c, "charge", cancelAndAge(f, e, "r")), steps.do(c, "ship"))
 		}), "r", 0)
-		f.drain(e)
+		mongotest.DrainDespiteCut(t, e.Drain)
 
 		require.Equal(t, 2, proxy.Replies().Cut)
 		require.Equal(t, []string{"charge"}, steps.all())

@@ -262,7 +262,7 @@ func TestLostInsertOfAQueueRepeatsNoStep(t *testing.T) {
 					proxy.OnReply(cut)
 				}
 				start(f, registerProcedure(withHeldQueue(e), "w", steps.repeatables("abc")), "r", 0)
-				f.drain(e)
+				mongotest.DrainDespiteCut(t, e.Drain)
 
 				f.requireStatus(e, "r", "DONE")
 				require.Greater(t, inserts.Load(), int32(2))

@@ -98,7 +98,7 @@ func TestChunkWhoseReplyIsLostIsStoredOnce(t *testing.T) {
 			proxy.OnReply(mongotest.Once(mongotest.Cut, "insert"))
 			return emitAll(ctx, "a", "b")
 		}), "r", 0)
-		f.drain(e)
+		mongotest.DrainDespiteCut(t, e.Drain)
 
 		require.Equal(t, []string{"a", "b"}, follow(f, e, "r", 0).rest())
 	})
