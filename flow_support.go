@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 
@@ -236,27 +237,33 @@ func (f flowSupport) Find(ctx context.Context, q document.Query) ([]bson.Raw, er
 func (f flowSupport) FindAsLoad(ctx context.Context, q document.Query, mustBeCurrent bool) ([]bson.Raw, error) {
 	ctx, cancel := f.withOpTimeout(ctx)
 	defer cancel()
-	reader, err := f.readerByID(ctx)
+	reader, err := f.Reader(ctx, mustBeCurrent)
 	if err != nil {
 		return nil, err
-	}
-	if mustBeCurrent && f.cfg.WriteConcern.W == "majority" && !f.isStandalone(ctx) {
-		reader = reader.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
 	}
 	return rawbson.FindAll(ctx, reader, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 }
 
-// Nudge makes a timer of the execution due, if it exists, and wakes a relay. It leaves the version unchanged.
-func (f flowSupport) Nudge(ctx context.Context, id string) error {
+// Reader returns the executions collection, with the read concern of FindAsLoad.
+func (f flowSupport) Reader(ctx context.Context, mustBeCurrent bool) (*mongo.Collection, error) {
+	reader, err := f.readerByID(ctx)
+	if err == nil && mustBeCurrent && f.cfg.WriteConcern.W == "majority" && !f.isStandalone(ctx) {
+		reader = reader.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
+	}
+	return reader, err
+}
+
+// Nudge makes a timer of the execution due, if it exists and meets the conditions, and wakes a relay. It leaves the version unchanged.
+func (f flowSupport) Nudge(ctx context.Context, id string, conditions ...bson.E) (isNudged bool, _ error) {
 	now, err := f.validatedNowSeconds()
 	if err != nil {
-		return err
+		return false, err
 	}
-	matched, err := f.updateWithRetry(ctx, document.ByID(id), document.NudgeUpdate(now))
+	matched, err := f.updateWithRetry(ctx, append(rawbson.Op("_id", id), conditions...), document.NudgeUpdate(now))
 	if matched > 0 {
 		f.wakeRelays(id, nil, now)
 	}
-	return wrapDriverError("nudge", id, err)
+	return matched > 0, wrapDriverError("nudge", id, err)
 }
 
 // InstallFlusher makes Close wait for flusher, unless the store has one already. It returns the store's flusher.

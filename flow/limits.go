@@ -30,7 +30,8 @@ type Quota struct {
 	Concurrency int
 	// Rate is the number of runs and attempts that may begin in any period of length Per, by Config.Clock. They may all begin
 	// at once. An attempt can exceed it only if it is repeated after a crash or a lost lease. Set both Rate and Per, or neither.
-	// A run or attempt that has begun counts against Rate for the duration Per, plus at most Per/32.
+	// A run or attempt that has begun counts against Rate for the duration Per, plus at most Per/32. A change of the quota forgets no
+	// start, because a limit keeps each for the longest Per that it has had. If Per changes, earlier starts can count longer, for one Per.
 	Rate int
 	Per  time.Duration
 }
@@ -132,7 +133,7 @@ type LimitStats struct {
 	WaitingSince time.Time
 }
 
-// LimitStats returns the state of each limit that an engine of the queue has stored, sorted by name. It takes three round
+// LimitStats returns the state of each limit that an engine of the queue has stored, sorted by name. It takes three or four round
 // trips per limit, and reads up to 20,000 waiting runs for each.
 //
 // Returns ErrDamaged, along with the other limits, if a limit is damaged. Returns ErrInvalid if ctx has an open transaction.
@@ -145,7 +146,7 @@ func (e *Engine) LimitStats(ctx context.Context) ([]LimitStats, error) {
 	if err != nil {
 		return nil, err
 	}
-	reports, err := set.Reports(ctx)
+	reports, err := set.Totals(ctx)
 	var all []LimitStats
 	for _, r := range reports {
 		if r.Err != nil {

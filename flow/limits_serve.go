@@ -99,31 +99,19 @@ func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 		return nil
 	}
 	err := internalsOfStore(e.runs).CommitUnlessLeased(ctx, &r)
-	if e.nudgeLimitsIfChanged(before, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
+	if e.nudgeLimitsIfChanged(r.ID, before, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
 		return nil
 	}
 	return err
 }
 
-// nudgeLimitsIfChanged nudges each limit whose tickets differ between before and after. It does nothing if the commit certainly failed.
-func (q *queue) nudgeLimitsIfChanged(before, after []ticket, commitErr error) {
+// nudgeLimitsIfChanged nudges each limit whose tickets in a run differ between before and after, unless the commit certainly failed.
+func (q *queue) nudgeLimitsIfChanged(id string, before, after []ticket, commitErr error) {
 	if slices.Equal(before, after) || commitErr != nil && !errors.Is(commitErr, mongostore.ErrUnknownOutcome) {
 		return
 	}
-	isChanged := make(map[ticket]bool, len(before))
-	for _, t := range slices.Concat(before, after) {
-		isChanged[t] = !isChanged[t]
-	}
-	var changed []string
-	for t, ok := range isChanged {
-		if ok && !slices.Contains(changed, t.Limit) {
-			changed = append(changed, t.Limit)
-		}
-	}
 	if set, err := q.openLimits(); err == nil {
-		for _, name := range changed {
-			set.Nudge(name)
-		}
+		set.NudgeForChanges(id, before, after)
 	}
 }
 

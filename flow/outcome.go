@@ -94,7 +94,7 @@ func (a *activation) commitOutcome(o outcome) error {
 		r, ch := *a.view.run, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 		a.applyOutcome(&r, &ch, o, bug)
 		err := a.commitShrinkingIfTooLarge(ctx, &r, ch)
-		a.nudgeLimitsIfChanged(a.view.run.Tickets, r.Tickets, err)
+		a.nudgeLimitsIfChanged(r.ID, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
 			a.afterCommit(&r)

@@ -64,7 +64,7 @@ func (q *queue) updateInto(
 		return r.applyExternalChange(func() error { return change(r, ch) })
 	})
 	if !res.Deduplicated {
-		q.nudgeLimitsIfChanged(before, r.Tickets, err)
+		q.nudgeLimitsIfChanged(r.ID, before, r.Tickets, err)
 	}
 	return err
 }

@@ -77,7 +77,7 @@ func (m *monitor) loadLimits(r *pageRequest) (loadedPage, error) {
 }
 
 func (m *monitor) loadLimit(r *pageRequest, name string) (loadedPage, error) {
-	report, err := m.readLimit(r.ctx, name)
+	report, err := m.readLimit(r.ctx, name, readingsOf(r.query.Get("key"))...)
 	if err != nil {
 		return loadedPage{}, err
 	}
@@ -105,7 +105,7 @@ func (m *monitor) loadLimit(r *pageRequest, name string) (loadedPage, error) {
 	return loadedPage{title: "Limit " + escapeAndTruncateLine(name), templateName: "limit", templateData: data}, nil
 }
 
-func (m *monitor) readLimit(ctx context.Context, name string) (*limits.Report, error) {
+func (m *monitor) readLimit(ctx context.Context, name string, wantedKeys ...string) (*limits.Report, error) {
 	if reason := limits.NameProblem(name); reason != "" {
 		return nil, invalidRequestError("The name of a limit " + reason + ".")
 	}
@@ -115,7 +115,7 @@ func (m *monitor) readLimit(ctx context.Context, name string) (*limits.Report, e
 	case !exist:
 		return nil, errLimitNotFound
 	}
-	report, err := m.runs.limits.Report(ctx, name)
+	report, err := m.runs.limits.Report(ctx, name, wantedKeys...)
 	return report, m.explainLimitError(err)
 }
 

@@ -21,6 +21,7 @@ type limitRow struct {
 	PassedAt time.Time       `json:"passed_at,omitzero"`
 	Damage   string          `json:"damage,omitempty"`
 	Keys     []keyRow        `json:"keys"`
+	MoreKeys bool            `json:"more_keys,omitempty"`
 	Slots    []slotRow       `json:"slots,omitempty"` // only if the limit is named
 }
 
@@ -66,6 +67,7 @@ func newLimitRow(r *limits.Report, slots []limits.Slot) limitRow {
 	}
 	_, isOverridden := r.Overrides[""]
 	row := limitRow{Name: r.Name, useRow: newUseRow(r.Use, isOverridden), Capped: r.IsCapped, PassedAt: r.PassedAt, Keys: []keyRow{}}
+	row.MoreKeys = r.HasMoreKeys
 	if r.Declared != nil {
 		row.Declared = &declaredQuotas{newQuotaRow(r.Declared.Total), newQuotaRow(r.Declared.PerKey)}
 	}
@@ -219,7 +221,9 @@ func (a *app) printKeys(r *limits.Report, maxKeys int) {
 		t.addRow([]string{"  " + holders, starts, waiting, a.formatAge(k.WaitingSince), override, shellQuoteID(k.Key)})
 	}
 	_ = t.Flush() // the command ignores write errors in all text output
-	if omitted > 0 {
+	if r.HasMoreKeys {
+		a.printf("  ... more keys, too many to read; -json shows all that were read\n")
+	} else if omitted > 0 {
 		a.printf("  ... %s; use -json to show all\n", pluralize(omitted, "more key", "more keys"))
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -11,7 +12,13 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-const maxAdmissionsPerPass = 100
+const (
+	maxAdmissionsPerPass = 100
+	// maxExceptKeys keeps a query below MongoDB's 16 MiB. The chooser reads the waiters of any further full keys, and skips them.
+	maxExceptKeys = 50_000
+	// A page that follows one with only full keys has this many entries for each of those keys, up to maxKeysPerRead.
+	entriesPerFullKey = 32
+)
 
 // ticketChooser assigns the free slots of a limit to waiting tickets: by priority, then round robin over keys, then oldest first. It writes
 // nothing to the database; the pass commits the result.
@@ -25,6 +32,7 @@ type ticketChooser struct {
 	admissionsInFlight     int             // tickets that earlier passes are still admitting; the indexes may still list them
 
 	newHolders []holder
+	queuesRead []*keyQueue
 	// These are the IDs of runs with a bad index entry. The chooser stops when it finds one, and the pass then rewrites the entry. A finished
 	// run is still in the index if it was finished by an earlier release, which knew nothing of limits.
 	finishedRunsInIndex, runsWithMalformedEntry []string
@@ -61,7 +69,7 @@ func (c *ticketChooser) chooseTickets(ctx context.Context) error {
 // chooseWithinPriority assigns slots to the tickets of one priority in rounds, in which each key gets at most one slot. It first completes
 // the round that an earlier pass began. level is the filter for that priority, and head is the first page of waiters that match level.
 func (c *ticketChooser) chooseWithinPriority(ctx context.Context, level waiterFilter, head waiterPage) error {
-	current, hasRound := c.limit.Rounds[*level.priority]
+	current, hasRound := c.limit.Rounds[strconv.Itoa(*level.priority)]
 	if last := head.waiters[len(head.waiters)-1].key; hasRound && !head.hasAllWaiters && last == current.Key {
 		// The round continues after the last key of head. Usually no later key has waiters, and checking that once here saves queries below.
 		after := level
@@ -98,6 +106,11 @@ func (c *ticketChooser) chooseOnePerKey(
 ) (served []*keyQueue, err error) {
 	for p := known; ; {
 		queues := groupIntoKeyQueues(p)
+		c.queuesRead = append(c.queuesRead, queues...)
+		if err := c.usage.addRecordsOfKeys(ctx, keysOfQueues(queues)); err != nil {
+			return served, err
+		}
+		areAllFull := len(queues) > 0 && !slices.ContainsFunc(queues, func(q *keyQueue) bool { return c.usage.freeSlotsForKey(q.key) > 0 })
 		more, err := c.chooseOnePerQueue(ctx, queues, newest, f.maxTicketID != "")
 		if served = append(served, more...); err != nil || p.hasAllKeys() || c.remainingAdmissions() == 0 {
 			return served, err
@@ -107,7 +120,11 @@ func (c *ticketChooser) chooseOnePerKey(
 		}
 		// Size the next page by the number of keys in this one. Only one entry per key is needed, so a large page would be wasted on a key
 		// with thousands of waiting runs.
-		if p, err = c.readWaiters(ctx, f, min(2*max(len(queues), 1), c.remainingAdmissions()+1)); err != nil {
+		size := min(2*max(len(queues), 1), c.remainingAdmissions()+1)
+		if areAllFull && c.limit.IsSplit { // the query could not exclude them, and thousands more may follow
+			size = min(entriesPerFullKey*len(queues), maxKeysPerRead)
+		}
+		if p, err = c.readWaiters(ctx, f, size); err != nil {
 			return served, err
 		}
 	}
@@ -130,10 +147,11 @@ func (c *ticketChooser) chooseOnePerQueue(
 		if !ok || isEarlierRound && h.Ticket > newest {
 			continue
 		}
-		h.IsRated = c.limit.totalQuota().Rate > 0 || c.limit.quotaOfKey(h.Key).Rate > 0
+		h.IsKeyRated = c.limit.quotaOfKey(h.Key).Rate > 0
+		h.IsRated = h.IsKeyRated || c.limit.totalQuota().Rate > 0
 		c.usage.addHolder(h)
 		c.newHolders, c.ticketHasSlot[h.Ticket], served = append(c.newHolders, h), true, append(served, q)
-		c.limit.Rounds = setInMap(c.limit.Rounds, q.priority, roundRobinPosition{Key: q.key, Newest: newest})
+		c.limit.Rounds = setInMap(c.limit.Rounds, strconv.Itoa(q.priority), roundRobinPosition{Key: q.key, Newest: newest})
 	}
 	return served, nil
 }
@@ -145,6 +163,20 @@ type keyQueue struct {
 	tickets          []holder // oldest first
 	indexEntriesRead int      // one entry can list several tickets
 	isFullyRead      bool
+}
+
+func keysOfQueues(queues []*keyQueue) (keys []string) {
+	for _, q := range queues {
+		keys = append(keys, q.key)
+	}
+	return keys
+}
+
+// keysLeftWaiting returns the keys that the chooser has seen, and that may still have tickets without a slot.
+func (c *ticketChooser) keysLeftWaiting() []string {
+	return keysOfQueues(slices.DeleteFunc(slices.Clone(c.queuesRead), func(q *keyQueue) bool {
+		return q.isFullyRead && !slices.ContainsFunc(q.tickets, func(h holder) bool { return !c.ticketHasSlot[h.Ticket] })
+	}))
 }
 
 func groupIntoKeyQueues(p waiterPage) (queues []*keyQueue) {
@@ -188,10 +220,11 @@ func (c *ticketChooser) oldestTicketWithoutSlot(ctx context.Context, q *keyQueue
 }
 
 // readWaiters returns at least the first n waiters that match f, or all if there are fewer. It merges both ticket indexes. Unless f selects
-// a single key, it skips the keys that have no free slot.
+// a single key, it skips the keys that are known to have no free slot.
 func (c *ticketChooser) readWaiters(ctx context.Context, f waiterFilter, n int) (waiterPage, error) {
 	if f.key == nil {
-		f.exceptKeys = c.usage.keysWithoutFreeSlots()
+		full := slices.DeleteFunc(c.usage.keysWithoutFreeSlots(), func(key string) bool { return f.afterKey != nil && key <= *f.afterKey })
+		f.exceptKeys = full[:min(len(full), maxExceptKeys)]
 	}
 	p, err := c.readWaitersFromIndex(ctx, f, n, false)
 	if err != nil || !c.needsOtherTicketsIndex {

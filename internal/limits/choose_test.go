@@ -47,7 +47,7 @@ func TestHolderThatStillWaitsBringsNoYoungerTicketIntoItsRound(t *testing.T) {
 	runs, w := newIndexedRuns(t), &world{
 		limit: &limitState{
 			Header: mongostore.Header{ID: "l"}, Declared: &Quotas{Total: Quota{Concurrency: 2}},
-			Holders: []holder{{Ticket: chosen.ID, Run: "r", Key: "b"}}, Rounds: map[int]roundRobinPosition{0: {Key: "a", Newest: roundBegan}},
+			Holders: []holder{{Ticket: chosen.ID, Run: "r", Key: "b"}}, Rounds: map[string]roundRobinPosition{"0": {Key: "a", Newest: roundBegan}},
 		},
 		runs: []*worldRun{{id: "r", tickets: []runformat.IssuedTicket{chosen, nextInTurn, younger}}},
 	}
@@ -183,7 +183,7 @@ func (w *world) choose(t *testing.T, runs storeInternals) []holder {
 	others, err := runs.Find(t.Context(), waiterFilter{limitName: "l"}.otherTicketsQuery(1))
 	require.NoError(t, err)
 	c := &ticketChooser{
-		runStore: runs, limit: w.limit, usage: newLimitUsage(w.limit), now: epoch, needsOtherTicketsIndex: len(others) > 0,
+		runStore: runs, limit: w.limit, usage: newLimitUsage(w.limit, epoch), now: epoch, needsOtherTicketsIndex: len(others) > 0,
 		ticketHasSlot: map[string]bool{},
 	}
 	for _, h := range w.limit.Holders {
@@ -231,7 +231,8 @@ func (w *world) sortedCandidates() []candidate {
 		for _, t := range r.tickets {
 			if t.Limit == "l" && t.IsWaiting() && r.idleBy == "" {
 				isRated := w.limit.totalQuota().Rate+w.limit.quotaOfKey(t.Key).Rate > 0
-				byTicket[t.ID] = candidate{holder{Ticket: t.ID, Run: r.id, Key: t.Key, Version: 7, IsRated: isRated}, t.Priority}
+				h := holder{Ticket: t.ID, Run: r.id, Key: t.Key, Version: 7, IsRated: isRated, IsKeyRated: w.limit.quotaOfKey(t.Key).Rate > 0}
+				byTicket[t.ID] = candidate{h, t.Priority}
 			}
 		}
 	}

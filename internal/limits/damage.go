@@ -40,7 +40,7 @@ func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err 
 // keeps the slots that it has. To keep the run from waiting forever unnoticed, runStore.Nudge first gives it a due timer. The timer's
 // handler fails while the run is damaged, so operators see the run as stuck. After a repair, the handler's commit restores the field.
 func (s *Set) removeWaitingTickets(ctx context.Context, id string) error {
-	if err := s.runStore.Nudge(ctx, id); err != nil {
+	if _, err := s.runStore.Nudge(ctx, id); err != nil {
 		return err
 	}
 	op := rawbson.Op

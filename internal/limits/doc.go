@@ -8,11 +8,12 @@
 //   - A ticket is a request for a slot. It is stored in its run, and is removed when the work ends.
 //   - A waiter is an index entry for the waiting tickets of one run that have the same limit, key and priority. A run's oldest
 //     waiter is in the index OldestTickets, and any further ones are in OtherTickets.
-//   - A holder is the limit's record of a ticket that has a slot.
+//   - A holder is the limit's entry for a ticket that has a slot.
 //   - To admit a ticket is to record in its run that it has a slot. The work can then begin, which a rate counts as a start.
 //   - A pass drops the holders whose tickets are gone, chooses waiting tickets for the free slots, commits the limit, and only then
 //     admits those tickets. Begin reading at admissionPass.run.
 //   - A nudge is a request for a pass.
+//   - A large limit is split: it keeps most holders and starts in records, which are further documents. See split.go.
 //
 // Two passes cannot assign the same slot, because only one of their commits of the limit succeeds. The quotas therefore hold even if
 // a nudge or the lease on a limit is lost.

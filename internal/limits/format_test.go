@@ -26,7 +26,7 @@ func TestSnapshotBytesDoNotChange(t *testing.T) {
 	l.Overrides = map[string]Quota{"": {Concurrency: -1}, "a": {}}
 	l.Holders = []holder{{Ticket: "t1", Run: "r", Key: "a", Version: 4, IsRated: true}, {Ticket: "t2", Run: "s", Version: 5}}
 	l.Starts, l.KeyStarts = startCountsByTime{{6, 7}}, map[string]startCountsByTime{"a": {{8, 9}}}
-	l.Rounds = map[int]roundRobinPosition{-1: {Key: "a", Newest: "t3"}}
+	l.Rounds = map[string]roundRobinPosition{"-1": {Key: "a", Newest: "t3"}}
 	l.WakeAt, l.PassedAt = epoch.Add(time.Hour), epoch
 	l.deriveHeader()
 	const full = `{"id":"l","definition_id":"limit","status":"BUSY","version":1,
@@ -35,6 +35,18 @@ func TestSnapshotBytesDoNotChange(t *testing.T) {
 		"starts":[[6,7]],"key_starts":{"a":[[8,9]]},"rounds":{"-1":{"key":"a","newest":"t3"}},
 		"wake_at":"2024-01-01T01:00:00Z","passed_at":"2024-01-01T00:00:00Z"}`
 	require.Equal(t, strings.ReplaceAll(full, "\n\t\t", ""), encodeAsStored(t, l))
+}
+
+func TestSplitLimitDoesNotChange(t *testing.T) {
+	l := &limitState{
+		Header: mongostore.Header{ID: "l", Version: 1}, Declared: &Quotas{}, IsSplit: true, Stamp: 2, Release4PassedAt: epoch,
+		Holders: []holder{{IsKeyRated: true}}, LongestPer: longestPeriods{3, 4}, Sweep: sweepPosition{epoch, "a", "t", "b"},
+	}
+	l.deriveHeader()
+	require.JSONEq(t, `{"id":"l","definition_id":"limit","status":"SPLIT","version":1,"declared":{},"split":true,"stamp":2,
+		"holders":[{"ticket":"","run":"","version":0,"key_rated":true}],"rounds":{"`+release4Fence+`":{"key":"","newest":""}},
+		"longest_per":{"total":3,"per_key":4},"release4_passed_at":"2024-01-01T00:00:00Z",
+		"sweep":{"at":"2024-01-01T00:00:00Z","holder_key":"a","holder_ticket":"t","starts_key":"b"}}`, encodeAsStored(t, l))
 }
 
 func TestTicketsFieldDoesNotChange(t *testing.T) {

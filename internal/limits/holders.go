@@ -29,6 +29,18 @@ type runState struct {
 
 func (r runState) isFinished() bool { return runformat.IsFinished(r.status) }
 
+// hasReleased reports whether the slot of h is free. A terminated run keeps its slots while it is leased, or another step could start while
+// the run's step is still executing.
+func (r runState) hasReleased(h holder) bool {
+	state, exists := r.ticketStates[h.Ticket]
+	return !exists || r.isFinished() && (state == runformat.TicketWaiting || !r.isLeased)
+}
+
+// needsSlot reports whether the run, which has the ticket of h, may keep its slot.
+func (r runState) needsSlot(h holder) bool {
+	return !r.isFinished() && (h.Ticket == r.runLevelTicketID || r.isLeased || !r.cannotRunStepsSoon())
+}
+
 // cannotRunStepsSoon reports whether the run is paused, dead-lettered or suspended, so that slots for its steps would go unused. A blocked
 // run has the status of a suspended one, but does not count as suspended here.
 func (r runState) cannotRunStepsSoon() bool {
@@ -118,4 +130,13 @@ func distinctRunIDs(holders []holder, isWanted func(holder) bool) (ids []string)
 func (s *Set) IsLeased(ctx context.Context, id string) (bool, error) {
 	runs, err := s.readRunStates(ctx, []string{id}, false)
 	return runs[id].isLeased, err
+}
+
+// withoutTicketsOf removes the holders from all whose tickets are among those of others. It modifies all.
+func withoutTicketsOf(all, others []holder) []holder {
+	isOther := make(map[string]bool, len(others))
+	for _, h := range others {
+		isOther[h.Ticket] = true
+	}
+	return slices.DeleteFunc(all, func(h holder) bool { return isOther[h.Ticket] })
 }

@@ -20,20 +20,36 @@ const (
 const (
 	statusIdle       = "IDLE"       // no ticket has a slot
 	statusBusy       = "BUSY"       // at least one ticket has a slot
+	statusSplit      = "SPLIT"      // the limit may have records
 	statusUndeclared = "UNDECLARED" // the limit has no quotas, because Repair could not recover them
 )
 
 // limitState is the stored state of one limit. docs/storage-format.md#the-limit describes the fields.
 type limitState struct {
 	mongostore.Header
-	Declared  *Quotas                      `json:"declared,omitempty"`  // while it is nil, no ticket is admitted
-	Overrides map[string]Quota             `json:"overrides,omitempty"` // by key; the entry for "" replaces Declared.Total
-	Holders   []holder                     `json:"holders,omitempty"`
-	Starts    startCountsByTime            `json:"starts,omitempty"`
-	KeyStarts map[string]startCountsByTime `json:"key_starts,omitempty"`
-	Rounds    map[int]roundRobinPosition   `json:"rounds,omitempty"` // each priority has its own round robin
-	WakeAt    time.Time                    `json:"wake_at,omitzero"` // when the timer starts the next pass; zero if it is not set
-	PassedAt  time.Time                    `json:"passed_at,omitzero"`
+	Declared  *Quotas                       `json:"declared,omitempty"`  // while it is nil, no ticket is admitted
+	Overrides map[string]Quota              `json:"overrides,omitempty"` // by key; the entry for "" replaces Declared.Total
+	Holders   []holder                      `json:"holders,omitempty"`
+	Starts    startCountsByTime             `json:"starts,omitempty"`
+	KeyStarts map[string]startCountsByTime  `json:"key_starts,omitempty"`
+	Rounds    map[string]roundRobinPosition `json:"rounds,omitempty"` // each priority has its own round robin
+	WakeAt    time.Time                     `json:"wake_at,omitzero"` // when the timer starts the next pass; zero if it is not set
+	PassedAt  time.Time                     `json:"passed_at,omitzero"`
+
+	LongestPer longestPeriods `json:"longest_per,omitzero"`
+	IsSplit    bool           `json:"split,omitempty"`
+	// Stamp increases with each commit of a pass, and is at least PassedAt in Unix microseconds. Unlike Version, it therefore does not
+	// restart if the document is deleted. Release 4 leaves it unchanged.
+	Stamp            int64         `json:"stamp,omitempty"`
+	Release4PassedAt time.Time     `json:"release4_passed_at,omitzero"`
+	Sweep            sweepPosition `json:"sweep,omitzero"`
+}
+
+// longestPeriods has the longest Quota.Per that a limit has ever had, in total and for any key. Starts are kept for that long. Otherwise
+// an operator who stops a key and then restores its quota would give it a second Rate.
+type longestPeriods struct {
+	Total  time.Duration `json:"total,omitempty"`
+	PerKey time.Duration `json:"per_key,omitempty"`
 }
 
 // holder is a ticket that has a slot, or that a pass has chosen for one.
@@ -43,6 +59,8 @@ type holder struct {
 	Key     string `json:"key,omitempty"`
 	Version int64  `json:"version"`         // the version of the run in which the ticket was found
 	IsRated bool   `json:"rated,omitempty"` // the ticket counts against a rate, but its start is not recorded yet
+	// IsKeyRated means that its key's rate has counted the ticket, so the start must be recorded even if that quota changes meanwhile.
+	IsKeyRated bool `json:"key_rated,omitempty"`
 }
 
 // roundRobinPosition records where the round robin over keys has stopped, so that the next pass continues with the next key.
@@ -63,6 +81,18 @@ func (l *limitState) quotaOfKey(key string) Quota {
 		return q
 	}
 	return l.Declared.PerKey
+}
+
+// noteLongestPeriods raises LongestPer to the periods of the current quotas.
+func (l *limitState) noteLongestPeriods() {
+	if l.Declared == nil {
+		return
+	}
+	l.LongestPer.Total = max(l.LongestPer.Total, l.Declared.Total.Per, l.totalQuota().Per)
+	l.LongestPer.PerKey = max(l.LongestPer.PerKey, l.Declared.PerKey.Per)
+	for key := range l.Overrides {
+		l.LongestPer.PerKey = max(l.LongestPer.PerKey, l.quotaOfKey(key).Per)
+	}
 }
 
 // countOverriddenKeys counts the overrides to which MaxOverrides applies. The override of the total quota, under the key "", is exempt, so
@@ -101,11 +131,18 @@ func (l *limitState) checkForDamage() error {
 	return nil
 }
 
+// deriveHeader sets the fields that follow from the others, before a commit.
 func (l *limitState) deriveHeader() {
+	if delete(l.Rounds, release4Fence); l.IsSplit {
+		l.Rounds = setInMap(l.Rounds, release4Fence, roundRobinPosition{})
+	}
 	l.DefinitionID, l.Status = "limit", statusIdle
-	if l.Declared == nil {
+	switch {
+	case l.Declared == nil:
 		l.Status = statusUndeclared
-	} else if len(l.Holders) > 0 {
+	case l.IsSplit:
+		l.Status = statusSplit
+	case len(l.Holders) > 0:
 		l.Status = statusBusy
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -30,6 +31,7 @@ type nudger struct {
 type nudgeState struct {
 	latestSend        *delayedTask // the most recent task for sending a nudge to this limit; it may have ended
 	isSendPending     bool         // latestSend has not sent its nudge yet, so a new nudge needs no task of its own
+	released          []holder     // the holders whose tickets this process has removed, and of which no pass or stored nudge knows yet
 	lastSentAt        time.Time
 	interceptedNudges chan struct{} // receives the nudges while this process performs the limit's passes; otherwise nil
 }
@@ -49,6 +51,38 @@ func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
 
 // Nudge asks for a pass of the limit. It never blocks.
 func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
+
+// NudgeForChanges nudges each limit whose tickets in a run differ between before and after, and names the tickets that were released.
+func (n *nudger) NudgeForChanges(run string, before, after []runformat.IssuedTicket) {
+	isChanged, isKept := map[runformat.IssuedTicket]bool{}, map[string]bool{}
+	for _, t := range after {
+		isChanged[t], isKept[t.ID] = true, true
+	}
+	n.mu.Lock()
+	for _, t := range before {
+		isChanged[t] = !isChanged[t]
+		if s := n.stateOfLimitLocked(t.Limit); !t.IsWaiting() && !isKept[t.ID] {
+			s.released = append(s.released, holder{Ticket: t.ID, Run: run, Key: t.Key})
+		}
+	}
+	n.mu.Unlock()
+	isNudged := map[string]bool{}
+	for t, ok := range isChanged {
+		if ok && !isNudged[t.Limit] {
+			isNudged[t.Limit] = true
+			n.Nudge(t.Limit)
+		}
+	}
+}
+
+// takeReleased returns the holders that NudgeForChanges has noted since the last call.
+func (n *nudger) takeReleased(limit string) (released []holder) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := n.stateOfLimitLocked(limit)
+	released, s.released = s.released, nil
+	return released
+}
 
 // scheduleNudge returns the task that will send the nudge to the database, or nil if the nudge went straight to a passLoop of this process.
 func (n *nudger) scheduleNudge(limit string) *delayedTask {

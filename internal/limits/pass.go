@@ -28,10 +28,11 @@ type admissionPass struct {
 	limit                  *limitState
 	ticketsInFlightAtStart map[string]bool // the IDs of the tickets that earlier passes were still admitting when this one began
 	now                    time.Time
+	records                recordStore
 
 	hasLimitChanged      bool                       // the limit in memory has changes that must be stored
 	isLimitCommitted     bool                       // this pass has stored the limit
-	needsImmediateRepeat bool                       // the pass stopped choosing tickets at a bad index entry, so slots may still be free
+	needsImmediateRepeat bool                       // the pass has split the limit, or has stopped choosing at a bad index entry
 	reachedMaxAdmissions bool                       // the pass stopped choosing tickets at maxAdmissionsPerPass, so slots may still be free
 	runsToReindex        []string                   // the IDs of the runs whose index entries are outdated or malformed
 	needsLeaseRecheck    bool                       // a finished run keeps a slot until its lease ends
@@ -44,22 +45,31 @@ func (p *admissionPass) run(ctx context.Context) error {
 	anyOthers := wait.StartAsync(func() ([]bson.Raw, error) {
 		return p.limits.runStore.Find(ctx, waiterFilter{limitName: p.limit.ID}.otherTicketsQuery(1))
 	})
+	recordsErr := p.reconcileRecords(ctx)
 	runs, readErr := p.limits.readRunsOfHolders(ctx, p.limit.Holders)
 	others, err := anyOthers()
-	if err = errors.Join(readErr, err); err != nil {
+	if err = errors.Join(recordsErr, readErr, err); err != nil {
 		return err
 	}
 	// Starts are recorded at p.now, so set it after reading the runs. With an earlier time, they would stop counting against a rate too soon.
 	p.now = p.limits.now()
 	p.expireStarts()
-	p.reconcileHoldersWithRuns(runs)
-	c := &ticketChooser{runStore: p.limits.runStore, limit: p.limit, usage: newLimitUsage(p.limit), now: p.now}
+	if err := p.recordStarts(ctx, p.reconcileHoldersWithRuns(runs)); err != nil {
+		return err
+	}
+	c := &ticketChooser{runStore: p.limits.runStore, limit: p.limit, usage: newLimitUsage(p.limit, p.now), now: p.now}
 	c.needsOtherTicketsIndex, c.admissionsInFlight = len(others) > 0, len(p.ticketsInFlightAtStart)
 	if err := p.chooseNewHolders(ctx, c); err != nil {
 		return err
 	}
+	movable, mustMove := p.planMove(runs, c.usage)
 	if err := p.commitAndAdmit(ctx, c.usage); err != nil {
 		return err
+	}
+	if mustMove {
+		if err := p.moveToRecords(ctx, movable); err != nil {
+			return err
+		}
 	}
 	return p.revokeIdleSlotsAndReindex(ctx)
 }
@@ -75,64 +85,81 @@ func (p *admissionPass) commitAndAdmit(ctx context.Context, u *limitUsage) (err 
 	return p.commitLimit(ctx, u)
 }
 
-// expireStarts drops the starts that no longer count against a rate. That needs no commit, because the next pass can drop them again. But
-// if withoutExpired moves a future start back to now, that must be stored, or each pass would move it again and delay its expiry.
+// expireStarts drops the starts that are too old for any rate. That needs no commit, because the next pass can drop them again. But
+// if compacted moves a future start back to now, that must be stored, or each pass would move it again and delay its expiry.
 func (p *admissionPass) expireStarts() {
-	current := func(s startCountsByTime, q Quota) startCountsByTime {
-		kept := s.withoutExpired(p.now, q)
-		p.hasLimitChanged = p.hasLimitChanged || len(kept) > 0 && kept[len(kept)-1] != s[len(s)-1]
+	current := func(s startCountsByTime, q Quota, longest time.Duration) startCountsByTime {
+		kept := s.compacted(p.now, q, longest)
+		p.hasLimitChanged = p.hasLimitChanged || len(kept) > 0 && kept.latestTime() != s.latestTime()
 		return kept
 	}
 	l := p.limit
-	l.Starts = current(l.Starts, l.totalQuota())
+	l.Starts = current(l.Starts, l.totalQuota(), l.LongestPer.Total)
 	for key, s := range l.KeyStarts {
-		if l.KeyStarts[key] = current(s, l.quotaOfKey(key)); len(l.KeyStarts[key]) == 0 {
+		if l.KeyStarts[key] = current(s, l.quotaOfKey(key), l.LongestPer.PerKey); len(l.KeyStarts[key]) == 0 {
 			delete(l.KeyStarts, key)
 		}
 	}
 }
 
-// reconcileHoldersWithRuns frees the slots whose tickets are gone, records the starts of work, and notes which runs need an update. Runs do
-// not release slots themselves, because a crash just before the release would leak the slot. A terminated run keeps its slots while it is
-// leased, or another step could start while the run's step is still executing.
-func (p *admissionPass) reconcileHoldersWithRuns(runs map[string]runState) {
+// reconcileHoldersWithRuns frees the slots whose tickets are gone, and notes which runs need an update. It returns the holders whose starts
+// must be recorded. Runs do not release slots themselves, because a crash just before the release would leak the slot.
+func (p *admissionPass) reconcileHoldersWithRuns(runs map[string]runState) (begun []holder) {
 	l, limitsConcurrency := p.limit, p.limit.mayLimitConcurrency()
 	var kept []holder
 	for _, h := range l.Holders {
 		r := runs[h.Run]
-		state, exists := r.ticketStates[h.Ticket]
+		state, isGone := r.ticketStates[h.Ticket], r.hasReleased(h)
 		isWaiting := state == runformat.TicketWaiting
-		isGone := !exists || r.isFinished() && (isWaiting || !r.isLeased)
+		h.IsKeyRated = h.IsRated && (h.IsKeyRated || l.quotaOfKey(h.Key).Rate > 0)
 		if h.IsRated && (isGone || state == runformat.TicketBegun) {
-			p.recordStart(h.Key)
-			h.IsRated, p.hasLimitChanged = false, true
+			begun = append(begun, h)
+			h.IsRated, h.IsKeyRated, p.hasLimitChanged = false, false, true
 		}
 		switch {
 		case isGone, !limitsConcurrency && !isWaiting && !h.IsRated:
 			p.hasLimitChanged = true
 			continue
-		case isWaiting:
-			if !p.ticketsInFlightAtStart[h.Ticket] { // an earlier pass chose the ticket but has not admitted it, so this pass tries again
-				p.planAdmission(h)
-			}
-		case r.isFinished():
-			p.needsLeaseRecheck = true
-		case h.Ticket != r.runLevelTicketID && !r.isLeased && r.cannotRunStepsSoon():
-			p.runsWithIdleSlots = append(p.runsWithIdleSlots, h.Run)
+		case !isWaiting:
+			p.planRelease(h, r)
+		case !p.ticketsInFlightAtStart[h.Ticket]: // an earlier pass chose the ticket but has not admitted it, so this pass tries again
+			p.planAdmission(h)
 		}
 		kept = append(kept, h)
 	}
 	l.Holders = kept
+	return begun
 }
 
-func (p *admissionPass) recordStart(key string) {
+// planRelease arranges for the slot of h to be freed if its run has no further use for it.
+func (p *admissionPass) planRelease(h holder, r runState) {
+	if r.isFinished() {
+		p.needsLeaseRecheck = true
+	} else if !r.needsSlot(h) {
+		p.runsWithIdleSlots = append(p.runsWithIdleSlots, h.Run)
+	}
+}
+
+// recordStarts adds the starts of the holders to the document. It first copies their keys' records into it, as it replaces those later.
+func (p *admissionPass) recordStarts(ctx context.Context, begun []holder) error {
 	l := p.limit
-	if total := l.totalQuota(); total.Rate > 0 {
-		l.Starts = l.Starts.add(p.now, total.Per)
+	var keys []string
+	for _, h := range begun {
+		if l.LongestPer.Total > 0 {
+			l.Starts = l.Starts.add(p.now, cmp.Or(l.totalQuota().Per, l.LongestPer.Total))
+		}
+		if h.IsKeyRated {
+			keys = append(keys, h.Key)
+		}
 	}
-	if q := l.quotaOfKey(key); q.Rate > 0 {
-		l.KeyStarts = setInMap(l.KeyStarts, key, l.KeyStarts[key].add(p.now, q.Per))
+	recorded, err := p.records.readStarts(ctx, keys)
+	for key, s := range recorded {
+		l.KeyStarts = setInMap(l.KeyStarts, key, s.compacted(p.now, l.quotaOfKey(key), l.LongestPer.PerKey))
 	}
+	for _, key := range keys {
+		l.KeyStarts = setInMap(l.KeyStarts, key, l.KeyStarts[key].add(p.now, cmp.Or(l.quotaOfKey(key).Per, l.LongestPer.PerKey)))
+	}
+	return err
 }
 
 func (p *admissionPass) planAdmission(h holder) {
@@ -144,10 +171,17 @@ func (p *admissionPass) chooseNewHolders(ctx context.Context, c *ticketChooser) 
 	for _, h := range p.limit.Holders {
 		c.ticketHasSlot[h.Ticket] = true
 	}
-	err := c.chooseTickets(ctx)
+	c.usage.records = p.records
+	cached, _ := p.fullKeys.Load(p.limit.ID)
+	wereFull, _ := cached.(fullKeys)
+	stillFull, err := c.usage.addRecordsBeforeChoice(ctx, wereFull)
+	if err == nil {
+		err = c.chooseTickets(ctx)
+	}
 	if err != nil && !errors.Is(err, errBadIndexEntry) {
 		return err
 	}
+	p.fullKeys.Store(p.limit.ID, c.usage.fullKeysAmong(append(stillFull, c.keysLeftWaiting()...)))
 	for _, h := range c.newHolders {
 		p.planAdmission(h)
 	}
@@ -155,9 +189,6 @@ func (p *admissionPass) chooseNewHolders(ctx context.Context, c *ticketChooser) 
 		p.limits.cfg.OnDamaged(&mongostore.DamagedError{ExecutionID: id, Field: "tickets", Reason: "has a malformed entry"})
 	}
 	p.runsToReindex = slices.Concat(c.finishedRunsInIndex, c.runsWithMalformedEntry)
-	if c.usage.isDocumentFull() && c.usage.freeSlotsInTotal() > 0 {
-		p.limits.log.Warn("flow: tickets wait because a limit has too many holders, or too many keys with recent starts", "limit", p.limit.ID)
-	}
 	p.limit.Holders = append(p.limit.Holders, c.newHolders...)
 	p.hasLimitChanged = p.hasLimitChanged || len(c.newHolders) > 0
 	p.needsImmediateRepeat, p.reachedMaxAdmissions = err != nil, len(c.newHolders)+c.admissionsInFlight >= maxAdmissionsPerPass
@@ -177,7 +208,7 @@ func (p *admissionPass) commitLimit(ctx context.Context, u *limitUsage) error {
 	} else if !p.hasLimitChanged && p.now.Sub(l.PassedAt).Abs() < heartbeatInterval {
 		return nil
 	}
-	l.WakeAt, l.PassedAt = wakeAt, p.now
+	l.WakeAt, l.PassedAt, l.Stamp = wakeAt, p.now, max(l.Stamp+1, p.now.UnixMicro())
 	l.deriveHeader()
 	_, err = p.limits.limitStore.Commit(ctx, l, ch)
 	p.isLimitCommitted = err == nil

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -18,7 +19,8 @@ import (
 
 // Repaired says what Repair has changed.
 type Repaired struct {
-	Fields       []string // the fields that mongostore.Store.Repair has fixed, and "data" if the limit's state was rebuilt
+	// Fields has the fields that mongostore.Store.Repair has fixed, "starts" if records were deleted, and "data" if the state was rebuilt.
+	Fields       []string
 	AddedHolders int
 	// LostQuotas means that the limit admits nothing until an engine has stored its declared quotas again, which a running
 	// engine does within about 30 s. Overrides and recent starts are lost if they were unreadable.
@@ -31,6 +33,11 @@ func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error
 	if done.Fields, err = s.limitStore.Repair(ctx, name); err != nil && !errors.Is(err, mongostore.ErrDamaged) {
 		return done, err
 	}
+	if deleted, err := s.deleteDamagedRecords(ctx, name); err != nil {
+		return done, err
+	} else if deleted > 0 {
+		done.Fields = append(done.Fields, "starts")
+	}
 	held, err := s.scanRunsForHolders(ctx, name)
 	if err != nil {
 		return done, err
@@ -40,34 +47,54 @@ func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error
 		if err != nil {
 			return done, err
 		}
-		l.Holders = held
+		if done.AddedHolders, err = s.addMissingHolders(ctx, l, held); err != nil {
+			return done, err
+		}
 		l.deriveHeader()
 		if _, err := s.limitStore.Commit(ctx, l, mongostore.Changes{ReplaceSnapshot: true}); err != nil {
 			return done, err
 		}
 		s.Nudge(name)
-		return Repaired{Fields: append(done.Fields, "data"), AddedHolders: len(held), LostQuotas: l.Declared == nil}, nil
+		return Repaired{Fields: append(done.Fields, "data"), AddedHolders: done.AddedHolders, LostQuotas: l.Declared == nil}, nil
 	}
-	err = s.updateLimit(ctx, name, false, func(l *limitState) error {
-		if done.AddedHolders = l.addMissingHolders(held); done.AddedHolders == 0 {
+	err = s.updateLimit(ctx, name, false, func(l *limitState) (err error) {
+		if done.AddedHolders, err = s.addMissingHolders(ctx, l, held); err == nil && done.AddedHolders == 0 {
 			return errUnchanged
 		}
-		return nil
+		return err
 	})
 	return done, err
 }
 
-func (l *limitState) addMissingHolders(held []holder) (added int) {
-	if !l.mayLimitConcurrency() {
-		return 0
+// addMissingHolders adds those of held to the document that are neither in it nor in a record.
+func (s *Set) addMissingHolders(ctx context.Context, l *limitState, held []holder) (added int, _ error) {
+	if len(held) == 0 || !l.mayLimitConcurrency() && l.Status != "" { // a rebuilt state, which has no status, also needs the rated holders
+		return 0, nil
 	}
-	isKnown := map[string]bool{}
-	for _, h := range l.Holders {
-		isKnown[h.Ticket] = true
+	records := recordStore{set: s, limit: l, mustBeCurrent: true}
+	if err := records.restoreSplit(ctx); err != nil {
+		return 0, err
 	}
-	missing := slices.DeleteFunc(slices.Clone(held), func(h holder) bool { return isKnown[h.Ticket] })
+	known, err := records.readAllHolders(ctx)
+	missing := withoutTicketsOf(slices.Clone(held), known)
 	l.Holders = append(l.Holders, missing...)
-	return len(missing)
+	return len(missing), err
+}
+
+// deleteDamagedRecords deletes the records whose starts are unreadable. Like scanRunsForHolders, it has no timeout.
+func (s *Set) deleteDamagedRecords(ctx context.Context, name string) (deleted int, _ error) {
+	cursor, err := internalsOf(s.limitStore).Executions().Find(ctx, idRange(startsRecords.id(name), startsRecords.end(name)))
+	if err != nil {
+		return 0, fmt.Errorf("flow: check the records of limit %q: %w", name, err)
+	}
+	defer func() { _ = cursor.Close(ctx) }()
+	var deletes []mongo.WriteModel
+	for cursor.Next(ctx) {
+		if key, _, ok := parseStartsRecord(cursor.Current); !ok {
+			deletes = append(deletes, mongo.NewDeleteOneModel().SetFilter(rawbson.Op("_id", startsRecords.id(name, key))))
+		}
+	}
+	return len(deletes), errors.Join(cursor.Err(), s.writeRecords(ctx, deletes))
 }
 
 // salvageDamagedLimit builds a new state from the quotas and starts that are still readable in a damaged limit. The result has no holders.
@@ -84,11 +111,14 @@ func (s *Set) salvageDamagedLimit(ctx context.Context, name string) (*limitState
 	l.Overrides = decodeOrZero[map[string]Quota](members["overrides"])
 	l.Starts = decodeOrZero[startCountsByTime](members["starts"])
 	l.KeyStarts = decodeOrZero[map[string]startCountsByTime](members["key_starts"])
+	l.LongestPer = decodeOrZero[longestPeriods](members["longest_per"])
 	maps.DeleteFunc(l.Overrides, func(_ string, q Quota) bool { _, reason := q.Problem(true); return reason != "" })
 	if l.Declared != nil && l.checkForDamage() != nil {
 		l.Declared = nil
 	}
-	return l, nil
+	err = recordStore{set: s, limit: l, mustBeCurrent: true}.restoreSplit(ctx)
+	l.Stamp = decodeOrZero[int64](members["stamp"])
+	return l, err
 }
 
 func decodeOrZero[T any](text json.RawMessage) (v T) {

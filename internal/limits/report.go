@@ -28,8 +28,10 @@ type Report struct {
 	Use                        // the use of the total quota
 	// IsCapped means that counting stopped at MaxCountedRuns. The uncounted tickets may be older, and may have keys that Keys lacks.
 	IsCapped bool
-	Keys     []KeyUse  // the keys that are in use or overridden; those with the most holders and waiting tickets come first
-	PassedAt time.Time // the time of the latest pass, or zero if there was none; it can lag by 30 s, because not every pass stores it
+	Keys     []KeyUse // the keys that are in use or overridden; those with the most holders and waiting tickets come first
+	// HasMoreKeys means that the limit has too many keys to list. Keys still has those with overrides or counted waiting tickets.
+	HasMoreKeys bool
+	PassedAt    time.Time // the time of the latest pass, or zero if there was none; it can lag by 30 s, because not every pass stores it
 }
 
 // DeclaredQuota returns the quota that the program declares for each key, or the total quota if key is empty.
@@ -69,13 +71,18 @@ type KeyUse struct {
 }
 
 // Reports returns a Report for each stored limit, sorted by name.
-func (s *Set) Reports(ctx context.Context) (reports []*Report, _ error) {
+func (s *Set) Reports(ctx context.Context) ([]*Report, error) { return s.reportAll(ctx, true) }
+
+// Totals is like Reports, but leaves Keys empty, which saves reading their records.
+func (s *Set) Totals(ctx context.Context) ([]*Report, error) { return s.reportAll(ctx, false) }
+
+func (s *Set) reportAll(ctx context.Context, listsKeys bool) (reports []*Report, _ error) {
 	stored, err := s.readLimitStatuses(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
-		switch report, err := s.Report(ctx, name); {
+		switch report, err := s.report(ctx, name, listsKeys, nil); {
 		case err == nil:
 			reports = append(reports, report)
 		case !errors.Is(err, mongostore.ErrNotFound):
@@ -85,8 +92,12 @@ func (s *Set) Reports(ctx context.Context) (reports []*Report, _ error) {
 	return reports, nil
 }
 
-// Report describes one limit. Returns ErrNotFound if it is not stored.
-func (s *Set) Report(ctx context.Context, name string) (*Report, error) {
+// Report describes one limit. Its Keys include each of wantedKeys that is in use. Returns ErrNotFound if the limit is not stored.
+func (s *Set) Report(ctx context.Context, name string, wantedKeys ...string) (*Report, error) {
+	return s.report(ctx, name, true, wantedKeys)
+}
+
+func (s *Set) report(ctx context.Context, name string, listsKeys bool, wantedKeys []string) (*Report, error) {
 	r := &Report{Name: name}
 	l, err := s.loadLimit(ctx, name)
 	if errors.Is(err, mongostore.ErrDamaged) {
@@ -96,31 +107,55 @@ func (s *Set) Report(ctx context.Context, name string) (*Report, error) {
 	}
 	r.Declared, r.Overrides, r.PassedAt = l.Declared, l.Overrides, l.PassedAt
 	l.Declared = cmp.Or(l.Declared, &Quotas{})
-	(&admissionPass{limit: l, now: s.now()}).expireStarts()
-	u, byKey := newLimitUsage(l), map[string]Use{}
+	u, byKey := newLimitUsage(l, s.now()), map[string]Use{}
+	u.records = recordStore{set: s, limit: l}
+	if err := u.addRecordsToTotal(ctx); err != nil {
+		return nil, err
+	}
 	r.Use = Use{Quota: l.totalQuota(), Holders: u.total.slotsHeld, Starts: u.total.recentStarts}
 	if r.Quota.Rate == 0 {
 		r.Starts = 0
 	}
-	for key, k := range u.byKey {
-		byKey[key] = Use{Holders: k.slotsHeld, Starts: k.recentStarts}
+	if err := s.countWaitingTickets(ctx, r, byKey); err != nil {
+		return nil, fmt.Errorf("flow: count the runs that wait for limit %q: %w", name, err)
 	}
-	for key := range l.Overrides {
+	if !listsKeys {
+		return r, nil
+	}
+	if err = r.listKeys(ctx, u, byKey, wantedKeys); errors.Is(err, mongostore.ErrDamaged) {
+		r.Err, r.Declared, err = err, nil, nil
+	}
+	return r, err
+}
+
+// listKeys fills r.Keys. byKey has the waiting tickets.
+func (r *Report) listKeys(ctx context.Context, u *limitUsage, byKey map[string]Use, wantedKeys []string) error {
+	for key := range r.Overrides {
 		if _, isInUse := byKey[key]; !isInUse && key != "" {
 			byKey[key] = Use{}
 		}
 	}
-	if err := s.countWaitingTickets(ctx, r, byKey); err != nil {
-		return nil, fmt.Errorf("flow: count the runs that wait for limit %q: %w", name, err)
+	keys, hasMore, err := u.records.listKeys(ctx)
+	if r.HasMoreKeys = hasMore; err != nil {
+		return err
+	}
+	keys = u.takeUnreadKeys(slices.Concat(keys, wantedKeys, slices.Collect(maps.Keys(byKey)), slices.Collect(maps.Keys(u.byKey))))
+	if err := errors.Join(u.addRecordedHolders(ctx, keys), u.addRecordedStarts(ctx, keys)); err != nil {
+		return err
+	}
+	for key, used := range u.byKey {
+		k := byKey[key]
+		k.Holders, k.Starts = used.slotsHeld, used.recentStarts
+		byKey[key] = k
 	}
 	for key, k := range byKey {
-		k.Quota = l.quotaOfKey(key)
+		k.Quota = u.limit.quotaOfKey(key)
 		r.Keys = append(r.Keys, KeyUse{key, k})
 	}
 	slices.SortFunc(r.Keys, func(a, b KeyUse) int {
 		return cmp.Or(b.Holders+b.Waiting-a.Holders-a.Waiting, b.Starts-a.Starts, cmp.Compare(a.Key, b.Key))
 	})
-	return r, nil
+	return nil
 }
 
 func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[string]Use) error {
@@ -146,6 +181,14 @@ func (u Use) withWaiterCounted(w waiter) Use {
 	return u
 }
 
+func (s *Set) loadHolders(ctx context.Context, name string) ([]holder, error) {
+	l, err := s.loadLimit(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return recordStore{set: s, limit: l}.readAllHolders(ctx)
+}
+
 // IdleHolder is a run that keeps a slot although it makes no progress until an operator acts.
 type IdleHolder struct {
 	Run, Key                    string
@@ -155,15 +198,15 @@ type IdleHolder struct {
 // IdleHolders returns the paused, blocked and dead-lettered runs that hold slots of a limit, sorted by run ID. Returns ErrNotFound if the
 // limit is not stored, and ErrDamaged if it is damaged.
 func (s *Set) IdleHolders(ctx context.Context, name string) (idle []IdleHolder, _ error) {
-	l, err := s.loadLimit(ctx, name)
+	holders, err := s.loadHolders(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	runs, err := s.readRunStates(ctx, distinctRunIDs(l.Holders, func(holder) bool { return true }), false)
+	runs, err := s.readRunStates(ctx, distinctRunIDs(holders, func(holder) bool { return true }), false)
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the holders of limit %q: %w", name, err)
 	}
-	for _, h := range l.Holders {
+	for _, h := range holders {
 		r := runs[h.Run]
 		isBlocked := r.isBlocked && !r.countsAsStuckAt.After(s.now())
 		if r.ticketStates[h.Ticket] != "" && !r.isFinished() && (r.isPaused || isBlocked || r.isDeadLettered) {
@@ -180,11 +223,11 @@ type Slot struct{ Run, Key string }
 // Slots returns the slots in use of a limit, sorted by key and run ID. A run appears once for each slot that it or its steps hold. Returns
 // ErrNotFound if the limit is not stored, and ErrDamaged if it is damaged.
 func (s *Set) Slots(ctx context.Context, name string) (slots []Slot, _ error) {
-	l, err := s.loadLimit(ctx, name)
+	holders, err := s.loadHolders(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	for _, h := range l.Holders {
+	for _, h := range holders {
 		slots = append(slots, Slot{Run: h.Run, Key: h.Key})
 	}
 	slices.SortFunc(slots, func(a, b Slot) int { return cmp.Or(cmp.Compare(a.Key, b.Key), cmp.Compare(a.Run, b.Run)) })

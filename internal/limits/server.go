@@ -29,6 +29,7 @@ type Server struct {
 	declaredQuotas map[string]Quotas
 	pollEvery      time.Duration
 	relay          *mongostore.Relay
+	fullKeys       sync.Map // limit name -> the fullKeys of this Server's latest pass
 
 	hasMarkedQueueAsLimited bool
 	limitsWithStoredQuotas  map[string]bool   // the names of the limits whose declared quotas this Server has stored
@@ -146,14 +147,14 @@ func (s *Server) pollLimits(ctx context.Context, mustList bool) (failures error)
 	}
 	failures = s.storeDeclaredQuotas(ctx)
 	for name, status := range s.statusByLimit {
-		needsPass := mustList && status == statusBusy
+		needsPass := mustList && (status == statusBusy || status == statusSplit)
 		if !needsPass {
 			var err error
 			needsPass, err = s.limits.hasWaiters(ctx, name)
 			failures = cmp.Or(failures, err)
 		}
 		if needsPass {
-			failures = cmp.Or(failures, internalsOf(s.limits.limitStore).Nudge(ctx, name)) // unlike Set.Nudge, this returns errors
+			failures = cmp.Or(failures, s.limits.storeNudge(ctx, name, nil)) // unlike Set.Nudge, this returns errors
 		}
 	}
 	return failures

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -29,6 +30,7 @@ type Set struct {
 	nudger
 	runStore   storeInternals
 	limitStore *mongostore.Store
+	thresholds splitThresholds
 	cfg        mongostore.Config
 	log        *slog.Logger // rate-limited, because every pass can repeat the same warning
 }
@@ -42,12 +44,29 @@ func Open(runs *mongostore.Store) (*Set, error) {
 		return nil, err
 	}
 	s := &Set{runStore: queue, limitStore: store, cfg: queue.Config(), log: texts.RateLimited(queue.Config().Logger)}
+	s.thresholds = defaultSplitThresholds
 	s.sendNudge = func(limit string) {
-		if err := internalsOf(store).Nudge(context.Background(), limit); err != nil {
+		if err := s.storeNudge(context.Background(), limit, s.takeReleased(limit)); err != nil {
 			s.log.Warn("flow: failed to nudge a limit; its tickets wait for the next poll", "limit", limit, "error", err)
 		}
 	}
 	return internalsOf(store).InstallFlusher(s).(*Set), nil
+}
+
+// storeNudge makes the limit's timer due. If the limit is split, it first stores a recheck of each released holder, because a pass does not
+// read the runs of all recorded holders.
+func (s *Set) storeNudge(ctx context.Context, name string, released []holder) error {
+	store := internalsOf(s.limitStore)
+	if len(released) > 0 {
+		if isNudged, err := store.Nudge(ctx, name, bson.E{Key: "status", Value: rawbson.Op("$ne", statusSplit)}); isNudged || err != nil {
+			return err
+		}
+		if err := s.writeRecords(ctx, recheckRecords.upserts(name, released)); err != nil {
+			return err
+		}
+	}
+	_, err := store.Nudge(ctx, name)
+	return err
 }
 
 // Store returns the store that holds the limits. Each limit is one execution, whose ID is the limit's name.
@@ -98,10 +117,12 @@ func (s *Set) declareLimit(ctx context.Context, name string, quotas Quotas, wasL
 	}
 	return s.updateLimit(ctx, name, true, func(l *limitState) error {
 		isDeclared := l.Declared != nil && *l.Declared == quotas
-		if l.Declared = &quotas; l.addMissingHolders(held) == 0 && isDeclared {
+		l.Declared = &quotas
+		added, err := s.addMissingHolders(ctx, l, held)
+		if err == nil && added == 0 && isDeclared {
 			return errUnchanged
 		}
-		return nil
+		return err
 	})
 }
 
@@ -153,6 +174,7 @@ func (s *Set) updateLimit(ctx context.Context, name string, mayCreate bool, chan
 		if err := l.checkForDamage(); err != nil {
 			return err
 		}
+		l.noteLongestPeriods()
 		if err := change(&l); err != nil {
 			return err
 		}
@@ -172,6 +194,10 @@ func (s *Set) loadLimit(ctx context.Context, name string) (*limitState, error) {
 	l := new(limitState)
 	if err := s.limitStore.Load(ctx, name, l); err != nil {
 		return nil, err
+	}
+	l.noteLongestPeriods()
+	if l.PassedAt.UnixMicro() > l.Stamp {
+		l.Release4PassedAt = l.PassedAt
 	}
 	return l, l.checkForDamage()
 }

@@ -1,47 +1,73 @@
 package limits
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // startCountsByTime records when work recently began, to enforce a rate. Each entry is a time in Unix milliseconds and the number of starts
-// at that time. The oldest entry comes first.
+// at or shortly before that time. The oldest entry comes first.
 type startCountsByTime [][2]int64
 
 // startBucketsPerPeriod keeps a startCountsByTime short at any rate. Quota.Per is divided into this many buckets, and all starts in a
-// bucket share one entry, dated at its end. The cost is that a ticket can be admitted one bucket late: about 2 s if Per is a minute.
+// bucket share one entry, which counts from the bucket's end. A ticket can thus be admitted one bucket late: about 2 s if Per is a minute.
 const startBucketsPerPeriod = 32
 
-func roundUpStartTime(now time.Time, per time.Duration) int64 {
-	unit, millis := max((per/startBucketsPerPeriod).Milliseconds(), 1), now.Add(time.Millisecond-1).UnixMilli()
+func endOfBucket(millis int64, per time.Duration) int64 {
+	unit := max((per / startBucketsPerPeriod).Milliseconds(), 1)
 	return millis + (unit-millis%unit)%unit
 }
 
-// add returns s with one more start, recorded at now rounded up. per is the period of the rate.
-func (s startCountsByTime) add(now time.Time, per time.Duration) startCountsByTime {
-	at := roundUpStartTime(now, per)
-	if last := len(s) - 1; last >= 0 && s[last][0] >= at {
-		s[last][1]++
-		return s
-	}
-	return append(s, [2]int64{at, 1})
+func roundUpToMillis(t time.Time) int64 { return t.Add(time.Millisecond - 1).UnixMilli() }
+
+// expiryOfStart returns when a start stops counting against a rate with the period per.
+func expiryOfStart(millis int64, per time.Duration) time.Time {
+	return time.UnixMilli(endOfBucket(millis, per)).Add(per)
 }
 
-// withoutExpired returns the starts that still count against the rate of q, and moves those far in the future back to now. A Per of a day
-// rounds starts up by as much as 45 minutes. If Per is then changed to a second, they would otherwise keep counting for that long.
-func (s startCountsByTime) withoutExpired(now time.Time, q Quota) (kept startCountsByTime) {
-	if q.Rate == 0 {
-		return nil
+// add returns s with one more start at now. per is the period of the rate.
+func (s startCountsByTime) add(now time.Time, per time.Duration) startCountsByTime {
+	return s.appendOrMerge([2]int64{roundUpToMillis(now), 1}, per)
+}
+
+// appendOrMerge merges entry into the last one unless it is in a later bucket. The result has the later time, so no start expires early.
+func (s startCountsByTime) appendOrMerge(entry [2]int64, per time.Duration) startCountsByTime {
+	if last := len(s) - 1; last >= 0 && endOfBucket(s[last][0], per) >= entry[0] {
+		s[last] = [2]int64{max(s[last][0], entry[0]), s[last][1] + entry[1]}
+		return s
 	}
-	latest := roundUpStartTime(now, q.Per)
+	return append(s, entry)
+}
+
+// compacted returns the starts that count against q, or against a rate with the period longest. Those that count only against the latter
+// share its larger buckets. Starts far in the future move back to now: a wrong clock has recorded them, or release 4, which dates them at
+// the end of their bucket, before Per was shortened.
+func (s startCountsByTime) compacted(now time.Time, q Quota, longest time.Duration) (kept startCountsByTime) {
+	per := cmp.Or(q.Per, longest)
+	latest := endOfBucket(roundUpToMillis(now), per)
 	for _, entry := range s {
 		if entry[0] > latest+maxClockSkew.Milliseconds() {
 			entry[0] = latest
 		}
-		if time.UnixMilli(entry[0]).Add(q.Per).After(now) {
-			kept = append(kept, entry)
+		if expiryOfStart(entry[0], per).After(now) {
+			kept = kept.appendOrMerge(entry, per)
+		} else if expiryOfStart(entry[0], longest).After(now) {
+			kept = kept.appendOrMerge(entry, longest)
 		}
 	}
 	return kept
 }
+
+// countedBy returns the starts that count against the rate of q.
+func (s startCountsByTime) countedBy(now time.Time, q Quota) startCountsByTime {
+	if q.Rate == 0 {
+		return nil
+	}
+	return s.compacted(now, q, q.Per)
+}
+
+// latestTime returns the time of the last start in Unix milliseconds. s must not be empty.
+func (s startCountsByTime) latestTime() int64 { return s[len(s)-1][0] }
 
 // maxClockSkew is how far ahead the clock of the process that recorded a start may have been.
 const maxClockSkew = 10 * time.Second
@@ -56,9 +82,5 @@ func (s startCountsByTime) count() (n int) {
 // firstExpiry returns when the oldest start stops counting against a rate with the period per. s must not be empty. The result is rounded
 // up to a whole millisecond, which a timer can store exactly.
 func (s startCountsByTime) firstExpiry(per time.Duration) time.Time {
-	first := s[0][0]
-	for _, entry := range s {
-		first = min(first, entry[0])
-	}
-	return time.UnixMilli(first).Add(per).Add(time.Millisecond - 1).Truncate(time.Millisecond).UTC()
+	return time.UnixMilli(roundUpToMillis(expiryOfStart(s[0][0], per))).UTC()
 }

@@ -1,7 +1,9 @@
 package limits
 
 import (
+	"cmp"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -19,7 +21,8 @@ func TestStartsAreRoundedUp(t *testing.T) {
 		{time.Hour, time.Minute, 112500 * time.Millisecond},
 		{time.Nanosecond, time.Microsecond, time.Millisecond},
 	} {
-		require.Equal(t, startCountsByTime{{epoch.Add(c.want).UnixMilli(), 1}}, startCountsByTime(nil).add(epoch.Add(c.at), c.per), "%+v", c)
+		s := startCountsByTime(nil).add(epoch.Add(c.at), c.per)
+		require.Equal(t, epoch.Add(c.want+c.per), expiryOfStart(s.latestTime(), c.per).UTC(), "%+v", c)
 	}
 }
 
@@ -28,7 +31,7 @@ func TestStartsShareAnEntryAlsoIfTheClockGoesBack(t *testing.T) {
 	for _, millis := range []time.Duration{1, 1000, -3000, 1001} {
 		s = s.add(epoch.Add(millis*time.Millisecond), 32*time.Second)
 	}
-	require.Equal(t, startCountsByTime{{epoch.UnixMilli() + 1000, 3}, {epoch.UnixMilli() + 2000, 1}}, s)
+	require.Equal(t, startCountsByTime{{epoch.UnixMilli() + 1000, 3}, {epoch.UnixMilli() + 1001, 1}}, s)
 	require.Equal(t, 4, s.count())
 }
 
@@ -36,20 +39,36 @@ func TestStartCountsUntilItsFirstExpiry(t *testing.T) {
 	for _, per := range []time.Duration{time.Microsecond, 1500 * time.Microsecond, time.Second, time.Hour} {
 		q, s := Quota{Rate: 1, Per: per}, startCountsByTime(nil).add(epoch.Add(time.Microsecond), per)
 		expiry := s.firstExpiry(per)
-		require.Equal(t, s, s.withoutExpired(expiry.Add(-time.Millisecond), q), per)
-		require.Empty(t, s.withoutExpired(expiry, q), per)
-		require.Empty(t, s.withoutExpired(epoch, Quota{}), "the rate was removed")
+		require.Equal(t, s, s.countedBy(expiry.Add(-time.Millisecond), q), per)
+		require.Empty(t, s.countedBy(expiry, q), per)
+		require.Empty(t, s.countedBy(epoch, Quota{}), "the rate was removed")
 	}
 }
 
 func TestShortenedPeriodLowersStartsThatWereRoundedUpTooFar(t *testing.T) {
 	now, q := epoch.Add(time.Second), Quota{Rate: 1, Per: 32 * time.Second}
-	lowered := startCountsByTime(nil).add(now, 32*time.Hour).withoutExpired(now, q)
+	lowered := startCountsByTime{{endOfBucket(now.UnixMilli(), 32*time.Hour), 1}}.countedBy(now, q)
 	require.Equal(t, startCountsByTime{{now.UnixMilli(), 1}}, lowered)
 	require.Equal(t, now.Add(q.Per), lowered.firstExpiry(q.Per))
 
 	byFasterClock := startCountsByTime(nil).add(now.Add(maxClockSkew), q.Per)
-	require.Equal(t, byFasterClock, byFasterClock.withoutExpired(now, q))
+	require.Equal(t, byFasterClock, byFasterClock.countedBy(now, q))
+}
+
+func TestChangesOfTheQuotaForgetNoStart(t *testing.T) {
+	random := rand.New(rand.NewPCG(mongotest.Seed(t), 0))
+	quotas := []Quota{{Rate: 1, Per: time.Hour}, {Rate: 1, Per: 50 * time.Minute}, {Rate: 1, Per: time.Minute}, {Concurrency: -1}}
+	var s startCountsByTime
+	var begun []time.Time
+	for now, q := epoch, quotas[0]; len(begun) < 10_000; now = now.Add(time.Duration(random.Int64N(int64(4 * time.Second)))) {
+		if random.IntN(300) == 0 {
+			q = quotas[random.IntN(len(quotas))]
+		}
+		s, begun = s.compacted(now, q, time.Hour).add(now, cmp.Or(q.Per, time.Hour)), append(begun, now)
+		expired, _ := slices.BinarySearchFunc(begun, now.Add(1-q.Per), time.Time.Compare)
+		require.GreaterOrEqual(t, s.countedBy(now, q).count(), len(begun)-expired)
+		require.LessOrEqual(t, len(s), 2*(startBucketsPerPeriod+2))
+	}
 }
 
 func TestNoPeriodHasMoreStartsThanTheRate(t *testing.T) {
@@ -61,7 +80,7 @@ func TestNoPeriodHasMoreStartsThanTheRate(t *testing.T) {
 			var begun []time.Time
 			q, step := Quota{Rate: rate, Per: per}, int64(per)/100
 			for now := epoch; now.Before(epoch.Add(periods * per)); now = now.Add(time.Duration(random.Int64N(step))) {
-				s = s.withoutExpired(now, q)
+				s = s.countedBy(now, q)
 				for range min(q.freeSlots(quotaUsage{recentStarts: s.count()}), 1+random.IntN(3)) {
 					s, begun = s.add(now, per), append(begun, now)
 				}

@@ -29,7 +29,7 @@ func TestJSONBytesIsAnUpperBound(t *testing.T) {
 
 // fill adds the holders that newHolder returns until the document is full.
 func fill(l *limitState, newHolder func(i int) holder) {
-	for u := newLimitUsage(l); !u.isDocumentFull(); {
+	for u := newLimitUsage(l, epoch); !u.isDocumentFull(); {
 		h := newHolder(len(l.Holders))
 		h.Ticket, h.Version = NewTicketID(epoch), math.MaxInt64
 		u.addHolder(h)
@@ -41,22 +41,21 @@ func TestLimitHasAtMostMaxHolders(t *testing.T) {
 	l := &limitState{Declared: &Quotas{}}
 	fill(l, func(i int) holder { return holder{Run: fmt.Sprint(i), Key: fmt.Sprint(i)} })
 	require.Len(t, l.Holders, MaxHolders)
-	require.Zero(t, (&ticketChooser{usage: newLimitUsage(l)}).remainingAdmissions())
+	require.Zero(t, (&ticketChooser{usage: newLimitUsage(l, epoch)}).remainingAdmissions())
 	l.Holders = l.Holders[1:]
-	require.Positive(t, (&ticketChooser{usage: newLimitUsage(l)}).remainingAdmissions())
+	require.Positive(t, (&ticketChooser{usage: newLimitUsage(l, epoch)}).remainingAdmissions())
 }
 
-func TestLimitWithTooManyRatedKeysReopensWhenAStartExpires(t *testing.T) {
+func TestDocumentIsFullWithTooManyRatedKeys(t *testing.T) {
 	l := &limitState{Declared: &Quotas{PerKey: Quota{Rate: 5, Per: time.Hour}}, KeyStarts: map[string]startCountsByTime{}}
 	for i := range maxKeysWithStarts - 2 {
 		l.KeyStarts[fmt.Sprint(i)] = startCountsByTime{{epoch.UnixMilli() + int64(i), 1}}
 	}
-	require.Zero(t, newLimitUsage(l).nextRateRefillTime(), "no rate is used up")
+	require.Zero(t, newLimitUsage(l, epoch).nextRateRefillTime(), "no rate is used up")
 
 	keys := []string{"0", "new", "new", "last"} // only a further key counts
 	fill(l, func(i int) holder { return holder{Key: keys[i], IsRated: true} })
 	require.Len(t, l.Holders, len(keys))
-	require.Equal(t, epoch.Add(time.Hour), newLimitUsage(l).nextRateRefillTime())
 }
 
 func TestFullKeysAndReopening(t *testing.T) {
@@ -70,9 +69,9 @@ func TestFullKeysAndReopening(t *testing.T) {
 			"chosen": {Rate: 1, Per: time.Second}, "used up": {Rate: 1, Per: time.Hour}, "half used": {Rate: 2, Per: time.Minute},
 		},
 	}
-	u := newLimitUsage(l)
+	u := newLimitUsage(l, epoch)
 	require.Equal(t, []string{"", "chosen", "closed", "unused", "used up"}, u.keysWithoutFreeSlots())
-	require.Equal(t, epoch.Add(time.Hour+time.Second), u.nextRateRefillTime())
+	require.Equal(t, epoch.Add(time.Hour+time.Hour/startBucketsPerPeriod), u.nextRateRefillTime())
 }
 
 // newLimitWithLongestSettings returns a limit in which everything that limitUsage does not count is as large as it can be.
@@ -84,7 +83,7 @@ func newLimitWithLongestSettings() *limitState {
 		l.Overrides = setInMap(l.Overrides, paddedText(i, "\x02", maxNameBytes), q)
 	}
 	for priority := -100; priority <= 100; priority++ {
-		l.Rounds = setInMap(l.Rounds, priority, roundRobinPosition{Key: l.ID, Newest: NewTicketID(epoch)})
+		l.Rounds = setInMap(l.Rounds, fmt.Sprint(priority), roundRobinPosition{Key: l.ID, Newest: NewTicketID(epoch)})
 	}
 	return l
 }

@@ -73,14 +73,14 @@ var flowEdits = []Edit{
 		New: "<-decided; return true",
 	},
 	{
-		Rule: "flow: a slot stays taken after its ticket is gone", File: "internal/limits/pass.go",
-		Old: "isGone := !exists || ",
-		New: "isGone := !exists && r.version == 0 || ",
+		Rule: "flow: a slot stays taken after its ticket is gone", File: "internal/limits/holders.go",
+		Old: "return !exists || ",
+		New: "return !exists && r.version == 0 || ",
 	},
 	{
-		Rule: "flow: a terminated run frees its slot while its step runs", File: "internal/limits/pass.go",
-		Old: "r.isFinished() && (isWaiting || !r.isLeased)",
-		New: "r.isFinished()",
+		Rule: "flow: a terminated run frees its slot while its step runs", File: "internal/limits/holders.go",
+		Old: "TicketWaiting || !r.isLeased)",
+		New: "TicketWaiting || true)",
 	},
 	{
 		Rule: "flow: Delete frees the slot of a running step", File: "flow/control.go",

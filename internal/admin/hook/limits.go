@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/mongox"
@@ -16,8 +17,9 @@ type LimitSupport[Store any] interface {
 	Executions() *mongox.DurableCollection
 	Find(ctx context.Context, q document.Query) ([]bson.Raw, error)
 	FindAsLoad(ctx context.Context, q document.Query, mustBeCurrent bool) ([]bson.Raw, error)
+	Reader(ctx context.Context, mustBeCurrent bool) (*mongo.Collection, error)
 	CommitUnlessLeased(ctx context.Context, run any) error
-	Nudge(ctx context.Context, id string) error
+	Nudge(ctx context.Context, id string, conditions ...bson.E) (isNudged bool, _ error)
 	InstallFlusher(f Flusher) Flusher
 	WakeDrain(relay any)
 }

@@ -1,0 +1,217 @@
+package limits
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/rawbson"
+)
+
+// This file reads and writes the records of split limits. Records share the limits' collection and use only the index on _id, because an
+// existing role may neither use a new collection nor create an index. docs/storage-format.md#the-limit describes them.
+
+// recordKind is the name of the first field of a record's _id.
+type recordKind string
+
+const (
+	startsRecords  recordKind = "starts_of"  // the recent starts of one key
+	holderRecords  recordKind = "holder_of"  // one holder
+	recheckRecords recordKind = "recheck_of" // a request that the next pass read the run of one holder
+)
+
+const (
+	maxKeysPerRead   = 1000
+	maxListedRecords = 10_000 // of each kind, for a Report
+)
+
+// id returns the _id of a record from its key and its ticket. With fewer parts, the result sorts before all IDs that begin with them.
+func (k recordKind) id(limit string, parts ...any) bson.D {
+	id := rawbson.Op(string(k), limit)
+	for i, part := range parts {
+		id = append(id, bson.E{Key: []string{"key", "ticket"}[i], Value: part})
+	}
+	return id
+}
+
+// end returns an ID that sorts after all IDs that begin with the parts.
+func (k recordKind) end(limit string, parts ...any) bson.D {
+	return k.id(limit, append(parts, bson.MaxKey{})...)
+}
+
+func idRange(from, before bson.D) bson.D {
+	return rawbson.Op("_id", bson.D{{Key: "$gte", Value: from}, {Key: "$lt", Value: before}})
+}
+
+func upsertRecord(id, update bson.D) mongo.WriteModel {
+	return mongo.NewUpdateOneModel().SetFilter(rawbson.Op("_id", id)).SetUpdate(update).SetUpsert(true)
+}
+
+func (k recordKind) upserts(limit string, holders []holder) (writes []mongo.WriteModel) {
+	for _, h := range holders {
+		writes = append(writes, upsertRecord(k.id(limit, h.Key, h.Ticket), rawbson.Op("$set", rawbson.Op("run", h.Run))))
+	}
+	return writes
+}
+
+func (k recordKind) deletes(limit string, holders []holder) (writes []mongo.WriteModel) {
+	for _, h := range holders {
+		writes = append(writes, mongo.NewDeleteOneModel().SetFilter(rawbson.Op("_id", k.id(limit, h.Key, h.Ticket))))
+	}
+	return writes
+}
+
+// startsUpserts returns the writes that copy l.KeyStarts to records. $max compares the stamps, so a delayed write replaces no newer starts.
+func startsUpserts(l *limitState) (writes []mongo.WriteModel) {
+	for key, s := range l.KeyStarts {
+		counts, _ := json.Marshal(s) // integers always encode
+		starts := bson.D{{Key: "stamp", Value: l.Stamp}, {Key: "latest", Value: s.latestTime()}, {Key: "counts", Value: string(counts)}}
+		writes = append(writes, upsertRecord(startsRecords.id(l.ID, key), rawbson.Op("$max", rawbson.Op("starts", starts))))
+	}
+	return writes
+}
+
+func parseStartsRecord(doc bson.Raw) (key string, s startCountsByTime, ok bool) {
+	err := json.Unmarshal([]byte(rawbson.String(rawbson.LookupNested(doc, "starts", "counts"))), &s)
+	return rawbson.String(rawbson.LookupNested(doc, "_id", "key")), s, err == nil
+}
+
+// writeRecords applies the writes in order.
+func (s *Set) writeRecords(ctx context.Context, writes []mongo.WriteModel) error {
+	for writes := range slices.Chunk(writes, maxKeysPerRead) {
+		ctx, cancel := s.runStore.WithOpTimeout(ctx)
+		_, err := internalsOf(s.limitStore).Executions().BulkWrite(ctx, writes)
+		if cancel(); err != nil {
+			return fmt.Errorf("flow: write the records of a limit: %w", err)
+		}
+	}
+	return nil
+}
+
+// recordStore reads the records of a loaded limit. Unless the limit is split, it finds none and sends no command.
+type recordStore struct {
+	set   *Set
+	limit *limitState
+	// mustBeCurrent must be set if a result can lead to an admission. A former primary may lack the records of entries that have left the
+	// document, and the commit of the limit would not detect that.
+	mustBeCurrent bool
+}
+
+func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bson.D) (docs []bson.Raw, err error) {
+	if !rs.limit.IsSplit {
+		return nil, nil
+	}
+	ctx, cancel := rs.set.runStore.WithOpTimeout(ctx)
+	defer cancel()
+	reader, err := internalsOf(rs.set.limitStore).Reader(ctx, rs.mustBeCurrent)
+	if err != nil {
+		return nil, err
+	}
+	pipeline := append(mongo.Pipeline{rawbson.Op("$match", filter)}, stages...)
+	cursor, err := reader.Aggregate(ctx, pipeline, options.Aggregate().SetHint(document.OnlyID).SetBatchSize(rawbson.MaxBatchSize))
+	if err != nil {
+		return nil, fmt.Errorf("flow: read the records of limit %q: %w", rs.limit.ID, err)
+	}
+	return rawbson.ReadAll(ctx, cursor)
+}
+
+// list returns up to n records of a kind in the order of their IDs. It begins at the ID with the parts from, and then skips some.
+func (rs recordStore) list(ctx context.Context, kind recordKind, skip, n int, from ...any) (records []holder, _ error) {
+	op, name := rawbson.Op, rs.limit.ID
+	docs, err := rs.aggregate(ctx, idRange(kind.id(name, from...), kind.end(name)),
+		op("$sort", document.OnlyID), op("$skip", skip), op("$limit", n), op("$project", projectionOf("run")))
+	for _, doc := range docs {
+		key, ticket := rawbson.LookupNested(doc, "_id", "key"), rawbson.LookupNested(doc, "_id", "ticket")
+		records = append(records, holder{Ticket: rawbson.String(ticket), Run: rawbson.String(doc.Lookup("run")), Key: rawbson.String(key)})
+	}
+	return records, err
+}
+
+// listKeys returns the keys of the first records, with duplicates.
+func (rs recordStore) listKeys(ctx context.Context) (keys []string, hasMore bool, _ error) {
+	for _, kind := range []recordKind{holderRecords, startsRecords} {
+		records, err := rs.list(ctx, kind, 0, maxListedRecords+1)
+		if err != nil {
+			return nil, false, err
+		}
+		for _, record := range records {
+			keys = append(keys, record.Key)
+		}
+		hasMore = hasMore || len(records) > maxListedRecords
+	}
+	return keys, hasMore, nil
+}
+
+// updateSplit sets limit.IsSplit to whether the limit has any record.
+func (rs recordStore) updateSplit(ctx context.Context) error {
+	var ranges bson.A
+	for _, kind := range []recordKind{holderRecords, startsRecords, recheckRecords} {
+		ranges = append(ranges, idRange(kind.id(rs.limit.ID), kind.end(rs.limit.ID)))
+	}
+	rs.limit.IsSplit = true
+	docs, err := rs.aggregate(ctx, rawbson.Op("$or", ranges), rawbson.Op("$limit", 1))
+	rs.limit.IsSplit = len(docs) > 0
+	return err
+}
+
+// restoreSplit calls updateSplit for a document that is new or was rebuilt, because its predecessor may have left records.
+func (rs recordStore) restoreSplit(ctx context.Context) error {
+	if rs.limit.Stamp != 0 {
+		return nil
+	}
+	return rs.updateSplit(ctx)
+}
+
+// readStarts returns the recorded starts of those keys that the document does not list. The records of the others are outdated.
+func (rs recordStore) readStarts(ctx context.Context, keys []string) (byKey map[string]startCountsByTime, _ error) {
+	var ids bson.A
+	for _, key := range keys {
+		if rs.limit.KeyStarts[key] == nil {
+			ids = append(ids, startsRecords.id(rs.limit.ID, key))
+		}
+	}
+	for ids := range slices.Chunk(ids, maxKeysPerRead) {
+		docs, err := rs.aggregate(ctx, rawbson.Op("_id", rawbson.Op("$in", ids)))
+		if err != nil {
+			return nil, err
+		}
+		for _, doc := range docs {
+			key, s, ok := parseStartsRecord(doc)
+			if !ok {
+				return nil, &mongostore.DamagedError{ExecutionID: rs.limit.ID, Field: "starts", Reason: fmt.Sprintf("of key %q are unreadable", key)}
+			}
+			byKey = setInMap(byKey, key, s)
+		}
+	}
+	return byKey, nil
+}
+
+// countHolders counts the holder records in the ranges, grouped by an expression. It leaves out the holders that are still in the document,
+// as they are after an interrupted move.
+func (rs recordStore) countHolders(ctx context.Context, ranges bson.A, groupBy string) (counts map[string]int, _ error) {
+	op, inDocument := rawbson.Op, bson.A{}
+	for _, h := range rs.limit.Holders {
+		inDocument = append(inDocument, h.Ticket)
+	}
+	docs, err := rs.aggregate(ctx, op("$or", ranges),
+		op("$replaceWith", op("$mergeObjects", bson.A{"$_id"})), op("$match", op("ticket", op("$nin", inDocument))),
+		op("$group", bson.D{{Key: "_id", Value: groupBy}, {Key: "n", Value: op("$sum", 1)}}))
+	for _, doc := range docs {
+		counts = setInMap(counts, rawbson.String(doc.Lookup("_id")), int(doc.Lookup("n").AsInt64()))
+	}
+	return counts, err
+}
+
+// readAllHolders returns each holder of the document and of the records once.
+func (rs recordStore) readAllHolders(ctx context.Context) ([]holder, error) {
+	recorded, err := rs.list(ctx, holderRecords, 0, math.MaxInt32)
+	return slices.Concat(rs.limit.Holders, withoutTicketsOf(recorded, rs.limit.Holders)), err
+}

@@ -1,0 +1,94 @@
+package limits
+
+import (
+	"context"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// This file adds the records of a split limit to a limitUsage. A pass reads only the records that its quotas need, for the keys that wait.
+
+// fullKeys has the keys for which a pass has found waiting tickets but no free slot, with their starts. The next pass excludes those that
+// are still full from its queries. It would otherwise find them one after another, each behind the backlog of the previous one.
+type fullKeys map[string]startCountsByTime
+
+func (u *limitUsage) fullKeysAmong(keys []string) (full fullKeys) {
+	for _, key := range keys {
+		if u.limit.IsSplit && u.freeSlotsForKey(key) <= 0 {
+			full = setInMap(full, key, u.startsByKey[key])
+		}
+	}
+	return full
+}
+
+// addRecordsBeforeChoice completes the usage of the total quota and of the keys that were full. It returns the keys that still are.
+func (u *limitUsage) addRecordsBeforeChoice(ctx context.Context, wereFull fullKeys) (stillFull []string, _ error) {
+	if u.limit.totalQuota().Concurrency > 0 {
+		if err := u.addRecordsToTotal(ctx); err != nil {
+			return nil, err
+		}
+	}
+	for key, s := range wereFull {
+		// Starts are never taken back. If the known ones still use up the rate, reading the key's records cannot free a slot.
+		if q := u.limit.quotaOfKey(key); q.Rate > 0 && u.limit.KeyStarts[key] == nil && s.countedBy(u.now, q).count() >= q.Rate {
+			u.addKeyStarts(key, s)
+			u.isKeyRead = setInMap(u.isKeyRead, key, true)
+		}
+		stillFull = append(stillFull, key)
+	}
+	err := u.addRecordsOfKeys(ctx, stillFull)
+	return slices.DeleteFunc(stillFull, func(key string) bool { return u.freeSlotsForKey(key) > 0 }), err
+}
+
+func (u *limitUsage) addRecordsToTotal(ctx context.Context) error {
+	counts, err := u.records.countHolders(ctx, bson.A{idRange(holderRecords.id(u.limit.ID), holderRecords.end(u.limit.ID))}, "")
+	u.total.slotsHeld += counts[""]
+	return err
+}
+
+// addRecordsOfKeys makes freeSlotsForKey exact for the keys.
+func (u *limitUsage) addRecordsOfKeys(ctx context.Context, keys []string) error {
+	keys = u.takeUnreadKeys(keys)
+	withConcurrency := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return u.limit.quotaOfKey(key).Concurrency <= 0 })
+	if err := u.addRecordedHolders(ctx, withConcurrency); err != nil {
+		return err
+	}
+	return u.addRecordedStarts(ctx, keys)
+}
+
+// takeUnreadKeys returns the keys whose records the caller must add. It never returns a key twice.
+func (u *limitUsage) takeUnreadKeys(keys []string) (unread []string) {
+	for _, key := range keys {
+		if u.limit.IsSplit && !u.isKeyRead[key] {
+			unread, u.isKeyRead = append(unread, key), setInMap(u.isKeyRead, key, true)
+		}
+	}
+	return unread
+}
+
+func (u *limitUsage) addRecordedHolders(ctx context.Context, keys []string) error {
+	for keys := range slices.Chunk(keys, maxKeysPerRead) {
+		var ranges bson.A
+		for _, key := range keys {
+			ranges = append(ranges, idRange(holderRecords.id(u.limit.ID, key), holderRecords.end(u.limit.ID, key)))
+		}
+		counts, err := u.records.countHolders(ctx, ranges, "$key")
+		if err != nil {
+			return err
+		}
+		for key, n := range counts {
+			u.addToKey(key, quotaUsage{slotsHeld: n})
+		}
+	}
+	return nil
+}
+
+func (u *limitUsage) addRecordedStarts(ctx context.Context, keys []string) error {
+	withRate := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return u.limit.quotaOfKey(key).Rate == 0 })
+	byKey, err := u.records.readStarts(ctx, withRate)
+	for key, s := range byKey {
+		u.addKeyStarts(key, s)
+	}
+	return err
+}
