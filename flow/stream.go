@@ -9,7 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// ErrItemsExpired is yielded by Engine.Stream if the next item was deleted because it is older than Options.Retention.
+// ErrItemsExpired is yielded by Engine.Stream if the next item was deleted because it is older than Options.Retention, or if
+// the given position is beyond the end of the stream, as after the run was deleted and its ID used again.
 var ErrItemsExpired = runlog.ErrItemsExpired
 
 // Item is an element of a run's stream: a value that a step has passed to Emit, or a notice that such values are void.
@@ -50,7 +51,7 @@ func (e *Engine) newItem(runID string, i runlog.Item) Item {
 //
 // To reconnect, pass the last Position received. An after of 0 begins at the oldest item that is still stored, and -n begins with the
 // latest n items, so -1 gives the current progress. Neither yields items from before a StartOptions.Rerun. Positions restart if the
-// run is deleted and its ID is used again.
+// run is deleted and its ID is used again. An old position then yields ErrItemsExpired, unless the new stream has already reached it.
 //
 // Stream needs neither Run nor write access. Items that this engine writes arrive at once. For other items, Stream polls every 50 ms,
 // slowing to once a second after 5 s without an item, and all readers of an engine share these polls. A slow consumer delays nothing else,

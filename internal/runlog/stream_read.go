@@ -27,6 +27,7 @@ type logReader struct {
 	minReruns    int64 // the chunks of earlier runs are skipped
 	mayBeginLate bool  // the caller accepts that the first items have expired
 	isPositioned bool
+	isRechecking bool  // the log has once been found to end before the caller's position
 	end          int64 // the last position of the chunks that were read
 
 	mustLoad     bool  // the run may have changed in a way that matters
@@ -90,6 +91,11 @@ func (r *logReader) load(ctx context.Context) error {
 	if r.isPositioned && stored.Stream.Origin != r.log.Generation {
 		return fmt.Errorf("%w: run %q was deleted, and its ID is used again", mongostore.ErrNotFound, r.id)
 	}
+	if !r.isPositioned && r.after > stored.Stream.End {
+		if exists, err := r.checkPositionExists(ctx, &stored); !exists {
+			return err
+		}
+	}
 	if !r.isPositioned && stored.Stream.Exists() {
 		if err := r.seek(ctx, &stored); err != nil {
 			return err
@@ -102,6 +108,21 @@ func (r *logReader) load(ctx context.Context) error {
 		return errStreamEnded
 	}
 	return nil
+}
+
+// checkPositionExists returns ErrItemsExpired if the log ends before the caller's position, which then stems from a deleted log. Reads can
+// be stale during a failover, so the first miss only waits for a current primary, and leaves the run to be loaded again.
+func (r *logReader) checkPositionExists(ctx context.Context, stored *storedRun) (bool, error) {
+	_, last, err := r.Store.findChunk(ctx, logID{stored.Stream.Origin, r.id}, math.MaxInt64)
+	if err != nil || last >= r.after {
+		return err == nil, err
+	}
+	if r.isRechecking {
+		return false, fmt.Errorf("%w: position %d is not from the current stream of run %q", ErrItemsExpired, r.after, r.id)
+	}
+	_, err = r.Store.HasEnded(ctx, GenerationID{stored.Generation, r.id}, true)
+	r.isRechecking = err == nil
+	return false, err
 }
 
 // seek finds the chunk that has the first item to yield.

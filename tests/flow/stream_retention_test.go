@@ -117,3 +117,27 @@ func TestNegativeRetentionKeepsAllItems(t *testing.T) {
 		require.Equal(t, []string{"1", "2", "3"}, follow(f, e, "r", 0).take(3))
 	})
 }
+
+func TestPositionOfADeletedStreamHasExpired(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		w := flow.Register(e, "w", func(c *flow.Context, n int) (int, error) {
+			return 0, errors.Join(say(c, "s", make([]string, n)...), awaitBareSignal(c, "go"))
+		})
+		start(f, w, "r", 50)
+		continueEndless(f, e, "r")
+		require.Empty(t, follow(f, e, "r", 50).rest())
+		require.NoError(t, e.Delete(f.ctx(), "r"))
+		start(f, w, "r", 20)
+		continueEndless(f, e, "r")
+
+		require.ErrorIs(t, follow(f, e, "r", 50).err(), flow.ErrItemsExpired, "finished")
+		require.NoError(t, e.Delete(f.ctx(), "r"))
+		start(f, w, "r", 20)
+		require.ErrorIs(t, follow(f, e, "r", 1).err(), flow.ErrItemsExpired, "before the first item")
+		f.drain(e)
+		require.ErrorIs(t, follow(f, e, "r", 21).err(), flow.ErrItemsExpired, "unfinished")
+		require.Len(t, follow(f, e, "r", 0).take(20), 20)
+	})
+}

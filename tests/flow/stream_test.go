@@ -47,11 +47,12 @@ func TestStreamBeginsAfterAnyPosition(t *testing.T) {
 		f.drain(e)
 
 		for after, want := range map[int64]string{
-			0: "abcde", 1: "bcde", 2: "cde", 3: "de", 4: "e", 5: "", 6: "", math.MaxInt64: "",
+			0: "abcde", 1: "bcde", 2: "cde", 3: "de", 4: "e", 5: "",
 			-1: "e", -3: "cde", -6: "abcde", math.MinInt64: "abcde",
 		} {
 			require.Equal(t, want, strings.Join(follow(f, e, "r", after).rest(), ""), "after %d", after)
 		}
+		require.ErrorIs(t, follow(f, e, "r", math.MaxInt64).err(), flow.ErrItemsExpired)
 		for _, err := range e.Stream(f.ctx(), "r", 0) {
 			require.NoError(t, err)
 			break
