@@ -42,7 +42,7 @@ func (c *Context) RunID() string { return c.activation.initial.ID }
 
 // ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run starts over, by ContinueAsNew, StartOptions.Rerun or
 // Workflow.SignalWithStart, its children need new IDs. ChildID then appends "~1", "~2" and so on. The count begins again if the run is
-// deleted, so delete its children too before you reuse its ID. Like RunID, ChildID is allowed in steps.
+// deleted. A new child then replaces a finished child of the deleted run, but not an unfinished one. ChildID is allowed in steps.
 func (c *Context) ChildID(name string) string {
 	if restarts := c.activation.initial.Restarts; restarts > 0 {
 		return fmt.Sprintf("%s/%s~%d", c.RunID(), name, restarts)

@@ -10,7 +10,7 @@ import (
 // finishedRunsCountInterval is how often the stored counts of finished runs are updated. A monitor must read the newer runs one by one.
 const finishedRunsCountInterval = time.Minute
 
-// updateMonitorDataUntilDone builds the indexes that only monitors need, and periodically updates the stored counts of finished runs. After
+// updateMonitorDataUntilDone builds the optional indexes, and periodically updates the stored counts of finished runs. After
 // the first update, it skips the updates for as long as no run finishes, so that it adds no queries to an idle engine.
 func (e *Engine) updateMonitorDataUntilDone(ctx context.Context) {
 	for hadFinishedRuns := true; ; {

@@ -30,7 +30,8 @@ func openQueue(root storeInternals, name string) (*queue, error) {
 		return nil, err
 	}
 	q := &queue{name: name, runs: runs, leases: internalsOfStore(runs), checkpoints: runlog.NewStore(runs, internalsOfStore(runs))}
-	q.orphanCleaner, q.clock, q.queries = runlog.InstallOrphanCleaner(q.checkpoints), root.Config().Clock, runquery.Open(runs)
+	q.orphanCleaner, q.queries = runlog.InstallOrphanCleaner(q.checkpoints), runquery.Open(runs)
+	q.clock = internalsOfStore(runs).Config().Clock
 	q.openLimits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil
 }

@@ -136,7 +136,8 @@ type ParentLink struct {
 	Generation bson.ObjectID `json:"generation"`
 	Seq        int           `json:"seq"` // Seq and StartedAt go into the parent's checkpoint of the child
 	StartedAt  time.Time     `json:"started_at"`
-	Resumes    int           `json:"resumes,omitempty"` // how often the parent has resumed this child
+	Resumes    int           `json:"resumes,omitempty"`  // how often the parent has resumed this child
+	Restarts   int64         `json:"restarts,omitempty"` // the parent's; see isLeftover
 	// The other fields are set only for a child of StartChild.
 	Attached    bool      `json:"attached,omitempty"`
 	Compensates bool      `json:"compensates,omitempty"` // the parent's cancellation does not apply, only its end
