@@ -37,8 +37,6 @@ const (
 	parentEnded                  // the parent has finished or continued as new, or is about to
 )
 
-var unfinishedStatuses = []string{runformat.Running, runformat.Waiting, runformat.Retrying}
-
 // cancelChildren cancels the unfinished children, and tries to cancel their descendants.
 func (e *Engine) cancelChildren(ctx context.Context, f childCancellation, reason cancelReason) error {
 	var errs []error
@@ -47,14 +45,8 @@ func (e *Engine) cancelChildren(ctx context.Context, f childCancellation, reason
 		if err != nil {
 			return err
 		}
-		var ids []string
-		for child, err := range q.runs.All(ctx, mongostore.ListOptions{ParentID: f.ParentID, Statuses: unfinishedStatuses, Limit: 1000}) {
-			if err != nil {
-				errs = append(errs, err)
-			} else if child.Err == nil {
-				ids = append(ids, child.ID)
-			}
-		}
+		ids, err := q.queries.UnfinishedChildIDs(ctx, f.ParentID)
+		errs = append(errs, err)
 		results := make([]error, len(ids))
 		wait.RunConcurrently(len(ids), func(i int) { results[i] = e.cancelChild(ctx, q, ids[i], f, reason) })
 		errs = append(errs, results...)

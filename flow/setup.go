@@ -12,7 +12,7 @@ import (
 // Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same
 // errors. Run and Drain call it, unless their database user lacks the privileges. Call it yourself from a deploy job in
 // that case, or if you start runs in transactions before any engine has run. Call it again when Options.Limits gets its first limit.
-// Run and Drain do not delay any run for the indexes that only Stats and the monitor need.
+// Run and Drain do not delay any run for the indexes that serve only Stats, the monitor and the search for children to cancel.
 func (e *Engine) Setup(ctx context.Context) error {
 	ctx, err := rejectOpenTransaction(ctx)
 	if err != nil {
@@ -39,7 +39,7 @@ func (e *Engine) setUpForExecution(ctx context.Context) error {
 }
 
 // setUpOnce does the work of Setup, unless that has already succeeded. If the database user lacks the privileges, it leaves the setup to a
-// deploy job. If the queue has runs, it leaves the indexes that only monitors need to buildDeferredIndexes, so that the runs do not have to
+// deploy job. If the queue has runs, it leaves the optional indexes to buildDeferredIndexes, so that the runs do not have to
 // wait for an index build after an upgrade.
 func (e *Engine) setUpOnce(ctx context.Context) error {
 	if e.isSetUp.Load() {
@@ -58,7 +58,7 @@ func (e *Engine) setUpOnce(ctx context.Context) error {
 	return err
 }
 
-// buildDeferredIndexes creates the indexes that only monitors need. It only logs an error, because no run depends on them.
+// buildDeferredIndexes creates the optional indexes. It only logs an error, because runs execute without them.
 func (e *Engine) buildDeferredIndexes(ctx context.Context) {
 	if !e.hasDeferredIndexes.Load() {
 		return

@@ -21,8 +21,8 @@ func (want Spec) describeDifference(index bson.Raw, sparse bool) (reason string,
 	if have := isTruthy(index.Lookup("sparse")); have != sparse {
 		return fmt.Sprintf("has sparse %t, expected %t", have, sparse), false
 	}
-	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !isExistsFilter(have, want.PartialField) {
-		return fmt.Sprintf("has the partial filter %v, expected %v", have, want.partialFilter()), false
+	if have, _ := index.Lookup("partialFilterExpression").DocumentOK(); !want.hasPartialFilter(have) {
+		return fmt.Sprintf("has the partial filter %v, expected %v", have, want.PartialFilter()), false
 	}
 	unwanted := func(option string) string {
 		return fmt.Sprintf("has %s %s, expected none", option, index.Lookup(option))
@@ -56,18 +56,20 @@ func equalKeyPatterns(have, want bson.Raw) bool {
 	})
 }
 
-// isExistsFilter reports whether an index's partial filter is equivalent to {field: {$exists: true}}. If
-// field is "", it reports whether the filter is empty.
-func isExistsFilter(filter bson.Raw, field string) bool {
-	if field == "" {
+// hasPartialFilter reports whether an index's partial filter, which may be empty, is equivalent to the required one.
+func (want Spec) hasPartialFilter(filter bson.Raw) bool {
+	if want.PartialField == "" {
 		conditions, _ := filter.Elements()
 		return len(conditions) == 0
 	}
 	if clauses, ok := lookupSoleField(filter, "$and").ArrayOK(); ok {
 		clause, _ := lookupSoleField(bson.Raw(clauses), "0").DocumentOK()
-		return isExistsFilter(clause, field)
+		return want.hasPartialFilter(clause)
 	}
-	condition, _ := lookupSoleField(filter, field).DocumentOK()
+	condition, _ := lookupSoleField(filter, want.PartialField).DocumentOK()
+	if want.OnlyStrings {
+		return rawbson.String(lookupSoleField(condition, "$type")) == "string"
+	}
 	return isTruthy(lookupSoleField(condition, "$exists"))
 }
 

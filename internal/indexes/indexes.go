@@ -25,6 +25,8 @@ type Spec struct {
 	Keys bson.D
 	// PartialField, if set, restricts the index to documents that have this field.
 	PartialField string
+	// OnlyStrings restricts it further, to those in which PartialField is a string.
+	OnlyStrings bool
 	// Replaces optionally names the sparse index that earlier releases used instead. Create drops it.
 	Replaces string
 }
@@ -192,15 +194,18 @@ func listIndexes(ctx context.Context, coll *mongo.Collection) (have []bson.Raw, 
 func (want Spec) indexModel() mongo.IndexModel {
 	opts := options.Index().SetName(want.Name)
 	if want.PartialField != "" {
-		opts.SetPartialFilterExpression(want.partialFilter())
+		opts.SetPartialFilterExpression(want.PartialFilter())
 	}
 	return mongo.IndexModel{Keys: want.Keys, Options: opts}
 }
 
-// partialFilter returns the index's partialFilterExpression, or nil if the index is not partial.
-func (want Spec) partialFilter() bson.Raw {
+// PartialFilter returns the index's partialFilterExpression, or nil if the index is not partial.
+func (want Spec) PartialFilter() bson.Raw {
 	if want.PartialField == "" {
 		return nil
+	}
+	if want.OnlyStrings {
+		return rawbson.MustMarshal(rawbson.Op(want.PartialField, rawbson.Op("$type", "string")))
 	}
 	return rawbson.MustMarshal(bson.D{{Key: want.PartialField, Value: bson.D{{Key: "$exists", Value: true}}}})
 }

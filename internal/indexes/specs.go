@@ -51,9 +51,14 @@ var (
 	RunsByStart = Spec{Name: "run_started", Keys: Ascending("definition_id", "status", "run.kind", "run.started_at", "_id")}
 	RunsByLabel = Spec{Name: "run_labels", Keys: Ascending("labels", "run.started_at", "_id"), PartialField: "labels"}
 	FailingRuns = Spec{Name: "run_failing", Keys: Ascending("run.failing.stuck_at", "_id"), PartialField: "run.failing.stuck_at"}
-	// Runs lists the indexes that the runs of a queue have in addition to Executions.
-	Runs = []Spec{RunsByStart, RunsByLabel, FailingRuns}
+	RunLists    = []Spec{RunsByStart, RunsByLabel, FailingRuns}
 )
+
+// RunsByParent finds the unfinished children of a run. It omits the runs without a parent, whose parent_id is null.
+var RunsByParent = Spec{Name: "run_children", Keys: Ascending("parent_id", "finished_at"), PartialField: "parent_id", OnlyStrings: true}
+
+// Runs lists the indexes that the runs of a queue have in addition to Executions.
+var Runs = append(slices.Clip(RunLists), RunsByParent)
 
 func ticketIndex(name, path string) Spec {
 	keys := bson.D{{Key: path + ".limit", Value: int32(1)}, {Key: path + ".priority", Value: int32(-1)}}

@@ -2,14 +2,34 @@ package runquery
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
 )
+
+// UnfinishedChildIDs returns all unfinished runs of this queue whose parent has the given ID. It does not select them by status, because
+// a scan of such an index can miss a child whose status changes meanwhile.
+func (q *Queue) UnfinishedChildIDs(ctx context.Context, parent string) (ids []string, _ error) {
+	index := indexes.RunsByParent
+	filter := bson.D{{Key: "parent_id", Value: parent}, {Key: "finished_at", Value: nil}, {Key: "$and", Value: bson.A{index.PartialFilter()}}}
+	docs, err := q.storeInternals.Find(mongox.WithoutSession(ctx), document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys})
+	if err != nil {
+		return nil, fmt.Errorf("flow: read the children of run %q: %w", parent, err)
+	}
+	for _, doc := range docs {
+		if id := rawbson.String(doc.Lookup("_id")); id != "" {
+			ids = append(ids, id)
+		}
+	}
+	return ids, nil
+}
 
 // WithParentIn filters the result of Children, and keeps the undamaged runs whose parent is in the named queue. This is needed because
 // Children compares only the parent's ID: if two queues each have a run "order-1", it returns the children of both.

@@ -52,9 +52,9 @@ func (q *Queue) IsEmpty(ctx context.Context) bool {
 	return err == nil && n == 0
 }
 
-// LacksIndexes reports whether any of indexes.Runs is missing or still being built. It needs only the privilege find.
+// LacksIndexes reports whether any of indexes.RunLists is missing or still being built. It needs only the privilege find.
 func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
-	for _, index := range indexes.Runs {
+	for _, index := range indexes.RunLists {
 		filter := rawbson.Op(index.Keys[0].Key, "")
 		switch _, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, Limit: 1}); {
 		case errors.Is(err, errIndexMissing):
