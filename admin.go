@@ -34,7 +34,12 @@ func init() {
 }
 
 // Clock returns Config.Clock.
-func (q adminQueries) Clock() Clock { return q.cfg.Clock }
+func (q adminQueries) Clock() Clock {
+	if rounded, ok := q.cfg.Clock.(microsecondClock); ok {
+		return rounded.base
+	}
+	return q.cfg.Clock
+}
 
 // Prefix returns the prefix of the store's collections.
 func (q adminQueries) Prefix() string { return q.cfg.Prefix }

@@ -92,6 +92,9 @@ func (f flowSupport) derive(prefix, longestCollection string, adjust func(*Store
 	if reason := mongox.PrefixProblem(cfg.Database, cfg.Prefix, longestCollection); reason != "" {
 		return nil, invalidFieldError("Options.Queue", "with Config.Prefix "+reason)
 	}
+	if f.HasCustomClock() {
+		cfg.Clock = microsecondClock{adminQueries(f).Clock()}
+	}
 	store, err := New(f.client, cfg)
 	if err != nil {
 		return nil, err
@@ -102,6 +105,14 @@ func (f flowSupport) derive(prefix, longestCollection string, adjust func(*Store
 	}
 	f.derived.byPrefix[prefix] = store
 	return store, nil
+}
+
+// microsecondClock rounds a clock up as package flow rounds its deadlines, to a time that a float64 holds exactly. Otherwise a store
+// could find a timer due while its handler finds it early and sets it again, forever if the clock stands still.
+type microsecondClock struct{ base Clock }
+
+func (c microsecondClock) Now() time.Time {
+	return c.base.Now().Add(time.Microsecond - 1).Truncate(time.Microsecond)
 }
 
 // Origin returns the store from which this store was derived, and the queue's name. The store is nil if this

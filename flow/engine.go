@@ -84,7 +84,7 @@ type Engine struct {
 	pipelineDelay        time.Duration
 	extraWriteTime       time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp              atomic.Bool
-	hasDeferredIndexes   atomic.Bool // setUpOnce skipped the indexes that only monitors need; buildDeferredIndexes has yet to create them
+	hasDeferredIndexes   atomic.Bool // setUpOnce skipped the optional indexes; buildDeferredIndexes has yet to create them
 	hasUntalliedRuns     atomic.Bool // a run has finished since the monitor's counts were last updated
 	startedScheduleCount int         // the number of schedules that maintain has started
 	nextHourlyWork       time.Time
@@ -164,7 +164,7 @@ func (e *Engine) Store() *mongostore.Store { return e.runs }
 // Queue returns Options.Queue, which is empty for the default queue.
 func (e *Engine) Queue() string { return e.name }
 
-func (e *Engine) now() time.Time { return e.cfg.Clock.Now().UTC() }
+func (e *Engine) now() time.Time { return e.clock.Now().UTC() }
 
 // Run executes runs until ctx is done, and then returns nil. It first calls Setup and starts the schedules. Once
 // an hour it deletes the runs that are past Options.Retention. Server errors do not stop Run.
