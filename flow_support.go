@@ -199,6 +199,17 @@ func (f flowSupport) CheckRun(ctx context.Context, run any) (hook.RunState, erro
 	return hook.RunState{HasChanged: !h.cachedDocumentState().Describes(doc), IsPaused: isPaused, LeaseToken: document.LeaseOf(doc).Token}, nil
 }
 
+// DeleteIfUnchanged deletes a loaded run. Unlike Delete, it spares a run that has been recreated and has reached the same version.
+func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run any) (isDeleted bool, _ error) {
+	h := run.(Execution).ExecutionHeader()
+	doc, err := f.readExecutionFields(ctx, "delete", h.ID, document.ChangeFields(h.Version))
+	if err != nil || !h.cachedDocumentState().Describes(doc) {
+		return false, err
+	}
+	isDeleted, err = f.deleteAtVersion(ctx, h.ID, h.Version, document.SameIncarnation(doc, h.Version))
+	return isDeleted, wrapDriverError("delete", h.ID, err)
+}
+
 // LoadHandedOver fills run from the commit that took the lease which the handler with this ctx holds. ok is false if a claim
 // took the lease. The run is as current as a read that began at the returned times.
 func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run any) (byConfigClock, bySystemClock time.Time, ok bool) {

@@ -101,12 +101,13 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	child.ParentID, child.Carried, child.AncestorLimits = a.initial.ID, a.initial.Carried, a.initial.heldLimits(a.name)
 	child.Parent = runformat.ParentLink{
 		Queue: a.name, Generation: a.initial.Generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
+		Restarts: a.initial.Restarts,
 	}
 	if attaches {
 		a.children.attach(c, q, child)
 	}
 	a.clean.addUnresolvedAttempts(1)
-	existing, err := q.create(a.ctx, child)
+	existing, err := a.createChild(q, child)
 	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.generationID() {
 		cp.Kind, cp.Message, err = runlog.KindError, "the ID belongs to a run that this call did not start", nil
 	}

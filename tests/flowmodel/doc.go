@@ -9,7 +9,7 @@
 //
 // TestTreeModel and TestScheduleModel share those engines, and can also stall them before any write. The first has attached
 // children, Select, Map, streams, delays, timeouts, interruptible steps, reruns, Version and CheckReplay. The second has the
-// options of ScheduleWith.
+// options of ScheduleWith. TestDeletionModel reuses IDs, and deletes finished runs at random.
 //
 // MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.
 // MONGOSTORE_TEST_SEED repeats the random choices, but not the order in which branches and workers run. Add

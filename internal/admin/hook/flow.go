@@ -39,6 +39,7 @@ type PurgeHook interface {
 type RunLeases interface {
 	LoadHandedOver(ctx context.Context, id string, run any) (byConfigClock, bySystemClock time.Time, ok bool)
 	CheckRun(ctx context.Context, run any) (RunState, error)
+	DeleteIfUnchanged(ctx context.Context, run any) (isDeleted bool, _ error)
 	WasBuried(event any) bool
 	CommitUnderLease(ctx context.Context, run any, token string, restartsAttemptCount bool) error
 }

@@ -1,0 +1,60 @@
+package flow
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
+)
+
+// A leftover is a finished child of a deleted run. A later run with the parent's ID derives the same IDs for its own children.
+
+// createChild is like queue.create, but replaces a leftover.
+func (a *activation) createChild(q *queue, child *run) (*run, error) {
+	for {
+		fresh := *child // create changes its argument
+		existing, err := q.create(a.ctx, &fresh)
+		if errors.Is(err, mongostore.ErrExists) { // a deploy may have changed the child's workflow
+			existing = new(run)
+			err = cmp.Or(q.runs.Load(a.ctx, child.ID, existing), err)
+		}
+		if existing == nil || !a.isLeftover(existing) {
+			return existing, err
+		}
+		if err := a.deleteLeftover(q, existing); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+			return nil, err
+		}
+	}
+}
+
+// isLeftover relies on Restarts, which only a deletion resets: another generation with at least this run's count is none of its
+// predecessors. Earlier releases record the count only in the suffix that ChildID appends.
+func (a *activation) isLeftover(child *run) bool {
+	r, link := a.initial, child.Parent
+	return runformat.IsFinished(child.Status) && child.ParentID == r.ID && link.Queue == a.name && link.Generation != r.Generation &&
+		(link.Restarts >= r.Restarts || strings.HasSuffix(child.ID, fmt.Sprint("~", r.Restarts)))
+}
+
+// deleteLeftover deletes child, unless it has changed since it was loaded. An error ends the activation, which the relay then retries.
+func (a *activation) deleteLeftover(q *queue, child *run) error {
+	// To a former lease holder, the child of a later run looks like a leftover too.
+	if hasEnded, err := a.checkpoints.HasEnded(a.ctx, a.generationID(), true); err != nil || hasEnded {
+		return cmp.Or(err, runlog.ErrRunEnded)
+	}
+	stored, err := q.runs.Inspect(a.ctx, child.ID)
+	if err != nil {
+		return err
+	}
+	if holdsSlots, err := q.stillHoldsSlots(a.ctx, child); err != nil || holdsSlots || admin.HasChildrenToCancel(stored) {
+		return cmp.Or(err, fmt.Errorf("flow: cannot replace child %q of a deleted run: it has yet to free a slot or cancel children", child.ID))
+	}
+	if isDeleted, err := q.leases.DeleteIfUnchanged(a.ctx, child); !isDeleted {
+		return err
+	}
+	return q.orphanCleaner.DeleteRun(a.ctx, child.ID, &child.State)
+}
