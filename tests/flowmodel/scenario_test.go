@@ -50,7 +50,8 @@ type scenario struct {
 	starts, stalls int
 
 	overrides         map[quotaID]int // the concurrencies that SetQuota has stored
-	limitsLeasedUntil time.Time       // by an engine that has stalled
+	splitsLimits      bool
+	limitsLeasedUntil time.Time // by an engine that has stalled
 }
 
 func newScenario(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {

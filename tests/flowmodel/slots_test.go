@@ -117,6 +117,7 @@ func (x *execution) enterRunSlot() {
 	if !needsSlot {
 		return
 	}
+	x.scenario.checkSlotIsStored(x.runID, r.ticket)
 	tickets, err := x.scenario.storedTickets(x.runID)
 	if !slices.ContainsFunc(tickets, func(t runformat.IssuedTicket) bool { return t.Call == "" && !t.IsWaiting() }) {
 		j.reportViolation("the function of %s was called without the run's slot: tickets %v, error %v", x.Name, tickets, err)

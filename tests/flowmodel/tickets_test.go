@@ -108,6 +108,10 @@ func (p program) declaredQuota(id quotaID) flow.Quota {
 
 // setQuota overrides a Concurrency, or removes the override. It keeps the rates.
 func (s *scenario) setQuota() bool {
+	if s.splitsLimits && s.chance(50) {
+		s.stopAndRestoreRate()
+		return true
+	}
 	id := quotaID{limit: pick(s.dice, runLimit, stepLimit, stepLimit), key: pick(s.dice, "", "", "a", "b")}
 	id.isTotal = id.key == ""
 	s.overrideConcurrency(id, pick(s.dice, -1, -1, 0, 1, 2, 3))
