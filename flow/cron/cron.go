@@ -23,7 +23,7 @@ import (
 // spec has five fields: minute (0-59), hour (0-23), day of month (1-31), month (1-12 or JAN-DEC) and day of week (0-7 or
 // SUN-SAT; both 0 and 7 are Sunday). A field is a list, such as "1,15", of values, ranges such as "MON-FRI", and "*" or its
 // synonym "?". Each may have a step, as in "*/15" or "9-17/2"; "5/15" runs from 5 to the end of the field, which for
-// days of the week is Saturday. Names ignore case.
+// days of the week is Saturday. Sunday may also end a range, as in "SAT-SUN". Names ignore case.
 // spec may instead be one of @yearly, @annually, @monthly, @weekly, @daily, @midnight and @hourly.
 //
 // If neither day field is "*", a day matches if either field does. That includes a field such as "*/2", as in Kubernetes and
@@ -131,10 +131,14 @@ func parseItem(text string) (item listItem, ok bool) {
 	return item, item.step > 0
 }
 
-// withSundayAsZero rewrites a day of week that is or ends with 7, which the parser rejects.
+// withSundayAsZero rewrites a day of week that is 7, or a range from a later day to Sunday, which the parser rejects.
 func (item listItem) withSundayAsZero() string {
 	const sunday = 7
-	switch first, last := dayNumber(item.first), dayNumber(item.last); {
+	first, last := dayNumber(item.first), dayNumber(item.last)
+	if first > 0 && last == 0 {
+		last = sunday
+	}
+	switch {
 	case first == sunday && (item.last == "" || last == sunday):
 		return "0"
 	case first < 0, first > sunday, last != sunday:
