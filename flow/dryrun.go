@@ -14,7 +14,7 @@ import (
 // cancelled run needs a dry run if its replay has not reached all checkpoints. Such a checkpoint belongs to a call that is still ahead, or
 // to one that a deploy has removed, and only the function can tell which.
 //
-// The rules in the files dryrun*.go are frozen: add no case to them. Other files use only the methods of dryRunner, and must not
+// The rules by which a dry run guesses are frozen: add no case to them. Other files use only the methods of dryRunner, and must not
 // depend on how a dry run guesses. See docs/design.md#cancellation.
 type dryRunner struct {
 	activation *activation
@@ -34,6 +34,8 @@ type dryRunOptions struct {
 	shouldCancel func(c *Context, name string) bool
 	// skipsCancelledChildren makes Child.Wait a skipped call if the child was cancelled with the run, instead of returning ErrCancelled.
 	skipsCancelledChildren bool
+	// beginsClean makes a Map begin only the items of a clean run, instead of all that a crashed process may have begun.
+	beginsClean bool
 	// abort, if not nil, is closed when the dry run must end although the function has not returned.
 	abort <-chan struct{}
 }
@@ -49,7 +51,7 @@ type dryRun struct {
 	ignoresCancelByCall map[string]bool   // for each reached call, whether it is a step with IgnoreCancel
 	lastGuessed         string
 	stoppedAt           []string        // the calls without a checkpoint at which branches have stopped
-	selectSourceCalls   map[string]bool // the signals that each Select would wait for, by their names in run.Calls
+	awaitedSources      map[string]bool // the signals and children that each Select would wait for, by the names of their pending calls
 	cancelledChild      string          // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
 	activationFailure error
@@ -76,7 +78,7 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	d := a.newActivation(a.ctx)
 	d.initial, d.history, d.labels = a.initial, a.history.Clone(), maps.Clone(a.initial.Labels)
 	d.position.restore(a.calls.byName)
-	d.dryRuns.current = &dryRun{dryRunOptions: opts}
+	d.dryRuns.current, d.clean.beganClean = &dryRun{dryRunOptions: opts}, opts.beginsClean
 	ended := make(chan outcome, 1)
 	go func() { ended <- d.execute() }()
 	var limit <-chan time.Time
@@ -155,11 +157,13 @@ func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) 
 	}
 }
 
-// noteSelectSources records the signals for which a Select would wait, so that CheckReplay does not report them as removed.
+// noteSelectSources records the sources for which a Select would wait, so that CheckReplay can compare them with the stored ones.
 func (dr *dryRunner) noteSelectSources(w waitCall) {
-	if d := dr.current; d != nil {
+	if a, d := dr.activation, dr.current; d != nil && a.history.Get(w.name) == nil {
 		for _, s := range w.sources {
-			dr.activation.locked(func() { d.selectSourceCalls = withKey(d.selectSourceCalls, w.sourceCallName(s), true) })
+			if name := w.sourceCallName(s); a.history.Get(name) == nil {
+				a.locked(func() { d.awaitedSources = withKey(d.awaitedSources, name, true) })
+			}
 		}
 	}
 }

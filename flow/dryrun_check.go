@@ -19,8 +19,10 @@ import (
 // writes nothing and does not need Run. The function's code outside steps does run.
 //
 // Returns ErrConflict if a bug would block the run, or if the replay does not reach every checkpoint, every step that has begun
-// and every signal that the run waits for. That is the case after such a call was renamed or removed, or another was added before it.
-// The error names the calls.
+// and every call at which the run waits. That is the case after such a call was renamed or removed, or another was added before it.
+// For a suspended run, it is also a conflict if the replay stops at a call or a source of Select for which the run does not wait, as in
+// an added branch. The error names the calls. A run stores only 4 KiB of the names of its waits. Beyond that, CheckReplay may miss an
+// added wait, or a removed wait for a child or a slot.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
 func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	if err := validateName("id", id); err != nil {
@@ -36,7 +38,7 @@ func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	if second.failure == nil && second.id == first.id && !slices.ContainsFunc(second.unreached, first.isUnreached) {
+	if second.failure == nil && len(second.added) == 0 && second.id == first.id && !slices.ContainsFunc(second.unreached, first.isUnreached) {
 		return nil
 	}
 	return second.conflictError()
@@ -47,6 +49,7 @@ type replayReport struct {
 	id                   generationID
 	failure              error
 	unreached, stoppedAt []string
+	added                []string // the waits of the replay that the run has not stored
 }
 
 func (r replayReport) isUnreached(name string) bool { return slices.Contains(r.unreached, name) }
@@ -57,28 +60,34 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 		return replayReport{}, err
 	}
 	d := a.dryRuns.runDry(dryRunOptions{abort: ctx.Done()})
-	if err := ctx.Err(); err != nil {
-		return replayReport{}, err
-	}
 	report := replayReport{id: a.generationID(), failure: d.activationFailure, stoppedAt: d.stoppedAt}
-	for _, name := range a.callsToReach() {
+	// A schedule names its sleep after its next time, which jitter or a deploy may change. Engines wake it to apply that change.
+	if report.failure != nil || slices.ContainsFunc(e.schedules, func(s *schedule) bool { return s.id == id }) {
+		return report, ctx.Err()
+	}
+	var missing []string
+	if a.hasStoredAllWaits() {
+		missing, report.added = a.compareWaits()
+	}
+	waits := d.waits()
+	for _, name := range append(a.callsToReach(), missing...) {
 		call := name
 		if child := runformat.ParseCall(name); child.Kind == runformat.ChildKind && child.Resumes == 0 {
 			call = runformat.ChildStartKind.Call(child.Name) // a child's result may be stored before its start, so accept a stop at the start
 		}
-		if !d.reached.has(name) && !d.selectSourceCalls[name] && !slices.Contains(d.stoppedAt, name) && !slices.Contains(d.stoppedAt, call) {
+		if !d.reached.has(name) && !waits[name] && !waits[call] {
 			report.unreached = append(report.unreached, name)
 		}
 	}
-	return report, nil
+	return report, ctx.Err()
 }
 
-// callsToReach returns the calls that new code must still make: those with checkpoints, begun steps, and pending waits for signals. The
-// waits count because a suspended run is woken only by the signal that it has stored. It would sleep through a renamed signal.
+// callsToReach returns the calls that new code must still make: those with checkpoints, begun steps, and pending calls. The run would
+// sleep through a renamed signal, and would begin a renamed sleep again.
 func (a *activation) callsToReach() []string {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.position.unreachedBegunSteps))
 	for name, call := range a.initial.Calls {
-		if call.Pending && call.Signal != "" && a.history.Get(cmp.Or(call.Select, name)) == nil {
+		if call.Pending && a.history.Get(cmp.Or(call.Select, name)) == nil {
 			names = append(names, name)
 		}
 	}
@@ -86,14 +95,16 @@ func (a *activation) callsToReach() []string {
 }
 
 // loadForReplayCheck reads a run and its checkpoints, and writes nothing. It then reads the run again, and starts over if the run has
-// continued as new, because some of the checkpoints may have been deleted during the read.
+// continued as new, because some of the checkpoints may have been deleted during the read. It also starts over if a suspended
+// run has changed, because its waits must not be newer than the checkpoints.
 func (a *activation) loadForReplayCheck(id string) error {
 	for {
+		before := a.initial
 		a.initial = new(run)
 		if err := a.runs.Load(a.ctx, id, a.initial); err != nil {
 			return err
 		}
-		if a.history != nil && a.history.ID == a.generationID() {
+		if before != nil && before.Generation == a.initial.Generation && (before.Version == a.initial.Version || !a.initial.isSuspended()) {
 			a.restoreStateFromRun()
 			return nil
 		}
@@ -112,20 +123,26 @@ func (r replayReport) conflictError() error {
 	switch {
 	case r.failure != nil:
 		return fmt.Errorf("%w: a bug would block run %q: %w", mongostore.ErrConflict, r.id.Run, r.failure)
-	case len(r.unreached) == 0:
+	case len(r.unreached)+len(r.added) == 0:
 		return nil
 	}
-	end := "returns"
+	text := "returns"
 	if len(r.stoppedAt) > 0 {
-		end = "stops at " + quoteNames(r.stoppedAt)
+		text = "stops at " + quoteNames(r.stoppedAt)
 	}
-	return fmt.Errorf("%w: the replay of run %q does not reach %s; it %s", mongostore.ErrConflict, r.id.Run, quoteNames(r.unreached), end)
+	if len(r.unreached) > 0 {
+		text = "does not reach " + quoteNames(r.unreached) + "; it " + text
+	}
+	if len(r.added) > 0 {
+		text += "; the run does not wait for " + quoteNames(r.added)
+	}
+	return fmt.Errorf("%w: the replay of run %q %s", mongostore.ErrConflict, r.id.Run, text)
 }
 
 const maxQuotedNames = 10
 
 func quoteNames(names []string) string {
-	names = slices.Sorted(slices.Values(names))
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
 	var quoted []string
 	for _, name := range names[:min(len(names), maxQuotedNames)] {
 		quoted = append(quoted, fmt.Sprintf("%q", name))

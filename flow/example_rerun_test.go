@@ -3,6 +3,7 @@ package flow_test
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/execstore/mongostore/flow"
 )
@@ -94,6 +95,10 @@ func ExampleEngine_CheckReplay() {
 	exampleCheck(err)
 
 	stepName = "pay" // stands for a build with the new code
-	fmt.Println(e.CheckReplay(ctx, "order-1"))
-	// Output: mongostore: conflict: the replay of run "order-1" does not reach "signal shipped#1", "step charge"; it stops at "step pay"
+	err = e.CheckReplay(ctx, "order-1")
+	fmt.Println(strings.ReplaceAll(err.Error(), "; ", "\n"))
+	// Output:
+	// mongostore: conflict: the replay of run "order-1" does not reach "signal shipped#1", "step charge"
+	// it stops at "step pay"
+	// the run does not wait for "step pay"
 }

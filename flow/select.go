@@ -104,8 +104,11 @@ func (c *Context) validateSources(sources []Source) []source {
 	return checked
 }
 
-// sourceCallName returns the name of the pending call that addSelectSources stores for the signal s.
+// sourceCallName returns the name of the pending call that addSelectSources records for s.
 func (w waitCall) sourceCallName(s source) string {
+	if s.child != nil {
+		return s.child.resultCallName
+	}
 	return runformat.SelectSourceCall(w.name, s.signalName)
 }
 

@@ -99,6 +99,7 @@ func TestStoredFeatures(t *testing.T) {
 		require.Equal(t, storedStream[:3], before.Runs["streaming"].Items)
 		require.Len(t, before.Runs["step-holds"].InProgress, 1)
 		require.Len(t, before.Runs["rejects"].RejectedSignals, 1)
+		requireWaitingRunsReplay(t, u.app.App)
 
 		u.start()
 		u.continueTimedRuns()

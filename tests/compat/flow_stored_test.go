@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
@@ -60,6 +61,7 @@ func TestStoredFlow(t *testing.T) {
 				app, err := stored.OpenFlow(db, prefix, clock, wf.Options{Name: "current"})
 				require.NoError(t, err)
 				before := readRuns(t, app)
+				requireWaitingRunsReplay(t, app)
 				continueStoredRuns(t, app, clock)
 				after := readRuns(t, app)
 				require.Len(t, after, len(storedRuns))
@@ -102,4 +104,17 @@ func continueStoredRuns(t *testing.T, app *wf.App, clock *mongostoretest.Clock) 
 	require.NoError(t, err)
 	requireStatuses(12*time.Hour, map[string]string{"schedule tick": "WAITING"}) // past midnight
 	requireOnlyScheduleIsPending(t, app)
+}
+
+// requireWaitingRunsReplay checks that CheckReplay agrees with the waits that a release has stored.
+func requireWaitingRunsReplay(t *testing.T, app *wf.App) {
+	t.Helper()
+	for _, e := range app.Engines {
+		for run, err := range e.Store().All(t.Context(), mongostore.ListOptions{Statuses: []string{"WAITING", "RETRYING"}}) {
+			require.NoError(t, err)
+			if isSchedule := run.ID == run.DefinitionID; !isSchedule && run.ID != "blocked" {
+				require.NoError(t, e.CheckReplay(t.Context(), run.ID))
+			}
+		}
+	}
 }

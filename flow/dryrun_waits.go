@@ -1,0 +1,67 @@
+package flow
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/texts"
+)
+
+// waits returns the calls at which the dry run has stopped, and the sources of each Select among them.
+func (d dryRun) waits() map[string]bool {
+	waits := maps.Clone(d.awaitedSources)
+	for _, name := range d.stoppedAt {
+		waits = withKey(waits, name, true)
+	}
+	return waits
+}
+
+// hasStoredAllWaits reports whether a replay with unchanged code stops exactly at the run's stored waits. That holds if a complete replay
+// has suspended the run, and none of those waits has got a checkpoint since then, from a child or a former lease holder.
+func (a *activation) hasStoredAllWaits() bool {
+	r := a.initial
+	if !r.isSuspended() || r.Blocked.Pending || r.isDelayed() || r.isQueued() {
+		return false
+	}
+	return allKeysMatch(a.history.All(), func(name string) bool {
+		_, isStored := r.Calls[name]
+		return !isStored && !r.mayWaitForChild(name)
+	})
+}
+
+// mayWaitForChild reports whether name is a wait for a child at which r may be suspended. Only ActivePath records such waits. If that list
+// was truncated, any child may be among the missing ones.
+func (r *run) mayWaitForChild(name string) bool {
+	return runformat.ParseCall(name).Kind == runformat.ChildKind &&
+		(len(r.ActivePath) >= texts.MaxBytes || strings.Contains(asListItem(r.ActivePath), asListItem(name)))
+}
+
+func asListItem(name string) string { return ", " + name + ", " }
+
+// compareWaits returns the run's waits for slots and children that a replay lacks, and all waits of the replay that the run lacks.
+// hasStoredAllWaits must be true.
+func (a *activation) compareWaits() (missing, added []string) {
+	r := a.initial
+	waits := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done(), beginsClean: true}).waits()
+	for _, t := range r.Tickets {
+		if isStepTicket(t) && !waits[t.Call] && a.history.Get(t.Call) == nil {
+			missing = append(missing, t.Call)
+		}
+		delete(waits, t.Call)
+	}
+	unmatched := asListItem(r.ActivePath) // names may contain commas, so remove the known ones instead of splitting the list
+	for _, name := range slices.Sorted(maps.Keys(waits)) {
+		unmatched = strings.Replace(unmatched, asListItem(name), ", ", 1)
+		if !r.Calls[name].Pending && !r.mayWaitForChild(name) {
+			added = append(added, name)
+		}
+	}
+	for _, child := range r.unfinishedChildren(slices.Collect(maps.Values(a.history.All()))) {
+		if strings.Contains(unmatched, asListItem(child.Name)) {
+			missing = append(missing, child.Name)
+		}
+	}
+	return missing, added
+}
