@@ -182,7 +182,7 @@ const (
 // cutoff.
 //
 // On the store of a flow.Engine, Purge also deletes the checkpoints of the runs that it has deleted. That adds two
-// round trips to a batch, and one for every 100 runs.
+// round trips to a batch, and one for every 100 runs. It keeps stopped schedules, which would otherwise start again.
 //
 // Purge works in batches of four round trips, is safe while workers run, and may be called again after an
 // error.
@@ -205,11 +205,15 @@ func (s *Store) callPurgeHook(ctx context.Context, docs []bson.Raw) (afterDelete
 	if h == nil {
 		return func(context.Context) error { return nil }, nil
 	}
+	return (*h).BeforePurge(ctx, documentIDs(docs))
+}
+
+func documentIDs(docs []bson.Raw) []string {
 	ids := make([]string, len(docs))
 	for i, doc := range docs {
 		ids[i] = rawbson.String(doc.Lookup("_id"))
 	}
-	return (*h).BeforePurge(ctx, ids)
+	return ids
 }
 
 // CountPurgeable returns how many executions Purge would delete now.
@@ -266,9 +270,16 @@ func (s *Store) forEachPurgeableBatch(ctx context.Context, opts PurgeOptions, vi
 }
 
 // selectPurgeableExecutions returns the finished executions that Purge may delete. It leaves out executions with
-// pending work, and children that their parent still needs.
+// pending work, those that the hook keeps, and children that their parent still needs.
 func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), s.documentRules.MustNotPurge)
+	if h := s.purgeHook.Load(); h != nil {
+		kept, err := (*h).SelectKept(ctx, documentIDs(docs))
+		if err != nil {
+			return nil, err
+		}
+		docs = slices.DeleteFunc(docs, func(doc bson.Raw) bool { return slices.Contains(kept, rawbson.String(doc.Lookup("_id"))) })
+	}
 	query, hasParents := s.documentRules.ActiveParentsQuery(docs, s.now())
 	if !hasParents {
 		return docs, nil

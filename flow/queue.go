@@ -30,8 +30,8 @@ func openQueue(root storeInternals, name string) (*queue, error) {
 		return nil, err
 	}
 	q := &queue{name: name, runs: runs, leases: internalsOfStore(runs), checkpoints: runlog.NewStore(runs, internalsOfStore(runs))}
-	q.orphanCleaner, q.queries = runlog.InstallOrphanCleaner(q.checkpoints), runquery.Open(runs)
-	q.clock = internalsOfStore(runs).Config().Clock
+	q.clock, q.queries = internalsOfStore(runs).Config().Clock, runquery.Open(runs)
+	q.orphanCleaner = runlog.InstallOrphanCleaner(q.checkpoints, q.queries.ScheduleIDs)
 	q.openLimits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil
 }

@@ -26,8 +26,8 @@ type Stats struct {
 	Blocked int64
 	// OldestFailure is the earliest FailingRun.Since, or zero if no run is failing.
 	OldestFailure time.Time
-	// StoppedSchedules is the number of schedules that were cancelled or terminated. Each counts until it is restarted, deleted or past
-	// Options.Retention. See Engine.RestartSchedule.
+	// StoppedSchedules is the number of schedules that were cancelled or terminated. Each counts until it is restarted or deleted,
+	// whatever Options.Retention is. See Engine.RestartSchedule.
 	StoppedSchedules int64
 }
 

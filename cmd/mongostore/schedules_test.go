@@ -51,6 +51,19 @@ func TestStoppedScheduleIsReportedAndRestarted(t *testing.T) {
 	require.Empty(t, s.requireSchedule(t, "active", exitOK))
 }
 
+func TestPurgeNeitherCountsNorDeletesAStoppedSchedule(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
+	s.order.Schedule("sync", nextHalfHour, func(time.Time) string { return "ok" })
+	s.startInPast(t)
+	require.NoError(t, s.engine.Terminate(t.Context(), "schedule sync", ""))
+
+	s.requireRun(t, "purge -flow -older 1h -yes -json", exitOK, `"found":0`)
+
+	s.requireSchedule(t, "stopped", exitProblemFound)
+}
+
 func TestHeldUpAndBlockedSchedules(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")

@@ -22,14 +22,20 @@ import (
 // share a queue's store also share its cleaner.
 type OrphanCleaner struct {
 	checkpoints *Store
+	scheduleIDs func(context.Context, []string) ([]string, error)
 
 	mu           sync.Mutex
 	oldestFailed time.Time // start of the oldest generation whose deletion has failed; zero if there is none
 }
 
-// InstallOrphanCleaner makes Purge on the queue's store delete the checkpoints of the runs that it deletes.
-func InstallOrphanCleaner(s *Store) *OrphanCleaner {
-	return s.support.InstallPurgeHook(&OrphanCleaner{checkpoints: s}).(*OrphanCleaner)
+// InstallOrphanCleaner makes Purge on the queue's store delete the checkpoints of the runs that it deletes, and keep the schedules.
+func InstallOrphanCleaner(s *Store, scheduleIDs func(context.Context, []string) ([]string, error)) *OrphanCleaner {
+	return s.support.InstallPurgeHook(&OrphanCleaner{checkpoints: s, scheduleIDs: scheduleIDs}).(*OrphanCleaner)
+}
+
+// SelectKept implements hook.PurgeHook. Without its finished run, a stopped schedule would start again with the next engine.
+func (c *OrphanCleaner) SelectKept(ctx context.Context, ids []string) ([]string, error) {
+	return c.scheduleIDs(ctx, ids)
 }
 
 // BeforePurge implements hook.PurgeHook.

@@ -39,6 +39,15 @@ func (q *Queue) Schedules(ctx context.Context) ([]Schedule, error) {
 	return q.findSchedules(ctx, names)
 }
 
+// ScheduleIDs returns those of the run IDs that belong to schedules. It reads only the runs that are named like one.
+func (q *Queue) ScheduleIDs(ctx context.Context, runIDs []string) (ids []string, _ error) {
+	schedules, err := q.findSchedules(ctx, runIDs)
+	for _, s := range schedules {
+		ids = append(ids, s.ID)
+	}
+	return ids, err
+}
+
 func (q *Queue) findSchedules(ctx context.Context, workflows []string) (all []Schedule, _ error) {
 	ids := slices.DeleteFunc(slices.Clone(workflows), func(name string) bool { return !strings.HasPrefix(name, runformat.SchedulePrefix) })
 	if len(ids) == 0 {

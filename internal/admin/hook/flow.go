@@ -29,6 +29,8 @@ type FlowSupport[Store, Config any] interface {
 
 // PurgeHook lets package flow delete the checkpoints of the runs that Store.Purge deletes.
 type PurgeHook interface {
+	// SelectKept returns those of the finished executions that Purge must keep.
+	SelectKept(ctx context.Context, ids []string) ([]string, error)
 	// BeforePurge is called before each batch is deleted; an error ends the purge. Purge calls after once it has
 	// tried to delete the batch, so any of the executions may still exist then.
 	BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error)
