@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"time"
+	_ "time/tzdata" // for machines without a time zone database
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -155,9 +156,11 @@ func ExampleWorkflow_ScheduleWith() {
 			return nil
 		})
 	})
-	weekdays, err := cron.Parse("0 6 * * MON-FRI", time.UTC)
+	berlin, err := time.LoadLocation("Europe/Berlin")
 	exampleCheck(err)
-	day := func(at time.Time) string { return at.Weekday().String() }
+	weekdays, err := cron.Parse("0 6 * * MON-FRI", berlin)
+	exampleCheck(err)
+	day := func(at time.Time) string { return at.In(berlin).Weekday().String() }
 	billing.ScheduleWith("billing", weekdays, day, flow.ScheduleOptions{SkipOverlap: true, CatchUp: 7 * 24 * time.Hour})
 
 	for _, d := range []time.Duration{0, 72 * time.Hour, time.Second, time.Second} { // the clock starts on a Monday

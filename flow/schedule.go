@@ -29,6 +29,7 @@ import (
 // the old function was waiting gets a run if it had passed by that moment. If the new function is not deterministic, the
 // engine cannot recognize that case, and starts a run for the latest missed time instead. Functions cannot be compared, so
 // one that returns the time for which the schedule is waiting counts as unchanged, and its past times count as missed.
+// An engine logs an error if another that runs at the same time computes different times, as with other time zone data.
 //
 // The schedule is itself a run, with the ID "schedule <name>", so every engine may call Schedule. To remove a
 // schedule, take it out of the code, and then Terminate and Delete that run.
@@ -121,6 +122,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
 	planned := plannedTime(last, a.initial.Calls, a.history.All())
+	s.logIfPlanDiffers(a, schedulePosition{last, first}, planned)
 	// Reuse the stored next time. Otherwise a random s.next would give a new time, and add a sleep, at each poll of the previous run.
 	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) {
 		first = planned
@@ -145,6 +147,21 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	reached, err := s.startDueRuns(a.ctx, a.initial, first, kind)
 	c.stopIf(err)
 	return continueSchedule(a, reached)
+}
+
+// logIfPlanDiffers reports that an engine with another next function has stored the time planned. That is an error if it did so after this
+// engine had started: both are then running, and each can start runs at its own times.
+func (s *schedule) logIfPlanDiffers(a *activation, own schedulePosition, planned time.Time) {
+	plan := a.initial.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
+	if !plan.Pending || planned.Equal(own.next) || a.dryRuns.isActive() || s.hasJitter(own.last, own.next) {
+		return
+	}
+	log := a.log.Warn
+	if plan.Since.After(s.firstActiveAt) {
+		log = a.log.Error
+	}
+	log("flow: another engine has computed a different time for a schedule, because its code or its time zone data differs; "+
+		"while both engines run, a period may get two runs or none", "run", s.id, "stored", planned, "computed", own.next)
 }
 
 // continueSchedule continues as new from p.last. It also stores p.next, so that a later engine can detect a changed next function.
@@ -182,6 +199,12 @@ func (s *schedule) logFailedStart(at time.Time, err error) {
 
 func (s *schedule) runID(at time.Time) string { return runformat.ScheduledRunID(s.name, at) }
 
+// isRunFor reports whether r, which has the ID of the time at, is that time's run. A deploy may have moved the schedule from r's workflow,
+// so a run of another workflow counts too, unless it was started before its time, which no schedule does.
+func (s *schedule) isRunFor(at time.Time, r *run) bool {
+	return r.DefinitionID == s.workflow || !r.startedAt().Before(at.Truncate(time.Second))
+}
+
 // startRun starts the run for a scheduled time. It returns a *bugError if trying again would not help.
 func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 	e, id := s.engine, s.runID(at)
@@ -200,6 +223,9 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 		}
 		if !errors.Is(err, mongostore.ErrExists) {
 			return err
+		}
+		if other, _, err := e.inspect(ctx, id); err == nil && s.isRunFor(at, other) {
+			return nil
 		}
 	}
 	return bugf("Schedule: %v", err)

@@ -42,7 +42,7 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 		candidates = []time.Time{recorded, last}
 	}
 	for _, at := range candidates {
-		_, stored, err := a.inspect(a.ctx, s.runID(at))
+		earlier, stored, err := a.inspect(a.ctx, s.runID(at))
 		switch {
 		case errors.Is(err, mongostore.ErrNotFound):
 			continue
@@ -52,7 +52,7 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 		c.stopIf(err)
 		r := stored.Summary
 		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // the earlier run was still unfinished when chosen became due
-		if r.DefinitionID == s.workflow && (!runformat.IsFinished(r.Status) || finishedTooLate) {
+		if s.isRunFor(at, earlier) && (!runformat.IsFinished(r.Status) || finishedTooLate) {
 			return at, true
 		}
 	}

@@ -96,8 +96,15 @@ func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.
 	return own, timeOnSchedule
 }
 
-// hasJitter reports whether s.next is random. own is an earlier result of s.next(last), which hasJitter compares with a second call.
-func (s *schedule) hasJitter(last, own time.Time) bool { return !s.positionAt(last).next.Equal(own) }
+// hasJitter reports whether s.next is random. own is an earlier result of s.next(last), which hasJitter compares with further calls.
+func (s *schedule) hasJitter(last, own time.Time) bool {
+	for range 32 { // one call is too few, because an offset with few possible values often repeats
+		if !s.positionAt(last).next.Equal(own) {
+			return true
+		}
+	}
+	return false
+}
 
 // skipTimesBeforeChange advances from first past all times before this engine started. Otherwise a deploy at noon that moves a daily
 // schedule from 18:00 to 09:00 would start a run at once.

@@ -26,6 +26,7 @@ import (
 	"os/signal"
 	"syscall"
 	"time"
+	_ "time/tzdata" // lets a schedule use a local time on machines without a time zone database
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
