@@ -31,7 +31,7 @@ type Quota struct {
 	// Rate is the number of runs and attempts that may begin in any period of length Per, by Config.Clock. They may all begin
 	// at once. An attempt can exceed it only if it is repeated after a crash or a lost lease. Set both Rate and Per, or neither.
 	// A run or attempt that has begun counts against Rate for the duration Per, plus at most Per/32. A change of the quota forgets no
-	// start, because a limit keeps each for the longest Per that it has had. If Per changes, earlier starts can count longer, for one Per.
+	// start that it has counted, even if it sets no Rate for a while. If Per changes, earlier starts can count longer, for one Per.
 	Rate int
 	Per  time.Duration
 }

@@ -45,11 +45,12 @@ type limitState struct {
 	Sweep            sweepPosition `json:"sweep,omitzero"`
 }
 
-// longestPeriods has the longest Quota.Per that a limit has ever had, in total and for any key. Starts are kept for that long. Otherwise
+// longestPeriods has the longest Quota.Per that a limit has lately had, in total and for any key. Starts are kept for that long. Otherwise
 // an operator who stops a key and then restores its quota would give it a second Rate.
 type longestPeriods struct {
-	Total  time.Duration `json:"total,omitempty"`
-	PerKey time.Duration `json:"per_key,omitempty"`
+	Total     time.Duration `json:"total,omitempty"`
+	PerKey    time.Duration `json:"per_key,omitempty"`
+	ChangedAt time.Time     `json:"changed_at,omitzero"` // when a quota last changed
 }
 
 // holder is a ticket that has a slot, or that a pass has chosen for one.
@@ -83,10 +84,14 @@ func (l *limitState) quotaOfKey(key string) Quota {
 	return l.Declared.PerKey
 }
 
-// noteLongestPeriods raises LongestPer to the periods of the current quotas.
-func (l *limitState) noteLongestPeriods() {
+// noteLongestPeriods raises LongestPer to the periods of the current quotas. It first drops those of earlier quotas if their starts
+// have all expired, or one monthly override would make the limit keep the starts of every key for a month, forever.
+func (l *limitState) noteLongestPeriods(now time.Time) {
 	if l.Declared == nil {
 		return
+	}
+	if now.Sub(l.LongestPer.ChangedAt) > max(l.LongestPer.Total, l.LongestPer.PerKey) {
+		l.LongestPer = longestPeriods{}
 	}
 	l.LongestPer.Total = max(l.LongestPer.Total, l.Declared.Total.Per, l.totalQuota().Per)
 	l.LongestPer.PerKey = max(l.LongestPer.PerKey, l.Declared.PerKey.Per)

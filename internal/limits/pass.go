@@ -29,6 +29,7 @@ type admissionPass struct {
 	ticketsInFlightAtStart map[string]bool // the IDs of the tickets that earlier passes were still admitting when this one began
 	now                    time.Time
 	records                recordStore
+	wereFull               fullKeys
 
 	hasLimitChanged      bool                       // the limit in memory has changes that must be stored
 	isLimitCommitted     bool                       // this pass has stored the limit
@@ -172,9 +173,7 @@ func (p *admissionPass) chooseNewHolders(ctx context.Context, c *ticketChooser) 
 		c.ticketHasSlot[h.Ticket] = true
 	}
 	c.usage.records = p.records
-	cached, _ := p.fullKeys.Load(p.limit.ID)
-	wereFull, _ := cached.(fullKeys)
-	stillFull, err := c.usage.addRecordsBeforeChoice(ctx, wereFull)
+	stillFull, err := c.usage.addRecordsBeforeChoice(ctx, p.wereFull)
 	if err == nil {
 		err = c.chooseTickets(ctx)
 	}

@@ -93,6 +93,8 @@ func (loop *passLoop) runPass(ctx context.Context, l *limitState) (p *admissionP
 		return p, err
 	}
 	p.records = recordStore{set: loop.limits, limit: p.limit, mustBeCurrent: true}
+	cached, _ := loop.fullKeys.Load(loop.limitName)
+	p.wereFull, _ = cached.(fullKeys)
 	return p, p.run(ctx)
 }
 

@@ -51,6 +51,20 @@ func idRange(from, before bson.D) bson.D {
 	return rawbson.Op("_id", bson.D{{Key: "$gte", Value: from}, {Key: "$lt", Value: before}})
 }
 
+// from selects a limit's records, beginning at the ID with the parts.
+func (k recordKind) from(limit string, parts ...any) bson.D {
+	return idRange(k.id(limit, parts...), k.end(limit))
+}
+
+// ofKeys selects the records of the keys, of which there must be at least one.
+func (k recordKind) ofKeys(limit string, keys []string) bson.D {
+	var ranges bson.A
+	for _, key := range keys {
+		ranges = append(ranges, idRange(k.id(limit, key), k.end(limit, key)))
+	}
+	return rawbson.Op("$or", ranges)
+}
+
 func upsertRecord(id, update bson.D) mongo.WriteModel {
 	return mongo.NewUpdateOneModel().SetFilter(rawbson.Op("_id", id)).SetUpdate(update).SetUpsert(true)
 }
@@ -77,11 +91,6 @@ func startsUpserts(l *limitState) (writes []mongo.WriteModel) {
 		writes = append(writes, upsertRecord(startsRecords.id(l.ID, key), rawbson.Op("$max", rawbson.Op("starts", starts))))
 	}
 	return writes
-}
-
-func parseStartsRecord(doc bson.Raw) (key string, s startCountsByTime, ok bool) {
-	err := json.Unmarshal([]byte(rawbson.String(rawbson.LookupNested(doc, "starts", "counts"))), &s)
-	return rawbson.String(rawbson.LookupNested(doc, "_id", "key")), s, err == nil
 }
 
 // writeRecords applies the writes in order.
@@ -123,11 +132,10 @@ func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bs
 	return rawbson.ReadAll(ctx, cursor)
 }
 
-// list returns up to n records of a kind in the order of their IDs. It begins at the ID with the parts from, and then skips some.
-func (rs recordStore) list(ctx context.Context, kind recordKind, skip, n int, from ...any) (records []holder, _ error) {
-	op, name := rawbson.Op, rs.limit.ID
-	docs, err := rs.aggregate(ctx, idRange(kind.id(name, from...), kind.end(name)),
-		op("$sort", document.OnlyID), op("$skip", skip), op("$limit", n), op("$project", projectionOf("run")))
+// list returns up to n matching records in the order of their IDs, after skipping some.
+func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (records []holder, _ error) {
+	op := rawbson.Op
+	docs, err := rs.aggregate(ctx, filter, op("$sort", document.OnlyID), op("$skip", skip), op("$limit", n), op("$project", projectionOf("run")))
 	for _, doc := range docs {
 		key, ticket := rawbson.LookupNested(doc, "_id", "key"), rawbson.LookupNested(doc, "_id", "ticket")
 		records = append(records, holder{Ticket: rawbson.String(ticket), Run: rawbson.String(doc.Lookup("run")), Key: rawbson.String(key)})
@@ -138,7 +146,7 @@ func (rs recordStore) list(ctx context.Context, kind recordKind, skip, n int, fr
 // listKeys returns the keys of the first records, with duplicates.
 func (rs recordStore) listKeys(ctx context.Context) (keys []string, hasMore bool, _ error) {
 	for _, kind := range []recordKind{holderRecords, startsRecords} {
-		records, err := rs.list(ctx, kind, 0, maxListedRecords+1)
+		records, err := rs.list(ctx, kind.from(rs.limit.ID), 0, maxListedRecords+1)
 		if err != nil {
 			return nil, false, err
 		}
@@ -152,22 +160,11 @@ func (rs recordStore) listKeys(ctx context.Context) (keys []string, hasMore bool
 
 // updateSplit sets limit.IsSplit to whether the limit has any record.
 func (rs recordStore) updateSplit(ctx context.Context) error {
-	var ranges bson.A
-	for _, kind := range []recordKind{holderRecords, startsRecords, recheckRecords} {
-		ranges = append(ranges, idRange(kind.id(rs.limit.ID), kind.end(rs.limit.ID)))
-	}
+	ranges := bson.A{holderRecords.from(rs.limit.ID), startsRecords.from(rs.limit.ID), recheckRecords.from(rs.limit.ID)}
 	rs.limit.IsSplit = true
 	docs, err := rs.aggregate(ctx, rawbson.Op("$or", ranges), rawbson.Op("$limit", 1))
 	rs.limit.IsSplit = len(docs) > 0
 	return err
-}
-
-// restoreSplit calls updateSplit for a document that is new or was rebuilt, because its predecessor may have left records.
-func (rs recordStore) restoreSplit(ctx context.Context) error {
-	if rs.limit.Stamp != 0 {
-		return nil
-	}
-	return rs.updateSplit(ctx)
 }
 
 // readStarts returns the recorded starts of those keys that the document does not list. The records of the others are outdated.
@@ -184,24 +181,35 @@ func (rs recordStore) readStarts(ctx context.Context, keys []string) (byKey map[
 			return nil, err
 		}
 		for _, doc := range docs {
-			key, s, ok := parseStartsRecord(doc)
-			if !ok {
-				return nil, &mongostore.DamagedError{ExecutionID: rs.limit.ID, Field: "starts", Reason: fmt.Sprintf("of key %q are unreadable", key)}
-			}
-			byKey = setInMap(byKey, key, s)
+			key := rawbson.String(rawbson.LookupNested(doc, "_id", "key"))
+			byKey = setInMap(byKey, key, rs.parseStarts(key, doc.Lookup("starts")))
 		}
 	}
 	return byKey, nil
 }
 
-// countHolders counts the holder records in the ranges, grouped by an expression. It leaves out the holders that are still in the document,
+// parseStarts returns the starts in a key's record. It also raises the limit's stamp to the record's, which can be higher after the
+// document was rebuilt. A later move would otherwise fail to replace the record.
+func (rs recordStore) parseStarts(key string, starts bson.RawValue) (s startCountsByTime) {
+	l := rs.limit
+	stamp, _ := rawbson.WholeNumber(rawbson.Field(starts, "stamp"))
+	l.Stamp = max(l.Stamp, stamp)
+	if json.Unmarshal([]byte(rawbson.String(rawbson.Field(starts, "counts"))), &s) == nil && len(s) > 0 {
+		return s
+	}
+	reason := fmt.Sprintf("of key %q are unreadable, so its rate counts as used up for one period", key)
+	rs.set.cfg.OnDamaged(&mongostore.DamagedError{ExecutionID: l.ID, Field: "starts", Reason: reason})
+	return startCountsByTime{{math.MaxInt64, int64(l.quotaOfKey(key).Rate)}} // compacted moves that time back to now
+}
+
+// countHolders counts the matching holder records, grouped by an expression. It leaves out the holders that are still in the document,
 // as they are after an interrupted move.
-func (rs recordStore) countHolders(ctx context.Context, ranges bson.A, groupBy string) (counts map[string]int, _ error) {
+func (rs recordStore) countHolders(ctx context.Context, filter bson.D, groupBy string) (counts map[string]int, _ error) {
 	op, inDocument := rawbson.Op, bson.A{}
 	for _, h := range rs.limit.Holders {
 		inDocument = append(inDocument, h.Ticket)
 	}
-	docs, err := rs.aggregate(ctx, op("$or", ranges),
+	docs, err := rs.aggregate(ctx, filter,
 		op("$replaceWith", op("$mergeObjects", bson.A{"$_id"})), op("$match", op("ticket", op("$nin", inDocument))),
 		op("$group", bson.D{{Key: "_id", Value: groupBy}, {Key: "n", Value: op("$sum", 1)}}))
 	for _, doc := range docs {
@@ -212,6 +220,6 @@ func (rs recordStore) countHolders(ctx context.Context, ranges bson.A, groupBy s
 
 // readAllHolders returns each holder of the document and of the records once.
 func (rs recordStore) readAllHolders(ctx context.Context) ([]holder, error) {
-	recorded, err := rs.list(ctx, holderRecords, 0, math.MaxInt32)
+	recorded, err := rs.list(ctx, holderRecords.from(rs.limit.ID), 0, math.MaxInt32)
 	return slices.Concat(rs.limit.Holders, withoutTicketsOf(recorded, rs.limit.Holders)), err
 }

@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
-	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
@@ -19,8 +18,7 @@ import (
 
 // Repaired says what Repair has changed.
 type Repaired struct {
-	// Fields has the fields that mongostore.Store.Repair has fixed, "starts" if records were deleted, and "data" if the state was rebuilt.
-	Fields       []string
+	Fields       []string // the fields that mongostore.Store.Repair has fixed, and "data" if the limit's state was rebuilt
 	AddedHolders int
 	// LostQuotas means that the limit admits nothing until an engine has stored its declared quotas again, which a running
 	// engine does within about 30 s. Overrides and recent starts are lost if they were unreadable.
@@ -33,11 +31,6 @@ func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error
 	if done.Fields, err = s.limitStore.Repair(ctx, name); err != nil && !errors.Is(err, mongostore.ErrDamaged) {
 		return done, err
 	}
-	if deleted, err := s.deleteDamagedRecords(ctx, name); err != nil {
-		return done, err
-	} else if deleted > 0 {
-		done.Fields = append(done.Fields, "starts")
-	}
 	held, err := s.scanRunsForHolders(ctx, name)
 	if err != nil {
 		return done, err
@@ -47,7 +40,7 @@ func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error
 		if err != nil {
 			return done, err
 		}
-		if done.AddedHolders, err = s.addMissingHolders(ctx, l, held); err != nil {
+		if l.Holders, err = s.selectUnknownHolders(ctx, l, held); err != nil {
 			return done, err
 		}
 		l.deriveHeader()
@@ -55,7 +48,7 @@ func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error
 			return done, err
 		}
 		s.Nudge(name)
-		return Repaired{Fields: append(done.Fields, "data"), AddedHolders: done.AddedHolders, LostQuotas: l.Declared == nil}, nil
+		return Repaired{Fields: append(done.Fields, "data"), AddedHolders: len(l.Holders), LostQuotas: l.Declared == nil}, nil
 	}
 	err = s.updateLimit(ctx, name, false, func(l *limitState) (err error) {
 		if done.AddedHolders, err = s.addMissingHolders(ctx, l, held); err == nil && done.AddedHolders == 0 {
@@ -66,35 +59,23 @@ func (s *Set) Repair(ctx context.Context, name string) (done Repaired, err error
 	return done, err
 }
 
-// addMissingHolders adds those of held to the document that are neither in it nor in a record.
 func (s *Set) addMissingHolders(ctx context.Context, l *limitState, held []holder) (added int, _ error) {
-	if len(held) == 0 || !l.mayLimitConcurrency() && l.Status != "" { // a rebuilt state, which has no status, also needs the rated holders
+	if len(held) == 0 || !l.mayLimitConcurrency() {
 		return 0, nil
 	}
-	records := recordStore{set: s, limit: l, mustBeCurrent: true}
-	if err := records.restoreSplit(ctx); err != nil {
-		return 0, err
-	}
-	known, err := records.readAllHolders(ctx)
-	missing := withoutTicketsOf(slices.Clone(held), known)
+	missing, err := s.selectUnknownHolders(ctx, l, held)
 	l.Holders = append(l.Holders, missing...)
 	return len(missing), err
 }
 
-// deleteDamagedRecords deletes the records whose starts are unreadable. Like scanRunsForHolders, it has no timeout.
-func (s *Set) deleteDamagedRecords(ctx context.Context, name string) (deleted int, _ error) {
-	cursor, err := internalsOf(s.limitStore).Executions().Find(ctx, idRange(startsRecords.id(name), startsRecords.end(name)))
-	if err != nil {
-		return 0, fmt.Errorf("flow: check the records of limit %q: %w", name, err)
+// selectUnknownHolders returns those of held that are neither in the document nor in a record. It also corrects l.IsSplit.
+func (s *Set) selectUnknownHolders(ctx context.Context, l *limitState, held []holder) ([]holder, error) {
+	records := recordStore{set: s, limit: l, mustBeCurrent: true}
+	if err := records.updateSplit(ctx); err != nil {
+		return nil, err
 	}
-	defer func() { _ = cursor.Close(ctx) }()
-	var deletes []mongo.WriteModel
-	for cursor.Next(ctx) {
-		if key, _, ok := parseStartsRecord(cursor.Current); !ok {
-			deletes = append(deletes, mongo.NewDeleteOneModel().SetFilter(rawbson.Op("_id", startsRecords.id(name, key))))
-		}
-	}
-	return len(deletes), errors.Join(cursor.Err(), s.writeRecords(ctx, deletes))
+	known, err := records.readAllHolders(ctx)
+	return withoutTicketsOf(slices.Clone(held), known), err
 }
 
 // salvageDamagedLimit builds a new state from the quotas and starts that are still readable in a damaged limit. The result has no holders.
@@ -111,14 +92,13 @@ func (s *Set) salvageDamagedLimit(ctx context.Context, name string) (*limitState
 	l.Overrides = decodeOrZero[map[string]Quota](members["overrides"])
 	l.Starts = decodeOrZero[startCountsByTime](members["starts"])
 	l.KeyStarts = decodeOrZero[map[string]startCountsByTime](members["key_starts"])
+	l.Stamp = decodeOrZero[int64](members["stamp"])
 	l.LongestPer = decodeOrZero[longestPeriods](members["longest_per"])
 	maps.DeleteFunc(l.Overrides, func(_ string, q Quota) bool { _, reason := q.Problem(true); return reason != "" })
 	if l.Declared != nil && l.checkForDamage() != nil {
 		l.Declared = nil
 	}
-	err = recordStore{set: s, limit: l, mustBeCurrent: true}.restoreSplit(ctx)
-	l.Stamp = decodeOrZero[int64](members["stamp"])
-	return l, err
+	return l, nil
 }
 
 func decodeOrZero[T any](text json.RawMessage) (v T) {

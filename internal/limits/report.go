@@ -122,10 +122,7 @@ func (s *Set) report(ctx context.Context, name string, listsKeys bool, wantedKey
 	if !listsKeys {
 		return r, nil
 	}
-	if err = r.listKeys(ctx, u, byKey, wantedKeys); errors.Is(err, mongostore.ErrDamaged) {
-		r.Err, r.Declared, err = err, nil, nil
-	}
-	return r, err
+	return r, r.listKeys(ctx, u, byKey, wantedKeys)
 }
 
 // listKeys fills r.Keys. byKey has the waiting tickets.

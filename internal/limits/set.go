@@ -174,7 +174,8 @@ func (s *Set) updateLimit(ctx context.Context, name string, mayCreate bool, chan
 		if err := l.checkForDamage(); err != nil {
 			return err
 		}
-		l.noteLongestPeriods()
+		l.noteLongestPeriods(s.now())
+		l.LongestPer.ChangedAt = s.now()
 		if err := change(&l); err != nil {
 			return err
 		}
@@ -195,7 +196,7 @@ func (s *Set) loadLimit(ctx context.Context, name string) (*limitState, error) {
 	if err := s.limitStore.Load(ctx, name, l); err != nil {
 		return nil, err
 	}
-	l.noteLongestPeriods()
+	l.noteLongestPeriods(s.now())
 	if l.PassedAt.UnixMicro() > l.Stamp {
 		l.Release4PassedAt = l.PassedAt
 	}

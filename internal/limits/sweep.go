@@ -2,6 +2,7 @@ package limits
 
 import (
 	"context"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -16,9 +17,9 @@ import (
 
 // A pass sweeps at most once per sweepInterval, and a fixed number of records, so that its cost does not depend on the size of the limit.
 const (
-	sweepInterval   = time.Second
-	holdersPerSweep = 400
-	startsPerSweep  = 5000 // more than the keys that a limit can admit in sweepInterval, or expired records would accumulate
+	sweepInterval   = 4 * time.Second // less than defaultPollEvery, so that each poll for waiting tickets sweeps
+	holdersPerSweep = 200
+	startsPerSweep  = 10_000 // more than the keys that a limit can admit in sweepInterval, or expired records would accumulate
 )
 
 // sweepPosition says when a pass last swept, and at which records the next one continues.
@@ -31,12 +32,18 @@ type sweepPosition struct {
 
 // reconcileRecords frees the slots of recorded holders whose tickets are gone. It checks those that a nudge has named, and those at which
 // the sweep has arrived. It must be called before the runs of the document's holders are read, because it ignores nudges for those.
-func (p *admissionPass) reconcileRecords(ctx context.Context) error {
+func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
 	l, released := p.limit, p.limits.takeReleased(p.limit.ID)
-	if err := p.records.restoreSplit(ctx); err != nil || !l.IsSplit {
+	if l.Stamp == 0 { // the document is new or was rebuilt, and its predecessor may have left records
+		err = p.records.updateSplit(ctx)
+	}
+	if err != nil || !l.IsSplit {
 		return err
 	}
-	rechecks, err := p.records.list(ctx, recheckRecords, 0, math.MaxInt32)
+	if !l.mayLimitConcurrency() { // no ticket waits for their slots
+		released = nil
+	}
+	rechecks, err := p.records.list(ctx, recheckRecords.from(l.ID), 0, math.MaxInt32)
 	if err != nil {
 		return err
 	}
@@ -68,7 +75,7 @@ func (p *admissionPass) sweep(ctx context.Context) ([]holder, error) {
 	if now.Sub(position.At).Abs() < sweepInterval {
 		return nil, nil
 	}
-	holders, err := p.records.list(ctx, holderRecords, 0, holdersPerSweep, position.HolderKey, position.HolderTicket)
+	holders, err := p.records.list(ctx, holderRecords.from(p.limit.ID, position.HolderKey, position.HolderTicket), 0, holdersPerSweep)
 	if err != nil {
 		return nil, err
 	}
@@ -81,14 +88,20 @@ func (p *admissionPass) sweep(ctx context.Context) ([]holder, error) {
 		return nil, err
 	}
 	if len(holders) == 0 && len(p.limit.Holders) <= p.limits.thresholds.holders && len(p.limit.KeyStarts) <= p.limits.thresholds.keys {
-		err = p.records.updateSplit(ctx) // a limit that is small again costs less without records, and release 4 can read it
+		return nil, p.records.updateSplit(ctx) // a limit that is small again costs less without records, and release 4 can read it
 	}
-	return holders, err
+	// A full sweep of a large limit takes hours, so also check holders for whose slots tickets wait. A map yields its keys in varying order.
+	keys := slices.Collect(maps.Keys(p.wereFull))
+	if len(keys) == 0 {
+		return holders, nil
+	}
+	awaited, err := p.records.list(ctx, holderRecords.ofKeys(p.limit.ID, keys[:min(len(keys), holdersPerSweep)]), 0, holdersPerSweep)
+	return append(holders, awaited...), err
 }
 
 func (p *admissionPass) deleteExpiredStarts(ctx context.Context) error {
 	l := p.limit
-	next, err := p.records.list(ctx, startsRecords, startsPerSweep, 1, l.Sweep.StartsKey)
+	next, err := p.records.list(ctx, startsRecords.from(l.ID, l.Sweep.StartsKey), startsPerSweep, 1)
 	if err != nil {
 		return err
 	}

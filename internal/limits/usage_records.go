@@ -3,8 +3,6 @@ package limits
 import (
 	"context"
 	"slices"
-
-	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
 // This file adds the records of a split limit to a limitUsage. A pass reads only the records that its quotas need, for the keys that wait.
@@ -42,7 +40,7 @@ func (u *limitUsage) addRecordsBeforeChoice(ctx context.Context, wereFull fullKe
 }
 
 func (u *limitUsage) addRecordsToTotal(ctx context.Context) error {
-	counts, err := u.records.countHolders(ctx, bson.A{idRange(holderRecords.id(u.limit.ID), holderRecords.end(u.limit.ID))}, "")
+	counts, err := u.records.countHolders(ctx, holderRecords.from(u.limit.ID), "")
 	u.total.slotsHeld += counts[""]
 	return err
 }
@@ -69,11 +67,7 @@ func (u *limitUsage) takeUnreadKeys(keys []string) (unread []string) {
 
 func (u *limitUsage) addRecordedHolders(ctx context.Context, keys []string) error {
 	for keys := range slices.Chunk(keys, maxKeysPerRead) {
-		var ranges bson.A
-		for _, key := range keys {
-			ranges = append(ranges, idRange(holderRecords.id(u.limit.ID, key), holderRecords.end(u.limit.ID, key)))
-		}
-		counts, err := u.records.countHolders(ctx, ranges, "$key")
+		counts, err := u.records.countHolders(ctx, holderRecords.ofKeys(u.limit.ID, keys), "$key")
 		if err != nil {
 			return err
 		}
@@ -88,6 +82,10 @@ func (u *limitUsage) addRecordedStarts(ctx context.Context, keys []string) error
 	withRate := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return u.limit.quotaOfKey(key).Rate == 0 })
 	byKey, err := u.records.readStarts(ctx, withRate)
 	for key, s := range byKey {
+		// If starts from the future were moved back to now, that must be stored, or each read would move them again.
+		if kept := s.compacted(u.now, u.limit.quotaOfKey(key), u.limit.LongestPer.PerKey); len(kept) > 0 && kept.latestTime() < s.latestTime() {
+			u.limit.KeyStarts = setInMap(u.limit.KeyStarts, key, kept)
+		}
 		u.addKeyStarts(key, s)
 	}
 	return err

@@ -139,6 +139,7 @@ func TestLimitMovesAtMostTwiceTheBytesForTenTimesTheHolders(t *testing.T) {
 		f.drain(e)
 		bytes.Store(0)
 		for i := range 5 {
+			f.clock.Advance(time.Minute) // include the periodic work
 			enqueue(f, w, fmt.Sprint(i), "", 0)
 			f.drain(e)
 			f.requireStatus(e, fmt.Sprint(i), "DONE")

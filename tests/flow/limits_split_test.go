@@ -49,7 +49,7 @@ func TestSplitLimitFreesASlotAtOnceOrByItsSweep(t *testing.T) {
 				return errors.Join(outsider.Terminate(f.ctx(), "terminated", ""), limitSetOf(f, outsider).Flush(f.ctx()))
 			},
 			func() error {
-				f.clock.Advance(time.Second)
+				f.clock.Advance(5 * time.Second)
 				_, err := f.client.Database(f.db).Collection("flow_executions").DeleteOne(f.ctx(), bson.M{"_id": "lost nudge"})
 				return err
 			},
@@ -70,7 +70,7 @@ func TestSplitLimitSweepReachesEveryRecord(t *testing.T) {
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e := f.engine(limitOf(flow.Limit{PerKey: flow.Quota{Concurrency: 1, Rate: 1, Per: time.Hour}}))
 		f.drain(e)
-		giveUsersOneStart(f, 5200)
+		giveUsersOneStart(f, 10_200)
 		setLimitMember(f, "holders", insertRunsOfUsers(f, 900, runformat.TicketAdmitted))
 		f.drain(e)
 		_, err := f.client.Database(f.db).Collection("flow_executions").DeleteOne(f.ctx(), bson.M{"_id": "user-99"})
@@ -78,12 +78,19 @@ func TestSplitLimitSweepReachesEveryRecord(t *testing.T) {
 		_, err = limitDocuments(f).UpdateOne(f.ctx(), bson.M{"_id.starts_of": "l", "_id.key": "user-999"},
 			bson.M{"$set": bson.M{"starts.latest": 0}})
 		require.NoError(t, err)
-		for range 3 {
-			f.clock.Advance(time.Second)
+		_, err = f.client.Database(f.db).Collection("flow_executions").DeleteOne(f.ctx(), bson.M{"_id": "user-98"})
+		require.NoError(t, err)
+		enqueue(f, registerSlotHolder(e, new(stepJournal)), "waits", "user-98", 0)
+		f.drain(e)
+		f.clock.Advance(5 * time.Second)
+		f.drain(e)
+		require.Equal(t, 899, statsOf(f, e).Holders, "the first sweep checks the key that waits")
+		for range 4 {
+			f.clock.Advance(5 * time.Second)
 			f.drain(e)
 		}
-		require.Equal(t, 899, statsOf(f, e).Holders)
-		require.Equal(t, 5199, countLimitDocuments(f, bson.M{"_id.starts_of": "l"}))
+		require.Equal(t, 898, statsOf(f, e).Holders)
+		require.Equal(t, 10_199, countLimitDocuments(f, bson.M{"_id.starts_of": "l"}))
 	})
 }
 
@@ -159,15 +166,33 @@ func TestSplitLimitKeepsItsRecordsThroughARepair(t *testing.T) {
 		f.drain(e)
 		require.Equal(t, []string{"first"}, begun.all())
 		require.Equal(t, 1, statsOf(f, e).Holders)
-
-		_, err = limitDocuments(f).UpdateOne(f.ctx(), bson.M{"_id.starts_of": "l"}, bson.M{"$set": bson.M{"starts.counts": "damaged"}})
-		require.NoError(t, err)
-		report, err := limitSetOf(f, e).Report(f.ctx(), "l")
-		require.NoError(t, err)
-		require.ErrorContains(t, report.Err, `of key "k" are unreadable`)
-		require.Equal(t, limits.Repaired{Fields: []string{"starts"}}, repairTheLimit(f, e))
-		require.Zero(t, countLimitDocuments(f, bson.M{"_id.starts_of": "l"}))
 	})
+}
+
+func TestSplitLimitCorrectsTheRecordOfAKey(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	t.Parallel()
+	for name, change := range map[string]bson.M{
+		"unreadable":        {"starts.counts": "damaged"},
+		"from a fast clock": {"starts.counts": "[[4000000000000,1]]", "starts.latest": int64(4e12), "starts.stamp": int64(4e15)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withLimits(t, func(t *testing.T, f *fixture) {
+				var begun stepJournal
+				e := splitAtAnySize(f, f.engine(limitOf(flow.Limit{PerKey: dailyRate(1)})))
+				w := registerSlotHolder(e, &begun)
+				enqueue(f, w, "first", "k", 0)
+				f.drain(e)
+				_, err := limitDocuments(f).UpdateOne(f.ctx(), bson.M{"_id.starts_of": "l"}, bson.M{"$set": change})
+				require.NoError(t, err)
+				enqueue(f, w, "second", "k", 0)
+				enqueue(f, w, "third", "k", 0)
+				enqueue(f, w, "other", "other", 0)
+				f.clock.RunFor(t, 25*time.Hour, e)
+				require.Equal(t, []string{"first", "other", "second"}, begun.all())
+			})
+		})
+	}
 }
 
 func TestSplitLimitReportsItsRecords(t *testing.T) {
@@ -179,10 +204,8 @@ func TestSplitLimitReportsItsRecords(t *testing.T) {
 		giveUsersOneStart(f, 10_010)
 		setLimitMember(f, "holders", insertRunsOfUsers(f, 200, runformat.TicketAdmitted))
 		f.drain(e)
-		began := time.Now()
 		report, err := limitSetOf(f, e).Report(f.ctx(), "l", "user-9999")
 		require.NoError(t, err)
-		t.Log("the report took", time.Since(began))
 		require.True(t, report.HasMoreKeys)
 		require.Equal(t, limits.KeyUse{Key: "user-0", Use: limits.Use{Quota: limits.Quota(quota), Holders: 1, Starts: 1}}, report.Keys[0])
 		require.Equal(t, "user-9999", report.Keys[len(report.Keys)-1].Key)
@@ -209,7 +232,7 @@ func TestSplitLimitExaminesOnlyTheRecordsThatItNeeds(t *testing.T) {
 			rec.Reset()
 		}
 		f.drain(e)
-		giveUsersOneStart(f, 6000)
+		giveUsersOneStart(f, 10_500)
 		setLimitMember(f, "holders", insertRunsOfUsers(f, 500, runformat.TicketAdmitted))
 		enqueue(f, w, "first", "user-1", 0)
 		f.drain(e)
@@ -219,8 +242,8 @@ func TestSplitLimitExaminesOnlyTheRecordsThatItNeeds(t *testing.T) {
 		requireAtMost(6)
 		statsOf(f, e) // counts all holders, as a pass does under a total Concurrency
 		requireAtMost(505)
-		f.clock.Advance(time.Second)
+		f.clock.Advance(5 * time.Second)
 		f.drain(e)
-		requireAtMost(5002)
+		requireAtMost(10_002)
 	})
 }
