@@ -48,20 +48,20 @@ func ExampleStartChild() {
 	//  flow: cancelled: run "race-1/slow"
 }
 
-// The run waits for one of two signals, and then reads it.
+// The run waits for one of two signals, and then reads it. The rejection is the first source, so it wins if both have arrived.
 func ExampleSelect() {
 	ctx := context.Background()
 	e, done := exampleEngine() // a real program calls mongostore.Connect and flow.New
 	defer done()
 
 	review := flow.Register(e, "review", func(c *flow.Context, _ string) (string, error) {
-		switch i, err := flow.Select(c, "decision", 48*time.Hour, flow.OnSignal[bool]("approve"), flow.OnSignal[string]("reject")); i {
+		switch i, err := flow.Select(c, "decision", 48*time.Hour, flow.OnSignal[string]("reject"), flow.OnSignal[bool]("approve")); i {
 		case 0:
-			_, err := flow.WaitForSignal[bool](c, "approve", 0)
-			return "approved", err
-		case 1:
 			reason, err := flow.WaitForSignal[string](c, "reject", 0)
 			return "rejected: " + reason, err
+		case 1:
+			_, err := flow.WaitForSignal[bool](c, "approve", 0)
+			return "approved", err
 		default: // timed out or cancelled
 			return "", err
 		}
@@ -70,6 +70,7 @@ func ExampleSelect() {
 	run, err := review.Start(ctx, "review-1", "a draft")
 	exampleCheck(err)
 	exampleCheck(e.Signal(ctx, "review-1", "reject", "too long", ""))
+	exampleCheck(e.Signal(ctx, "review-1", "approve", true, ""))
 	_, err = e.Drain(ctx) // a service calls e.Run instead
 	exampleCheck(err)
 	fmt.Println(run.Result(ctx))

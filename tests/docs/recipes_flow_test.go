@@ -121,4 +121,10 @@ func testDebounceRecipe(t *testing.T, r *recipe) {
 	lines := strings.Split(strings.TrimSpace(db.start().requireExit(0)), "\n")
 	require.ElementsMatch(t, []string{"index readme e", "mail user-7 [a b c]", "mail user-7 [d e]"}, lines)
 	require.Empty(t, db.start().requireExit(0), "the keys deduplicate the events")
+
+	_, err := flow.Register[string, any](db.engine, "index", nil).SignalWithStart(t.Context(), "index/readme", "readme", "edit", 1, "")
+	require.NoError(t, err)
+	_, err = flow.Register[string, any](db.engine, "digest", nil).SignalWithStart(t.Context(), "digest/user-7", "user-7", "notice", 1, "")
+	require.NoError(t, err)
+	require.Empty(t, db.start().requireExit(0), "a run whose only event does not decode calls no service")
 }

@@ -115,6 +115,7 @@ func TestSnippets(t *testing.T) {
 		}
 	}
 	require.NotEmpty(t, files, "the pattern must match the pages")
+	files["docs/flow-reference.md/approval_test.go"] = fileInPackage("page", read(t, "tests/docs/testdata/approval_test.go.txt"))
 	module := t.TempDir()
 	for name, code := range files {
 		require.NoError(t, os.MkdirAll(filepath.Join(module, path.Dir(name)), 0o700))

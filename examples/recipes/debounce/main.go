@@ -20,7 +20,7 @@ import (
 
 // index waits until a second has passed without an edit, or 100 edits have arrived, and then indexes the latest text.
 func index(c *flow.Context, document string) (string, error) {
-	var latest string
+	latest, hasEdit := "", false
 	for range 100 {
 		text, err := flow.WaitForSignal[string](c, "edit", time.Second)
 		if errors.Is(err, flow.ErrTimeout) {
@@ -28,7 +28,10 @@ func index(c *flow.Context, document string) (string, error) {
 		} else if err != nil {
 			return "", err
 		}
-		latest = text
+		latest, hasEdit = text, true
+	}
+	if !hasEdit { // a wait skips an edit that does not decode
+		return "", nil
 	}
 	return latest, flow.Do(c, "index", callService("index", document, latest))
 }
@@ -47,6 +50,9 @@ func digest(c *flow.Context, user string) ([]string, error) {
 			return nil, err
 		}
 		batch = append(batch, notice)
+	}
+	if len(batch) == 0 {
+		return nil, nil
 	}
 	return batch, flow.Do(c, "mail", callService("mail", user, batch))
 }
